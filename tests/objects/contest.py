@@ -9,7 +9,7 @@ from heapq import heappop, heappush
 from itertools import count
 from typing import Any
 
-from paxos.objects.lease_client import MARGIN, Holder, LockRequest, Order
+from paxos.objects.lease_client import MARGIN, LeaseClient, LockRequest, PendingCall
 from paxos.objects.machine import Objects
 from paxos.objects.ticking import Ticker
 
@@ -21,7 +21,7 @@ LENGTH = 3.0
 class Program:
     """One client: its clock, its holder, and its lock request."""
 
-    holder: Holder
+    holder: LeaseClient
     rate: float
     offset: float
     paused_until: float = 0.0
@@ -61,7 +61,9 @@ class Contest:
         self.numbers = count()
         self.programs = [
             Program(
-                Holder(LENGTH, self.draw), self.draw.uniform(1.0, 1.01), self.draw.uniform(0, 99)
+                LeaseClient(LENGTH, self.draw),
+                self.draw.uniform(1.0, 1.01),
+                self.draw.uniform(0, 99),
             )
             for _ in range(4)
         ]
@@ -125,7 +127,7 @@ class Contest:
             program.holder.give_back(wanted)
             program.wanted = None
 
-    def send(self, program: Program, order: Order) -> None:
+    def send(self, program: Program, order: PendingCall) -> None:
         """Lose the call or its reply, or deliver both. An abandoned call may be applied later."""
         lost, patience = self.draw.random() < self.trouble, self.draw.uniform(0.1, 1.0) * LENGTH
         run = self.log.query if order.call.kind == "query" else self.log.apply

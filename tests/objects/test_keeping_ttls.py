@@ -171,9 +171,9 @@ def test_get_many_names_a_key_that_it_cannot_decode(paxos_cluster: LocalCluster)
 
 def test_a_transaction_with_new_writes_is_unknown_as_a_whole_under_version_3() -> None:
     """So the client activates version 4, and sends it again."""
-    from paxos.objects.draft import Draft
+    from paxos.objects.draft import TransactionBuffer
 
-    draft, objects = Draft(), Objects()
+    draft, objects = TransactionBuffer(), Objects()
     objects.active_version = 3
     draft.run(Objects.put_keeping.call("seen", "dict", b"a", b"1", 0))
     with pytest.raises(UnknownCommandError):

@@ -9,7 +9,7 @@ import pytest
 from msgspec.msgpack import decode
 
 from objects.contest import LENGTH, Contest
-from paxos.objects.lease_client import MAX_RELEASES, MAX_RENEWED, Holder, Order
+from paxos.objects.lease_client import MAX_RELEASES, MAX_RENEWED, LeaseClient, PendingCall
 from paxos.objects.machine import Objects
 from paxos.state_machine import CommandError
 
@@ -44,16 +44,16 @@ def test_with_faster_clocks_of_nodes_tokens_still_differ() -> None:
     assert contest.meetings > 0
 
 
-def order(holder: Holder, now: float, name: str) -> Order:
+def order(holder: LeaseClient, now: float, name: str) -> PendingCall:
     """Return the only order, which must have this name."""
     (found,) = holder.orders(now)
     assert found.call.name == name
     return found
 
 
-def holding(answer_at: float) -> tuple[Holder, Any]:
+def holding(answer_at: float) -> tuple[LeaseClient, Any]:
     """Return a client that requested a lock immediately, and was granted it at this time."""
-    holder = Holder(10.0, random.Random(1))
+    holder = LeaseClient(10.0, random.Random(1))
     wanted = holder.want("invoices")
     order(holder, 0.0, "open_lease").answered(None, 0.0)
     order(holder, 0.0, "claim").answered(1, answer_at)
@@ -91,7 +91,7 @@ def test_a_lock_is_lost_if_the_log_has_ended_the_lease_or_the_claim() -> None:
 
 
 def test_a_waiter_claims_again_after_its_lease_ends() -> None:
-    holder = Holder(10.0, random.Random(1))
+    holder = LeaseClient(10.0, random.Random(1))
     wanted = holder.want("invoices")
     order(holder, 0.0, "open_lease").answered(None, 0.0)
     order(holder, 0.0, "claim").answered(0, 0.1)
@@ -107,7 +107,7 @@ def test_a_waiter_claims_again_after_its_lease_ends() -> None:
 
 
 def test_one_poll_serves_all_waiting_locks() -> None:
-    holder = Holder(10.0, random.Random(1))
+    holder = LeaseClient(10.0, random.Random(1))
     wanted = [holder.want(f"order {number}") for number in range(300)]
     order(holder, 0.0, "open_lease").answered(None, 0.0)
     for each in holder.orders(0.0):
@@ -117,7 +117,7 @@ def test_one_poll_serves_all_waiting_locks() -> None:
 
 
 def test_a_grant_counts_although_the_answer_to_the_claim_comes_later() -> None:
-    holder = Holder(10.0, random.Random(1))
+    holder = LeaseClient(10.0, random.Random(1))
     first, second = holder.want("first"), holder.want("second")
     order(holder, 0.0, "open_lease").answered(None, 0.0)
     claim, late = holder.orders(0.0)
@@ -128,7 +128,7 @@ def test_a_grant_counts_although_the_answer_to_the_claim_comes_later() -> None:
 
 
 def test_a_force_released_waiter_goes_to_the_back_of_the_queue() -> None:
-    holder = Holder(10.0, random.Random(1))
+    holder = LeaseClient(10.0, random.Random(1))
     holder.want("invoices")
     order(holder, 0.0, "open_lease").answered(None, 0.0)
     order(holder, 0.0, "claim").answered(0, 0.1)
@@ -137,7 +137,7 @@ def test_a_force_released_waiter_goes_to_the_back_of_the_queue() -> None:
 
 
 def test_a_claim_that_is_granted_after_it_was_abandoned_is_released() -> None:
-    holder = Holder(10.0, random.Random(1))
+    holder = LeaseClient(10.0, random.Random(1))
     wanted = holder.want("invoices")
     order(holder, 0.0, "open_lease").answered(None, 0.0)
     claim = order(holder, 0.0, "claim")
@@ -151,7 +151,7 @@ def test_a_claim_that_is_granted_after_it_was_abandoned_is_released() -> None:
 
 def test_a_suspended_program_cannot_write_with_its_lock() -> None:
     """Its clock was stopped, so it still considers the lock held. The log does not."""
-    log, holder = Objects(), Holder(10.0, random.Random(1))
+    log, holder = Objects(), LeaseClient(10.0, random.Random(1))
     wanted = holder.want("invoices")
     while not wanted.token:
         for each in holder.orders(0.0):
@@ -222,7 +222,7 @@ def test_a_renewal_that_cannot_list_all_claims_drops_none() -> None:
 
 
 def test_claims_that_time_out_in_an_outage_leave_a_bounded_number_of_releases() -> None:
-    holder, releases = Holder(3600.0, random.Random(1)), list[Order]()
+    holder, releases = LeaseClient(3600.0, random.Random(1)), list[PendingCall]()
     held = holder.want("held")
     order(holder, 0.0, "open_lease").answered(None, 0.0)
     order(holder, 0.0, "claim").answered(1, 0.0)

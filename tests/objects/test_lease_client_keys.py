@@ -7,14 +7,14 @@ import random
 import pytest
 
 from paxos.objects.ephemeral_keys import KeyWrite
-from paxos.objects.lease_client import Holder
+from paxos.objects.lease_client import LeaseClient
 from paxos.objects.machine import Objects
 from paxos.objects.orders import Refusal
 from paxos.state_machine import UnknownCommandError
 
 
-def holder_of_a_key() -> Holder:
-    holder = Holder(1.0, random.Random(0))
+def holder_of_a_key() -> LeaseClient:
+    holder = LeaseClient(1.0, random.Random(0))
     holder.keys.write(KeyWrite("up", "dict", b"a", b"1"))
     return holder
 
@@ -28,7 +28,7 @@ def test_an_ephemeral_key_is_set_again_under_the_next_lease() -> None:
     assert sent == ["open_lease", "put_under", "open_lease", "put_again"]
 
 
-def answer_all(holder: Holder, now: float) -> list[str]:
+def answer_all(holder: LeaseClient, now: float) -> list[str]:
     orders = holder.orders(now)
     for order in orders:
         order.answered(True, now)

@@ -18,7 +18,7 @@ from paxos.durable import LockedError
 from paxos.durable.disk import Directory, real_disk
 from paxos.errors import FaultError, MisuseError
 from paxos.objects import connect
-from paxos.objects.combined import Combined, Nothing, with_objects
+from paxos.objects.combined import EmptyMachine, MachineWithObjects, with_objects
 from paxos.objects.machine import Objects
 from paxos.runtime import (
     LogServer,
@@ -143,7 +143,7 @@ async def test_clients_and_nodes_of_the_lost_log_are_refused(
         assert not old.status().leader
 
 
-@pytest.mark.parametrize("own", first_quick([Ledger, KeyValues, Nothing]))
+@pytest.mark.parametrize("own", first_quick([Ledger, KeyValues, EmptyMachine]))
 @in_event_loop
 async def test_every_object_comes_back(own: Any, log_of_one: LogLoopback, tmp_path: Path) -> None:
     make = with_objects(own)
@@ -166,8 +166,8 @@ async def test_every_object_comes_back(own: Any, log_of_one: LogLoopback, tmp_pa
         connect(new.cluster) as cluster,
     ):
         after = server.replica.machine
-        assert isinstance(before, Combined)
-        assert isinstance(after, Combined)
+        assert isinstance(before, MachineWithObjects)
+        assert isinstance(after, MachineWithObjects)
         assert [*after.own.snapshot()] == [*before.own.snapshot()]
         entries = {name: each.entries for name, each in before.objects.objects.items()}
         assert {name: each.entries for name, each in after.objects.objects.items()} == entries

@@ -27,7 +27,7 @@ from paxos.log.proposer import LogProposer
 from paxos.log.reads import Leases, Reads
 from paxos.machine import Machine
 from paxos.node import Acceptor, Learner, Node, Proposer
-from paxos.objects.lease_client import Holder
+from paxos.objects.lease_client import LeaseClient
 from paxos.objects.machine import Objects
 from paxos.objects.ticking import Ticker
 from paxos.proof.rules import (
@@ -61,7 +61,7 @@ REAL = (
     Bootstrapper,
     HeartbeatNode,
     Heartbeats,
-    Holder,
+    LeaseClient,
     KeyValueMachine,
     Learner,
     Leases,

@@ -34,7 +34,7 @@ from paxos.log.proposer import LogProposer
 from paxos.log.reads import Leases, Reads
 from paxos.machine import Machine
 from paxos.node import Acceptor, Learner, Node, Proposer
-from paxos.objects.lease_client import Holder
+from paxos.objects.lease_client import LeaseClient
 from paxos.objects.machine import Objects
 from paxos.objects.ticking import Ticker
 from paxos.proof.rules.breakage import UNBROKEN, Breakage
@@ -49,7 +49,7 @@ from paxos.state_machine.replica import Replica
 REAL: tuple[type[Any], ...] = (
     Acceptor, Proposer, Learner, Node, HeartbeatNode, Heartbeats, Timing, Machine, Quorums,
     Log, LogProposer, LogNode, LogMachine, Leases, Replica, KeyValueMachine, Changes,
-    PeerDisks, Caller, Holder, Ticker, Objects, Bootstrapper, Thrifty, LogService,
+    PeerDisks, Caller, LeaseClient, Ticker, Objects, Bootstrapper, Thrifty, LogService,
 )  # fmt: skip
 
 

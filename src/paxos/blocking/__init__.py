@@ -34,7 +34,7 @@ from paxos.blocking.containers import (
     QueueMaker,
     Set,
     SetMaker,
-    Shared,
+    SharedObject,
 )
 from paxos.blocking.loop_thread import ClosedError
 from paxos.blocking.portal import ThreadBlock
@@ -42,7 +42,7 @@ from paxos.objects import client, locks
 from paxos.objects import cluster as async_cluster
 from paxos.objects.attempts import Attempt
 from paxos.objects.cached import cached_property
-from paxos.objects.combined import Nothing
+from paxos.objects.combined import EmptyMachine
 from paxos.objects.containers import Changed
 from paxos.objects.errors import *
 from paxos.objects.errors import MisuseError
@@ -78,6 +78,7 @@ __all__ = [
     "LockLostError",
     "MachineError",
     "MisuseError",
+    "ObjectClient",
     "ObjectCluster",
     "ObjectInfo",
     "OlderNodeError",
@@ -93,6 +94,7 @@ __all__ = [
     "Set",
     "SetMaker",
     "Shared",
+    "SharedObject",
     "StorageError",
     "SyncHungError",
     "ThreadBlock",
@@ -136,10 +138,10 @@ class Transaction(_Namespace):
 
 
 @compatible
-class Calling(Blocking):
+class ObjectClient(Blocking):
     """The base class of `ObjectCluster`, with the methods that call your own state machine."""
 
-    _async_class = client.Calling
+    _async_class = client.ObjectClient
 
     def call(self, call: Call[R], *, timeout: float | None = None) -> R:
         """Run a command of your own state machine, and return its result."""
@@ -155,7 +157,7 @@ class Calling(Blocking):
 
 
 @compatible
-class ObjectCluster(Calling, Connected, _Namespace):
+class ObjectCluster(ObjectClient, Connected, _Namespace):
     """An open cluster, as `join` and `connect` return it.
 
     It gives access to objects by name, and to your own state machine. Use it in a `with` block, or
@@ -302,7 +304,7 @@ def join(
     cluster: Cluster | Path | str,
     node: str,
     *,
-    machine: type[TypedStateMachine] = Nothing,
+    machine: type[TypedStateMachine] = EmptyMachine,
     data_dir: Path | str | None = None,
     timeout: Timeout = None,
     session_ttl: float | timedelta = locks.LEASE_DURATION,
@@ -325,3 +327,8 @@ def join(
             session_ttl=session_ttl,
         )
     )
+
+
+# Earlier releases used these names.
+Calling = ObjectClient
+Shared = SharedObject

@@ -27,7 +27,7 @@ from paxos.objects.records import QueueStats
 from paxos.objects.serializers import Timeout
 
 if TYPE_CHECKING:
-    from paxos.blocking import Calling
+    from paxos.blocking import ObjectClient
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -37,7 +37,7 @@ D = TypeVar("D")
 class Named(Blocking):
     """The base class of everything that a cluster provides by name."""
 
-    def __init__(self, cluster: Calling, name: str) -> None:
+    def __init__(self, cluster: ObjectClient, name: str) -> None:
         """Refer to the object with this name."""
         self._thread, self._arguments = cluster._thread, (cluster._inner, name)
         self._options: Mapping[str, object] = {}
@@ -48,10 +48,10 @@ class Named(Blocking):
         return self._inner.name
 
 
-class Shared(Named):
+class SharedObject(Named):
     """The base class of dicts, sets, counters and queues."""
 
-    _async_class = async_base.Shared
+    _async_class = async_base.SharedObject
 
     @property
     def kind(self) -> str:
@@ -89,7 +89,7 @@ class Shared(Named):
         return contents
 
 
-class Counter(Shared):
+class Counter(SharedObject):
     """A replicated 64-bit integer that starts at 0. Get one with `cluster.counter("hits")`."""
 
     _async_class = containers.Counter
@@ -132,7 +132,7 @@ class DictMaker(BlockingMaker):
 
 
 @compatible
-class Dict(Shared, Generic[K, V]):
+class Dict(SharedObject, Generic[K, V]):
     """A replicated dict. Get one with `cluster.dict[str, int]("stock")`."""
 
     _async_class = containers.Dict
@@ -283,7 +283,7 @@ class SetMaker(BlockingMaker):
 
 
 @compatible
-class Set(Shared, Generic[V]):
+class Set(SharedObject, Generic[V]):
     """A replicated set. Get one with `cluster.set[str]("seen")`."""
 
     _async_class = containers.Set
@@ -348,12 +348,12 @@ class QueueMaker(BlockingMaker):
 
 
 @compatible
-class Queue(Shared, Generic[V]):
+class Queue(SharedObject, Generic[V]):
     """A replicated first-in, first-out queue. Get one with `cluster.queue[str]("jobs")`."""
 
     _async_class = containers.Queue
 
-    def __init__(self, cluster: Calling, name: str, **options: Unpack[QueueOptions]) -> None:
+    def __init__(self, cluster: ObjectClient, name: str, **options: Unpack[QueueOptions]) -> None:
         """Refer to the queue with this name. The options apply only to this handle."""
         super().__init__(cluster, name)
         self._options = options
@@ -395,3 +395,7 @@ class Queue(Shared, Generic[V]):
     def requeue_dead_letters(self, *, limit: int | None = None) -> int:
         """Move the items of the dead-letter queue to the end of this one, and return how many."""
         return self._wait(self._inner.requeue_dead_letters(limit=limit))
+
+
+# Earlier releases used this name.
+Shared = SharedObject

@@ -104,13 +104,13 @@ def _machine_named(name: str, data_dir: Path, own: str | None) -> Make[StateMach
     Raises `MisuseError` for a user's class that was not given with `--with`.
     """
     # Importing the objects is slow, and only this function needs them.
-    from paxos.objects.combined import Nothing, with_objects  # noqa: PLC0415 - see above
+    from paxos.objects.combined import EmptyMachine, with_objects  # noqa: PLC0415 - see above
 
     if own is not None:
         machine = _own_class(own)
         is_typed = issubclass(machine, TypedStateMachine) and machine.undoes_failures
         return with_objects(machine) if is_typed else machine
-    for known in (KeyValues, Nothing):
+    for known in (KeyValues, EmptyMachine):
         if name in {"", name_of(known())}:
             return with_objects(known)
     for installed in entry_points(group="plain_paxos.state_machines", name=name):

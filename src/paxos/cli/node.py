@@ -139,7 +139,7 @@ async def _serve_until_signal(
             await _run_until(stop, server.identity.node_id, cluster, out)
             return server.status()
     # Importing the objects is slow, and not every node needs them.
-    from paxos.objects.combined import Nothing, with_objects  # noqa: PLC0415 - see above
+    from paxos.objects.combined import EmptyMachine, with_objects  # noqa: PLC0415 - see above
     from paxos.objects.ticking import ticking  # noqa: PLC0415 - see above
 
     serving = partial(serve_log, cluster, data_dir, node_id=node_id, worker=InlineDisk)
@@ -149,7 +149,7 @@ async def _serve_until_signal(
             machine.may_be_added = False  # a user's own state machine can still be added later
             log = await stack.enter_async_context(serving(machine))
         except OtherMachineError as error:
-            if error.found != Nothing.machine_name:
+            if error.found != EmptyMachine.machine_name:
                 raise
             # This node was created by `join`, without the key-value state machine.
             log = await stack.enter_async_context(serving(with_objects()))

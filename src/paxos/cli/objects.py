@@ -26,8 +26,8 @@ from paxos.cli.output import FAILED, OK, Answer, Output, encode_json, write_line
 from paxos.cli.values import parse_json, value_of
 from paxos.errors import MisuseError
 from paxos.objects import CommandError, Dict, OlderNodeError, connect
-from paxos.objects.base import Shared
-from paxos.objects.client import Calling
+from paxos.objects.base import SharedObject
+from paxos.objects.client import ObjectClient
 from paxos.objects.job_list import cancel_call, move_items, read_claims, read_jobs
 from paxos.objects.machine import Objects
 from paxos.objects.serializers import Coder
@@ -57,7 +57,7 @@ def objects(options: argparse.Namespace, out: Output) -> Answer:
     return run_request(run())
 
 
-async def _declared_type(cluster: Calling, name: str) -> str:
+async def _declared_type(cluster: ObjectClient, name: str) -> str:
     """Return an object's type, which the error of a query with a wrong type names.
 
     Unlike `list_objects`, this takes one query however many objects there are, and works on nodes
@@ -71,10 +71,10 @@ async def _declared_type(cluster: Calling, name: str) -> str:
     raise MisuseError(f"there is no object {name!r}: {hint}")
 
 
-class Untyped(Shared):
+class Untyped(SharedObject):
     """A shared object for which only the name and the declared type, as text, are known."""
 
-    def __init__(self, cluster: Calling, name: str, kind: str) -> None:
+    def __init__(self, cluster: ObjectClient, name: str, kind: str) -> None:
         super().__init__(cluster, name)
         self.kind, self.sort = kind, kind.partition("[")[0]
         self._coder_at: dict[int, Coder[Any]] = {}

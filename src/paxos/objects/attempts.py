@@ -7,8 +7,8 @@ from collections.abc import Sequence
 from typing import Any, Final, NoReturn, TypeVar, cast
 
 from paxos.errors import MisuseError
-from paxos.objects.client import Calling, OlderNodeError, Place
-from paxos.objects.draft import UNSUPPORTED, Draft
+from paxos.objects.client import ObjectClient, OlderNodeError, Place
+from paxos.objects.draft import UNSUPPORTED, TransactionBuffer
 from paxos.objects.lock_handle import HeldLock
 from paxos.objects.machine import Objects
 from paxos.objects.serializers import Timeout, check_seconds
@@ -30,18 +30,18 @@ class Attempt:
     """One run of a transaction's function. Its objects call this instead of the cluster."""
 
     def __init__(
-        self, cluster: Calling, holding: HeldLock | None, deadline: float, backoff: float
+        self, cluster: ObjectClient, holding: HeldLock | None, deadline: float, backoff: float
     ) -> None:
         self._cluster, self._holding = cluster, holding
         self._deadline, self._backoff = deadline, backoff
-        self._draft = Draft()
+        self._draft = TransactionBuffer()
         self.unknown_fields = UnknownFields()
         self._overwritten: list[Place] = []
         self._has_read = self._has_ended = False
 
     @classmethod
     async def first(
-        cls, cluster: Calling, function: object, timeout: Timeout, holding: HeldLock | None
+        cls, cluster: ObjectClient, function: object, timeout: Timeout, holding: HeldLock | None
     ) -> Attempt:
         """Check the arguments of `transact`, and start its timeout."""
         if not callable(function):
@@ -84,12 +84,12 @@ class Attempt:
         backoff = min(2 * self._backoff, MAX_BACKOFF)
         return Attempt(self._cluster, self._holding, self._deadline, backoff)
 
-    def _timed(self) -> Calling:
+    def _timed(self) -> ObjectClient:
         """Return the cluster, with the remaining time as its timeout."""
         self._cluster.timeout = max(GRACE, self._deadline - asyncio.get_running_loop().time())
         return self._cluster
 
-    # The methods of `Calling` that objects use.
+    # The methods of `ObjectClient` that objects use.
 
     async def change(self, call: Call[R], holding: HeldLock | None = None, **_: object) -> R:
         """Run a call in the draft.

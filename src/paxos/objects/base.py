@@ -8,7 +8,7 @@ from typing import Any, ClassVar, Final, TypeVar, get_args
 
 from paxos.errors import FaultError, MisuseError
 from paxos.objects.cached import cached_property
-from paxos.objects.client import Calling, OlderNodeError
+from paxos.objects.client import ObjectClient, OlderNodeError
 from paxos.objects.combined import MARK
 from paxos.objects.contexts import timed
 from paxos.objects.lifetimes import lifetime_of
@@ -28,7 +28,7 @@ HEADER_BYTES: Final = 5
 log = logging.getLogger("paxos.objects")
 
 
-class Shared:
+class SharedObject:
     """The base class of dicts, sets, counters and queues."""
 
     word: ClassVar[str]
@@ -37,7 +37,7 @@ class Shared:
     :meta private:
     """
 
-    def __init__(self, cluster: Calling, name: str) -> None:
+    def __init__(self, cluster: ObjectClient, name: str) -> None:
         """Refer to the object with this name. Its first write creates it."""
         self.name = check_text("a name", name)
         self._cluster = cluster
@@ -221,3 +221,7 @@ async def paced(items: Iterable[R]) -> AsyncGenerator[R]:
             await asyncio.sleep(0)
         for item in batch or ():
             yield item
+
+
+# Earlier releases used this name.
+Shared = SharedObject

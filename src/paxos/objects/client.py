@@ -15,7 +15,7 @@ from msgspec.msgpack import encode
 from paxos import runtime
 from paxos._compat import compatible
 from paxos.errors import FaultError, MisuseError, PaxosError
-from paxos.objects.combined import MARK, Nothing
+from paxos.objects.combined import MARK, EmptyMachine
 from paxos.objects.contexts import timed
 from paxos.objects.ephemeral_keys import Place as Place  # noqa: PLC0414 - 0.4.0 had it here
 from paxos.objects.lease_client import priority_of
@@ -52,7 +52,7 @@ class OlderNodeError(FaultError):
 
 
 @compatible
-class Calling:
+class ObjectClient:
     """A client of a cluster with objects. The same process may also run one of the nodes."""
 
     timeout: float
@@ -109,7 +109,7 @@ class Calling:
         try:
             return await self.client.call(call, timeout=timeout)
         except UnknownCommandError as unknown:  # the machine may have just been added
-            if (await self.client.node_info(timeout=timeout)).machine != Nothing.machine_name:
+            if (await self.client.node_info(timeout=timeout)).machine != EmptyMachine.machine_name:
                 raise
             try:
                 await self.client.activate_version(1, timeout=timeout)
@@ -214,7 +214,7 @@ class Calling:
                 overwrite, has_changed=has_changed, may_have_removed=may_have_removed
             )
 
-    async def with_timeout(self, timeout: float | None) -> Calling:
+    async def with_timeout(self, timeout: float | None) -> ObjectClient:
         """Return a copy with its own `timeout`. Its stale reads bypass the in-process node.
 
         :meta private:
@@ -411,3 +411,7 @@ def _guarded(call: Call[Any], holding: HeldLock | None) -> Call[Any]:
             "`holding` must be the handle from `async with cluster.lock(name) as held`, got "
             f"{holding!r:.100}"
         ) from None
+
+
+# Earlier releases used this name.
+Calling = ObjectClient

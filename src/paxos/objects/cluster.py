@@ -16,10 +16,10 @@ from paxos._compat import compatible
 from paxos.errors import MisuseError
 from paxos.objects._machine.store import LARGEST
 from paxos.objects.attempts import Attempt
-from paxos.objects.base import Shared
+from paxos.objects.base import SharedObject
 from paxos.objects.cached import cached_property
-from paxos.objects.client import Calling, OlderNodeError
-from paxos.objects.combined import Nothing, with_objects
+from paxos.objects.client import ObjectClient, OlderNodeError
+from paxos.objects.combined import EmptyMachine, with_objects
 from paxos.objects.containers import Counter, Dict, Queue, Set
 from paxos.objects.contexts import block
 from paxos.objects.lock_handle import HeldLock
@@ -50,9 +50,9 @@ TOKENS_PER_READ: Final = 100
 class Maker:
     """Creates objects of one kind, as in `cluster.set[str]("seen")`."""
 
-    kind: type[Shared]
+    kind: type[SharedObject]
 
-    def __init__(self, cluster: Calling) -> None:
+    def __init__(self, cluster: ObjectClient) -> None:
         self._cluster = cluster
 
     def __call__(self, name: Never) -> Never:
@@ -65,8 +65,8 @@ class Maker:
         typed: Any = self.kind
         typed = typed[types]
 
-        def make(name: str, **options: object) -> Shared:
-            shared: Shared = typed(self._cluster, name, **options)
+        def make(name: str, **options: object) -> SharedObject:
+            shared: SharedObject = typed(self._cluster, name, **options)
             _ = shared.kind  # reject unsupported types early
             return shared
 
@@ -124,7 +124,7 @@ class Transaction:
     """
 
     def __init__(self, attempt: Attempt) -> None:
-        self._calls = calls = cast("Calling", attempt)
+        self._calls = calls = cast("ObjectClient", attempt)
         self.dict, self.set, self.queue = DictMaker(calls), SetMaker(calls), QueueMaker(calls)
 
     def counter(self, name: str) -> Counter:
@@ -133,7 +133,7 @@ class Transaction:
 
 
 @compatible
-class ObjectCluster(Calling):
+class ObjectCluster(ObjectClient):
     """An open cluster, as `join` and `connect` provide it.
 
     It gives access to objects by name, and to your own state machine. An object is created by its
@@ -398,7 +398,7 @@ async def join(
     cluster: Cluster | Path | str,
     node: str,
     *,
-    machine: type[TypedStateMachine] = Nothing,
+    machine: type[TypedStateMachine] = EmptyMachine,
     data_dir: Path | str | None = None,
     timeout: Timeout = None,
     session_ttl: float | timedelta = LEASE_DURATION,
@@ -459,7 +459,7 @@ async def running_node(
     node: str,
     directory: Path,
     *,
-    machine: type[TypedStateMachine] = Nothing,
+    machine: type[TypedStateMachine] = EmptyMachine,
     timeout: float | None = None,
     session_ttl: float = LEASE_DURATION,
     rng: random.Random | None = None,

@@ -26,7 +26,7 @@ MARK: Final = b"\xc1"
 """The only byte that msgpack never uses."""
 
 
-class Combined(StateMachine, Topics):
+class MachineWithObjects(StateMachine, Topics):
     """Your state machine together with the objects. `with_objects` creates a subclass of this.
 
     `version` and `active_version` encode one number for each of the two: see `version_of`.
@@ -43,7 +43,7 @@ class Combined(StateMachine, Topics):
     def __init__(self) -> None:
         self.own = self.make()
         self.objects = Objects()
-        self.has_objects = isinstance(self.own, Nothing)
+        self.has_objects = isinstance(self.own, EmptyMachine)
         """Whether the log has activated objects. Always true for a log without another machine."""
 
         self.has_own = not added_of(self.version)
@@ -52,13 +52,13 @@ class Combined(StateMachine, Topics):
         self.has_objects |= not self.has_own
 
     @classmethod
-    def for_log_of(cls, name: str) -> type[Combined]:
+    def for_log_of(cls, name: str) -> type[MachineWithObjects]:
         """Return the class that runs this machine in a log that was created for the named machine.
 
         In a log that has only objects, the class behaves like a node without your machine until the
         log activates it. The log keeps its machine name.
         """
-        if name != Nothing.machine_name or name == cls.machine_name or not cls.may_be_added:
+        if name != EmptyMachine.machine_name or name == cls.machine_name or not cls.may_be_added:
             return cls
         version = cls.version + added_as(cls.machine_name, cls.make.version)
         return type(cls.__name__, (cls,), {"machine_name": name, "version": version})
@@ -85,7 +85,7 @@ class Combined(StateMachine, Topics):
     @property
     def _active(self) -> TypedStateMachine:
         """Your machine if it is active, or else an empty one."""
-        return self.own if self.has_own else Nothing()
+        return self.own if self.has_own else EmptyMachine()
 
     def apply(self, command: bytes) -> bytes:
         """Pass the command to the machine that it belongs to."""
@@ -147,13 +147,13 @@ class Combined(StateMachine, Topics):
         self.own.run_undone(run)
 
 
-class Nothing(TypedStateMachine):
+class EmptyMachine(TypedStateMachine):
     """The state machine of an application that uses only objects."""
 
     machine_name: ClassVar[str] = "paxos.objects"
 
 
-def with_objects(own: type[TypedStateMachine] = Nothing) -> type[Combined]:
+def with_objects(own: type[TypedStateMachine] = EmptyMachine) -> type[MachineWithObjects]:
     """Return a state machine class that runs yours together with the objects.
 
     `join` does this for you. Use it with `ticking` to serve objects from `serve_log`.
@@ -175,4 +175,9 @@ def with_objects(own: type[TypedStateMachine] = Nothing) -> type[Combined]:
         "snapshot_stays": own.snapshot_stays,
         "__doc__": own.__doc__,
     }
-    return type(own.__name__, (Combined,), body)
+    return type(own.__name__, (MachineWithObjects,), body)
+
+
+# Earlier releases used these names.
+Combined = MachineWithObjects
+Nothing = EmptyMachine

@@ -12,7 +12,7 @@ from paxos._compat import compatible
 from paxos.errors import MisuseError
 from paxos.objects._machine.store import digest_of, fingerprint
 from paxos.objects.attempts import unknown_fields_of
-from paxos.objects.base import Shared, paced
+from paxos.objects.base import SharedObject, paced
 from paxos.objects.cached import cached_property
 from paxos.objects.changed import Changed
 from paxos.objects.counters import Counter
@@ -36,7 +36,7 @@ D = TypeVar("D")
 
 
 @compatible
-class Dict(Shared, Generic[K, V]):
+class Dict(SharedObject, Generic[K, V]):
     """A replicated dict. Get one with `cluster.dict[str, int]("stock")`.
 
     Keys and values can have any type that msgspec supports. Each call changes one key atomically.

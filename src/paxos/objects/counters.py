@@ -7,14 +7,14 @@ from datetime import timedelta
 from typing import ClassVar
 
 from paxos.objects._machine.store import ONLY
-from paxos.objects.base import Shared
+from paxos.objects.base import SharedObject
 from paxos.objects.lifetimes import lifetime_of
 from paxos.objects.lock_handle import HeldLock
 from paxos.objects.machine import Objects
 from paxos.objects.serializers import Coder, Timeout
 
 
-class Counter(Shared):
+class Counter(SharedObject):
     """A replicated 64-bit integer that starts at 0. Get one with `cluster.counter("hits")`."""
 
     word: ClassVar[str] = "counter"

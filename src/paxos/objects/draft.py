@@ -36,7 +36,7 @@ _OF_A_COUNTER: Final = {"add", "add_for"}
 _OF_A_QUEUE: Final = {"append", "append_later"}
 
 
-class Draft:
+class TransactionBuffer:
     """One attempt at a transaction. Before running a call, `load` the key that `missing` names."""
 
     def __init__(self) -> None:
@@ -104,3 +104,7 @@ def _target_of(call: Call[Any]) -> tuple[str, str, bytes | None, bool]:
     if call.name in _OF_A_KEY:  # adding to a set returns whether the item is new
         return name, kind, key, call.name.startswith("put") and bool(rest[0])
     return name, kind, ONLY if call.name in _OF_A_COUNTER else None, False
+
+
+# Earlier releases used this name.
+Draft = TransactionBuffer

@@ -17,7 +17,7 @@ from typing import Final, TypeAlias
 from paxos.heartbeat import NEVER
 from paxos.objects._machine.store import fingerprint
 from paxos.objects.machine import Objects
-from paxos.objects.orders import RETRY_DELAY, Order, Refusal
+from paxos.objects.orders import RETRY_DELAY, PendingCall, Refusal
 from paxos.state_machine.application import Call
 
 MAX_PUTS: Final = 500
@@ -123,7 +123,7 @@ class Ephemeral:
 
 
 class EphemeralKeys:
-    """The ephemeral keys of a `Holder`."""
+    """The ephemeral keys of a `LeaseClient`."""
 
     def __init__(self, on_lease_ended: Callable[[int], None]) -> None:
         """Call `on_lease_ended` with each lease that the log reports as ended."""
@@ -192,9 +192,9 @@ class EphemeralKeys:
         for keys in self._keys.values():
             self._to_restore.update(dict.fromkeys(keys.values()))
 
-    def orders(self, lease: int, now: float) -> list[Order]:
+    def orders(self, lease: int, now: float) -> list[PendingCall]:
         """Return the calls to send under this lease. Callers' writes come before restores."""
-        orders: list[Order] = []
+        orders: list[PendingCall] = []
         while self._to_write and self._in_flight < MAX_PUTS:
             ephemeral, _ = self._to_write.popitem(last=False)
             write = ephemeral.next_write
@@ -243,7 +243,7 @@ class EphemeralKeys:
 
     # Callers' writes.
 
-    def _send(self, ephemeral: Ephemeral, write: KeyWrite, lease: int) -> Order:
+    def _send(self, ephemeral: Ephemeral, write: KeyWrite, lease: int) -> PendingCall:
         write.is_in_flight = True
         self._in_flight += 1
 
@@ -274,7 +274,7 @@ class EphemeralKeys:
             landed()
             self._end(ephemeral, write)
 
-        return Order(write.command(lease), answered, failed, write, refused, write.deadline)
+        return PendingCall(write.command(lease), answered, failed, write, refused, write.deadline)
 
     def _may_have_written(self, ephemeral: Ephemeral, write: KeyWrite, lease: int) -> None:
         """Keep a key whose write has an unknown outcome, in case the log has applied it.
@@ -297,7 +297,7 @@ class EphemeralKeys:
 
     def _restore(
         self, ephemeral: Ephemeral, lease: int, swap: KeyWrite | None = None
-    ) -> list[Order]:
+    ) -> list[PendingCall]:
         """Return the call that moves a key to this lease, if there is a value to restore."""
         place = ephemeral.name, ephemeral.kind, ephemeral.key
         earlier = [*ephemeral.leases]
@@ -322,7 +322,7 @@ class EphemeralKeys:
         value: bytes,
         lease: int,
         swap: KeyWrite | None,
-    ) -> Order:
+    ) -> PendingCall:
         ephemeral.is_restoring = True
         self._in_flight += 1
 
@@ -357,7 +357,7 @@ class EphemeralKeys:
                 self._restore_at = now + RETRY_DELAY
             landed()
 
-        return Order(call, answered, failed, swap or ephemeral, refused)
+        return PendingCall(call, answered, failed, swap or ephemeral, refused)
 
     def _fail_swap(self, ephemeral: Ephemeral, swap: KeyWrite | None) -> None:
         """End the swap that waited for a restore, if any: the key has a different value."""

@@ -9,7 +9,7 @@ from typing import Any, Final, Generic, Literal, TypeAlias, TypeVar, get_args
 from paxos.errors import MisuseError
 from paxos.objects._machine.queue_admin import HeldItem, WaitingItem, checksum_of
 from paxos.objects.base import paced
-from paxos.objects.client import Calling
+from paxos.objects.client import ObjectClient
 from paxos.objects.machine import Objects
 from paxos.state_machine.application import Call
 from paxos.state_machine.errors import shown
@@ -52,7 +52,7 @@ class JobInfo(Generic[V_co]):
 
 
 async def read_jobs(
-    cluster: Calling, name: str, kind: str, state: JobState | None = None
+    cluster: ObjectClient, name: str, kind: str, state: JobState | None = None
 ) -> list[JobInfo[bytes]]:
     """Return the jobs in progress, the ready ones and the delayed ones, with encoded items.
 
@@ -85,7 +85,9 @@ def cancel_call(name: str, kind: str, job_id: object) -> Call[bool]:
     return Objects.cancel.call(name, kind, state == "delayed", int(number), bytes.fromhex(checksum))
 
 
-async def move_items(cluster: Calling, name: str, kind: str, target: str, limit: int | None) -> int:
+async def move_items(
+    cluster: ObjectClient, name: str, kind: str, target: str, limit: int | None
+) -> int:
     """Move up to `limit` of the items that are ready now to another queue. Return how many."""
     wanted = await cluster.read(Objects.size.call(name, kind))
     if limit is not None:
@@ -119,7 +121,7 @@ async def _read_pages(
     return found
 
 
-async def _read_in_progress(cluster: Calling, name: str, kind: str) -> list[JobInfo[bytes]]:
+async def _read_in_progress(cluster: ObjectClient, name: str, kind: str) -> list[JobInfo[bytes]]:
     claims = await read_claims(cluster.read, name, kind)
     jobs: list[JobInfo[bytes]] = []
     for start in range(0, len(claims), CONCURRENT_READS):

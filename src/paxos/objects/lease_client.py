@@ -1,10 +1,10 @@
 """The client side of a lease: which calls to send, and which locks are still held.
 
-`Holder` does no I/O and reads no clock. It returns the calls to send, and is given their outcomes.
-All its locks depend on one lease, which it renews while it needs any. By the client's clock, the
-lease expires one lease duration after the last successful renewal was sent. In the log, it expires
-later, because the log counts from when that renewal was applied. So no other client gets a lock
-while this one still considers it held.
+`LeaseClient` does no I/O and reads no clock. It returns the calls to send, and is given their
+outcomes. All its locks depend on one lease, which it renews while it needs any. By the client's
+clock, the lease expires one lease duration after the last successful renewal was sent. In the log,
+it expires later, because the log counts from when that renewal was applied. So no other client gets
+a lock while this one still considers it held.
 
 Items taken from a queue are held in the same way. Ephemeral keys also end with the lease: see
 `ephemeral_keys`.
@@ -29,7 +29,7 @@ from paxos.objects.ephemeral_keys import Ephemeral as Ephemeral  # noqa: PLC0414
 from paxos.objects.ephemeral_keys import EphemeralKeys
 from paxos.objects.machine import Objects
 from paxos.objects.orders import RETRY_DELAY as RETRY_DELAY  # noqa: PLC0414 - as in 0.4.0
-from paxos.objects.orders import Order as Order  # noqa: PLC0414 - as in 0.4.0
+from paxos.objects.orders import PendingCall as PendingCall  # noqa: PLC0414 - as in 0.4.0
 from paxos.objects.orders import Refusal
 from paxos.objects.records import PLAIN, Retry, Terms
 from paxos.state_machine.application import Call
@@ -144,7 +144,7 @@ class Release:
     """When to send it. NEVER while it is in flight."""
 
 
-class Holder:
+class LeaseClient:
     """The lease of one client. Not thread-safe. Times are monotonic seconds."""
 
     keys_class: ClassVar[type[EphemeralKeys]] = EphemeralKeys
@@ -234,7 +234,7 @@ class Holder:
         self._release_claim(request)
         request.token = 0
 
-    def orders(self, now: float) -> list[Order]:
+    def orders(self, now: float) -> list[PendingCall]:
         """Return the calls to send now. Call this after each change and each outcome.
 
         Also call it every `RETRY_DELAY`, unless `is_idle`.
@@ -267,7 +267,7 @@ class Holder:
 
     # The lease.
 
-    def _open(self, now: float) -> Order:
+    def _open(self, now: float) -> PendingCall:
         lease = self._rng.getrandbits(62) + 1
         self._is_opening = True
 
@@ -283,9 +283,9 @@ class Holder:
             self._is_opening = False
             self._next_call = received_at + RETRY_DELAY
 
-        return Order(Objects.open_lease.call(lease, self._length_ms), answered, failed)
+        return PendingCall(Objects.open_lease.call(lease, self._length_ms), answered, failed)
 
-    def _identify(self, host: str, pid: int) -> Order:
+    def _identify(self, host: str, pid: int) -> PendingCall:
         """Record the host and PID. This is optional, and fails until all nodes are upgraded."""
         self.is_identifying = True
         self._identify_at = NEVER
@@ -297,9 +297,9 @@ class Holder:
             self.is_identifying = False
             self._identify_at = now + LONGEST_SILENCE
 
-        return Order(Objects.identify.call(self.lease, host, pid), answered, failed)
+        return PendingCall(Objects.identify.call(self.lease, host, pid), answered, failed)
 
-    def _renew(self, now: float) -> Order:
+    def _renew(self, now: float) -> PendingCall:
         lease = self.lease
         self._is_renewing = True
         known = self._claims_to_renew()
@@ -329,7 +329,7 @@ class Holder:
                 self._next_call = received_at + RETRY_DELAY
 
         call = Objects.renew.call(lease, drop_below, [*known])
-        return Order(call, answered, failed)
+        return PendingCall(call, answered, failed)
 
     def _claims_to_renew(self) -> dict[int, int]:
         """Return the token of each claim of the lease, or 0 if it is not held."""
@@ -369,7 +369,7 @@ class Holder:
 
     # Locks.
 
-    def _claim(self, request: LockRequest, sent_at: float) -> Order:
+    def _claim(self, request: LockRequest, sent_at: float) -> PendingCall:
         lease = self.lease
         request.lease = lease
         request.claimed_under = lease
@@ -397,9 +397,9 @@ class Holder:
                     request.may_be_released = True
                 self._add_release(self._release_of(request, lease, was_held=False))
 
-        return Order(request.claim(lease, request.number), answered, failed, request)
+        return PendingCall(request.claim(lease, request.number), answered, failed, request)
 
-    def _poll(self) -> Order:
+    def _poll(self) -> PendingCall:
         """Return a long poll for the tokens of all claims of the lease.
 
         This is the only query. Report its result when it changes, or when the poll expires.
@@ -425,7 +425,7 @@ class Holder:
                 self._polled_under = 0
                 self._poll_at = now + RETRY_DELAY
 
-        return Order(Objects.tokens.call(lease), answered, failed)
+        return PendingCall(Objects.tokens.call(lease), answered, failed)
 
     def _note_token(self, request: LockRequest, token: int, now: float) -> None:
         """Record that a claim is queued or granted. A request keeps its first token."""
@@ -463,7 +463,7 @@ class Holder:
     def _retry_release(self, release: Release, now: float) -> None:
         release.send_at = now + RETRY_DELAY
 
-    def _release(self, release: Release) -> Order:
+    def _release(self, release: Release) -> PendingCall:
         """Return the call that ends a claim.
 
         It has no deadline, so the client resends it under the same sequence number, and gets its
@@ -492,4 +492,9 @@ class Holder:
             else:
                 self._retry_release(release, now)
 
-        return Order(release.call, answered, failed, release, refused, NEVER)
+        return PendingCall(release.call, answered, failed, release, refused, NEVER)
+
+
+# Earlier releases used these names.
+Holder = LeaseClient
+Order = PendingCall

@@ -1,4 +1,4 @@
-"""The asyncio driver of a `Holder`: it sends the calls of a lease, and writes ephemeral keys."""
+"""The asyncio driver of a `LeaseClient`: it sends its calls, and writes ephemeral keys."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ from paxos.errors import FaultError, MisuseError, PaxosError
 from paxos.objects._machine.store import LARGEST
 from paxos.objects.combined import MARK
 from paxos.objects.ephemeral_keys import KeyWrite, Overwrite, Place
-from paxos.objects.lease_client import Holder, priority_of
+from paxos.objects.lease_client import LeaseClient, priority_of
 from paxos.objects.machine import Objects
-from paxos.objects.orders import RETRY_DELAY, Order, Refusal
+from paxos.objects.orders import RETRY_DELAY, PendingCall, Refusal
 from paxos.runtime.client import RefusedError, UnreachableError
 from paxos.runtime.log_client import OverloadedError, UnknownOutcomeError
 from paxos.state_machine._typed.versions import version_of
@@ -22,7 +22,7 @@ from paxos.state_machine.application import Call, UnknownCommandError
 from paxos.state_machine.sessions import RequestError
 
 if TYPE_CHECKING:
-    from paxos.objects.client import Calling
+    from paxos.objects.client import ObjectClient
 
 IDENTIFY_TIMEOUT: Final = 0.5
 """Seconds to wait for the log to record the host and process ID before a block starts."""
@@ -37,12 +37,12 @@ log = logging.getLogger("paxos.objects")
 
 
 class LeaseDriver:
-    """Sends the calls that a `Holder` asks for, and reports their outcomes to it."""
+    """Sends the calls that a `LeaseClient` asks for, and reports their outcomes to it."""
 
     def __init__(
         self,
-        cluster: Calling,
-        holder: Holder,
+        cluster: ObjectClient,
+        holder: LeaseClient,
         on_step: Callable[[float], None],
         on_error: Callable[[PaxosError, object], bool],
     ) -> None:
@@ -52,8 +52,8 @@ class LeaseDriver:
             cluster: The client that sends the calls.
             holder: The state of the lease.
             on_step: Called with the time, whenever that state may have changed.
-            on_error: Called with each permanent error and its `Order.about`. Returns whether a
-                caller gets the error.
+            on_error: Called with each permanent error and its `PendingCall.about`. Returns whether
+                a caller gets the error.
         """
         self.is_closed = False
         self.calls: set[asyncio.Task[None]] = set()
@@ -211,7 +211,7 @@ class LeaseDriver:
 
     # Calls.
 
-    def _send(self, order: Order) -> None:
+    def _send(self, order: PendingCall) -> None:
         task = asyncio.create_task(self._perform(order))
         if order.call.kind == "query":
             if self._poller is not None:
@@ -221,7 +221,7 @@ class LeaseDriver:
             self.calls.add(task)
             task.add_done_callback(self.calls.discard)
 
-    async def _perform(self, order: Order) -> None:
+    async def _perform(self, order: PendingCall) -> None:
         now = asyncio.get_running_loop().time
         try:
             result = await self._call(order)
@@ -238,7 +238,7 @@ class LeaseDriver:
                 self._end_write(order.about, None)
         self.step_soon()
 
-    async def _call(self, order: Order) -> Any:
+    async def _call(self, order: PendingCall) -> Any:
         call = order.call
         cluster = self._cluster
         if call.kind == "query":
@@ -273,7 +273,7 @@ class LeaseDriver:
             self._polled = changed
         return None if self._polled is None else call.decode(self._polled)
 
-    def _report(self, order: Order, error: PaxosError) -> None:
+    def _report(self, order: PendingCall, error: PaxosError) -> None:
         """Pass the error of a call to the callers that it concerns, or else log it.
 
         Waiters for locks and items keep waiting through a fault.

@@ -20,7 +20,7 @@ from paxos.heartbeat import NEVER
 from paxos.objects._machine.store import LARGEST
 from paxos.objects.contexts import ReusableContext, timed
 from paxos.objects.ephemeral_keys import KeyWrite
-from paxos.objects.lease_client import RETRY_DELAY, Holder, LockRequest, claim_of
+from paxos.objects.lease_client import RETRY_DELAY, LeaseClient, LockRequest, claim_of
 from paxos.objects.lease_driver import RELEASE_TIMEOUT, LeaseDriver
 from paxos.objects.lock_handle import HeldLock, LockLostError, UnavailableError
 from paxos.objects.machine import Objects
@@ -30,7 +30,7 @@ from paxos.objects.signals import observe_shutdown
 from paxos.runtime.log_client import OverloadedError, answers
 
 if TYPE_CHECKING:
-    from paxos.objects.client import Calling
+    from paxos.objects.client import ObjectClient
 
 R = TypeVar("R")
 
@@ -83,11 +83,11 @@ class _Block:
 class Locks:
     """The locks, taken items and ephemeral keys of one client."""
 
-    def __init__(self, cluster: Calling, duration: float = LEASE_DURATION) -> None:
+    def __init__(self, cluster: ObjectClient, duration: float = LEASE_DURATION) -> None:
         """Start without locks. The lease lasts `duration` seconds."""
         self._cluster = cluster
         process = socket.gethostname(), os.getpid()
-        self._holder = Holder(duration, cluster.client.rng, GRACE, process)
+        self._holder = LeaseClient(duration, cluster.client.rng, GRACE, process)
         self.lease = LeaseDriver(cluster, self._holder, self._update, self._fail_waiters)
         self._slots = {what: asyncio.Semaphore(MAX_LOCKS) for what in (LOCK, ITEM)}
         self._waiting: dict[LockRequest, asyncio.Future[None]] = {}
@@ -415,7 +415,7 @@ async def _call_back(on_lost: Callable[[], object]) -> None:
 
 
 class _NamedLock:
-    def __init__(self, cluster: Calling, name: str) -> None:
+    def __init__(self, cluster: ObjectClient, name: str) -> None:
         """Refer to the lock or election with this name."""
         self.name = check_text("a name", name)
         self._cluster = cluster

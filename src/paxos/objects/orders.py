@@ -27,7 +27,7 @@ class Refusal(enum.Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class Order:
+class PendingCall:
     """A call to send. Report its outcome once, with `answered`, `failed` or `refuse`."""
 
     call: Call[Any]

@@ -14,9 +14,9 @@ from paxos.errors import FaultError, MisuseError
 from paxos.heartbeat import NEVER
 from paxos.objects._machine.store import LARGEST
 from paxos.objects.attempts import unknown_fields_of
-from paxos.objects.base import Shared, paced
+from paxos.objects.base import SharedObject, paced
 from paxos.objects.cached import cached_property
-from paxos.objects.client import Calling
+from paxos.objects.client import ObjectClient
 from paxos.objects.contexts import ReusableContext
 from paxos.objects.decoding import DecodeError, OnError, decode_item, report
 from paxos.objects.job_list import JobInfo, JobState, cancel_call, move_items, read_jobs
@@ -47,7 +47,7 @@ class _SkipError(Exception):
 
 
 @compatible
-class Queue(Shared, Generic[V]):
+class Queue(SharedObject, Generic[V]):
     """A replicated first-in, first-out queue. Get one with `cluster.queue[str]("jobs")`.
 
     Items can have any type that msgspec supports.
@@ -57,7 +57,7 @@ class Queue(Shared, Generic[V]):
 
     def __init__(
         self,
-        cluster: Calling,
+        cluster: ObjectClient,
         name: str,
         *,
         max_attempts: int | None = None,

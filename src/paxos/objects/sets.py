@@ -8,7 +8,7 @@ from typing import ClassVar, Generic, TypeVar
 
 from paxos._compat import compatible
 from paxos.objects._machine.expiry import THERE
-from paxos.objects.base import Shared, paced
+from paxos.objects.base import SharedObject, paced
 from paxos.objects.cached import cached_property
 from paxos.objects.changed import Changed
 from paxos.objects.decoding import DecodeError, OnError, decode_key, readable, report
@@ -21,7 +21,7 @@ V = TypeVar("V")
 
 
 @compatible
-class Set(Shared, Generic[V]):
+class Set(SharedObject, Generic[V]):
     """A replicated set. Get one with `cluster.set[str]("seen")`.
 
     Items can have any hashable type that msgspec supports. Iterating yields the items of a `copy`.

@@ -21,7 +21,7 @@ from paxos.heartbeat import NEVER
 from paxos.objects._machine.leases import BOUNDED, LONGEST_TICK
 from paxos.objects._machine.local_clock import LocalClock
 from paxos.objects._machine.timers import LEASE, PRECISE, RESOLUTION, Wait, waited_for
-from paxos.objects.combined import MARK, Combined
+from paxos.objects.combined import MARK, MachineWithObjects
 from paxos.objects.machine import Objects
 from paxos.state_machine._typed.schemas import version_of
 from paxos.state_machine.application import Call
@@ -200,7 +200,7 @@ async def ticking(server: LogServer) -> AsyncGenerator[Ticker]:
         MisuseError: The node has no objects.
     """
     machine = server.replica.machine
-    if not isinstance(machine, Combined):
+    if not isinstance(machine, MachineWithObjects):
         raise MisuseError("this node has no objects: pass `with_objects(...)` to `serve_log`")
     ticker = Ticker()
     clock = _Clock(server, ticker)
@@ -287,7 +287,7 @@ class _Clock(LocalClock):
         return not self._server.world.is_closed and self._server.leads  # a failed node raises
 
     @property
-    def _machine(self) -> Combined:
+    def _machine(self) -> MachineWithObjects:
         machine = self._server.replica.machine  # loading a snapshot replaces it
-        assert isinstance(machine, Combined)  # noqa: S101 - checked at the start
+        assert isinstance(machine, MachineWithObjects)  # noqa: S101 - checked at the start
         return machine

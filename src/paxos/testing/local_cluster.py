@@ -31,7 +31,7 @@ from paxos.heartbeat import Timing
 from paxos.log.entries import Configurations
 from paxos.objects import ObjectCluster, connect
 from paxos.objects.cluster import running_node
-from paxos.objects.combined import Nothing
+from paxos.objects.combined import EmptyMachine
 from paxos.objects.contexts import block
 from paxos.objects.locks import LEASE_DURATION
 from paxos.objects.machine import Objects
@@ -74,7 +74,7 @@ class AsyncLocalCluster(ObjectCluster):
 
     def __init__(
         self,
-        machine: type[TypedStateMachine] = Nothing,
+        machine: type[TypedStateMachine] = EmptyMachine,
         *,
         nodes: Iterable[str] = "ABC",
         seed: int | None = None,
@@ -348,7 +348,7 @@ class LocalCluster(blocking.ObjectCluster):
 
     def __init__(
         self,
-        machine: type[TypedStateMachine] = Nothing,
+        machine: type[TypedStateMachine] = EmptyMachine,
         *,
         nodes: Iterable[str] = "ABC",
         seed: int | None = None,

@@ -4,7 +4,7 @@ The Markdown file of the same name has the rules.
 """
 
 from paxos.objects.ephemeral_keys import Ephemeral, EphemeralKeys, KeyWrite
-from paxos.objects.lease_client import Holder, Release
+from paxos.objects.lease_client import LeaseClient, Release
 from paxos.objects.machine import Objects
 
 
@@ -13,13 +13,13 @@ class _KeysThatGiveUpEarly(EphemeralKeys):
         return super().withdraw(write) or write.is_in_flight
 
 
-class DeniesWritesInFlight(Holder):
+class DeniesWritesInFlight(LeaseClient):
     """Tells a caller that its write was not applied, although the write is in flight."""
 
     keys_class = _KeysThatGiveUpEarly
 
 
-class ReleasesOnce(Holder):
+class ReleasesOnce(LeaseClient):
     """Does not repeat a release that has failed."""
 
     def _retry_release(self, release: Release, now: float) -> None:
@@ -31,7 +31,7 @@ class _KeysWithoutTurns(EphemeralKeys):
         return not ephemeral.is_restoring
 
 
-class RestoresDuringAWrite(Holder):
+class RestoresDuringAWrite(LeaseClient):
     """Restores a key while another write of that key is in flight."""
 
     keys_class = _KeysWithoutTurns

@@ -12,14 +12,14 @@ from paxos.objects._machine.store import ObjectStore
 from paxos.objects._machine.timers import TimerStore
 from paxos.objects._machine.transactions import Reads, TransactionStore
 from paxos.objects.ephemeral_keys import Ephemeral, EphemeralKeys
-from paxos.objects.lease_client import Holder, Order
+from paxos.objects.lease_client import LeaseClient, PendingCall
 from paxos.objects.machine import Objects
 from paxos.objects.records import QueuedClaim, RawChange, Stored, Taken
 from paxos.objects.ticking import Ticker
 from paxos.state_machine.application import Call, command, query
 
 
-class HoldsUntilNotified(Holder):
+class HoldsUntilNotified(LeaseClient):
     """Assumes that it holds its locks until the log reports them lost."""
 
     def _extend(self, sent_at: float) -> None:
@@ -27,10 +27,10 @@ class HoldsUntilNotified(Holder):
         self.good_until = NEVER
 
 
-class StartsLeaseAtReply(Holder):
+class StartsLeaseAtReply(LeaseClient):
     """Measures a lease from the reply to its renewal, not from the request."""
 
-    def _renew(self, now: float) -> Order:
+    def _renew(self, now: float) -> PendingCall:
         order = super()._renew(now)
 
         def answered(answer: Any, received_at: float) -> None:
@@ -39,7 +39,7 @@ class StartsLeaseAtReply(Holder):
             if self.good_until != before:
                 self._extend(received_at)
 
-        return Order(order.call, answered, order.failed)
+        return PendingCall(order.call, answered, order.failed)
 
 
 class IgnoresEarlierTicks(Ticker):
@@ -144,7 +144,7 @@ class _KeysWithoutRestores(EphemeralKeys):
         return False
 
 
-class SetsKeysOnce(Holder):
+class SetsKeysOnce(LeaseClient):
     """Does not restore its ephemeral keys after its lease expires."""
 
     keys_class = _KeysWithoutRestores

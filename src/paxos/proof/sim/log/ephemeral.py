@@ -5,7 +5,7 @@ from typing import NamedTuple
 from msgspec import msgpack
 
 from paxos.objects.ephemeral_keys import KeyWrite
-from paxos.objects.lease_client import Holder
+from paxos.objects.lease_client import LeaseClient
 from paxos.objects.machine import Objects
 from paxos.proof.sim.log.activity import Activity, AppliedCall, entries_of
 from paxos.proof.sim.log.clients import DICT, operation_of
@@ -22,7 +22,7 @@ NOT_APPLIED = "not-applied-is-final"
 class Writer(NamedTuple):
     """The origin of one value. Each value is written only once."""
 
-    holder: Holder
+    holder: LeaseClient
     number: int
     """Later writes have higher numbers."""
 
@@ -49,7 +49,7 @@ class EphemeralKeys(Activity):
         self._update_rate = self.rng.choice((0.02, 0.5))
         self._displacement_rate = self.rng.choice((0.02, 0.3))
         self._writers: dict[bytes, Writer] = {}
-        self._pending: dict[Holder, tuple[KeyWrite, float] | None] = {}
+        self._pending: dict[LeaseClient, tuple[KeyWrite, float] | None] = {}
         """The write that each process waits for, and when it stops waiting."""
 
         self._written: dict[bytes, Stored] = {}
@@ -88,7 +88,7 @@ class EphemeralKeys(Activity):
         self._pending[program.holder] = write, self.time.now + self.rng.choice((0.1, 0.3, 3.0, 3.0))
         program.holder.keys.write(write)
 
-    def _wait(self, holder: Holder, write: KeyWrite, deadline: float) -> None:
+    def _wait(self, holder: LeaseClient, write: KeyWrite, deadline: float) -> None:
         """Note what the caller of a write is told, as the asyncio driver would tell it."""
         is_withdrawn = self.time.now >= deadline and holder.keys.withdraw(write)
         if not (is_withdrawn or write.has_ended):

@@ -1,8 +1,8 @@
 """Simulated client processes that compete for locks and queue items, each with its own clock.
 
-Each process uses a real `Holder`. Like an `async with` block in `paxos.objects`, it works while it
-holds a lock, until it is done or its clock says that the lease has expired. Processes pause and die
-without warning.
+Each process uses a real `LeaseClient`. Like an `async with` block in `paxos.objects`, it works
+while it holds a lock, until it is done or its clock says that the lease has expired. Processes
+pause and die without warning.
 """
 
 from collections.abc import Sequence
@@ -16,7 +16,7 @@ from paxos.engine.long_poll import CHANGED, when_changed
 from paxos.engine.rpc import Answered, Ask
 from paxos.heartbeat import NEVER
 from paxos.objects.combined import MARK
-from paxos.objects.lease_client import RETRY_DELAY, Holder, LockRequest, Order
+from paxos.objects.lease_client import RETRY_DELAY, LeaseClient, LockRequest, PendingCall
 from paxos.objects.machine import Objects
 from paxos.objects.orders import Refusal
 from paxos.objects.records import PLAIN, Retry, Terms
@@ -101,7 +101,7 @@ class Program:
 
     def _start(self) -> None:
         """Start a process that holds no locks. Each process has its own `holder`."""
-        self.holder = self._plan.cluster.breakage.part(Holder)(self._sharing.length, self._rng)
+        self.holder = self._plan.cluster.breakage.part(LeaseClient)(self._sharing.length, self._rng)
         self.line = ClientTransport(self._calls, self._rng, self._profile, self._members)
         self._blocks: list[LockedBlock] = []
         self._tokens = b""
@@ -161,7 +161,7 @@ class Program:
         for order in orders:
             self.send(order, self._tokens if order.call.name == Objects.tokens.name else None)
 
-    def send(self, order: Order, unless: bytes | None = None) -> None:
+    def send(self, order: PendingCall, unless: bytes | None = None) -> None:
         """Send a call. If `unless` is given, long-poll until the result differs from it."""
         holder, operation = self.holder, operation_of(order.call)
         if unless is not None:
@@ -222,7 +222,11 @@ class Program:
         The process switches to a long lease, because its network may stay unreliable.
         """
         if not self._is_draining:
-            self.holder, self._blocks, self._is_draining = Holder(DRAIN_LEASE, self._rng), [], True
+            self.holder, self._blocks, self._is_draining = (
+                LeaseClient(DRAIN_LEASE, self._rng),
+                [],
+                True,
+            )
         for _ in range(len(self._blocks), items):
             self.want("", NEVER)
 
@@ -245,12 +249,16 @@ class Program:
 
         claim, block.is_asking = (self.holder.lease, wanted.number), True
         call = Objects.attempt.call(*claim, RETRY) if is_attempt else Objects.item.call(*claim)
-        self.send(Order(call, answered, block.stop_asking))
+        self.send(PendingCall(call, answered, block.stop_asking))
 
     # Replies.
 
     def _on_reply(
-        self, holder: Holder, order: Order, unless: bytes | None, operation: PendingOperation
+        self,
+        holder: LeaseClient,
+        order: PendingCall,
+        unless: bytes | None,
+        operation: PendingOperation,
     ) -> None:
         if holder is not self.holder:
             return  # that process has died

@@ -5,8 +5,8 @@ from typing import Any
 
 from msgspec import msgpack
 
-from paxos.objects.draft import Draft
-from paxos.objects.lease_client import Holder, Order
+from paxos.objects.draft import TransactionBuffer
+from paxos.objects.lease_client import LeaseClient, PendingCall
 from paxos.objects.machine import Objects
 from paxos.proof.sim.log.activity import Activity, AppliedCall, entries_of
 from paxos.proof.sim.log.programs import Program
@@ -23,7 +23,7 @@ class Transfers(Activity):
     claim = "transfers-keep-their-sum"
 
     def set_up(self) -> None:
-        self._busy = set[Holder]()
+        self._busy = set[LeaseClient]()
         """The processes that are in a transaction."""
 
     def act(self, program: Program) -> None:
@@ -32,7 +32,9 @@ class Transfers(Activity):
 
         def resume(answer: object = None, _: float = 0.0) -> None:
             try:
-                order = Order(steps.send(answer), resume, lambda _: self._busy.discard(holder))
+                order = PendingCall(
+                    steps.send(answer), resume, lambda _: self._busy.discard(holder)
+                )
             except StopIteration:
                 self._busy.discard(holder)
             else:
@@ -44,7 +46,7 @@ class Transfers(Activity):
 
     def _transact(self, *, is_audit: bool) -> Generator[Call[Any], Any, None]:
         """Yield the calls of one transaction, and receive their results."""
-        draft, balances = Draft(), dict[bytes, int]()
+        draft, balances = TransactionBuffer(), dict[bytes, int]()
         for account in self.rng.sample(ACCOUNTS, 3 if is_audit else 2):
             get = Objects.get.call(*BANK, account)
             draft.load(*BANK, account, (yield get))

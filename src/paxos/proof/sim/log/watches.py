@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 from msgspec import msgpack
 
-from paxos.objects.lease_client import Holder, Order
+from paxos.objects.lease_client import LeaseClient, PendingCall
 from paxos.objects.machine import Objects
 from paxos.objects.reader import RETRY_DELAY, Entries, ObjectReader, Step
 from paxos.objects.records import RawChange, Watched
@@ -25,7 +25,7 @@ class Watches(Activity):
     claim = "watches-follow"
 
     def set_up(self) -> None:
-        self._copies: dict[Holder, Entries] = {}
+        self._copies: dict[LeaseClient, Entries] = {}
         """Each process's copy of the dict, built from the updates so far."""
 
         self._states: dict[int, Entries] = {}
@@ -52,7 +52,7 @@ class Watches(Activity):
         resume()
 
     def _perform(
-        self, program: Program, holder: Holder, step: Step, resume: Callable[[object], None]
+        self, program: Program, holder: LeaseClient, step: Step, resume: Callable[[object], None]
     ) -> None:
         """Perform one step of a watch, retrying on failure, unless its process has died."""
 
@@ -70,9 +70,9 @@ class Watches(Activity):
                 self._check_changes(step.number, changes[0])
                 resume(changes[0])
 
-            program.send(Order(Objects.news.call([step]), answered, retry), unless=NO_CHANGES)
+            program.send(PendingCall(Objects.news.call([step]), answered, retry), unless=NO_CHANGES)
         elif isinstance(step, Call):
-            program.send(Order(step, lambda answer, _: resume(answer), retry))
+            program.send(PendingCall(step, lambda answer, _: resume(answer), retry))
         elif isinstance(step, float):
             self.time.put_in(step, resume, None)
 
