@@ -19,8 +19,8 @@ SPEAKING = (
     "runtime/_data_dir/recover runtime/_driver/alarms runtime/_driver/disk_thread "
     "runtime/_driver/loop runtime/_http/health runtime/_net/inbound runtime/_net/listen "
     "runtime/_net/access_control runtime/_net/connection "
-    "runtime/_net/outbound runtime/log_server runtime/server runtime/tls engine/bootstrap "
-    "engine/catch_up engine/identity engine/requests engine/rollback_detection "
+    "runtime/_net/outbound runtime/log_server runtime/decision/server runtime/tls "
+    "engine/bootstrap engine/catch_up engine/identity engine/requests engine/rollback_detection "
     "state_machine/_typed/lint"
 )
 """The modules whose errors end in a node's log, or end the node. Others may warn, too."""

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import socket
+import subprocess
+import sys
 from collections.abc import AsyncGenerator
 from contextlib import aclosing, asynccontextmanager, suppress
 from dataclasses import replace
@@ -139,3 +141,10 @@ async def test_a_time_limit_holds_with_a_node_that_does_not_read() -> None:
 async def decide_within(seconds: float, cluster: Cluster, value: bytes) -> None:
     async with asyncio.timeout(seconds):
         await client.decide(cluster, "A", value)
+
+
+@pytest.mark.long
+def test_the_client_of_a_log_does_not_load_the_single_decision() -> None:
+    program = "import sys; from paxos.runtime import LogClient; print(*sys.modules)"
+    loaded = subprocess.check_output([sys.executable, "-c", program], text=True).split()
+    assert "paxos.runtime.decision" not in loaded

@@ -13,8 +13,8 @@ import pytest
 
 from paxos import FaultError
 from paxos.runtime import NodeServer, StoppedError, serve
+from paxos.runtime.decision.server import StoppedStatus
 from paxos.runtime.log_server import StoppedLogStatus
-from paxos.runtime.server import StoppedStatus
 from runtime.event_loop import end_of_disk_threads, in_event_loop, turns, until
 from runtime.log_loopback import Ledger, LogLoopback, put_on_slow_disks
 from runtime.loopback import Loopback

@@ -24,8 +24,8 @@ from paxos.objects.locks import LEASE_DURATION, Locks
 from paxos.objects.machine import Objects
 from paxos.objects.records import Claim, RawChange, Watched
 from paxos.objects.watch import ChangePoller
-from paxos.runtime.client import RefusedError, UnreachableError
 from paxos.runtime.cluster_file import LARGEST_COMMAND_BYTES, Cluster
+from paxos.runtime.errors import RefusedError, UnreachableError
 from paxos.runtime.log_client import DEFAULT_TIMEOUT, LogClient, UnknownOutcomeError
 from paxos.state_machine._typed.schemas import version_of, version_text
 from paxos.state_machine.application import Call, MalformedCommandError, UnknownCommandError

@@ -15,7 +15,7 @@ from paxos.objects.ephemeral_keys import KeyWrite, Overwrite, Place
 from paxos.objects.lease_client import LeaseClient, priority_of
 from paxos.objects.machine import Objects
 from paxos.objects.orders import RETRY_DELAY, PendingCall, Refusal
-from paxos.runtime.client import RefusedError, UnreachableError
+from paxos.runtime.errors import RefusedError, UnreachableError
 from paxos.runtime.log_client import OverloadedError, UnknownOutcomeError
 from paxos.state_machine._typed.versions import version_of
 from paxos.state_machine.application import Call, UnknownCommandError

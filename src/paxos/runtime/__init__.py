@@ -4,6 +4,7 @@ For a replicated log, `serve_log` runs a node and `LogClient` talks to the clust
 decision, `serve` runs a node, and `decide`, `status` and `watch` talk to it.
 """
 
+from importlib import import_module
 from typing import TYPE_CHECKING
 
 from paxos._compat import EXPORTS
@@ -11,19 +12,12 @@ from paxos._lazy import lazy_exports
 from paxos.engine.identity import NodeInfo
 from paxos.engine.rpc import LogStatus
 from paxos.log import Member
-from paxos.runtime import client, protocol
+from paxos.runtime import protocol
 from paxos.runtime._driver.disk_thread import SyncHungError
 from paxos.runtime._net.listen import AddressTakenError
-from paxos.runtime.client import (
-    AccessDeniedError,
-    RefusedError,
-    UnreachableError,
-    decide,
-    status,
-    watch,
-)
 from paxos.runtime.cluster_file import Address, Cluster, read_cluster_file, write_cluster_file
 from paxos.runtime.cluster_url import find_cluster
+from paxos.runtime.errors import AccessDeniedError, RefusedError, UnreachableError
 from paxos.runtime.log_client import (
     ClusterMismatchError,
     LogClient,
@@ -40,22 +34,27 @@ if TYPE_CHECKING:
     from paxos.runtime._backup.format import BackupError, LogBackup, read_backup
     from paxos.runtime._bootstrap.restore import restore
     from paxos.runtime._data_dir.create import create_store, inspect_store
+    from paxos.runtime.decision import client
+    from paxos.runtime.decision.client import decide, status, watch
+    from paxos.runtime.decision.server import NodeServer, StoppedError, serve
     from paxos.runtime.log_server import LogServer, serve_log
-    from paxos.runtime.server import NodeServer, StoppedError, serve
     from paxos.runtime.work_budget import WorkBudget
-else:  # clients do not need these
+else:  # the client of a log does not need these
     _find = lazy_exports(
         __name__,
         "work_budget",
+        "decision.client",
         "_backup.format",
         "_backup.create",
         "_data_dir.create",
         "_bootstrap.restore",
         "log_server",
-        "server",
+        "decision.server",
     )
 
     def __getattr__(name: str) -> object:
+        if name == "client":
+            return import_module(f"{__name__}.decision.client")
         return _find(EXPORTS[__name__].get(name, name))
 
 

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Generic, cast
 
 from paxos.runtime._callbacks import ChangeCallbacks
-from paxos.runtime.client import UnreachableError
+from paxos.runtime.errors import UnreachableError
 from paxos.runtime.log_client import OverloadedError
 from paxos.state_machine.application import StateMachine
 from paxos.state_machine.replica import Replica

@@ -47,8 +47,8 @@ from paxos.runtime._net.dial import (
     limit_reads,
     reason_of,
 )
-from paxos.runtime.client import AccessDeniedError, RefusedError, UnreachableError
 from paxos.runtime.cluster_file import Address, Cluster
+from paxos.runtime.errors import AccessDeniedError, RefusedError, UnreachableError
 from paxos.runtime.tls import TokenContext, client_certificate_hint
 from paxos.runtime.tokens import problem_with_token
 from paxos.state_machine.application import Call

@@ -30,8 +30,8 @@ from paxos.runtime._backup.format import (
     write_stream,
 )
 from paxos.runtime._backup.scratch import scratch_dir
-from paxos.runtime.client import UnreachableError
 from paxos.runtime.cluster_file import Cluster
+from paxos.runtime.errors import UnreachableError
 from paxos.runtime.log_client import DEFAULT_TIMEOUT, LogClient
 from paxos.state_machine.application import StateMachine, UnknownCommandError, name_of
 from paxos.state_machine.replica import Make, Replica, adapted

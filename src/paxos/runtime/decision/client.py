@@ -8,23 +8,14 @@ import ssl
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
 
-from paxos.errors import FaultError, MisuseError
-from paxos.runtime import protocol
+from paxos.runtime import errors, protocol
 from paxos.runtime._net.dial import close, open_streams, reason_of
 from paxos.runtime.cluster_file import Cluster
+from paxos.runtime.errors import RefusedError, UnreachableError
 from paxos.runtime.tls import client_certificate_hint
 
-
-class UnreachableError(FaultError):
-    """No node could be reached. The operation had no effect."""
-
-
-class RefusedError(MisuseError):
-    """The node refused the request. It had no effect."""
-
-
-class AccessDeniedError(RefusedError):
-    """The client's token lacks the role for this request, or was revoked. Nothing was done."""
+AccessDeniedError = errors.AccessDeniedError
+"""An alias that keeps the import path of version 0.4.0 working."""
 
 
 async def decide(

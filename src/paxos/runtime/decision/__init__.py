@@ -1,0 +1,1 @@
+"""A cluster that decides a single value: its server and its client."""

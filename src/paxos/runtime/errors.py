@@ -1,0 +1,15 @@
+"""The errors that all clients share."""
+
+from paxos.errors import FaultError, MisuseError
+
+
+class UnreachableError(FaultError):
+    """No node could be reached. The operation had no effect."""
+
+
+class RefusedError(MisuseError):
+    """The node refused the request. It had no effect."""
+
+
+class AccessDeniedError(RefusedError):
+    """The client's token lacks the role for this request, or was revoked. Nothing was done."""
