@@ -13,10 +13,15 @@ from paxos.errors import MisuseError
 T = TypeVar("T")
 
 KEYWORDS: Final = {
+    "callback": "told",
     "data_dir": "folder",
     "directory": "folder",
     "expected": "instead_of",
     "fencing_token": "token",
+    "max_pending": "most_waiting",
+    "new_incarnation": "draw",
+    "new_secret": "draw_secret",
+    "nonce": "draw",
     "pinned": "stays",
     "rng": "draw",
     "timeout": "within",
@@ -31,6 +36,7 @@ ATTRIBUTES: Final = {
     "fencing_token": "token",
     "force_release": "free",
     "heal": "mend",
+    "initial_configuration": "founding",
     "not_ready_reason": "obstacle",
     "rng": "draw",
     "stats": "measures",
@@ -38,6 +44,17 @@ ATTRIBUTES: Final = {
     "transfer_leadership": "hand_over",
 }
 """The old name of each renamed method or attribute."""
+
+HOOKS: Final = {
+    "install": "take_on",
+    "make_dir": "make_folder",
+    "on_new_cluster": "begin_anew",
+    "open_dir": "open_folder",
+    "snapshot_is_stable": "snapshot_stays",
+    "sync_dir": "sync_folder",
+    "time_limit": "patience",
+}
+"""The old name of each renamed member that users override. Read these with `get_hook`."""
 
 EXPORTS: Final = {
     "paxos.runtime": {"back_up": "create_backup", "back_up_folder": "create_backup_from_dir"},
@@ -68,9 +85,35 @@ def compatible(target: T) -> T:
     for new in ATTRIBUTES.keys() & {*vars(target), *target.__annotations__}:
         member = vars(target).get(new)
         setattr(target, ATTRIBUTES[new], member if isfunction(member) else _alias(new))
+    for new in HOOKS.keys() & vars(target).keys():
+        setattr(target, HOOKS[new], _OldHook(new))
     if fields := vars(target).get("__match_args__"):
         setattr(target, "__match_args__", tuple(ATTRIBUTES.get(name, name) for name in fields))  # noqa: B010 - mypy forbids the assignment
     return target
+
+
+def get_hook(owner: object, name: str) -> Any:
+    """Return a member of an object or class, by whichever of its two names was defined last."""
+    old_name = HOOKS[name]
+    classes = owner.__mro__ if isinstance(owner, type) else type(owner).__mro__
+    for scope in (owner, *classes):
+        members = getattr(scope, "__dict__", {})
+        if old_name in members and not isinstance(members[old_name], _OldHook):
+            return getattr(owner, old_name)
+        if name in members:
+            return getattr(owner, name)
+    # A proxy defines neither name, and may know only one of them.
+    return getattr(owner, old_name if hasattr(owner, old_name) else name)
+
+
+class _OldHook:
+    """Forwards the old name of a hook to the new one. A subclass or instance may replace it."""
+
+    def __init__(self, name: str) -> None:
+        self._name = name
+
+    def __get__(self, instance: object, owner: type) -> Any:
+        return getattr(owner if instance is None else instance, self._name)
 
 
 def old_exports(package: dict[str, Any]) -> None:

@@ -89,7 +89,7 @@ def test_init_does_not_replace_what_a_founder_has_joined(
     cluster = read_cluster_file(file)
     prepare(cluster, "A", folder / "a")
     with durable.open(folder / "a" / "founding") as store:
-        card = BootstrapRecord("A", "disk", plan=BootstrapPlan(0, cluster.founding))
+        card = BootstrapRecord("A", "disk", plan=BootstrapPlan(0, cluster.initial_configuration))
         store.save(msgspec.msgpack.encode(card))
     assert main(["init", "--node", "A", str(folder / "a"), "--cluster", str(file)]) == 1
     assert "is already bootstrapping, and does not need `paxos init`" in capsys.readouterr().err

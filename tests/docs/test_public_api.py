@@ -56,6 +56,7 @@ def test_every_old_name_is_documented():
     assert {
         "Arguments": {(old, new) for new, old in _compat.KEYWORDS.items()},
         "Methods and attributes": {(old, new) for new, old in _compat.ATTRIBUTES.items()},
+        "Members that you override": {(old, new) for new, old in _compat.HOOKS.items()},
         "Functions": {pair for names in _compat.EXPORTS.values() for pair in names.items()},
         "Command-line options": set(_compat.FLAGS.items()),
     } == RENAMED

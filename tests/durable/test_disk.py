@@ -17,14 +17,14 @@ from paxos.errors import MisuseError
 
 def test_a_file_is_written_read_and_renamed(tmp_path: Path) -> None:
     disk = PosixDisk()
-    disk.make_folder(tmp_path / "folder")
-    disk.make_folder(tmp_path / "folder")  # is there, and that is well
-    folder = disk.open_folder(tmp_path / "folder")
+    disk.make_dir(tmp_path / "folder")
+    disk.make_dir(tmp_path / "folder")  # is there, and that is well
+    folder = disk.open_dir(tmp_path / "folder")
     file = disk.create_file(tmp_path / "folder" / "old")
     assert disk.write_at(file, 2, b"data") == 4
     disk.sync(file)
     disk.rename(tmp_path / "folder" / "old", tmp_path / "folder" / "new")
-    disk.sync_folder(folder)
+    disk.sync_dir(folder)
     assert disk.size(file) == 6
     assert disk.read_at(file, 1, 4) == b"\0dat"
     assert disk.read_at(file, 4, 100) == b"ta"
@@ -54,14 +54,14 @@ def test_opening_never_creates(tmp_path: Path) -> None:
     with pytest.raises(FileNotFoundError):
         PosixDisk().open_file(tmp_path / "file", writable=True)
     with pytest.raises(FileNotFoundError):
-        PosixDisk().open_folder(tmp_path / "folder")
+        PosixDisk().open_dir(tmp_path / "folder")
     assert not list(tmp_path.iterdir())
 
 
 def test_a_file_cannot_be_opened_as_a_directory(tmp_path: Path) -> None:
     (tmp_path / "file").write_bytes(b"")
     with pytest.raises(NotADirectoryError):
-        PosixDisk().open_folder(tmp_path / "file")
+        PosixDisk().open_dir(tmp_path / "file")
 
 
 @pytest.mark.parametrize(
@@ -72,7 +72,7 @@ def test_only_shared_locks_go_together(
     tmp_path: Path, *, first: bool, second: bool, is_granted: bool
 ) -> None:
     disk = PosixDisk()
-    one, two = disk.open_folder(tmp_path), disk.open_folder(tmp_path)
+    one, two = disk.open_dir(tmp_path), disk.open_dir(tmp_path)
     assert disk.lock(one, shared=first)
     assert disk.lock(two, shared=second) is is_granted
     disk.close(one)
@@ -82,7 +82,7 @@ def test_only_shared_locks_go_together(
 
 def test_an_exclusive_lock_can_become_a_shared_one(tmp_path: Path) -> None:
     disk = PosixDisk()
-    one, two = disk.open_folder(tmp_path), disk.open_folder(tmp_path)
+    one, two = disk.open_dir(tmp_path), disk.open_dir(tmp_path)
     assert disk.lock(one, shared=False)
     assert disk.lock(one, shared=True)
     assert disk.lock(two, shared=True)
@@ -94,7 +94,7 @@ def test_a_lock_is_released_although_its_file_fails_to_close(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     disk, close = PosixDisk(), os.close
-    one, two = disk.open_folder(tmp_path), disk.open_folder(tmp_path)
+    one, two = disk.open_dir(tmp_path), disk.open_dir(tmp_path)
     assert disk.lock(one, shared=False)
 
     def close_and_fail_once(handle: int) -> None:
@@ -115,7 +115,7 @@ def test_a_sync_is_asked_of_the_system(monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(os, name, lambda handle, name=name: calls.append((name, handle)))
     disk = PosixDisk()
     disk.sync(3)
-    disk.sync_folder(4)
+    disk.sync_dir(4)
     assert calls == [("fdatasync", 3), ("fsync", 4)]
 
 
@@ -134,7 +134,7 @@ def test_macos_empties_the_cache_of_the_drive(monkeypatch: pytest.MonkeyPatch) -
     disk = real_disk("darwin")
     assert isinstance(disk, MacDisk)
     disk.sync(3)
-    disk.sync_folder(4)
+    disk.sync_dir(4)
     assert calls == [(3, 51), (4, 51)]
 
 

@@ -19,7 +19,7 @@ def place(request: pytest.FixtureRequest, tmp_path: Path) -> tuple[Disk, Path]:
     """A disk, and a folder on it."""
     disk: Disk = SimulatedDisk() if request.param == "simulated" else PosixDisk()
     folder = Path("/log") if request.param == "simulated" else tmp_path / "log"
-    disk.make_folder(folder)
+    disk.make_dir(folder)
     return disk, folder
 
 
@@ -61,7 +61,7 @@ def test_a_missing_path_cannot_be_removed_or_listed(place: tuple[Disk, Path]) ->
 
 def test_a_directory_is_not_removed(place: tuple[Disk, Path]) -> None:
     disk, path = place
-    disk.make_folder(path / "folder")
+    disk.make_dir(path / "folder")
     with Directory(disk, path) as folder, pytest.raises((ForeignError, PermissionError)):
         folder.remove("folder")
 
@@ -80,11 +80,11 @@ def test_a_file_closes_once_and_before_its_directory(place: tuple[Disk, Path]) -
 def test_a_removal_that_is_not_synced_may_be_undone() -> None:
     for survivor, names in ((old, ("file",)), (new, ())):
         disk = SimulatedDisk()
-        disk.make_folder(Path("/log"))
-        folder = disk.open_folder(Path("/log"))
+        disk.make_dir(Path("/log"))
+        folder = disk.open_dir(Path("/log"))
         disk.create_file(Path("/log/file"))
-        disk.sync_folder(disk.open_folder(Path("/")))
-        disk.sync_folder(folder)
+        disk.sync_dir(disk.open_dir(Path("/")))
+        disk.sync_dir(folder)
         disk.remove_file(Path("/log/file"))
         disk.power_cut(survivor)
         assert disk.names(Path("/log")) == names

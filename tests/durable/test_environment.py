@@ -161,8 +161,8 @@ def init_log(disk: SimulatedDisk, *, sectors: int) -> None:
 
 def test_init_needs_no_permission_to_list_the_parent() -> None:
     disk = SimulatedDisk()
-    disk.make_folder(Path("/closed"))
-    disk.make_folder(Path("/closed/store"))
+    disk.make_dir(Path("/closed"))
+    disk.make_dir(Path("/closed/store"))
     opened = iter([errno.EACCES])
     disk.fault = lambda method: next(opened, None) if method == "open_folder" else None
     durable.init("/closed/store", OWNER, initial=b"state", disk=disk)

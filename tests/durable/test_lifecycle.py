@@ -215,7 +215,7 @@ def test_inspect_reports_everything_and_changes_nothing(folder: Path) -> None:
 
 def test_inspecting_does_not_get_in_the_way_of_inspecting() -> None:
     disk = SimulatedDisk(store_with(b"saved"))
-    assert disk.lock(disk.open_folder(FOLDER), shared=True)
+    assert disk.lock(disk.open_dir(FOLDER), shared=True)
     assert not durable.inspect(FOLDER, disk=disk).locked
 
 

@@ -141,7 +141,7 @@ def test_a_report_says_what_is_there_and_whether_it_is_in_use(
 ) -> None:
     disk = SimulatedDisk(state)
     if locked and answer is not Answer.LOST:
-        assert disk.lock(disk.open_folder(FOLDER), shared=False)
+        assert disk.lock(disk.open_dir(FOLDER), shared=False)
     report = durable.inspect(FOLDER, disk=disk)
     assert (report.answer, report.locked) == (answer, locked and answer is not Answer.LOST)
     assert report.what.startswith(what)
@@ -150,7 +150,7 @@ def test_a_report_says_what_is_there_and_whether_it_is_in_use(
 def test_a_corrupt_slot_in_use_is_reported_as_in_use() -> None:
     state = store_with(OLD, NEW).damage(STATE, BLOCK_BYTES + SLOT_BYTES, b"rot")
     disk = SimulatedDisk(state)
-    assert disk.lock(disk.open_folder(FOLDER), shared=False)
+    assert disk.lock(disk.open_dir(FOLDER), shared=False)
     report = durable.inspect(FOLDER, disk=disk)
     assert (report.answer, report.locked) == (Answer.CORRUPT, True)
 
@@ -219,7 +219,7 @@ def test_an_invalid_file_is_reported_with_its_path(state: DiskState, words: str)
 
 def test_a_locked_store_is_reported_with_its_directory() -> None:
     disk = SimulatedDisk(store_with(OLD))
-    assert disk.lock(disk.open_folder(FOLDER), shared=False)
+    assert disk.lock(disk.open_dir(FOLDER), shared=False)
     with pytest.raises(durable.LockedError) as caught:
         durable.open(FOLDER, disk=disk)
     assert caught.value.path == FOLDER
@@ -228,7 +228,7 @@ def test_a_locked_store_is_reported_with_its_directory() -> None:
 
 def test_an_init_in_progress_is_reported_as_lost_and_locked() -> None:
     disk = SimulatedDisk()
-    disk.make_folder(FOLDER)
-    assert disk.lock(disk.open_folder(FOLDER), shared=False)
+    disk.make_dir(FOLDER)
+    assert disk.lock(disk.open_dir(FOLDER), shared=False)
     report = durable.inspect(FOLDER, disk=disk)
     assert (report.answer, report.locked) == (Answer.LOST, True)

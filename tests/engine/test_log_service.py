@@ -79,7 +79,7 @@ class Ledger(TypedStateMachine):
 class StillLedger(Ledger):
     """Nothing may be applied to it while its chunks are taken."""
 
-    snapshot_stays: ClassVar[bool] = False
+    snapshot_is_stable: ClassVar[bool] = False
 
 
 class Node:
@@ -105,7 +105,7 @@ class Node:
             self.archive.store,
             value_bytes=1000,
             snapshot_entries=every,
-            draw=0.5,
+            nonce=0.5,
             **options,
         )
         self.jobs, self.replies, self.number, self.notes = [], {}, 0, ""

@@ -148,7 +148,7 @@ def test_a_version_is_activated_only_if_all_connected_nodes_know_it():
 
 
 def test_a_request_beyond_the_pending_limit_is_refused_as_overloaded():
-    node = Node(most_waiting=1)
+    node = Node(max_pending=1)
     ask(node, OPEN)
     ask(node, Ask(0, Ledger.count.call("tea").payload, False), 2)
     ask(node, Submit(0, encode_request(OpenSession(8))), 3)

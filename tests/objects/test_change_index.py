@@ -180,5 +180,5 @@ def test_renumbering_the_changes_wakes_every_long_poll():
     objects = Objects()
     objects.take_touched()
     assert objects.take_touched() == []
-    objects.run_kept(lambda: objects.begin_anew(1000))
+    objects.run_kept(lambda: objects.on_new_cluster(1000))
     assert objects.take_touched() is None

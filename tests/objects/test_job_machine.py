@@ -153,7 +153,7 @@ def test_a_restored_backup_keeps_delays_and_attempts() -> None:
     elapse(objects, 3000)
     restored.active_version = Objects.version
     restored.restore([*objects.snapshot()])
-    restored.begin_anew(1000)
+    restored.on_new_cluster(1000)
     restored.open_lease(1, FOREVER)
     assert restored.stats(*JOBS) == QueueStats(1, 1, 0)
     assert fail(restored, TWICE) == 2

@@ -187,7 +187,7 @@ ENDINGS = {
     "renewal": lambda it: it.renew(1, 2, []),
     "closing": lambda it: it.end_lease(1),
     "expiry": lambda it: elapse(it, 2 * FOREVER),
-    "restore": lambda it: it.run_kept(lambda: it.begin_anew(1 << 40)),
+    "restore": lambda it: it.run_kept(lambda: it.on_new_cluster(1 << 40)),
 }
 
 

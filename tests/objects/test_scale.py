@@ -241,7 +241,7 @@ def test_each_ephemeral_key_is_indexed_under_its_lease(
         assert owned <= keys
         assert all(name in objects.leases[owner].objects for owner, name, _ in keys - owned)
         assert objects.owned.keys() - objects.leases.keys() == objects.ended.keys()
-    objects.run_kept(lambda: objects.begin_anew(1000))
+    objects.run_kept(lambda: objects.on_new_cluster(1000))
     assert not any([objects.owned, objects.ended, *(it.leased for it in objects.objects.values())])
 
 

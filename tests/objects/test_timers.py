@@ -231,7 +231,7 @@ def test_a_restored_backup_keeps_the_remaining_ttls() -> None:
     elapse(objects, 1, 10_000)
     objects.add_for("hits", "counter", 1, 5000)
     restored.restore([*objects.snapshot()])
-    restored.run_kept(lambda: restored.begin_anew(1 << 46))
+    restored.run_kept(lambda: restored.on_new_cluster(1 << 46))
     assert restored.time_left(*SEEN, b"key") == 50_000
     elapse(restored, 1, 5100)
     assert [*restored.objects] == ["seen"]

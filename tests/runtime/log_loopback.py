@@ -56,7 +56,9 @@ class LogLoopback:
 
     def create_stores(self, node_ids: str) -> None:
         for node_id in node_ids:
-            create_store(self.cluster, node_id, self.folder(node_id), draw=f"of {node_id}".strip)
+            create_store(
+                self.cluster, node_id, self.folder(node_id), new_incarnation=f"of {node_id}".strip
+            )
 
     def with_cluster(self, **changes: Any) -> LogLoopback:
         """The same folders under another cluster file."""

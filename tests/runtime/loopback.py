@@ -53,7 +53,9 @@ class Loopback:
     def create_stores(self, node_ids: str) -> None:
         """Make the memory of each of these nodes."""
         for node_id in node_ids:
-            create_store(self.cluster, node_id, self.folder(node_id), draw=lambda: "first")
+            create_store(
+                self.cluster, node_id, self.folder(node_id), new_incarnation=lambda: "first"
+            )
 
     @asynccontextmanager
     async def serve(self, node_ids: str, **options: Any) -> AsyncGenerator[list[NodeServer]]:

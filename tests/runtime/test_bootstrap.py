@@ -196,7 +196,9 @@ async def test_a_disk_that_joined_a_plan_cannot_immediately_become_a_joining_nod
     )
     prepare(three.cluster, "C", three.folder("C"))
     with durable.open(three.folder("C") / "founding") as store:
-        card = BootstrapRecord("C", "disk", plan=BootstrapPlan(0, three.cluster.founding))
+        card = BootstrapRecord(
+            "C", "disk", plan=BootstrapPlan(0, three.cluster.initial_configuration)
+        )
         store.save(msgspec.msgpack.encode(card))
     async with AsyncExitStack() as stack:
         with pytest.raises(MisuseError, match="If C is one, remove joins = true"):

@@ -35,7 +35,7 @@ def starts(cluster: Cluster, disk: SimulatedDisk) -> Iterator[str]:
         if card.plan is None:
             disks = {"A": card.disk, "B": "1", "C": "2"}
             members = tuple(Member(name, disks[name]) for name in disks)
-            configuration = replace(cluster.founding, members=members)
+            configuration = replace(cluster.initial_configuration, members=members)
             card = replace(card, plan=BootstrapPlan(0, configuration))
             store.save(founding._encode(card))
         yield card.disk
@@ -54,7 +54,7 @@ def test_a_published_disk_id_survives_any_crash(
     small = partial(create_log_store, segment_bytes=1 << 13, manifest_bytes=1 << 13)
     monkeypatch.setattr(founding, "create_log_store", small)
     disk, random, heard = SimulatedDisk(), Random(SEED), list[tuple[int, str]]()
-    disk.make_folder(Path("/data"))
+    disk.make_dir(Path("/data"))
     disk.state = disk.state.flush()
     with disk.recorded() as record:
         for name in starts(log_of_three.cluster, disk):

@@ -128,7 +128,7 @@ async def test_a_node_that_the_others_refuse_lives_and_is_not_ready(three: LogLo
     async with three.serving("ABC") as servers:
         await until(lambda: all(map(is_ready, servers.values())))
     shutil.rmtree(three.folder("C"))
-    create_store(three.cluster, "C", three.folder("C"), draw=lambda: "another disk")
+    create_store(three.cluster, "C", three.folder("C"), new_incarnation=lambda: "another disk")
     async with three.serving("AB") as servers, three.serve("C") as refused:
         await until(lambda: all(map(is_ready, servers.values())))
         await until(lambda: refused.node.heartbeats.follows(refused.world.now()).node_id)

@@ -330,7 +330,9 @@ async def test_a_member_is_replaced(log_with_d: LogLoopback) -> None:
         log_with_d.create_stores("D")
         async with log_with_d.serve("D") as newcomer:
             await until(lambda: newcomer.replica.applied_below >= 5)
-            members = [m for m in log_with_d.cluster.founding.members if m.node_id != gone]
+            members = [
+                m for m in log_with_d.cluster.initial_configuration.members if m.node_id != gone
+            ]
             identity = newcomer.identity
             address = str(log_with_d.cluster.addresses["D"])
             joined = type(members[0])("D", identity.incarnation, address)

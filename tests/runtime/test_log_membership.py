@@ -250,7 +250,9 @@ async def test_an_initial_member_without_its_disk_is_refused_by_nodes_that_never
     async with log_of_three.serving("BC"), log_of_three.client() as client:
         await client.call(TEA)
     rmtree(log_of_three.folder("B"))
-    create_store(log_of_three.cluster, "B", log_of_three.folder("B"), draw=lambda: "another")
+    create_store(
+        log_of_three.cluster, "B", log_of_three.folder("B"), new_incarnation=lambda: "another"
+    )
     async with log_of_three.serve("A"), log_of_three.serve("B"):
         await until(lambda: "B has lost its disk" in caplog.text)
         async with log_of_three.serve("C"), log_of_three.client("A") as client:

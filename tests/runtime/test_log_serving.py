@@ -218,7 +218,7 @@ async def test_too_much_at_once_is_pushed_back(
     log_of_one: LogLoopback, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     disks = put_on_slow_disks(monkeypatch)
-    monkeypatch.setitem(log_service.Service.__init__.__kwdefaults__, "most_waiting", 2)
+    monkeypatch.setitem(log_service.Service.__init__.__kwdefaults__, "max_pending", 2)
     async with log_of_one.serving("A"), log_of_one.client() as client:
         await client.call(Ledger.add.call("tea"))
         with disks["A"].hanging():

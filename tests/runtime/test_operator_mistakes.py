@@ -86,7 +86,7 @@ class GrowingCluster(AsyncLocalCluster):
             create_log_store(
                 f"/{name}",
                 Owner("local", name, f"disk of {name}"),
-                Configurations.fixed(settings.founding),
+                Configurations.fixed(settings.initial_configuration),
                 window=settings.log_limits.window,
                 secret=bytes(16),
                 segment_bytes=1 << 19,

@@ -77,7 +77,7 @@ def stores(root, one, other) -> None:
     assert durable.inspect(one(root / "one")).state == b"state"
     durable.open(other(root / "one")).close()
     with log_loopback(root, "A") as shop:
-        members = Configurations.fixed(shop.cluster.founding)
+        members = Configurations.fixed(shop.cluster.initial_configuration)
     store.create_log_store(one(root / "log"), OWNER, members, window=8, secret=bytes(SECRET_BYTES))
     store.open_log_store(other(root / "log")).close()
 

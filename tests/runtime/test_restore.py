@@ -56,7 +56,7 @@ class Plain(StateMachine):
     def restore(self, chunks: Iterable[bytes]) -> None:
         self.began_at, *self.commands = chunks
 
-    def begin_anew(self, position: int) -> None:
+    def on_new_cluster(self, position: int) -> None:
         self.began_at = str(position).encode()
 
 

@@ -128,7 +128,7 @@ async def test_a_node_that_its_leader_refuses_says_that_it_follows_nobody(
     made = log_of_three
     await add(made, "ABC", "tea")
     shutil.rmtree(made.folder("C"))
-    create_store(made.cluster, "C", made.folder("C"), draw=lambda: "another disk")
+    create_store(made.cluster, "C", made.folder("C"), new_incarnation=lambda: "another disk")
     async with made.serving("AB") as servers, made.serve("C") as c:
         await until(lambda: c._service._refused)  # the other one may not know the old disk
         for _ in range(100):  # meanwhile, it may hear the leader's heartbeats

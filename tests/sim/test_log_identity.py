@@ -23,8 +23,8 @@ def played(lines: str, **options: Any) -> Player:
 class ForgetsOrigin(Replica[Any]):
     """Drops the cluster ID when it loads a snapshot."""
 
-    def take_on(self, restored: Restored[Any]) -> None:
-        super().take_on(restored)
+    def install(self, restored: Restored[Any]) -> None:
+        super().install(restored)
         self._sessions.origin = None
 
 

@@ -77,14 +77,14 @@ class Both:
             lambda disk, handle: disk.read_at(handle, offset, length),
             lambda disk, handle: disk.lock(handle, shared=flag),
             lambda disk, handle: disk.sync(handle),
-            lambda disk, handle: disk.sync_folder(handle),
+            lambda disk, handle: disk.sync_dir(handle),
         ]
         on_names: list[Callable[[Disk, Path], object]] = [
-            lambda disk, root: disk.make_folder(root / folder),
+            lambda disk, root: disk.make_dir(root / folder),
             lambda disk, root: disk.rename(root / file, root / other),
         ]
         opening: list[Callable[[Disk, Path], int]] = [
-            lambda disk, root: disk.open_folder(root / name),
+            lambda disk, root: disk.open_dir(root / name),
             lambda disk, root: disk.create_file(root / name),
             lambda disk, root: disk.open_file(root / name, writable=flag),
         ]
@@ -137,12 +137,12 @@ def test_the_disk_reports_the_size_of_a_file() -> None:
 def test_a_directory_has_no_size_and_no_content() -> None:
     disk = SimulatedDisk()
     with pytest.raises(IsADirectoryError):
-        disk.size(disk.open_folder(Path("/")))
+        disk.size(disk.open_dir(Path("/")))
 
 
 def test_only_files_are_renamed_and_only_within_their_directory() -> None:
     disk = with_file()
-    disk.make_folder(Path("/folder"))
+    disk.make_dir(Path("/folder"))
     for before, after in ((Path("/folder"), Path("/other")), (FILE, Path("/folder/file"))):
         with pytest.raises(MisuseError, match="expected a file in one directory"):
             disk.rename(before, after)
@@ -151,14 +151,14 @@ def test_only_files_are_renamed_and_only_within_their_directory() -> None:
 def test_a_kill_releases_handles_and_keeps_written_data() -> None:
     disk = with_file()
     file = disk.open_file(FILE, writable=True)
-    folder = disk.open_folder(Path("/"))
+    folder = disk.open_dir(Path("/"))
     assert disk.lock(folder, shared=False)
     disk.write_at(file, 0, NEW)
     disk.kill()
     assert disk.open_handles == 0
     with pytest.raises(OSError, match="Bad file descriptor"):
         disk.sync(file)
-    assert disk.lock(disk.open_folder(Path("/")), shared=False)
+    assert disk.lock(disk.open_dir(Path("/")), shared=False)
     assert disk.state.content(FILE) == NEW
 
 
@@ -202,12 +202,12 @@ def test_a_fault_precedes_the_call_and_a_failed_sync_is_not_retried() -> None:
 
 def test_a_failed_directory_sync_is_not_retried_either() -> None:
     disk = SimulatedDisk()
-    folder = disk.open_folder(Path("/"))
+    folder = disk.open_dir(Path("/"))
     disk.create_file(FILE)
     disk.fault = nth_call_fails(0, errno.EIO)
     with pytest.raises(OSError, match="Input/output error"):
-        disk.sync_folder(folder)
-    disk.sync_folder(folder)
+        disk.sync_dir(folder)
+    disk.sync_dir(folder)
     assert {state.lookup(FILE) for state in disk.state.power_cuts()} == {None, 0}
 
 
@@ -283,7 +283,7 @@ def test_calls_are_recorded_only_inside_the_block() -> None:
     disk = with_file()
     with disk.recorded() as first, pytest.raises(MisuseError, match="being recorded"):
         disk.moments_of(lambda: None)
-    disk.open_folder(Path("/"))
+    disk.open_dir(Path("/"))
     assert not first.calls
     assert disk.moments_of(lambda: None) == [disk.state]
 

@@ -224,7 +224,7 @@ def test_nothing_is_applied_while_a_snapshot_is_being_taken() -> None:
 
 def test_a_generator_cannot_promise_a_snapshot_that_stays() -> None:
     class Late(Journal):
-        snapshot_stays = True
+        snapshot_is_stable = True
 
     with pytest.raises(MisuseError, match="must copy the state before it yields"):
         Replica(Late)

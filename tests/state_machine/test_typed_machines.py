@@ -203,12 +203,12 @@ def test_an_operation_outside_a_machine_makes_no_calls() -> None:
 
 def test_a_machine_that_is_too_large_to_copy_says_so_for_its_subclasses_too() -> None:
     class Large(Inventory):
-        snapshot_stays = False
+        snapshot_is_stable = False
 
     class Larger(Large):
         more: int = 0
 
-    assert (Inventory.snapshot_stays, Large.snapshot_stays, Larger.snapshot_stays) == (
+    assert (Inventory.snapshot_is_stable, Large.snapshot_is_stable, Larger.snapshot_is_stable) == (
         True,
         False,
         False,

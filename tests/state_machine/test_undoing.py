@@ -42,7 +42,7 @@ class Ledger(StateMachine):
 class LastingLedger(Ledger):
     """Its snapshots stay valid while it changes."""
 
-    snapshot_stays = True
+    snapshot_is_stable = True
 
     def snapshot(self) -> Iterator[bytes]:
         return iter([*super().snapshot()])

@@ -63,7 +63,7 @@ class AcknowledgesBeforeTheSync(ReplacingStore):
     """A background sync: the save before is brought to the disk by the next one."""
 
     def replace(self, state: bytes) -> None:
-        self.disk.sync_folder(self.handle)
+        self.disk.sync_dir(self.handle)
         self.write_file(UNFINISHED, self.encoded(state))
         self.disk.rename(self.folder / UNFINISHED, self.folder / NAME)
 
@@ -111,7 +111,7 @@ class RenamesBeforeTheSync(ReplacingStore):
         try:
             self.write_all(file, self.encoded(state))
             self.disk.rename(self.folder / UNFINISHED, self.folder / NAME)
-            self.disk.sync_folder(self.handle)
+            self.disk.sync_dir(self.handle)
             self.disk.sync(file)
         finally:
             self.disk.close(file)
@@ -124,7 +124,7 @@ class RenamesBeforeTheSync(ReplacingStore):
 class InitIsNotAtomic(ReplacingStore):
     def write_first(self, state: bytes) -> None:
         self.write_file(NAME, self.encoded(state))
-        self.disk.sync_folder(self.handle)
+        self.disk.sync_dir(self.handle)
 
 
 @fails(
@@ -325,7 +325,7 @@ class StartsAnewWithoutItsFolder(ReplacingStore):
         try:
             return super().open(disk, folder)
         except StoreFaultError:
-            disk.make_folder(folder)
+            disk.make_dir(folder)
             return super().open(disk, folder)
 
 

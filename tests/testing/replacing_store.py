@@ -43,7 +43,7 @@ class ReplacingStore:
         self.is_closed = False
         self.is_broken = False
         self.opened = ExitStack()
-        self.handle = self.hold(disk.open_folder(folder))
+        self.handle = self.hold(disk.open_dir(folder))
 
     def hold(self, handle: int) -> int:
         """Close it when the store is closed."""
@@ -53,7 +53,7 @@ class ReplacingStore:
     @classmethod
     def create(cls, disk: Disk, folder: Path, initial: bytes) -> None:
         with faults_named():
-            disk.make_folder(folder)
+            disk.make_dir(folder)
             cls.sync_parent(disk, folder)
             store = cls(disk, folder)
             with store.opened:
@@ -94,9 +94,9 @@ class ReplacingStore:
 
     @classmethod
     def sync_parent(cls, disk: Disk, folder: Path) -> None:
-        parent = disk.open_folder(folder.parent)
+        parent = disk.open_dir(folder.parent)
         try:
-            disk.sync_folder(parent)
+            disk.sync_dir(parent)
         finally:
             disk.close(parent)
 
@@ -123,7 +123,7 @@ class ReplacingStore:
         self.sync_names()
 
     def sync_names(self) -> None:
-        self.disk.sync_folder(self.handle)
+        self.disk.sync_dir(self.handle)
 
     def write_file(self, name: str, data: bytes) -> None:
         file = self.disk.create_file(self.folder / name)

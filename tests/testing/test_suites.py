@@ -110,7 +110,7 @@ def test_lost_data_is_described_briefly() -> None:
     file = disk.create_file(Path("/file"))
     disk.write_at(file, 0, bytes(2000))
     disk.sync(file)
-    disk.sync_folder(disk.open_folder(Path("/")))
+    disk.sync_dir(disk.open_dir(Path("/")))
     disk.write_at(file, 0, b"x" * 512)
     disk.write_at(file, 1024, b"x" * 1300)
     before = disk.state

@@ -50,8 +50,8 @@ def test_a_broken_transport_fails_the_test_made_for_it(
     kind: type[PlainTransport], test: str, says: str
 ) -> None:
     # Use a short timeout only where the test is expected to time out.
-    patience = 1.0 if says.endswith(("never received it", "did not finish")) else 30.0
-    suite = type(f"Of{kind.__name__}", (OfPlainTransport,), {"kind": kind, "patience": patience})()
+    timeout = 1.0 if says.endswith(("never received it", "did not finish")) else 30.0
+    suite = type(f"Of{kind.__name__}", (OfPlainTransport,), {"kind": kind, "time_limit": timeout})()
     with warnings.catch_warnings():
         warnings.simplefilter("ignore", ResourceWarning)  # some leave their sockets open
         error = verdict(suite, test)

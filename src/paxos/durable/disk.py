@@ -18,6 +18,7 @@ from pathlib import Path
 from threading import Lock
 from typing import ParamSpec, Protocol, Self, TypeVar
 
+from paxos._compat import compatible, get_hook
 from paxos.durable.errors import (
     BrokenError,
     DeniedError,
@@ -41,15 +42,15 @@ class Disk(Protocol):
     raise `OSError` on failure, and never retry.
     """
 
-    def make_folder(self, path: Path) -> None:
+    def make_dir(self, path: Path) -> None:
         """Create a directory, unless it already exists. Its parent must exist."""
         ...
 
-    def open_folder(self, path: Path) -> int:
-        """Return a handle for `lock` and `sync_folder`. Raises `NotADirectoryError` for a file."""
+    def open_dir(self, path: Path) -> int:
+        """Return a handle for `lock` and `sync_dir`. Raises `NotADirectoryError` for a file."""
         ...
 
-    def lock(self, folder: int, *, shared: bool) -> bool:
+    def lock(self, directory: int, *, shared: bool) -> bool:
         """Try to lock a directory until its handle is closed, without blocking.
 
         Returns:
@@ -57,7 +58,7 @@ class Disk(Protocol):
         """
         ...
 
-    def sync_folder(self, folder: int) -> None:
+    def sync_dir(self, directory: int) -> None:
         """Block until the directory's entries are on stable storage."""
         ...
 
@@ -115,6 +116,7 @@ def _opened(handle: int) -> int:
 keep_from_children(lambda: _HANDLES, _HANDLES.clear)
 
 
+@compatible
 class PosixDisk:
     """The real disk on Linux and other POSIX systems."""
 
@@ -122,15 +124,15 @@ class PosixDisk:
         self._lock_files: dict[int, int] = {}
         """The handles of lock files, by directory handle."""
 
-    def make_folder(self, path: Path) -> None:
+    def make_dir(self, path: Path) -> None:
         """Create the directory with the default mode."""
         path.mkdir(exist_ok=True)
 
-    def open_folder(self, path: Path) -> int:
+    def open_dir(self, path: Path) -> int:
         """Open with O_DIRECTORY, which rejects regular files."""
         return _opened(os.open(path, os.O_RDONLY | os.O_DIRECTORY))
 
-    def lock(self, folder: int, *, shared: bool) -> bool:
+    def lock(self, directory: int, *, shared: bool) -> bool:
         """Lock the directory and a file in it: network file systems propagate only file locks.
 
         This uses flock(2), whose locks belong to the handle. POSIX record locks belong to the
@@ -138,7 +140,6 @@ class PosixDisk:
         """
         import fcntl  # noqa: PLC0415 - Windows has none, and must be able to import this module
 
-        directory = folder  # the parameter keeps its released name
         how = (fcntl.LOCK_SH if shared else fcntl.LOCK_EX) | fcntl.LOCK_NB
         flags = os.O_RDONLY if shared else os.O_RDWR | os.O_CREAT
         try:
@@ -154,9 +155,9 @@ class PosixDisk:
             return False
         return True
 
-    def sync_folder(self, folder: int) -> None:
+    def sync_dir(self, directory: int) -> None:
         """Sync with fsync(2), which makes directory entries durable on Linux."""
-        os.fsync(folder)
+        os.fsync(directory)
 
     def create_file(self, path: Path) -> int:
         """Create or truncate the file, with mode 0600."""
@@ -309,12 +310,12 @@ class Directory:
         self.path = path = path.absolute()  # the working directory may change
         self._disk = disk
         self._open: dict[int, Path] = {}
-        self._handle = self._hold(path, _call(path, "open", disk.open_folder, path))
+        self._handle = self._hold(path, _call(path, "open", get_hook(disk, "open_dir"), path))
 
     @staticmethod
     def make(disk: Disk, path: Path) -> None:
         """Create a directory if needed, and block until its entry is on stable storage."""
-        _call(path, "make", disk.make_folder, path)
+        _call(path, "make", get_hook(disk, "make_dir"), path)
         # Sync the parent even if the directory existed: its creator may have been killed before
         # syncing. A user who cannot list the parent cannot sync it, but did not create it either.
         with suppress(DeniedError), Directory(disk, path.absolute().parent) as parent:
@@ -335,7 +336,7 @@ class Directory:
 
     def sync(self) -> None:
         """Block until the directory's entries are on stable storage."""
-        _call(self.path, "sync", self._disk.sync_folder, self._handle)
+        _call(self.path, "sync", get_hook(self._disk, "sync_dir"), self._handle)
 
     def create(self, name: str) -> File:
         """Create or truncate a file."""

@@ -6,18 +6,20 @@ a volume that does not support it, the store fails: falling back to fsync would 
 
 import fcntl
 
+from paxos._compat import compatible
 from paxos.durable.disk import PosixDisk
 
 F_FULLFSYNC = 51
 """From <sys/fcntl.h>. Python's own constant exists only on macOS, where type checks do not run."""
 
 
+@compatible
 class MacDisk(PosixDisk):
     """A disk whose syncs also flush the drive's cache."""
 
-    def sync_folder(self, folder: int) -> None:
+    def sync_dir(self, directory: int) -> None:
         """Sync with F_FULLFSYNC, which also works on directories."""
-        fcntl.fcntl(folder, F_FULLFSYNC)
+        fcntl.fcntl(directory, F_FULLFSYNC)
 
     def sync(self, file: int) -> None:
         """Sync with F_FULLFSYNC."""

@@ -11,6 +11,7 @@ from collections.abc import Generator, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 
+from paxos._compat import get_hook
 from paxos.codec.decision import MalformedError
 from paxos.engine.events import AnyJob, Client, JobDone, Note, Outbox, Restore, StoreView
 from paxos.engine.requests import PendingRequests
@@ -320,7 +321,7 @@ class SnapshotTaking:
             delay *= sum(
                 member.node_id < node_id for member in replica.configurations.newest.members
             )
-        if delay and replica.machine.snapshot_stays:
+        if delay and replica.snapshot_is_stable:
             self.resume_at = now + delay
         self._task = self._take()
         self._tasks.step(self._task)
@@ -352,7 +353,7 @@ class SnapshotTaking:
             with self._keep_log_on_error():
                 stream = replica.snapshot()
             chunks = self._chunks(stream)
-            if not replica.machine.snapshot_stays:
+            if not replica.snapshot_is_stable:
                 chunks = iter((yield from self._gather(chunks)))
             if self.resume_at < NEVER:
                 yield None  # until `resume`
@@ -531,7 +532,7 @@ class SnapshotFetching:
             out.jobs.append(DropFetched())
         else:
             out.orders.append(Installed(info.chosen_below, info.configurations))
-            self._requests.replica.take_on(restored)
+            get_hook(self._requests.replica, "install")(restored)
             self._taking.count_from(info.chosen_below)
             text = f"has installed a snapshot of all slots below {info.chosen_below}"
             out.notes.append(Note(text))

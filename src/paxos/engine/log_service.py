@@ -133,8 +133,8 @@ class LogService(Generic[M]):
         store: A read-only view of the store.
         value_bytes: The maximum size of a command or query.
         snapshot_entries: The number of entries between snapshots.
-        draw: A random number from 0 to 1. Use a new one for each start.
-        most_waiting: The maximum number of pending commands and queries.
+        nonce: A random number from 0 to 1. Use a new one for each start.
+        max_pending: The maximum number of pending commands and queries.
         piece_bytes: The size of the pieces in which snapshots are sent.
         disks: The state of rollback detection, if it is used.
         origin: The cluster identity to record if this node becomes the first leader.
@@ -165,8 +165,8 @@ class LogService(Generic[M]):
         *,
         value_bytes: int,
         snapshot_entries: int,
-        draw: float,
-        most_waiting: int = MAX_WAITING,
+        nonce: float,
+        max_pending: int = MAX_WAITING,
         piece_bytes: int = CHUNK_BYTES,
         disks: PeerDisks | None = None,
         origin: Origin | None = None,
@@ -176,18 +176,18 @@ class LogService(Generic[M]):
         self._machine = machine
         self._store = store
         self._value_bytes = value_bytes
-        self._max_waiting = most_waiting
+        self._max_waiting = max_pending
         self._out = Outbox()
         self._requests = PendingRequests(replica, self._out, clock)
         batch_size = machine.node.log.slots.limits.batch
         self._admission = Admission(
-            self._requests, self._refusal, batch_size=batch_size, max_pending=most_waiting
+            self._requests, self._refusal, batch_size=batch_size, max_pending=max_pending
         )
         self._proposing = self._admission.batcher
         self._deferred: deque[Envelope[LogMessage[bytes]]] = deque(maxlen=MAX_DEFERRED)
         self.round_trips = RoundTrips()
 
-        self._reads = ReadRounds(self._requests, read_numbers(draw), most_waiting)
+        self._reads = ReadRounds(self._requests, read_numbers(nonce), max_pending)
         self._reading = self._reads.batcher
         self._members = MemberChanges(self._out)
         self._catch_up = CatchUp(

@@ -335,10 +335,10 @@ class PendingRequests:
             self.answer(heappop(self._queries)[2])
 
 
-def read_numbers(draw: float) -> Iterator[int]:
-    """Return read numbers for one run of a node. `draw` is a fresh random number from 0 to 1.
+def read_numbers(nonce: float) -> Iterator[int]:
+    """Return read numbers for one run of a node. `nonce` is a fresh random number from 0 to 1.
 
     A leader's reply to the previous run may arrive late. If both runs used the same number, the
     node would take an old slot for a new read, and return stale data.
     """
-    return numbers_from(int(draw * (1 << 53)) << 9)  # a float has 53 bits, and a number 62
+    return numbers_from(int(nonce * (1 << 53)) << 9)  # a float has 53 bits, and a number 62

@@ -11,6 +11,7 @@ from functools import partial
 from itertools import chain, groupby
 from typing import ClassVar, Final
 
+from paxos._compat import get_hook
 from paxos.engine.long_poll import Topic, Topics
 from paxos.errors import MisuseError
 from paxos.objects.machine import Objects
@@ -66,7 +67,7 @@ class MachineWithObjects(StateMachine, Topics):
     def start_tokens_at(self, position: int) -> None:
         """Skip the fencing tokens below this position, if the log has objects."""
         if self.has_objects and self.objects.token < position:
-            self.objects.run_kept(partial(self.objects.begin_anew, position))
+            self.objects.run_kept(partial(self.objects.on_new_cluster, position))
 
     @property
     def active_version(self) -> int:
@@ -137,10 +138,10 @@ class MachineWithObjects(StateMachine, Topics):
             else:
                 yield self.own, part
 
-    def begin_anew(self, position: int) -> None:
+    def on_new_cluster(self, position: int) -> None:
         """Let both machines discard the state that belonged to the log before a restore."""
         for machine in (self._active, self.objects):
-            machine.run_kept(partial(machine.begin_anew, position))
+            machine.run_kept(partial(get_hook(machine, "on_new_cluster"), position))
 
     def run_undone(self, run: Callable[[], object]) -> None:
         """Call `run`, and undo its changes to the state of your machine."""
@@ -172,7 +173,7 @@ def with_objects(own: type[TypedStateMachine] = EmptyMachine) -> type[MachineWit
         "make": own,
         "version": version_of(Objects.version, own.version),
         "machine_name": name_of(own()),
-        "snapshot_stays": own.snapshot_stays,
+        "snapshot_is_stable": get_hook(own, "snapshot_is_stable"),
         "__doc__": own.__doc__,
     }
     return type(own.__name__, (MachineWithObjects,), body)

@@ -51,7 +51,7 @@ class Objects(
         """Return the leases and names that commands have changed since the previous call."""
         return self._touched.take()
 
-    def begin_anew(self, position: int) -> None:
+    def on_new_cluster(self, position: int) -> None:
         """After a restore, end all leases, and discard the change history.
 
         Tokens and change numbers continue from `position`, so none from the old log is reused.

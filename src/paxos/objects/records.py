@@ -165,6 +165,11 @@ class Claim(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     note: str
     token: int
 
+    @property
+    def fencing_token(self) -> int:
+        """The same as `token`, by the name that `HeldLock` uses."""
+        return self.token
+
 
 class QueuedClaim(Claim, frozen=True):
     """A claim as the log stores it."""

@@ -26,6 +26,7 @@ import msgspec
 from msgspec import Meta, Struct
 from msgspec.structs import asdict, astuple
 
+from paxos._compat import compatible
 from paxos._redaction import MISPLACED_TOKEN, contains_token
 from paxos.codec.decision import STATE_OVERHEAD
 from paxos.codec.log import MAX_ENTRY_BYTES
@@ -100,6 +101,7 @@ class HTTP:
             ) from error
 
 
+@compatible
 @dataclass(frozen=True, slots=True)
 class Cluster:
     """The configuration that all nodes of a cluster share."""
@@ -163,7 +165,7 @@ class Cluster:
                     )
 
     @property
-    def founding(self) -> Configuration:
+    def initial_configuration(self) -> Configuration:
         """The initial members of the log.
 
         Their incarnations are left empty. A node learns them from their messages.

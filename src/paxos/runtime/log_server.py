@@ -202,7 +202,7 @@ class LogServer(Embedding[M_co]):
             self._store,
             value_bytes=cluster.value_bytes,
             snapshot_entries=cluster.snapshot_entries,
-            draw=jitter(),
+            nonce=jitter(),
             disks=found.peer_disks,
             origin=new_origin(owner.incarnation, clock()),
             thrifty=Thrifty(node.log),
@@ -334,12 +334,12 @@ class LogServer(Embedding[M_co]):
         """The latest round-trip time to each connected member, in seconds."""
         return self._service.round_trips.latest
 
-    def watch(self, told: Callable[[LogEvent[bytes]], object]) -> Callable[[], None]:
+    def watch(self, callback: Callable[[LogEvent[bytes]], object]) -> Callable[[], None]:
         """Subscribe to this node's events. If the node has failed, this raises its error.
 
         Args:
-            told: Called with each future event. An exception in it is logged, and the node keeps
-                running.
+            callback: Called with each future event. An exception in it is logged, and the node
+                keeps running.
 
         Returns:
             A function that unsubscribes.
@@ -347,7 +347,7 @@ class LogServer(Embedding[M_co]):
         Raises:
             StoppedError: The node was stopped.
         """
-        return self.world.watch(told)
+        return self.world.watch(callback)
 
     def client(self, *, pinned: bool = False, rng: Random | None = None) -> LogClient:
         """Return a client that reaches this node without a socket, for use with `async with`.

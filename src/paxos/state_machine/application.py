@@ -38,6 +38,7 @@ import msgspec.inspect
 from msgspec import Struct
 from msgspec.structs import astuple
 
+from paxos._compat import compatible, get_hook
 from paxos.codec.decision import MAX_NAME_LENGTH, UNREADABLE, MalformedError
 from paxos.errors import MisuseError
 from paxos.state_machine._typed.chunking import encode_lazily
@@ -73,6 +74,7 @@ __all__ = [
 ]
 
 
+@compatible
 class StateMachine(ABC):
     """The low-level base class of state machines. Commands, queries and results are bytes."""
 
@@ -84,7 +86,7 @@ class StateMachine(ABC):
     class name. If you rename the class, put its old name here, so that existing logs still open.
     """
 
-    snapshot_stays: ClassVar[bool] = False
+    snapshot_is_stable: ClassVar[bool] = False
     """Whether the result of `snapshot` stays valid while more commands are applied. If not,
     commands wait until all chunks have been read.
     """
@@ -117,7 +119,7 @@ class StateMachine(ABC):
         """Yield the whole state as chunks of bytes.
 
         Equal states must yield equal chunks, also after `restore`. This may be a generator if
-        `snapshot_stays` is false, because then all chunks are read before the next `apply`.
+        `snapshot_is_stable` is false, because then all chunks are read before the next `apply`.
         """
 
     @abstractmethod
@@ -144,7 +146,7 @@ class StateMachine(ABC):
         """Call `run` as if it were a command, and keep its changes to the state."""
         run()
 
-    def begin_anew(self, position: int) -> None:  # noqa: B027 - most machines need nothing here
+    def on_new_cluster(self, position: int) -> None:  # noqa: B027 - most machines need nothing here
         """Reset what belonged to the old cluster when a new one is restored from a backup.
 
         For example, revoke all leases. This is called once on each initial member, before the first
@@ -391,7 +393,7 @@ class TypedStateMachine(StateMachine):
     A command that raises an unexpected exception is undone.
     """
 
-    snapshot_stays: ClassVar[bool] = True
+    snapshot_is_stable: ClassVar[bool] = True
     undoes_failures: ClassVar[bool] = True
 
     _trusted_methods: ClassVar[frozenset[str]] = frozenset()
@@ -467,7 +469,8 @@ class TypedStateMachine(StateMachine):
             if shape.since <= self.active_version  # older code must yield the same chunks
         ]
         journal = _changes_of(self).journal
-        return encode_lazily(attributes, self.active_version, journal, stays=self.snapshot_stays)
+        is_stable = get_hook(self, "snapshot_is_stable")
+        return encode_lazily(attributes, self.active_version, journal, stays=is_stable)
 
     def restore(self, chunks: Iterable[bytes]) -> None:
         """Load the attributes from a snapshot. Missing attributes keep their initial values."""

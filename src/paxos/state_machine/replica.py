@@ -23,6 +23,7 @@ from typing import Any, Final, Generic, NoReturn, Protocol, TypeAlias, TypeVar, 
 import msgspec
 from msgspec.structs import replace
 
+from paxos._compat import compatible, get_hook
 from paxos.codec.decision import MAX_VALUE_BYTES, UNREADABLE, MalformedError
 from paxos.errors import FaultError, MisuseError
 from paxos.log.entries import NO_CONFIGURATIONS, Change, Commands, Configurations, Entry
@@ -143,6 +144,7 @@ class Restored(Generic[M]):
     digest: Digest
 
 
+@compatible
 class Replica(Generic[M]):
     """A state machine together with its sessions, membership and digests. Not thread-safe."""
 
@@ -168,9 +170,10 @@ class Replica(Generic[M]):
         """
         self._make = make
         self.machine = make()
-        if self.machine.snapshot_stays and isgeneratorfunction(self.machine.snapshot):
+        self.snapshot_is_stable: bool = get_hook(self.machine, "snapshot_is_stable")
+        if self.snapshot_is_stable and isgeneratorfunction(self.machine.snapshot):
             raise MisuseError(
-                "with snapshot_stays, `snapshot` must copy the state before it yields"
+                "with snapshot_is_stable, `snapshot` must copy the state before it yields"
             )
         self.limits = limits
         self.configurations = configurations
@@ -334,7 +337,7 @@ class Replica(Generic[M]):
         """Start a snapshot of the current state, and return an iterator over its chunks.
 
         The caller can do other work, such as sending heartbeats, between chunks. Unless the machine
-        sets `snapshot_stays`, nothing can be applied until the iterator is exhausted or closed.
+        sets `snapshot_is_stable`, nothing can be applied until the iterator is exhausted or closed.
 
         Raises:
             MachineError: The machine's `snapshot` failed.
@@ -388,12 +391,12 @@ class Replica(Generic[M]):
             SnapshotError: The snapshot is damaged, older than the current state, or incompatible
                 with this machine. Nothing was changed.
         """
-        self.take_on(self.restored(description, chunks))
+        get_hook(self, "install")(self.restored(description, chunks))
 
     def restored(self, description: Description, chunks: Iterable[bytes]) -> Restored[M]:
         """Load a snapshot without installing it. Raises the same errors as `restore`.
 
-        Pass the result to `take_on`. This may run on another thread, as long as nothing is applied
+        Pass the result to `install`. This may run on another thread, as long as nothing is applied
         meanwhile.
         """
         self._check_alive()
@@ -411,7 +414,7 @@ class Replica(Generic[M]):
             )
         return self._load_snapshot(description, chunks)
 
-    def take_on(self, restored: Restored[M]) -> None:
+    def install(self, restored: Restored[M]) -> None:
         """Install the result of `restored`. Raises `SnapshotError` if it is outdated by now."""
         self._check_alive()
         self._check_no_snapshot()
@@ -654,7 +657,7 @@ class Replica(Generic[M]):
 
     def _check_ready_to_apply(self, slot: int) -> None:
         self._check_alive()
-        if not self.machine.snapshot_stays:
+        if not self.snapshot_is_stable:
             self._check_no_snapshot()
         if slot != self.applied_below:
             raise MisuseError(
@@ -682,7 +685,8 @@ class Replica(Generic[M]):
 def _stream(sessions: Sessions, machine: StateMachine) -> Iterator[bytes]:
     """Yield the replicated state, which stays valid as long as the machine's snapshot does."""
     chunks = machine.snapshot()
-    parts = list(sessions.parts()) if machine.snapshot_stays else sessions.parts()
+    is_stable = get_hook(machine, "snapshot_is_stable")
+    parts = list(sessions.parts()) if is_stable else sessions.parts()
     return chunks_of(
         chain(
             ((PartKind.SESSIONS, part) for part in parts),

@@ -130,7 +130,7 @@ class AsyncLocalCluster(ObjectCluster):
         segments = 1 + 2 * self._own_settings.value_bytes // SEGMENT_BYTES
         for node in self.nodes:
             self._disks[node] = SimulatedDisk()
-            configurations = Configurations.fixed(self._own_settings.founding)
+            configurations = Configurations.fixed(self._own_settings.initial_configuration)
             create_log_store(
                 f"/{node}",
                 Owner("local", node, f"disk of {node}"),

@@ -92,7 +92,7 @@ class StoreSuite(StoreBench):
     def test_open_never_creates(self) -> None:
         """A lost store must not be mistaken for a new one."""
         empty, empty_directory = SimulatedDisk(), SimulatedDisk()
-        empty_directory.make_folder(self.folder)
+        empty_directory.make_dir(self.folder)
         for disk in (empty, empty_directory):
             before = disk.state
             self.require_fault("open, where there is no store,", partial(self.open, disk))

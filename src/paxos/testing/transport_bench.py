@@ -1,7 +1,7 @@
 """The test harness for a transport: local nodes that send and record envelopes.
 
 Nothing here sleeps, and no result depends on speed: a test resends an envelope until it arrives.
-Only an envelope that never arrives runs into the `patience` timeout.
+Only an envelope that never arrives runs into `time_limit`.
 """
 
 from __future__ import annotations
@@ -22,8 +22,9 @@ from contextlib import (
 from dataclasses import dataclass, field
 from itertools import count
 from random import Random
-from typing import Any, ClassVar, ParamSpec, Protocol, cast
+from typing import Any, ClassVar, ParamSpec, Protocol
 
+from paxos._compat import compatible, get_hook
 from paxos.errors import MisuseError
 from paxos.messages import Envelope, Identity, Message, Request
 from paxos.runtime import Address
@@ -67,6 +68,7 @@ class TestedNode:
         return self.identity.node_id
 
 
+@compatible
 class TransportBench:
     """The methods that you implement, and the helpers that the suite's tests share."""
 
@@ -79,7 +81,7 @@ class TransportBench:
     most_bytes_waiting: ClassVar[int] = 16 << 20
     """The maximum memory, in bytes, that the send buffers for two peers may use."""
 
-    patience: ClassVar[float] = 30.0
+    time_limit: ClassVar[float] = 30.0
     """The timeout of a test, in seconds. Only a broken transport reaches it."""
 
     def start(
@@ -216,7 +218,7 @@ class TestedNetwork:
         envelope = envelope or self.new_envelope(sender, recipient.node_id)
         times = 0
         try:
-            async with asyncio.timeout(self.bench.patience):
+            async with asyncio.timeout(get_hook(self.bench, "time_limit")):
                 while envelope not in recipient.heard:
                     times += 1
                     self.send(sender, envelope)
@@ -271,7 +273,7 @@ def in_event_loop(test: Callable[P, Coroutine[Any, Any, None]]) -> Callable[P, N
 
     @functools.wraps(test)
     def run(*args: P.args, **kwargs: P.kwargs) -> None:
-        patience = cast("TransportBench", args[0]).patience
+        timeout = get_hook(args[0], "time_limit")
         unhandled: list[str] = []
 
         async def main() -> None:
@@ -279,10 +281,10 @@ def in_event_loop(test: Callable[P, Coroutine[Any, Any, None]]) -> Callable[P, N
                 lambda _, context: unhandled.append(f"{context['message']}: {context}")
             )
             try:
-                async with asyncio.timeout(2 * patience):  # leave room for an inner timeout
+                async with asyncio.timeout(2 * timeout):  # leave room for an inner timeout
                     await test(*args, **kwargs)
             except TimeoutError as error:
-                raise ContractError(f"the test did not finish in {2 * patience} s") from error
+                raise ContractError(f"the test did not finish in {2 * timeout} s") from error
             check_no_tasks()
 
         asyncio.run(main())

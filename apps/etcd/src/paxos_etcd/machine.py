@@ -90,7 +90,7 @@ class Store(StateMachine):
     machine_name = "paxos-etcd"
     version = 2
     undoes_failures = True
-    snapshot_stays = True
+    snapshot_is_stable = True
 
     def __init__(self, seconds_left: Callable[[Lease], float] | None = None) -> None:
         """`seconds_left` reads this node's countdown of a lease. Only `query` calls it."""
@@ -373,7 +373,7 @@ class Store(StateMachine):
             if record.lease:
                 self.attached.setdefault(record.lease, set()).add(record.key)
 
-    def begin_anew(self, position: int) -> None:
+    def on_new_cluster(self, position: int) -> None:
         """After a restore from a backup: end all leases, and invalidate every client's cache."""
         state = self.state
         if not state.ballot and state.revision == 1:  # a new cluster, not a restored one

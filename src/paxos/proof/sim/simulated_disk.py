@@ -20,6 +20,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import NamedTuple, TypeAlias
 
+from paxos._compat import compatible
 from paxos.errors import MisuseError
 from paxos.proof.sim.disk_state import DIRECTORY, SECTOR_BYTES, DiskState, SimulatedFile, Survivor
 
@@ -90,6 +91,7 @@ class _Handle(NamedTuple):
         return self.target == other.target and (self.target != DIRECTORY or self.path == other.path)
 
 
+@compatible
 class SimulatedDisk:
     """An in-memory `paxos.durable.disk.Disk` for crash tests.
 
@@ -187,7 +189,7 @@ class SimulatedDisk:
         flipped = bytes([file.sectors[sector].cached[0] ^ 0xFF])
         self._set_state(self.state.with_file(number, file.damage(sector * SECTOR_BYTES, flipped)))
 
-    def make_folder(self, path: Path) -> None:
+    def make_dir(self, path: Path) -> None:
         """Create a directory, unless it exists."""
         self._call("make_folder", path)
         self._require_directory(path.parent)
@@ -197,26 +199,26 @@ class SimulatedDisk:
         elif target != DIRECTORY:
             raise _os_error(errno.EEXIST)
 
-    def open_folder(self, path: Path) -> int:
+    def open_dir(self, path: Path) -> int:
         """Open a directory, and return its handle."""
         self._call("open_folder", path)
         self._require_directory(path)
         return self._hold(_Handle(path, DIRECTORY, writable=False))
 
-    def lock(self, folder: int, *, shared: bool) -> bool:
+    def lock(self, directory: int, *, shared: bool) -> bool:
         """Try to lock an open directory without blocking, and return whether it succeeded."""
-        handle = self._held(folder)
+        handle = self._held(directory)
         self._call("lock", handle.path)
-        self._locks.pop(folder, None)  # like flock(2), release the old lock first
+        self._locks.pop(directory, None)  # like flock(2), release the old lock first
         for holder, is_shared in self._locks.items():
             if self._held(holder).is_same_target(handle) and not (shared and is_shared):
                 return False
-        self._locks[folder] = shared
+        self._locks[directory] = shared
         return True
 
-    def sync_folder(self, folder: int) -> None:
+    def sync_dir(self, directory: int) -> None:
         """Make the entries of an open directory durable."""
-        self._sync("sync_folder", self._held(folder))
+        self._sync("sync_folder", self._held(directory))
 
     def create_file(self, path: Path) -> int:
         """Create or truncate a file, and return a writable handle."""

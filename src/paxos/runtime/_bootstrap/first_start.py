@@ -285,7 +285,7 @@ async def bootstrap_log(
     if store is None:
         return
     with store:
-        bootstrapper = Bootstrapper(decode_record(store.state), cluster.founding)
+        bootstrapper = Bootstrapper(decode_record(store.state), cluster.initial_configuration)
         if bootstrapper.others:
             on_waiting()
         await _agree(bootstrapper, cluster, tls, partial(_save, store, worker))

@@ -12,6 +12,7 @@ from pathlib import Path
 from secrets import token_bytes
 from typing import Final
 
+from paxos._compat import get_hook
 from paxos.durable import Owner
 from paxos.durable.disk import LOCK_FILE, Directory, real_disk
 from paxos.durable.errors import LockedError
@@ -93,7 +94,8 @@ def _load(store: LogStore, backup: Path, plan: BootstrapPlan, make: Make[StateMa
         size=about.size,
     )
     replica.restore(described, BackupChunks(backup, about.size))
-    replica.machine.run_kept(partial(replica.machine.begin_anew, first_slot))
+    on_new_cluster = get_hook(replica.machine, "on_new_cluster")
+    replica.machine.run_kept(partial(on_new_cluster, first_slot))
     store.belong_to(machine)
     stream, incoming = replica.snapshot(), store.begin_snapshot()
     for chunk in stream:

@@ -25,8 +25,8 @@ def create_store(
     node_id: str,
     data_dir: Path | str,
     *,
-    draw: Callable[[], str] = lambda: secrets.token_hex(8),
-    draw_secret: Callable[[], bytes] = lambda: secrets.token_bytes(SECRET_BYTES),
+    new_incarnation: Callable[[], str] = lambda: secrets.token_hex(8),
+    new_secret: Callable[[], bytes] = lambda: secrets.token_bytes(SECRET_BYTES),
     disk: durable.Disk | None = None,
 ) -> durable.Owner:
     """Create the data directory of a node that has never run.
@@ -38,8 +38,8 @@ def create_store(
         cluster: The cluster that the node belongs to.
         node_id: The node's ID.
         data_dir: The directory to create.
-        draw: Returns the node's incarnation, a random ID that is shared with its peers.
-        draw_secret: Returns a random secret for the write-ahead log.
+        new_incarnation: Returns the node's incarnation, a random ID that is shared with its peers.
+        new_secret: Returns a random secret for the write-ahead log.
         disk: The disk that holds the directory. By default, the local file system.
 
     Returns:
@@ -50,10 +50,13 @@ def create_store(
         StorageError: The directory is already in use, or cannot be written.
     """
     data_dir = Path(data_dir)
-    owner = durable.Owner(cluster.name, cluster.require(node_id), draw())
+    owner = durable.Owner(cluster.name, cluster.require(node_id), new_incarnation())
     if cluster.is_log:
-        members, window = Configurations.fixed(cluster.founding), cluster.log_limits.window
-        create_log_store(data_dir, owner, members, window=window, secret=draw_secret(), disk=disk)
+        members, window = (
+            Configurations.fixed(cluster.initial_configuration),
+            cluster.log_limits.window,
+        )
+        create_log_store(data_dir, owner, members, window=window, secret=new_secret(), disk=disk)
     else:
         initial = encode_state(DurableState())
         durable.init(data_dir, owner, initial=initial, slot_bytes=cluster.slot_bytes, disk=disk)

@@ -145,7 +145,7 @@ class Task(NamedTuple):
     """Converts the call's result to the value of the completion event."""
 
 
-class ObjectClient(SimulatedClient):
+class SimulatedObjectClient(SimulatedClient):
     """A client of a shared dict, counter and queue from `paxos.objects`."""
 
     prefix = "user"

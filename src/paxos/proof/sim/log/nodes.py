@@ -305,8 +305,8 @@ class LogMemory:
             store,
             value_bytes=sizes.value,
             snapshot_entries=cluster.snapshot,
-            draw=_draw(cluster.seed, self.identity.node_id, now),
-            most_waiting=cluster.waiting,
+            nonce=_draw(cluster.seed, self.identity.node_id, now),
+            max_pending=cluster.waiting,
             piece_bytes=cluster.piece,
             disks=self.peer_disks,
             origin=new_origin(self.identity.node_id, EPOCH + now) if cluster.origins else None,
@@ -353,8 +353,8 @@ class WatchedReplica(Replica[KeyValueMachine]):
         self._emit(Applied(self._node_id, slot, expected, entry, outcomes, self.digest))
         return outcomes
 
-    def take_on(self, restored: Restored[KeyValueMachine]) -> None:
-        super().take_on(restored)
+    def install(self, restored: Restored[KeyValueMachine]) -> None:
+        super().install(restored)
         self._emit(TookOn(self._node_id, self.applied_below, self.digest))
 
     def query(self, query: bytes) -> Outcome:

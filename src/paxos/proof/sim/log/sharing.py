@@ -10,7 +10,7 @@ from paxos.log.entries import Commands
 from paxos.objects.combined import MARK
 from paxos.objects.machine import Objects
 from paxos.proof.sim.log.activity import Activity, AppliedCall
-from paxos.proof.sim.log.clients import ObjectClient
+from paxos.proof.sim.log.clients import SimulatedObjectClient
 from paxos.proof.sim.log.commands import Applied
 from paxos.proof.sim.log.ephemeral import EphemeralKeys
 from paxos.proof.sim.log.expiring import ExpiringKeys
@@ -67,7 +67,7 @@ class SharedObjectsWorkload:
         ]
         self._idle_client = IdleClient(sharing, calls, self.checker)
         rng = rng_for(plan.seed, "users")
-        driver.clients += [ObjectClient(n, rng, calls, driver.histories) for n in range(2)]
+        driver.clients += [SimulatedObjectClient(n, rng, calls, driver.histories) for n in range(2)]
         driver.observers += [self, self.checker, *self.activities]
 
     def begin(self) -> None:

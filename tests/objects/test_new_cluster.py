@@ -32,7 +32,7 @@ def objects() -> Objects:
 
 
 def test_a_restore_ends_all_leases(objects: Objects) -> None:
-    objects.begin_anew(POSITION)
+    objects.on_new_cluster(POSITION)
     assert not objects.leases
     assert not objects.locks
     assert [objects.pop_first(*JOBS) for _ in range(4)] == [b"a", b"b", b"c", None]
@@ -41,7 +41,7 @@ def test_a_restore_ends_all_leases(objects: Objects) -> None:
 
 def test_a_restore_reuses_no_token_or_change_number(objects: Objects) -> None:
     known = objects.last
-    objects.begin_anew(POSITION)
+    objects.on_new_cluster(POSITION)
     assert objects.since(*HOSTS, known) is None  # so a watcher rereads the dict
     assert objects.since(*HOSTS, objects.last) == []
     objects.open_lease(3, 10_000)
