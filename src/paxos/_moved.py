@@ -26,6 +26,7 @@ MOVED: dict[str, str] = {
     "paxos.demo.key_values": "paxos.cli.key_values",
     "paxos.disk": "paxos.durable.disk",
     "paxos.disk_macos": "paxos.durable.disk_macos",
+    "paxos.durable.forks": "paxos._forks",
     "paxos.durable.guard": "paxos.durable.disk",
     "paxos.events": "paxos.messages",
     "paxos.histories": "paxos.proof.histories",

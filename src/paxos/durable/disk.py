@@ -19,6 +19,7 @@ from threading import Lock
 from typing import ParamSpec, Protocol, Self, TypeVar
 
 from paxos._compat import compatible, get_hook
+from paxos._forks import keep_from_children
 from paxos.durable.errors import (
     BrokenError,
     DeniedError,
@@ -31,7 +32,6 @@ from paxos.durable.errors import (
     StorageError,
     UnsupportedError,
 )
-from paxos.durable.forks import keep_from_children
 from paxos.errors import MisuseError
 
 

@@ -4,7 +4,7 @@ import sys
 from asyncio import AbstractEventLoop
 from weakref import WeakSet
 
-from paxos.durable.forks import keep_from_children
+from paxos._forks import keep_from_children
 
 private_loops: WeakSet[AbstractEventLoop] = WeakSet()
 """The event loops on the library's own threads, which never run in a forked child."""

@@ -23,7 +23,7 @@ from aiohappyeyeballs import (
     start_connection,  # pyright: ignore[reportUnknownVariableType] - it has a bare `tuple`
 )
 
-from paxos.durable.forks import keep_from_children
+from paxos._forks import keep_from_children
 from paxos.runtime import protocol
 from paxos.runtime.cluster_file import Address
 from paxos.runtime.tls import NOT_TLS, allows_plaintext, host_in_certificate, problem_of

@@ -16,7 +16,7 @@ from ipaddress import IPv6Address
 from typing import TypeAlias
 from weakref import WeakSet
 
-from paxos.durable.forks import keep_from_children
+from paxos._forks import keep_from_children
 from paxos.errors import MisuseError
 from paxos.runtime._net.descriptors import sockets_at
 from paxos.runtime._net.dial import look_up, set_tcp_options
