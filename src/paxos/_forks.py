@@ -1,8 +1,31 @@
-"""Prevents forked children from keeping a node's files and sockets open."""
+"""All fork hooks of the library. They keep a child from using or holding what is its parent's."""
 
+import _thread
 import os
-import sys
+import signal
+import threading
 from collections.abc import Callable, Iterable
+
+CAN_FORK = hasattr(os, "register_at_fork")
+
+fork_lock = _thread.RLock()
+"""A fork waits for this lock. Hold it between opening a descriptor and recording it.
+
+gevent does not patch this kind of lock, so it works between native threads.
+"""
+
+_forking_thread = threading.local()
+"""Has the attribute `signal_mask`, the mask to restore, while a fork has SIGTERM blocked."""
+
+
+class ParentOnlyHandler:
+    """The base class of SIGTERM handlers that a forked child replaces by the default action."""
+
+
+def call_in_children(function: Callable[[], object]) -> None:
+    """Call a function in each forked child, before the fork returns."""
+    if CAN_FORK:
+        os.register_at_fork(after_in_child=function)
 
 
 def keep_from_children(
@@ -27,5 +50,39 @@ def keep_from_children(
             os.dup2(null, handle, inheritable=False)
             os.close(null)
 
-    if sys.platform != "win32":
-        os.register_at_fork(after_in_child=redirect)
+    call_in_children(redirect)
+
+
+def _has_parent_only_handler() -> bool:
+    return isinstance(signal.getsignal(signal.SIGTERM), ParentOnlyHandler)
+
+
+def _block_sigterm() -> None:
+    """Python would discard a SIGTERM that reaches the child before `_reset_sigterm` has run."""
+    if _has_parent_only_handler():
+        _forking_thread.signal_mask = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
+
+
+def _unblock_sigterm() -> None:
+    if hasattr(_forking_thread, "signal_mask"):
+        mask = _forking_thread.signal_mask
+        del _forking_thread.signal_mask
+        signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+
+
+def _reset_sigterm() -> None:
+    if _has_parent_only_handler():
+        signal.signal(signal.SIGTERM, signal.SIG_DFL)
+    _unblock_sigterm()
+
+
+if CAN_FORK:
+    # The lock's own methods are the hooks, because a signal handler cannot interrupt them.
+    os.register_at_fork(
+        before=fork_lock.acquire,
+        after_in_parent=fork_lock.release,
+        after_in_child=fork_lock.release,
+    )
+    os.register_at_fork(
+        before=_block_sigterm, after_in_parent=_unblock_sigterm, after_in_child=_reset_sigterm
+    )

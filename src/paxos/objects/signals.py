@@ -8,14 +8,13 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import os
 import signal
 import sys
-import threading
 from collections.abc import Callable, Generator
 from contextlib import contextmanager, suppress
 from typing import Any, Final
 
+from paxos._forks import ParentOnlyHandler
 from paxos.state_machine.errors import is_from_signal, is_raised_by
 
 DELAY: Final = 0.05
@@ -93,7 +92,7 @@ def _was_called(handler: Any) -> bool | None:
     return handler.was_called if isinstance(handler, _Handler | _Observer) else None
 
 
-class _Handler:
+class _Handler(ParentOnlyHandler):
     """Handles SIGTERM for all blocks of the process."""
 
     def __init__(self) -> None:
@@ -150,31 +149,6 @@ def _installed() -> _Handler | None:
             signal.signal(signal.SIGTERM, handler)
             return handler
     return None
-
-
-_forking = threading.local()
-
-
-def _before_fork() -> None:
-    """Block SIGTERM: Python would discard one that reaches the child before `_in_child` runs."""
-    if isinstance(signal.getsignal(signal.SIGTERM), _Handler):
-        _forking.mask = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
-
-
-def _after_fork() -> None:
-    if (mask := vars(_forking).pop("mask", None)) is not None:
-        signal.pthread_sigmask(signal.SIG_SETMASK, mask)
-
-
-def _in_child() -> None:
-    """Restore the default action, because the blocks run in the parent."""
-    if isinstance(signal.getsignal(signal.SIGTERM), _Handler):
-        signal.signal(signal.SIGTERM, signal.SIG_DFL)
-    _after_fork()
-
-
-if sys.platform != "win32":
-    os.register_at_fork(before=_before_fork, after_in_parent=_after_fork, after_in_child=_in_child)
 
 
 def _end_process() -> None:

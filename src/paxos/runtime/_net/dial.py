@@ -5,13 +5,11 @@ A `Relay` connects to the leader on behalf of a client that can reach only this 
 
 from __future__ import annotations
 
-import _thread
 import asyncio
 import errno
 import os
 import socket
 import ssl
-import sys
 import threading
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
@@ -23,7 +21,7 @@ from aiohappyeyeballs import (
     start_connection,  # pyright: ignore[reportUnknownVariableType] - it has a bare `tuple`
 )
 
-from paxos._forks import keep_from_children
+from paxos._forks import call_in_children, fork_lock, keep_from_children
 from paxos.runtime import protocol
 from paxos.runtime.cluster_file import Address
 from paxos.runtime.tls import NOT_TLS, allows_plaintext, host_in_certificate, problem_of
@@ -56,16 +54,7 @@ P = TypeVar("P", bound=asyncio.BaseProtocol)
 _lookups: dict[Address, Future[Sequence[AddressInfo]]] = {}
 """DNS lookups in progress. Tasks that resolve the same name share one lookup."""
 
-_creating = _thread.RLock()
-"""Prevents a fork between creating a socket and adding it to `_sockets`.
-
-gevent does not patch this kind of lock, so it works between native threads.
-"""
-
-if sys.platform != "win32":
-    os.register_at_fork(before=_creating.acquire, after_in_parent=_creating.release)
-    os.register_at_fork(after_in_child=_creating.release)
-    os.register_at_fork(after_in_child=_lookups.clear)  # their threads do not survive
+call_in_children(_lookups.clear)  # their threads do not survive
 
 
 class AddressRotation:
@@ -194,7 +183,7 @@ def reason_of(error: OSError) -> str:
 
 def _new_socket(info: tuple[int, int, int, str, object]) -> socket.socket:
     """Create a socket that no child inherits, even if it is forked while the socket connects."""
-    with _creating:
+    with fork_lock:
         _sockets.add(sock := socket.socket(*info[:3]))
     return sock
 
