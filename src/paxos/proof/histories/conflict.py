@@ -28,7 +28,8 @@ The limit is raised to twice what the whole history needed. It does not include 
 of a search without backtracking: one per operation, or two if refusals are tried separately.
 """
 
-EFFORT, PASSES = 100_000, 50
+EFFORT = 100_000
+PASSES = 50
 """The budget for shrinking is `EFFORT` search steps, plus `PASSES` for each operation.
 
 A very large conflict is of little use to a reader, so shrinking stops when the budget is spent.
@@ -94,7 +95,8 @@ class _Shrinking:
     """Weakens a history for as long as it still has no valid order."""
 
     def __init__(self, model: Model, size: int, states: int, watch: Watch | None) -> None:
-        self._model, self._watch = model, watch
+        self._model = model
+        self._watch = watch
         self._extra_states = max(EXTRA_STATES, 2 * states)
         self._effort = EFFORT + PASSES * size
         self._unsure = False
@@ -134,9 +136,11 @@ class _Shrinking:
         This is cheap, because distant operations are weakened and refusals are left out.
         """
         _, others = split_refusals(self._model, operations)
-        near, last = NEAR, len(returns) - 1
+        near = NEAR
+        last = len(returns) - 1
         while near <= last:
-            since, end = returns[max(0, start - near)], min(start + near, last)
+            since = returns[max(0, start - near)]
+            end = min(start + near, last)
             there = [
                 *filter(None, (op if op.due >= since else self._weakened(op) for op in others))
             ]
@@ -176,7 +180,8 @@ class _Shrinking:
         self, core: list[Operation], others: Sequence[Operation]
     ) -> tuple[list[Operation], list[Operation]]:
         """Weaken `core` in ever smaller chunks. Return the needed and the weakened operations."""
-        size, rest = len(core), list[Operation]()
+        size = len(core)
+        rest = list[Operation]()
         while size:
             at = 0
             while at < len(core):
@@ -194,9 +199,12 @@ class _Shrinking:
 
         Most conflicts involve only recent operations and the write of a value that they need.
         """
-        model, last = self._model, max(core, key=lambda op: op.returned or 0)
-        need, start = model.needs(last), core[-NEAR:][0].invoked
-        near, far = list[Operation](), list[Operation]()
+        model = self._model
+        last = max(core, key=lambda op: op.returned or 0)
+        need = model.needs(last)
+        start = core[-NEAR:][0].invoked
+        near = list[Operation]()
+        far = list[Operation]()
         for op in core:
             related = need in (model.needs(op), model.makes(op))
             (near if op.invoked >= start or related else far).append(op)

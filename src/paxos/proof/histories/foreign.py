@@ -38,9 +38,11 @@ def read_objects(text: str) -> Iterator[tuple[int, object]]:
 
 def _read_edn(text: str, start: int) -> tuple[object, int]:
     """Return the map or list at `start`, and the offset of its end."""
-    items, at = list[object](), start + 1
+    items = list[object]()
+    at = start + 1
     while token := TOKEN.match(text, at):
-        word, at = token[1], token.end()
+        word = token[1]
+        at = token.end()
         if word in ("}", "]", ")"):
             pairs = zip(map(str, items[::2]), items[1::2], strict=False)
             return dict(pairs) if word == "}" else items, at

@@ -35,7 +35,8 @@ __all__ = [
     "read_history",
 ]
 
-FORMAT, VERSION = "plain-paxos-history", 1
+FORMAT = "plain-paxos-history"
+VERSION = 1
 
 MAX_LINE_BYTES = 1 << 20
 """The maximum line length. Record a hash instead of a longer value."""
@@ -184,9 +185,11 @@ def _read_foreign(first: int, content: bytearray, ignored: set[str]) -> Iterator
             number = max(number + 1, first + lines)
             yield number, _foreign_event(found, ignored)
     except JSONDecodeError as error:
-        number, problem = first + error.lineno - 1, error.msg
+        number = first + error.lineno - 1
+        problem = error.msg
     except UnicodeDecodeError as error:
-        number, problem = first + content.count(b"\n", 0, error.start), "not UTF-8"
+        number = first + content.count(b"\n", 0, error.start)
+        problem = "not UTF-8"
     except (ValueError, RecursionError) as error:  # msgspec's errors are ValueErrors
         number, problem = max(number, first), str(error)
     else:
@@ -247,9 +250,12 @@ def _paired(events: Iterable[tuple[int, Event]]) -> History:
     operations: dict[int, Operation] = {}
     # The open operation of each process, or None if its last one ended with `info`.
     in_flight: dict[int | str, Operation | None] = {}
-    failed, time, back_in_time = 0, -math.inf, None
+    failed = 0
+    time = -math.inf
+    back_in_time = None
     for number, event in events:
-        process, opened = event.process, in_flight.get(event.process)
+        process = event.process
+        opened = in_flight.get(event.process)
         if event.time is not None:
             back_in_time = back_in_time or (number if event.time < time else None)
             time = event.time

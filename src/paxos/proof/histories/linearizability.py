@@ -79,11 +79,13 @@ def check_history(
     failing.sort(key=lambda name: found[name].states)
     unknown = [name for name, result in found.items() if result.possible is None]
     conflict: Conflict | None = None
+    verdict: bool | None = None if unknown else True
     if failing:
+        verdict = False
         name = failing[0]
         conflict = find_conflict(model, name, partitions[name], found[name], watch)
     return Linearizability(
-        False if failing else None if unknown else True,
+        verdict,
         len(history.operations),
         len(partitions),
         sum(result.states for result in found.values()),
@@ -104,7 +106,8 @@ def _orders(
     would take too much memory.
     """
     found: dict[object, Ordering] = {}
-    waiting, fails = deque((name, 1) for name in partitions), False
+    waiting = deque((name, 1) for name in partitions)
+    fails = False
     while waiting:
         name, times = waiting.popleft()
         if fails and times > 1:

@@ -115,7 +115,8 @@ class _Frame:
 
     def close(self) -> None:
         """Discard the remaining alternatives to this step."""
-        self.choices, self.unknown_later = [], False
+        self.choices = []
+        self.unknown_later = False
 
 
 class _Search:
@@ -147,7 +148,9 @@ class _Search:
         self._link()
         self._group()
         self._count()
-        self.first, self.later, self.unknown_taken = 0, 0, 0
+        self.first = 0
+        self.later = 0
+        self.unknown_taken = 0
         """The operations ordered so far: all known ones below `first`, those in the bit set
         `later`, and the unknown ones in the bit set `unknown_taken`.
         """
@@ -167,7 +170,8 @@ class _Search:
         entries += [(at, i, False) for i, at in enumerate(self.due)]
         entries.sort()
         size = len(entries)
-        self.call_at, self.return_at = [0] * self.known, [0] * self.known
+        self.call_at = [0] * self.known
+        self.return_at = [0] * self.known
         self.owner = [-1] * (size + 1)
         for at, (_, i, is_call) in enumerate(entries, start=1):
             self.owner[at] = i
@@ -208,7 +212,10 @@ class _Search:
         Return None after `max_states` configurations, or after more than `max_fruitless` without
         progress. Calling it again resumes the search.
         """
-        seen, stack, next_watch, last_progress = self.seen, self.stack, 0, len(self.seen)
+        seen = self.seen
+        stack = self.stack
+        next_watch = 0
+        last_progress = len(self.seen)
         while self.remaining:
             frame = stack[-1]
             if not frame.choices and not self._queue_unknown(frame):
@@ -236,7 +243,8 @@ class _Search:
                 if stopped is not None:
                     return Ordering(None, states=len(seen), stopped=stopped)
             if self.remaining < self.least:
-                self.least, last_progress = self.remaining, len(seen)
+                self.least = self.remaining
+                last_progress = len(seen)
             if len(seen) >= max_states or len(seen) - last_progress > max_fruitless:
                 return None
         taken = (i for frame in stack for i in (frame.taken, *frame.absorbed) if i >= 0)
@@ -267,7 +275,10 @@ class _Search:
         An operation may come next if it was invoked before any unordered operation returned (Wing
         and Gong 1993, section 3).
         """
-        state, operations, needs, makes = frame.state, self.operations, self.needs, self.makes
+        state = frame.state
+        operations = self.operations
+        needs = self.needs
+        makes = self.makes
         step = self.model.step
         possible: list[int] = []
         at = self.after[0]
@@ -301,14 +312,16 @@ class _Search:
     def _queue_unknown(self, frame: _Frame) -> bool:
         """Queue the unknown operations, which are tried last. Return whether any choice is left."""
         if frame.unknown_later:
-            frame.choices, frame.unknown_later = self._unknown_choices(frame), False
+            frame.choices = self._unknown_choices(frame)
+            frame.unknown_later = False
         return bool(frame.choices)
 
     def _unknown_choices(self, frame: _Frame) -> list[int]:
         """Return the unknown operations that a possible next operation needs (rule C)."""
         found: list[int] = []
         wanted = [need for i in self._minimal(frame.blocker) for need in self.wants[i]]
-        looked_for, looked_at = set[State]((Hint.ANY,)), set[int]()
+        looked_for = set[State]((Hint.ANY,))
+        looked_at = set[int]()
         while wanted:
             need = wanted.pop()
             if need in looked_for:
@@ -339,7 +352,8 @@ class _Search:
 
     def _next_of(self, g: int, blocker: int) -> int:
         """Return the next unknown operation of a group, or -1 if none was invoked early enough."""
-        members, used = self.groups[g], self.used[g]
+        members = self.groups[g]
+        used = self.used[g]
         is_ready = (
             used < len(members) and self.operations[members[used]].invoked < self.due[blocker]
         )
@@ -355,7 +369,8 @@ class _Search:
 
     def _settle(self) -> None:
         """Apply rule D: discard the alternatives to the last steps."""
-        left, stack = self.all_needs, self.stack
+        left = self.all_needs
+        stack = self.stack
         if left[stack[-1].state] or left[Hint.VARIES] or self.all_makes[Hint.VARIES]:
             return
         for at in range(len(stack) - 1, 0, -1):
@@ -370,7 +385,8 @@ class _Search:
         """Whether the next state that an operation needs is unreachable from here (rule E)."""
         if not self.needs_one or not self.all_makes[Hint.VARIES]:
             return False
-        at, sources = self.after[0], [state]
+        at = self.after[0]
+        sources = [state]
         while at:
             i = self.owner[at]
             if at == self.call_at[i]:
@@ -405,10 +421,13 @@ class _Search:
             return
         self.known_needs[need] -= 1
         self.remaining -= 1
-        before, after = self.before, self.after
+        before = self.before
+        after = self.after
         for at in (self.return_at[i], self.call_at[i]):  # this order keeps `after` valid
-            left, right = before[at], after[at]
-            after[left], before[right] = right, left
+            left = before[at]
+            right = after[at]
+            after[left] = right
+            before[right] = left
         if i != self.first:
             self.later |= 1 << (i - self.first)
             return
@@ -429,10 +448,13 @@ class _Search:
             return
         self.known_needs[need] += 1
         self.remaining += 1
-        before, after = self.before, self.after
+        before = self.before
+        after = self.after
         for at in (self.call_at[i], self.return_at[i]):
-            left, right = before[at], after[at]
-            after[left], before[right] = at, at
+            left = before[at]
+            right = after[at]
+            after[left] = at
+            before[right] = at
 
 
 def _deadlines(model: Model, operations: Sequence[Operation]) -> list[int]:
@@ -442,7 +464,8 @@ def _deadlines(model: Model, operations: Sequence[Operation]) -> list[int]:
     times = Counter([model.initial, Hint.SAME, *makes])
     only_makers = {s: i for i, s in enumerate(makes) if times[s] == 1 and not times[Hint.VARIES]}
     for i in sorted(range(len(due)), key=due.__getitem__):
-        at, maker = due[i], only_makers.get(model.needs(operations[i]))
+        at = due[i]
+        maker = only_makers.get(model.needs(operations[i]))
         while maker is not None and at < due[maker]:
             due[maker] = at
             maker = only_makers.get(model.needs(operations[maker]))
@@ -478,7 +501,8 @@ def split_refusals(
     model: Model, operations: Iterable[Operation]
 ) -> tuple[list[Operation], list[Operation]]:
     """Separate the refusals from the other operations."""
-    refusals, others = list[Operation](), list[Operation]()
+    refusals = list[Operation]()
+    others = list[Operation]()
     for op in operations:
         refused = model.makes(op) is Hint.SAME and model.needs(op) is Hint.VARIES
         (refusals if refused else others).append(op)
@@ -492,7 +516,8 @@ def put_refusals_in(
     known = (op for op in refusals if op.known)
     waiting = deque(sorted(known, key=lambda op: op.invoked))
     complete: list[Operation] = []
-    state, overdue = model.initial, NEVER
+    state = model.initial
+    overdue = NEVER
     # For each index in the order, the earliest return among the operations from there on.
     first_returns = [*accumulate((op.due for op in reversed(order)), min, initial=NEVER)][::-1]
     for step, first_return in zip((None, *order), first_returns, strict=True):
@@ -501,7 +526,8 @@ def put_refusals_in(
                 return None
             state = model.step(state, step)
             complete.append(step)
-        at, overdue = 0, NEVER
+        at = 0
+        overdue = NEVER
         while at < len(waiting) and waiting[at].invoked < min(first_return, overdue):
             if model.step(state, waiting[at]) is Hint.IMPOSSIBLE:
                 overdue = min(overdue, waiting[at].due)

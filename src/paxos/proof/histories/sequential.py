@@ -228,7 +228,8 @@ class CounterModel(Model):
         return Hint.VARIES if operation.output in SILENT else operation.output
 
     def complaint(self, operation: Operation) -> str | None:
-        f, answer = operation.f, operation.output
+        f = operation.f
+        answer = operation.output
         if f not in ("add", "read"):
             return f"f must be one of add, read, not {f!r}"
         if f == "add" and not _is_number(operation.input):
@@ -291,7 +292,8 @@ class QueueModel(Model):
         return classify
 
     def complaint(self, operation: Operation) -> str | None:
-        answer, is_value = operation.output, _is_value(operation.input)
+        answer = operation.output
+        is_value = _is_value(operation.input)
         match operation.f:
             case "put" if operation.input is None or not is_value:
                 return "a put needs an item as its value: a string or a whole number"
@@ -350,7 +352,9 @@ def _is_pair(value: Hashable) -> bool:
 
 
 def _register_complaint(name: str, operation: Operation) -> str | None:
-    f, given, answer = operation.f, operation.input, operation.output
+    f = operation.f
+    given = operation.input
+    answer = operation.output
     is_empty = given in (None, Missing.NO_VALUE)
     match name:
         case "read" if not is_empty:

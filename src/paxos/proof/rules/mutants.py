@@ -24,8 +24,10 @@ LOG_MUTANTS: dict[str, Breakage] = {
 
 def log_without(breakage: Breakage, log: Log[T]) -> Log[T]:
     """Return the same log, rebuilt with the mutant's classes."""
-    slots, proposer = log.slots, breakage.made_part(LogProposer[T], log.proposer)
-    blank, nodes = breakage.with_roles(slots.blank), tuple(map(breakage.with_roles, slots.nodes))
+    slots = log.slots
+    proposer = breakage.made_part(LogProposer[T], log.proposer)
+    blank = breakage.with_roles(slots.blank)
+    nodes = tuple(map(breakage.with_roles, slots.nodes))
     slots = replace(slots, blank=blank, nodes=nodes)
     return breakage.made_part(Log[T], replace(log, slots=slots, proposer=proposer))
 

@@ -24,7 +24,11 @@ NOW = 0.0
 PENDING = 1.0
 EXPIRED = -NEVER
 
-CHALLENGE, ROUND, LEADER, PERSIST, SETTLE = "challenge", "round", "leader", "persist", "settle"
+CHALLENGE = "challenge"
+ROUND = "round"
+LEADER = "leader"
+PERSIST = "persist"
+SETTLE = "settle"
 ANSWER = "answer-of-"
 """The prefix of the timer that expires a member's heartbeat reply. The member's ID follows it."""
 
@@ -50,7 +54,9 @@ def normalised(node: HeartbeatNode[str]) -> HeartbeatNode[str]:
 
 
 def _abstracted(instant: float) -> float:
-    return NEVER if instant == NEVER else PENDING if instant > NOW else EXPIRED
+    if instant == NEVER:
+        return NEVER
+    return PENDING if instant > NOW else EXPIRED
 
 
 def timers(node: HeartbeatNode[str]) -> tuple[str, ...]:

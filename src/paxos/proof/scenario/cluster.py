@@ -157,7 +157,8 @@ class ClusterModel:
         self, identity: Identity, state: DurableState[str] | None = None, now: float = 0.0
     ) -> AnyMachine:
         """Start a node's machine at time `now`, from the durable `state` if there is one."""
-        broken, quorums = self.breakage, self.quorums
+        broken = self.breakage
+        quorums = self.quorums
         node = broken.with_roles(broken.part(Node[str]).recover(identity, quorums, state))
         started: AnyNode = node
         if self.kind is Kind.HEARTBEAT:

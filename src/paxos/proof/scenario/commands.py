@@ -232,11 +232,13 @@ class Crash(OfNode):
     def parse(cls, words: Sequence[str]) -> Crash | None:
         if len(words) < 2:
             return None
-        rest, moment = words[2:], dict[str, int]()
+        rest = words[2:]
+        moment = dict[str, int]()
         if rest and rest[0] in ("opening", "step"):
             moment = {rest[0]: parse_count("".join(rest[1:2]))}
             rest = rest[2:]
-        node_id, how = parse_node_id(words[1]), " ".join(rest) or "kill"
+        node_id = parse_node_id(words[1])
+        how = " ".join(rest) or "kill"
         if how not in _ENDINGS:
             endings = "kill, kill unwritten, power, power new or power torn"
             raise MisuseError(f"{how!r} is not a crash: use {endings}")

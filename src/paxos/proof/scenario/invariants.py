@@ -157,7 +157,8 @@ def _validity(moment: Moment) -> str | None:
 
 def _choice_of_two(moment: Moment) -> bool:
     """Whether the new fact is a vote for one value after a different value was proposed."""
-    new, values = moment.message, {old.proposal.value for old in moment.sent(Accept | Accepted)}
+    new = moment.message
+    values = {old.proposal.value for old in moment.sent(Accept | Accepted)}
     return bool(values - {new.proposal.value}) and isinstance(new, Accepted)
 
 
@@ -172,7 +173,8 @@ def _one_value_an_id(moment: Moment) -> str | None:
 def _promise_kept(moment: Moment) -> str | None:
     if isinstance(moment.message, Nack):
         return None
-    id, voter = about(moment.new).proposal.id, _sender(moment.new)
+    id = about(moment.new).proposal.id
+    voter = _sender(moment.new)
     for promise in moment.sent(Promise, voter):
         if promise.id > id:
             return f"{voter} promised {promise.id}, and afterwards votes for {id}"
@@ -180,7 +182,8 @@ def _promise_kept(moment: Moment) -> str | None:
 
 
 def _promise_tells_all(moment: Moment) -> str | None:
-    promise, voter = moment.message, _sender(moment.new)
+    promise = moment.message
+    voter = _sender(moment.new)
     for id in (vote.proposal.id for vote in moment.sent(Accepted, voter)):
         if _id_of(promise.accepted) < id < promise.id:
             return f"{voter} voted for {id}, and its promise of {promise.id} does not tell of it"
@@ -188,7 +191,8 @@ def _promise_tells_all(moment: Moment) -> str | None:
 
 
 def _learns_what_is_chosen(moment: Moment) -> str | None:
-    claim, who = moment.message.proposal, _sender(moment.new)
+    claim = moment.message.proposal
+    who = _sender(moment.new)
     if claim in chosen_proposals(moment.quorums, moment.before):
         return None
     belief = f"{claim.value!r} is chosen under {claim.id}"
@@ -202,7 +206,8 @@ def _id_of(vote: Proposal[str] | NothingAccepted) -> ProposalID:
 def _durable_first(moment: Moment) -> str | None:
     if not isinstance(moment.new, Sent) or moment.new.disk is None:
         return None
-    sender, disk = moment.new.sender, moment.new.disk
+    sender = moment.new.sender
+    disk = moment.new.disk
     accepted = _id_of(disk.accepted)
     promised = max(disk.promised, accepted)  # accepting implies promising
     match moment.new.message:

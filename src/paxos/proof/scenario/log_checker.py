@@ -110,7 +110,8 @@ class Witness:
 
     def check_message(self, sender: Identity, message: Any) -> None:
         """Check a message as it is sent."""
-        node_id, page = sender.node_id, message
+        node_id = sender.node_id
+        page = message
         match message:
             case PrepareFrom(id) if id.node_id != node_id:
                 self._report("one-value-an-id", f"{node_id} prepares {id}")
@@ -159,7 +160,8 @@ class Witness:
 
     def _promise(self, voter: Voter, page: PromiseFrom[Any]) -> None:
         """Check that a promise omits no vote, and reports only proposals that were made."""
-        said, who = self._voters[voter], voter[0]
+        said = self._voters[voter]
+        who = voter[0]
         if page.id < said.promised:
             self._report("promise-kept", f"{who} promised {said.promised}, and promises {page.id}")
         said.promised = max(said.promised, page.id)
@@ -183,7 +185,8 @@ class Witness:
             self.reached.add("page-split")
 
     def _accept(self, sender: str, slot: int, proposal: AnyProposal) -> None:
-        found, value = self._slots[slot], proposal.value
+        found = self._slots[slot]
+        value = proposal.value
         before = found.proposed.get(proposal.id)
         if before is not None:
             if before.value != value:
@@ -210,7 +213,8 @@ class Witness:
 
     def _check_proposal(self, sender: str, slot: int, proposal: AnyProposal) -> None:
         """Check that the value is the highest vote that a phase-1 quorum reported, if any (P2c)."""
-        quorums, proposed = self.configurations.at(slot).quorums, self._slots[slot].proposed
+        quorums = self.configurations.at(slot).quorums
+        proposed = self._slots[slot].proposed
         reports: dict[str, ProposalID] = {}
         for voter, page in self._promises[proposal.id]:
             if page.slot <= slot < page.end and self._is_member(slot, voter):
@@ -227,12 +231,14 @@ class Witness:
             what = f"{sender} proposes {text_of_entry(proposal.value)} in slot {slot}"
             why = "what was promised demands another value"
         else:
-            what, who = f"{sender} proposes in slot {slot}", " and ".join(reports)
+            what = f"{sender} proposes in slot {slot}"
+            who = " and ".join(reports)
             why = f"{who} alone promised it" if who else "nobody promised it"
         self._report("promises-allow-it", f"{what} under {proposal.id}, and {why}")
 
     def _accepted(self, voter: Voter, slot: int, id: ProposalID) -> None:
-        said, found = self._voters[voter], self._slots[slot]
+        said = self._voters[voter]
+        found = self._slots[slot]
         self.reached.add("durable-first")
         if said.promised > id:
             sentence = f"{voter[0]} promised {said.promised}, and afterwards votes for {id}"
@@ -252,7 +258,8 @@ class Witness:
         names = [voter[0] for voter in found.votes[id] if self._is_member(slot, voter)]
         if not self.configurations.at(slot).quorums.has_phase2(names):
             return
-        proposal, before = found.proposed[id], found.chosen
+        proposal = found.proposed[id]
+        before = found.chosen
         if before is None:
             found.chosen = proposal
             self._advance()
@@ -263,7 +270,8 @@ class Witness:
 
     def _advance(self) -> None:
         while (chosen := self._slots[self.chosen_below].chosen) is not None:
-            value, slot = chosen.value, self.chosen_below
+            value = chosen.value
+            slot = self.chosen_below
             self.chosen_below += 1
             if isinstance(value, Change):
                 self.configurations = self.configurations.having_chosen(slot, value, self._window)

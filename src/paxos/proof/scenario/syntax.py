@@ -286,7 +286,9 @@ def text_of_durable(state: DurableState[str], before: DurableState[str] | None =
 def text_of_node(whole: AnyNode) -> str:
     """Describe the state of a node: its promise, vote and proposal, and what it has learned."""
     node = plain_node(whole)
-    acceptor, proposer, learner = node.acceptor, node.proposer, node.learner
+    acceptor = node.acceptor
+    proposer = node.proposer
+    learner = node.learner
     parts = [f"promised {acceptor.promised}", f"accepted {text_of_accepted(acceptor.accepted)}"]
     if proposer.value is not NO_VALUE:
         parts.append(f"wants {text_of_value(proposer.value)}")

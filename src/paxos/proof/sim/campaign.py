@@ -171,7 +171,8 @@ def run_campaign(
     except FaultError as error:
         if not summary.runs:
             raise
-        summary.interrupted, summary.lost = True, str(error)
+        summary.interrupted = True
+        summary.lost = str(error)
     if until_failure:
         del summary.failures[1:]
     return summary

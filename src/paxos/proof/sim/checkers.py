@@ -46,7 +46,9 @@ class Leaders:
 
     def __init__(self, stage: Stage, window: float, verdicts: Verdicts) -> None:
         """Start with no leaders. `window` is the election timeout, in seconds."""
-        self._stage, self._window, self._verdicts = stage, window, verdicts
+        self._stage = stage
+        self._window = window
+        self._verdicts = verdicts
         self.bulk_time = 0.0
         """How much longer a persist may take because it has large values, in seconds."""
 
@@ -56,23 +58,27 @@ class Leaders:
         self._nodes.pop(ended.node_id, None)
 
     def on_persist_ended(self, ended: trace.SaveEnded | trace.SaveFailed) -> None:
-        leading, began = self._nodes[ended.node_id], self._persist_began(ended.node_id)
+        leading = self._nodes[ended.node_id]
+        began = self._persist_began(ended.node_id)
         if began is not None:
             took = self._reading(ended.node_id) - began
             most = MAX_LAG * self._window + 2 * leading.disk_lag
             leading.disk_lag = max(leading.disk_lag, min(3 * took, most))
 
     def on_arrived(self, arrived: trace.Arrived) -> None:
-        envelope, message = arrived.envelope, arrived.envelope.message
+        envelope = arrived.envelope
+        message = arrived.envelope.message
         if isinstance(message, HeartbeatAnswer):
             leading = self._nodes[envelope.recipient]
             if leading.ballot == message.follows != NO_PROPOSAL:
                 leading.answered[envelope.sender.node_id] = self._reading(envelope.recipient)
 
     def on_told(self, told: trace.Told) -> None:
-        leading, event = self._nodes[told.node_id], told.event
+        leading = self._nodes[told.node_id]
+        event = told.event
         if isinstance(event, LeadershipAcquired):
-            leading.ballot, leading.since = event.id, self._reading(told.node_id)
+            leading.ballot = event.id
+            leading.since = self._reading(told.node_id)
             leading.answered.clear()
             leading.timeout = 0.0
         elif isinstance(event, LeadershipLost):
@@ -101,15 +107,18 @@ class Leaders:
 
     def check(self, node_id: str, quorums: Quorums, deadline: float | None, timeout: float) -> None:
         """Check a node after a command. `timeout` is its election timeout, which may adapt."""
-        leading, reading = self._nodes[node_id], self._reading(node_id)
+        leading = self._nodes[node_id]
+        reading = self._reading(node_id)
         if leading.ballot == NO_PROPOSAL:
             return
         leading.timeout = max(leading.timeout, min(timeout, MAX_TIMEOUT_WINDOWS * self._window))
         if leading.quorums is not quorums and leading.quorums != quorums:
-            leading.quorums, leading.since = quorums, reading  # new members get a full timeout
+            leading.quorums = quorums
+            leading.since = reading  # new members get a full timeout
         if deadline is not None and deadline <= reading:
             return  # it will step down at its next tick
-        began, leads = self._persist_began(node_id), f"{node_id} leads with {leading.ballot}"
+        began = self._persist_began(node_id)
+        leads = f"{node_id} leads with {leading.ballot}"
         allowed = self._window + leading.disk_lag + self.bulk_time
         if began is not None and began + allowed <= reading:
             sentence = f"{leads}, and its persist began {reading - began:.3f} s ago"
@@ -132,7 +141,9 @@ class Checker:
     """Whether a node must detect any corruption of its latest state."""
 
     def __init__(self, stage: Stage, leaders: Leaders, verdicts: Verdicts) -> None:
-        self._stage, self._leaders, self._verdicts = stage, leaders, verdicts
+        self._stage = stage
+        self._leaders = leaders
+        self._verdicts = verdicts
         self._rotten: dict[str, bool] = {}
         """The nodes with a corrupted disk. The value is False if the damage may be overwritten."""
 
@@ -166,7 +177,8 @@ class Checker:
 
     def on_recovered(self, restarted: trace.Restarted) -> None:
         """Check that the node recovered its acknowledged state, plus at most in-flight writes."""
-        node_id, found = restarted.node_id, restarted.state
+        node_id = restarted.node_id
+        found = restarted.state
         acknowledged, cut_off = self._stage.servers[node_id].before_start
         if cut_off:
             self._verdicts.reach("nothing-lost")

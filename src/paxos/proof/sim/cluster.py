@@ -34,7 +34,9 @@ class Stage:
 
         With `time=abstract`, the clock never advances, and only the `timer` command fires timers.
         """
-        self.nodes, self.cluster, self._watch = nodes, nodes.cluster, watch
+        self.nodes = nodes
+        self.cluster = nodes.cluster
+        self._watch = watch
         self.around = Surroundings(nodes, self.cluster.breakage.perform, watch)
         self._due: list[tuple[int, Instruction]] = []
         """The pending `amid` commands, each with the effect count at which it is due."""
@@ -86,7 +88,8 @@ class Stage:
     def _amid(self, command: commands.Amid) -> None:
         self._due.append((self.effects + command.effects, command.command))
         self._due.sort(key=lambda due: due[0])
-        self.around.alarm, self.around.ring = self._due[0][0], self._interrupt
+        self.around.alarm = self._due[0][0]
+        self.around.ring = self._interrupt
 
     def _interrupt(self, _: str) -> None:
         """Perform the `amid` commands that are due, interrupting the current command."""
@@ -237,7 +240,9 @@ class Stage:
     # The process.
 
     def _crash(self, command: commands.Crash) -> None:
-        node_id, server, ending = command.node_id, self.known(command.node_id), command.ending
+        node_id = command.node_id
+        server = self.known(command.node_id)
+        ending = command.ending
         if command.opening is not None:
             if server.is_up:
                 raise MisuseError(

@@ -143,7 +143,8 @@ class SimulatedFile(NamedTuple):
         """Return the file after an unsynced write at a byte offset, which may extend it."""
         if not data:
             return self
-        sectors, end = list(self.sectors), offset + len(data)
+        sectors = list(self.sectors)
+        end = offset + len(data)
         sectors.extend([settled(_ZEROS)] * (-(-end // SECTOR_BYTES) - len(sectors)))
         at = offset
         while at < end:
@@ -164,7 +165,8 @@ class SimulatedFile(NamedTuple):
 
     def damage(self, offset: int, data: bytes) -> SimulatedFile:
         """Return the file with these bytes overwritten, both on disk and in the cache."""
-        rotten, sectors = self.write(offset, data), list(self.sectors)
+        rotten = self.write(offset, data)
+        sectors = list(self.sectors)
         for sector in range(offset // SECTOR_BYTES, -(-(offset + len(data)) // SECTOR_BYTES)):
             sectors[sector] = settled(rotten.sectors[sector].cached)
         return SimulatedFile(tuple(sectors), self.size)

@@ -70,7 +70,9 @@ class Finding:
 def find(seed: int, options: SimOptions, replays: int = MAX_REPLAYS) -> Finding:
     """Rerun a failing seed, and shrink its run. Raises `MisuseError` if it does not fail."""
     outcome = simulate(seed, options)
-    broken, cluster, commands = outcome.broken, outcome.plan.cluster, outcome.commands
+    broken = outcome.broken
+    cluster = outcome.plan.cluster
+    commands = outcome.commands
     if broken is None:
         raise MisuseError(f"seed {seed} violates no invariant: there is nothing to shrink")
     failure = Failure(seed, broken.invariant, broken.sentence, outcome.effects)
@@ -83,7 +85,9 @@ def find(seed: int, options: SimOptions, replays: int = MAX_REPLAYS) -> Finding:
     else:
         case = shrink(case, replays)
         how = f"Shrunk from {len(commands)} commands"
-        cluster, commands, broken = case.cluster, case.commands, case.broken
+        cluster = case.cluster
+        commands = case.commands
+        broken = case.broken
     text = _scenario(cluster, commands, broken, f"{how} of: {line}")
     return Finding(failure, line, len(commands), len(outcome.commands), text)
 
@@ -91,7 +95,9 @@ def find(seed: int, options: SimOptions, replays: int = MAX_REPLAYS) -> Finding:
 def _find_parts(options: LogSimOptions, failure: Failure, plan: LogPlan) -> Finding:
     """Shrink a timing-dependent failure of a log by removing faults from its plan."""
     kept = tuple(range(1, len(plan.parts) + 1)) if options.parts is None else options.parts
-    was, size, runs = len(kept), len(kept), MAX_RUNS
+    was = len(kept)
+    size = len(kept)
+    runs = MAX_RUNS
     while size:
         for first in range(len(kept) - size, -size, -size):
             fewer = kept[: max(first, 0)] + kept[first + size :]
@@ -166,7 +172,8 @@ def shrink(case: Case, replays: int = MAX_REPLAYS) -> Case:
 
     before = None
     while before != case:
-        before, size = case, len(case.commands) // 2
+        before = case
+        size = len(case.commands) // 2
         while size:  # remove chunks of commands, working backward
             end = len(case.commands)
             while end > 0:

@@ -236,13 +236,16 @@ def draw_plan(seed: int, options: SimOptions) -> Plan:
     lasts = instant(WINDOW * rng.choice((2, 4, 8)) * rng.uniform(0.5, 1.5))
     nodes = cluster.node_ids
     periods = _draw_storm(rng, faults) if is_storm else draw_periods(rng, nodes, faults, lasts)
-    drifts, rot = draw_drifts(rng, nodes, faults), _draw_rot(rng, cluster, faults, lasts)
+    drifts = draw_drifts(rng, nodes, faults)
+    rot = _draw_rot(rng, cluster, faults, lasts)
     injections = (*drifts, *rot, *draw_transient_faults(rng, nodes, faults, lasts))
     rotten = [planned.node for planned in rot]
     healed = _draw_healed(rng, cluster, faults, rotten)
     if Fault.OPENING in options.faults and not is_storm:
         crashes = tuple(draw_crashes_in_openings(rng_for(seed, "openings"), nodes, lasts))
-        faults, injections = faults + (Fault.OPENING,) * bool(crashes), injections + crashes
+        if crashes:
+            faults += (Fault.OPENING,)
+            injections += crashes
     rng = rng_for(seed, "values")
     rest = [node for node in nodes if node not in healed]
     return Plan(
@@ -329,7 +332,8 @@ def draw_periods(
     """Generate periods of bad conditions, mixed with good ones that allow some progress."""
     periods: list[Period] = []
     cuts = [fault for fault in faults if fault in CUTS]
-    badness, span = rng.choice((0.4, 0.7, 1.0)), rng.choice((0.5, 1.0, 2.0))
+    badness = rng.choice((0.4, 0.7, 1.0))
+    span = rng.choice((0.5, 1.0, 2.0))
     at = 0.0
     while at < lasts:
         active = [fault for fault in faults if fault not in CLUSTER_WIDE or rng.random() < badness]
@@ -397,7 +401,8 @@ def draw_transient_faults(
     transient = [fault for fault in faults if fault in TRANSIENT]
     total = 1 + int(lasts / WINDOW * rng.choice((0.3, 1.0, 3.0))) if transient else 0
     for _ in range(total):
-        fault, node = rng.choice(transient), rng.choice(nodes)
+        fault = rng.choice(transient)
+        node = rng.choice(nodes)
         at = None if fault is Fault.TEAR or rng.random() < 0.6 else draw_time(rng, lasts)
         effect = int(10.0 ** rng.uniform(*effects)) if at is None else 0
         duration = instant(WINDOW * rng.choice((0.0, 0.2, 1.0, 4.0)) * rng.uniform(0.5, 1.5))
@@ -420,7 +425,8 @@ def draw_fault(
     rng: random.Random, fault: Fault, nodes: Sequence[str], lasts: float, windows: tuple[float, ...]
 ) -> Injection:
     """Choose a fault's node, start time and duration. `windows` lists the possible durations."""
-    node, at = rng.choice(nodes), draw_time(rng, lasts)
+    node = rng.choice(nodes)
+    at = draw_time(rng, lasts)
     return Injection(fault, node, at, lasts=instant(WINDOW * rng.choice(windows)))
 
 
@@ -487,13 +493,15 @@ def _draw_requests(
     rng: random.Random, cluster: ClusterModel, lasts: float, *, is_storm: bool
 ) -> tuple[ValueRequest, ...]:
     """Generate the proposal requests. Nodes without heartbeats need many, as they never retry."""
-    nodes, until = cluster.node_ids, lasts
+    nodes = cluster.node_ids
+    until = lasts
     if not is_storm:
         nodes = tuple(rng.sample(nodes, rng.randint(1, len(nodes))))
     if cluster.kind is Kind.NODE:
         total = 1 + int(lasts / (0.05 if is_storm else rng.choice((0.05, 0.1, 0.3))))
     else:
-        total, until = rng.randint(1, 2 * len(nodes)), lasts * rng.choice((0.1, 0.5, 1.0))
+        total = rng.randint(1, 2 * len(nodes))
+        until = lasts * rng.choice((0.1, 0.5, 1.0))
     values = VALUES[: rng.randint(1, len(VALUES))]
     requests: list[ValueRequest] = []
     for _ in range(total):

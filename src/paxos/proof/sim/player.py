@@ -205,7 +205,8 @@ class Player:
             The lines of output, up to any exception. If the command changes nothing, the only line
                 starts with "no effect".
         """
-        first, before = len(self.commands), self._state()
+        first = len(self.commands)
+        before = self._state()
         try:
             output = self.perform(line)
         except MisuseError:
@@ -221,7 +222,8 @@ class Player:
         """Return all state that a command can change without producing output."""
         state: list[object] = [self.now, self.cut, self._stage.around.alarm, self._outputs]
         for server in self._stage.servers.values():
-            disk, process = server.disk, server.process
+            disk = server.disk
+            process = server.process
             machine: Any = server.machine
             state += [server.hangs, server.clock.rate, server.now(), server.copy]
             state += [disk.state, disk.fault, disk.taken_by_a_write, disk.refused]
@@ -264,7 +266,8 @@ class Player:
     def _watch(self, event: TraceEvent) -> None:
         self.happenings.append(event)
         self._narrator(event)
-        self._outputs += isinstance(event, Left | trace.Heard)
+        if isinstance(event, Left | trace.Heard):
+            self._outputs += 1
         if isinstance(event, Left):
             self._undelivered.append(event.envelope)
         elif isinstance(event, trace.Arrived | Lost) and event.envelope in self._undelivered:

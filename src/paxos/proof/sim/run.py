@@ -109,7 +109,8 @@ class Run:
 
         `listen` receives every event.
         """
-        self._driver, cluster = driver, self.plan.cluster
+        self._driver = driver
+        cluster = self.plan.cluster
         self.stage = CheckedStage(cluster, self.verdicts, *driver.observers, self, listen=listen)
         for period in self.plan.periods:
             self.time.put(period.at, self.time.begin_period, period)
@@ -156,7 +157,8 @@ class Run:
 
         The elapsed time is recorded in `took[what]`.
         """
-        began, window = self.time.now, self.plan.cluster.timing.window
+        began = self.time.now
+        window = self.plan.cluster.timing.window
         is_done = self.time.run_until(began + windows * window, done)
         if is_done:
             self.took[what] = (self.time.now - began) / window
@@ -312,7 +314,8 @@ class Run:
         node_id = planned.node if at_node is None else at_node
         if planned.at_leader:
             node_id = self.stage.leaders.newest or node_id
-        fault, over_at = planned.fault, round(self.time.now + planned.lasts, 6)
+        fault = planned.fault
+        over_at = round(self.time.now + planned.lasts, 6)
         schedule = self.time.schedules[node_id]
         if fault is Fault.PAUSE:
             schedule.paused_until = max(schedule.paused_until, over_at)
@@ -338,9 +341,10 @@ class Run:
 
     def _end(self, node_id: str, planned: Injection) -> None:
         """Inject a fault after which the process must restart."""
-        fault, server = planned.fault, self.stage.servers[node_id]
+        fault = planned.fault
+        server = self.stage.servers[node_id]
         if fault in FAILURES:
-            self.time.happened[fault] += server.is_saving
+            self.time.count(fault, had_effect=server.is_saving)
             self.do(node_id, commands.Fail(node_id, fault.label))
         elif fault is Fault.OPENING:  # crash the node, then crash it again during startup
             self.crash(node_id)
@@ -376,7 +380,8 @@ class Run:
 
     def _regain_handles(self, node_id: str) -> None:
         """Let a node open files again, and restart it if the lack of file handles stopped it."""
-        self.time.happened[Fault.NO_HANDLES] += bool(self.stage.servers[node_id].disk.refused)
+        disk = self.stage.servers[node_id].disk
+        self.time.count(Fault.NO_HANDLES, had_effect=bool(disk.refused))
         self.do(node_id, SetHandles(node_id, "enough"))
         self.restart(node_id)
 
@@ -394,7 +399,8 @@ class Run:
         """Kill a node's process if it has one, and cut the power if `ending` says so."""
         server = self.stage.servers[node_id]
         if ending is commands.Ending.POWER_TORN and not server.can_be_torn:
-            fault, ending = Fault.POWER, commands.Ending.POWER_OLD
+            fault = Fault.POWER
+            ending = commands.Ending.POWER_OLD
         if server.is_up or ending.is_power_cut:
             self.do(node_id, commands.Crash(node_id, ending, step=step))
             if fault is not None:

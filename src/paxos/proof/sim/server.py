@@ -192,7 +192,8 @@ class Server(World[State]):
     @property
     def can_be_torn(self) -> bool:
         """Whether there is unsynced data, from the persist in flight or from an earlier one."""
-        state, (known, is_settled) = self.disk.state, self._settled
+        state = self.disk.state
+        known, is_settled = self._settled
         if state is not known and not self.is_saving:  # scanning every sector is slow
             is_settled = state.is_settled
             self._settled = state, is_settled
@@ -291,7 +292,8 @@ class Server(World[State]):
 
     def route(self, envelopes: Sequence[AnyEnvelope]) -> Sequence[AnyEnvelope]:
         """Send the envelopes. Return those that the node delivers to itself immediately."""
-        nodes, own = self._around.nodes, list[AnyEnvelope]()
+        nodes = self._around.nodes
+        own = list[AnyEnvelope]()
         for envelope in envelopes:
             self._count()
             self.watch(trace.Left(envelope, self.acknowledged))
@@ -344,7 +346,8 @@ class Server(World[State]):
 
     def _count(self) -> None:
         """Count an effect. A crash or another input may be injected just before it."""
-        around, process = self._around, self.process
+        around = self._around
+        process = self.process
         around.effects += 1
         if around.effects >= around.alarm:
             around.ring(self.node_id)
@@ -421,7 +424,8 @@ class Server(World[State]):
         finally:
             self.repair_disk()
         self.before_start = self.acknowledged, self.cut_off
-        self.acknowledged, self.cut_off = self.memory.state, ()
+        self.acknowledged = self.memory.state
+        self.cut_off = ()
         self.backups.append(Backup(self.identity, self.disk.state, self.memory, self.acknowledged))
 
     def crash_while_opening(self, ending: Ending, write: int, why: str) -> None:
@@ -434,7 +438,9 @@ class Server(World[State]):
             self._open()
         places = [place for place, method in enumerate(record.methods) if method == "write_at"]
         if write <= len(places):
-            calls = places[write - 1] + (ending is not Ending.KILL_UNWRITTEN)
+            calls = places[write - 1]
+            if ending is not Ending.KILL_UNWRITTEN:
+                calls += 1  # the write itself
             moments = zip(record.moments, record.after, strict=True)
             self.disk.state = [moment for moment, after in moments if after <= calls][-1]
         self.cut_off += (Save(self.acknowledged, ()),)  # opening rewrites the state that it read
@@ -454,7 +460,8 @@ class Server(World[State]):
         if ending.is_power_cut:
             self.disk.power_cut(_survivor(ending, step))
         self.disk.kill()
-        self.process, self.why_down = None, why
+        self.process = None
+        self.why_down = why
 
     def break_disk(self, failure: str) -> None:
         """Make the next disk call fail. `Fail` describes the kinds of failure."""
@@ -473,7 +480,8 @@ class Server(World[State]):
         """Replace the disk with a new one, for a new incarnation of the same node."""
         self.identity = identity
         self.disk = SimulatedDisk(self._around.nodes.fresh_disk(identity))
-        self.acknowledged, self.cut_off = self._around.nodes.nothing, ()
+        self.acknowledged = self._around.nodes.nothing
+        self.cut_off = ()
 
     def put_back(self, start: int) -> None:
         """Restore the data directory as it was at start number `start`, or the real one if 0."""

@@ -81,7 +81,8 @@ class Timeline:
 
         `done` is evaluated at the start, and then whenever `changes` is incremented.
         """
-        queue, changes = self._queue, -1
+        queue = self._queue
+        changes = -1
         while not self._is_over():
             if changes != self.changes:
                 changes = self.changes
@@ -111,7 +112,8 @@ class Timeline:
         self._is_calm = True
         self.network.set_conditions(CALM)
         self.network.latest.clear()  # new messages may overtake those in flight
-        old, self._queue[:] = sorted(self._queue), []
+        old = sorted(self._queue)
+        self._queue[:] = []
         pauses = {schedule.paused_until for schedule in self.schedules.values()}
         for planned, _, action, args in old:
             at = self.now if planned in pauses else planned
@@ -201,9 +203,13 @@ class Timeline:
             return
         if schedule.hangs:
             schedule.is_held = True
-            self.happened[Fault.HANG] += not self._is_calm
+            self.count(Fault.HANG, had_effect=not self._is_calm)
         elif not self.waits(node_id, self._end_work, node_id, starts):
             self._end_work_of(node_id)
+
+    def count(self, fault: Fault, *, had_effect: bool) -> None:
+        """Count an injected fault. One without an effect is listed, but adds nothing."""
+        self.happened[fault] += 1 if had_effect else 0
 
     def free(self, node_id: str) -> None:
         """Let a node's hung disk resume."""
@@ -219,7 +225,9 @@ class Network:
 
     def __init__(self, rng: random.Random, happened: Counter[Fault]) -> None:
         """Start without faults. Each injected fault is counted in `happened`."""
-        self.conditions, self._rng, self._happened = CALM, rng, happened
+        self.conditions = CALM
+        self._rng = rng
+        self._happened = happened
         self.partitioned: set[Link] = set()
         """Links that stay cut across periods, until they are removed from this set."""
 
@@ -229,7 +237,8 @@ class Network:
 
     def arrivals(self, envelope: AnyEnvelope, now: float) -> list[float]:
         """Return a message's arrival times: none if it is lost, and two if it is duplicated."""
-        conditions, rng = self.conditions, self._rng
+        conditions = self.conditions
+        rng = self._rng
         kind = type(cast("object", envelope.message))
         link = (envelope.sender.node_id, envelope.recipient)
         loss = max(conditions.loss.get(kind, 0.0), conditions.bad_links.get(link, 0.0))
@@ -245,7 +254,8 @@ class Network:
         return arrivals
 
     def _arrival(self, link: Link, now: float, late: float) -> float:
-        conditions, rng = self.conditions, self._rng
+        conditions = self.conditions
+        rng = self._rng
         low, high = conditions.latency
         at: float = now + low * (high / low) ** rng.random()
         latest = self.latest.get(link, 0.0)

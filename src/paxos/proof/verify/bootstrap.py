@@ -94,7 +94,8 @@ class BootstrapModel:
 
     def walk(self) -> Walk[Point]:
         """Return a search from the initial state, in which each disk has only its ID."""
-        members, edited = self._bounds.members, self._bounds.edited
+        members = self._bounds.members
+        edited = self._bounds.edited
         files = dict.fromkeys(edited, edited) | dict.fromkeys(members, members)
         records = (BootstrapRecord(name, f"{name}0", files[name]) for name in sorted(files))
         state = State(tuple(self._nodes.number(NodeState(record)) for record in records))
@@ -107,7 +108,10 @@ class BootstrapModel:
         A point is covered if another one has the same node states and at least the same sent
         replies, because everything that can follow the first can also follow the second.
         """
-        for event, (state, sent) in self.steps(point) if point[1] in self._seen[point[0]] else ():
+        state, sent = point
+        if sent not in self._seen[state]:
+            return  # a point that was found later covers this one
+        for event, (state, sent) in self.steps(point):
             known = self._seen[state]
             if not any(_covers(other, sent) for other in known):
                 known[:] = [*(other for other in known if not _covers(sent, other)), sent]
@@ -166,7 +170,8 @@ class BootstrapModel:
 
     def _faults(self, nodes: list[NodeState], node: NodeState) -> Iterator[tuple[str, NodeState]]:
         """Yield the possible faults of a node: a lost disk, or an edited cluster file."""
-        name, bounds = node.record.node_id, self._bounds
+        name = node.record.node_id
+        bounds = self._bounds
         if sum(peer.lost for peer in nodes) < bounds.lost:
             lost = node.lost + 1
             blank = BootstrapRecord(name, f"{name}{lost}", node.record.initial_members)

@@ -40,7 +40,8 @@ def counterexample(search: Search, broken: BrokenStep) -> Counterexample:
 
 def actions_to(search: Search, broken: BrokenStep) -> tuple[list[Action], Violation]:
     """Return a shortest path to a violation, and the violation in terms of that path's nodes."""
-    table, state = search.table, search.table.start()
+    table = search.table
+    state = search.table.start()
     moves: list[Move] = []
     for wanted in path_to(search, broken.state)[1:]:
         after, move = next(it for it in table.successors(state) if search.named(it[0]) == wanted)
@@ -95,13 +96,18 @@ def _replies(table: Table, state: int) -> list[Move]:
 
 def _with_persists(table: Table, actions: list[Action]) -> list[Action]:
     """Add an explicit command for each persist that the search completed immediately."""
-    model, encoding, start = table.model, table.encoding, table.start()
+    model = table.model
+    encoding = table.encoding
+    start = table.start()
     nodes = {node_id: encoding.local(start, at) for at, node_id in enumerate(encoding.node_ids)}
-    crashes, commands = encoding.counters(start)[1], list[Action]()
+    crashes = encoding.counters(start)[1]
+    commands = list[Action]()
     for action in actions:
-        crashes += isinstance(action, CRASHES)
+        if isinstance(action, CRASHES):
+            crashes += 1
         at_once = crashes >= model.bounds.crashes and not model.bounds.slow_disks
-        node_id, step = model.node_of(action), action
+        node_id = model.node_of(action)
+        step = action
         while (effect := model.effect(nodes[node_id], step, at_once=False)) is not None:
             commands.append(step)
             has_begun = isinstance(step, Persist) or not is_saving(nodes[node_id])

@@ -141,8 +141,10 @@ class DecisionModel(NodeModel):
     bounds: Bounds
 
     def __init__(self, bounds: Bounds) -> None:
-        self.bounds, cluster = bounds, bounds.cluster
-        is_plain, self._disjoint = cluster.kind is Kind.NODE, cluster.disjoint_quorums
+        self.bounds = bounds
+        cluster = bounds.cluster
+        is_plain = cluster.kind is Kind.NODE
+        self._disjoint = cluster.disjoint_quorums
         self._incarnations = tuple(sorted((name, FIRST_INCARNATION) for name in cluster.members))
         self.may_reply = bounds.hints or not is_plain
         self.machine = type(cluster.start(cluster.identity(bounds.node_ids[0])))
@@ -232,7 +234,8 @@ class DecisionModel(NodeModel):
         proposer = node.proposer
         if proposer.ballot.number != self.bounds.number or proposer.proposal is NO_VALUE:
             return node
-        value, seen = proposer.proposal.value, proposer.ballot
+        value = proposer.proposal.value
+        seen = proposer.ballot
         return replace(node, proposer=replace(proposer, value=value, highest_seen=seen))
 
     def observed(self, step: ModelStep) -> Effect:
@@ -244,14 +247,16 @@ class DecisionModel(NodeModel):
         because votes only accumulate. As a result, a `Chosen` is checked even if it is never
         delivered.
         """
-        node, events = plain_node(step.node), cast("list[Event[str]]", step.events)
+        node = plain_node(step.node)
+        events = cast("list[Event[str]]", step.events)
         messages: list[Message[str]] = [sending.envelope.message for sending in step.sent]
         claimed = [event.proposal for event in events if isinstance(event, ValueChosen)]
         reached = [SHOWN_BY[type(event)] for event in events if type(event) in SHOWN_BY]
         wrong = [stopped(node.node_id, event) for event in events if isinstance(event, Stopped)]
         if any(isinstance(m, Accept) and m.proposal.value != node.proposer.value for m in messages):
             reached.append("adopted")
-        believed, before = node.chosen, plain_node(step.before.snapshot.node).chosen
+        believed = node.chosen
+        before = plain_node(step.before.snapshot.node).chosen
         facts = dict.fromkeys(Learned(node.node_id, proposal) for proposal in claimed)
         if believed is not NOTHING_CHOSEN and believed != before:
             facts[Learned(node.node_id, believed)] = None
@@ -273,10 +278,12 @@ class DecisionModel(NodeModel):
     # must learn it, and so must each node that has started a ballot.
 
     def undecided(self, nodes: list[Local]) -> str | None:
-        bounds, cluster = self.bounds, self.bounds.cluster
+        bounds = self.bounds
+        cluster = self.bounds.cluster
         if cluster.kind is Kind.HEARTBEAT or self._disjoint:
             return None  # progress depends on timers, or on messages that are never delivered
-        highest, running = NO_PROPOSAL, list[Node[str]]()
+        highest = NO_PROPOSAL
+        running = list[Node[str]]()
         for node_id, local in zip(bounds.node_ids, nodes, strict=True):
             if isinstance(local, Running):
                 highest = max(highest, self.ballot_of(local))

@@ -56,7 +56,8 @@ class StateEncoding:
 
     def number_of(self, node: int, local: Local) -> int:
         """Return the number of a local state. A new state gets a new number."""
-        unused, number = len(self.locals[node]), self.locals[node].number(local)
+        unused = len(self.locals[node])
+        number = self.locals[node].number(local)
         if number >> LOCAL_BITS:
             raise MisuseError("too many local states: lower the bounds")
         if number == unused:
@@ -65,7 +66,8 @@ class StateEncoding:
 
     def bit_of(self, of: Deliver | Fact) -> int:
         """Return the bit of a message or fact, assigning one if necessary."""
-        known, bit = len(self.bits), 1 << self.base + self.bits.number(of)
+        known = len(self.bits)
+        bit = 1 << self.base + self.bits.number(of)
         if len(self.bits) == known:
             return bit
         if isinstance(of, Deliver):

@@ -85,8 +85,10 @@ class Explored(Generic[AnyBounds, AnyCounterexample]):
         counterexample: AnyCounterexample | None = None,
     ) -> Self:
         """Summarize a search. `only`, `always` and `sometimes` have no effect."""
-        table, violation = search.table, search.broken and search.broken.violation
-        model, judged = table.model, table.judge.only
+        table = search.table
+        violation = search.broken and search.broken.violation
+        model = table.model
+        judged = table.judge.only
         sentences = model.always | {it.id: it.always for it in (NO_CONFLICT, NO_ERROR)}
         return cls(
             model.bounds,
@@ -184,7 +186,8 @@ def bounds_of(rule: Rule, *, broken: bool = True) -> Bounds:
     # Most mutants are found without hints, and sooner.
     named: dict[str, Any] = {"proposals": (("A", "a"), ("B", "b")), "ballots": 2, "hints": False}
     named |= rule.bounds
-    members, proposers = named.pop("members", ("A", "B", "C")), named.pop("proposers", ())
+    members = named.pop("members", ("A", "B", "C"))
+    proposers = named.pop("proposers", ())
     cluster = ClusterModel(members, proposers=proposers, breaks=rule.id if broken else None)
     return Bounds(cluster, **named)
 

@@ -101,12 +101,16 @@ def specification(bounds: Bounds, watch: Watch = lambda _: None) -> Specificatio
 
 def projected(search: Search) -> tuple[SpecGraph, int]:
     """Return the reached states of the specification with their successors, and the depth."""
-    table, graph, known = search.table, SpecGraph(), dict[SpecState, SpecState]()
+    table = search.table
+    graph = SpecGraph()
+    known = dict[SpecState, SpecState]()
     project = Computed[int, SpecState](lambda of: known.setdefault(s := _state(table, of), s))
     for state in search.seen:
         successors = (project[successor] for successor, _ in table.successors(state))
         graph.setdefault(project[state], set()).update(successors)
-    frontier, seen, depth = {project[table.start()]}, set[SpecState](), -1
+    frontier = {project[table.start()]}
+    seen = set[SpecState]()
+    depth = -1
     while frontier:
         seen |= frontier
         frontier = {new for state in frontier for new in graph.get(state, ())} - seen
@@ -120,7 +124,8 @@ def compare_with_specification(bounds: Bounds, plan: SearchPlan) -> Result:
     A different count is reported as a violation even if no invariant breaks, because the nodes then
     do not implement the algorithm that was proved.
     """
-    result, found = explore(bounds, plan), specification(bounds, plan.watch)
+    result = explore(bounds, plan)
+    found = specification(bounds, plan.watch)
     values = {value for _, value in bounds.proposals}
     right = TLC_COUNTS.get((len(bounds.cluster.members), len(values), bounds.ballots))
     if not (result.exhausted and found.exhausted) or right is None or right == found.distinct:

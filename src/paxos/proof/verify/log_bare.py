@@ -118,7 +118,8 @@ class BareLog(Immutable):
 
     def _followed(self, step: LogStep[Log[str], str]) -> LogStep[Self, str]:
         """Apply the follow-up that `LogNode` performs after each step of its log."""
-        log, events = step.node, step.events
+        log = step.node
+        events = step.events
         if self.log.is_member and not log.is_member:
             log = log.abandon()
         if log.phase is not Phase.LEADING and log.proposer.has_queue:

@@ -112,7 +112,9 @@ class LogRulebook(Rulebook):
 
     def depends(self, new: AnyFact, old: AnyFact) -> bool:
         """Whether the verdict on a new fact may depend on this older one."""
-        message, slot, bounds = about(new), int(old.message.slot), self._bounds
+        message = about(new)
+        slot = int(old.message.slot)
+        bounds = self._bounds
         is_own = old.sender == getattr(new, "sender", None)
         match message, old.message:
             case AcceptIn(_, proposal), PromiseFrom(id):

@@ -105,7 +105,9 @@ class LogModel(NodeModel):
     machine = Machine
 
     def __init__(self, bounds: LogBounds) -> None:
-        self.bounds, self.rules, self.steps_wait = bounds, LogRulebook(bounds), bounds.steps_wait
+        self.bounds = bounds
+        self.rules = LogRulebook(bounds)
+        self.steps_wait = bounds.steps_wait
         self._is_last_number_known = bounds.number == 1 or bounds.ballots <= 2
 
         # Members that only vote are interchangeable, provided that the membership never changes.
@@ -119,9 +121,12 @@ class LogModel(NodeModel):
             self.always[DECIDES] = ALWAYS_WHEN_QUIET
 
     def _situations(self) -> dict[str, str]:
-        bounds, are_taught = self.bounds, bool(self.bounds.who_is_taught)
-        before, after = set(bounds.members), [set(members) for members in bounds.changes]
-        is_one, is_narrow = bounds.ballots < 2, min(bounds.slots, bounds.window) < 2
+        bounds = self.bounds
+        are_taught = bool(self.bounds.who_is_taught)
+        before = set(bounds.members)
+        after = [set(members) for members in bounds.changes]
+        is_one = bounds.ballots < 2
+        is_narrow = min(bounds.slots, bounds.window) < 2
         impossible = {
             **dict.fromkeys(("agreement", "promise-kept", "promise-tells-all"), is_one),
             **dict.fromkeys(("promises-allow-it", "validity", "hole"), is_one or is_narrow),
@@ -139,7 +144,8 @@ class LogModel(NodeModel):
         return {id: sentence for id, sentence in known.items() if not impossible.get(id)}
 
     def choices(self, node_id: str, local: Running) -> list[Action]:
-        bounds, log = self.bounds, log_of(local)
+        bounds = self.bounds
+        log = log_of(local)
         is_outside = node_id in bounds.newcomers and not log.is_member
         may_resend = bounds.again and log.phase is not Phase.IDLE
         actions: list[Action] = [AskNode(node_id, Tick())] if is_outside or may_resend else []
@@ -187,7 +193,9 @@ class LogModel(NodeModel):
 
     def started(self, node_id: str, durable: LogDisk | None = None) -> Effect:
         """Start the node. Every entry that its disk marks as chosen counts as learned."""
-        bounds, disk, facts = self.bounds, durable or LogDisk(), list[Any]()
+        bounds = self.bounds
+        disk = durable or LogDisk()
+        facts = list[Any]()
         for slot, held in enumerate(disk.chosen):
             if held is NOTHING_ACCEPTED:
                 sentence = f"{node_id} starts with slot {slot} marked as chosen, but empty"
@@ -228,7 +236,8 @@ class LogModel(NodeModel):
 
     def is_delivered(self, envelope: AnyEnvelope) -> bool:
         """Whether the bounds allow delivering this message. New members may always catch up."""
-        bounds, sender = self.bounds, envelope.sender.node_id
+        bounds = self.bounds
+        sender = envelope.sender.node_id
         match envelope.message:
             case Nack():
                 return bounds.refusals
@@ -248,7 +257,8 @@ class LogModel(NodeModel):
         which members made them.
         """
         log = snapshot.node.log
-        proposer, slots = log.proposer, log.slots
+        proposer = log.proposer
+        slots = log.slots
         if proposer.resent_below:
             proposer = replace(proposer, resent_below=0)
         if self._is_last_number_known:
@@ -270,16 +280,20 @@ class LogModel(NodeModel):
         return is_ready and log.slots.promises.holds_for_all_from(log.chosen_below)
 
     def observed(self, step: ModelStep) -> Effect:
-        old, log, disk = log_of(step.before), step.node.log, step.after.disk
+        old = log_of(step.before)
+        log = step.node.log
+        disk = step.after.disk
         events: list[LogEvent[str]] = step.events
-        sent, known = list(step.sent), _known(old)
+        sent = list(step.sent)
+        known = _known(old)
         new = {slot: p for slot, p in _known(log).items() if known.get(slot) != p}
         new |= {event.slot: event.proposal for event in events if isinstance(event, EntryChosen)}
         facts = tuple(LearnedIn(log.node_id, slot, new[slot]) for slot in sorted(new))
         is_taught = any(fact.proposal.id.node_id != log.node_id for fact in facts)
         reached = [SHOWN_BY[type(event)] for event in events if type(event) in SHOWN_BY]
         reached += ["taught"] if is_taught else []
-        wrong, reported = list[Violation](), old.chosen_below
+        wrong = list[Violation]()
+        reported = old.chosen_below
         for event in events:
             match event:
                 case EntryChosen():
@@ -319,7 +333,8 @@ class LogModel(NodeModel):
     # Progress.
 
     def undecided(self, nodes: list[Local]) -> str | None:
-        bounds, up = self.bounds, [local for local in nodes if isinstance(local, Running)]
+        bounds = self.bounds
+        up = [local for local in nodes if isinstance(local, Running)]
         logs = [log_of(it) for it in up if it.writing is None and it.snapshot.stopped is None]
         if DECIDES not in self.always or len(logs) < len(nodes):
             return None  # a node is down, has stopped, or waits for its disk forever
@@ -355,7 +370,8 @@ def _known(log: Log[str]) -> dict[int, Proposal[Entry[str]]]:
 
 
 def _out_of_order(log: Log[str], next_slot: int, event: EntryChosen[str]) -> list[Violation]:
-    slot, proposal = event.slot, event.proposal
+    slot = event.slot
+    proposal = event.proposal
     if slot != next_slot:
         sentence = f"{log.node_id} reports slot {slot}, but slot {next_slot} is next"
         return [Violation(IN_ORDER.id, sentence)]

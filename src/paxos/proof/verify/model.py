@@ -259,7 +259,8 @@ class NodeModel(ABC):
     def _stepped(self, local: Running, action: Action, *, at_once: bool) -> Effect:
         """Run the real machine."""
         if isinstance(action, commands.Persist):
-            machine, done = self.machine.restore(local.snapshot), self.saved(local)
+            machine = self.machine.restore(local.snapshot)
+            done = self.saved(local)
             return self.performed(machine, local, done, action, local.leaving, at_once=at_once)
         snapshot, what = _input_of(local.snapshot, action)
         machine = self.machine.restore(snapshot)
@@ -286,7 +287,8 @@ class NodeModel(ABC):
         """
         world = _World(self, machine, local, at_once)
         perform(machine, world, None if saved is None else Save(None, saved))
-        snapshot, after = machine.snapshot(), world.node
+        snapshot = machine.snapshot()
+        after = world.node
         if after is not local or snapshot != local.snapshot:
             leaving = in_order(after.leaving)
             after = after._replace(snapshot=self.normalised(snapshot), leaving=leaving)
@@ -362,8 +364,12 @@ class _World(World[Any]):
     """A `World` that records the effects of one step, and the disk's contents at each send."""
 
     def __init__(self, model: NodeModel, machine: AnyMachine, node: Running, at_once: bool) -> None:
-        self.node, self.sent, self.events = node, list[Sending](), list[Any]()
-        self._model, self._machine, self._at_once = model, machine, at_once
+        self.node = node
+        self.sent = list[Sending]()
+        self.events = list[Any]()
+        self._model = model
+        self._machine = machine
+        self._at_once = at_once
         self._saves = 0
 
     def now(self) -> float:

@@ -82,13 +82,15 @@ class RollbackModel:
 
     def __init__(self, bounds: RollbackBounds, detector: type[PeerDisks]) -> None:
         """Create a model of `detector`, which is the real class or a mutant."""
-        self._bounds, self._detector = bounds, detector
+        self._bounds = bounds
+        self._detector = detector
         self._runs = bounds.restarts + 1
         """How many run numbers are reserved for each directory."""
 
         self._directories = Numbered[DataDir]()
         self._number = self._directories.number
-        self._contact, self._start = cache(self._after_contact), cache(self._after_start)
+        self._contact = cache(self._after_contact)
+        self._start = cache(self._after_start)
 
     def start(self) -> RollbackState:
         """Return the state in which each node has started in an empty directory."""
@@ -113,7 +115,8 @@ class RollbackModel:
     def _steps_of(self, state: RollbackState, at: int) -> Iterator[tuple[str, RollbackState]]:
         """Yield the writes, restarts and copies of one directory."""
         found, writes, restarts, active = state
-        it, nodes = self._directories[found[at]], len(self._bounds.nodes)
+        it = self._directories[found[at]]
+        nodes = len(self._bounds.nodes)
         active = min(max(active, it.node + 2), nodes)
         if writes and not it.memory.is_retired:
             after = self._number(it._replace(batches=(*it.batches, it.run)))
@@ -148,9 +151,12 @@ class RollbackModel:
 
     def _after_contact(self, first: int, second: int) -> tuple[str, tuple[int, int] | str]:
         """Deliver a report and the reply. Return both directories, or the violated property."""
-        sender, peer = self._directories[first], self._directories[second]
+        sender = self._directories[first]
+        peer = self._directories[second]
         event = f"{sender.name} reports to {peer.name}"
-        sending, receiving, reason = self._running(sender), self._running(peer), ""
+        sending = self._running(sender)
+        receiving = self._running(peer)
+        reason = ""
         if sender.memory.is_retired and not sending.is_outdated:
             return f"{sender.name} restarts", f"{sender.name} votes again, although it has retired"
         if sender.node == peer.node or sender.memory.is_retired:

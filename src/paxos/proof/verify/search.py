@@ -82,10 +82,12 @@ class Search:
     def parts(self) -> Iterator[None]:
         """Search like `run`, but yield after every `look_after` states."""
         start = self.named(self.table.with_replies(self.table.start()))
-        self.seen, self.levels = {start}, [[start]]
+        self.seen = {start}
+        self.levels = [[start]]
         while self.levels[-1]:
             self.progress.depth = len(self.levels) - 1
-            level, found = self.levels[-1], list[int]()
+            level = self.levels[-1]
+            found = list[int]()
             self.levels.append(found)
             for at in range(0, len(level), self.look_after):
                 memory = peak_bytes() + growth_ahead(self.seen, NEW_PER_STATE * self.look_after)
@@ -103,9 +105,11 @@ class Search:
 
     def _expand(self, states: list[int]) -> list[int]:  # noqa: C901 - inlined for speed
         """Compute all successors of these states; return the new ones. This is the hot loop."""
-        table, seen = self.table, self.seen
+        table = self.table
+        seen = self.seen
         canonical = None if self.symmetry is None else self.symmetry.canonical
-        moves_of, keymasks = list(enumerate(table.moves)), table.encoding.keymasks
+        moves_of = list(enumerate(table.moves))
+        keymasks = table.encoding.keymasks
         with_replies = table.with_replies
         found: list[int] = []
         transitions = 0

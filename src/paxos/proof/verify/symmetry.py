@@ -87,7 +87,9 @@ class Symmetry:
     def __init__(self, table: Table, names: Iterable[str]) -> None:
         """Attach to `table`, which must be empty. `names` lists the interchangeable nodes."""
         encoding, names = table.encoding, tuple(names)
-        node_ids, self._table, self._encoding = encoding.node_ids, table, encoding
+        node_ids = encoding.node_ids
+        self._table = table
+        self._encoding = encoding
         self._free = [node_ids.index(name) for name in names]
         self._fixed = [node for node in range(len(node_ids)) if node not in self._free]
         places = range(len(names))
@@ -95,7 +97,8 @@ class Symmetry:
         """The renamings that swap two adjacent nodes. Together they generate every permutation."""
 
         self._renamings = Computed(partial(self._renaming, names))
-        self._local_image, self._bit_image = cache(self._image_of_local), cache(self._image_of_bit)
+        self._local_image = cache(self._image_of_local)
+        self._bit_image = cache(self._image_of_bit)
         """Caches of the renamed local states, messages and facts, for each renaming."""
 
         self._removals = [Renaming({name: ""}, node_ids) for name in names]
@@ -110,7 +113,8 @@ class Symmetry:
         self._least = Computed(self._least_image)
         """A cache for `_least_image`."""
 
-        encoding.met_local, encoding.met_bit = self._met_local, self._met_bit
+        encoding.met_local = self._met_local
+        encoding.met_bit = self._met_bit
 
     @property
     def order(self) -> int:
@@ -140,7 +144,8 @@ class Symmetry:
 
     def canonical(self, state: int) -> int:
         """Return the canonical form of `state`, which is the same under any renaming of nodes."""
-        fixed, pieces = state & self._fixed_mask, [state & mask for mask in self._piece_masks]
+        fixed = state & self._fixed_mask
+        pieces = [state & mask for mask in self._piece_masks]
         alike = [known[piece] for known, piece in zip(self._as_first, pieces)]  # noqa: B905 - the hot path
         ordered = sorted(alike)
         placed = [known[piece] for known, piece in zip(self._placed, ordered)]  # noqa: B905 - the hot path
@@ -173,7 +178,8 @@ class Symmetry:
         return image
 
     def _image_of_local(self, order: Order, node: int, number: int) -> tuple[int, int]:
-        encoding, renaming = self._encoding, self._renamings[order]
+        encoding = self._encoding
+        renaming = self._renamings[order]
         renamed = encoding.node_ids.index(renaming(encoding.node_ids[node]))
         return renamed, encoding.number_of(renamed, renaming(encoding.locals[node][number]))
 
@@ -193,7 +199,8 @@ class Symmetry:
         renaming. That proves that the visited states represent all others. It takes no more steps
         than a search without symmetry would.
         """
-        actions, todo = self._encoding.actions, list(self._table.results)
+        actions = self._encoding.actions
+        todo = list(self._table.results)
         seen = set(todo)
         while todo:
             node, local, number, at_once = asked = todo.pop()
@@ -211,7 +218,8 @@ class Symmetry:
         """Return the result of a step, renamed by `order` if that is given."""
         if (result := self._table.result(asked)) is None:
             return None
-        after, sent = (asked[0], result.local), result.sent
+        after = (asked[0], result.local)
+        sent = result.sent
         if order is not None:
             after, sent = self._local_image(order, *after), self._image_of(sent, [], order)
         return after, sent, result.counted, result.is_unnoticed

@@ -146,7 +146,8 @@ class Table:
 
     def start(self) -> int:
         """Return the initial state."""
-        state, encoding = 0, self.encoding
+        state = 0
+        encoding = self.encoding
         for node, node_id in enumerate(encoding.node_ids):
             effect = self.model.effect(Down(None), Restart(node_id), at_once=True)
             if effect is None or effect.wrong:
@@ -173,8 +174,10 @@ class Table:
 
     def build(self, node: int, key: int) -> tuple[Move, ...]:
         """Compute the moves of a node for this part of a state."""
-        local, left = self._local(node, key), self.bounds_left(key)
-        moves, arriving = dict[object, Move](), self.arriving(node, key)
+        local = self._local(node, key)
+        left = self.bounds_left(key)
+        moves = dict[object, Move]()
+        arriving = self.arriving(node, key)
         for path in self.paths(node, local, key):
             for move in self._moves_at(node, local, path, left, arriving):
                 known = moves.setdefault(move.what, move)
@@ -186,7 +189,8 @@ class Table:
 
     def bounds_left(self, key: int) -> BoundsLeft:
         """Return the events that are still allowed after those counted in this key."""
-        limit, (ballots, crashes, timeouts) = self.model.bounds, self.encoding.counters(key)
+        limit = self.model.bounds
+        ballots, crashes, timeouts = self.encoding.counters(key)
         return BoundsLeft(
             ballots < limit.ballots, crashes < limit.crashes, timeouts < limit.timeouts
         )
@@ -203,12 +207,17 @@ class Table:
                 after = self._local(node, key + move.delta)
                 counted = move.delta - (after << self.encoding.shifts[node])
                 alike.setdefault((move.sent, counted, move.judgement), []).append((after, move))
-        left_out, keymasks = set[object](), self.encoding.keymasks
-        for some in alike.values():
-            for _, move in some if len(some) > 1 else ():
+        left_out = set[object]()
+        keymasks = self.encoding.keymasks
+        for group in alike.values():
+            if len(group) == 1:
+                continue
+            for _, move in group:
                 if move.what not in left_out:
                     ends = self._ends_from(node, (key + move.delta | move.sent) & keymasks[node])
-                    left_out |= {m.what for after, m in some if m is not move and after in ends}
+                    left_out |= {
+                        other.what for after, other in group if other is not move and after in ends
+                    }
         return left_out
 
     def _ends_after(self, node: int, key: int) -> frozenset[int]:
@@ -226,10 +235,13 @@ class Table:
         deferred until just before the node's next visible step. If that never comes, or a crash
         comes first, the unnoticed step does not matter.
         """
-        paths, left = {local: Path(local, ())}, self.bounds_left(key)
-        todo, arriving = [] if self.model.bounds.every_step else [local], self.arriving(node, key)
+        paths = {local: Path(local, ())}
+        left = self.bounds_left(key)
+        todo = [] if self.model.bounds.every_step else [local]
+        arriving = self.arriving(node, key)
         for before in todo:
-            own, steps = self.own_actions(node, before), self._unnoticed(node, before, left)
+            own = self.own_actions(node, before)
+            steps = self._unnoticed(node, before, left)
             for number in (*sorted(own.duties + own.asks), *arriving):
                 for after in steps[number]:
                     if after not in paths:
@@ -258,7 +270,8 @@ class Table:
         self, node: int, local: int, path: Path, left: BoundsLeft, arriving: list[int]
     ) -> list[Move]:
         """Return the moves at the end of a path, deliveries first."""
-        own, moves = self.own_actions(node, path.local), self._ends(node, local, path, left)
+        own = self.own_actions(node, path.local)
+        moves = self._ends(node, local, path, left)
         numbers = [*arriving, *own.duties, *own.asks]
         if left.timeout:
             numbers += own.timers
@@ -270,7 +283,8 @@ class Table:
         self, node: int, local: int, path: Path, left: BoundsLeft, number: int
     ) -> list[Move]:
         """Return the moves of an action at the end of a path, relative to the start of the path."""
-        encoding, moves = self.encoding, list[Move]()
+        encoding = self.encoding
+        moves = list[Move]()
         for result in self._results(node, path.local, left, number):
             is_deferred = result.is_unnoticed and not self.model.bounds.every_step
             is_allowed = left.ballot or not result.effect.ballots
@@ -324,7 +338,8 @@ class Table:
 
     def replies_of(self, node: int, key: int) -> list[Move]:
         """Return the replies that a node can send without changing its state."""
-        local, arriving = self._local(node, key), self.arriving(node, key)
+        local = self._local(node, key)
+        arriving = self.arriving(node, key)
         moves = self._moves_at(node, local, Path(local, ()), self.bounds_left(key), arriving)
         return [move for move in moves if move.is_reply]
 
@@ -333,28 +348,32 @@ class Table:
         judgement = result.judgement
         if result.sent & self.judge.remembered or (judgement and judgement.wrong):
             return False
-        for fact in judgement.facts if judgement else ():
-            self.judge.broken_by([], fact)  # called only to record coverage
+        if judgement:
+            for fact in judgement.facts:
+                self.judge.broken_by([], fact)  # called only to record coverage
         return True
 
     # The library's real step, run once per input.
 
     def result(self, question: Question) -> StepResult | None:
         """Return the result of an action on a node in a local state; None if a bound forbids it."""
-        known, (node, local, number, at_once) = self.results, question
+        known = self.results
+        node, local, number, at_once = question
         if question not in known and at_once:
             later = self.result((node, local, number, False))
             if later is None or not is_saving(later.effect.local):
                 known[question] = later  # the step saves nothing, so `at_once` does not matter
         if question not in known:
             self.steps += 1
-            before, action = self.encoding.locals[node][local], self.encoding.actions[number]
+            before = self.encoding.locals[node][local]
+            action = self.encoding.actions[number]
             effect = self.model.effect(before, action, at_once=at_once)
             known[question] = effect and self._encoded(node, before, action, effect)
         return known[question]
 
     def _encoded(self, node: int, before: Local, action: Action, effect: Effect) -> StepResult:
-        encoding, model = self.encoding, self.model
+        encoding = self.encoding
+        model = self.model
         local = encoding.number_of(node, effect.local)
         facts = (*effect.facts, *(Sent(e.sender.node_id, e.message) for e, _ in effect.sent))
         bits = [encoding.bit_of(fact) if is_remembered(fact) else 0 for fact in facts]
@@ -363,8 +382,11 @@ class Table:
         )
         on_disk = (Sent(e.sender.node_id, e.message, disk) for e, disk in effect.sent)
         judgement = self.judge.judgement(effect.wrong, on_disk, facts, bits)
-        is_crash, is_timeout = isinstance(action, CRASHES), isinstance(action, Timer)
-        counted = effect.ballots + (is_crash + (is_timeout << COUNTER_BITS) << COUNTER_BITS)
+        counted = effect.ballots  # three counters, from the lowest bits: ballots, crashes, timeouts
+        if isinstance(action, CRASHES):
+            counted += 1 << COUNTER_BITS
+        if isinstance(action, Timer):
+            counted += 1 << (2 * COUNTER_BITS)
         is_unnoticed = not (sent or counted) and model.is_unnoticed(before, effect, judgement)
         counted <<= encoding.counters_at
         return StepResult(effect, local, sent, counted, judgement, is_unnoticed)

@@ -107,7 +107,8 @@ class StepJudge:
 
     def _concern(self, facts: tuple[Fact, ...], older: Iterable[tuple[int, Fact]]) -> int:
         """Return the bits of the older facts on which the verdict on new ones depends."""
-        judged, depends = [fact for fact in facts if self._judging[fact]], self._rules.depends
+        judged = [fact for fact in facts if self._judging[fact]]
+        depends = self._rules.depends
         return sum(bit for bit, old in older if any(depends(new, old) for new in judged))
 
     def judgement(

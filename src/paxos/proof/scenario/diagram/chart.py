@@ -120,7 +120,8 @@ class Chart:
 
     def __init__(self, cluster: ClusterModel, happenings: Iterable[TraceEvent]) -> None:
         """Build the chart in one pass over the events."""
-        self.cluster, self.happenings = cluster, tuple(happenings)
+        self.cluster = cluster
+        self.happenings = tuple(happenings)
         self.columns = cluster.proposers + cluster.members
         """The nodes in drawing order. Proposers that are not members come first."""
 
@@ -148,7 +149,8 @@ class Chart:
         return self.steps[bisect_right(self.steps, place, key=lambda step: step.first) - 1]
 
     def _read_message(self, place: int, event: Left | Arrived | Lost) -> None:
-        envelope, copies = event.envelope, self._copies[event.envelope]
+        envelope = event.envelope
+        copies = self._copies[event.envelope]
         oldest = next((it for it in copies if it.arrived is None and it.lost is None), None)
         if isinstance(event, Left):
             copies.append(Arrow(envelope, place))
@@ -170,7 +172,8 @@ class Chart:
             self.bars.append(self._persists[event.node_id])
         elif isinstance(event, SaveEnded | SaveFailed | Crashed):
             if bar := self._persists.pop(event.node_id, None):
-                bar.ended, bar.fate = place, _FATES[type(event)]
+                bar.ended = place
+                bar.fate = _FATES[type(event)]
             elif isinstance(event, SaveEnded):
                 problem = f"a disk write of {event.node_id} finishes but never started"
                 raise MisuseError(f"{problem}: pass the whole run")
@@ -207,7 +210,8 @@ def _note(place: int, happening: TraceEvent) -> Remark | None:
 def _steps(happenings: tuple[TraceEvent, ...]) -> list[ChartStep]:
     """Return the steps of a run. Consecutive commands that stall disks form one step."""
     starts = [at for at, event in enumerate(happenings) if at == 0 or isinstance(event, Commanded)]
-    steps, numbers = list[ChartStep](), count(1)
+    steps = list[ChartStep]()
+    numbers = count(1)
     for first, end in pairwise([*starts, len(happenings)]):
         opening = happenings[first]
         command = opening.command if isinstance(opening, Commanded) else None

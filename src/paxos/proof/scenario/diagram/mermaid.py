@@ -42,13 +42,15 @@ def mermaid(cluster: ClusterModel, happenings: Iterable[TraceEvent], title: str)
 def _messages(chart: Chart) -> Iterator[tuple[int, str]]:
     """Yield the event index and the Mermaid line of each message."""
     for arrow in chart.arrows:
-        envelope, said = arrow.envelope, text_of_message(arrow.envelope.message)
+        envelope = arrow.envelope
+        said = text_of_message(arrow.envelope.message)
         sender = _column(chart, envelope.sender.node_id)
         recipient = _column(chart, envelope.recipient)
         if arrow.arrived is None:
             yield arrow.left, f"{sender}-x{recipient}: {_escaped(said)}"
         else:
-            number, again = chart.step_at(arrow.arrived).label, " (again)" if arrow.again else ""
+            number = chart.step_at(arrow.arrived).label
+            again = " (again)" if arrow.again else ""
             yield arrow.arrived, f"{sender}->>{recipient}: {_escaped(f'{number}. {said}{again}')}"
 
 

@@ -22,7 +22,8 @@ from paxos.proof.scenario.diagram.chart import ballot_of
 COLORS = 6
 """The number of ballot colors in `picture.css`."""
 
-HEAD, FOOT = 30, 30
+HEAD = 30
+FOOT = 30
 """The height in pixels of the phase labels above the nodes, and of the milestones below them."""
 
 PHASES = {"Prepare": 1, "Promise": 1, "Accept": 2, "Accepted": 2}
@@ -177,7 +178,8 @@ class _Drawing:
 
     def _group(self, key: str, css: str, step: int, inside: str, **attributes: str) -> str:
         """Wrap an element in a group, which the lab's script finds by key and animates."""
-        css += " new" * (step == self.picture.current)
+        if step == self.picture.current:
+            css += " new"
         more = "".join(f' {k.replace("_", "-")}="{_safe(v)}"' for k, v in attributes.items() if v)
         return f'<g class="{css}" data-key="{_safe(key)}" data-step="{step}"{more}>{inside}</g>'
 
@@ -188,14 +190,16 @@ class _Drawing:
     def _lanes(self) -> Iterator[str]:
         picture = self.picture
         for name, y in self.y.items():
-            x, label = self.badge + 2, shortened(name, 2 * self.badge, picture.font)
+            x = self.badge + 2
+            label = shortened(name, 2 * self.badge, picture.font)
             line = f'<path class="life" d="M{x} {y:g}H{picture.width}"/>'
             badge = f'<circle cx="{x}" cy="{y:g}" r="{self.badge}"/>'
             inside = _tooltip(name) + line + badge + _text(label, x, y + picture.font * 0.36)
             css = "lane no-vote" if name in picture.non_voters else "lane"
             yield self._group(f"lane-{name}", css, -2, inside)
         for name, crash, restart in picture.outages:
-            start, end = self.x(crash), picture.width if restart is None else self.x(restart)
+            start = self.x(crash)
+            end = picture.width if restart is None else self.x(restart)
             if end - start > 2:
                 d = f'd="M{start:.0f} {self.y[name]:g}H{end:.0f}"'
                 inside = f'<path class="gap" {d}/><path class="dots" {d}/>'
@@ -203,15 +207,21 @@ class _Drawing:
 
     def _phases(self) -> Iterator[str]:
         """Shade consecutive steps that belong to the same phase of the same ballot."""
-        picture, size = self.picture, self.picture.font
+        picture = self.picture
+        size = self.picture.font
         arrows = [arrow for arrow in picture.arrows if arrow.phase]
         proposed = {ballot_of(a.message): a.sent for a in reversed(arrows) if a.phase == 2}
         ballots = {a.end: ballot_of(a.message) for a in arrows if a.fate == "arrived"}
         ballots |= {arrow.sent: ballot_of(arrow.message) for arrow in arrows}
-        phases = {at: (b, 1 + (proposed.get(b, at + 1) <= at)) for at, b in ballots.items() if at}
+        phases: dict[int, tuple[ProposalID, int]] = {}
+        for step, ballot in ballots.items():
+            if step:
+                has_proposed = ballot in proposed and proposed[ballot] <= step
+                phases[step] = (ballot, 2 if has_proposed else 1)
         for (ballot, phase), group in groupby(sorted(phases), phases.__getitem__):
             steps = list(group)
-            left, right = self.x(steps[0] - 0.5) + 1, self.x(steps[-1] + 0.5) - 1
+            left = self.x(steps[0] - 0.5) + 1
+            right = self.x(steps[-1] + 0.5) - 1
             names = f"{ballot} \u00b7 phase {phase}", f"phase {phase}", f"P{phase}", f"{phase}"
             label = next((name for name in names if width_of(name, size) <= right - left), "")
             inside = (
@@ -224,14 +234,17 @@ class _Drawing:
 
     def _milestones(self) -> Iterator[str]:
         """Draw a vertical line for each milestone, and place the labels from right to left."""
-        picture, size = self.picture, min(self.picture.font, 17)
-        limit, top = picture.width - 1.0, picture.height - FOOT + 4
+        picture = self.picture
+        size = min(self.picture.font, 17)
+        limit = picture.width - 1.0
+        top = picture.height - FOOT + 4
         needed = sum(width_of(milestone.label, size) + 20 for milestone in picture.milestones)
         is_crowded = needed > picture.width or len(picture.milestones) > 5
         labels = [(m, m.short_label if is_crowded else m.label) for m in sorted(picture.milestones)]
         reserved = 0 if is_crowded else needed  # space for the labels further left
         for i, (milestone, label) in reversed(list(enumerate(labels))):
-            x, width = self.x(milestone.step), width_of(label, size) + 14
+            x = self.x(milestone.step)
+            width = width_of(label, size) + 14
             right = min(limit, max(x + width / 2, width, reserved - 6))
             reserved -= width + 6
             inside = f'{_tooltip(milestone.label)}<path d="M{x:.0f} {HEAD - 3}V{top - 5}'
@@ -249,20 +262,30 @@ class _Drawing:
 
     def _arrow(self, arrow: PictureArrow) -> str:
         """Draw a whole arrow for a message that arrived, and a stub for any other."""
-        x1, y1 = self.x(arrow.sent), self.y[arrow.sender]
-        x2, y2 = self.x(arrow.end), self.y[arrow.recipient]
-        rows, gap = abs(y2 - y1) / self.picture.row, self.radius + 2
+        x1 = self.x(arrow.sent)
+        y1 = self.y[arrow.sender]
+        x2 = self.x(arrow.end)
+        y2 = self.y[arrow.recipient]
+        rows = abs(y2 - y1) / self.picture.row
+        gap = self.radius + 2
         if arrow.fate != "arrived":
             x2 = min(x1 + 3 + 11 * (rows - 1), self.picture.width - 6)
             y2, gap = y1 + math.copysign(self.picture.row * 0.5, y2 - y1), 0
         bend = min(self.pitch / 3, 26) * (
             rows > 1.5 and arrow.fate == "arrived"
         )  # avoid other dots
-        cx, cy = (x1 + x2) / 2 + bend, (y1 + y2) / 2
-        angle, size = math.atan2(y2 - cy, x2 - cx), max(6, self.radius * 1.35)
-        dx, dy = math.cos(angle), math.sin(angle)
-        x, y = x2 - gap * dx, y2 - gap * dy
-        bx, by, wx, wy = x - size * dx, y - size * dy, size * 0.42 * dy, size * 0.42 * dx
+        cx = (x1 + x2) / 2 + bend
+        cy = (y1 + y2) / 2
+        angle = math.atan2(y2 - cy, x2 - cx)
+        size = max(6, self.radius * 1.35)
+        dx = math.cos(angle)
+        dy = math.sin(angle)
+        x = x2 - gap * dx
+        y = y2 - gap * dy
+        bx = x - size * dx
+        by = y - size * dy
+        wx = size * 0.42 * dy
+        wy = size * 0.42 * dx
         tip = f"M{x:.1f} {y:.1f}L{bx - wx:.1f} {by + wy:.1f}L{bx + wx:.1f} {by - wy:.1f}Z"
         if arrow.fate == "lost":
             tip = f"M{x - 4:.0f} {y - 6:.0f}l8 8m0-8l-8 8"
@@ -272,9 +295,10 @@ class _Drawing:
             + f'<path class="tip" d="{tip}"/>'
         )
         color = self._color(ballot_of(arrow.message))
+        density = " dense" if self.is_dense else ""
         return self._group(
             f"{arrow.fate}-{arrow.key}",
-            f"arrow {arrow.fate} p{arrow.phase}{' dense' * self.is_dense} {color}",
+            f"arrow {arrow.fate} p{arrow.phase}{density} {color}",
             arrow.end,
             inside,
             data_label=shortened(arrow.label, 24, 1),
@@ -318,7 +342,9 @@ class _Drawing:
 
     def _label(self, mark: PictureMark, above: bool, taken: list[tuple[float, ...]]) -> str:
         """Return the longest form of a label that fits above or below its dot, or nothing."""
-        size, x, y = self.picture.font, self.x(mark.step), self.y[mark.node_id]
+        size = self.picture.font
+        x = self.x(mark.step)
+        y = self.y[mark.node_id]
         if self.is_dense and mark.step != self.picture.current and mark.kind not in FAULTS:
             return ""
         offsets = [-self.radius - 0.45 * size, self.radius + 1.1 * size]
@@ -336,8 +362,14 @@ class _Drawing:
 
 
 def _text(text: str, x: float, y: float, css: str = "", size: int = 0) -> str:
-    more = f' class="{css}"' * bool(css) + f' font-size="{size}"' * bool(size)
-    return f'<text x="{x:.0f}" y="{y:.0f}"{more}>{_safe(text)}</text>' if text else ""
+    if not text:
+        return ""
+    attributes = f'x="{x:.0f}" y="{y:.0f}"'
+    if css:
+        attributes += f' class="{css}"'
+    if size:
+        attributes += f' font-size="{size}"'
+    return f"<text {attributes}>{_safe(text)}</text>"
 
 
 def _tooltip(text: str) -> str:

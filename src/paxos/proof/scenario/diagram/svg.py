@@ -41,7 +41,8 @@ def svg(cluster: ClusterModel, happenings: Iterable[TraceEvent], title: str) -> 
     saved = {(bar.node_id, step[bar.ended or 0]) for bar in chart.bars if bar.fate == DONE}
     down: dict[str, int] = {}  # the index of each outage that has not ended
     for note in chart.notes:
-        node, at = note.node_id, step[note.place]
+        node = note.node_id
+        at = step[note.place]
         saves = (node, at) in saved
         picture.marks.append(PictureMark(node, at, note.text, note.kind, None, saves, note.full))
         if note.kind == "crash" and node not in down:
@@ -50,14 +51,18 @@ def svg(cluster: ClusterModel, happenings: Iterable[TraceEvent], title: str) -> 
         elif note.kind == "restart" and (index := down.pop(node, None)) is not None:
             picture.outages[index] = node, picture.outages[index][1], at
     for number, arrow in enumerate(chart.arrows):
-        message, to = arrow.envelope.message, arrow.envelope.recipient
-        label = label_of(message) + ", again" * arrow.again
+        message = arrow.envelope.message
+        to = arrow.envelope.recipient
+        label = label_of(message)
+        if arrow.again:
+            label += ", again"
         end = step[arrow.arrived or arrow.lost or arrow.left]
         ends = arrow.envelope.sender.node_id, to, step[arrow.left], end
         trip = PictureArrow(f"{number}", *ends, "lost" if arrow.lost else "waiting", message, label)
         picture.arrows.append(trip._replace(fate="arrived") if arrow.arrived else trip)
         if arrow.arrived:
-            kind, saves = "promise" * (trip.phase == 1), (to, end) in saved
+            kind = "promise" if trip.phase == 1 else ""
+            saves = (to, end) in saved
             picture.marks.append(PictureMark(to, end, label, kind, ballot_of(message), saves))
     marked = {(mark.node_id, mark.step) for mark in picture.marks}
     picture.marks += [PictureMark(*where, "saves", saves=True) for where in sorted(saved - marked)]
@@ -79,7 +84,8 @@ def _decisions(chart: Chart, step: list[int]) -> Iterator[Milestone]:
     voters: dict[Proposal[str], set[str]] = {}
     chosen: set[str] = set()
     for arrow in chart.arrows:
-        sender, vote = arrow.envelope.sender, arrow.envelope.message
+        sender = arrow.envelope.sender
+        vote = arrow.envelope.message
         if isinstance(vote, Accepted) and sender.incarnation == FIRST_INCARNATION:
             voters.setdefault(vote.proposal, set()).add(sender.node_id)
             value = vote.proposal.value

@@ -53,7 +53,9 @@ class Application:
     """The `Driver` of a single-decree run, which asks nodes to propose values."""
 
     def __init__(self, run: Run, plan: Plan) -> None:
-        self.plan, self._run, self.observers = plan, run, [self]
+        self.plan = plan
+        self._run = run
+        self.observers = [self]
         self._window = plan.cluster.timing.window
         self._healed = plan.healed
         self._resending: set[str] = set()
@@ -101,8 +103,10 @@ class Application:
 
     def on_told(self, told: Told) -> None:
         """Propose again after a lost ballot. Without heartbeats, this causes dueling proposers."""
-        plan, time = self.plan, self._run.time
-        time.changes += isinstance(told.event, ValueChosen | LeaderChanged | BallotLost)
+        plan = self.plan
+        time = self._run.time
+        if isinstance(told.event, ValueChosen | LeaderChanged | BallotLost):
+            time.changes += 1
         retries = plan.retry and plan.cluster.kind is Kind.NODE and time.now < plan.lasts
         if retries and isinstance(told.event, BallotLost):
             at = round(time.now + time.rng.uniform(0.0, plan.retry), 6)
@@ -111,7 +115,8 @@ class Application:
     # Scheduled actions.
 
     def _request(self, request: ValueRequest) -> None:
-        run, node_id = self._run, request.node
+        run = self._run
+        node_id = request.node
         if run.time.waits(node_id, self._request, request):
             return
         node: AnyNode | None = run.node(node_id)
@@ -135,7 +140,8 @@ class Application:
 
     def check_progress(self) -> None:
         """Heal part of the cluster, and run until all liveness goals are met."""
-        run, plan = self._run, self.plan
+        run = self._run
+        plan = self.plan
         run.heal([node_id for node_id, what in plan.unhealthy.items() if what is Outage.DOWN])
         for node_id, what in plan.unhealthy.items():
             run.inject_permanent(node_id, what)
@@ -174,7 +180,8 @@ class Application:
         """
         run = self._run
         for node_id in sorted(self._healed, key=self._promised, reverse=True):
-            began, knows = run.time.now, partial(self.knows, node_id)
+            began = run.time.now
+            knows = partial(self.knows, node_id)
             while not run.verdicts.broken and not knows():
                 if run.time.now >= began + WINDOWS_FOR_ONE * self._window:
                     sentence = f"{node_id} is undecided for {WINDOWS_FOR_ONE:.0f} election timeouts"

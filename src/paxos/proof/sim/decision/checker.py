@@ -65,7 +65,8 @@ class DecisionChecker(Checker):
 
     def lost(self, found: Any, acknowledged: Any, cut_off: Sequence[Work]) -> Iterator[str]:
         if found not in (acknowledged, *(work.state for work in cut_off if isinstance(work, Save))):
-            saved, recovered = text_of_durable(acknowledged), text_of_durable(found)
+            saved = text_of_durable(acknowledged)
+            recovered = text_of_durable(found)
             yield f"{saved}, and its disk gives back {recovered}"
 
     def on_fact(self, event: trace.Left | trace.Asked | trace.Told) -> None:
@@ -86,7 +87,8 @@ class DecisionChecker(Checker):
                 self._verdicts.reach("no-conflict")
 
     def on_told(self, told: trace.Told) -> None:
-        node_id, event = told.node_id, told.event
+        node_id = told.node_id
+        event = told.event
         if isinstance(event, Stopped) and isinstance(event.error, ConflictError):
             self._verdicts.report("no-conflict", f"{node_id} stops: {event.error}")
 
@@ -110,7 +112,8 @@ class FactChecker:
         fact = _fact_in(event)
         if fact is None:
             return
-        verdicts, moment = self._verdicts, Moment(self._quorums, self._facts, fact)
+        verdicts = self._verdicts
+        moment = Moment(self._quorums, self._facts, fact)
         is_new = fact not in self._facts
         repeated = () if is_new else verdicts.broken
         for invariant in INVARIANTS if is_new else (DURABLE_FIRST,):
@@ -127,7 +130,8 @@ def _fact_in(event: trace.TraceEvent) -> Fact | None:
     match event:
         case trace.Left(envelope, disk) if not isinstance(envelope.message, _LIVENESS_ONLY):
             # A node with a replaced disk may have broken its promises, so it counts as a nonmember.
-            name, incarnation = envelope.sender.node_id, envelope.sender.incarnation
+            name = envelope.sender.node_id
+            incarnation = envelope.sender.incarnation
             voter = name if incarnation == FIRST_INCARNATION else f"{name}:{incarnation}"
             return Sent(voter, envelope.message, disk)
         case trace.Told(node_id, ValueChosen(proposal)):

@@ -60,7 +60,9 @@ class StateFile:
     """A node's open store, which holds its state in the format of `paxos.codec.decision`."""
 
     def __init__(self, cluster: ClusterModel, identity: Identity, disk: SimulatedDisk) -> None:
-        self.cluster, self.identity, name = cluster, identity, identity.node_id
+        self.cluster = cluster
+        self.identity = identity
+        name = identity.node_id
         self.store = durable.open(
             data_dir_of(name), cluster=identity.cluster, node_id=name, disk=disk
         )
@@ -95,7 +97,8 @@ def _with_value(state: DurableState[Any], changed: Callable[[Any], Any]) -> Dura
 
 def text_of_server(server: Server) -> str:
     """Describe the state of a node and of its disk."""
-    process, acknowledged = server.process, cast("DurableState[str]", server.acknowledged)
+    process = server.process
+    acknowledged = cast("DurableState[str]", server.acknowledged)
     on_disk = text_of_durable(acknowledged)
     if process is None:
         return f"{server.node_id} is down ({server.why_down}); on disk: {on_disk}"

@@ -33,7 +33,9 @@ class Activity:
     """The ID of the invariant that is violated if `unmet` never returns None."""
 
     def __init__(self, time: Timeline, verdicts: Verdicts, rng: Random) -> None:
-        self.time, self.verdicts, self.rng = time, verdicts, rng
+        self.time = time
+        self.verdicts = verdicts
+        self.rng = rng
         self.set_up()
 
     def set_up(self) -> None:

@@ -36,7 +36,9 @@ class Calls:
     """The client calls of one run."""
 
     def __init__(self, run: Run, plan: LogPlan) -> None:
-        self._run, self.plan, self.time = run, plan, run.time
+        self._run = run
+        self.plan = plan
+        self.time = run.time
         self._callbacks: dict[Question[LogCall], Callable[[LogReply], None]] = {}
         """The reply callback of each pending call."""
 
@@ -127,7 +129,9 @@ class ClientTransport:
         self.known = {*members}
         """The members that this client has learned about."""
 
-        self._calls, self._time, self._rng = calls, calls.time, rng
+        self._calls = calls
+        self._time = calls.time
+        self._rng = rng
         self._profile = profile or calls.plan.profile
         addresses = {node_id: node_id for node_id in members}
         self._caller = calls.plan.cluster.breakage.part(Caller)(
@@ -166,7 +170,8 @@ class ClientTransport:
 
     def close(self) -> None:
         """Close the connection without notice, as when the client process dies."""
-        self._is_closed, self._connection = True, None
+        self._is_closed = True
+        self._connection = None
 
     def node_ended(self, node_id: str) -> None:
         """Handle a node's exit. Sometimes the client does not notice, as after a power cut."""
@@ -179,7 +184,8 @@ class ClientTransport:
     def _perform(self) -> None:
         if self._is_closed:
             return
-        now, caller = self._time.now, self._caller
+        now = self._time.now
+        caller = self._caller
         ready = caller.ready(now)
         if ready.hang_up:
             self._connection = None

@@ -133,8 +133,10 @@ class LogChecker(Checker):
 
     def on_left(self, left: trace.Left) -> None:
         """Check a sent message. If its sender is stale, wait until the message is delivered."""
-        envelope, sender = left.envelope, left.envelope.sender
-        disk, node_id = cast("LogState[bytes]", left.disk), sender.node_id
+        envelope = left.envelope
+        sender = left.envelope.sender
+        disk = cast("LogState[bytes]", left.disk)
+        node_id = sender.node_id
         self._saved_below[node_id] = max(disk.chosen_below, self._saved_below[node_id])
         sentence = too_early(node_id, envelope.message, disk)
         if sentence is not None:
@@ -145,7 +147,8 @@ class LogChecker(Checker):
             self.witness.check_message(sender, envelope.message)
 
     def on_arrived(self, arrived: trace.Arrived) -> None:
-        envelope, sender = arrived.envelope, arrived.envelope.sender
+        envelope = arrived.envelope
+        sender = arrived.envelope.sender
         recipient = envelope.recipient
         if self._from_stale.pop(id(envelope), None) is not None:
             members = [member.node_id for member in self.witness.configurations.members]
@@ -185,7 +188,8 @@ class LogChecker(Checker):
     # Disks.
 
     def on_job_ended(self, ended: trace.JobEnded) -> None:
-        job, failed = ended.done.job, ended.done.error is not None
+        job = ended.done.job
+        failed = ended.done.error is not None
         if isinstance(job, FinishSnapshot) and not failed:
             self.ledger.whole_state(ended.node_id, job.info.chosen_below, job.info.digest)
         elif isinstance(job, InstallFetched) and not failed:
@@ -228,7 +232,8 @@ class LogChecker(Checker):
 
     def on_replied(self, replied: trace.Replied[calls.LogCall, calls.LogReply]) -> None:
         """Check a node's reply to a client call."""
-        question, reply = replied.question, replied.reply
+        question = replied.question
+        reply = replied.reply
         node_id = question.node_id
         if question not in self.waiting:
             self._verdicts.report("calls-are-answered", f"{node_id} answers again: {reply}")
@@ -303,7 +308,9 @@ class Ledger:
 
     def on_applied(self, applied: commands.Applied) -> None:
         """Check a slot that a node has applied."""
-        node_id, slot, entry = applied.node_id, applied.slot, applied.entry
+        node_id = applied.node_id
+        slot = applied.slot
+        entry = applied.entry
         if slot != applied.expected:
             sentence = f"{node_id} applies slot {slot}, and {applied.expected} is next"
             self._verdicts.report("in-order", sentence)
@@ -360,7 +367,9 @@ class Ledger:
 
     def _check_count(self, data: bytes) -> None:
         """Check that a command is chosen no more often than it was submitted and not rejected."""
-        asked, refused, chosen = self.asked[data], self._refused[data], self._chosen[data]
+        asked = self.asked[data]
+        refused = self._refused[data]
+        chosen = self._chosen[data]
         if chosen <= asked - refused:
             return
         sentence = f"{data!r} was asked for {asked} times, and is chosen {chosen} times"

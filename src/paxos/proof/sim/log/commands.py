@@ -287,7 +287,8 @@ def _parse_members(words: Sequence[str]) -> LogCall:
     names = [word for word in words if "=" not in word]
     at = names.index("instead-of") if "instead-of" in names else len(names)
     found: Any = tuple((*f"{name}:".split(":")[:2], "") for name in names if name != "instead-of")
-    phase1, phase2 = int(sizes.get("phase1", 0)), int(sizes.get("phase2", 0))
+    phase1 = int(sizes.get("phase1", 0))
+    phase2 = int(sizes.get("phase2", 0))
     request = calls.AskForMembers if sizes.get("check") == "quorum" else calls.ForceMembers
     return request(0, found[:at], found[at:], phase1, phase2)
 

@@ -55,7 +55,8 @@ def flaw_in_order(
 
     `positions` says where each operation took effect, by the line of its invocation.
     """
-    unplaced, ordered = dict(positions), list[tuple[Position, int, Operation]]()
+    unplaced = dict(positions)
+    ordered = list[tuple[Position, int, Operation]]()
     for operation in operations:
         if operation.invoked in positions:
             ordered.append((unplaced.pop(operation.invoked), operation.invoked, operation))

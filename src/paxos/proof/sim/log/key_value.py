@@ -173,7 +173,8 @@ def _with_objects(
 
     def begin(self: Any) -> None:
         combined.__init__(self)
-        self.objects, self.has_objects = objects(), True
+        self.objects = objects()
+        self.has_objects = True
         self.objects.active_version = objects.version
 
     values = property(lambda self: self.own.values)

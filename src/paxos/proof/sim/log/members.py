@@ -45,7 +45,9 @@ class Administrator:
         self.asked: list[Configuration] = []
         """All configurations requested so far."""
 
-        self._run, self._plan, self._ask = run, plan, calls.ask
+        self._run = run
+        self._plan = plan
+        self._ask = calls.ask
         self._rng = rng_for(plan.seed, "members")
         self._notes: dict[str, bytes] = {}
         """The peer disk positions that each node has saved in its own data directory."""
@@ -128,7 +130,9 @@ class Administrator:
         names = self._draw([member.node_id for member in latest.members], what)
         if not names:
             return
-        total, phase1, phase2 = len(names), 0, 0
+        total = len(names)
+        phase1 = 0
+        phase2 = 0
         if self._rng.random() < 0.2:
             phase1 = self._rng.randint(1, total)
             phase2 = self._rng.randint(total + 1 - phase1, total)
@@ -178,7 +182,8 @@ class Administrator:
 
     def on_job_ended(self, ended: JobEnded) -> None:
         """Record the disk positions that a node has saved, unless it runs from a stale copy."""
-        job, is_stale = ended.done.job, self._run.stage.servers[ended.node_id].copy
+        job = ended.done.job
+        is_stale = self._run.stage.servers[ended.node_id].copy
         if isinstance(job, KeepNote) and ended.done.error is None and not is_stale:
             self._notes[ended.node_id] = job.note
 
@@ -188,7 +193,9 @@ class Administrator:
         Two stale nodes could form a majority, so they stay partitioned from each other until both
         have been rejected.
         """
-        run, rng, is_alone = self._run, self._rng, len(nodes) == 1
+        run = self._run
+        rng = self._rng
+        is_alone = len(nodes) == 1
         starts = [self.noticed(node_id) for node_id in nodes]
         damaged = run.lost | run.rotten
         if self._with_copies or not all(starts) or not damaged.isdisjoint(nodes):
@@ -202,7 +209,7 @@ class Administrator:
             run.lost.add(node_id)
         for node_id in nodes:
             run.do(node_id, Restart(node_id))
-        run.time.happened[Fault.STALE_DATA_DIR] += self.runs_a_stale_node
+        run.time.count(Fault.STALE_DATA_DIR, had_effect=self.runs_a_stale_node)
         self._reconnect(nodes)
         resumes = rng.random() < 0.7 or not is_alone
         run.time.put_in(rng.uniform(0.3, 2.0), self._end_copies, nodes, resumes)
@@ -210,7 +217,8 @@ class Administrator:
 
     def _reconnect(self, nodes: Sequence[str]) -> None:
         """Reconnect these nodes with each other once all of them have been rejected."""
-        network, processes = self._run.time.network, map(self._run.process, nodes)
+        network = self._run.time.network
+        processes = map(self._run.process, nodes)
         if all(process is not None and process.is_refused for process in processes):
             network.partitioned.clear()
         elif network.partitioned:
@@ -222,7 +230,9 @@ class Administrator:
             self._run.crash(node_id)
         self._with_copies = ()
         self._run.time.network.partitioned.clear()
-        for node_id in nodes if resumes else ():
+        if not resumes:
+            return
+        for node_id in nodes:
             self._run.do(node_id, PutBack(node_id, 0))
             self._run.lost.discard(node_id)
             self._run.restart(node_id)
@@ -241,7 +251,8 @@ class Administrator:
     def _would_detect(self, node_id: str, backup: Backup) -> bool:
         if node_id in self._run.rotten:  # its saved positions may be corrupt
             return False
-        sender, known = backup.identity, PeerDisks(self._notes.get(node_id, b""))
+        sender = backup.identity
+        known = PeerDisks(self._notes.get(node_id, b""))
         store = cast("LogMemory", backup.memory).archive.store
         position = encode_position(ANONYMOUS, store.began, store.synced)
         try:

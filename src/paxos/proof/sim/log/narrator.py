@@ -62,12 +62,14 @@ class LogNarrator(Narrator):
         self._end_answers()
         self._is_notable = bool(self._lines)
         lines = [self._arrival, *self._lines] if self._arrival else self._lines
-        self._arrival, self._lines = "", []
+        self._arrival = ""
+        self._lines = []
         return lines
 
     def _end_answers(self) -> None:
         self._lines += self._results
-        self._results, self._has_explained = [], False
+        self._results = []
+        self._has_explained = False
 
     def is_notable(self) -> bool:
         """Whether the last `take` returned more than the arrival of a message."""
@@ -169,7 +171,8 @@ def text_of_log_server(server: Server) -> str:
     service = service_of(server)
     if service is None:
         return f"{server.node_id} is down ({server.why_down})"
-    log, beats = service.node.log, service.node.heartbeats
+    log = service.node.log
+    beats = service.node.heartbeats
     stance = f"leads with {log.ballot}" if beats.leads else f"promised {log.promised}"
     members = " ".join(member.node_id for member in log.configurations.newest.members)
     values = service.replica.machine.values

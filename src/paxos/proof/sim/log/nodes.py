@@ -147,7 +147,8 @@ class LogNodes(Nodes):
             self._of_copies[id(envelope)] = server.copy, envelope
 
     def find(self, delivery: Arrive | LoseNewest) -> AnyEnvelope:
-        link, kind = delivery.link, delivery.kind
+        link = delivery.link
+        kind = delivery.kind
         sent = self._sent.get((link, kind), ())
         if delivery.place >= len(sent):
             raise MisuseError(f"no such {kind}: only {len(sent)} were sent on {'>'.join(link)}")
@@ -165,7 +166,8 @@ class LogNodes(Nodes):
 
         As in the runtime, a node rejects a peer with a stale data directory, and notifies it.
         """
-        sender, message = envelope.sender.node_id, envelope.message
+        sender = envelope.sender.node_id
+        message = envelope.message
         service = service_of(server)
         if isinstance(message, Refusal):
             if message.run != len(server.backups):  # addressed to an earlier process
@@ -205,7 +207,8 @@ class LogNodes(Nodes):
 
     def _refusal(self, server: Server, envelope: AnyEnvelope) -> Refusal | None:
         """Return a refusal if the sender's data directory is known to be stale."""
-        disks, sender = store_of(server).peer_disks, envelope.sender
+        disks = store_of(server).peer_disks
+        sender = envelope.sender
         if disks is None:
             return None
         copy, _ = self._of_copies.get(id(envelope), (0, envelope))
@@ -234,7 +237,8 @@ class LogMemory:
         self.cluster = cluster
         self.identity = identity
         self._run = run
-        broken, node_id = cluster.breakage, identity.node_id
+        broken = cluster.breakage
+        node_id = identity.node_id
         store = open_log_store(
             data_dir_of(node_id), cluster=identity.cluster, node_id=node_id, disk=broken.disk(disk)
         )
@@ -272,7 +276,9 @@ class LogMemory:
 
     def start(self, now: float, emit: Callable[[TraceEvent], object]) -> LogService[Any]:
         """Start a service. Raises `StorageError` if its store turns out to be damaged."""
-        cluster, store, broken = self.cluster, self.archive.store, self.cluster.breakage
+        cluster = self.cluster
+        store = self.archive.store
+        broken = self.cluster.breakage
         sizes = sizes_of(cluster)
         mutant: Any = broken.part(Replica[KeyValueMachine])
         # Replicas are compared, so one that checks everything exposes a wrongly trusted command.
@@ -345,7 +351,8 @@ class WatchedReplica(Replica[KeyValueMachine]):
 
     def watch(self, node_id: str, emit: Callable[[Any], object]) -> None:
         """Send trace events to `emit` from now on."""
-        self._node_id, self._emit = node_id, emit
+        self._node_id = node_id
+        self._emit = emit
 
     def apply(self, slot: int, entry: Entry[bytes]) -> list[Outcome]:
         expected = self.applied_below

@@ -332,7 +332,8 @@ def _draw_cluster(
     run at half to double speed, and all others are within 10%. So no clock is more than (1 + drift)
     / (1 - drift) times as fast as another.
     """
-    total, faults = rng.randint(options.fewest, options.most), options.faults
+    total = rng.randint(options.fewest, options.most)
+    faults = options.faults
     phase1 = 0 if rng.random() < 0.7 else rng.randint(1, total)
     lease = WINDOW * rng.choice((0.5, 0.9, 1.0)) if rng.random() < 0.3 else 0.0
     spares = max(rng.choice((0, 1, 2, 3)), Fault.WIPE in faults)
@@ -382,7 +383,8 @@ def _draw_faults(
         injections += cluster_plan.draw_crashes_in_openings(rng, nodes, lasts)
     for planned in injections:
         if not (cluster.lease and planned.fault is Fault.JUMP):  # a jump exceeds any drift bound
-            step, at_leader = rng.randrange(1 << 16), planned.fault is Fault.PAUSE
+            step = rng.randrange(1 << 16)
+            at_leader = planned.fault is Fault.PAUSE
             waits = planned.at is None and planned.fault in DURING_INSTALL and rng.random() < 0.5
             yield replace(planned, step=step, at_leader=at_leader, amid_a_job=waits)
     rng = cluster_plan.rng_for(cluster.seed, "handles")

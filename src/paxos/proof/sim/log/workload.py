@@ -65,7 +65,9 @@ class LogWorkload:
     """The `Driver` of a log's run, which keeps the nodes busy."""
 
     def __init__(self, run: Run, plan: LogPlan) -> None:
-        self.run, self.plan, self.time = run, plan, run.time
+        self.run = run
+        self.plan = plan
+        self.time = run.time
         self.histories = Histories()
         self.hang_ups = plan.hang_ups
         self.calls = Calls(run, plan)
@@ -152,7 +154,8 @@ class LogWorkload:
 
     def on_crashed(self, crashed: Crashed | Ended) -> None:
         """Break the node's connections to its clients and peers."""
-        node_id, run = crashed.node_id, self.run
+        node_id = crashed.node_id
+        run = self.run
         run.time.schedules[node_id].invalidate()
         for user in (*self.clients, *(() if self.sharing is None else self.sharing.programs)):
             user.line.node_ended(node_id)
@@ -197,7 +200,9 @@ class LogHealing:
     def __init__(self, driver: LogWorkload) -> None:
         self.healthy: list[str] = []
         self.unhealthy: dict[str, Outage] = {}
-        self._driver, self._run, self._checker = driver, driver.run, driver.members.checker
+        self._driver = driver
+        self._run = driver.run
+        self._checker = driver.members.checker
         self._window = driver.plan.cluster.timing.window
         self._writes = 0
         self._written: int | None = None
@@ -237,7 +242,8 @@ class LogHealing:
 
     def _draw_unhealthy(self) -> None:
         """Inject permanent faults that leave healthy quorums."""
-        run, rng = self._run, self._run.time.rng
+        run = self._run
+        rng = self._run.time.rng
         up = [n for n in self._driver.plan.node_ids if run.process(n) is not None]
         self.healthy = sound = [n for n in up if n not in run.rotten]
         if not self._driver.plan.faults or rng.random() < 0.5:
@@ -309,7 +315,8 @@ class LogHealing:
         return all(self._applied(node_id) >= written for node_id in self._healthy_members())
 
     def _check_answers(self) -> None:
-        run, began = self._run, self._run.time.now
+        run = self._run
+        began = self._run.time.now
         run.time.run_until(began + WINDOWS_TO_DRAIN * self._window)
         # A node that has measured a slow link has lengthened its election timeout.
         for question in self._unanswered(began):
@@ -333,7 +340,8 @@ class LogHealing:
         for node_id in self.healthy:
             service = service_of(self._run.stage.servers[node_id])
             if service is not None:
-                below, ledger = service.replica.applied_below, self._checker.ledger
+                below = service.replica.applied_below
+                ledger = self._checker.ledger
                 with suppress(MisuseError):  # a snapshot is in progress, and is compared when done
                     ledger.whole_state(node_id, below, service.replica.state_digest())
 
