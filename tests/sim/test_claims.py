@@ -1,4 +1,4 @@
-"""`claims.md` and the checkers agree on the invariants."""
+"""`claims.py` and the checkers agree on the invariants."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ SIM = Path(claims.__file__).parent
 IDS = {claim.id for claim in (*claims.OF_ONE_DECISION, *claims.OF_A_LOG)}
 
 
-def test_every_heading_is_read_as_an_invariant() -> None:
-    headings = re.findall(r"^### (.+)", (SIM / "claims.md").read_text(), re.MULTILINE)
-    assert len(headings) == len(set(headings)) > 30
-    assert set(headings) <= IDS
+def test_invariant_ids_are_unique() -> None:
+    for invariants in (claims.OF_ONE_DECISION, claims.OF_A_LOG):
+        ids = [invariant.id for invariant in invariants]
+        assert len(ids) == len(set(ids))
 
 
 def test_checkers_name_only_known_invariants() -> None:

@@ -1,7 +1,7 @@
 """The base class for a workload on shared objects, together with its checker.
 
 To add one, subclass `Activity`, list the class in `sharing.ACTIVITIES`, and describe its invariant
-in `claims.md`. The class name seeds its random generator, so renaming it changes existing runs.
+in `claims.py`. The class name seeds its random generator, so renaming it changes existing runs.
 """
 
 from __future__ import annotations
