@@ -1,4 +1,4 @@
-"""The stage: an in-memory cluster in which nothing happens without a command.
+"""The simulated cluster, `Stage`, in which nothing happens without a command.
 
 It runs the production machines, services, stores and `perform` (see `server`). Any message that was
 sent can be delivered any number of times, or never. Time advances only on command. Commands come
