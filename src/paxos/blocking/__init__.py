@@ -12,7 +12,8 @@ their calls. A forked child reconnects on its first call, as a client with its o
 
 # ruff: noqa: F403, F405 - `paxos.objects.errors` lists the errors for both APIs
 # Methods have only a summary line here. `Blocking` adds the rest from `paxos.objects`.
-# mypy: disable-error-code="no-any-return"
+# Subclasses narrow the type of `_inner`, which is set only once.
+# pyright: reportIncompatibleVariableOverride=false
 
 from __future__ import annotations
 
@@ -108,40 +109,43 @@ __all__ = [
 ]
 
 R = TypeVar("R")
+N = TypeVar("N", bound=async_cluster.ObjectCluster | async_cluster.Transaction)
 
 
-class _Namespace(Blocking):
+class _Namespace(Blocking[N]):
     """Provides objects by name, for a cluster or a transaction."""
 
     @cached_property
     def dict(self) -> DictMaker:
         """Provides dicts, as in `cluster.dict[str, int]("stock")`."""
-        return DictMaker.around(self._inner.dict, self._thread)
+        return DictMaker.around(self._inner.dict, self._portal)
 
     @cached_property
     def set(self) -> SetMaker:
         """Provides sets, as in `cluster.set[str]("seen")`."""
-        return SetMaker.around(self._inner.set, self._thread)
+        return SetMaker.around(self._inner.set, self._portal)
 
     @cached_property
     def queue(self) -> QueueMaker:
         """Provides queues, as in `cluster.queue[str]("jobs")`."""
-        return QueueMaker.around(self._inner.queue, self._thread)
+        return QueueMaker.around(self._inner.queue, self._portal)
 
     def counter(self, name: str) -> Counter:
         """Return the counter with this name."""
-        return Counter.around(self._inner.counter(name), self._thread)
+        return Counter.around(self._inner.counter(name), self._portal)
 
 
-class Transaction(_Namespace):
+class Transaction(_Namespace[async_cluster.Transaction]):
     """A transaction's view of the objects. See `paxos.objects.Transaction`."""
+
+    asynchronous = async_cluster.Transaction
 
 
 @compatible
-class ObjectClient(Blocking):
+class ObjectClient(Blocking[client.ObjectClient]):
     """The base class of `ObjectCluster`, with the methods that call your own state machine."""
 
-    _async_class = client.ObjectClient
+    asynchronous = client.ObjectClient
 
     def call(self, call: Call[R], *, timeout: float | None = None) -> R:
         """Run a command of your own state machine, and return its result."""
@@ -157,14 +161,15 @@ class ObjectClient(Blocking):
 
 
 @compatible
-class ObjectCluster(ObjectClient, Connected, _Namespace):
+class ObjectCluster(ObjectClient, Connected, _Namespace[async_cluster.ObjectCluster]):
     """An open cluster, as `join` and `connect` return it.
 
     It gives access to objects by name, and to your own state machine. Use it in a `with` block, or
     call `close` when you are done.
     """
 
-    _async_class = async_cluster.ObjectCluster
+    asynchronous = async_cluster.ObjectCluster
+    _inner: async_cluster.ObjectCluster
 
     def transact(
         self,
@@ -178,7 +183,7 @@ class ObjectCluster(ObjectClient, Connected, _Namespace):
         while True:
             inner = async_cluster.Transaction(attempt)
             try:
-                result = function(Transaction.around(inner, self._thread))
+                result = function(Transaction.around(inner, self._portal))
             except Exception as error:
                 if self._wait(attempt.end(error)):
                     raise
@@ -194,7 +199,8 @@ class ObjectCluster(ObjectClient, Connected, _Namespace):
         self, name: str, *, note: str | None = None, timeout: Timeout = None, on_lost: OnLost = None
     ) -> ThreadBlock[HeldLock]:
         """Return a context manager that acquires a lock and holds it for the block."""
-        return self._hold(self._inner.lock, on_lost, name, note=note, timeout=timeout)
+        callback = self._in_own_thread(on_lost)
+        return self._block(self._inner.lock(name, note=note, timeout=timeout, on_lost=callback))
 
     def semaphore(
         self,
@@ -206,16 +212,18 @@ class ObjectCluster(ObjectClient, Connected, _Namespace):
         on_lost: OnLost = None,
     ) -> ThreadBlock[HeldLock]:
         """Return a context manager that holds one of `limit` permits for the block."""
-        make = self._inner.semaphore
-        return self._hold(make, on_lost, name, limit=limit, note=note, timeout=timeout)
+        callback = self._in_own_thread(on_lost)
+        return self._block(
+            self._inner.semaphore(name, limit=limit, note=note, timeout=timeout, on_lost=callback)
+        )
 
     def rwlock(self, name: str) -> ReadWriteLock:
         """Return the read-write lock with this name."""
-        return ReadWriteLock.around(self._inner.rwlock(name), self._thread)
+        return ReadWriteLock.around(self._inner.rwlock(name), self._portal)
 
     def election(self, name: str) -> Election:
         """Return the election with this name. Its leader holds the lock of the same name."""
-        return Election.around(self._inner.election(name), self._thread)
+        return Election.around(self._inner.election(name), self._portal)
 
     def list_objects(self) -> list[ObjectInfo]:
         """Return the name, type and size of each dict, set, counter and queue, sorted by name."""
@@ -234,35 +242,38 @@ class ObjectCluster(ObjectClient, Connected, _Namespace):
         return self._wait(self._inner.force_release(claim))
 
 
-class ReadWriteLock(Named):
+class ReadWriteLock(Named[locks.ReadWriteLock]):
     """A lock for many readers or one writer. Get one with `cluster.rwlock("config")`."""
 
-    _async_class = locks.ReadWriteLock
+    asynchronous = locks.ReadWriteLock
 
     def read(
         self, *, note: str | None = None, timeout: Timeout = None, on_lost: OnLost = None
     ) -> ThreadBlock[HeldLock]:
         """Return a context manager that holds the lock for the block, along with other readers."""
-        return self._hold(self._inner.read, on_lost, note=note, timeout=timeout)
+        callback = self._in_own_thread(on_lost)
+        return self._block(self._inner.read(note=note, timeout=timeout, on_lost=callback))
 
     def write(
         self, *, note: str | None = None, timeout: Timeout = None, on_lost: OnLost = None
     ) -> ThreadBlock[HeldLock]:
         """Return a context manager that holds the lock exclusively for the block."""
-        return self._hold(self._inner.write, on_lost, note=note, timeout=timeout)
+        callback = self._in_own_thread(on_lost)
+        return self._block(self._inner.write(note=note, timeout=timeout, on_lost=callback))
 
 
 @compatible
-class Election(Named):
+class Election(Named[locks.Election]):
     """A leader election. Get one with `cluster.election("scheduler")`."""
 
-    _async_class = locks.Election
+    asynchronous = locks.Election
 
     def lead(
         self, note: str | None = None, *, timeout: Timeout = None, on_lost: OnLost = None
     ) -> ThreadBlock[HeldLock]:
         """Return a context manager that waits for the leadership and holds it for the block."""
-        return self._hold(self._inner.lead, on_lost, note, timeout=timeout)
+        callback = self._in_own_thread(on_lost)
+        return self._block(self._inner.lead(note, timeout=timeout, on_lost=callback))
 
     def leader(self) -> str | None:
         """Return the note of the current leader, or None if there is no leader."""

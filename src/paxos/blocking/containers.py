@@ -1,7 +1,8 @@
 """Dicts, sets, counters and queues for code without asyncio."""
 
 # Methods have only a summary line here. `Blocking` adds the rest from `paxos.objects`.
-# mypy: disable-error-code="no-any-return"
+# Subclasses narrow the type of `_inner`, which is set only once.
+# pyright: reportIncompatibleVariableOverride=false
 
 from __future__ import annotations
 
@@ -9,7 +10,7 @@ from collections.abc import Callable, Coroutine, Generator, Iterable, Iterator, 
 from contextlib import closing
 from datetime import timedelta
 from functools import partial
-from typing import TYPE_CHECKING, Any, Generic, TypeVar, Unpack, overload
+from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar, Unpack, get_args, overload
 
 from paxos._compat import compatible
 from paxos.blocking.base import Blocking, BlockingMaker
@@ -17,6 +18,7 @@ from paxos.blocking.portal import ThreadBlock
 from paxos.objects import base as async_base
 from paxos.objects import cluster as async_cluster
 from paxos.objects import containers
+from paxos.objects.cached import cached_property
 from paxos.objects.containers import Changed
 from paxos.objects.contexts import timed
 from paxos.objects.decoding import DecodeError, OnError, report
@@ -34,13 +36,35 @@ V = TypeVar("V")
 D = TypeVar("D")
 
 
-class Named(Blocking):
+class HasName(Protocol):
+    """An asynchronous object that a cluster provides by name."""
+
+    name: str
+
+
+N = TypeVar("N", bound=HasName)
+
+
+class Named(Blocking[N]):
     """The base class of everything that a cluster provides by name."""
 
     def __init__(self, cluster: ObjectClient, name: str) -> None:
         """Refer to the object with this name."""
-        self._thread, self._arguments = cluster._thread, (cluster._inner, name)
+        self._portal = cluster._portal
+        self._cluster = cluster._inner
+        self._name = name
         self._options: Mapping[str, object] = {}
+
+    if not TYPE_CHECKING:  # to a type checker, `_inner` stays a plain attribute
+
+        @cached_property
+        def _inner(self) -> N:
+            """Create the asynchronous object on first use: `__init__` cannot see type arguments."""
+            async_class = self.asynchronous
+            type_arguments = get_args(getattr(self, "__orig_class__", None))
+            if type_arguments:
+                async_class = async_class[type_arguments]
+            return async_class(self._cluster, self._name, **self._options)
 
     @property
     def name(self) -> str:
@@ -48,10 +72,10 @@ class Named(Blocking):
         return self._inner.name
 
 
-class SharedObject(Named):
+class SharedObject(Named[async_base.SharedObject]):
     """The base class of dicts, sets, counters and queues."""
 
-    _async_class = async_base.SharedObject
+    asynchronous = async_base.SharedObject
 
     @property
     def kind(self) -> str:
@@ -92,7 +116,8 @@ class SharedObject(Named):
 class Counter(SharedObject):
     """A replicated 64-bit integer that starts at 0. Get one with `cluster.counter("hits")`."""
 
-    _async_class = containers.Counter
+    asynchronous = containers.Counter
+    _inner: containers.Counter
 
     def add(
         self,
@@ -121,21 +146,27 @@ class Counter(SharedObject):
         return self._watch(None, timeout)
 
 
-class DictMaker(BlockingMaker):
+class DictMaker(BlockingMaker[async_cluster.DictMaker]):
     """The type of `cluster.dict`."""
 
-    _async_class = async_cluster.DictMaker
+    asynchronous = async_cluster.DictMaker
 
     def __getitem__(self, types: tuple[type[K], type[V]]) -> Callable[[str], Dict[K, V]]:
         """Return a function that takes a name and returns the dict."""
-        return self._wrap_maker(Dict, self._inner[types])
+        make_inner = self._inner[types]
+
+        def make(name: str) -> Dict[K, V]:
+            return Dict.around(make_inner(name), self._portal)
+
+        return make
 
 
 @compatible
 class Dict(SharedObject, Generic[K, V]):
     """A replicated dict. Get one with `cluster.dict[str, int]("stock")`."""
 
-    _async_class = containers.Dict
+    asynchronous = containers.Dict
+    _inner: containers.Dict[K, V]
 
     @overload
     def get(self, key: K, default: None = None, *, stale: bool = False) -> V | None: ...
@@ -272,21 +303,27 @@ class Dict(SharedObject, Generic[K, V]):
         return self._watch(prefix, timeout, on_error)
 
 
-class SetMaker(BlockingMaker):
+class SetMaker(BlockingMaker[async_cluster.SetMaker]):
     """The type of `cluster.set`."""
 
-    _async_class = async_cluster.SetMaker
+    asynchronous = async_cluster.SetMaker
 
     def __getitem__(self, item: type[V]) -> Callable[[str], Set[V]]:
         """Return a function that takes a name and returns the set."""
-        return self._wrap_maker(Set, self._inner[item])
+        make_inner = self._inner[item]
+
+        def make(name: str) -> Set[V]:
+            return Set.around(make_inner(name), self._portal)
+
+        return make
 
 
 @compatible
 class Set(SharedObject, Generic[V]):
     """A replicated set. Get one with `cluster.set[str]("seen")`."""
 
-    _async_class = containers.Set
+    asynchronous = containers.Set
+    _inner: containers.Set[V]
 
     def add(
         self,
@@ -337,21 +374,27 @@ class Set(SharedObject, Generic[V]):
         return self._watch(prefix, timeout, on_error)
 
 
-class QueueMaker(BlockingMaker):
+class QueueMaker(BlockingMaker[async_cluster.QueueMaker]):
     """The type of `cluster.queue`."""
 
-    _async_class = async_cluster.QueueMaker
+    asynchronous = async_cluster.QueueMaker
 
     def __getitem__(self, item: type[V]) -> async_cluster.QueueFactory[Queue[V]]:
         """Return a function that takes a name and options, and returns the queue."""
-        return self._wrap_maker(Queue, self._inner[item])
+        make_inner = self._inner[item]
+
+        def make(name: str, **options: Unpack[QueueOptions]) -> Queue[V]:
+            return Queue.around(make_inner(name, **options), self._portal)
+
+        return make
 
 
 @compatible
 class Queue(SharedObject, Generic[V]):
     """A replicated first-in, first-out queue. Get one with `cluster.queue[str]("jobs")`."""
 
-    _async_class = containers.Queue
+    asynchronous = containers.Queue
+    _inner: containers.Queue[V]
 
     def __init__(self, cluster: ObjectClient, name: str, **options: Unpack[QueueOptions]) -> None:
         """Refer to the queue with this name. The options apply only to this handle."""

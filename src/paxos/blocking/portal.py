@@ -249,7 +249,7 @@ class ThreadBlock(AbstractContextManager[T], Generic[T]):
         kind: type[BaseException] | None,
         error: BaseException | None,
         traceback: TracebackType | None,
-    ) -> bool:
+    ) -> bool | None:  # with plain `bool`, type checkers assume that it swallows exceptions
         block = None
         try:
             block = self._entered.innermost(threading.get_ident())

@@ -346,6 +346,8 @@ class LocalCluster(blocking.ObjectCluster):
     The nodes start immediately. The arguments are those of `AsyncLocalCluster`.
     """
 
+    _inner: AsyncLocalCluster  # pyright: ignore[reportIncompatibleVariableOverride] - set only once
+
     def __init__(
         self,
         machine: type[TypedStateMachine] = EmptyMachine,
@@ -367,12 +369,7 @@ class LocalCluster(blocking.ObjectCluster):
     @property
     def seed(self) -> int:
         """The seed. Pass it to another cluster to reproduce this run."""
-        return self._nodes.seed
-
-    @property
-    def _nodes(self) -> AsyncLocalCluster:
-        nodes: AsyncLocalCluster = self._inner
-        return nodes
+        return self._inner.seed
 
     @property
     def leader(self) -> str:
@@ -381,37 +378,37 @@ class LocalCluster(blocking.ObjectCluster):
         Raises:
             FaultError: There is no such leader after 10 seconds of virtual time.
         """
-        return self._wait(self._nodes.leader())
+        return self._wait(self._inner.leader())
 
     @property
     def running(self) -> tuple[str, ...]:
         """The IDs of the running nodes."""
-        return self._nodes.running
+        return self._inner.running
 
     def start(self, *nodes: str) -> None:
         """Start these nodes from their disks. Raises `MisuseError` if one is already running."""
-        self._wait(self._nodes.start(*nodes))
+        self._wait(self._inner.start(*nodes))
 
     def stop(self, *nodes: str) -> None:
         """Shut these nodes down gracefully. Raises `MisuseError` if one is not running."""
-        self._wait(self._nodes.stop(*nodes))
+        self._wait(self._inner.stop(*nodes))
 
     def crash(self, *nodes: str) -> None:
         """Simulate a power failure on these nodes. Data that they have not synced may be lost."""
-        self._wait(self._nodes.crash(*nodes))
+        self._wait(self._inner.crash(*nodes))
 
     def cut(self, name: str, *others: str) -> None:
         """Cut the links between a node or client and `others`, or all of its links by default."""
-        self._call(partial(self._nodes.cut, name, *others))
+        self._call(partial(self._inner.cut, name, *others))
 
     def heal(self) -> None:
         """Restore all links that were cut."""
-        self._call(self._nodes.heal)
+        self._call(self._inner.heal)
 
     @property
     def now(self) -> float:
         """The virtual time, in seconds since the cluster started."""
-        return self._nodes.now
+        return self._inner.now
 
     def sleep(self, seconds: float) -> None:
         """Advance virtual time by this many seconds, while the nodes keep running."""
@@ -421,16 +418,16 @@ class LocalCluster(blocking.ObjectCluster):
 
     def advance(self, seconds: float | timedelta) -> None:
         """Jump the log's clock forward: see `AsyncLocalCluster.advance`."""
-        self._wait(self._nodes.advance(seconds))
+        self._wait(self._inner.advance(seconds))
 
     def connect(
         self, name: str, *, session_ttl: float | timedelta = LEASE_DURATION
     ) -> blocking.ObjectCluster:
         """Connect another client, as a separate process would. `name` can be passed to `cut`."""
         return blocking.ObjectCluster.opened(
-            self._nodes.connect(name, session_ttl=session_ttl), beside=self
+            self._inner.connect(name, session_ttl=session_ttl), beside=self
         )
 
     def program(self, node: str) -> blocking.ObjectCluster:
         """Return the shared objects as seen by the process that runs this node."""
-        return blocking.ObjectCluster.around(self._nodes.program(node), self._thread)
+        return blocking.ObjectCluster.around(self._inner.program(node), self._portal)
