@@ -40,31 +40,6 @@ def test_forks_change_only_the_descriptors_of_the_library(tmp_path, way, setting
     assert "Exception ignored" not in ran.stderr
 
 
-COMPARE_LOOP_DESCRIPTORS = """
-import asyncio, os
-from paxos.runtime._driver.forks import descriptors_of
-
-def open_descriptors():
-    return {number for number in range(128) if os.path.lexists(f"/proc/self/fd/{number}")}
-
-before = open_descriptors()
-loop = asyncio.new_event_loop()
-assert set(descriptors_of(loop)) == open_descriptors() - before
-loop.close()
-assert descriptors_of(loop) == []
-"""
-
-
-@pytest.mark.long
-@pytest.mark.skipif(sys.platform != "linux", reason="it reads /proc")
-def test_all_descriptors_of_an_event_loop_are_found():
-    """This fails if a release of Python changes the private attributes that we read.
-
-    It needs its own process, in which no other thread or finalizer opens or closes descriptors.
-    """
-    subprocess.run([sys.executable, "-c", COMPARE_LOOP_DESCRIPTORS], timeout=120, check=True)
-
-
 def test_no_cached_property_of_a_client_has_a_lock_that_a_fork_could_leave_held():
     kinds = set()
     for package in (paxos.objects, blocking):

@@ -15,6 +15,7 @@ from contextlib import contextmanager, suppress
 from typing import Any, Final
 
 from paxos._forks import ParentOnlyHandler
+from paxos.runtime._asyncio_internals import interrupt_count
 from paxos.state_machine.errors import is_from_signal, is_raised_by
 
 DELAY: Final = 0.05
@@ -85,11 +86,12 @@ def _observed(number: int) -> object:
     return signal.getsignal(number)
 
 
-def _was_called(handler: Any) -> bool | None:
+def _was_called(handler: object) -> bool | None:
     """Whether a signal handler has been called, or None if it does not record that."""
-    with suppress(AttributeError):  # `asyncio.run` only removes its handler if it is not wrapped
-        return bool(handler.func.__self__._interrupt_count)
-    return handler.was_called if isinstance(handler, _Handler | _Observer) else None
+    if isinstance(handler, _Handler | _Observer):
+        return handler.was_called
+    count = interrupt_count(handler)  # `asyncio.run` only removes its handler if it is not wrapped
+    return None if count is None else count > 0
 
 
 class _Handler(ParentOnlyHandler):

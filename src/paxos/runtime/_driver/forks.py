@@ -5,24 +5,13 @@ from asyncio import AbstractEventLoop
 from weakref import WeakSet
 
 from paxos._forks import keep_from_children
+from paxos.runtime._asyncio_internals import descriptors_of
 
 private_loops: WeakSet[AbstractEventLoop] = WeakSet()
 """The event loops on the library's own threads, which never run in a forked child."""
 
 UWSGI_HOOKS = "py-call-uwsgi-fork-hooks"
 """The option with which uWSGI forks as `os.fork` does, provided that threads are enabled."""
-
-
-def descriptors_of(loop: AbstractEventLoop) -> list[int]:
-    """Return the epoll and wakeup descriptors of an open loop. asyncio has no API for this."""
-    if loop.is_closed():
-        return []
-    parts = [getattr(loop, name, None) for name in ("_selector", "_ssock", "_csock")]
-    try:
-        numbers: list[int] = [it.fileno() for it in parts if it and hasattr(it, "fileno")]
-    except ValueError:  # another thread was closing the loop at the fork
-        return []
-    return [number for number in numbers if number >= 0]
 
 
 def _private_descriptors() -> list[int]:
