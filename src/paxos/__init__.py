@@ -8,7 +8,7 @@ To build a service, start with `paxos.objects`, or with `paxos.state_machine` an
 
 from paxos._moved import keep_old_paths
 from paxos.errors import ConflictError, FaultError, MisuseError, PaxosError
-from paxos.heartbeat import HeartbeatNode, Heartbeats, Timing
+from paxos.heartbeat import HeartbeatNode, Heartbeats
 from paxos.machine import Machine, Propose, Ready, Snapshot, Step, Tick
 from paxos.messages import (
     FORMAT_VERSION,
@@ -42,6 +42,7 @@ from paxos.messages import (
 )
 from paxos.node import Acceptor, DurableState, Learner, Node, Phase, Proposer
 from paxos.quorum import Quorums
+from paxos.timing import Timing
 
 keep_old_paths()
 

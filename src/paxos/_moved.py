@@ -155,7 +155,6 @@ MOVED: dict[str, str] = {
     "paxos.state_machine.versions": "paxos.state_machine._typed.schemas",
     "paxos.state_machine.watching": "paxos.engine.long_poll",
     "paxos.storage_errors": "paxos.durable.errors",
-    "paxos.timing": "paxos.heartbeat",
     "paxos.verify": "paxos.proof.verify",
     "paxos.write_ahead_log": "paxos.durable.write_ahead_log",
 }
