@@ -60,6 +60,7 @@ MOVED: dict[str, str] = {
     "paxos.log.inputs": "paxos.log.events",
     "paxos.log.leases": "paxos.log.reads",
     "paxos.log.limits": "paxos.log.entries",
+    "paxos.log.removal": "paxos.log.log",
     "paxos.log.state": "paxos.log.slots",
     "paxos.log_anchor": "paxos.store.anchor",
     "paxos.log_codec": "paxos.codec.log",

@@ -23,7 +23,7 @@ the leader's part. `Log` has the acceptor and the learner, and routes messages:
 | `Learn` | the learner: `_receive_learn` | `Decisions` |
 | `Decisions` | the learner: `_receive_decisions` | `Learn`, if there is more |
 | `Nack` | the proposer: `_receive_nack` | |
-| `SavedBelow` | a removed member: `removal.receive_saved_below` | |
+| `SavedBelow` | a removed member: `_receive_saved_below` | |
 """
 
 from typing import Generic, Self, cast
@@ -33,7 +33,7 @@ from msgspec.structs import replace
 from paxos.errors import MisuseError
 from paxos.immutable import Immutable
 from paxos.log.entries import C, Change, Configuration, Configurations, Entry, Limits
-from paxos.log.events import EntriesWanted, EntryChosen, LogEvent, LogStep, MembersChanged
+from paxos.log.events import EntriesWanted, EntryChosen, LogEvent, LogStep, MembersChanged, Removed
 from paxos.log.messages import (
     EVERY_LATER_SLOT,
     LOG_MESSAGES,
@@ -48,7 +48,6 @@ from paxos.log.messages import (
     SavedBelow,
 )
 from paxos.log.proposer import LogProposer, ProposerStep
-from paxos.log.removal import confirm_removal, part, receive_saved_below
 from paxos.log.slots import LogState, Slots, then, vote_of
 from paxos.messages import (
     NO_PROPOSAL,
@@ -216,14 +215,14 @@ class Log(Immutable, Generic[C]):
         match message:
             case Learn(slot):
                 return then(
-                    confirm_removal(self, sender.node_id), self._receive_learn(sender, slot)
+                    self._confirm_removal(sender.node_id), self._receive_learn(sender, slot)
                 )
             case Decisions():
                 return self._receive_decisions(sender.node_id, message)
             case SavedBelow(slot) if slot > self.chosen_below:
                 return self._learn_from(sender.node_id, slot)  # it may have missed its removal
             case SavedBelow(slot):
-                return receive_saved_below(self, sender.node_id, slot)
+                return self._receive_saved_below(sender.node_id, slot)
             case _:
                 return LogStep(self)
 
@@ -458,7 +457,7 @@ class Log(Immutable, Generic[C]):
         log, present = step.node, step.node.slots.configurations
         has_changed = present is not before
         if has_changed or len(present.steps) > 1:
-            step = then(step, part(log._with_configurations(present), self))
+            step = then(step, log._with_configurations(present)._part(self))
             log = step.node
         if log.proposer.leads:
             messages = log.to_others(log._how_far())
@@ -508,7 +507,7 @@ class Log(Immutable, Generic[C]):
         known_below = self.chosen_below + self.slots.limits.window
         log = replace(log, slots=log.slots.forget(chosen_below))._stand_at(chosen_below)
         log = log._with_configurations(configurations)
-        step = part(replace(log, slots=log.slots.with_new_members(known_below)), self)
+        step = replace(log, slots=log.slots.with_new_members(known_below))._part(self)
         step = then(step, step.node._advance())
         return then(step, step.node._lead_or_wait())
 
@@ -541,6 +540,43 @@ class Log(Immutable, Generic[C]):
     def _without_promises_of_other_disks(self) -> Self:
         """Drop the promises that a member gave before it lost its data directory."""
         return self._with_slots(self.slots.without_promises_of_other_disks())
+
+    # Leaving the cluster. A removed member is still needed to finish the slots in which it had a
+    # vote. So it waits until enough current members have persisted those slots as chosen.
+
+    def _part(self, before: Self) -> LogStep[Self, C]:
+        """After a membership change, notify the removed members, or wait for confirmation."""
+        start = self.configurations.start
+        if start == before.configurations.start:
+            return LogStep(self)
+        if self.is_member:
+            gone = tuple(member for member in before.voters if member not in self.voters)
+            messages = self.slots.to(SavedBelow(start), *gone)
+            return LogStep(replace(self, removal_saved_by=None), messages)
+        if before.is_member or self.removal_saved_by is not None:
+            return LogStep(replace(self, removal_saved_by=()))
+        return LogStep(self)
+
+    def _confirm_removal(self, learner: str) -> LogStep[Self, C]:
+        """Notify a non-voting node that it is no longer needed, in case it missed the message."""
+        start = self.configurations.start
+        if not start or learner in self.voters:
+            return LogStep(self)
+        return LogStep(self, self.to(learner, SavedBelow(start)))
+
+    def _receive_saved_below(self, member: str, slot: int) -> LogStep[Self, C]:
+        """Count a member's confirmation, and leave once every phase-1 quorum includes one.
+
+        Any future leader then learns that all earlier slots are chosen, and need not prepare them.
+        """
+        if self.removal_saved_by is None or self.is_member:
+            return LogStep(self)
+        if slot < self.configurations.start or not self.quorums.is_member(member):
+            return LogStep(self)
+        saved_by = tuple(sorted({*self.removal_saved_by, member}))
+        if not self.quorums.blocks_phase1(saved_by):
+            return LogStep(replace(self, removal_saved_by=saved_by))
+        return LogStep(replace(self, removal_saved_by=None), (), (Removed(),))
 
     # Outgoing messages.
 
