@@ -17,6 +17,7 @@ import pytest
 import paxos
 from paxos import MisuseError, cli
 from paxos.cli import main
+from paxos.cli.arguments import program
 from paxos.cli.demo import decision
 from paxos.runtime import server
 
@@ -88,7 +89,26 @@ def test_help_names_every_command(word: str, capsys: Capture) -> None:
     assert ended.value.code == 0
     said = capsys.readouterr().out
     for name in COMMANDS:
-        assert f"\n    {name} " in said
+        assert f"\n  {name} " in said
+
+
+def test_help_lists_each_command_in_exactly_one_group() -> None:
+    parser = program()
+    sections = parser.format_help().split("\n\n")[3:-1]
+    titles = [section.partition(":\n")[0] for section in sections]
+    listed = re.findall(r"(?m)^  (\w+) ", "\n".join(sections))
+    assert titles == ["use a cluster", "operate a cluster", "learn and check Paxos"]
+    assert sorted(listed) == sorted(parser.subcommands)
+
+
+def test_missing_cryptography_is_named_with_its_extra(
+    monkeypatch: pytest.MonkeyPatch, capsys: Capture
+) -> None:
+    monkeypatch.delitem(sys.modules, "paxos.cli.certs", raising=False)
+    monkeypatch.setitem(sys.modules, "cryptography", None)
+    assert main(["certs"]) == 1
+    remedy = "needs the cryptography package: pip install 'plain-paxos[certificates]'"
+    assert remedy in capsys.readouterr().err
 
 
 def test_import_and_help_load_no_heavy_modules() -> None:
@@ -124,7 +144,7 @@ def test_without_a_command_it_lists_them_and_exits_with_two(capsys: Capture) -> 
     assert ended.value.code == 2
     said = capsys.readouterr().err
     for name in COMMANDS:
-        assert f"\n    {name} " in said
+        assert f"\n  {name} " in said
 
 
 @pytest.mark.parametrize(

@@ -99,4 +99,4 @@ def test_get_returns_the_value_of_put(node: Path) -> None:
 def test_a_log_makes_no_single_decision(node: Path) -> None:
     ran = paxos("decide", "tea", "--cluster", str(node))
     assert ran.returncode == 1
-    assert "use `paxos put` and `paxos get`" in ran.stderr
+    assert "use `paxos objects`" in ran.stderr

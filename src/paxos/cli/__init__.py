@@ -1,12 +1,11 @@
 """The `paxos` command.
 
-Run a cluster: init, node, certs, tokens, inspect, status, decide, put, get, watch, members,
-transfer, activate, objects, locks, lock, backup, restore. Learn: demo, lab, rules, replay. Verify:
-sim, explore, prove, check.
+`arguments.py` lists the commands, and names the module that implements each.
 
 With `--json`, a command prints one JSON document to standard output, and no text. Its `ok` field is
-true if the exit code is 0. (`rules` prints a list, and `status --watch` a stream of documents.) If
-a file is written to standard output, as with `backup -`, all text goes to standard error.
+true if the exit code is 0. (`rules` prints a list, and the commands that watch print one document
+per line.) If a file is written to standard output, as with `backup -`, all text goes to standard
+error.
 
 Exit codes: 0 on success; 1 on failure, with the reason on standard error; 2 for invalid arguments;
 3 if the outcome is unknown. `lock` exits with the status of its command.

@@ -9,7 +9,7 @@ import difflib
 import json
 import os
 import re
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from importlib import import_module
 from itertools import pairwise
 from pathlib import Path
@@ -40,18 +40,33 @@ __all__ = ["Command", "files_on_stdout", "name_in", "positive_number", "program"
 MAX_SUGGESTED = 5
 """The maximum number of names that an error suggests."""
 
+JSON_HELP = "print JSON instead of text"
 TIMEOUT_HELP = "how long to wait for a reply (default: 10)"
+
+SEPARATE_STORE = "To share data with Python programs, use `paxos objects` instead."
+
+GROUPS = {
+    "use a cluster": "objects lock locks decide put get watch",
+    "operate a cluster": (
+        "node init status members transfer activate backup restore inspect certs tokens"
+    ),
+    "learn and check Paxos": "demo lab rules replay sim explore prove check",
+}
+"""The sections of `paxos --help`, with their commands in order."""
 
 
 def program() -> argparse.ArgumentParser:
     """Build the parser for the whole command line."""
     parser = Command(
         prog="paxos",
+        usage="paxos [-h] [-V] COMMAND ...",
         description="Plain Paxos: distributed consensus to read, learn from, and build on.",
         epilog="Start with `paxos demo`. `paxos COMMAND --help` explains a command.",
     )
-    parser.add_argument("-V", "--version", action="version", version=f"paxos {paxos.__version__}")
-    commands = parser.add_subparsers(dest="command", metavar="COMMAND", title="commands")
+    _add_version(parser)
+    commands = parser.add_subparsers(
+        prog="paxos", dest="command", metavar="COMMAND", help=argparse.SUPPRESS
+    )
     _add_demo(commands)
     _add_node_commands(commands)
     _add_tokens(commands)
@@ -62,6 +77,7 @@ def program() -> argparse.ArgumentParser:
     _add_learning_commands(commands)
     _add_sim(commands)
     _add_checkers(commands)
+    parser.subcommands = commands.choices
     return parser
 
 
@@ -79,6 +95,26 @@ class Command(argparse.ArgumentParser):
 
     wants_json = False
     """Whether `--json` was given. Usage errors are then printed as JSON too."""
+
+    summary = ""
+    """The command's line in `paxos --help`."""
+
+    subcommands: Mapping[str, "Command"] | None = None
+    """All commands by name, if this is the parser of the whole command line."""
+
+    def format_help(self) -> str:
+        """List the commands in groups, which argparse cannot do for subparsers."""
+        if self.subcommands is None:
+            return super().format_help()
+        page = argparse.ArgumentParser(
+            usage=self.usage, description=self.description, epilog=self.epilog
+        )
+        _add_version(page)
+        for title, names in GROUPS.items():
+            group = page.add_argument_group(title)
+            for name in names.split():
+                group.add_argument(name, help=self.subcommands[name].summary)
+        return page.format_help()
 
     def parse_known_args(self, *given: Any, **named: Any) -> Any:
         """Load any lazy arguments, then parse. Unknown arguments are an error."""
@@ -128,11 +164,11 @@ def _command(commands: Any, name: str, function: str, text: str, example: str) -
     """Add a command. `function` names its implementation, as "module:name"."""
     command: Command = commands.add_parser(
         name,
-        help=text,
         description=f"{text[0].upper()}{text[1:]}.",
         epilog=f"example: paxos {name} {example}".rstrip(),
     )
-    _add_flag(command, "--json", "print one JSON document instead of text")
+    command.summary = text
+    _add_flag(command, "--json", JSON_HELP)
     command.set_defaults(function=function)
     return command
 
@@ -171,6 +207,10 @@ def _add_number(
 
 def _add_flag(arguments: Any, name: str, text: str) -> None:
     arguments.add_argument(name, action="store_true", help=text)
+
+
+def _add_version(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("-V", "--version", action="version", version=f"paxos {paxos.__version__}")
 
 
 def _add_own_code(arguments: Any) -> None:
@@ -229,7 +269,7 @@ def _add_tokens(commands: Any) -> None:
         ("revoke", "add a token to the list of revoked tokens, which running nodes reload"),
     ):  # without defaults, which would override the options that precede the action
         action = actions.add_parser(name, help=text, argument_default=argparse.SUPPRESS)
-        _add_flag(action, "--json", "print one JSON document instead of text")
+        _add_flag(action, "--json", JSON_HELP)
         _add(action, "--cluster FILE", "the cluster file, as for `paxos certs`", type=file_name)
     create = actions.choices["create"]
     _add(create, "NAME", "who gets the token. Its ID starts with this name")
@@ -245,23 +285,26 @@ def _add_client_commands(commands: Any) -> None:
     text = "show the status of each node"
     status = _command(commands, "status", "status:status", text, "--watch")
     _add_flag(status, "--watch", "refresh every 2 seconds until Ctrl-C (log mode only)")
-    text = "propose a value, and print the value that is chosen"
+    text = "propose a value to a single-decision cluster, and print the chosen value"
     decide = _command(commands, "decide", "client:decide", text, "tea --node A")
     _add(decide, "VALUE", "the value to propose; - is standard input")
     for command in (status, decide):
         _add(command, "--node ID", "contact only this node")
 
-    put = _command(commands, "put", "client:put", "set the value of a key (log mode)", "tea hot")
-    get = _command(commands, "get", "client:get", "print the value of a key (log mode)", "tea")
-    text = "print the value of a key each time it changes (log mode)"
+    text = "set a key in a separate store, which the shared objects cannot see"
+    put = _command(commands, "put", "client:put", text, "tea hot")
+    get = _command(commands, "get", "client:get", "print a value that `put` has stored", "tea")
+    text = "print a value that `put` has stored, each time it changes"
     watch = _command(commands, "watch", "client:watch", text, "tea")
+    for command in (put, get, watch):
+        command.description = f"{command.description} {SEPARATE_STORE}"
     _add(put, "KEY", "any text")
     _add(put, "VALUE", "any text; - is standard input")
     _add(get, "KEY", "any text; omit it to list all keys", nargs="?")
     _add(watch, "KEY", "any text")
     _add_flag(get, "--stale", "read from any node, even without a quorum; the value may be old")
 
-    text = "list or change the members of the cluster (log mode)"
+    text = "list or change the members of a log"
     members = _command(commands, "members", "client:members", text, "--add D --remove B")
     for name, text in (
         ("--add ID[=HOST:PORT]", "add a running node as a voting member"),
@@ -273,7 +316,7 @@ def _add_client_commands(commands: Any) -> None:
     _add_number(members, "--phase2", 1, "votes that form a quorum (default: unchanged)")
     _add_flag(members, "--force", "make the change even if it leaves no quorum of running members")
 
-    text = "transfer the leadership to another member (log mode)"
+    text = "transfer the leadership of a log to another member"
     transfer = _command(commands, "transfer", "transfer:transfer", text, "B")
     _add(transfer, "ID", "the member that should become the leader")
 
@@ -288,8 +331,9 @@ def _add_client_commands(commands: Any) -> None:
 
 
 def _add_objects(commands: Any) -> None:
-    text = "list the shared objects, read or edit one, or dump or load all"
-    objects = _command(commands, "objects", "objects:objects", text, "set config flags/beta true")
+    text = "list, read, edit or watch the shared objects: dicts, sets, counters and queues"
+    example = "set config tea hot --type 'dict[str, str]'"
+    objects = _command(commands, "objects", "objects:objects", text, example)
     actions = objects.add_subparsers(dest="action", metavar="ACTION", title="actions")
     for name, text in (
         ("list", "print the name, type and size of each object (the default)"),
@@ -306,7 +350,7 @@ def _add_objects(commands: Any) -> None:
     ):  # without defaults, which would override the options that precede the action
         action = actions.add_parser(name, help=text, argument_default=argparse.SUPPRESS)
         action.takes_text = True
-        _add_flag(action, "--json", "print one JSON document instead of text")
+        _add_flag(action, "--json", JSON_HELP)
         if name not in {"list", "dump", "load"}:
             _add(action, "NAME", "the name of the object")
         if name in {"get", "set", "delete"}:

@@ -28,7 +28,9 @@ try:
     from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
     from cryptography.x509.oid import ExtendedKeyUsageOID
 except ModuleNotFoundError as error:
-    raise MisuseError("a required package is missing: pip install cryptography") from error
+    raise MisuseError(
+        "this command needs the cryptography package: pip install 'plain-paxos[certificates]'"
+    ) from error
 
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.types import CertificateIssuerPrivateKeyTypes

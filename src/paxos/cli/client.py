@@ -68,7 +68,7 @@ def decide(options: argparse.Namespace, out: Output) -> Answer:
     """Propose a value, and print the chosen one."""
     cluster = cluster_of(options)
     if cluster.is_log and cluster.source is not None:  # a URL does not name the mode
-        raise MisuseError(f"{cluster.source} describes a log: use `paxos put` and `paxos get`")
+        raise MisuseError(f"{cluster.source} describes a log: use `paxos objects`")
     nodes = [options.node] if options.node else sorted(cluster.addresses)
     value = os.fsencode(value_of(options))
     outcome = run_request(_decide_at(cluster, nodes, value, options.timeout))
