@@ -24,6 +24,9 @@ jobs:
       - uses: actions/checkout@v4
         with:
           fetch-depth: 0 # the upgrade tests run earlier releases
+      - uses: actions/setup-node@v4 # `make docs` needs npm, which the Python image lacks
+        with:
+          node-version: "22"
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: bash .ci/run
 
