@@ -13,7 +13,7 @@ project_copyright = "the Plain Paxos authors"
 
 root_doc = "README"
 include_patterns = ["*.md", "docs/**", "src/paxos/proof/rules/*.md", "apps/*/*.md"]
-exclude_patterns = [".*", "site"]
+exclude_patterns = [".*", "site", "DESCRIPTION.md", "apps/*/DESCRIPTION.md"]
 extensions = [
     "myst_parser",
     "sphinx.ext.autodoc",
