@@ -1,11 +1,12 @@
 """The Sphinx extension that turns the repository's Markdown files into the website.
 
 The files stay plain Markdown that reads well in a repository browser. This adds the navigation,
-from the tables in README.md, and generates the API and command-line references.
+from the lists in docs/README.md, and generates the API and command-line references.
 """
 
 import argparse
 import builtins
+import posixpath
 import re
 import shutil
 from contextlib import redirect_stdout, suppress
@@ -71,25 +72,33 @@ def extend_page(_: Sphinx, name: str, source: list[str]) -> None:
     """Add the generated parts to a page."""
     text = source[0]
     if name == "README":
-        parts = re.split(r"^### (.+)$", text.partition("\n## Documentation")[2], flags=re.MULTILINE)
-        for caption, table in zip(parts[1::2], parts[2::2], strict=True):
-            rows = re.findall(r"^\| \[(.+?)\]\((.+?)\.md\)", table, re.MULTILINE)
-            entries = [f"{title.replace('`', '')} <{page}>" for title, page in rows]
-            text += toctree([f":caption: {caption}", "", *entries])
+        text += navigation()
     elif name == "docs/api":
         text = re.sub(r"^\| `([\w.]+)`", r"| [`\1`](api/\1.rst)", text, flags=re.MULTILINE)
         text += toctree(["", *(f"api/{package}" for package in public_packages())])
     elif name == "docs/rules":
         chapters = dict.fromkeys(re.findall(r"\]\((\.\./src/[\w/]+)\.md", text))
         text += toctree(["", *chapters])
-    elif name == "ARCHITECTURE":
-        text += toctree(["", "docs/life-of-a-write"])
     elif name == "docs/cli":
         text += command_reference()
     elif name == "docs/lab":
         button = '<p><a href="../lab/"><strong>Open the lab in your browser</strong></a></p>'
         text = text.replace("\n", f"\n\n{button}\n", 1)
     source[0] = without_directory_links(text, (ROOT / name).parent)
+
+
+def navigation() -> str:
+    """Return the sidebar for the front page, with a group for each list in docs/README.md."""
+    contents = (ROOT / "docs" / "README.md").read_text("utf-8")
+    sidebar = toctree(["", "docs/README"])
+    for section in contents.split("\n## ")[1:]:
+        caption, _, links = section.partition("\n")
+        entries: list[str] = []
+        for title, page in re.findall(r"^- \[(.+?)\]\((.+?)\.md\)", links, re.MULTILINE):
+            path = posixpath.normpath(f"docs/{page}")
+            entries.append(f"{title.replace('`', '')} <{path}>")
+        sidebar += toctree([f":caption: {caption}", "", *entries])
+    return sidebar
 
 
 def toctree(lines: list[str]) -> str:

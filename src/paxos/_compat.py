@@ -1,4 +1,4 @@
-"""Names of earlier releases. They keep working without a warning: see docs/renamed.md."""
+"""Names of earlier releases. They keep working without a warning: see docs/upgrading.md."""
 
 from __future__ import annotations
 

@@ -40,6 +40,13 @@ def test_links_lead_to_a_file_and_a_heading(page: Path) -> None:
         assert not anchor or anchor in anchors(target), f"{page.name}: no heading for {link}"
 
 
+def test_the_table_of_contents_lists_every_page() -> None:
+    contents = ROOT / "docs" / "README.md"
+    listed = {link for link, _ in LINK.findall(contents.read_text())}
+    pages = {page.name for page in ROOT.glob("docs/*.md") if page != contents}
+    assert pages - listed == set()
+
+
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
 def test_paths_in_the_text_exist(page: Path) -> None:
     missing = [path for path in NAMED.findall(page.read_text()) if not any(ROOT.glob(path))]

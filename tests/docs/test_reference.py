@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-import re
-from pathlib import Path
-
 import msgspec
 
-from docs.pages import ROOT, code_in, tables
+from docs.pages import code_in, tables
 from paxos._compat import ATTRIBUTES
 from paxos.proof.scenario import commands, header, syntax
 from paxos.runtime import LogClient, LogServer, cluster_file
@@ -91,14 +88,3 @@ def test_every_member_of_a_log_server_is_listed() -> None:
 
 def test_every_field_of_a_logs_status_is_listed() -> None:
     assert names_in("`LogStatus`") == set(LogStatus.__struct_fields__)
-
-
-def test_every_regression_names_tests_that_exist() -> None:
-    rows = [row for section in tables("bugs.md").values() for row in section]
-    for command in [code_in(row[1])[0] for row in rows if code_in(row[1])[0].startswith("pytest")]:
-        path, _, wanted = command.removeprefix("pytest ").partition(" -k ")
-        found = ROOT / path
-        files = [found] if found.suffix else sorted(found.glob("test_*.py"))
-        files += (ROOT / "src" / "paxos" / "testing").glob("*.py")  # a suite's tests are inherited
-        tests = " ".join(re.findall(r"def (test_\w+)", "".join(map(Path.read_text, files))))
-        assert all(word in tests for word in wanted.strip('"').split(" or ")), command

@@ -24,7 +24,8 @@ PROGRAM = ROOT / "examples" / "objects.py"
 
 def test_the_readme_shows_the_whole_program() -> None:
     text = (ROOT / "README.md").read_text()
-    (shown, *_) = re.findall(r"^```python\n(.*?)^```$", text, re.DOTALL | re.MULTILINE)
+    blocks = re.findall(r"^```python\n(.*?)^```$", text, re.DOTALL | re.MULTILINE)
+    (shown,) = [block for block in blocks if "join(" in block]
     assert PROGRAM.read_text().endswith(shown)
 
 
