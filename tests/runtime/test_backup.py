@@ -10,7 +10,7 @@ import pytest
 from paxos.runtime import UnreachableError
 from paxos.runtime._backup.create import create_backup, create_backup_from_dir
 from paxos.runtime._backup.format import BackupChunks, read_backup
-from paxos.state_machine.snapshots import machine_parts
+from paxos.state_machine.snapshots import CHUNK_BYTES, machine_parts
 from runtime.event_loop import in_event_loop
 from runtime.log_loopback import Ledger, LogLoopback
 
@@ -41,6 +41,19 @@ async def test_a_backup_under_load_has_all_that_was_acknowledged_before(
             assert written == read_backup(file)
             assert before <= counts_in(file).get("tea", 0) <= seen + 1
         loading.cancel()
+
+
+@in_event_loop
+async def test_online_backup_of_several_chunks_is_complete(
+    log_of_one: LogLoopback, tmp_path: Path
+) -> None:
+    names = [letter * (CHUNK_BYTES * 3 // 4) for letter in "abc"]
+    async with log_of_one.serving("A"), log_of_one.client() as client:
+        for name in names:
+            await client.call(Ledger.add.call(name))
+        written = await create_backup(log_of_one.cluster, tmp_path / "backup")
+    assert written.size > 2 * CHUNK_BYTES
+    assert counts_in(tmp_path / "backup") == dict.fromkeys(names, 1)
 
 
 @in_event_loop

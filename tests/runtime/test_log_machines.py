@@ -112,6 +112,8 @@ class Plain(StateMachine):
 async def test_a_machine_without_typed_methods_is_served(log_of_one: LogLoopback) -> None:
     async with serve_log(log_of_one.cluster, log_of_one.folder("A"), Plain) as server:
         await until(lambda: server.leads)
+        async with log_of_one.client() as client:
+            assert await client.command(b"tea") == b"tea"
 
 
 def test_a_name_that_does_not_fit_a_handshake_is_refused() -> None:
