@@ -20,12 +20,19 @@ SPEAKING = (
     "runtime/_driver/loop runtime/_http/health runtime/_net/inbound runtime/_net/listen "
     "runtime/_net/access_control runtime/_net/connection "
     "runtime/_net/outbound runtime/log_server runtime/decision/server runtime/tls "
-    "engine/bootstrap engine/catch_up engine/identity engine/requests engine/rollback_detection "
-    "state_machine/_typed/lint"
+    "codec/compatibility engine/bootstrap engine/catch_up engine/identity engine/requests "
+    "engine/rollback_detection state_machine/_typed/lint"
 )
 """The modules whose errors end in a node's log, or end the node. Others may warn, too."""
 
-ROOMS = ("runtime/**/*.py", "engine/*.py", "state_machine/**/*.py", "objects/*.py", "cli/logs.py")
+ROOMS = (
+    "codec/compatibility.py",
+    "runtime/**/*.py",
+    "engine/*.py",
+    "state_machine/**/*.py",
+    "objects/*.py",
+    "cli/logs.py",
+)
 LOGGING = {"warning", "error", "critical", "_warn"}
 FEWEST_WORDS = 3
 """Shorter texts are parts of others, unless they are logged."""

@@ -182,7 +182,7 @@ async def test_large_values_are_refused_until_the_last_member_is_upgraded(
         with pytest.raises(RefusedError, match=r"more than 3000 bytes .*: upgrade C$"):
             await pages.set("large", LARGE)
         async with joined(three, "C"):
-            await until(lambda: not (a.server._older or b.server._older))
+            await until(lambda: not (a.server._older.node_ids or b.server._older.node_ids))
         await pages.set("large", LARGE)
 
 

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from msgspec import Struct
 
+from paxos.codec import compatibility
 from paxos.codec.decision import MalformedError
 from paxos.engine.access import AccessStatus
 from paxos.engine.rpc import Ask, Offer
@@ -44,13 +45,10 @@ one.
 KNOWS_ORIGINS: Final = Offer(0, 0, b"")
 """A marker, sent to each peer with the handshake, that shows support for `Origin`."""
 
-IDENTIFY: Final = b"\0identify"
-"""The prefix of the query for a `NodeInfo`. The cluster ID that the client expects follows."""
+IDENTIFY: Final = compatibility.IDENTIFY_PREFIX
 
-
-def lost_disk(node_id: str) -> str:
-    """Return why a peer with another incarnation is refused. Peers match this: never change it."""
-    return f"{node_id} has lost its disk, or runs twice: replace it"
+lost_disk = compatibility.lost_disk
+"""An alias that keeps the import path of version 0.4.0 working."""
 
 
 class NodeInfo(Struct, frozen=True):
@@ -136,7 +134,7 @@ class Disputes:
 
     def refused(self, peer: str, reason: str, until: float) -> None:
         """Record that a peer has refused this node, and when that refusal expires."""
-        if reason.endswith(lost_disk(self._own)):
+        if compatibility.is_lost_disk(reason, self._own):
             self.until[peer] = until
 
     def reason(self, is_member: Callable[[str], bool], now: float) -> str:

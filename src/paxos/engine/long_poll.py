@@ -23,6 +23,7 @@ from typing import Final, NamedTuple, TypeAlias
 
 from msgspec.structs import replace
 
+from paxos.codec.compatibility import HELD_POLL_PREFIX, LONG_POLL_PREFIX
 from paxos.engine.budget import Clock, TimeBudget, stopped_clock
 from paxos.engine.events import Client, Outbox
 from paxos.engine.poll_holds import HOLD_BYTES, SharedRead, decode_hold, encode_hold, hold_to_offer
@@ -30,13 +31,13 @@ from paxos.engine.rpc import Answered, LogReply, Overloaded, numbers_from
 from paxos.heartbeat import NEVER
 from paxos.state_machine.sessions import Outcome, Verdict
 
-MARK: Final = b"\0when changed"
+MARK: Final = LONG_POLL_PREFIX
 """The prefix of a long poll. No query of a typed machine starts with it."""
 
 DIGEST_BYTES: Final = 16
 NOTHING_KNOWN: Final = bytes(DIGEST_BYTES)
 
-HELD: Final = MARK + b"\xff" * DIGEST_BYTES
+HELD: Final = HELD_POLL_PREFIX
 """The prefix of a poll that asks for a hold. The hold, the digest and the query follow."""
 
 CHANGED: Final = 1

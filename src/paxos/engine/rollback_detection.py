@@ -22,6 +22,7 @@ from typing import Annotated, Final, TypeAlias
 import msgspec
 from msgspec import Meta, Struct
 
+from paxos.codec import compatibility
 from paxos.codec.decision import MAX_NUMBER, UNREADABLE, MalformedError, Number, Wire, decoded
 from paxos.codec.log import MAX_MEMBERS
 from paxos.engine.rpc import Piece
@@ -37,8 +38,8 @@ MAX_RUNS: Final = 64
 ANONYMOUS: Final = 0
 """The number of a run that could not save its lineage. Peers do not record its batches."""
 
-ACCUSATION = "is an older copy, and lacks what it promised since"
-"""A node finds out that it is stale by matching this text in a refusal. Never change it."""
+ACCUSATION = compatibility.STALE_DIRECTORY_TEXT
+"""An alias that keeps the import path of earlier releases working."""
 
 
 class StaleDataError(FaultError):
@@ -166,10 +167,7 @@ class PeerDisks:
         if len(self._known) > MAX_MEMBERS:
             del self._known[next(iter(self._known))]  # the one that has been silent for longest
         if is_stale and self._may_accuse(found.recorded.get(self._own[1]), synced):
-            raise MalformedError(
-                f"the data directory of {node_id} {ACCUSATION}. Replace this node as if it had "
-                "lost its disk"
-            )
+            raise MalformedError(compatibility.stale_directory(node_id))
         if is_stale:
             raise MalformedError(
                 f"the data directories of {node_id} and {self._own[0]} have diverged. Stop the "
@@ -178,7 +176,7 @@ class PeerDisks:
 
     def refused(self, reason: str) -> KeepNote | None:
         """Handle a peer's refusal. If it says that this node is stale, return a job to save it."""
-        if self.is_outdated or ACCUSATION not in reason:
+        if self.is_outdated or not compatibility.is_stale_directory(reason):
             return None
         self.is_outdated = True
         return KeepNote(self.note())

@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from msgspec.msgpack import Decoder
 
+from paxos.codec.compatibility import NODE_METRICS_QUERY
 from paxos.engine.readiness import LeaderReports
 from paxos.heartbeat import Heartbeats
 from paxos.log.entries import Commands, Entry
@@ -25,7 +26,7 @@ BOUNDS = (
 
 
 NODE_METRICS: Final[Call[dict[str, float]]] = Call(
-    "figures", "query", b"\0figures of this node", Decoder(dict[str, float])
+    "figures", "query", NODE_METRICS_QUERY, Decoder(dict[str, float])
 )
 """A query that each node answers itself when it is sent with `stale=True`.
 

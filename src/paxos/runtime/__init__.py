@@ -13,8 +13,6 @@ from paxos.engine.identity import NodeInfo
 from paxos.engine.rpc import LogStatus
 from paxos.log import Member
 from paxos.runtime import protocol
-from paxos.runtime._driver.disk_thread import SyncHungError
-from paxos.runtime._net.listen import AddressTakenError
 from paxos.runtime.cluster_file import Address, Cluster, read_cluster_file, write_cluster_file
 from paxos.runtime.cluster_url import find_cluster
 from paxos.runtime.errors import AccessDeniedError, RefusedError, UnreachableError
@@ -34,6 +32,8 @@ if TYPE_CHECKING:
     from paxos.runtime._backup.format import BackupError, LogBackup, read_backup
     from paxos.runtime._bootstrap.restore import restore
     from paxos.runtime._data_dir.create import create_store, inspect_store
+    from paxos.runtime._driver.disk_thread import SyncHungError
+    from paxos.runtime._net.listen import AddressTakenError
     from paxos.runtime.decision import client
     from paxos.runtime.decision.client import decide, status, watch
     from paxos.runtime.decision.server import NodeServer, StoppedError, serve
@@ -44,6 +44,8 @@ else:  # the client of a log does not need these
         __name__,
         "work_budget",
         "decision.client",
+        "_driver.disk_thread",
+        "_net.listen",
         "_backup.format",
         "_backup.create",
         "_data_dir.create",

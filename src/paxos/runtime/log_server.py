@@ -25,6 +25,7 @@ from msgspec.structs import astuple, replace
 
 from paxos import __version__, durable
 from paxos._compat import compatible
+from paxos.codec.compatibility import IDENTIFY_PREFIX, OlderPeers, lost_disk
 from paxos.codec.decision import MalformedError
 from paxos.codec.log import decode_envelope, encode_unchecked
 from paxos.engine import rpc
@@ -40,12 +41,10 @@ from paxos.engine.events import (
     StepDown,
 )
 from paxos.engine.identity import (
-    IDENTIFY,
     KNOWS_ORIGINS,
     Disputes,
     NodeInfo,
     cluster_id_of,
-    lost_disk,
     new_origin,
 )
 from paxos.engine.link import SendQueue
@@ -209,9 +208,7 @@ class LogServer(Embedding[M_co]):
             clock=running_clock(),
         )
         self._disputes = Disputes(owner.node_id)
-        self._older = set[str]()
-        """The peers that ran a release before 0.4.0 when they last connected."""
-
+        self._older = OlderPeers(cluster.older_value_bytes, cluster.value_bytes)
         self._settings = wire.SharedSettings.of(
             self._store.machine, self._store.window, replica.limits
         )
@@ -434,7 +431,7 @@ class LogServer(Embedding[M_co]):
                 f"the settings of {node_id} and {own} differ: {differs}. Run the same program "
                 "with the same limits on all nodes"
             )
-        self._older.add(node_id)  # until `KNOWS_ORIGINS`, which comes with the handshake
+        self._older.connected(node_id)
         self.world.peers.meet(node_id, peer.address)
         if self._access is not None:
             self._access.policy.peer_connected(node_id)
@@ -450,7 +447,7 @@ class LogServer(Embedding[M_co]):
             elif body[:1] == wire.PIECE:
                 part = wire.decode_part(body[1:])
                 if part == KNOWS_ORIGINS:
-                    self._older.discard(peer.node_id)
+                    self._older.knows_origins(peer.node_id)
                 if part == ENFORCES_ROLES and self._access is not None:
                     self._access.policy.peer_enforces_roles(peer.node_id)
                 if isinstance(part, rpc.Piece) and is_report(part):
@@ -506,7 +503,7 @@ class LogServer(Embedding[M_co]):
         """Answer a query that needs no leader. Return False for any other query."""
         if call.query == NODE_METRICS.payload:
             _answer_locally(client, call, figures_of(self))
-        elif call.query.startswith(IDENTIFY):
+        elif call.query.startswith(IDENTIFY_PREFIX):
             self._identify(client, call)
         elif call.stale:
             # Reply immediately, so that a client that does not read is detected early.
@@ -520,11 +517,11 @@ class LogServer(Embedding[M_co]):
 
         Followers check the size too, so that they never redirect such a command to an older leader.
         """
-        if self._older and isinstance(call, rpc.Submit):
-            older = self._older.intersection(self.node.log.voters)
-            size = len(call.request) - REQUEST_OVERHEAD
-            if older and self.cluster.older_value_bytes < size <= self.cluster.value_bytes:
-                return self.cluster.needs_upgrade(older)
+        if self._older.node_ids and isinstance(call, rpc.Submit):
+            command_bytes = len(call.request) - REQUEST_OVERHEAD
+            too_old = self._older.too_old_for(command_bytes, self.node.log.voters)
+            if too_old:
+                return self.cluster.needs_upgrade(too_old)
         return self._why_invalid(call) if isinstance(call, rpc.AskForMembers) else ""
 
     def _identify(self, client: Connection, call: rpc.Ask) -> None:
@@ -538,7 +535,7 @@ class LogServer(Embedding[M_co]):
             access=None if self._access is None else self._access.status(),
         )
         _answer_locally(client, call, info)
-        if call.query.removeprefix(IDENTIFY) in {b"", info.cluster_id.encode()}:
+        if call.query.removeprefix(IDENTIFY_PREFIX) in {b"", info.cluster_id.encode()}:
             return
         if not info.cluster_id:  # normal in a new cluster, so disconnect without a warning
             client.flush()

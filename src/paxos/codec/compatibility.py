@@ -1,0 +1,99 @@
+"""The text of the wire protocol that is data, and how nodes of different releases work together.
+
+Nodes and clients match the queries and refusals below byte for byte, so they can never change.
+
+A node closes the connection when it receives an unknown message. So each addition to the protocol
+takes a form that older nodes tolerate: a query that starts with a zero byte, which their state
+machine refuses, or an empty snapshot offer, which they ignore. Anything else is sent only to a node
+that has announced its support.
+
+A release sends and understands each row from the one that introduced it.
+
+| what | since | with an older node | decided in |
+|---|---|---|---|
+| `lost_disk` | 0.1.0 | before 0.4.0, it only logs the refusal | `engine.identity` |
+| `stale_directory` | 0.2.0 | it does not check data directories | `engine.rollback_detection` |
+| `LogGuestHandshake` | 0.2.0 | it cannot relay a client | `runtime.log_client` |
+| `APPLIED_BELOW_QUERY` | 0.3.0 | there is no online backup | `runtime._backup.create` |
+| `STATE_DIGESTS_QUERY` | 0.3.0 | its state is not compared | `cli.status` |
+| `NODE_METRICS_QUERY` | 0.3.0 | its load is not shown | `cli.status` |
+| `LONG_POLL_PREFIX` | 0.3.0 | the client polls at intervals | `runtime.log_client` |
+| `IDENTIFY_PREFIX` | 0.4.0 | the client assumes an empty `NodeInfo` | `runtime.log_client` |
+| `KNOWS_ORIGINS` | 0.4.0 | a new cluster gets no origin | `engine.identity` |
+| a larger default of `value_bytes` | 0.4.0 | large commands are declined | `OlderPeers` |
+| a lineage in disk reports | 0.4.0 | both formats are sent | `engine.rollback_detection` |
+| `HELD_POLL_PREFIX` | after 0.4.0 | it offers no hold, so none is asked for | `engine.poll_holds` |
+| `FIRST_PROBE` and fragments | after 0.4.0 | it gets whole entries | `engine.link` |
+| `TimedSubmit` | after 0.4.0 | it gets a plain `Submit` | `engine.client` |
+| `ForceMembers` | after 0.4.0 | it treats every change as forced | `runtime.log_client` |
+| `ENFORCES_ROLES` | after 0.4.0 | the cluster accepts no tokens | `engine.access` |
+"""
+
+from collections.abc import Iterable
+from typing import Final
+
+# Queries that the library answers itself. No query of a typed machine starts with a zero byte.
+
+APPLIED_BELOW_QUERY: Final = b"\0applied below"
+STATE_DIGESTS_QUERY: Final = b"\0digests of the whole state"
+NODE_METRICS_QUERY: Final = b"\0figures of this node"
+
+IDENTIFY_PREFIX: Final = b"\0identify"
+"""Starts the query for a `NodeInfo`. The cluster ID that the client expects follows."""
+
+LONG_POLL_PREFIX: Final = b"\0when changed"
+"""Starts a long poll. The digest of the last result and the query follow."""
+
+HELD_POLL_PREFIX: Final = LONG_POLL_PREFIX + b"\xff" * 16
+"""Starts a long poll that asks for a hold. The hold, the digest and the query follow."""
+
+# Refusals that the refused node acts on. A refusal has no field but its text.
+
+STALE_DIRECTORY_TEXT: Final = "is an older copy, and lacks what it promised since"
+
+
+def lost_disk(node_id: str) -> str:
+    """Return the refusal of a peer that has connected with another incarnation."""
+    return f"{node_id} has lost its disk, or runs twice: replace it"
+
+
+def is_lost_disk(refusal: str, node_id: str) -> bool:
+    """Whether a refusal says that this node had another incarnation before."""
+    return refusal.endswith(lost_disk(node_id))
+
+
+def stale_directory(node_id: str) -> str:
+    """Return the refusal of a peer that runs from an old copy of its data directory."""
+    return (
+        f"the data directory of {node_id} {STALE_DIRECTORY_TEXT}. Replace this node as if it had "
+        "lost its disk"
+    )
+
+
+def is_stale_directory(refusal: str) -> bool:
+    """Whether a refusal says that the data directory is stale. Releases word the rest otherwise."""
+    return STALE_DIRECTORY_TEXT in refusal
+
+
+class OlderPeers:
+    """The peers that ran a release before 0.4.0 when they last connected."""
+
+    def __init__(self, their_limit: int, own_limit: int) -> None:
+        """The limits are the `value_bytes` that they and this node get from the same file."""
+        self._their_limit = their_limit
+        self._own_limit = own_limit
+        self.node_ids: set[str] = set()
+
+    def connected(self, node_id: str) -> None:
+        """Count a peer as older until it sends `KNOWS_ORIGINS`, which follows its handshake."""
+        self.node_ids.add(node_id)
+
+    def knows_origins(self, node_id: str) -> None:
+        """Record that a peer has sent `KNOWS_ORIGINS`."""
+        self.node_ids.discard(node_id)
+
+    def too_old_for(self, command_bytes: int, members: Iterable[str]) -> set[str]:
+        """Return the members whose release alone keeps the cluster from accepting a command."""
+        if self._their_limit < command_bytes <= self._own_limit:
+            return self.node_ids.intersection(members)
+        return set()
