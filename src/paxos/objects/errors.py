@@ -6,8 +6,12 @@ from paxos.objects.decoding import DecodeError
 from paxos.objects.lock_handle import LockLostError, UnavailableError
 from paxos.runtime._data_dir.errors import StorageError
 from paxos.runtime._driver.disk_thread import SyncHungError
-from paxos.runtime._net.listen import AddressTakenError
-from paxos.runtime.errors import AccessDeniedError, RefusedError, UnreachableError
+from paxos.runtime.errors import (
+    AccessDeniedError,
+    AddressTakenError,
+    RefusedError,
+    UnreachableError,
+)
 from paxos.runtime.log_client import ClusterMismatchError, OverloadedError, UnknownOutcomeError
 from paxos.state_machine.errors import CommandError, MachineError, UnknownCommandError
 from paxos.state_machine.sessions import RequestError, SessionExpiredError

@@ -15,7 +15,12 @@ from paxos.log import Member
 from paxos.runtime import protocol
 from paxos.runtime.cluster_file import Address, Cluster, read_cluster_file, write_cluster_file
 from paxos.runtime.cluster_url import find_cluster
-from paxos.runtime.errors import AccessDeniedError, RefusedError, UnreachableError
+from paxos.runtime.errors import (
+    AccessDeniedError,
+    AddressTakenError,
+    RefusedError,
+    UnreachableError,
+)
 from paxos.runtime.log_client import (
     ClusterMismatchError,
     LogClient,
@@ -33,7 +38,6 @@ if TYPE_CHECKING:
     from paxos.runtime._bootstrap.restore import restore
     from paxos.runtime._data_dir.create import create_store, inspect_store
     from paxos.runtime._driver.disk_thread import SyncHungError
-    from paxos.runtime._net.listen import AddressTakenError
     from paxos.runtime.decision import client
     from paxos.runtime.decision.client import decide, status, watch
     from paxos.runtime.decision.server import NodeServer, StoppedError, serve
@@ -45,7 +49,6 @@ else:  # the client of a log does not need these
         "work_budget",
         "decision.client",
         "_driver.disk_thread",
-        "_net.listen",
         "_backup.format",
         "_backup.create",
         "_data_dir.create",

@@ -1,4 +1,4 @@
-"""The errors that all clients share."""
+"""The errors that all clients share, and those that a program catches without loading a server."""
 
 from paxos.errors import FaultError, MisuseError
 
@@ -13,3 +13,7 @@ class RefusedError(MisuseError):
 
 class AccessDeniedError(RefusedError):
     """The client's token lacks the role for this request, or was revoked. Nothing was done."""
+
+
+class AddressTakenError(MisuseError):
+    """Another process is already listening on this node's address."""

@@ -21,6 +21,7 @@ from paxos.errors import MisuseError
 from paxos.runtime._net.descriptors import sockets_at
 from paxos.runtime._net.dial import look_up, set_tcp_options
 from paxos.runtime.cluster_file import Address, Cluster, warn_of_unreachable
+from paxos.runtime.errors import AddressTakenError
 from paxos.runtime.tls import TLS, expiry_warning, problem_of
 
 HANDSHAKE_TIMEOUT = 5.0
@@ -64,10 +65,6 @@ TOO_MANY = (
     "too many connections (see `connections` in cluster.toml, and `ulimit -n`): try another "
     "node, or retry later"
 )
-
-
-class AddressTakenError(MisuseError):
-    """Another process is already listening on this node's address."""
 
 
 def free_addresses(count: int) -> list[Address]:

@@ -29,12 +29,11 @@ from paxos.heartbeat import HeartbeatNode
 from paxos.machine import Propose
 from paxos.messages import NO_PROPOSAL, Event, Identity, Proposal, ValueChosen
 from paxos.node import DurableState
-from paxos.runtime import protocol
+from paxos.runtime import errors, protocol
 from paxos.runtime._data_dir.create import open_store
 from paxos.runtime._driver import loop
 from paxos.runtime._driver.disk_thread import DiskThread, off_the_loop
 from paxos.runtime._driver.loop import AsyncioWorld, running
-from paxos.runtime._net import listen
 from paxos.runtime._net.connection import Connection
 from paxos.runtime._net.hooks import PeerHandshake, ServerHooks
 from paxos.runtime._net.inbound import require_own
@@ -45,7 +44,7 @@ from paxos.runtime.tls import TLS
 MAX_UNSEEN_EVENTS = 1024
 """The number of events buffered per watcher. A watcher that falls behind misses the oldest."""
 
-AddressTakenError = listen.AddressTakenError
+AddressTakenError = errors.AddressTakenError
 """An alias that keeps the import path of version 0.1.0 working."""
 
 StoppedError = loop.StoppedError
