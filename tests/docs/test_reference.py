@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
-import msgspec
+import inspect
 
-from docs.pages import code_in, tables
-from paxos._compat import ATTRIBUTES
+import msgspec
+import pytest
+
+from docs.pages import ROOT, code_in, tables
+from paxos import Quorums
 from paxos.proof.scenario import commands, header, syntax
-from paxos.runtime import LogClient, LogServer, cluster_file
+from paxos.runtime import Address, Cluster, LogClient, LogServer, cluster_file
 from paxos.runtime._net.log_protocol import LogStatus
 
 SECTIONS = {
@@ -26,6 +29,8 @@ OWN_SECTION = {"nodes", "quorums", "timing", "limits", "lease", "tls", "http", "
 
 def default_of(field: msgspec.structs.FieldInfo) -> object:
     """The default, as the page writes it."""
+    if field.name == "value_bytes":
+        return "depends on `mode`"
     if field.required:
         return "required"
     return (
@@ -62,29 +67,25 @@ def test_every_option_of_a_scenarios_cluster_is_listed() -> None:
     assert listed == list(header._OF_ONE_DECISION)
 
 
-def public(thing: type) -> set[str]:
-    """The methods and properties that it offers."""
-    return {name for name in dir(thing) if not name.startswith("_")} - {*ATTRIBUTES.values()}
+@pytest.mark.parametrize("documented", [LogClient, LogServer])
+def test_every_member_has_a_docstring_for_the_api_reference(documented: type) -> None:
+    members = inspect.getmembers(
+        documented, lambda member: inspect.isroutine(member) or isinstance(member, property)
+    )
+    undocumented = [name for name, member in members if not inspect.getdoc(member)]
+    assert [name for name in undocumented if not name.startswith("_")] == []
 
 
-def names_in(heading: str) -> set[str]:
-    """What the first column of this chapter's tables names, without arguments."""
-    rows = tables("log-server-and-client.md")[heading]
-    return {code.partition("(")[0] for row in rows for code in code_in(row[0])}
-
-
-def test_every_method_of_a_log_client_is_listed() -> None:
-    called_by_the_library = {"check_loop", "heard", "lost", "receiving", "submit"}
-    assert public(LogClient) - called_by_the_library <= names_in("`LogClient`")
-
-
-def test_every_member_of_a_log_server_is_listed() -> None:
-    assert public(LogServer) - {"world"} == names_in("`LogServer`") - {
-        "cluster",
-        "identity",
-        "work_budget",
-    }
+def test_the_documented_value_limits_are_the_defaults() -> None:
+    addresses = {"A": Address("127.0.0.1", 7000)}
+    log = Cluster("shop", addresses, Quorums.majority("A"), is_log=True)
+    decision = Cluster("shop", addresses, Quorums.majority("A"))
+    assert f"({log.value_bytes:,} bytes)" in (ROOT / "docs/objects.md").read_text()
+    sentence = f"In decision mode, the default is {decision.value_bytes:,}"
+    assert sentence in (ROOT / "docs/cluster-file.md").read_text()
 
 
 def test_every_field_of_a_logs_status_is_listed() -> None:
-    assert names_in("`LogStatus`") == set(LogStatus.__struct_fields__)
+    rows = tables("log-server-and-client.md")["`LogStatus`"]
+    listed = {name for row in rows for name in code_in(row[0])}
+    assert listed == set(LogStatus.__struct_fields__)
