@@ -10,6 +10,8 @@ Write a cluster.toml, as the README shows, and run `paxos node` on each of the t
 # mypy: disable-error-code="import-untyped, no-any-unimported"
 # pyright: basic
 
+from functools import cache
+
 from django.conf import settings
 from django.core.wsgi import get_wsgi_application
 from django.http import Http404, HttpRequest, JsonResponse
@@ -17,23 +19,25 @@ from django.urls import path
 
 from paxos import blocking
 
-# In a project, put these lines into a module of their own, and import it from your views.
-cluster = blocking.connect()
-numbers = cluster.counter("order-numbers")
-orders = cluster.dict[int, str]("orders")
+
+@cache
+def get_cluster() -> blocking.ObjectCluster:
+    """Connect on first use, so that tests can substitute their own cluster."""
+    return blocking.connect()
 
 
 def place_order(request: HttpRequest) -> JsonResponse:
     """Store an order. When this returns, a majority of the nodes has saved it."""
     item = str(request.POST["item"])
-    number = numbers.add()
-    orders.set(number, item)
+    number = get_cluster().counter("order-numbers").add()
+    get_cluster().dict[int, str]("orders").set(number, item)
     return JsonResponse({"number": number})
 
 
 def show_order(_: HttpRequest, number: int) -> JsonResponse:
     """Return an order, whichever worker or host stored it."""
-    if (item := orders.get(number)) is None:
+    item = get_cluster().dict[int, str]("orders").get(number)
+    if item is None:
         raise Http404
     return JsonResponse({"item": item})
 

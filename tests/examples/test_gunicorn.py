@@ -24,11 +24,30 @@ TIMEOUT = 60
 WORKERS = 4
 
 
-def test_the_page_shows_the_whole_programs():
+def code_on_the_page():
     page = (ROOT / "docs" / "gunicorn.md").read_text()
-    shown = re.findall(r"^```python\n(.*?)^```$", page, re.DOTALL | re.MULTILINE)
-    for name, code in zip(("flask_shop.py", "django_shop.py"), shown, strict=True):
-        assert (ROOT / "examples" / name).read_text().endswith(code)
+    return re.findall(r"^```python\n(.*?)^```$", page, re.DOTALL | re.MULTILINE)
+
+
+def test_the_page_shows_the_whole_programs():
+    flask, django, _ = code_on_the_page()
+    assert (ROOT / "examples" / "flask_shop.py").read_text().endswith(flask)
+    assert (ROOT / "examples" / "django_shop.py").read_text().endswith(django)
+
+
+@pytest.mark.long
+def test_the_django_test_on_the_page_passes(tmp_path):
+    _, _, test = code_on_the_page()
+    (tmp_path / "test_shop.py").write_text(test)
+    run = subprocess.run(
+        [sys.executable, "-m", "pytest", "-p", "pytest_paxos", "--disable-plugin-autoload"],
+        cwd=tmp_path,
+        env=os.environ | {"PYTHONPATH": str(ROOT / "examples")},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert "1 passed" in run.stdout, run.stdout + run.stderr
 
 
 def wait_until(fact):

@@ -1,4 +1,4 @@
-"""The web service of examples/web.py, run by uvicorn as its users do."""
+"""The services of docs/fastapi.md, run by uvicorn as their users do."""
 
 from __future__ import annotations
 
@@ -7,13 +7,14 @@ import re
 import subprocess
 import sys
 from collections.abc import Generator
-from contextlib import closing, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from http.client import HTTPConnection, HTTPException
 from pathlib import Path
 
 import pytest
 
 from examples.nodes import ROOT, free_ports
+from examples.test_gunicorn import Shop, wait_until
 from paxos import Quorums
 from paxos.runtime import Address, Cluster, write_cluster_file
 
@@ -40,7 +41,7 @@ uvicorn.run("web:app", port=int(sys.argv[1]), app_dir=sys.argv[2])
 def test_the_page_shows_the_whole_program() -> None:
     page = (ROOT / "docs" / "fastapi.md").read_text()
     (shown,) = re.findall(r"^```python\n(.*?)^```$", page, re.DOTALL | re.MULTILINE)
-    assert PROGRAM.read_text().endswith(shown)
+    assert (ROOT / "examples" / "fastapi_stock.py").read_text().endswith(shown)
 
 
 @contextmanager
@@ -100,3 +101,23 @@ def test_a_service_exits_when_its_node_fails(tmp_path: Path) -> None:
         _, said = service.communicate()
         assert "sync failed" in said
         assert service.returncode != 0
+
+
+@pytest.mark.long
+def test_several_workers_start_before_the_cluster_and_share_its_data(tmp_path: Path) -> None:
+    (port,) = free_ports(1)
+    log = tmp_path / "log"
+    command = ["uvicorn", "fastapi_stock:app", "--workers=2", f"--port={port}"]
+    command += [f"--app-dir={PROGRAM.parent}", "--timeout-worker-healthcheck=60"]
+    with ExitStack() as running, log.open("w") as output:
+        shop = Shop(tmp_path, running, "A")
+        service = shop.start(command, {"PAXOS_CLUSTER": shop.url}, stderr=output)
+        wait_until(lambda: log.read_text().count("Application startup complete") == 2)
+        shop.start(["paxos", "node", "--node", "A"], {})
+        for count in range(10):
+            ask(port, f"/stock/bolt?count={count}", "PUT")
+            assert ask(port, "/stock/bolt") == str(count)
+        service.terminate()
+        assert service.wait(60) == 0
+    assert log.read_text().count("Application shutdown complete") == 2
+    assert "Traceback" not in log.read_text()
