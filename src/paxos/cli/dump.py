@@ -114,7 +114,10 @@ def _opened(file: Path | IO[bytes], mode: str) -> IO[bytes] | nullcontext[IO[byt
 
 
 async def _lines_of(shared: Untyped) -> list[Line]:
-    lines = await (_queue_lines(shared) if shared.sort == "queue" else _entry_lines(shared))
+    if shared.sort == "queue":
+        lines = await _queue_lines(shared)
+    else:
+        lines = await _entry_lines(shared)
     if not lines and shared.sort != "counter":  # a counter without an entry has just expired
         return [Line(shared.name, shared.kind)]
     return lines
@@ -124,7 +127,9 @@ async def _queue_lines(shared: Untyped) -> list[Line]:
     """Return a line for each job. One in progress becomes ready, and its attempt is refunded."""
     lines: list[Line] = []
     for job in await read_jobs(shared._cluster, shared.name, shared.kind):
-        attempts = max(0, job.attempts - 1) if job.state == "in_progress" else job.attempts
+        attempts = job.attempts
+        if job.state == "in_progress" and attempts > 0:
+            attempts -= 1
         value = _as_field("value", job.item)
         lines.append(Line(shared.name, shared.kind, delay=job.ready_in, attempts=attempts, **value))
     return lines
@@ -132,18 +137,18 @@ async def _queue_lines(shared: Untyped) -> list[Line]:
 
 async def _entry_lines(shared: Untyped) -> list[Line]:
     entries = await shared._read()
-    lifetimes = await shared._ask_about(Objects.lifetimes.call, [*entries])
+    lifetimes = await shared._ask_about(Objects.lifetimes.call, list(entries))
     lines: list[Line] = []
-    for (key, value), left in zip(entries.items(), lifetimes, strict=True):
-        if left == TRANSIENT:
+    for (key, value), ttl_ms in zip(entries.items(), lifetimes, strict=True):
+        if ttl_ms == TRANSIENT:
             continue
         fields: dict[str, Any] = {}
         if key != ONLY:
             fields |= _as_field("key", key)
         if value != THERE:
             fields |= _as_field("value", value)
-        if left is not None:
-            fields["ttl"] = max(left, 1) / 1000
+        if ttl_ms is not None:
+            fields["ttl"] = max(ttl_ms, 1) / 1000
         lines.append(Line(shared.name, shared.kind, **fields))
     return lines
 
@@ -151,7 +156,8 @@ async def _entry_lines(shared: Untyped) -> list[Line]:
 def _as_field(name: str, data: bytes) -> dict[str, Any]:
     """Return a key or value as JSON if that gives the same bytes again, or else as MessagePack."""
     with suppress(TypeError, *UNREADABLE):
-        plain = json.decode(json.encode(msgpack.decode(data)))
+        text = json.encode(msgpack.decode(data))
+        plain = json.decode(text)
         if msgpack.encode(plain) == data:
             return {name: plain}
     return {f"{name}_msgpack": data}
@@ -173,56 +179,83 @@ def _parse(
             line = json.decode(text, type=Line)
             if line.name not in objects:
                 objects[line.name] = Untyped(cluster, line.name, line.type)
-            writes.append(_write_of(objects[line.name], line))
-            cluster.check_size(writes[-1].sized_as)
+            write = _write_of(objects[line.name], line)
+            cluster.check_size(write.sized_as)
+            writes.append(write)
         except (MisuseError, OverflowError, *UNREADABLE) as error:
             raise MisuseError(f"{file}, line {number}: {error}. Nothing was loaded") from error
-    return {*objects}, writes
+    return set(objects), writes
 
 
 def _write_of(shared: Untyped, line: Line) -> Write:
     """Return the write that loads a line. Raises `MisuseError` if the line is invalid."""
-    place = shared.name, shared.kind
-    if _is_empty_object(shared, line):
-        create = Objects.create.call(*place)
+    _check_type(shared, line)
+    fields = _entry_fields(line)
+    if not fields and shared.sort != "counter":
+        create = Objects.create.call(shared.name, shared.kind)
         return Write(create, create)
-    ttl = 0 if line.ttl is None else milliseconds("ttl", line.ttl)
+    _check_fields(shared.sort, fields)
     if shared.sort == "counter":
-        check_integer("value", line.value)
-        add = Objects.add.call(*place, line.value)
-        return Write(Objects.add_for.call(*place, line.value, ttl) if ttl else add, add)
+        return _counter_write(shared, line)
     if shared.sort == "queue":
-        item = _stored(shared, 0, line.value, line.value_msgpack)
-        delay = milliseconds("delay", line.delay or 0, may_be_zero=True)
-        append = Objects.append_attempted.call(*place, item, line.attempts, delay)
-        return Write(append, Objects.append.call(*place, item))
-    key = _stored(shared, 0, line.key, line.key_msgpack)
-    value = THERE if shared.sort == "set" else _stored(shared, 1, line.value, line.value_msgpack)
-    put = Objects.put.call(*place, key, value)
-    return Write(Objects.put_for.call(*place, key, value, ttl) if ttl else put, put)
+        return _queue_write(shared, line)
+    return _key_write(shared, line)
 
 
-def _is_empty_object(shared: Untyped, line: Line) -> bool:
-    """Check that a line has the fields that its type needs, or none. Return True for none."""
+def _check_type(shared: Untyped, line: Line) -> None:
     if shared.sort not in FIELDS:
         raise MisuseError(f"{line.type!r} is not the type of a dict, set, counter or queue")
     if line.type != shared.kind:
         raise MisuseError(f"{line.name!r} is a {shared.kind} in an earlier line")
-    required, optional = FIELDS[shared.sort]
-    fields = [name.removesuffix("_msgpack") for name in msgspec.to_builtins(line)]
-    given = [name for name in fields if name not in {"name", "type", *optional}]
-    if len(fields) == 2 and shared.sort != "counter":
-        return True
+
+
+def _entry_fields(line: Line) -> list[str]:
+    """Return the fields that a line has besides the name and the type of its object."""
+    names = [name.removesuffix("_msgpack") for name in msgspec.to_builtins(line)]
+    return [name for name in names if name not in {"name", "type"}]
+
+
+def _check_fields(sort: str, fields: list[str]) -> None:
+    required, optional = FIELDS[sort]
+    given = [name for name in fields if name not in optional]
     if sorted(given) != sorted(required):
         needed = " and ".join(sorted(required))
-        raise MisuseError(f"an entry of a {shared.sort} needs {needed}, but this one has {given}")
-    return False
+        raise MisuseError(f"an entry of a {sort} needs {needed}, but this one has {given}")
+
+
+def _counter_write(shared: Untyped, line: Line) -> Write:
+    check_integer("value", line.value)
+    add = Objects.add.call(shared.name, shared.kind, line.value)
+    if line.ttl is None:
+        return Write(add, add)
+    ttl = milliseconds("ttl", line.ttl)
+    return Write(Objects.add_for.call(shared.name, shared.kind, line.value, ttl), add)
+
+
+def _queue_write(shared: Untyped, line: Line) -> Write:
+    item = _stored(shared, 0, line.value, line.value_msgpack)
+    delay = milliseconds("delay", line.delay or 0, may_be_zero=True)
+    append = Objects.append_attempted.call(shared.name, shared.kind, item, line.attempts, delay)
+    return Write(append, Objects.append.call(shared.name, shared.kind, item))
+
+
+def _key_write(shared: Untyped, line: Line) -> Write:
+    """Return the write of a dict's entry or a set's item."""
+    key = _stored(shared, 0, line.key, line.key_msgpack)
+    value = THERE
+    if shared.sort == "dict":
+        value = _stored(shared, 1, line.value, line.value_msgpack)
+    put = Objects.put.call(shared.name, shared.kind, key, value)
+    if line.ttl is None:
+        return Write(put, put)
+    ttl = milliseconds("ttl", line.ttl)
+    return Write(Objects.put_for.call(shared.name, shared.kind, key, value, ttl), put)
 
 
 def _stored(shared: Untyped, position: int, plain: object, exact: bytes | UnsetType) -> bytes:
     """Return a key or value as it is stored. Check its type, if the shell can build that."""
     data = msgpack.encode(plain) if exact is UNSET else exact
-    msgpack.decode(data, type=msgspec.Raw)
+    msgpack.decode(data, type=msgspec.Raw)  # raises unless it is valid MessagePack
     try:
         coder = shared.coder(position)
     except MisuseError:
@@ -233,7 +266,8 @@ def _stored(shared: Untyped, position: int, plain: object, exact: bytes | UnsetT
 
 async def _send(cluster: ObjectCluster, writes: list[Write]) -> None:
     """Apply the writes in order, as many in each command as fit."""
-    room = Untyped(cluster, "", "")._room_in(Objects.transact_4.call({}, []))
+    empty_transaction = Objects.transact_4.call({}, [])
+    room = Untyped(cluster, "", "")._room_in(empty_transaction)
     done = 0
     while done < len(writes):
         payloads = [write.call.payload for write in writes[done : done + WRITES_PER_COMMAND]]

@@ -14,7 +14,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 from weakref import WeakValueDictionary
 
 from paxos import PaxosError, blocking, objects
-from paxos.runtime import find_cluster
+from paxos.runtime import Cluster, find_cluster
 
 try:
     from limits import storage
@@ -46,18 +46,20 @@ class _SlidingWindow(NamedTuple):
     previous_key: str
     current_key: str
     expiry: int
-    left: float
-    """The seconds until the current window ends."""
+    seconds_left: float
+    """The time until the current window ends."""
 
     def room(self, limit: int, previous: int) -> int:
         """Return the limit of the current window, given the count of the previous one."""
-        return limit - floor(previous * self.left / self.expiry)
+        return limit - floor(previous * self.seconds_left / self.expiry)
 
     def describe(self, counts: dict[str, int]) -> tuple[int, float, int, float]:
         """Return the count and the remaining seconds of each window, as `limits` expects them."""
         previous = counts.get(self.previous_key, 0)
         current = counts.get(self.current_key, 0)
-        return previous, self.left if previous else 0.0, current, self.left + self.expiry
+        previous_ttl = self.seconds_left if previous else 0.0
+        current_ttl = self.seconds_left + self.expiry
+        return previous, previous_ttl, current, current_ttl
 
 
 def _sliding_window(key: str, expiry: int) -> _SlidingWindow:
@@ -86,12 +88,21 @@ def _with_hit(hits: _Hits, limit: int, expiry: int, amount: int) -> _Hits | None
     hits.append((int(time.time() * _MICROSECONDS), amount))
     hits.sort()  # the clocks of workers may differ
     if len(hits) > _MAX_HITS:
-        # Merge a hit into the next one, where they are densest. It then counts slightly longer.
-        place = min(range(1, len(hits) - 1), key=lambda it: hits[it + 1][0] - hits[it - 1][0])
-        _, earlier_cost = hits.pop(place)
-        at, cost = hits[place]
-        hits[place] = at, earlier_cost + cost
+        _merge_densest(hits)
     return hits
+
+
+def _merge_densest(hits: _Hits) -> None:
+    """Merge a hit into the next one, where they are densest. It then counts slightly longer."""
+    times = [at for at, _ in hits]
+
+    def gap_without(index: int) -> int:
+        return times[index + 1] - times[index - 1]
+
+    index = min(range(1, len(hits) - 1), key=gap_without)
+    _, earlier_cost = hits.pop(index)
+    later_time, later_cost = hits[index]
+    hits[index] = later_time, earlier_cost + later_cost
 
 
 class PaxosStorage(
@@ -130,7 +141,7 @@ class PaxosStorage(
         self._cluster = cluster or blocking.connect(uri, timeout=timeout, **options)
         self._counts = self._cluster.dict[str, int](f"{key_prefix}:counts")
         self._hits = self._cluster.dict[str, _Hits](f"{key_prefix}:hits")
-        self._turns = WeakValueDictionary[str, Any]()
+        self._window_locks = WeakValueDictionary[str, threading.Lock]()
         """A lock for each moving window in use, so that our own transactions do not conflict."""
 
     def close(self) -> None:
@@ -153,8 +164,8 @@ class PaxosStorage(
 
     def get_expiry(self, key: str) -> float:
         """Return when a fixed window ends, as a Unix time."""
-        left = self._counts.ttl(key) or 0.0
-        return time.time() + left
+        seconds_left = self._counts.ttl(key) or 0.0
+        return time.time() + seconds_left
 
     def check(self) -> bool:
         """Return whether a quorum responds."""
@@ -181,18 +192,20 @@ class PaxosStorage(
 
         def add(tx: blocking.Transaction) -> bool:
             windows = tx.dict[str, _Hits](self._hits.name)
-            hits = _with_hit(windows.get(key) or [], limit, expiry, amount)
-            if hits is not None:
-                windows.set(key, hits, ttl=expiry)
-            return hits is not None
+            earlier = windows.get(key) or []
+            hits = _with_hit(earlier, limit, expiry, amount)
+            if hits is None:
+                return False
+            windows.set(key, hits, ttl=expiry)
+            return True
 
-        turn = self._turns.setdefault(key, threading.Lock())
-        if not turn.acquire(timeout=self._timeout):
+        lock = self._window_locks.setdefault(key, threading.Lock())
+        if not lock.acquire(timeout=self._timeout):
             raise TimeoutError(f"earlier hits of {key!r} are still waiting for the cluster")
         try:
             return self._cluster.transact(add)
         finally:
-            turn.release()
+            lock.release()
 
     def get_moving_window(self, key: str, limit: int, expiry: int) -> tuple[float, int]:
         """Return the time of the oldest hit in a moving window, and the total cost."""
@@ -203,7 +216,8 @@ class PaxosStorage(
     ) -> bool:
         """Add a hit to a sliding window, unless that would exceed the limit."""
         window = _sliding_window(key, expiry)
-        room = window.room(limit, self._counts.get(window.previous_key, 0))
+        previous = self._counts.get(window.previous_key, 0)
+        room = window.room(limit, previous)
         count = self._counts.increment(window.current_key, amount, ttl=2 * expiry, limit=room)
         return count is not None
 
@@ -255,10 +269,16 @@ class AsyncPaxosStorage(
         self._key_prefix = key_prefix
         self._timeout = timeout
         self._options = options
-        self._settings = None if cluster else find_cluster(uri and uri.removeprefix("async+"))
-        self._given = None if cluster is None else self._tables_in(cluster)
+        self._settings: Cluster | None = None
+        self._given_tables: _Tables | None = None
+        if cluster is not None:
+            self._given_tables = self._tables_in(cluster)
+        elif uri is not None:
+            self._settings = find_cluster(uri.removeprefix("async+"))
+        else:
+            self._settings = find_cluster()
         self._connections: dict[asyncio.AbstractEventLoop, _Connection] = {}
-        self._turns = WeakValueDictionary[tuple[int, str], asyncio.Lock]()
+        self._window_locks = WeakValueDictionary[tuple[int, str], asyncio.Lock]()
 
     def _tables_in(self, cluster: objects.ObjectCluster) -> _Tables:
         counts = cluster.dict[str, int](f"{self._key_prefix}:counts")
@@ -267,8 +287,8 @@ class AsyncPaxosStorage(
 
     async def _tables(self) -> _Tables:
         """Return the dicts, and connect if this event loop has not done so yet."""
-        if self._given is not None:
-            return self._given
+        if self._given_tables is not None:
+            return self._given_tables
         loop = asyncio.get_running_loop()
         if loop not in self._connections:
             opened: asyncio.Future[_Tables] = loop.create_future()
@@ -315,8 +335,8 @@ class AsyncPaxosStorage(
     async def get_expiry(self, key: str) -> float:
         """Return when a fixed window ends, as a Unix time."""
         tables = await self._tables()
-        left = await tables.counts.ttl(key) or 0.0
-        return time.time() + left
+        seconds_left = await tables.counts.ttl(key) or 0.0
+        return time.time() + seconds_left
 
     async def check(self) -> bool:
         """Return whether a quorum responds."""
@@ -347,18 +367,20 @@ class AsyncPaxosStorage(
 
         async def add(tx: objects.Transaction) -> bool:
             windows = tx.dict[str, _Hits](tables.hits.name)
-            hits = _with_hit(await windows.get(key) or [], limit, expiry, amount)
-            if hits is not None:
-                await windows.set(key, hits, ttl=expiry)
-            return hits is not None
+            earlier = await windows.get(key) or []
+            hits = _with_hit(earlier, limit, expiry, amount)
+            if hits is None:
+                return False
+            await windows.set(key, hits, ttl=expiry)
+            return True
 
-        turn = self._turns.setdefault((id(tables.cluster), key), asyncio.Lock())
+        lock = self._window_locks.setdefault((id(tables.cluster), key), asyncio.Lock())
         async with asyncio.timeout(self._timeout):
-            await turn.acquire()
+            await lock.acquire()
         try:
             return await tables.cluster.transact(add)
         finally:
-            turn.release()
+            lock.release()
 
     async def get_moving_window(self, key: str, limit: int, expiry: int) -> tuple[float, int]:
         """Return the time of the oldest hit in a moving window, and the total cost."""
@@ -371,7 +393,8 @@ class AsyncPaxosStorage(
         """Add a hit to a sliding window, unless that would exceed the limit."""
         counts = (await self._tables()).counts
         window = _sliding_window(key, expiry)
-        room = window.room(limit, await counts.get(window.previous_key, 0))
+        previous = await counts.get(window.previous_key, 0)
+        room = window.room(limit, previous)
         count = await counts.increment(window.current_key, amount, ttl=2 * expiry, limit=room)
         return count is not None
 

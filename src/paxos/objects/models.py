@@ -3,6 +3,7 @@
 Pydantic itself serializes and validates the fields. It is imported only once there is a model.
 """
 
+from contextlib import suppress
 from functools import lru_cache
 from typing import Any, Final
 
@@ -12,7 +13,7 @@ _IS_ROOT: Final = "__pydantic_root_model__"
 """The attribute of every model class that says whether it is a `RootModel`."""
 
 _BY_VALUE: Final = inspect.CustomType(object)
-"""The type of a field that msgspec cannot describe, such as a union of models."""
+"""Stands for a type that msgspec cannot describe, such as a union of models. The value decides."""
 
 
 def is_model_class(cls: object) -> bool:
@@ -30,7 +31,8 @@ def dump_model(model: Any) -> Any:
     if not is_model_class(model.__class__):
         raise TypeError(f"Encoding objects of type {model.__class__.__name__} is unsupported")
     try:
-        return _encodable(model.model_dump(round_trip=True, by_alias=False, warnings=False))
+        fields = model.model_dump(round_trip=True, by_alias=False, warnings=False)
+        return _encodable(fields)
     except ValueError as error:
         raise TypeError(error) from error
 
@@ -48,20 +50,19 @@ encode_any: Final = msgpack.Encoder(enc_hook=dump_model).encode
 
 def _encodable(value: Any) -> Any:
     """Replace what only Pydantic can serialize, such as a URL, by its JSON form."""
-    try:
+    with suppress(TypeError):
         msgpack.encode(value)
-    except TypeError:
-        known: object = value
-        if isinstance(known, dict):
-            return {_encodable(key): _encodable(value[key]) for key in value}
-        if isinstance(known, set | frozenset):
-            return frozenset(map(_encodable, value))
-        if isinstance(known, list | tuple):
-            return tuple(map(_encodable, value))
-        from pydantic_core import to_jsonable_python  # noqa: PLC0415 - an optional dependency
+        return value
+    known: object = value  # narrowing `value` itself would give its items an unknown type
+    if isinstance(known, dict):
+        return {_encodable(key): _encodable(value[key]) for key in value}
+    if isinstance(known, set | frozenset):
+        return frozenset(map(_encodable, value))
+    if isinstance(known, list | tuple):
+        return tuple(map(_encodable, value))
+    from pydantic_core import to_jsonable_python  # noqa: PLC0415 - an optional dependency
 
-        return to_jsonable_python(value)
-    return value
+    return to_jsonable_python(value)
 
 
 def as_record(declared: inspect.Type, value: Any) -> tuple[inspect.Type, Any]:
@@ -76,12 +77,14 @@ def as_record(declared: inspect.Type, value: Any) -> tuple[inspect.Type, Any]:
             return inspect.DictType(inspect.AnyType(), _BY_VALUE), value
         if isinstance(known, list | tuple):
             return inspect.ListType(_BY_VALUE), value
-        cls = type(known) if is_model_class(type(known)) else None
+        if is_model_class(type(known)):
+            cls = type(known)
     if cls is None:
         return declared, value
     record = _record_type(cls)
     if getattr(cls, _IS_ROOT):
-        return as_record(record.fields[0].type, getattr(value, "root", None))
+        root_type = record.fields[0].type
+        return as_record(root_type, getattr(value, "root", None))
     return record, value
 
 
@@ -91,7 +94,8 @@ def _model_in(declared: inspect.Type) -> Any:
         return _model_in(declared.type)
     if isinstance(declared, inspect.UnionType):
         for member in declared.types:
-            if cls := _model_in(member):
+            cls = _model_in(member)
+            if cls is not None:
                 return cls
     if isinstance(declared, inspect.CustomType) and is_model_class(declared.cls):
         return declared.cls
