@@ -5,6 +5,7 @@ from __future__ import annotations
 import ast
 import asyncio
 import random
+import sys
 import time
 from importlib import import_module
 from pathlib import Path
@@ -145,6 +146,40 @@ async def test_both_schemes_share_their_limits(one: LogLoopback) -> None:
         assert await asynchronous.get("k") == 3
         assert 0 < await asynchronous.get_expiry("k") - time.time() <= 600
         await asynchronous.close()
+
+
+@pytest.mark.long
+@in_event_loop
+async def test_a_child_can_hit_a_window_that_was_in_use_at_the_fork(one: LogLoopback) -> None:
+    url = f"paxos://{one.cluster.addresses['A']}/{one.cluster.name}"
+    async with joined(one, "A", timeout=60):
+        child = await asyncio.create_subprocess_exec(sys.executable, "-c", FORK_DURING_HIT, url)
+        assert await child.wait() == 0
+
+
+FORK_DURING_HIT = """
+import os, sys, threading
+from paxos.contrib import limits
+
+storage = limits.PaxosStorage(sys.argv[1], timeout=30)
+entered, forked = threading.Event(), threading.Event()
+with_hit = limits._with_hit
+
+def pause(*args):
+    limits._with_hit = with_hit
+    entered.set()
+    forked.wait()
+    return with_hit(*args)
+
+limits._with_hit = pause
+threading.Thread(target=storage.acquire_entry, args=("alice", 5, 600)).start()
+entered.wait()
+pid = os.fork()
+if pid == 0:
+    os._exit(0 if storage.acquire_entry("alice", 5, 600) else 1)
+forked.set()
+sys.exit(os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]))
+"""
 
 
 @pytest.mark.parametrize("scheme", ["paxos", "async+paxos"])

@@ -7,6 +7,7 @@ Importing this module registers the schemes `paxos://` and `async+paxos://`:
 """
 
 import asyncio
+import os
 import threading
 import time
 from math import floor
@@ -141,8 +142,11 @@ class PaxosStorage(
         self._cluster = cluster or blocking.connect(uri, timeout=timeout, **options)
         self._counts = self._cluster.dict[str, int](f"{key_prefix}:counts")
         self._hits = self._cluster.dict[str, _Hits](f"{key_prefix}:hits")
-        self._window_locks = WeakValueDictionary[str, threading.Lock]()
-        """A lock for each moving window in use, so that our own transactions do not conflict."""
+        self._window_locks = WeakValueDictionary[tuple[int, str], threading.Lock]()
+        """A lock for each moving window in use, so that our own transactions do not conflict.
+
+        Each process has its own, because a forked child may inherit one that is held.
+        """
 
     def close(self) -> None:
         """Close the connection."""
@@ -199,7 +203,7 @@ class PaxosStorage(
             windows.set(key, hits, ttl=expiry)
             return True
 
-        lock = self._window_locks.setdefault(key, threading.Lock())
+        lock = self._window_locks.setdefault((os.getpid(), key), threading.Lock())
         if not lock.acquire(timeout=self._timeout):
             raise TimeoutError(f"earlier hits of {key!r} are still waiting for the cluster")
         try:
