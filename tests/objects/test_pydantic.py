@@ -95,6 +95,12 @@ def test_a_computed_field_is_not_stored() -> None:
     assert Coder(Square).encode(Square(side=2)) == b"\x81\xa4side\x02"
 
 
+def test_a_model_that_pydantic_cannot_use_is_refused() -> None:
+    for model in (BaseModel, create_model("Early", field="NotYetDefined")):
+        with pytest.raises(MisuseError, match=r"instantiated directly|not fully defined"):
+            Coder(model).encode({"field": 1})
+
+
 def test_what_would_not_come_back_is_refused() -> None:
     class Point3(Point):
         z: int = 1

@@ -41,7 +41,12 @@ def load_model(cls: Any, data: object) -> object:
     """Validate a decoded value as a model. This is a `dec_hook`."""
     if not is_model_class(cls):
         return data  # msgspec reports the mismatch
-    return cls.model_validate(data, strict=False, by_alias=False, by_name=True)
+    from pydantic import PydanticUserError  # noqa: PLC0415 - an optional dependency
+
+    try:
+        return cls.model_validate(data, strict=False, by_alias=False, by_name=True)
+    except PydanticUserError as error:  # such as a model that is not fully defined
+        raise TypeError(error.message) from error
 
 
 encode_any: Final = msgpack.Encoder(enc_hook=dump_model).encode
