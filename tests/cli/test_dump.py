@@ -1,16 +1,19 @@
 """`paxos objects dump` and `load`, and the actions on jobs."""
 
+import errno
 import io
 import json
 import os
 import sys
 from datetime import UTC, datetime
 from typing import Any
+from uuid import UUID
 
 import pytest
 
 from cli.test_objects import Point, cluster, node, paxos
-from paxos.cli import main
+from paxos import MisuseError
+from paxos.cli import dump, main
 
 __all__ = ["cluster", "node", "paxos"]
 
@@ -94,6 +97,42 @@ def test_a_dump_can_go_through_a_pipe(cluster, capsys, monkeypatch):
     assert cluster.counter("hits").get() == 7
 
 
+def test_an_interrupted_dump_leaves_the_earlier_file(tmp_path):
+    file = tmp_path / "dump"
+    file.write_text("earlier")
+
+    def fill_the_disk():
+        yield b"a first line\n"
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    with pytest.raises(MisuseError, match="No space left"):
+        dump._replace_file(file, fill_the_disk())
+    assert [path.read_text() for path in tmp_path.iterdir()] == ["earlier"]
+
+
+def test_a_dump_keeps_the_mode_of_its_file_and_follows_a_link(cluster, paxos, tmp_path):
+    cluster.counter("hits").add()
+    file = tmp_path / "dump"
+    file.touch(0o600)
+    (tmp_path / "link").symlink_to(file)
+    paxos("dump", str(tmp_path / "link"))
+    assert "hits" in file.read_text()
+    assert file.stat().st_mode & 0o777 == 0o600
+
+
+@pytest.mark.parametrize(
+    ("kind", "written", "key"),
+    [(float, 1, 1.0), (UUID, "AB" * 16, UUID("ab" * 16))],
+)
+def test_a_program_finds_a_key_that_was_written_by_hand(
+    cluster, paxos, tmp_path, kind, written, key
+):
+    seen = cluster.set[kind]("seen")
+    (tmp_path / "dump").write_text(json.dumps({"name": "seen", "type": seen.kind, "key": written}))
+    paxos("load", str(tmp_path / "dump"))
+    assert seen.contains(key)
+
+
 STOCK = {"name": "stock", "type": "dict[str, int]", "key": "bolt", "value": 3}
 INVALID = {
     "{": "truncated",
@@ -106,6 +145,10 @@ INVALID = {
     json.dumps(STOCK | {"ttl": 0}): "`ttl` must be a positive",
     json.dumps(STOCK | {"tll": 1}): "unknown field",
     json.dumps(STOCK | {"key": "x" * 300_000}): "the cluster allows",
+    '{"name": "a", "type": "dict[str,int]"}': "as 'dict[str, int]'",
+    '{"name": "a", "type": "set[str, int]"}': "as 'set[str]'",
+    '{"name": "a", "type": "dict"}': "is not the type of",
+    '{"name": "a", "type": "counter[int]", "value": 1}': "is not the type of",
     '{"name": "a", "type": "counter"}': "needs value",
     '{"name": "a", "type": "counter", "value": 1.5}': "64-bit integer",
     '{"name": "a", "type": "queue[Job]", "value_msgpack": ""}': "truncated",

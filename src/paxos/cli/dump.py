@@ -3,6 +3,8 @@
 # pyright: reportPrivateUsage=false
 
 import argparse
+import os
+import shutil
 from collections.abc import Iterable
 from contextlib import nullcontext, suppress
 from pathlib import Path
@@ -71,9 +73,13 @@ def dump(options: argparse.Namespace, out: Output) -> Answer:
             return lines
 
     lines = run_request(read())  # first, so that an outage does not leave a partial file
-    with _opened(options.file, "wb") as file:
-        file.writelines(json.encode(line) + b"\n" for line in lines)
-        file.flush()
+    texts = (json.encode(line) + b"\n" for line in lines)
+    if _is_replaceable(options.file):
+        _replace_file(options.file.resolve(), texts)
+    else:
+        with _opened(options.file, "wb") as file:
+            file.writelines(texts)
+            file.flush()
     count = len({line.name for line in lines})
     out.print(f"Wrote {count} objects to {name_of_file(options.file)}")
     return OK, {"objects": count}
@@ -111,6 +117,28 @@ def _opened(file: Path | IO[bytes], mode: str) -> IO[bytes] | nullcontext[IO[byt
 
 
 # Dumping.
+
+
+def _is_replaceable(file: Path | IO[bytes]) -> bool:
+    """Whether this is a regular file or a new one, and not a stream, a pipe or a device."""
+    return isinstance(file, Path) and (file.is_file() or not file.exists())
+
+
+def _replace_file(path: Path, texts: Iterable[bytes]) -> None:
+    """Write all of a file, or leave it unchanged. The first lines of a dump would load too."""
+    partial = path.with_name(f"{path.name}.{os.getpid()}.partial")
+    try:
+        with partial.open("wb") as file:
+            if path.exists():
+                shutil.copymode(path, partial)
+            file.writelines(texts)
+            file.flush()
+            os.fsync(file.fileno())
+        partial.replace(path)
+    except OSError as error:
+        raise MisuseError(f"cannot write {path}: {error.strerror}. Choose another file") from error
+    finally:
+        partial.unlink(missing_ok=True)
 
 
 async def _lines_of(shared: Untyped) -> list[Line]:
@@ -179,6 +207,7 @@ def _parse(
             line = json.decode(text, type=Line)
             if line.name not in objects:
                 objects[line.name] = Untyped(cluster, line.name, line.type)
+                _check_type(objects[line.name])
             write = _write_of(objects[line.name], line)
             cluster.check_size(write.sized_as)
             writes.append(write)
@@ -189,7 +218,8 @@ def _parse(
 
 def _write_of(shared: Untyped, line: Line) -> Write:
     """Return the write that loads a line. Raises `MisuseError` if the line is invalid."""
-    _check_type(shared, line)
+    if line.type != shared.kind:
+        raise MisuseError(f"{line.name!r} is a {shared.kind} in an earlier line")
     fields = _entry_fields(line)
     if not fields and shared.sort != "counter":
         create = Objects.create.call(shared.name, shared.kind)
@@ -202,11 +232,20 @@ def _write_of(shared: Untyped, line: Line) -> Write:
     return _key_write(shared, line)
 
 
-def _check_type(shared: Untyped, line: Line) -> None:
-    if shared.sort not in FIELDS:
-        raise MisuseError(f"{line.type!r} is not the type of a dict, set, counter or queue")
-    if line.type != shared.kind:
-        raise MisuseError(f"{line.name!r} is a {shared.kind} in an earlier line")
+def _check_type(shared: Untyped) -> None:
+    """Check that a program can open the object. Clients compare its type as text."""
+    if shared.kind == "counter":
+        return
+    if shared.sort not in {"dict", "set", "queue"} or not shared.kind.endswith("]"):
+        raise MisuseError(f"{shared.kind!r} is not the type of a dict, set, counter or queue")
+    positions = [0, 1] if shared.sort == "dict" else [0]
+    try:
+        parameters = [shared.coder(position).kind for position in positions]
+    except MisuseError:  # it names a class of the program
+        return
+    expected = f"{shared.sort}[{', '.join(parameters)}]"
+    if shared.kind != expected:
+        raise MisuseError(f"write the type {shared.kind!r} as {expected!r}")
 
 
 def _entry_fields(line: Line) -> list[str]:
@@ -242,6 +281,10 @@ def _queue_write(shared: Untyped, line: Line) -> Write:
 def _key_write(shared: Untyped, line: Line) -> Write:
     """Return the write of a dict's entry or a set's item."""
     key = _stored(shared, 0, line.key, line.key_msgpack)
+    if line.key_msgpack is UNSET:
+        with suppress(MisuseError):  # unless its type names a class of the program
+            coder = shared.coder(0)
+            key = coder.encode(coder.decode(key), to_store=False)  # as in Python, 1 may become 1.0
     value = THERE
     if shared.sort == "dict":
         value = _stored(shared, 1, line.value, line.value_msgpack)
