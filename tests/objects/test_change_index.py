@@ -182,3 +182,26 @@ def test_renumbering_the_changes_wakes_every_long_poll():
     assert objects.take_touched() == []
     objects.run_kept(lambda: objects.on_new_cluster(1000))
     assert objects.take_touched() is None
+
+
+@pytest.mark.parametrize(("version", "longest"), [(3, 128), (4, 130)])
+def test_the_history_is_trimmed_in_batches_from_version_4(version, longest, monkeypatch):
+    monkeypatch.setattr(Objects, "max_changes", 128)
+    objects = Objects()
+    objects.active_version = version
+    write_others(objects, 128, names=2)
+    lengths = set()
+    for _ in range(10):
+        write_others(objects, 1)
+        lengths.add(len(objects.changes))
+    assert lengths == set(range(128, longest + 1))
+
+
+def test_a_batch_of_dropped_changes_leaves_a_gap_for_each_of_its_objects(monkeypatch):
+    monkeypatch.setattr(Objects, "max_changes", 128)
+    objects = newest()
+    for name in "aba":
+        objects.put(name, "dict", b"k", b"v")
+    write_others(objects, 128)
+    assert [objects.since("a", "dict", number) for number in (2, 3)] == [None, []]
+    assert [objects.since("b", "dict", number) for number in (1, 2)] == [None, []]

@@ -84,7 +84,7 @@ def test_a_trusted_command_that_fails_halfway_is_undone(monkeypatch):
     objects = Objects()
     objects.apply(Objects.put.call("a", "dict", b"key", b"old").payload)
     before = state_of(objects)
-    monkeypatch.setattr(objects._index, "drop", None)  # the last step of a write
+    monkeypatch.setattr(objects._index, "drop_through", None)  # the last step of a write
     with pytest.raises(TypeError):
         objects.apply(Objects.put.call("a", "dict", b"key", b"new").payload)
     assert state_of(objects) == before

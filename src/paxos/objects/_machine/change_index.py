@@ -46,17 +46,18 @@ class ChangeIndex:
         self.count += 1
         self._numbers[name].append(self.last)
 
-    def drop(self, change: RawChange) -> None:
-        """Record that the oldest change has left the history."""
-        self.count -= 1
-        numbers = self._numbers[change.name]
-        del numbers[0]
+    def drop_through(self, name: str, number: int) -> None:
+        """Record that an object's changes up to and including this one have left the history."""
+        numbers = self._numbers[name]
+        count = bisect(numbers, number)
+        del numbers[:count]
+        self.count -= count
         if not numbers:
-            del self._numbers[change.name]
-        self._set_dropped(change.name, change.number)
+            del self._numbers[name]
+        self._set_dropped(name, number)
 
     def rebuild(self, history: list[RawChange], last: int) -> None:
-        """Index a history that has changed without `add` and `drop`."""
+        """Index a history that has changed without `add` and `drop_through`."""
         dropped = last - len(history)
         if dropped > self.last - self.count:  # the index has not seen all the dropped changes
             self._dropped.clear()

@@ -19,6 +19,9 @@ from paxos.state_machine.application import CommandError, Since, TypedStateMachi
 HISTORY_GROWTH: Final = 16
 """The factor by which version 3 raises `max_change_bytes`, to hold 64 of the largest values."""
 
+TRIM_DIVISOR: Final = 64
+"""From version 4, the history may exceed `max_changes` by 1/64. Trimming in batches is cheaper."""
+
 VIEW_CHANGES: Final = 16_384
 """How many changes pass between two sweeps for idle views."""
 
@@ -373,26 +376,41 @@ class ObjectStore(TypedStateMachine):
         del stored.leased[key]
 
     def _record_change(self, name: str, key: bytes | None, value: bytes | None) -> int:
-        index = self._current_index()
-        changes = self.changes
+        self._current_index().add(name)
+        self._touched.add(name)
         number = self.last + 1
         self.last = number
-        index.add(name)
-        self._touched.add(name)
         if not number % VIEW_CHANGES:
             self._views.drop_idle()
-        changes[number] = RawChange(number, name, key, value)
+        self.changes[number] = RawChange(number, name, key, value)
         self.change_bytes += size_of(name, key, value)
-        max_bytes = self.max_change_bytes * (HISTORY_GROWTH if self.active_version >= 3 else 1)
-        while len(changes) > self.max_changes or self.change_bytes > max_bytes:
-            oldest = changes[number - len(changes) + 1]
-            del changes[oldest.number]
-            self.change_bytes -= size_of(oldest.name, oldest.key, oldest.value)
-            index.drop(oldest)
-            stored = self.objects.get(oldest.name)
-            if stored is not None:
-                stored.dropped = oldest.number
+
+        max_bytes = self.max_change_bytes
+        if self.active_version >= 3:
+            max_bytes *= HISTORY_GROWTH
+        max_count = self.max_changes
+        if self.active_version >= 4:
+            max_count += max_count // TRIM_DIVISOR
+        if len(self.changes) > max_count or self.change_bytes > max_bytes:
+            self._trim_history(max_bytes)
         return number
+
+    def _trim_history(self, max_bytes: int) -> None:
+        """Drop the oldest changes, until at most `max_changes` and `max_bytes` remain."""
+        changes = self.changes
+        number = self._dropped
+        latest_dropped: dict[str, int] = {}
+        while len(changes) > self.max_changes or self.change_bytes > max_bytes:
+            number += 1
+            oldest = changes[number]
+            del changes[number]
+            self.change_bytes -= size_of(oldest.name, oldest.key, oldest.value)
+            latest_dropped[oldest.name] = number
+        for name, number in latest_dropped.items():
+            self._index.drop_through(name, number)
+            stored = self.objects.get(name)
+            if stored is not None:
+                stored.dropped = number
 
 
 def digest_of(value: bytes) -> bytes:
