@@ -28,6 +28,10 @@ whether it may lead. At any time, a node has one stance:
 
 `Heartbeats` knows ballots and time, but not the values. `HeartbeatNode` is a `Node` with
 `Heartbeats`. All times are seconds on the local monotonic clock, and are passed in.
+
+Three durations matter here. A leader sends a heartbeat every `interval`. It is given up after one
+`window` of silence, the election timeout. Before a ballot, a node waits for a `delay` that differs
+by node and grows with each failure. `paxos.timing` tunes them, but safety depends on none of them.
 """
 
 from __future__ import annotations
@@ -80,6 +84,9 @@ from paxos.timing import (
     NEVER,
     SMALL_PERSIST_BYTES,
     Timing,
+    allowance_for_size,
+    challenge_timeout,
+    next_disk_lag,
 )
 
 
@@ -254,9 +261,7 @@ class Heartbeats(Immutable):
         """
         if now >= self.persist_due:
             return Reaction(self)
-        # The Prepare and a Promise may each wait behind another persist, and the lag covers three.
-        windows = min(1 + self.attempt, MAX_CHALLENGE_WINDOWS)
-        timeout = self.timeout * windows + 2 * self.disk_lag
+        timeout = challenge_timeout(self.timeout, self.attempt, self.disk_lag)
         challenger = self._turn(Stance.CHALLENGING, now + timeout, followed=NOBODY)
         return challenger._round(now)._replace(challenge=True)
 
@@ -352,22 +357,15 @@ class Heartbeats(Immutable):
         """Extend the deadline of the current disk write, if it has this many bytes."""
         if size <= SMALL_PERSIST_BYTES:
             return self
-        seconds = min((size - SMALL_PERSIST_BYTES) / MIN_DISK_RATE, MAX_LAG * self.timing.window)
+        seconds = allowance_for_size(size, self.timing.window)
         return replace(self, persist_due=self.persist_due + seconds, size_allowance=seconds)
 
     def persist_ended(self, now: float = -NEVER) -> Self:
-        """Record that the persist has finished, and whether it was slow.
-
-        Without this, nodes whose disks are slower than the window would consider them hung, and
-        depose one leader after another. The lag decays slowly, because disk latency is bursty. Only
-        several slow persists in a row raise it above `MAX_LAG`, since a disk may hang just once.
-        """
+        """Record that the persist has finished. If it was slow, later ones get more time."""
         window = self.timing.window
-        took = now - self.persist_due + window + self.disk_lag + self.size_allowance
-        is_slow, most = took > window, MAX_LAG * window
-        known = self.disk_lag if is_slow else min(self.disk_lag, most)
-        lag = max(min(3 * took, most + 2 * known) if is_slow else 0.0, 0.9 * known)
-        disk_lag = lag if lag > window else 0.0
+        overdue_by = now - self.persist_due
+        duration = overdue_by + window + self.disk_lag + self.size_allowance
+        disk_lag = next_disk_lag(self.disk_lag, duration, window)
         return replace(self, persist_due=NEVER, disk_lag=disk_lag, size_allowance=0.0)
 
     def _turn(self, stance: Stance, waits_until: float, **changes: Any) -> Self:

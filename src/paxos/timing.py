@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from paxos.errors import MisuseError
 
 NEVER = float("inf")
+"""A time that never comes, for a timer that is not set. `-NEVER` is before all other times."""
 
 MAX_DOUBLINGS = 6
 """The backoff stops growing at 64 times its initial length, longer than most partitions last."""
@@ -20,6 +21,21 @@ a slow but healthy disk may take longer than one window.
 
 MAX_LAG = 12
 """The extra election timeouts allowed after one slow persist. More slow ones may raise it."""
+
+PERSISTS_PER_LAG = 3
+"""After a slow persist, the disk lag is long enough for this many of them."""
+
+LAG_GROWTH = 2
+"""Each further slow persist may raise the disk lag to this multiple of itself, plus `MAX_LAG`."""
+
+LAG_DECAY = 0.9
+"""Each persist keeps this fraction of the disk lag. It is close to 1, because latency is bursty."""
+
+LAGS_PER_CHALLENGE = 2
+"""A challenge needs two persists, for its Prepare and for a Promise, and gets a lag for each."""
+
+MIN_JITTER = 0.5
+"""A backoff is multiplied by a factor between this and one more than this."""
 
 SMALL_PERSIST_BYTES = 64 << 10
 MIN_DISK_RATE = 1_000_000
@@ -53,6 +69,36 @@ class Timing:
 
         Delays grow and differ by node, so one of two dueling proposers eventually finishes first.
         """
-        draw = hashlib.blake2b(f"{self.seed}/{node_id}/{attempt}".encode(), digest_size=8)
-        fraction = int.from_bytes(draw.digest(), "big") / 2**64
-        return self.backoff * 2.0 ** min(attempt, MAX_DOUBLINGS) * (0.5 + fraction)
+        key = f"{self.seed}/{node_id}/{attempt}".encode()
+        digest = hashlib.blake2b(key, digest_size=8).digest()
+        fraction = int.from_bytes(digest, "big") / 2**64
+        growth = 2.0 ** min(attempt, MAX_DOUBLINGS)
+        return self.backoff * growth * (MIN_JITTER + fraction)
+
+
+def challenge_timeout(election_timeout: float, failed_ballots: int, disk_lag: float) -> float:
+    """Return how long a challenger waits for a quorum of promises."""
+    windows = min(1 + failed_ballots, MAX_CHALLENGE_WINDOWS)
+    return election_timeout * windows + LAGS_PER_CHALLENGE * disk_lag
+
+
+def allowance_for_size(size: int, window: float) -> float:
+    """Return the extra time for a persist of `size` bytes, which exceeds `SMALL_PERSIST_BYTES`."""
+    seconds = (size - SMALL_PERSIST_BYTES) / MIN_DISK_RATE
+    return min(seconds, MAX_LAG * window)
+
+
+def next_disk_lag(disk_lag: float, duration: float, window: float) -> float:
+    """Return the extra time to allow the disk, after a persist that took `duration` seconds.
+
+    Without it, nodes whose disks are slower than the window would consider them hung, and depose
+    one leader after another. Only several slow persists in a row raise the lag above `MAX_LAG`
+    windows, since a disk may hang just once.
+    """
+    limit = MAX_LAG * window
+    if duration > window:
+        needed = min(PERSISTS_PER_LAG * duration, limit + LAG_GROWTH * disk_lag)
+        lag = max(needed, LAG_DECAY * disk_lag)
+    else:
+        lag = LAG_DECAY * min(disk_lag, limit)
+    return lag if lag > window else 0.0
