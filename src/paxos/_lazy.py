@@ -16,10 +16,11 @@ def lazy_exports(package: str, *modules: str) -> Callable[[str], object]:
     def find(name: str) -> object:
         if name in namespace["__all__"]:
             for module in modules:
-                found = vars(import_module(f"{package}.{module}"))
-                if name in found:
-                    return namespace.setdefault(name, found[name])
-        if name.isidentifier() and not name.startswith("__") and find_spec(f"{package}.{name}"):
+                members = vars(import_module(f"{package}.{module}"))
+                if name in members:
+                    return namespace.setdefault(name, members[name])
+        may_be_submodule = name.isidentifier() and not name.startswith("__")
+        if may_be_submodule and find_spec(f"{package}.{name}"):
             return import_module(f"{package}.{name}")
         raise AttributeError(f"module {package!r} has no attribute {name!r}")
 

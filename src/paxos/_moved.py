@@ -175,9 +175,11 @@ class LeaderID(ProposalID):
     @classmethod
     def of(cls, ballot: ProposalID, since: float, until: float) -> LeaderID:
         """Return the ID with these attributes. Only the ID counts in comparisons."""
-        made = cls(*ballot)
-        made.ballot, made.since, made.until = ballot, since, until
-        return made
+        leader = cls(*ballot)
+        leader.ballot = ballot
+        leader.since = since
+        leader.until = until
+        return leader
 
 
 def keep_old_paths() -> None:
@@ -205,9 +207,10 @@ class _OldPaths(InspectLoader):
         """
         new = str(spec.origin)
         module = import_module(new)
-        for name, inner in tuple(sys.modules.items()):
+        for name, submodule in tuple(sys.modules.items()):
             if name.startswith(f"{new}."):
-                sys.modules.setdefault(spec.name + name[len(new) :], inner)
+                old_name = spec.name + name.removeprefix(new)
+                sys.modules.setdefault(old_name, submodule)
         spec.loader_state = module.__spec__
         return module
 
@@ -220,8 +223,13 @@ class _OldPaths(InspectLoader):
     def get_code(self, fullname: str) -> CodeType | None:
         """Return the code at the new path, for `python -m` with an old one."""
         old = self.find_spec(fullname)
-        new = None if old is None else find_spec(str(old.origin))
-        return None if new is None else cast("InspectLoader", new.loader).get_code(new.name)
+        if old is None:
+            return None
+        new = find_spec(str(old.origin))
+        if new is None:
+            return None
+        loader = cast("InspectLoader", new.loader)
+        return loader.get_code(new.name)
 
     def get_source(self, fullname: str) -> None:
         """Return None: tracebacks read the file at the new path."""

@@ -114,11 +114,21 @@ class Reaction(NamedTuple):
     """The result of an election step: the next state, messages, and an action for the ballot."""
 
     heartbeats: Heartbeats
+
     to_members: Heartbeat | None = None
+    """A heartbeat to send to all members."""
+
     answer: HeartbeatAnswer | None = None
+    """A reply to the sender of the heartbeat that caused this step."""
+
     challenge: bool = False
+    """Whether the node must start a ballot."""
+
     send_again: bool = False
-    ended: str | None = None  # the reason, if the ballot has ended
+    """Whether the node must retransmit its Prepare or Accept."""
+
+    ended: str | None = None
+    """Why the node must abandon its ballot, or None if it need not."""
 
 
 class Heartbeats(Immutable):
@@ -167,7 +177,8 @@ class Heartbeats(Immutable):
     @classmethod
     def begin(cls, node_id: str, quorums: Quorums, timing: Timing, now: float) -> Self:
         """Start a node. It first waits one window for a leader."""
-        return cls(node_id, quorums, timing, now + timing.window + timing.delay(node_id, 0))
+        waits_until = now + timing.window + timing.delay(node_id, 0)
+        return cls(node_id, quorums, timing, waits_until)
 
     @property
     def timeout(self) -> float:
@@ -204,11 +215,12 @@ class Heartbeats(Immutable):
         if now >= self.waits_until:
             if self.stance is Stance.FOLLOWING:
                 return self.ask(now)
-            missing = "no quorum follows it" if self.leads else "no quorum promises"
-            return self.end_ballot(missing, now)
+            reason = "no quorum follows it" if self.leads else "no quorum promises"
+            return self.end_ballot(reason, now)
         if now < self.round_at:
             return Reaction(self)
-        return self._round(now, send_again=self.ballot != NO_PROPOSAL)
+        has_ballot = self.ballot != NO_PROPOSAL
+        return self._round(now, send_again=has_ballot)
 
     # Ask, challenge, lead.
 
@@ -218,7 +230,8 @@ class Heartbeats(Immutable):
             return Reaction(self)
         if now >= self.persist_due:
             return Reaction(self.hold_back(now + self.timing.window))
-        return self._turn(Stance.ASKING, NEVER, followed=NOBODY)._round(now)
+        asking = self._turn(Stance.ASKING, waits_until=NEVER, followed=NOBODY)
+        return asking._round(now)
 
     def receive_answer(self, sender: str, answer: HeartbeatAnswer, now: float) -> Reaction:
         """Count a heartbeat reply.
@@ -226,33 +239,41 @@ class Heartbeats(Immutable):
         A leader counts its followers. A node in a pre-vote counts the members that have no leader,
         and starts a ballot once they form quorums of both phases.
         """
-        until = answer.round + self.timeout
         is_asking = self.stance is Stance.ASKING
-        is_awaited = (is_asking or self.leads) and self.quorums.is_member(sender)
-        if not is_awaited or not answer.round <= now < until:
+        if not (is_asking or self.leads) or not self.quorums.is_member(sender):
             return Reaction(self)
+        expires_at = answer.round + self.timeout
+        if not answer.round <= now < expires_at:
+            return Reaction(self)
+
         answers = dict(self.answers)
-        if answer.follows == self.ballot:  # which is `NO_PROPOSAL` while it asks
-            answers[sender] = max(until, answers.get(sender, until))
+        # In a pre-vote, `ballot` is `NO_PROPOSAL`, so a member agrees if it follows nobody.
+        if answer.follows == self.ballot:
+            previous_expiry = answers.get(sender, expires_at)
+            answers[sender] = max(expires_at, previous_expiry)
         elif is_asking:
             answers.pop(sender, None)
         state = self.count(answers)
-        if not is_asking:
-            return Reaction(state)
-        willing = [member for member, until in state.answers if now < until]
-        enough = self.quorums.has_phase1(willing) and self.quorums.has_phase2(willing)
-        return state.challenge(now) if enough else Reaction(state)
+
+        if is_asking:
+            willing = [member for member, expiry in state.answers if now < expiry]
+            if self.quorums.has_phase1(willing) and self.quorums.has_phase2(willing):
+                return state.challenge(now)
+        return Reaction(state)
 
     def count(self, answers: Mapping[str, float]) -> Self:
         """Store these replies. A leader steps down once they no longer contain a phase-2 quorum."""
-
-        def is_followed_until(instant: float) -> bool:
-            return self.quorums.has_phase2([m for m, until in answers.items() if until >= instant])
-
         waits_until = self.waits_until
         if self.leads:
-            waits_until = max(filter(is_followed_until, answers.values()), default=-NEVER)
-        return replace(self, answers=tuple(sorted(answers.items())), waits_until=waits_until)
+            # Find the latest time at which a quorum of the replies is still valid.
+            waits_until = -NEVER
+            for instant in sorted(answers.values(), reverse=True):
+                followers = [member for member, expiry in answers.items() if expiry >= instant]
+                if self.quorums.has_phase2(followers):
+                    waits_until = instant
+                    break
+        sorted_answers = tuple(sorted(answers.items()))
+        return replace(self, answers=sorted_answers, waits_until=waits_until)
 
     def challenge(self, now: float) -> Reaction:
         """Start a ballot, after a successful pre-vote or a leadership transfer.
@@ -263,16 +284,19 @@ class Heartbeats(Immutable):
             return Reaction(self)
         timeout = challenge_timeout(self.timeout, self.attempt, self.disk_lag)
         challenger = self._turn(Stance.CHALLENGING, now + timeout, followed=NOBODY)
-        return challenger._round(now)._replace(challenge=True)
+        reaction = challenger._round(now)
+        return reaction._replace(challenge=True)
 
     def take_over(self, now: float) -> Reaction:
         """Start a ballot without a pre-vote, because the leader is transferring leadership here."""
-        return self.challenge(now) if self.stance is Stance.FOLLOWING else Reaction(self)
+        if self.stance is not Stance.FOLLOWING:
+            return Reaction(self)
+        return self.challenge(now)
 
     def lead(self, now: float) -> Reaction:
         """Become the leader and announce it. Followers have one election timeout to reply."""
         leader = Leader(self.ballot, since=now, until=NEVER)
-        leading = self._turn(Stance.LEADING, NEVER, followed=leader, attempt=0)
+        leading = self._turn(Stance.LEADING, waits_until=NEVER, followed=leader, attempt=0)
         followers = dict.fromkeys(self.quorums.members, now + self.timeout)
         return leading.count(followers)._round(now)
 
@@ -280,7 +304,8 @@ class Heartbeats(Immutable):
         """Abandon the current ballot, and back off for longer than last time."""
         attempt = self.attempt + 1
         until = now + self.disk_lag + self.timing.delay(self.node_id, attempt)
-        return Reaction(self.hold_back(until, followed=NOBODY, attempt=attempt), ended=reason)
+        follower = self.hold_back(until, followed=NOBODY, attempt=attempt)
+        return Reaction(follower, ended=reason)
 
     # Follow.
 
@@ -292,20 +317,24 @@ class Heartbeats(Immutable):
         """
         if now >= self.persist_due:
             return Reaction(self)
-        leading, follows = heartbeat.leading, self.follows(now)
-        has_ended = leading.node_id == self.node_id and leading != self.ballot
-        if leading == NO_PROPOSAL or has_ended or leading < max(promised, follows, self.ballot):
-            higher = follows if follows > leading else NO_PROPOSAL
-            return Reaction(self, answer=HeartbeatAnswer(higher, heartbeat.round))
+
+        offered = heartbeat.leading
+        current = self.follows(now)
+        is_pre_vote = offered == NO_PROPOSAL
+        is_own_ended_ballot = offered.node_id == self.node_id and offered != self.ballot
+        is_outdated = offered < max(promised, current, self.ballot)
+        if is_pre_vote or is_own_ended_ballot or is_outdated:
+            higher_leader = current if current > offered else NO_PROPOSAL
+            return Reaction(self, answer=HeartbeatAnswer(higher_leader, heartbeat.round))
+
         follower = self._follow(heartbeat, now)
-        gives_way = follower.ballot != self.ballot
-        return Reaction(
-            follower,
-            answer=HeartbeatAnswer(leading, heartbeat.round),
-            ended="another node leads under a higher ID" if gives_way else None,
-        )
+        answer = HeartbeatAnswer(offered, heartbeat.round)
+        if follower.ballot != self.ballot:
+            return Reaction(follower, answer=answer, ended="another node leads under a higher ID")
+        return Reaction(follower, answer=answer)
 
     def _follow(self, heartbeat: Heartbeat, now: float) -> Self:
+        """Follow the sender for one more timeout, unless the heartbeat is old or its own."""
         ballot = heartbeat.leading
         is_late = ballot == self.heard.leading and heartbeat.round <= self.heard.round
         if is_late or ballot == self.ballot:
@@ -320,7 +349,9 @@ class Heartbeats(Immutable):
 
         Challengers and leaders do not back off, so one of them wins.
         """
-        if prepare.node_id == self.node_id or self.stance in (Stance.CHALLENGING, Stance.LEADING):
+        if prepare.node_id == self.node_id:
+            return self
+        if self.stance in (Stance.CHALLENGING, Stance.LEADING):
             return self
         delay = self.timing.delay(self.node_id, self.attempt)
         return self.hold_back(now + self.timeout + self.disk_lag + delay)
@@ -333,12 +364,15 @@ class Heartbeats(Immutable):
         """
         if prepare.node_id == self.node_id:
             return prepare != self.ballot
-        is_settled = now >= self.followed.since + self.timeout
-        return is_settled and self.follows(now) not in (NO_PROPOSAL, prepare)
+        follows_another = self.follows(now) not in (NO_PROPOSAL, prepare)
+        is_established = now >= self.followed.since + self.timeout
+        return follows_another and is_established
 
     def hold_back(self, until: float, **changes: Any) -> Self:
         """Become a follower, and wait for a leader until this time."""
         return self._turn(Stance.FOLLOWING, until, ballot=NO_PROPOSAL, **changes)
+
+    # Slow networks and disks.
 
     def with_link_lag(self, seconds: float) -> Self:
         """Change the election timeout. A follower applies it to the latest heartbeat too."""
@@ -368,6 +402,8 @@ class Heartbeats(Immutable):
         disk_lag = next_disk_lag(self.disk_lag, duration, window)
         return replace(self, persist_due=NEVER, disk_lag=disk_lag, size_allowance=0.0)
 
+    # Steps that all stances share.
+
     def _turn(self, stance: Stance, waits_until: float, **changes: Any) -> Self:
         """Change the stance, discard earlier replies, and cancel the next heartbeat round."""
         return replace(
@@ -376,9 +412,11 @@ class Heartbeats(Immutable):
 
     def _round(self, now: float, *, send_again: bool = False) -> Reaction:
         """Send a heartbeat to all members, and schedule the next round."""
-        question = None if self.stance is Stance.CHALLENGING else Heartbeat(self.ballot, now)
         state = replace(self, round_at=now + self.timing.interval)
-        return Reaction(state, question, send_again=send_again)
+        if self.stance is Stance.CHALLENGING:  # it repeats its Prepare instead
+            return Reaction(state, send_again=send_again)
+        heartbeat = Heartbeat(self.ballot, now)
+        return Reaction(state, to_members=heartbeat, send_again=send_again)
 
 
 Envelopes: TypeAlias = tuple[Envelope[Any], ...]
@@ -428,10 +466,12 @@ def carry_out(
         contender = contender.abandon()
     if reaction.send_again:
         step = contender.send_again()
-        contender, messages = step.node, messages + step.messages
+        contender = step.node
+        messages += step.messages
     if reaction.challenge:
         step = contender.prepare()
-        contender, messages = step.node, messages + step.messages
+        contender = step.node
+        messages += step.messages
         heartbeats = replace(heartbeats, ballot=contender.ballot)
     return contender, heartbeats, messages
 
@@ -442,7 +482,8 @@ def changes(
     """Return the events for a change of leadership: lost or acquired first, then the new leader."""
     events: tuple[LeadershipEvent, ...] = ()
     if before.leads and not after.leads:
-        events += (LeadershipLost(before.ballot, ended or "it begins a higher ballot"),)
+        reason = ended or "it begins a higher ballot"
+        events += (LeadershipLost(before.ballot, reason),)
     if after.leads and not before.leads:
         events += (LeadershipAcquired(after.ballot),)
     if after.followed.ballot != before.followed.ballot:
@@ -471,7 +512,8 @@ class HeartbeatNode(Immutable, Generic[V]):
     ) -> Self:
         """Start a node at `now`. See `Node.recover` for the durable state."""
         heartbeats = Heartbeats.begin(identity.node_id, quorums, timing, now)
-        return cls(Node[V].recover(identity, quorums, durable), heartbeats)
+        node = Node[V].recover(identity, quorums, durable)
+        return cls(node, heartbeats)
 
     @property
     def node_id(self) -> str:
@@ -523,20 +565,29 @@ class HeartbeatNode(Immutable, Generic[V]):
     def _propose(self, value: V, now: float) -> Step[Self, V]:
         """Propose a value as the leader, forward it to the leader, or start an election."""
         step = self.node.request(value)
-        state, leader = replace(self, node=step.node), self.heartbeats.follows(now)
-        if leader not in (NO_PROPOSAL, self.heartbeats.ballot):
-            return Step(state, state._hand_on(leader.node_id, *self.node.quorums.members))
+        state = replace(self, node=step.node)
+        leader = self.heartbeats.follows(now)
+        follows_another = leader not in (NO_PROPOSAL, self.heartbeats.ballot)
+        if follows_another:
+            requests = state._hand_on(leader.node_id, *self.node.quorums.members)
+            return Step(state, requests)
         return state._react(self.heartbeats.ask(now), step)
 
     def _receive(self, envelope: Envelope[Message[V]], now: float) -> Step[Self, V]:
+        """Pass a message to the election, or to the roles."""
         admitted = self.node.admit(envelope)
-        if admitted.events:
-            return Step(self, (), admitted.events)
-        state = self if admitted.node is self.node else replace(self, node=admitted.node)
-        node, sender, message = state.node, envelope.sender.node_id, envelope.message
-        if node.chosen is not NOTHING_CHOSEN:  # answer nodes that ask
-            asks = isinstance(message, Heartbeat | Request)
-            return state._take(node.tell(sender) if asks else node.handle(sender, message), now)
+        if admitted.events:  # the envelope was refused
+            return Step(self, events=admitted.events)
+        node = admitted.node
+        state = self if node is self.node else replace(self, node=node)
+        sender = envelope.sender.node_id
+        message = envelope.message
+
+        if node.chosen is not NOTHING_CHOSEN:
+            if isinstance(message, Heartbeat | Request):  # its sender does not know the decision
+                return state._take(node.tell(sender), now)
+            return state._take(node.handle(sender, message), now)
+
         match message:
             case Heartbeat():
                 return state._receive_heartbeat(sender, message, now)
@@ -553,17 +604,22 @@ class HeartbeatNode(Immutable, Generic[V]):
         """Reply to a heartbeat, and forward this node's value to its leader in each new round."""
         node = self.node.observe(message.leading)
         reaction = self.heartbeats.receive_heartbeat(message, node.promised, now)
-        messages = () if reaction.answer is None else node.to(sender, reaction.answer)
-        if reaction.heartbeats.heard != self.heartbeats.heard:
+        messages: Envelopes = ()
+        if reaction.answer is not None:
+            messages += node.to(sender, reaction.answer)
+        is_new_round = reaction.heartbeats.heard != self.heartbeats.heard
+        if is_new_round:
             messages += self._hand_on(message.leading.node_id, *node.quorums.members)
         return self._react(reaction, Step(node, messages))
 
     def _receive_answer(self, sender: str, message: HeartbeatAnswer, now: float) -> Step[Self, V]:
         """Count a reply. If it names a leader in a pre-vote, forward our value to the sender."""
         reaction = self.heartbeats.receive_answer(sender, message, now)
-        is_told = message.follows != NO_PROPOSAL and reaction.heartbeats.stance is Stance.ASKING
-        messages = self._hand_on(sender) if is_told else ()
-        return self._react(reaction, Step(self.node.observe(message.follows), messages))
+        messages: Envelopes = ()
+        if message.follows != NO_PROPOSAL and reaction.heartbeats.stance is Stance.ASKING:
+            messages = self._hand_on(sender)
+        node = self.node.observe(message.follows)
+        return self._react(reaction, Step(node, messages))
 
     def _hand_on(self, *recipients: str) -> tuple[Envelope[Message[V]], ...]:
         """Send this node's value, if it has one, to these other nodes.
@@ -574,20 +630,26 @@ class HeartbeatNode(Immutable, Generic[V]):
         value = self.node.proposer.value
         if value is NO_VALUE:
             return ()
-        others = sorted({*recipients} - {self.node_id})
-        return tuple([each for other in others for each in self.node.to(other, Request(value))])
+        messages: Envelopes = ()
+        for recipient in sorted(set(recipients)):
+            if recipient != self.node_id:
+                messages += self.node.to(recipient, Request(value))
+        return messages
 
     def _take(self, step: Step[Node[V], V], now: float) -> Step[Self, V]:
         """Apply a node's step, and update the election state unless a value is chosen."""
         if step.node.chosen is not NOTHING_CHOSEN:
             return Step(replace(self, node=step.node), step.messages, step.events)
-        return self._react(consequence(self.node, step.node, self.heartbeats, now), step)
+        reaction = consequence(self.node, step.node, self.heartbeats, now)
+        return self._react(reaction, step)
 
     def _react(self, reaction: Reaction, step: Step[Node[V], V]) -> Step[Self, V]:
         """Apply the node's step and the heartbeats' reaction, and report changes of leadership."""
-        node, heartbeats, more = carry_out(reaction, step.node)
+        node, heartbeats, election_messages = carry_out(reaction, step.node)
+        state = replace(self, node=node, heartbeats=heartbeats)
+        messages = step.messages + election_messages
         events = step.events + changes(self.heartbeats, heartbeats, reaction.ended)
-        return Step(replace(self, node=node, heartbeats=heartbeats), step.messages + more, events)
+        return Step(state, messages, events)
 
 
 # Callers may also import the constants of `paxos.timing` from here.

@@ -17,7 +17,7 @@ from msgspec.structs import fields, force_setattr
 __all__ = ["Encodable", "Immutable", "replace"]  # callers may import `replace` from here
 
 
-class _OfDataclass:
+class _DataclassAttribute:
     """A descriptor that makes `dataclasses` and `pprint` treat a struct as a dataclass."""
 
     def __set_name__(self, _: object, name: str) -> None:
@@ -30,10 +30,13 @@ class _OfDataclass:
 @cache
 def _dataclass_like(kind: type[Struct]) -> type:
     """Return a dataclass with the same fields as this struct."""
-    defaults = {each.name: each.default for each in fields(kind) if each.default is not NODEFAULT}
-    return make_dataclass(
-        kind.__name__, [(each.name, each.type) for each in fields(kind)], namespace=defaults
-    )
+    names_and_types: list[tuple[str, Any]] = []
+    defaults: dict[str, object] = {}
+    for field in fields(kind):
+        names_and_types.append((field.name, field.type))
+        if field.default is not NODEFAULT:
+            defaults[field.name] = field.default
+    return make_dataclass(kind.__name__, names_and_types, namespace=defaults)
 
 
 @dataclass_transform(frozen_default=True)
@@ -44,34 +47,41 @@ class Immutable(Struct, frozen=True, gc=False):
     a client, because these can form a reference cycle through a traceback or a server.
     """
 
-    __dataclass_fields__: ClassVar[dict[str, Field[Any]]] = _OfDataclass()  # type: ignore[assignment] # a descriptor
-    __dataclass_params__: ClassVar[Any] = _OfDataclass()
+    __dataclass_fields__: ClassVar[dict[str, Field[Any]]] = _DataclassAttribute()  # type: ignore[assignment] # a descriptor
+    __dataclass_params__: ClassVar[Any] = _DataclassAttribute()
 
     def __setstate__(self, state: Mapping[str, object] | Sequence[object]) -> None:
         """Load a pickle written by 0.1.0, when these classes were dataclasses."""
         if not isinstance(state, Mapping):
             state = dict(zip(self.__struct_fields__, state, strict=False))
-        made = type(self)(**state)
+        complete = type(self)(**state)
         for name in self.__struct_fields__:
-            force_setattr(self, name, getattr(made, name))
+            force_setattr(self, name, getattr(complete, name))
 
     def __deepcopy__(self, memo: dict[int, object]) -> Self:
         """Return this object, or a copy if it contains something mutable."""
         if not self.__struct_config__.gc:
             return self
-        return type(self)(*(deepcopy(getattr(self, name), memo) for name in self.__struct_fields__))
+        values = [deepcopy(getattr(self, name), memo) for name in self.__struct_fields__]
+        return type(self)(*values)
 
 
 def _blank(kind: type[Immutable]) -> Immutable:
     """Return an instance that `__setstate__` will fill."""
-    blank = _without_checks(kind)(*(None for _ in kind.__struct_fields__))
+    placeholders = [None] * len(kind.__struct_fields__)
+    blank = _without_checks(kind)(*placeholders)
     force_setattr(blank, "__class__", kind)
     return blank
 
 
 @cache
 def _without_checks(kind: type[Immutable]) -> type[Immutable]:
-    return type(kind.__name__, (kind,), {"__post_init__": id})
+    """Return a subclass whose `__post_init__` does nothing."""
+
+    def accept_anything(_: Immutable) -> None:
+        return
+
+    return type(kind.__name__, (kind,), {"__post_init__": accept_anything})
 
 
 # Only `pickle` calls `__new__` on a struct, and msgspec forbids defining it in a class body.

@@ -9,6 +9,9 @@ The I/O layer, called a *world*, feeds a machine with `receive`, and performs wh
 
 At most one persist is in flight. Inputs that arrive meanwhile are handled immediately, and their
 replies wait for the next persist, which covers them all (group commit).
+
+The messages that wait are the `Binding` ones: a Prepare, a promise and a vote. If a node sent one
+and then forgot it in a crash, two values could be chosen. All other messages are `Free`.
 """
 
 from collections.abc import Hashable, Iterable, Iterator, Sequence
@@ -81,9 +84,10 @@ Input: TypeAlias = (
     | PersistFailed
 )
 
-D = TypeVar("D", bound=Hashable)
-M = TypeVar("M")
-S = TypeVar("S")
+# `V` is the type of the value that nodes agree on.
+D = TypeVar("D", bound=Hashable)  # a durable state
+M = TypeVar("M")  # a message
+S = TypeVar("S")  # the node that a step returns
 
 
 def refuse_input(input: Never) -> NoReturn:
@@ -124,7 +128,7 @@ class Steps(Protocol[D, V]):
         ...
 
 
-N = TypeVar("N", bound=Steps[Any, Any])
+N = TypeVar("N", bound=Steps[Any, Any])  # the node that a machine runs
 
 
 class Ready(Immutable, Generic[D, V], gc=True):
@@ -182,8 +186,17 @@ class Snapshot(NamedTuple, Generic[N, D]):
 class Machine(Generic[N, D, V]):
     """One node, and the order of its effects. It is not thread-safe."""
 
-    __slots__ = ("_entry", "_events", "_node", "_now", "_saved", "_saving", "_send", "_stopped",
-                 "_waiting")  # fmt: skip
+    __slots__ = (
+        "_entry",
+        "_events",
+        "_node",
+        "_now",
+        "_saved",
+        "_saving",
+        "_send",
+        "_stopped",
+        "_waiting",
+    )
 
     def __init__(self, node: N, now: float = float("-inf")) -> None:
         """Start a node. Its durable state must be the one on its disk.
@@ -192,13 +205,14 @@ class Machine(Generic[N, D, V]):
         """
         self._node: N = node
         self._now = now
-        self._saved: D = node.durable
-        self._saving: D | None = None
+        self._saved: D = node.durable  # the state on disk
+        self._saving: D | None = None  # the state of the persist in flight
         self._send: tuple[Envelope[Free[V]], ...] = ()
-        # A dict, because it keeps the order and drops duplicates.
+        # The messages for the next persist. A dict keeps their order, and drops duplicates.
         self._waiting: dict[Envelope[Waiting[V]], None] = {}
         self._events: tuple[Event[V], ...] = ()
         self._stopped: FaultError | None = None
+        # One token, which each call takes in `_enter`, and puts back when it ends.
         self._entry = [None]
 
     @property
@@ -226,7 +240,9 @@ class Machine(Generic[N, D, V]):
         if self._may_persist and (self._waiting or not self._node.is_saved_by(self._saved)):
             return 0.0
         deadline = self.deadline
-        return None if deadline is None else max(0.0, deadline - now)
+        if deadline is None:
+            return None
+        return max(0.0, deadline - now)
 
     @property
     def outputs(self) -> int:
@@ -270,14 +286,17 @@ class Machine(Generic[N, D, V]):
         self._enter()
         try:
             persist: D | None = None
-            after: tuple[Envelope[Waiting[V]], ...] = ()
+            send_after_persist: tuple[Envelope[Waiting[V]], ...] = ()
             if self._may_persist:
-                after, self._waiting = tuple(self._waiting), {}
+                send_after_persist = tuple(self._waiting)
+                self._waiting = {}
                 if not self._node.is_saved_by(self._saved):
-                    persist = self._saving = self._node.durable
+                    persist = self._node.durable
+                    self._saving = persist
                     self._step(PersistBegan())
-            ready = Ready(persist, self._send, after, self._events)
-            self._send, self._events = (), ()
+            ready = Ready(persist, self._send, send_after_persist, self._events)
+            self._send = ()
+            self._events = ()
             return ready
         finally:
             self._entry.append(None)
@@ -295,8 +314,10 @@ class Machine(Generic[N, D, V]):
                 return
             if self._saving is None:
                 raise MisuseError("nothing is being persisted: call persisted() once per persist")
-            self._saved, self._saving = self._saving, None
-            self._now = self._now if now is None else max(self._now, now)
+            self._saved = self._saving
+            self._saving = None
+            if now is not None:
+                self._now = max(self._now, now)
             self._step(PersistEnded())
         finally:
             self._entry.append(None)
@@ -329,8 +350,10 @@ class Machine(Generic[N, D, V]):
     def restore(cls, snapshot: Snapshot[N, D]) -> Self:
         """Make a machine with the state of a snapshot."""
         machine = cls(snapshot.node, snapshot.now)
-        machine._saved, machine._saving = snapshot.saved, snapshot.saving
-        machine._send, machine._events = snapshot.send, snapshot.events
+        machine._saved = snapshot.saved
+        machine._saving = snapshot.saving
+        machine._send = snapshot.send
+        machine._events = snapshot.events
         machine._waiting = dict.fromkeys(snapshot.waiting)
         machine._stopped = snapshot.stopped
         return machine
@@ -341,6 +364,7 @@ class Machine(Generic[N, D, V]):
         return self._saving is None and not self._stopped
 
     def _step(self, input: Input[V]) -> None:
+        """Pass one input to the node, and queue its messages and events."""
         try:
             step = self._node.step(input, self._now)
         except FaultError as fault:
@@ -353,14 +377,16 @@ class Machine(Generic[N, D, V]):
             self._events += step.events
 
     def _route(self, envelopes: Iterable[Envelope[Message[V]]]) -> None:
-        each: Any  # one list holds `Waiting` messages, the other `Free` ones
-        for each in envelopes:
-            if waits_for_persist(each.message):
-                self._waiting[each] = None
+        """Queue each message, to be sent either immediately or after the next persist."""
+        envelope: Any  # one queue holds `Waiting` messages, the other `Free` ones
+        for envelope in envelopes:
+            if waits_for_persist(envelope.message):
+                self._waiting[envelope] = None
             else:
-                self._send += (each,)
+                self._send += (envelope,)
         if len(self._waiting) > MAX_QUEUED:
-            self._waiting = dict.fromkeys(_newest(tuple(self._waiting)))
+            kept = _newest(tuple(self._waiting))
+            self._waiting = dict.fromkeys(kept)
 
     def _stop(self, error: FaultError) -> None:
         self._stopped = error
@@ -397,5 +423,7 @@ def check_possible(value: object) -> None:
 def _newest(envelopes: tuple[Envelope[M], ...]) -> tuple[Envelope[M], ...]:
     """Return the newer half of a full queue, plus all messages that the node sent to itself."""
     half = MAX_QUEUED // 2
-    older, newer = envelopes[:half], envelopes[half:]
-    return tuple(e for e in older if e.recipient == e.sender.node_id) + newer
+    older = envelopes[:half]
+    newer = envelopes[half:]
+    to_itself = [envelope for envelope in older if envelope.recipient == envelope.sender.node_id]
+    return (*to_itself, *newer)

@@ -350,11 +350,12 @@ def flaw_in(message: Any, kinds: tuple[type, ...]) -> str | None:
     return None
 
 
-def _flaw_in_id(id: Any) -> str | None:
-    parts: Any = id
-    if isinstance(id, ProposalID) and isinstance(parts[0], int) and isinstance(parts[1], str):
-        return None
-    return f"{id!r} is not a ProposalID of a number and a name"
+def _flaw_in_id(id: object) -> str | None:
+    match id:
+        case ProposalID(number=int(), node_id=str()):
+            return None
+        case _:
+            return f"{id!r} is not a ProposalID of a number and a name"
 
 
 def _flaw_in_proposals(part: Any) -> str | None:
@@ -367,8 +368,12 @@ def _flaw_in_proposals(part: Any) -> str | None:
             return None
         case [int(), proposal]:  # the vote of one slot
             return _flaw_in_proposals(proposal)
-        case [*parts]:
-            return next(filter(None, map(_flaw_in_proposals, parts)), None)
+        case [*items]:
+            for item in items:
+                flaw = _flaw_in_proposals(item)
+                if flaw is not None:
+                    return flaw
+            return None
         case _:
             return f"{part!r} is not a Proposal"
 
@@ -376,11 +381,12 @@ def _flaw_in_proposals(part: Any) -> str | None:
 @cache
 def _fields_with_proposals(kind: Any) -> list[tuple[str, bool]]:
     """Return each field that holds a proposal ID or proposals, and whether it is an ID field."""
-    return [
-        (f.name, f.type in (ProposalID, IDOrNone))
-        for f in fields(kind)
-        if "Proposal" in str(f.type)
-    ]
+    found: list[tuple[str, bool]] = []
+    for field in fields(kind):
+        if "Proposal" in str(field.type):
+            is_id = field.type in (ProposalID, IDOrNone)
+            found.append((field.name, is_id))
+    return found
 
 
 class CompactIDs:
@@ -422,7 +428,7 @@ class CompactIDs:
             raise MisuseError(f"{node_id!r} is not one of {self._node_ids}")
         if not 1 <= number <= self.max_number:
             raise MisuseError(f"number {number} is not within 1..{self.max_number}: use more bits")
-        return number << self._index_bits | self._index_of[node_id]
+        return (number << self._index_bits) | self._index_of[node_id]
 
     def unpack(self, packed: int) -> ProposalID:
         """Return the ID that was packed. Raises `MisuseError` for an integer not made by `pack`."""

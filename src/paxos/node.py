@@ -12,6 +12,22 @@ The algorithm in four rules:
 3. A value is chosen once a phase-2 quorum accepted it under *one* ID (PMS 2.2).
 4. An acceptor's promise and vote are on disk before they are sent (PMS 2.5). `Machine` ensures
    that.
+
+One attempt of a proposer is a *ballot*. Its ID is a pair of a number and the proposer's node ID, so
+IDs are unique and ordered. `NO_PROPOSAL` is below all of them. A *proposal* is an ID with a value.
+
+    message                 from      to        meaning
+    ----------------------  --------  --------  --------------------------------------------------
+    Prepare(id)             proposer  acceptor  "Promise to accept nothing below this ID."
+    Promise(id, accepted)   acceptor  proposer  "I promise. This is the last proposal I accepted."
+    Accept(proposal)        proposer  acceptor  "Accept this proposal."
+    Accepted(proposal)      acceptor  learner   "I have accepted it." This is a *vote*.
+    Nack(id, promised)      acceptor  proposer  "I refuse, because I have promised a higher ID."
+    Chosen(proposal)        learner   learner   "A quorum has voted for this proposal."
+
+A *quorum* is usually a majority of the members. All that matters is that every phase-1 quorum
+shares a member with every phase-2 quorum. An `Envelope` is a message with its sender and recipient.
+`replace(x, field=value)` returns a copy of `x` with that field changed.
 """
 
 import enum
@@ -75,7 +91,8 @@ class Acceptor(Immutable, Generic[V]):
             return self, Nack(prepare.id, self.promised)
         if self.accepted is not NOTHING_ACCEPTED and self.accepted.id == prepare.id:
             return self, None
-        return type(self)(prepare.id, self.accepted), Promise(prepare.id, self.accepted)
+        acceptor = type(self)(promised=prepare.id, accepted=self.accepted)
+        return acceptor, Promise(prepare.id, self.accepted)
 
     def receive_accept(self, accept: Accept[V]) -> tuple[Self, Accepted[V] | Nack]:
         """Accept, unless a higher ID was promised (PMS 2.2, phase 2b; P1a).
@@ -88,7 +105,8 @@ class Acceptor(Immutable, Generic[V]):
             _check_same_value(self.accepted, proposal)
         if proposal.id < self.promised:
             return self, Nack(proposal.id, self.promised)
-        return type(self)(proposal.id, proposal), Accepted(proposal)
+        acceptor = type(self)(promised=proposal.id, accepted=proposal)
+        return acceptor, Accepted(proposal)
 
 
 class Phase(enum.Enum):
@@ -144,7 +162,8 @@ class Proposer(Immutable, Generic[V]):
 
     def prepare(self) -> tuple[Self, Prepare]:
         """End the last ballot, and start one above every ID seen (PMS 2.2, phase 1a)."""
-        ballot = max(self.ballot, self.highest_seen).next_for(self.node_id)
+        highest = max(self.ballot, self.highest_seen)
+        ballot = highest.next_for(self.node_id)
         preparing = type(self)(
             self.node_id,
             self.quorums,
@@ -162,16 +181,17 @@ class Proposer(Immutable, Generic[V]):
         was accepted and never at the value. Raises `ConflictError` if two promises report two
         values under one ID.
         """
-        if (
-            promise.id != self.ballot
-            or self.phase is not Phase.PREPARING
-            or not self.quorums.is_member(sender)
-        ):
+        if promise.id != self.ballot or self.phase is not Phase.PREPARING:
             return self, None
+        if not self.quorums.is_member(sender):
+            return self, None
+
         promised_by = _with_member(self.promised_by, sender)
         adopted = _higher(self.adopted, promise.accepted)
         if not self.quorums.has_phase1(promised_by):
             return replace(self, promised_by=promised_by, adopted=adopted), None
+
+        # Rule 2: an accepted value may already be chosen, so it takes the place of our own.
         value = self.value if adopted is NOTHING_ACCEPTED else adopted.value
         leading = replace(self, phase=Phase.LEADING, promised_by=(), adopted=NOTHING_ACCEPTED)
         if value is NO_VALUE:
@@ -185,15 +205,19 @@ class Proposer(Immutable, Generic[V]):
         A single refusal does not usually end a ballot.
         """
         proposer = self.observe(nack.promised)
-        if nack.id != self.ballot or self.phase is Phase.IDLE or not self.quorums.is_member(sender):
+        if nack.id != self.ballot or self.phase is Phase.IDLE:
             return proposer
+        if not self.quorums.is_member(sender):
+            return proposer
+
         refused_by = _with_member(self.refused_by, sender)
         # A promise still counts if its sender has since promised more, and refuses a duplicate.
         unpromised = [member for member in refused_by if member not in self.promised_by]
-        is_lost = self.quorums.blocks_phase2(refused_by) or (
-            self.phase is Phase.PREPARING and self.quorums.blocks_phase1(unpromised)
-        )
-        return proposer.abandon() if is_lost else replace(proposer, refused_by=refused_by)
+        if self.quorums.blocks_phase2(refused_by):
+            return proposer.abandon()
+        if self.phase is Phase.PREPARING and self.quorums.blocks_phase1(unpromised):
+            return proposer.abandon()
+        return replace(proposer, refused_by=refused_by)
 
     def observe(self, proposal_id: ProposalID) -> Self:
         """Remember that this ID exists, so that the next ballot starts above it."""
@@ -219,7 +243,9 @@ class Proposer(Immutable, Generic[V]):
         """The message to retransmit during the ballot, since messages may be lost (PMS 2.1)."""
         if self.phase is Phase.PREPARING:
             return Prepare(self.ballot)
-        return None if self.proposal is NO_VALUE else Accept(self.proposal)
+        if self.proposal is NO_VALUE:
+            return None
+        return Accept(self.proposal)
 
 
 class Learner(Immutable, Generic[V]):
@@ -249,6 +275,7 @@ class Learner(Immutable, Generic[V]):
         if self.chosen is not NOTHING_CHOSEN:
             _check_no_conflict(self.chosen, vote)
             return self, None
+
         votes = dict(self.votes)
         for other in votes.values():
             if other.id == vote.id:
@@ -256,9 +283,13 @@ class Learner(Immutable, Generic[V]):
         if sender in votes and votes[sender].id >= vote.id:
             return self, None
         votes[sender] = vote
-        if self.quorums.has_phase2([voter for voter, cast in votes.items() if cast.id == vote.id]):
+
+        # Rule 3: only votes under the same ID count together.
+        voters = [member for member, latest in votes.items() if latest.id == vote.id]
+        if self.quorums.has_phase2(voters):
             return self._having_chosen(vote), Chosen(vote)
-        return type(self)(self.quorums, tuple(sorted(votes.items(), key=_member_of))), None
+        sorted_votes = tuple(sorted(votes.items(), key=_member_of))
+        return type(self)(self.quorums, sorted_votes), None
 
     def receive_chosen(self, chosen: Chosen[V]) -> Self:
         """Record a reported decision. Raises `ConflictError` if this learner knows another one."""
@@ -296,6 +327,9 @@ class Node(Immutable, Generic[V]):
 
     Votes go to the proposer of their ballot, which announces the decision to all members. It is the
     distinguished learner of PMS 2.3.
+
+    Most methods return a `Step`: the next node, the envelopes to send, and events for the
+    application.
     """
 
     identity: Identity
@@ -321,27 +355,24 @@ class Node(Immutable, Generic[V]):
         Without `durable`, the node starts as if it had never run. A node that has run must get the
         state that it last persisted; otherwise it breaks its promises.
         """
-        durable = DurableState() if durable is None else durable
-        promised, accepted = durable.promised, durable.accepted
+        if durable is None:
+            durable = DurableState()
+        promised = durable.promised
+        accepted = durable.accepted
         if accepted is not NOTHING_ACCEPTED:
             flaw = flaw_in(Accepted(accepted), (Accepted,))  # it may come from JSON
             if flaw is not None:
                 raise MisuseError(f"this is not a durable state that a node has saved: {flaw}")
             # A crash may have saved the vote without its promise, but accepting also promises.
             promised = max(promised, accepted.id)
-        ballot = ProposalID(durable.ballot, identity.node_id) if durable.ballot else NO_PROPOSAL
-        return cls(
-            identity,
-            quorums,
-            Proposer(
-                identity.node_id,
-                quorums,
-                ballot=ballot,
-                highest_seen=max(ballot, promised),
-            ),
-            Acceptor(promised, accepted),
-            Learner(quorums),
+
+        ballot = NO_PROPOSAL
+        if durable.ballot:
+            ballot = ProposalID(durable.ballot, identity.node_id)
+        proposer: Proposer[V] = Proposer(
+            identity.node_id, quorums, ballot=ballot, highest_seen=max(ballot, promised)
         )
+        return cls(identity, quorums, proposer, Acceptor(promised, accepted), Learner(quorums))
 
     @property
     def node_id(self) -> str:
@@ -405,7 +436,8 @@ class Node(Immutable, Generic[V]):
         otherwise wait forever while another member is down.
         """
         proposed = self.request(value)
-        node, proposer = proposed.node, proposed.node.proposer
+        node = proposed.node
+        proposer = node.proposer
         is_in_progress = proposer.phase is not Phase.IDLE and not proposer.refused_by
         if node.chosen is not NOTHING_CHOSEN or is_in_progress:
             return proposed
@@ -417,11 +449,14 @@ class Node(Immutable, Generic[V]):
             return Step(self)
         proposer, accept = self.proposer.propose(value)
         node = replace(self, proposer=proposer)
-        return Step(node, () if accept is None else node.to_members(accept))
+        if accept is None:
+            return Step(node)
+        return Step(node, node.to_members(accept))
 
     def prepare(self) -> Step[Self, V]:
         """Start a ballot."""
-        proposer, prepare = self.proposer.observe(self.acceptor.promised).prepare()
+        proposer = self.proposer.observe(self.acceptor.promised)
+        proposer, prepare = proposer.prepare()
         node = replace(self, proposer=proposer)
         return Step(node, node.to_members(prepare))
 
@@ -432,12 +467,14 @@ class Node(Immutable, Generic[V]):
     def send_again(self) -> Step[Self, V]:
         """Resend the current ballot's unanswered message to all members."""
         unanswered = self.proposer.unanswered
-        return Step(self, () if unanswered is None else self.to_members(unanswered))
+        if unanswered is None:
+            return Step(self)
+        return Step(self, self.to_members(unanswered))
 
     def receive(self, envelope: Envelope[Message[V]]) -> Step[Self, V]:
         """Handle a message from another node or from this one."""
         admitted = self.admit(envelope)
-        if admitted.events:
+        if admitted.events:  # the envelope was refused
             return admitted
         return admitted.node.handle(envelope.sender.node_id, envelope.message)
 
@@ -449,14 +486,18 @@ class Node(Immutable, Generic[V]):
             case Promise():
                 proposer, accept = self.proposer.receive_promise(sender, message)
                 node = replace(self, proposer=proposer)
-                return Step(node, () if accept is None else node.to_members(accept))
+                if accept is None:
+                    return Step(node)
+                return Step(node, node.to_members(accept))
             case Nack():
                 return self._nacked(sender, message)
             case Accepted():
                 learner, chosen = self.learner.receive_accepted(sender, message)
-                return self._tell_others(self.learn(learner), chosen)
+                step = self.learn(learner)
+                return self._tell_others(step, chosen)
             case Chosen():
-                return self.learn(self.learner.receive_chosen(message))
+                learner = self.learner.receive_chosen(message)
+                return self.learn(learner)
             case _:
                 return Step(self)
 
@@ -464,7 +505,7 @@ class Node(Immutable, Generic[V]):
         """Refuse a misaddressed or forged envelope. Otherwise, remember its sender."""
         refused = self.refusal(envelope)
         if refused is not None:
-            return Step(self, (), (refused,))
+            return Step(self, events=(refused,))
         return Step(self.remember(envelope.sender))
 
     def refusal(
@@ -478,22 +519,28 @@ class Node(Immutable, Generic[V]):
         is_checked = envelope.sender is self.identity or envelope.__class__ is CheckedEnvelope
         if reason is None and not is_checked:
             reason = flaw_in(envelope.message, kinds)
-        return None if reason is None else EnvelopeRefused(envelope.sender, reason)
+        if reason is None:
+            return None
+        return EnvelopeRefused(envelope.sender, reason)
 
     def remember(self, sender: Identity) -> Self:
         """Remember the incarnation with which a member was first seen."""
         known = (sender.node_id, sender.incarnation)
         if known in self.incarnations or not self.quorums.is_member(sender.node_id):
             return self
-        return replace(self, incarnations=tuple(sorted((*self.incarnations, known))))
+        incarnations = sorted([*self.incarnations, known])
+        return replace(self, incarnations=tuple(incarnations))
 
     def observe(self, proposal_id: ProposalID) -> Self:
         """Remember that this ID exists, so that the next ballot starts above it."""
         proposer = self.proposer.observe(proposal_id)
-        return self if proposer is self.proposer else replace(self, proposer=proposer)
+        if proposer is self.proposer:
+            return self
+        return replace(self, proposer=proposer)
 
     def _reason_to_refuse(self, envelope: Envelope[object]) -> str | None:
-        sender, own = envelope.sender, self.identity
+        sender = envelope.sender
+        own = self.identity
         if sender == own and envelope.recipient == own.node_id:
             return None
         if envelope.version != FORMAT_VERSION:
@@ -513,7 +560,7 @@ class Node(Immutable, Generic[V]):
 
     def to_members(self, message: Message[V]) -> tuple[Envelope[Message[V]], ...]:
         """Address a message to every member, this node included."""
-        return tuple(Envelope(self.identity, m, message) for m in self.quorums.members)
+        return tuple(Envelope(self.identity, member, message) for member in self.quorums.members)
 
     def to(self, recipient: str, message: Message[V]) -> tuple[Envelope[Message[V]], ...]:
         """Address a message to one node."""
@@ -527,7 +574,7 @@ class Node(Immutable, Generic[V]):
         if self.acceptor.accepted is not NOTHING_ACCEPTED:
             _check_no_conflict(chosen, self.acceptor.accepted)
         node = replace(self, learner=learner, proposer=self.proposer.abandon())
-        return Step(node, (), (ValueChosen(chosen),))
+        return Step(node, events=(ValueChosen(chosen),))
 
     def tell(self, late_comer: str) -> Step[Self, V]:
         """Send the decision to another node, if this node knows it."""
@@ -545,20 +592,26 @@ class Node(Immutable, Generic[V]):
         else:
             acceptor, reply = self.acceptor.receive_accept(message)
         node = replace(self, acceptor=acceptor)
-        return Step(node, () if reply is None else node.to(sender, reply))
+        if reply is None:
+            return Step(node)
+        return Step(node, node.to(sender, reply))
 
     def _nacked(self, sender: str, nack: Nack) -> Step[Self, V]:
+        """Count a refusal, and report it if it ends the ballot."""
         proposer = self.proposer.receive_nack(sender, nack)
         node = replace(self, proposer=proposer)
-        lost = self.proposer.phase is not Phase.IDLE and proposer.phase is Phase.IDLE
-        return Step(node, (), (BallotLost(nack.id, proposer.highest_seen),) if lost else ())
+        had_ballot = self.proposer.phase is not Phase.IDLE
+        if had_ballot and proposer.phase is Phase.IDLE:
+            return Step(node, events=(BallotLost(nack.id, proposer.highest_seen),))
+        return Step(node)
 
     def _tell_others(self, step: Step[Self, V], chosen: Chosen[V] | None) -> Step[Self, V]:
         """Send the decision to all other members, if this node has just counted a quorum."""
         if chosen is None:
             return step
-        others = (member for member in self.quorums.members if member != self.node_id)
-        return step._replace(messages=tuple(Envelope(self.identity, m, chosen) for m in others))
+        others = [member for member in self.quorums.members if member != self.node_id]
+        messages = tuple(Envelope(self.identity, member, chosen) for member in others)
+        return step._replace(messages=messages)
 
 
 def _check_same_value(one: Proposal[V], other: Proposal[V]) -> None:
@@ -576,8 +629,10 @@ def _higher(
     one: Proposal[V] | NothingAccepted, other: Proposal[V] | NothingAccepted
 ) -> Proposal[V] | NothingAccepted:
     """Return the proposal with the higher ID. Two proposals with one ID must have one value."""
-    if one is NOTHING_ACCEPTED or other is NOTHING_ACCEPTED:
-        return other if one is NOTHING_ACCEPTED else one
+    if one is NOTHING_ACCEPTED:
+        return other
+    if other is NOTHING_ACCEPTED:
+        return one
     if one.id == other.id:
         _check_same_value(one, other)
     return max(one, other, key=_id_of)
@@ -585,7 +640,9 @@ def _higher(
 
 def _with_member(members: tuple[str, ...], member: str) -> tuple[str, ...]:
     """Add a member to a set stored as a sorted tuple, so its order does not depend on hashing."""
-    return members if member in members else tuple(sorted((*members, member)))
+    if member in members:
+        return members
+    return tuple(sorted((*members, member)))
 
 
 def _member_of(vote: tuple[str, Proposal[V]]) -> str:

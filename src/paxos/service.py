@@ -154,7 +154,7 @@ def perform(service: Service[Any, D], world: World[D], saved: Save[D] | None = N
         world: The I/O layer that performs the effects.
         saved: A save that has just finished, if any.
     """
-    own: deque[Envelope[Any]] = deque()
+    own: deque[Envelope[Any]] = deque()  # the messages that the node has sent to itself
     while True:
         if saved is not None:
             own += world.route(saved.then_send)  # first, because other nodes wait for it
@@ -168,7 +168,8 @@ def perform(service: Service[Any, D], world: World[D], saved: Save[D] | None = N
         if ready.send:
             own += world.route(ready.send)
         if ready.persist is not None:
-            saved = _save(service, world, Save(ready.persist, ready.send_after_persist))
+            save = Save(ready.persist, ready.send_after_persist)
+            saved = _save(service, world, save)
         elif ready.send_after_persist:
             own += world.route(ready.send_after_persist)
         _tell(world, ready)
