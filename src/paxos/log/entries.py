@@ -88,30 +88,37 @@ class Configuration(Encodable):
         Raises:
             MisuseError: The number of members changes, and explicit sizes were not updated.
         """
-        disks = {each.node_id: each.incarnation for each in self.members}
-        changed = Configuration.of(
-            Member(each.node_id, each.incarnation or disks.get(each.node_id, ""), each.address)
-            for each in members
-        )
-        if not (phase1 or phase2) and self.quorums != Quorums.majority(self.quorums.members):
-            if len(changed.members) != len(self.members):
-                raise MisuseError(
-                    f"the cluster uses custom quorum sizes ({self.phase1} and {self.phase2} of "
-                    f"{len(self.members)} members): "
-                    f"give phase1 and phase2 for {len(changed.members)} members"
-                )
-            phase1, phase2 = self.phase1, self.phase2
-        return Configuration(changed.members, phase1, phase2)
+        known = {member.node_id: member.incarnation for member in self.members}
+        new_members: list[Member] = []
+        for member in members:
+            incarnation = member.incarnation or known.get(member.node_id, "")
+            new_members.append(Member(member.node_id, incarnation, member.address))
+        changed = Configuration.of(new_members)
+
+        uses_majorities = self.quorums == Quorums.majority(self.quorums.members)
+        if phase1 or phase2 or uses_majorities:
+            return Configuration(changed.members, phase1, phase2)
+        if len(changed.members) != len(self.members):
+            raise MisuseError(
+                f"the cluster uses custom quorum sizes ({self.phase1} and {self.phase2} of "
+                f"{len(self.members)} members): "
+                f"give phase1 and phase2 for {len(changed.members)} members"
+            )
+        return Configuration(changed.members, self.phase1, self.phase2)
 
     def names_same_as(self, others: Iterable[Member]) -> bool:
         """Whether these are the same members, comparing incarnations where both are known."""
         own = {member.node_id: member for member in self.members}
         listed = {member.node_id: member for member in others}
-        return own.keys() == listed.keys() and all(
-            member.address == listed[name].address
-            and ("" in (member.incarnation, listed[name].incarnation) or member == listed[name])
-            for name, member in own.items()
-        )
+        if own.keys() != listed.keys():
+            return False
+        for node_id, member in own.items():
+            other = listed[node_id]
+            if member.address != other.address:
+                return False
+            if member.incarnation and other.incarnation and member != other:
+                return False
+        return True
 
     def incarnation_of(self, node_id: str) -> str | None:
         """Return the incarnation of this member, or None if the node is not a member."""
@@ -126,7 +133,8 @@ def _quorums_of(configuration: Configuration) -> Quorums:
     node_ids = [member.node_id for member in configuration.members]
     if node_ids != sorted(set(node_ids)):
         raise MisuseError("members must be unique and sorted by node ID")
-    phase1, phase2 = configuration.phase1 or None, configuration.phase2 or None
+    phase1 = configuration.phase1 or None
+    phase2 = configuration.phase2 or None
     return Quorums.weighted(dict.fromkeys(node_ids, 1), phase1=phase1, phase2=phase2)
 
 
@@ -168,9 +176,11 @@ class Configurations(Immutable):
     def at(self, slot: int) -> Configuration:
         """Return the configuration that decides in this slot."""
         if len(self.steps) == 1:
-            return self.steps[0][1]
-        after = bisect_right(self.steps, slot, key=lambda step: step[0])
-        return self.steps[max(after - 1, 0)][1]
+            _, configuration = self.steps[0]
+            return configuration
+        started = bisect_right(self.steps, slot, key=_first_slot_of)
+        _, configuration = self.steps[max(started - 1, 0)]
+        return configuration
 
     @property
     def start(self) -> int:
@@ -188,21 +198,33 @@ class Configurations(Immutable):
         A change of only incarnations or addresses takes effect immediately, because the voters stay
         the same.
         """
-        if self.steps and change.configuration.quorums == self.newest.quorums:
+        configuration = change.configuration
+        if self.steps and configuration.quorums == self.newest.quorums:
             start, _ = self.steps[-1]
-            return type(self)((*self.steps[:-1], (start, change.configuration)))
-        return type(self)((*self.steps, (slot + window, change.configuration)))
+            earlier = self.steps[:-1]
+        else:
+            start = slot + window
+            earlier = self.steps
+        return type(self)((*earlier, (start, configuration)))
 
     def from_slot(self, slot: int) -> Self:
         """Drop the configurations that decide only below this slot."""
-        kept = bisect_right(self.steps, slot, key=lambda step: step[0])
-        return self if kept <= 1 else type(self)(self.steps[kept - 1 :])
+        started = bisect_right(self.steps, slot, key=_first_slot_of)
+        if started <= 1:
+            return self
+        return type(self)(self.steps[started - 1 :])
 
     @property
     def members(self) -> tuple[Member, ...]:
         """All members that decide in any of these slots, each once, sorted."""
-        members = {member for _, configuration in self.steps for member in configuration.members}
+        members: set[Member] = set()
+        for _, configuration in self.steps:
+            members.update(configuration.members)
         return tuple(sorted(members, key=lambda member: (member.node_id, member.incarnation)))
+
+
+def _first_slot_of(step: tuple[int, Configuration]) -> int:
+    return step[0]
 
 
 NO_CONFIGURATIONS = Configurations()
@@ -256,8 +278,10 @@ class Limits(Generic[C]):
     """Returns the weight of a command."""
 
     def __post_init__(self) -> None:
-        bounds = (self.window, self.window_weight, self.batch, self.batch_weight)
-        if min(*bounds, self.queue, self.page) < 1 or self.queue_weight < self.batch_weight:
+        lowest = min(
+            self.window, self.window_weight, self.batch, self.batch_weight, self.queue, self.page
+        )
+        if lowest < 1 or self.queue_weight < self.batch_weight:
             raise MisuseError("every limit must be 1 or more, and the queue must hold a batch")
 
     @property
@@ -271,10 +295,12 @@ class Limits(Generic[C]):
 
     def first_batch(self, commands: tuple[C, ...]) -> tuple[int, int]:
         """Return how many of the first commands fit into one slot, and their weight."""
-        weight, weigh, most = 0, self.weigh, self.batch_weight
+        weigh = self.weigh
+        limit = self.batch_weight
+        weight = 0
         for count, command in enumerate(commands[: self.batch]):
             heavier = weight + weigh(command)
-            if heavier > most:
+            if heavier > limit:
                 return count, weight
             weight = heavier
         return min(len(commands), self.batch), weight
@@ -290,6 +316,6 @@ class Limits(Generic[C]):
         weight = 0
         for count, entry in enumerate(entries[: self.page]):
             weight += self.weight(entry)
-            if weight > self.page_weight and count:
+            if weight > self.page_weight and count > 0:
                 return count
         return min(len(entries), self.page)

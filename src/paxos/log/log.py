@@ -92,18 +92,27 @@ class Log(Immutable, Generic[C]):
             raise MisuseError(
                 "this log state has no members: pass the members when you create a log"
             )
-        start, configurations = state.chosen_below, state.configurations
-        votes = state.votes[max(start - state.first, 0) :]
-        highest = max((v.id for v in votes if v is not NOTHING_ACCEPTED), default=NO_PROPOSAL)
-        durable = DurableState[Entry[C]](state.ballot, max(state.promised, highest))
-        blank = Node[Entry[C]].recover(identity, configurations.at(start).quorums, durable)
-        log = cls(Slots(limits, blank, configurations, start, start), LogProposer())
+        start = state.chosen_below
+        configurations = state.configurations
+        chosen_count = max(start - state.first, 0)
+        votes = state.votes[chosen_count:]
+
+        promised = state.promised
+        for vote in votes:
+            if vote is not NOTHING_ACCEPTED:
+                promised = max(promised, vote.id)  # accepting also promises
+        durable = DurableState[Entry[C]](state.ballot, promised)
+        quorums = configurations.at(start).quorums
+        blank = Node[Entry[C]].recover(identity, quorums, durable)
+
+        slots = Slots(limits, blank, configurations, chosen_below=start, first=start)
+        log = cls(slots, LogProposer())
         slots = log._with_configurations(configurations).slots
-        nodes = tuple(
-            replace(slots.blank_at(slot), acceptor=replace(blank.acceptor, accepted=vote))
-            for slot, vote in enumerate(votes, start)
-        )
-        return replace(log, slots=replace(slots, nodes=nodes))
+        nodes: list[Node[Entry[C]]] = []
+        for slot, vote in enumerate(votes, start):
+            acceptor = replace(blank.acceptor, accepted=vote)
+            nodes.append(replace(slots.blank_at(slot), acceptor=acceptor))
+        return replace(log, slots=replace(slots, nodes=tuple(nodes)))
 
     @property
     def identity(self) -> Identity:
@@ -175,12 +184,14 @@ class Log(Immutable, Generic[C]):
 
     def admit(self, envelope: Envelope[object]) -> LogStep[Self, C]:
         """Refuse a misaddressed or forged envelope (see `Node.admit`)."""
-        known = self.slots.blank
-        refused = known.refusal(envelope, LOG_MESSAGES)
+        blank = self.slots.blank
+        refused = blank.refusal(envelope, LOG_MESSAGES)
         if refused is not None:
-            return LogStep(self, (), (refused,))
-        blank = known.remember(envelope.sender)
-        return LogStep(self if blank is known else self._with_blank(blank))
+            return LogStep(self, events=(refused,))
+        remembering = blank.remember(envelope.sender)
+        if remembering is blank:
+            return LogStep(self)
+        return LogStep(self._with_blank(remembering))
 
     def observe(self, proposal_id: ProposalID) -> Self:
         """Remember that this ID exists, so that the next ballot starts above it."""
@@ -214,9 +225,8 @@ class Log(Immutable, Generic[C]):
     def _handle_rare(self, sender: Identity, message: LogMessage[C]) -> LogStep[Self, C]:
         match message:
             case Learn(slot):
-                return then(
-                    self._confirm_removal(sender.node_id), self._receive_learn(sender, slot)
-                )
+                confirmation = self._confirm_removal(sender.node_id)
+                return then(confirmation, self._receive_learn(sender, slot))
             case Decisions():
                 return self._receive_decisions(sender.node_id, message)
             case SavedBelow(slot) if slot > self.chosen_below:
@@ -234,10 +244,11 @@ class Log(Immutable, Generic[C]):
         Each slot in memory handles the Prepare separately. If one has accepted a value under this
         same ID, the Prepare is a duplicate, and gets no reply, as in single-decree Paxos.
         """
-        blank, reply = self.slots.blank.acceptor.receive_prepare(Prepare(prepare.id))
+        acceptor, reply = self.slots.blank.acceptor.receive_prepare(Prepare(prepare.id))
         if isinstance(reply, Nack):
             return LogStep(self, self.to(sender, reply))
-        log = self._promise(blank.promised)
+        log = self._promise(acceptor.promised)
+
         start = max(prepare.slot, self.chosen_below)
         accepted: list[tuple[int, Proposal[Entry[C]]]] = []
         for slot, node in self.slots.between(start, self.slots.end):
@@ -247,9 +258,13 @@ class Log(Immutable, Generic[C]):
             vote = vote_of(node)
             if vote is not NOTHING_ACCEPTED:
                 accepted.append((slot, vote))
-        told = self.slots.limits.how_many([vote.value for _, vote in accepted])
-        end = accepted[told][0] if told < len(accepted) else EVERY_LATER_SLOT
-        page = PromiseFrom(prepare.id, start, end, self.chosen_below, tuple(accepted[:told]))
+
+        # The page ends at the first vote that does not fit into it.
+        count = self.slots.limits.how_many([vote.value for _, vote in accepted])
+        end = EVERY_LATER_SLOT
+        if count < len(accepted):
+            end, _ = accepted[count]
+        page = PromiseFrom(prepare.id, start, end, self.chosen_below, tuple(accepted[:count]))
         return LogStep(log, log.to(sender, page))
 
     def _receive_accept(self, sender: str, accept: AcceptIn[C]) -> LogStep[Self, C]:
@@ -259,9 +274,13 @@ class Log(Immutable, Generic[C]):
             return LogStep(self, self.to(sender, self._how_far()))
         if slot >= self.slots.window_start + self.slots.limits.reach:
             return self.ask_to_learn(sender)
-        step = self.slots.at(slot).handle(sender, Accept(accept.proposal))
+
+        node = self.slots.at(slot)
+        step = node.handle(sender, Accept(accept.proposal))
         log = self._promise(step.node.acceptor.promised)
         log = replace(log, slots=log.slots.put(slot, step.node))
+
+        # Translate the reply of a single decision into that of a log.
         answer: tuple[Envelope[LogMessage[C]], ...] = ()
         for envelope in step.messages:  # at most one
             match envelope.message:
@@ -286,7 +305,9 @@ class Log(Immutable, Generic[C]):
 
     def abandon(self) -> Self:
         """End this node's ballot, if there is one. Queued commands stay until `drop_queue`."""
-        return self._with_slots(self.slots.abandon()) if self.slots.has_ballot else self
+        if not self.slots.has_ballot:
+            return self
+        return self._with_slots(self.slots.abandon())
 
     def append(self, commands: tuple[C, ...]) -> LogStep[Self, C]:
         """Queue commands, and propose as many as the window allows. Only a leader accepts them."""
@@ -327,25 +348,38 @@ class Log(Immutable, Generic[C]):
 
     def without_learners(self, node_ids: list[str]) -> Self:
         """Forget the progress of these non-voting nodes, so that they cannot be added yet."""
-        learners = [each for each in self.proposer.learners if each[0].node_id not in node_ids]
-        return replace(self, proposer=replace(self.proposer, learners=tuple(learners)))
+        learners = tuple(
+            (learner, slot)
+            for learner, slot in self.proposer.learners
+            if learner.node_id not in node_ids
+        )
+        proposer = replace(self.proposer, learners=learners)
+        return replace(self, proposer=proposer)
 
     def drop_queue(self) -> LogStep[Self, C]:
         """Refuse the queued commands and changes, which were never proposed."""
         proposer, refused = self.proposer.drop_queue()
-        return LogStep(replace(self, proposer=proposer), (), refused)
+        return LogStep(replace(self, proposer=proposer), events=refused)
 
     def send_again(self) -> LogStep[Self, C]:
         """Retransmit unanswered messages, and announce which slots are chosen."""
-        log, slots, proposer = replace(self, learning=None), self.slots, self.proposer
+        log = replace(self, learning=None)
+        slots = self.slots
         if not slots.has_ballot:
             return LogStep(log)
+
+        proposer = self.proposer
+        messages = proposer.ask_for_promises(slots)
         # Members give no promise for slots that they have trimmed, so learn those slots instead.
-        ahead = (m for m, start, _ in slots.promises.ranges if start > slots.chosen_below)
-        messages = proposer.ask_for_promises(slots) + slots.to(Learn(slots.chosen_below), *ahead)
+        for member, start, _ in slots.promises.ranges:
+            if start > slots.chosen_below:
+                messages += slots.to(Learn(slots.chosen_below), member)
+
         if proposer.leads:
-            messages += proposer.proposals_again(slots) + self.to_others(self._how_far())
-            log = replace(log, proposer=replace(proposer, resent_below=proposer.next_slot))
+            messages += proposer.proposals_again(slots)
+            messages += self.to_others(self._how_far())
+            proposer = replace(proposer, resent_below=proposer.next_slot)
+            log = replace(log, proposer=proposer)
         return LogStep(log, messages)
 
     def _receive_promise(self, sender: str, page: PromiseFrom[C]) -> LogStep[Self, C]:
@@ -390,15 +424,20 @@ class Log(Immutable, Generic[C]):
     def _receive_accepted(self, sender: str, vote: AcceptedIn) -> LogStep[Self, C]:
         """Count a vote for this node's proposal with the given slot and ballot ID."""
         node = self.slots.get(vote.slot)
-        proposal = None if node is None else node.proposer.proposal
-        if node is None or not isinstance(proposal, Proposal) or proposal.id != vote.id:
+        if node is None:
+            return LogStep(self)
+        proposal = node.proposer.proposal
+        if not isinstance(proposal, Proposal) or proposal.id != vote.id:
             return LogStep(self)
         learner, _ = node.learner.receive_accepted(sender, Accepted(proposal))
         if learner is node.learner:
             return LogStep(self)
+
         step = node.learn(learner)
         log = replace(self, slots=self.slots.put(vote.slot, step.node))
-        return log._promise(vote.id)._advance() if step.events else LogStep(log)
+        if not step.events:  # the slot has no quorum yet
+            return LogStep(log)
+        return log._promise(vote.id)._advance()
 
     def _receive_chosen_below(self, sender: str, message: ChosenBelow) -> LogStep[Self, C]:
         """Treat this node's votes in the leader's ballot as chosen. Request the other entries."""
@@ -420,28 +459,34 @@ class Log(Immutable, Generic[C]):
         proposer = self.proposer.having_heard(self.slots, sender, slot)
         log = self if proposer is self.proposer else replace(self, proposer=proposer)
         if slot > self.chosen_below:
-            return replace(log, learning=None)._learn_from(sender.node_id, slot)
+            log = replace(log, learning=None)
+            return log._learn_from(sender.node_id, slot)
         if not 0 <= slot < self.chosen_below:
             return LogStep(log)
-        if slot < self.slots.first:
-            return LogStep(log, (), (EntriesWanted(sender.node_id, slot),))
+        if slot < self.slots.first:  # these entries are only on disk
+            return LogStep(log, events=(EntriesWanted(sender.node_id, slot),))
+
         proposals = [
             node.learner.chosen
             for _, node in self.slots.between(slot, self.chosen_below)
             if node.learner.chosen is not NOTHING_CHOSEN
         ]
-        told = self.slots.limits.how_many([proposal.value for proposal in proposals])
-        decisions = Decisions(slot, tuple(proposals[:told]), self.chosen_below)
+        count = self.slots.limits.how_many([proposal.value for proposal in proposals])
+        decisions = Decisions(slot, tuple(proposals[:count]), self.chosen_below)
         return LogStep(log, log.to(sender.node_id, decisions))
 
     def _receive_decisions(self, sender: str, message: Decisions[C]) -> LogStep[Self, C]:
         """Learn as many of these decisions as fit into memory, and request more."""
-        room = self.slots.window_start + self.slots.limits.reach
-        slots, log, highest = self.slots, self, self.promised
+        slots = self.slots
+        limit = slots.window_start + slots.limits.reach
+        highest = self.promised
         for slot, proposal in enumerate(message.proposals, message.slot):
-            if slots.chosen_below <= slot < room:
-                slots = slots.put(slot, _having_learned(slots.at(slot), proposal))
+            if slots.chosen_below <= slot < limit:
+                node = _having_learned(slots.at(slot), proposal)
+                slots = slots.put(slot, node)
                 highest = max(highest, proposal.id)
+
+        log = self
         if slots is not self.slots:
             # A decision goes to disk like a vote, and also promises (see `LogState.promised`).
             log = replace(self, slots=slots)._promise(highest)
@@ -453,22 +498,32 @@ class Log(Immutable, Generic[C]):
         end = self.slots.first_open()
         if end == self.chosen_below:
             return LogStep(self)
-        step, before = self._report(end), self.slots.configurations
-        log, present = step.node, step.node.slots.configurations
-        has_changed = present is not before
-        if has_changed or len(present.steps) > 1:
-            step = then(step, log._with_configurations(present)._part(self))
+        step = self._report(end)
+        log = step.node
+
+        # A membership change may have been chosen in these slots, or take effect after them.
+        old_configurations = self.slots.configurations
+        configurations = log.slots.configurations
+        is_change_chosen = configurations is not old_configurations
+        is_change_pending = len(configurations.steps) > 1
+        if is_change_chosen or is_change_pending:
+            log = log._with_configurations(configurations)
+            step = then(step, log._part(self))
             log = step.node
+
         if log.proposer.leads:
             messages = log.to_others(log._how_far())
-            if log.slots.configurations is not before:
+            if log.slots.configurations is not old_configurations:
                 # Removed members get this one last time, so that they learn of their removal.
-                gone = (member for member in self.voters if member not in log.voters)
-                messages += log.slots.to(log._how_far(), *gone)
-            if has_changed or not log.slots.promises.holds_for_all_from(end):
+                removed = [member for member in self.voters if member not in log.voters]
+                messages += log.slots.to(log._how_far(), *removed)
+            if is_change_chosen or not log.slots.promises.holds_for_all_from(end):
                 messages += log.proposer.ask_for_promises(log.slots)
             step = replace(step, messages=step.messages + messages)
-        return then(step, log._lead_or_wait()) if log.slots.has_ballot else step
+
+        if log.slots.has_ballot:
+            step = then(step, log._lead_or_wait())
+        return step
 
     def _report(self, end: int) -> LogStep[Self, C]:
         """Report the slots up to `end` as chosen to the application, in order."""
@@ -488,7 +543,8 @@ class Log(Immutable, Generic[C]):
 
     def _stand_at(self, slot: int) -> Self:
         """Advance to this slot. All earlier ones are chosen."""
-        slots, proposer = replace(self.slots, chosen_below=slot), self.proposer
+        slots = replace(self.slots, chosen_below=slot)
+        proposer = self.proposer
         if slots.has_ballot:
             proposer = proposer.advance(slot, slot - self.chosen_below)
         return replace(self, slots=slots, proposer=proposer)
@@ -504,10 +560,14 @@ class Log(Immutable, Generic[C]):
         # A snapshot does not name the ballot that chose its slots. If that was a higher one, ours
         # has ended, and voters must not treat their votes in it as chosen.
         log = self.abandon() if self.leads else self
-        known_below = self.chosen_below + self.slots.limits.window
-        log = replace(log, slots=log.slots.forget(chosen_below))._stand_at(chosen_below)
+        log = replace(log, slots=log.slots.forget(chosen_below))
+        log = log._stand_at(chosen_below)
         log = log._with_configurations(configurations)
-        step = replace(log, slots=log.slots.with_new_members(known_below))._part(self)
+        # This node knew the members of its old window. Those of later slots may have changed.
+        old_window_end = self.chosen_below + self.slots.limits.window
+        log = replace(log, slots=log.slots.with_new_members(old_window_end))
+
+        step = log._part(self)
         step = then(step, step.node._advance())
         return then(step, step.node._lead_or_wait())
 
@@ -517,13 +577,15 @@ class Log(Immutable, Generic[C]):
 
     def persist_ended(self) -> LogStep[Self, C]:
         """Forget the chosen slots that are now on disk, and propose what was queued meanwhile."""
-        return replace(self, slots=self.slots.persist_ended()).propose()
+        log = replace(self, slots=self.slots.persist_ended())
+        return log.propose()
 
     # Membership changes (PMS 3).
 
     def _having_changed(self, slot: int, change: Change) -> tuple[Self, MembersChanged]:
         """Schedule the new membership to take effect `window` slots after `slot`."""
-        configurations = self.configurations.having_chosen(slot, change, self.slots.limits.window)
+        window = self.slots.limits.window
+        configurations = self.configurations.having_chosen(slot, change, window)
         start, _ = configurations.steps[-1]
         log = replace(self, slots=replace(self.slots, configurations=configurations))
         log = log._without_promises_of_other_disks()
@@ -550,8 +612,8 @@ class Log(Immutable, Generic[C]):
         if start == before.configurations.start:
             return LogStep(self)
         if self.is_member:
-            gone = tuple(member for member in before.voters if member not in self.voters)
-            messages = self.slots.to(SavedBelow(start), *gone)
+            removed = [member for member in before.voters if member not in self.voters]
+            messages = self.slots.to(SavedBelow(start), *removed)
             return LogStep(replace(self, removal_saved_by=None), messages)
         if before.is_member or self.removal_saved_by is not None:
             return LogStep(replace(self, removal_saved_by=()))
@@ -576,7 +638,7 @@ class Log(Immutable, Generic[C]):
         saved_by = tuple(sorted({*self.removal_saved_by, member}))
         if not self.quorums.blocks_phase1(saved_by):
             return LogStep(replace(self, removal_saved_by=saved_by))
-        return LogStep(replace(self, removal_saved_by=None), (), (Removed(),))
+        return LogStep(replace(self, removal_saved_by=None), events=(Removed(),))
 
     # Outgoing messages.
 
@@ -591,15 +653,18 @@ class Log(Immutable, Generic[C]):
     def to_others(self, message: LogMessage[C]) -> tuple[Envelope[LogMessage[C]], ...]:
         """Address a message to all these members except this node."""
         own = self.slots.blank.identity
-        return tuple(
-            [Envelope(own, each, message) for each in self.slots.voters if each != own.node_id]
-        )
+        envelopes = [
+            Envelope(own, member, message) for member in self.slots.voters if member != own.node_id
+        ]
+        return tuple(envelopes)
 
     def _how_far(self) -> ChosenBelow:
         """Report which slots are chosen. Only a leader reports them under its own ballot."""
-        return ChosenBelow(self.ballot if self.leads else NO_PROPOSAL, self.chosen_below)
+        ballot = self.ballot if self.leads else NO_PROPOSAL
+        return ChosenBelow(ballot, self.chosen_below)
 
 
 def _having_learned(node: Node[Entry[C]], proposal: Proposal[Entry[C]]) -> Node[Entry[C]]:
     """Return a slot's `Node` after passing the decision to its learner."""
-    return node.learn(node.learner.receive_chosen(Chosen(proposal))).node
+    learner = node.learner.receive_chosen(Chosen(proposal))
+    return node.learn(learner).node

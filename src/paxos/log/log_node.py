@@ -80,6 +80,9 @@ from paxos.messages import (
 from paxos.node import Phase
 from paxos.quorum import Quorums
 
+WINDOWS_TO_CATCH_UP = 2
+"""How many election timeouts a non-voting node gets to reach the slot that is current now."""
+
 
 class LogNode(Immutable, Generic[C]):
     """One node of a replicated log: an immutable value with a pure step, like `HeartbeatNode`."""
@@ -125,8 +128,8 @@ class LogNode(Immutable, Generic[C]):
         if lease is not None:
             lease.check_within(timing)
         log = Log[C].recover(identity, state, limits)
-        beats = Heartbeats.begin(identity.node_id, log.quorums, timing, now)
-        return cls(log, beats, leases=Leases.begin(lease, now))
+        heartbeats = Heartbeats.begin(identity.node_id, log.quorums, timing, now)
+        return cls(log, heartbeats, leases=Leases.begin(lease, now))
 
     @property
     def node_id(self) -> str:
@@ -172,26 +175,31 @@ class LogNode(Immutable, Generic[C]):
                 refuse_input(input)
 
     def _persist(
-        self, what: PersistBegan | PersistEnded | PersistFailed, now: float
+        self, input: PersistBegan | PersistEnded | PersistFailed, now: float
     ) -> LogStep[Self, C]:
-        match what:
+        """Pass the progress of a persist to the log and to the election."""
+        match input:
             case PersistBegan():
-                beats = self.heartbeats.persist_began(now)
-                return LogStep(replace(self, log=self.log.persist_began(), heartbeats=beats))
+                heartbeats = self.heartbeats.persist_began(now)
+                log = self.log.persist_began()
+                return LogStep(replace(self, log=log, heartbeats=heartbeats))
             case PersistEnded():
-                beats = self.heartbeats.persist_ended(now)
-                return replace(self, heartbeats=beats)._follow_up(self.log.persist_ended(), now)
+                heartbeats = self.heartbeats.persist_ended(now)
+                state = replace(self, heartbeats=heartbeats)
+                return state._follow_up(self.log.persist_ended(), now)
             case PersistFailed():
                 return self._apply(self.heartbeats.end_ballot("its disk failed", now))
             case _:
-                assert_never(what)
+                assert_never(input)
 
     def _receive(self, envelope: Envelope[LogMessage[C]], now: float) -> LogStep[Self, C]:
+        """Pass a message to the log, the election or the reads."""
         admitted = self.log.admit(envelope)
-        if admitted.events:
-            return LogStep(self, (), admitted.events)
+        if admitted.events:  # the envelope was refused
+            return LogStep(self, events=admitted.events)
         state = self if admitted.node is self.log else replace(self, log=admitted.node)
-        sender, message = envelope.sender.node_id, envelope.message
+        sender = envelope.sender.node_id
+        message = envelope.message
         match message:
             case AcceptIn() | AcceptedIn():  # first, because each failed case takes time
                 return state._receive_for_log(envelope.sender, message, now)
@@ -204,7 +212,8 @@ class LogNode(Immutable, Generic[C]):
             case Confirmed():
                 return state._confirmed(sender, message, now)
             case AskToRead(numbers):
-                return state._wait_to_read([Reader(sender, each) for each in numbers], now)
+                readers = [Reader(sender, number) for number in numbers]
+                return state._wait_to_read(readers, now)
             case ReadFrom(numbers, slot):
                 return state._answered(numbers, slot)
             case TakeOver():
@@ -247,23 +256,32 @@ class LogNode(Immutable, Generic[C]):
 
         It starts to catch up once per election timeout, so in a busy log it is usually many slots
         behind. Its target is the slot that is current then. It counts as caught up while it comes
-        within the pipeline window of each target in two election timeouts.
+        within the pipeline window of each target in `WINDOWS_TO_CATCH_UP` election timeouts.
         """
         step = self._follow_up(self.log.handle(learner, Learn(slot)), now)
-        log, heard, earlier = step.node.log, dict(self.targets), dict(self.log.proposer.learners)
-        until, target = heard.get(learner.node_id, (now, 0))
-        has_reached = slot >= target - log.slots.limits.window
-        if is_in_time := learner in earlier and now < until:
-            progress = EVERY_LATER_SLOT if has_reached else earlier[learner]
-            log = replace(log, proposer=log.proposer.having_heard(log.slots, learner, progress))
-        if has_reached or not is_in_time:
-            heard[learner.node_id] = now + 2 * self.heartbeats.timeout, log.chosen_below
-        targets = [(each.node_id, heard[each.node_id]) for each, _ in log.proposer.learners]
-        return replace(step, node=replace(step.node, log=log, targets=tuple(targets)))
+        log = step.node.log
+        targets = dict(self.targets)
+        earlier_progress = dict(self.log.proposer.learners)
+
+        deadline, target_slot = targets.get(learner.node_id, (now, 0))
+        has_reached_target = slot >= target_slot - log.slots.limits.window
+        is_in_time = learner in earlier_progress and now < deadline
+        if is_in_time:
+            progress = EVERY_LATER_SLOT if has_reached_target else earlier_progress[learner]
+            proposer = log.proposer.having_heard(log.slots, learner, progress)
+            log = replace(log, proposer=proposer)
+        if has_reached_target or not is_in_time:
+            next_deadline = now + WINDOWS_TO_CATCH_UP * self.heartbeats.timeout
+            targets[learner.node_id] = (next_deadline, log.chosen_below)
+
+        # Keep targets only for the nodes that the proposer still tracks.
+        node_ids = [identity.node_id for identity, _ in log.proposer.learners]
+        kept = tuple((node_id, targets[node_id]) for node_id in node_ids)
+        return replace(step, node=replace(step.node, log=log, targets=kept))
 
     def _without_silent_learners(self, now: float) -> Self:
         """Forget nodes that are silent or too slow, so that they cannot become members now."""
-        silent = [name for name, (since, _) in self.targets if since <= now]
+        silent = [node_id for node_id, (deadline, _) in self.targets if deadline <= now]
         if not silent:
             return self
         return replace(self, log=self.log.without_learners(silent))
@@ -273,19 +291,26 @@ class LogNode(Immutable, Generic[C]):
     def _receive_heartbeat(self, sender: str, message: Heartbeat, now: float) -> LogStep[Self, C]:
         """Reply to the leader's heartbeat, and retry this node's unanswered requests."""
         log = self.log.observe(message.leading)
-        beats = self.heartbeats
-        if beats.persist_due < NEVER and not beats.size_allowance:
+        heartbeats = self.heartbeats
+        is_persisting = heartbeats.persist_due < NEVER
+        if is_persisting and not heartbeats.size_allowance:
             # Weighing takes time, so it is done only for a persist that lasts until a heartbeat.
-            beats = beats.allow_for_size(log.slots.weight)
-        reaction = beats.receive_heartbeat(message, log.promised, now)
+            heartbeats = heartbeats.allow_for_size(log.slots.weight)
+
+        reaction = heartbeats.receive_heartbeat(message, log.promised, now)
         step = replace(self, log=log)._apply(reaction)
         if reaction.answer is not None:
             step = _and_send(step, log.to(sender, reaction.answer))
-        if reaction.heartbeats.heard == self.heartbeats.heard:
+
+        is_new_round = reaction.heartbeats.heard != self.heartbeats.heard
+        if not is_new_round:
             return step
-        state = replace(step.node, log=replace(step.node.log, learning=None))
+        log = replace(step.node.log, learning=None)  # so that it may ask for decisions again
+        state = replace(step.node, log=log)
         step = replace(step, node=state)
-        return then(step, state._ask_to_read_again(sender, now)) if state.asking else step
+        if state.asking:
+            step = then(step, state._ask_to_read_again(sender, now))
+        return step
 
     def _receive_answer(
         self, sender: str, message: HeartbeatAnswer, now: float
@@ -297,7 +322,8 @@ class LogNode(Immutable, Generic[C]):
         this node has promised a higher ballot than the leader's, it notifies the leader: see
         `_has_lost`.
         """
-        log, leader = self.log, message.follows
+        log = self.log
+        leader = message.follows
         state = replace(self, log=log.observe(leader))
         step = state._apply(state.heartbeats.receive_answer(sender, message, now))
         if leader == NO_PROPOSAL or step.node.heartbeats.stance is not Stance.ASKING:
@@ -312,10 +338,12 @@ class LogNode(Immutable, Generic[C]):
         Such a member has promised a higher ballot that failed, perhaps its own. It cannot vote
         until there is an even higher one, and meanwhile the cluster tolerates one failure fewer.
         """
-        beats = self.heartbeats
-        followed_until = dict(beats.answers).get(member, NEVER)  # when its last reply expires
-        is_refused = beats.leads and nack.id == beats.ballot
-        return is_refused and followed_until + beats.timeout <= now < beats.persist_due
+        heartbeats = self.heartbeats
+        followed_until = dict(heartbeats.answers).get(member, NEVER)  # when its last reply expires
+        is_refused = heartbeats.leads and nack.id == heartbeats.ballot
+        has_stopped_following = now >= followed_until + heartbeats.timeout
+        is_disk_responsive = now < heartbeats.persist_due
+        return is_refused and has_stopped_following and is_disk_responsive
 
     def _lead_above(self, promised: ProposalID, now: float) -> LogStep[Self, C]:
         """As the leader, start a ballot above this promise, like a leadership transfer to itself.
@@ -323,35 +351,43 @@ class LogNode(Immutable, Generic[C]):
         The node keeps reporting itself as the leader until the next round, so that no other node
         starts a ballot.
         """
-        beats = self.heartbeats
-        reaction = beats.challenge(now)
-        followed = beats.followed._replace(until=now + beats.timing.interval)
-        successor = replace(reaction.heartbeats, followed=followed)
-        log = self.log.observe(promised).take_over_from(beats.ballot)
-        return replace(self, log=log)._apply(reaction._replace(heartbeats=successor))
+        heartbeats = self.heartbeats
+        reaction = heartbeats.challenge(now)
+        followed = heartbeats.followed._replace(until=now + heartbeats.timing.interval)
+        challenger = replace(reaction.heartbeats, followed=followed)
+        reaction = reaction._replace(heartbeats=challenger)
+        log = self.log.observe(promised).take_over_from(heartbeats.ballot)
+        return replace(self, log=log)._apply(reaction)
 
     def _ignores(self, prepare: PrepareFrom, now: float) -> bool:
         """Whether to ignore a Prepare: a lease forbids it, or it is late and a leader is alive."""
         if self.leases.forbid(prepare, now):
             return True
-        wanted = prepare.handed_over_by
-        if wanted != NO_PROPOSAL and wanted == self.heartbeats.follows(now):
-            return False
+        old_leader = prepare.handed_over_by
+        if old_leader != NO_PROPOSAL and old_leader == self.heartbeats.follows(now):
+            return False  # our leader has asked for this ballot
         return self.heartbeats.ignores(prepare.id, now)
 
     def _tick(self, now: float) -> LogStep[Self, C]:
-        beats = self.heartbeats
-        if self.log.is_member or beats.leads:
-            step = self._without_silent_learners(now)._apply(beats.tick(now))
-            step = then(step, step.node._follow_up(step.node.log.name_disks(), now))
+        """Handle timeouts, and retransmit what is unanswered."""
+        heartbeats = self.heartbeats
+        if self.log.is_member or heartbeats.leads:
+            state = self._without_silent_learners(now)
+            step = state._apply(heartbeats.tick(now))
+            naming = step.node.log.name_disks()
+            step = then(step, step.node._follow_up(naming, now))
             return _and_send(step, step.node._round_again())
-        if now < beats.deadline:
-            return LogStep(self)
+
         # A non-voting node does not ask to lead. It requests missed entries from all members.
-        rested = beats.hold_back(now + beats.timeout, followed=NOBODY)
-        step = replace(self, log=replace(self.log, learning=None))._apply(Reaction(rested))
-        learning = step.node.log.ask_to_learn(*step.node.log.voters)
-        return then(step, LogStep(replace(step.node, log=learning.node), learning.messages))
+        if now < heartbeats.deadline:
+            return LogStep(self)
+        waiting = heartbeats.hold_back(now + heartbeats.timeout, followed=NOBODY)
+        state = replace(self, log=replace(self.log, learning=None))
+        step = state._apply(Reaction(waiting))
+        log = step.node.log
+        learning = log.ask_to_learn(*log.voters)
+        state = replace(step.node, log=learning.node)
+        return then(step, LogStep(state, learning.messages))
 
     def _transfer(self, node_id: str) -> LogStep[Self, C]:
         if not self.heartbeats.leads or node_id not in self.log.voters:
@@ -375,27 +411,34 @@ class LogNode(Immutable, Generic[C]):
             return LogStep(self)
         if self.log.chosen_below < request.slot:
             learning = self.log.ask_to_learn(request.id.node_id)
-            return LogStep(replace(self, log=learning.node, handover=request), learning.messages)
+            state = replace(self, log=learning.node, handover=request)
+            return LogStep(state, learning.messages)
         state = replace(self, handover=None)
         reaction = self.heartbeats.take_over(now)
         if not reaction.challenge:
             return LogStep(state)
-        return replace(state, log=self.log.take_over_from(request.id))._apply(reaction)
+        log = self.log.take_over_from(request.id)
+        return replace(state, log=log)._apply(reaction)
 
     def _follow_up(self, step: LogStep[Log[C], C], now: float) -> LogStep[Self, C]:
         """Replace the log with its next state, and update the election state and reads."""
-        before, after = self.log, step.node
-        if after is before:
+        log = step.node
+        if log is self.log:
             return LogStep(self, step.messages, step.events)
-        if _leads_and_promises_alike(before, after):
-            done = LogStep(replace(self, log=after), step.messages, step.events)
+
+        if _leads_and_promises_alike(self.log, log):
+            result = LogStep(replace(self, log=log), step.messages, step.events)
         else:
-            done = then(LogStep(self, step.messages, step.events), self._settle(after, now))
-        if done.node._has_reads():
-            done = then(done, done.node._serve_reads(now))
-        if done.node.handover is not None:
-            done = then(done, done.node._take_over(done.node.handover, now))
-        return done
+            result = LogStep(self, step.messages, step.events)
+            result = then(result, self._settle(log, now))
+
+        # Waiting reads and a leadership transfer may have needed this step of the log.
+        if result.node._has_reads():
+            result = then(result, result.node._serve_reads(now))
+        handover = result.node.handover
+        if handover is not None:
+            result = then(result, result.node._take_over(handover, now))
+        return result
 
     def _settle(self, after: Log[C], now: float) -> LogStep[Self, C]:
         """Update the election state after the log's ballot, promise or members have changed."""
@@ -416,7 +459,8 @@ class LogNode(Immutable, Generic[C]):
             return LogStep(self)
         log, heartbeats, messages = carry_out(reaction, self.log)
         state = replace(self, log=log, heartbeats=heartbeats)
-        step = LogStep(state, messages, changes(self.heartbeats, heartbeats, reaction.ended))
+        events = changes(self.heartbeats, heartbeats, reaction.ended)
+        step = LogStep(state, messages, events)
         if log.phase is not Phase.LEADING:
             step = then(step, state._refuse_what_waits())
         if heartbeats.followed.ballot != self.heartbeats.followed.ballot:
@@ -429,49 +473,60 @@ class LogNode(Immutable, Generic[C]):
             return LogStep(self)
         dropped = self.log.drop_queue()
         reads, failed = self.reads.fail()
-        own = tuple(
+        own_failures = tuple(
             ReadFailed(reader.number, "this node no longer leads")
             for reader in failed
             if reader.node_id == self.node_id
         )
-        return LogStep(replace(self, log=dropped.node, reads=reads), (), dropped.events + own)
+        state = replace(self, log=dropped.node, reads=reads)
+        return LogStep(state, events=dropped.events + own_failures)
 
     def _forget_the_last_leader(self) -> LogStep[Self, C]:
         """Fail the reads sent to the previous leader, and drop its request to take over."""
         if not (self.asking or self.handover):
             return LogStep(self)
         failed = tuple(ReadFailed(number, "the leader has changed") for number, _ in self.asking)
-        return LogStep(replace(self, asking=(), handover=None), (), failed)
+        return LogStep(replace(self, asking=(), handover=None), events=failed)
 
     # Reads.
 
     def _read(self, number: int, now: float) -> LogStep[Self, C]:
+        """Start a read: queue it as the leader, or send it to the leader as a follower."""
         if self.heartbeats.leads:
             if self.reads.is_full:
-                return LogStep(self, (), (ReadFailed(number, "too many reads are waiting"),))
+                return LogStep(self, events=(ReadFailed(number, "too many reads are waiting"),))
             return self._wait_to_read([Reader(self.node_id, number)], now)
+
         leader = self.heartbeats.follows(now)
-        if leader == NO_PROPOSAL or len(self.asking) >= MAX_READS:
-            reason = "no leader is known" if leader == NO_PROPOSAL else "too many reads are waiting"
-            return LogStep(self, (), (ReadFailed(number, reason),))
-        until = now + WINDOWS_TO_READ * self.heartbeats.timeout
-        state = replace(self, asking=(*self.asking, (number, until)))
+        if leader == NO_PROPOSAL:
+            return LogStep(self, events=(ReadFailed(number, "no leader is known"),))
+        if len(self.asking) >= MAX_READS:
+            return LogStep(self, events=(ReadFailed(number, "too many reads are waiting"),))
+        deadline = now + WINDOWS_TO_READ * self.heartbeats.timeout
+        state = replace(self, asking=(*self.asking, (number, deadline)))
         return LogStep(state, self.log.to(leader.node_id, AskToRead((number,))))
 
     def _ask_to_read_again(self, leader: str, now: float) -> LogStep[Self, C]:
         """Retry all unanswered reads in one message, and fail those that have expired."""
-        asking = tuple([each for each in self.asking if now < each[1]])
         reason = f"no answer within {WINDOWS_TO_READ} election timeouts"
-        failed = tuple(ReadFailed(n, reason) for n, until in self.asking if until <= now)
-        again = AskToRead(tuple([number for number, _ in asking]))
-        messages = self.log.to(leader, again) if asking else ()
-        return LogStep(replace(self, asking=asking), messages, failed)
+        asking: list[tuple[int, float]] = []
+        failed: list[ReadFailed] = []
+        for number, deadline in self.asking:
+            if now < deadline:
+                asking.append((number, deadline))
+            else:
+                failed.append(ReadFailed(number, reason))
+
+        numbers = tuple([number for number, _ in asking])
+        messages = self.log.to(leader, AskToRead(numbers)) if numbers else ()
+        return LogStep(replace(self, asking=tuple(asking)), messages, tuple(failed))
 
     def _wait_to_read(self, readers: list[Reader], now: float) -> LogStep[Self, C]:
         """Queue as many reads as fit. Followers retry the others."""
         if not self.heartbeats.leads:
             return LogStep(self)
-        return replace(self, reads=self.reads.wait(*readers))._serve_reads(now)
+        state = replace(self, reads=self.reads.wait(*readers))
+        return state._serve_reads(now)
 
     def _serve_reads(self, now: float) -> LogStep[Self, C]:
         """Serve the waiting reads under a lease, or start a round to confirm them.
@@ -479,26 +534,34 @@ class LogNode(Immutable, Generic[C]):
         The leader must know everything that was accepted. Otherwise it could miss slots with
         acknowledged entries.
         """
-        log, reads = self.log, self.reads
-        quorums = tuple([each.quorums for _, each in log.configurations.steps])
-        if reads.is_open and reads.quorums != quorums:
+        log = self.log
+        reads = self.reads
+        steps = log.configurations.steps
+        quorums = tuple([configuration.quorums for _, configuration in steps])
+        if reads.is_open and reads.quorums != quorums:  # the members have changed
             reads = reads.begin_again()
         if reads.is_open and self.leases.terms is None:
             return LogStep(self)
         if not reads.waiting or not log.knows_what_was_accepted:
             return LogStep(self)
+
         slot = max(log.slots.end, log.chosen_below)
-        in_force = (configuration for _, configuration in log.configurations.steps)
-        if self.leases.holds(log.ballot, in_force, now):
+        configurations = (configuration for _, configuration in steps)
+        if self.leases.holds(log.ballot, configurations, now):
             reads, readers = reads.release()
             return replace(self, reads=reads)._answer(readers, slot)
         if reads.is_open:
             return LogStep(self)
+
+        # Start a round. The leader confirms its own round without a message.
         reads = reads.begin(quorums, slot)
-        state = replace(self, reads=reads, leases=self.leases.ask(log.ballot, now))
-        state, own = state._confirmation(Confirm(log.ballot, reads.last_round), now)
+        leases = self.leases.ask(log.ballot, now)
+        state = replace(self, reads=reads, leases=leases)
+        state, own_answer = state._confirmation(Confirm(log.ballot, reads.last_round), now)
         step = LogStep(state, state._round_again())
-        return step if own is None else then(step, state._confirmed(self.node_id, own, now))
+        if own_answer is None:
+            return step
+        return then(step, state._confirmed(self.node_id, own_answer, now))
 
     def _round_again(self) -> tuple[Envelope[LogMessage[C]], ...]:
         """Ask the other members to confirm the current round."""
@@ -507,8 +570,11 @@ class LogNode(Immutable, Generic[C]):
         return self.log.to_others(Confirm(self.log.ballot, self.reads.last_round))
 
     def _confirm(self, leader: str, confirm: Confirm, now: float) -> LogStep[Self, C]:
+        """Reply to a leader that asks whether it still leads."""
         state, answer = self._confirmation(confirm, now)
-        return LogStep(state, () if answer is None else self.log.to(leader, answer))
+        if answer is None:
+            return LogStep(state)
+        return LogStep(state, self.log.to(leader, answer))
 
     def _confirmation(self, confirm: Confirm, now: float) -> tuple[Self, Confirmed | None]:
         """Confirm a leader's round, unless a higher ballot is promised. Perhaps grant a lease."""
@@ -519,6 +585,7 @@ class LogNode(Immutable, Generic[C]):
         return state, Confirmed(confirm.id, confirm.round, seconds)
 
     def _confirmed(self, sender: str, answer: Confirmed, now: float) -> LogStep[Self, C]:
+        """Count a confirmation of the current round, and answer its reads once it has a quorum."""
         if answer.id != self.log.ballot or answer.round != self.reads.last_round:
             return LogStep(self)
         slot = self.reads.slot
@@ -544,12 +611,13 @@ class LogNode(Immutable, Generic[C]):
         return LogStep(self, messages, tuple(events))
 
     def _answered(self, numbers: tuple[int, ...], slot: int) -> LogStep[Self, C]:
+        """Report this follower's reads that the leader has confirmed."""
         answered = frozenset(numbers)
-        ready = tuple([ReadReady(n, slot) for n, _ in self.asking if n in answered])
+        ready = [ReadReady(number, slot) for number, _ in self.asking if number in answered]
         if not ready:
             return LogStep(self)
-        asking = tuple([each for each in self.asking if each[0] not in answered])
-        return LogStep(replace(self, asking=asking), (), ready)
+        asking = [(number, deadline) for number, deadline in self.asking if number not in answered]
+        return LogStep(replace(self, asking=tuple(asking)), events=tuple(ready))
 
     def _has_reads(self) -> bool:
         return self.reads.is_open or bool(self.reads.waiting)
@@ -575,9 +643,12 @@ def _leads_and_promises_alike(before: Log[C], after: Log[C]) -> bool:
 
 def _with_quorums(heartbeats: Heartbeats, quorums: Quorums, now: float) -> Heartbeats:
     """Replace the members. Each new one gets one election timeout to follow this leader."""
-    answers = dict.fromkeys(quorums.members, now + heartbeats.timeout)
-    answers |= {member: until for member, until in heartbeats.answers if member in answers}
-    return replace(heartbeats, quorums=quorums).count(answers if heartbeats.leads else {})
+    answers: dict[str, float] = {}
+    if heartbeats.leads:
+        known = dict(heartbeats.answers)
+        for member in quorums.members:
+            answers[member] = known.get(member, now + heartbeats.timeout)
+    return replace(heartbeats, quorums=quorums).count(answers)
 
 
 def _and_send(step: LogStep[S, C], messages: tuple[Envelope[LogMessage[C]], ...]) -> LogStep[S, C]:

@@ -89,8 +89,8 @@ class PromiseFrom(Binding, Generic[C], tag="promise from"):
 
     def __str__(self) -> str:
         until = "" if self.end == EVERY_LATER_SLOT else f" up to slot {self.end - 1}"
-        told = "".join(f", {slot}: {text_of_proposal(vote)}" for slot, vote in self.accepted)
-        return f"promise {self.id} from slot {self.slot} on{until}{told}"
+        votes = "".join(f", {slot}: {text_of_proposal(vote)}" for slot, vote in self.accepted)
+        return f"promise {self.id} from slot {self.slot} on{until}{votes}"
 
 
 class AcceptIn(Encodable, Generic[C], tag="accept"):

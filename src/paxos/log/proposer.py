@@ -101,7 +101,8 @@ class LogProposer(Immutable, Generic[C]):
 
     def prepare(self, slots: Slots[C]) -> ProposerStep[C]:
         """Start a ballot in every slot from the first one not known to be chosen."""
-        prepared, start = slots.prepare(), slots.chosen_below
+        prepared = slots.prepare()
+        start = slots.chosen_below
         proposer = replace(self, leads=False, next_slot=start, open_weights=())
         return ProposerStep(proposer, prepared, proposer.ask_for_promises(prepared))
 
@@ -136,10 +137,13 @@ class LogProposer(Immutable, Generic[C]):
         not known yet.
         """
         limit = slots.chosen_below + slots.limits.window
-        beyond = min((slot for slot, _ in page.accepted if slot >= limit), default=page.end)
-        end = min(page.end, beyond)
+        end = page.end
+        for slot, _ in page.accepted:
+            if slot >= limit:
+                end = min(end, slot)
         if page.slot >= end:
             return ProposerStep(self, slots)
+
         step = self.lead_or_wait(slots.receive_promise(sender, page, end))
         if end >= min(limit, EVERY_LATER_SLOT):
             return step
@@ -156,9 +160,12 @@ class LogProposer(Immutable, Generic[C]):
 
     def has_all_reports(self, slots: Slots[C]) -> bool:
         """Whether quorums have reported every slot to this leader, so that it missed no change."""
-        told = slots.promises.for_all_from(slots.chosen_below)
-        return self.leads and all(
-            each.quorums.has_phase1(told) for _, each in slots.configurations.steps
+        if not self.leads:
+            return False
+        promisers = slots.promises.for_all_from(slots.chosen_below)
+        return all(
+            configuration.quorums.has_phase1(promisers)
+            for _, configuration in slots.configurations.steps
         )
 
     def knows_what_was_accepted(self, slots: Slots[C]) -> bool:
@@ -173,14 +180,12 @@ class LogProposer(Immutable, Generic[C]):
 
     def open_changes(self, slots: Slots[C]) -> tuple[Configuration, ...]:
         """Return the changes in open slots, or in chosen slots after an open one."""
-        return tuple(
-            [
-                found.value.configuration
-                for _, node in slots.between(slots.chosen_below, slots.end)
-                for found in (node.learner.chosen, node.proposer.proposal)
-                if isinstance(found, Proposal) and isinstance(found.value, Change)
-            ]
-        )
+        changes: list[Configuration] = []
+        for _, node in slots.between(slots.chosen_below, slots.end):
+            for proposal in (node.learner.chosen, node.proposer.proposal):
+                if isinstance(proposal, Proposal) and isinstance(proposal.value, Change):
+                    changes.append(proposal.value.configuration)  # noqa: PERF401 - clearer as loops
+        return tuple(changes)
 
     def may_change(self, slots: Slots[C]) -> bool:
         """Whether the previous membership change is in effect, so that another may be proposed.
@@ -200,54 +205,62 @@ class LogProposer(Immutable, Generic[C]):
         check_possible(commands)
         limits = slots.limits
         weights = list(map(limits.weigh, commands))
-        weight, reason = self.queue_weight + sum(weights), None
+        queue_weight = self.queue_weight + sum(weights)
+        queue_length = len(self.queue) + len(commands)
+
+        reason = None
         if not self.leads:
             reason = "this node does not lead"
         elif max(weights, default=0) > limits.batch_weight:
             reason = "a command is too large"
-        elif len(self.queue) + len(commands) > limits.queue or weight > limits.queue_weight:
+        elif queue_length > limits.queue or queue_weight > limits.queue_weight:
             reason = "overloaded: try again later"
         if reason is not None:
-            return ProposerStep(self, slots, (), (CommandsRefused(commands, reason),))
-        return replace(self, queue=self.queue + commands, queue_weight=weight).propose(slots)
+            return ProposerStep(self, slots, events=(CommandsRefused(commands, reason),))
+
+        proposer = replace(self, queue=self.queue + commands, queue_weight=queue_weight)
+        return proposer.propose(slots)
 
     def propose(self, slots: Slots[C]) -> ProposerStep[C]:
         """Propose in every free, prepared slot of the window."""
-        proposer, refused = self._without_refused_changes(slots) if self.changes else (self, ())
+        proposer = self
+        refused: tuple[ChangeRefused, ...] = ()
+        if self.changes:
+            proposer, refused = self._without_refused_changes(slots)
+
         messages: tuple[Envelope[LogMessage[C]], ...] = ()
         end = slots.window_start + slots.limits.window
         while proposer._may_propose(slots, end):
-            slot, weight = proposer.next_slot, 0
+            slot = proposer.next_slot
             node = slots.at(slot)
+            weight = 0  # of a slot that is already chosen
             if node.learner.chosen is NOTHING_CHOSEN:
                 if node.proposer.phase is not Phase.LEADING:
-                    break
+                    break  # no quorum has promised for this slot yet
                 adopted = node.proposer.proposal
                 if adopted is not NO_VALUE:
+                    # A promise has reported an entry here, which may be chosen: propose it again.
                     weight = slots.limits.weight(adopted.value)
                 else:
-                    queued = proposer.queue_weight
+                    queue_weight_before = proposer.queue_weight
                     entry, proposer = proposer._next_entry(slots, slot)
                     if entry is None:
                         break
-                    weight = ENTRY_WEIGHT + queued - proposer.queue_weight
-                    leader, _ = node.proposer.propose(entry)
-                    node = replace(node, proposer=leader)
-                slots, asked = _ask_for_votes(slots, slot, node)
-                messages += asked
+                    weight = ENTRY_WEIGHT + queue_weight_before - proposer.queue_weight
+                    slot_proposer, _ = node.proposer.propose(entry)
+                    node = replace(node, proposer=slot_proposer)
+                slots, accepts = _ask_for_votes(slots, slot, node)
+                messages += accepts
             weights = (*proposer.open_weights, weight)
             proposer = replace(proposer, next_slot=slot + 1, open_weights=weights)
         return ProposerStep(proposer, slots, messages, refused)
 
     def _may_propose(self, slots: Slots[C], end: int) -> bool:
         """Whether there is a free slot below `end`, and an entry to propose in it."""
-        return (
-            self.leads
-            and self.next_slot < end
-            and (
-                self.has_queue or self.next_slot < slots.end or len(slots.configurations.steps) > 1
-            )
-        )
+        if not self.leads or self.next_slot >= end:
+            return False
+        is_change_pending = len(slots.configurations.steps) > 1
+        return self.has_queue or self.next_slot < slots.end or is_change_pending
 
     def _next_entry(self, slots: Slots[C], slot: int) -> tuple[Entry[C] | None, Self]:
         """Return the entry for a free slot: a no-op for a gap, a change, or a batch of commands.
@@ -261,17 +274,24 @@ class LogProposer(Immutable, Generic[C]):
             return NO_OP, self
         if self.changes and self.may_change(slots):
             return Change(self.changes[0]), replace(self, changes=self.changes[1:])
+
         limits = slots.limits
-        may_have_batch = self.queue and sum(self.open_weights) < limits.window_weight
-        is_time = slots.saving_below is None or slot == slots.chosen_below
-        if may_have_batch and (is_time or len(self.queue) >= limits.batch):
-            count, weight = len(self.queue), self.queue_weight
-            if count > limits.batch or weight > limits.batch_weight:
-                count, weight = limits.first_batch(self.queue)
-            rest, left = self.queue[count:], self.queue_weight - weight
-            return Commands(self.queue[:count]), replace(self, queue=rest, queue_weight=left)
-        is_changing = slots.configurations.steps[-1][0] > slot
-        return (NO_OP if is_changing and not may_have_batch else None), self
+        if not self.queue or sum(self.open_weights) >= limits.window_weight:
+            newest_start, _ = slots.configurations.steps[-1]
+            if slot < newest_start:  # a membership change has yet to take effect
+                return NO_OP, self
+            return None, self
+
+        count = len(self.queue)
+        is_behind_persist = slots.saving_below is not None and slot != slots.chosen_below
+        if is_behind_persist and count < limits.batch:
+            return None, self
+
+        weight = self.queue_weight
+        if count > limits.batch or weight > limits.batch_weight:
+            count, weight = limits.first_batch(self.queue)
+        proposer = replace(self, queue=self.queue[count:], queue_weight=self.queue_weight - weight)
+        return Commands(self.queue[:count]), proposer
 
     def advance(self, chosen_below: int, count: int) -> Self:
         """Move to the current slot `chosen_below`, which is `count` slots further than before."""
@@ -284,7 +304,9 @@ class LogProposer(Immutable, Generic[C]):
         Only the oldest page is resent, to avoid flooding a network that is merely slow.
         """
         messages: tuple[Envelope[LogMessage[C]], ...] = ()
-        weight, start, limits = 0, slots.chosen_below, slots.limits
+        weight = 0
+        start = slots.chosen_below
+        limits = slots.limits
         end = min(self.resent_below, self.next_slot, start + limits.page)
         for slot, node in slots.between(start, end):
             proposal = node.proposer.proposal
@@ -294,16 +316,18 @@ class LogProposer(Immutable, Generic[C]):
             if messages and weight > limits.page_weight:
                 break
             voted = [voter for voter, vote in node.learner.votes if vote.id == slots.ballot]
-            silent = tuple(m for m in slots.members_at(slot) if m not in voted)
+            silent = tuple(member for member in slots.members_at(slot) if member not in voted)
             messages += _accept_in(slots, slot, node, silent)
         return messages
 
     def drop_queue(self) -> tuple[Self, tuple[CommandsRefused[C] | ChangeRefused, ...]]:
         """Refuse the queued commands and changes, which were never proposed."""
+        reason = "this node no longer leads"
         events: tuple[CommandsRefused[C] | ChangeRefused, ...] = ()
         if self.queue:
-            events = (CommandsRefused(self.queue, "this node no longer leads"),)
-        events += tuple(ChangeRefused(each, "this node no longer leads") for each in self.changes)
+            events += (CommandsRefused(self.queue, reason),)
+        for configuration in self.changes:
+            events += (ChangeRefused(configuration, reason),)
         return replace(self, queue=(), queue_weight=0, changes=()), events
 
     # Membership changes.
@@ -316,8 +340,9 @@ class LogProposer(Immutable, Generic[C]):
         elif len(self.changes) >= slots.limits.window:
             reason = "too many changes are waiting"
         if reason is not None:
-            return ProposerStep(self, slots, (), (ChangeRefused(configuration, reason),))
-        return replace(self, changes=(*self.changes, configuration)).propose(slots)
+            return ProposerStep(self, slots, events=(ChangeRefused(configuration, reason),))
+        proposer = replace(self, changes=(*self.changes, configuration))
+        return proposer.propose(slots)
 
     def name_disks(self, slots: Slots[C]) -> ProposerStep[C]:
         """As the leader, record the known incarnations of the initial members in the log.
@@ -325,24 +350,27 @@ class LogProposer(Immutable, Generic[C]):
         They were unknown at bootstrap. Until the log records them, a restarted node cannot tell an
         initial member from one that lost its data directory and came back under the same ID.
         """
-        newest, own = slots.configurations.newest, slots.blank.identity
-        is_named = all(member.incarnation for member in newest.members)
-        if is_named or self.changes or not self.may_change(slots):
+        newest = slots.configurations.newest
+        are_all_recorded = all(member.incarnation for member in newest.members)
+        if are_all_recorded or self.changes or not self.may_change(slots):
             return ProposerStep(self, slots)
-        heard = {**dict(slots.blank.incarnations), own.node_id: own.incarnation}
-        members = tuple(
-            [
-                Member(each.node_id, each.incarnation or heard.get(each.node_id, ""), each.address)
-                for each in newest.members
-            ]
-        )
-        if members == newest.members:
+
+        own = slots.blank.identity
+        seen = dict(slots.blank.incarnations)
+        seen[own.node_id] = own.incarnation
+        members: list[Member] = []
+        for member in newest.members:
+            incarnation = member.incarnation or seen.get(member.node_id, "")
+            members.append(Member(member.node_id, incarnation, member.address))
+        if tuple(members) == newest.members:
             return ProposerStep(self, slots)
-        return self.change_members(slots, Configuration(members, newest.phase1, newest.phase2))
+        configuration = Configuration(tuple(members), newest.phase1, newest.phase2)
+        return self.change_members(slots, configuration)
 
     def _without_refused_changes(self, slots: Slots[C]) -> tuple[Self, tuple[ChangeRefused, ...]]:
         """Refuse invalid changes at the head of the queue, until one can be proposed."""
-        proposer, refused = self, list[ChangeRefused]()
+        proposer = self
+        refused: list[ChangeRefused] = []
         while proposer.changes and proposer.may_change(slots):
             configuration = proposer.changes[0]
             reason = proposer._reason_not_to_change(slots, configuration)
@@ -363,19 +391,25 @@ class LogProposer(Immutable, Generic[C]):
 
     def _has_caught_up(self, newcomer: Member, chosen_below: int) -> bool:
         """Whether `newcomer` has reported that it knows all slots below `chosen_below`."""
-        return any(
-            learner.node_id == newcomer.node_id
-            and newcomer.incarnation in ("", learner.incarnation)
-            and slot >= chosen_below
-            for learner, slot in self.learners
-        )
+        for learner, slot in self.learners:
+            is_same_node = learner.node_id == newcomer.node_id
+            is_same_disk = newcomer.incarnation in ("", learner.incarnation)
+            if is_same_node and is_same_disk and slot >= chosen_below:
+                return True
+        return False
 
     def having_heard(self, slots: Slots[C], learner: Identity, slot: int) -> Self:
         """Record how far a non-voting node has caught up."""
         if learner.node_id in slots.voters:
             return self
-        others = tuple(each for each in self.learners if each[0].node_id != learner.node_id)
-        return replace(self, learners=(*others, (learner, slot))[-slots.limits.window :])
+        learners = [
+            (other, progress)
+            for other, progress in self.learners
+            if other.node_id != learner.node_id
+        ]
+        learners.append((learner, slot))
+        most_recent = learners[-slots.limits.window :]
+        return replace(self, learners=tuple(most_recent))
 
 
 def _ask_for_votes(
@@ -387,15 +421,19 @@ def _ask_for_votes(
     other. The only node of a cluster still sends itself the Accept, so that every proposal appears
     in a message.
     """
-    sender, proposal = slots.blank.identity, node.proposer.proposal
-    own, members = sender.node_id, slots.members_at(slot)
-    if own in members and len(members) > 1 and proposal is not NO_VALUE:
+    sender = slots.blank.identity
+    own_id = sender.node_id
+    proposal = node.proposer.proposal
+    members = slots.members_at(slot)
+    if own_id in members and len(members) > 1 and proposal is not NO_VALUE:
         acceptor, reply = node.acceptor.receive_accept(Accept(proposal))
         if isinstance(reply, Accepted):
-            slots = slots.put(slot, replace(node, acceptor=acceptor)).promise(proposal.id)
-            vote, accept = AcceptedIn(slot, proposal.id), AcceptIn(slot, proposal)
-            others = [Envelope(sender, member, accept) for member in members if member != own]
-            return slots, (Envelope(sender, own, vote), *others)
+            slots = slots.put(slot, replace(node, acceptor=acceptor))
+            slots = slots.promise(proposal.id)
+            own_vote = Envelope(sender, own_id, AcceptedIn(slot, proposal.id))
+            accept = AcceptIn(slot, proposal)
+            accepts = [Envelope(sender, member, accept) for member in members if member != own_id]
+            return slots, (own_vote, *accepts)
     return slots.put(slot, node), _accept_in(slots, slot, node, members)
 
 

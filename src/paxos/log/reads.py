@@ -97,13 +97,21 @@ class Reads(Immutable):
     def wait(self, *readers: Reader) -> Self:
         """Add reads, without duplicates. If the queue is full they are dropped: followers retry."""
         present = self.waiting + self.asked
+        # Building a set pays off only for several lookups.
         known = present if len(readers) == 1 else frozenset(present)
         added = tuple([reader for reader in readers if reader not in known])
-        return replace(self, waiting=self.waiting + added[: MAX_READS - len(present)])
+        room = MAX_READS - len(present)
+        return replace(self, waiting=self.waiting + added[:room])
 
     def begin(self, quorums: tuple[Quorums, ...], slot: int) -> Self:
         """Start a round for all waiting reads."""
-        return type(self)(self.last_round + 1, True, quorums, self.waiting, slot)
+        return type(self)(
+            last_round=self.last_round + 1,
+            is_open=True,
+            quorums=quorums,
+            asked=self.waiting,
+            slot=slot,
+        )
 
     def begin_again(self) -> Self:
         """Abandon the current round after a membership change, and requeue its reads."""
@@ -207,7 +215,9 @@ class Leases(Immutable):
     @classmethod
     def begin(cls, terms: Lease | None, now: float) -> Self:
         """Start a node at `now`."""
-        return cls() if terms is None else cls(terms, silent_until=now + terms.duration)
+        if terms is None:
+            return cls()
+        return cls(terms, silent_until=now + terms.duration)
 
     # The acceptor's part.
 
@@ -247,8 +257,8 @@ class Leases(Immutable):
         """Count a lease that came with a reply to the latest round."""
         if self.terms is None or seconds <= 0.0 or ballot != self.ballot:
             return self
-        until = self.asked_at + self.terms.held_of(seconds)
-        grantors = {**dict(self.grantors), member: until}
+        grantors = dict(self.grantors)
+        grantors[member] = self.asked_at + self.terms.held_of(seconds)
         return replace(self, grantors=tuple(sorted(grantors.items())))
 
     def holds(
@@ -257,12 +267,14 @@ class Leases(Immutable):
         """Whether this leader holds a lease: every phase-1 quorum includes a grantor."""
         if ballot != self.ballot:
             return False
-        bound = [member for member, until in self.grantors if now < until]
-        return all(each.quorums.blocks_phase1(bound) for each in configurations)
+        grantors = [member for member, until in self.grantors if now < until]
+        return all(
+            configuration.quorums.blocks_phase1(grantors) for configuration in configurations
+        )
 
     def of_members(self, members: tuple[str, ...]) -> Self:
         """Drop the leases of removed members, which may return with another incarnation."""
-        kept = tuple([each for each in self.grantors if each[0] in members])
+        kept = tuple([(member, until) for member, until in self.grantors if member in members])
         return self if kept == self.grantors else replace(self, grantors=kept)
 
     def give_up(self, ballot: ProposalID) -> Self:

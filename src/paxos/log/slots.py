@@ -52,14 +52,17 @@ class Promises(Immutable):
         A page that does not continue the earlier ones replaces them: its sender has since learned
         that the slots in between are chosen.
         """
-        known = {each: (first, last) for each, first, last in self.ranges}
-        first, last = known.get(member, (start, start))
-        known[member] = (first, max(last, end)) if first <= start <= last else (start, end)
-        return type(self)(tuple((each, *known[each]) for each in sorted(known)))
+        ranges = {name: (first, last) for name, first, last in self.ranges}
+        known_start, known_end = ranges.get(member, (start, start))
+        if known_start <= start <= known_end:
+            ranges[member] = (known_start, max(known_end, end))
+        else:
+            ranges[member] = (start, end)
+        return type(self)(tuple((name, *ranges[name]) for name in sorted(ranges)))
 
     def of_members(self, members: tuple[str, ...]) -> Self:
         """Drop the promises of all other nodes."""
-        kept = tuple([each for each in self.ranges if each[0] in members])
+        kept = tuple([(name, start, end) for name, start, end in self.ranges if name in members])
         return self if kept == self.ranges else type(self)(kept)
 
     def for_slot(self, slot: int) -> tuple[str, ...]:
@@ -68,13 +71,19 @@ class Promises(Immutable):
 
     def end_of(self, member: str) -> int:
         """Return the slot at which this member's promise ends: 0 if there is none."""
-        return next((end for each, _, end in self.ranges if each == member), 0)
+        for name, _, end in self.ranges:
+            if name == member:
+                return end
+        return 0
 
     def for_all_from(self, slot: int) -> tuple[str, ...]:
         """Return the members that have promised for this slot and every later one."""
-        return tuple(
-            [m for m, start, end in self.ranges if start <= slot and end == EVERY_LATER_SLOT]
-        )
+        members = [
+            member
+            for member, start, end in self.ranges
+            if start <= slot and end == EVERY_LATER_SLOT
+        ]
+        return tuple(members)
 
     def holds_for_all_from(self, slot: int) -> bool:
         """Whether every promise covers this slot and all later ones."""
@@ -122,8 +131,11 @@ class LogState(Immutable, Generic[C]):
         """Return `vote` for this many slots. Comparing such tuples is much faster than a loop."""
         blanks = (NOTHING_ACCEPTED,) * count
         index = slot - self.first
-        known = self.votes[index:] if index >= 0 else blanks[:-index] + self.votes
-        return (known + blanks)[:count]
+        if index >= 0:
+            padded = self.votes[index:] + blanks
+        else:
+            padded = blanks[:-index] + self.votes + blanks
+        return padded[:count]
 
 
 class Slots(Immutable, Generic[C]):
@@ -156,8 +168,12 @@ class Slots(Immutable, Generic[C]):
     @property
     def weight(self) -> int:
         """The total weight of the votes in these slots, which bounds the size of a persist."""
-        votes = map(vote_of, self.nodes)
-        return sum(self.limits.weight(it.value) for it in votes if it is not NOTHING_ACCEPTED)
+        weight = 0
+        for node in self.nodes:
+            vote = vote_of(node)
+            if vote is not NOTHING_ACCEPTED:
+                weight += self.limits.weight(vote.value)
+        return weight
 
     @property
     def end(self) -> int:
@@ -221,8 +237,10 @@ class Slots(Immutable, Generic[C]):
 
     def between(self, start: int, end: int) -> Iterator[tuple[int, Node[Entry[C]]]]:
         """Iterate over the slots in memory from `start` up to, but not including, `end`."""
-        low = max(start, self.first)
-        return enumerate(self.nodes[low - self.first : max(end - self.first, 0)], low)
+        start = max(start, self.first)
+        start_index = start - self.first
+        end_index = max(end - self.first, 0)
+        return enumerate(self.nodes[start_index:end_index], start)
 
     def first_open(self) -> int:
         """Return the first slot in which nothing is known to be chosen."""
@@ -233,11 +251,12 @@ class Slots(Immutable, Generic[C]):
 
     def put(self, slot: int, node: Node[Entry[C]]) -> Self:
         """Replace the `Node` of a slot. That slot and the ones before it are now kept in memory."""
-        index, nodes = slot - self.first, self.nodes
+        index = slot - self.first
+        nodes = self.nodes
         if index <= len(nodes):
             return replace(self, nodes=(*nodes[:index], node, *nodes[index + 1 :]))
-        between = [self.blank_at(each) for each in range(self.end, slot)]
-        return replace(self, nodes=(*nodes, *between, node))
+        gap = [self.blank_at(skipped) for skipped in range(self.end, slot)]
+        return replace(self, nodes=(*nodes, *gap, node))
 
     def forget(self, below: int) -> Self:
         """Forget all slots below the given slot."""
@@ -268,11 +287,9 @@ class Slots(Immutable, Generic[C]):
 
         This equals `not records_since(saved, self.durable)`, but builds no records.
         """
-        blank = self.blank
-        if (
-            blank.proposer.ballot.number != saved.ballot
-            or blank.acceptor.promised != saved.promised
-        ):
+        if self.blank.proposer.ballot.number != saved.ballot:
+            return False
+        if self.blank.acceptor.promised != saved.promised:
             return False
         if saved.chosen_below < self.configurations.start:
             return False
@@ -308,22 +325,23 @@ class Slots(Immutable, Generic[C]):
         if promised <= self.blank.acceptor.promised:
             return self
 
-        def raised(_: int, node: Node[Entry[C]]) -> Node[Entry[C]]:
+        def with_promise(_: int, node: Node[Entry[C]]) -> Node[Entry[C]]:
             return replace(node, acceptor=replace(node.acceptor, promised=promised))
 
-        return replace(self._each(raised), blank=raised(0, self.blank))
+        slots = self._each(with_promise)
+        return replace(slots, blank=with_promise(0, self.blank))
 
     def prepare(self) -> Self:
         """Start a new ballot in every slot that is not known to be chosen."""
         proposer, _ = self.blank.proposer.observe(self.promised).prepare()
 
-        def begun(_: int, node: Node[Entry[C]]) -> Node[Entry[C]]:
+        def with_ballot(_: int, node: Node[Entry[C]]) -> Node[Entry[C]]:
             if node.learner.chosen is not NOTHING_CHOSEN:
                 return node
             return replace(node, proposer=replace(proposer, quorums=node.quorums))
 
         blank = replace(self.blank, proposer=proposer)
-        return replace(self._each(begun), blank=blank, promises=Promises())
+        return replace(self._each(with_ballot), blank=blank, promises=Promises())
 
     def abandon(self) -> Self:
         """End the ballot in every slot."""
@@ -334,19 +352,25 @@ class Slots(Immutable, Generic[C]):
         """Count a refusal of the ballot. It holds for every slot."""
         proposer = self.blank.proposer.receive_nack(sender, nack)
         slots = replace(self, blank=replace(self.blank, proposer=proposer))
-        return slots.abandon() if self.has_ballot and not slots.has_ballot else slots
+        if self.has_ballot and not slots.has_ballot:
+            return slots.abandon()
+        return slots
 
     def receive_promise(self, sender: str, page: PromiseFrom[C], end: int) -> Self:
         """Count a page as a promise for each of its slots below `end`.
 
         The slots in which its sender has accepted something are remembered from now on.
         """
-        slots, reported = self, dict(page.accepted)
+        slots = self
+        reported = dict(page.accepted)
+
+        # A slot with a reported vote differs from the blank one, so it needs a node of its own.
         for slot in sorted(reported):
             if slots.end <= slot < end:
                 node = self.blank_at(slot)
                 if node.proposer.phase is Phase.PREPARING:
                     slots = slots.put(slot, node)
+
         for slot, node in slots.between(page.slot, end):
             if node.learner.chosen is not NOTHING_CHOSEN:
                 continue
@@ -354,12 +378,14 @@ class Slots(Immutable, Generic[C]):
             proposer, _ = node.proposer.receive_promise(sender, promise)
             if proposer is not node.proposer:
                 slots = slots.put(slot, replace(node, proposer=proposer))
+
         blank = self.blank
         if end == EVERY_LATER_SLOT:
             promise = Promise[Entry[C]](page.id, NOTHING_ACCEPTED)
             proposer, _ = blank.proposer.receive_promise(sender, promise)
             blank = replace(blank, proposer=proposer)
-        return replace(slots, blank=blank, promises=self.promises.with_page(sender, page.slot, end))
+        promises = self.promises.with_page(sender, page.slot, end)
+        return replace(slots, blank=blank, promises=promises)
 
     # Membership changes.
 
@@ -370,25 +396,32 @@ class Slots(Immutable, Generic[C]):
         arrived (see `LogProposer.receive_promise`). `promises` holds all the promises that count.
         """
 
-        def renewed(slot: int, node: Node[Entry[C]]) -> Node[Entry[C]]:
+        def with_members(slot: int, node: Node[Entry[C]]) -> Node[Entry[C]]:
             quorums = self.configurations.at(slot).quorums
             if slot < from_slot or node.quorums == quorums:
                 return node
             return self._decided_by(quorums, slot, node)
 
-        return self._each(renewed)
+        return self._each(with_members)
 
     def with_present_members(self) -> Self:
         """Assign the current members to the blank slot, and drop the promises of removed nodes."""
         members = self.configurations.members
-        names = tuple([member.node_id for member in members])
-        heard = {name: each for name, each in self.blank.incarnations if name in names}
-        known = {member.node_id: member.incarnation for member in members if member.incarnation}
-        blank = replace(self.blank, incarnations=tuple(sorted({**heard, **known}.items())))
-        slots = replace(self, blank=blank, promises=self.promises.of_members(names))
-        quorums = self.configurations.steps[0][1].quorums
+        node_ids = tuple([member.node_id for member in members])
+
+        # An incarnation that the log records overrides the one that this node has seen.
+        incarnations = {
+            node_id: seen for node_id, seen in self.blank.incarnations if node_id in node_ids
+        }
+        for member in members:
+            if member.incarnation:
+                incarnations[member.node_id] = member.incarnation
+        blank = replace(self.blank, incarnations=tuple(sorted(incarnations.items())))
+        slots = replace(self, blank=blank, promises=self.promises.of_members(node_ids))
+
         # The blank slot represents all later slots, so only promises for all of them count there.
-        blank = slots._decided_by(quorums, EVERY_LATER_SLOT - 1, blank)
+        _, current = self.configurations.steps[0]
+        blank = slots._decided_by(current.quorums, EVERY_LATER_SLOT - 1, blank)
         return replace(slots, blank=blank)
 
     def without_promises_of_other_disks(self) -> Self:
@@ -399,14 +432,13 @@ class Slots(Immutable, Generic[C]):
         had lost its data directory. Open slots may depend on that promise, so the ballot ends.
         """
         members = self.configurations.members
-        others = [member.node_id for member in members if self.has_another_disk(member)]
-        disks = {(member.node_id, member.incarnation) for member in members}
-        if any(
-            name in others and (name, heard) not in disks and self.promises.end_of(name)
-            for name, heard in self.blank.incarnations
-        ):
-            return self.abandon()
-        kept = tuple([member for member, _, _ in self.promises.ranges if member not in others])
+        replaced = [member.node_id for member in members if self.has_another_disk(member)]
+        member_disks = {(member.node_id, member.incarnation) for member in members}
+        for node_id, seen in self.blank.incarnations:
+            is_unknown_disk = node_id in replaced and (node_id, seen) not in member_disks
+            if is_unknown_disk and self.promises.end_of(node_id) > 0:
+                return self.abandon()
+        kept = tuple([member for member, _, _ in self.promises.ranges if member not in replaced])
         return replace(self, promises=self.promises.of_members(kept))
 
     def has_another_disk(self, member: Member) -> bool:
@@ -439,9 +471,8 @@ class Slots(Immutable, Generic[C]):
 
     def _each(self, change: Callable[[int, Node[Entry[C]]], Node[Entry[C]]]) -> Self:
         """Apply a function to the `Node` of every slot in memory."""
-        return replace(
-            self, nodes=tuple([change(s, n) for s, n in enumerate(self.nodes, self.first)])
-        )
+        nodes = [change(slot, node) for slot, node in enumerate(self.nodes, self.first)]
+        return replace(self, nodes=tuple(nodes))
 
 
 def vote_of(node: Node[Entry[C]]) -> Proposal[Entry[C]] | NothingAccepted:
@@ -452,10 +483,13 @@ def vote_of(node: Node[Entry[C]]) -> Proposal[Entry[C]] | NothingAccepted:
     vote has a higher ID, the node reports that vote instead, so that the reported ID never
     decreases.
     """
-    accepted, chosen = node.acceptor.accepted, node.learner.chosen
+    accepted = node.acceptor.accepted
+    chosen = node.learner.chosen
     if chosen is NOTHING_CHOSEN:
         return accepted
-    return chosen if accepted is NOTHING_ACCEPTED or accepted.id < chosen.id else accepted
+    if accepted is NOTHING_ACCEPTED or accepted.id < chosen.id:
+        return chosen
+    return accepted
 
 
 class PromiseRecord(Immutable):
@@ -494,12 +528,13 @@ def records_since(saved: LogState[C], state: LogState[C]) -> tuple[Record[C], ..
         records.append(PromiseRecord(state.ballot, state.promised))
     earlier = saved.votes_from(state.first, len(state.votes))
     for index, vote in enumerate(state.votes):
-        if vote is earlier[index] or vote is NOTHING_ACCEPTED:
+        if vote is earlier[index] or vote is NOTHING_ACCEPTED:  # faster than comparing entries
             continue
         if vote != earlier[index]:
             records.append(VoteRecord(state.first + index, vote))
-    is_due = bool(records) or saved.chosen_below < state.configurations.start
-    if is_due and state.chosen_below > saved.chosen_below:
+    has_new_members = saved.chosen_below < state.configurations.start
+    has_advanced = state.chosen_below > saved.chosen_below
+    if has_advanced and (records or has_new_members):
         records.append(ChosenRecord(state.chosen_below))
     return tuple(records)
 
