@@ -220,7 +220,7 @@ class Heartbeats(Immutable):
         if now < self.round_at:
             return Reaction(self)
         has_ballot = self.ballot != NO_PROPOSAL
-        return self._round(now, send_again=has_ballot)
+        return self._start_round(now, send_again=has_ballot)
 
     # Ask, challenge, lead.
 
@@ -230,8 +230,8 @@ class Heartbeats(Immutable):
             return Reaction(self)
         if now >= self.persist_due:
             return Reaction(self.hold_back(now + self.timing.window))
-        asking = self._turn(Stance.ASKING, waits_until=NEVER, followed=NOBODY)
-        return asking._round(now)
+        asking = self._change_stance(Stance.ASKING, waits_until=NEVER, followed=NOBODY)
+        return asking._start_round(now)
 
     def receive_answer(self, sender: str, answer: HeartbeatAnswer, now: float) -> Reaction:
         """Count a heartbeat reply.
@@ -283,8 +283,8 @@ class Heartbeats(Immutable):
         if now >= self.persist_due:
             return Reaction(self)
         timeout = challenge_timeout(self.timeout, self.attempt, self.disk_lag)
-        challenger = self._turn(Stance.CHALLENGING, now + timeout, followed=NOBODY)
-        reaction = challenger._round(now)
+        challenger = self._change_stance(Stance.CHALLENGING, now + timeout, followed=NOBODY)
+        reaction = challenger._start_round(now)
         return reaction._replace(challenge=True)
 
     def take_over(self, now: float) -> Reaction:
@@ -296,9 +296,9 @@ class Heartbeats(Immutable):
     def lead(self, now: float) -> Reaction:
         """Become the leader and announce it. Followers have one election timeout to reply."""
         leader = Leader(self.ballot, since=now, until=NEVER)
-        leading = self._turn(Stance.LEADING, waits_until=NEVER, followed=leader, attempt=0)
+        leading = self._change_stance(Stance.LEADING, waits_until=NEVER, followed=leader, attempt=0)
         followers = dict.fromkeys(self.quorums.members, now + self.timeout)
-        return leading.count(followers)._round(now)
+        return leading.count(followers)._start_round(now)
 
     def end_ballot(self, reason: str, now: float) -> Reaction:
         """Abandon the current ballot, and back off for longer than last time."""
@@ -370,7 +370,7 @@ class Heartbeats(Immutable):
 
     def hold_back(self, until: float, **changes: Any) -> Self:
         """Become a follower, and wait for a leader until this time."""
-        return self._turn(Stance.FOLLOWING, until, ballot=NO_PROPOSAL, **changes)
+        return self._change_stance(Stance.FOLLOWING, until, ballot=NO_PROPOSAL, **changes)
 
     # Slow networks and disks.
 
@@ -404,13 +404,13 @@ class Heartbeats(Immutable):
 
     # Steps that all stances share.
 
-    def _turn(self, stance: Stance, waits_until: float, **changes: Any) -> Self:
+    def _change_stance(self, stance: Stance, waits_until: float, **changes: Any) -> Self:
         """Change the stance, discard earlier replies, and cancel the next heartbeat round."""
         return replace(
             self, stance=stance, waits_until=waits_until, answers=(), round_at=NEVER, **changes
         )
 
-    def _round(self, now: float, *, send_again: bool = False) -> Reaction:
+    def _start_round(self, now: float, *, send_again: bool = False) -> Reaction:
         """Send a heartbeat to all members, and schedule the next round."""
         state = replace(self, round_at=now + self.timing.interval)
         if self.stance is Stance.CHALLENGING:  # it repeats its Prepare instead
@@ -550,7 +550,7 @@ class HeartbeatNode(Immutable, Generic[V]):
                 return Step(replace(self, heartbeats=self.heartbeats.persist_ended(now)))
             case PersistFailed():
                 reaction = self.heartbeats.end_ballot("its disk failed", now)
-                return self._react(reaction, Step(self.node))
+                return self._apply_reaction(reaction, Step(self.node))
             case SetLinkLag(seconds):
                 return Step(replace(self, heartbeats=self.heartbeats.with_link_lag(seconds)))
             case Propose() | Tick() if self.chosen is not NOTHING_CHOSEN:
@@ -558,7 +558,7 @@ class HeartbeatNode(Immutable, Generic[V]):
             case Propose(value):
                 return self._propose(value, now)
             case Tick():
-                return self._react(self.heartbeats.tick(now), Step(self.node))
+                return self._apply_reaction(self.heartbeats.tick(now), Step(self.node))
             case _:
                 refuse_input(input)
 
@@ -569,9 +569,9 @@ class HeartbeatNode(Immutable, Generic[V]):
         leader = self.heartbeats.follows(now)
         follows_another = leader not in (NO_PROPOSAL, self.heartbeats.ballot)
         if follows_another:
-            requests = state._hand_on(leader.node_id, *self.node.quorums.members)
+            requests = state._forward_value(leader.node_id, *self.node.quorums.members)
             return Step(state, requests)
-        return state._react(self.heartbeats.ask(now), step)
+        return state._apply_reaction(self.heartbeats.ask(now), step)
 
     def _receive(self, envelope: Envelope[Message[V]], now: float) -> Step[Self, V]:
         """Pass a message to the election, or to the roles."""
@@ -585,8 +585,8 @@ class HeartbeatNode(Immutable, Generic[V]):
 
         if node.chosen is not NOTHING_CHOSEN:
             if isinstance(message, Heartbeat | Request):  # its sender does not know the decision
-                return state._take(node.tell(sender), now)
-            return state._take(node.handle(sender, message), now)
+                return state._apply_step(node.tell(sender), now)
+            return state._apply_step(node.handle(sender, message), now)
 
         match message:
             case Heartbeat():
@@ -594,11 +594,11 @@ class HeartbeatNode(Immutable, Generic[V]):
             case HeartbeatAnswer():
                 return state._receive_answer(sender, message, now)
             case Request(value):
-                return state._take(node.request(value), now)
+                return state._apply_step(node.request(value), now)
             case Prepare(id) if self.heartbeats.ignores(id, now):
                 return Step(state)
             case _:
-                return state._take(node.handle(sender, message), now)
+                return state._apply_step(node.handle(sender, message), now)
 
     def _receive_heartbeat(self, sender: str, message: Heartbeat, now: float) -> Step[Self, V]:
         """Reply to a heartbeat, and forward this node's value to its leader in each new round."""
@@ -609,19 +609,19 @@ class HeartbeatNode(Immutable, Generic[V]):
             messages += node.to(sender, reaction.answer)
         is_new_round = reaction.heartbeats.heard != self.heartbeats.heard
         if is_new_round:
-            messages += self._hand_on(message.leading.node_id, *node.quorums.members)
-        return self._react(reaction, Step(node, messages))
+            messages += self._forward_value(message.leading.node_id, *node.quorums.members)
+        return self._apply_reaction(reaction, Step(node, messages))
 
     def _receive_answer(self, sender: str, message: HeartbeatAnswer, now: float) -> Step[Self, V]:
         """Count a reply. If it names a leader in a pre-vote, forward our value to the sender."""
         reaction = self.heartbeats.receive_answer(sender, message, now)
         messages: Envelopes = ()
         if message.follows != NO_PROPOSAL and reaction.heartbeats.stance is Stance.ASKING:
-            messages = self._hand_on(sender)
+            messages = self._forward_value(sender)
         node = self.node.observe(message.follows)
-        return self._react(reaction, Step(node, messages))
+        return self._apply_reaction(reaction, Step(node, messages))
 
-    def _hand_on(self, *recipients: str) -> tuple[Envelope[Message[V]], ...]:
+    def _forward_value(self, *recipients: str) -> tuple[Envelope[Message[V]], ...]:
         """Send this node's value, if it has one, to these other nodes.
 
         Callers pass all members, because this node may not reach the leader directly. They also
@@ -636,14 +636,14 @@ class HeartbeatNode(Immutable, Generic[V]):
                 messages += self.node.to(recipient, Request(value))
         return messages
 
-    def _take(self, step: Step[Node[V], V], now: float) -> Step[Self, V]:
+    def _apply_step(self, step: Step[Node[V], V], now: float) -> Step[Self, V]:
         """Apply a node's step, and update the election state unless a value is chosen."""
         if step.node.chosen is not NOTHING_CHOSEN:
             return Step(replace(self, node=step.node), step.messages, step.events)
         reaction = consequence(self.node, step.node, self.heartbeats, now)
-        return self._react(reaction, step)
+        return self._apply_reaction(reaction, step)
 
-    def _react(self, reaction: Reaction, step: Step[Node[V], V]) -> Step[Self, V]:
+    def _apply_reaction(self, reaction: Reaction, step: Step[Node[V], V]) -> Step[Self, V]:
         """Apply the node's step and the heartbeats' reaction, and report changes of leadership."""
         node, heartbeats, election_messages = carry_out(reaction, step.node)
         state = replace(self, node=node, heartbeats=heartbeats)

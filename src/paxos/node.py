@@ -482,7 +482,7 @@ class Node(Immutable, Generic[V]):
         """Handle a message from an admitted envelope. Messages outside Paxos are ignored."""
         match message:
             case Prepare() | Accept():
-                return self._asked(sender, message)
+                return self._reply_as_acceptor(sender, message)
             case Promise():
                 proposer, accept = self.proposer.receive_promise(sender, message)
                 node = replace(self, proposer=proposer)
@@ -490,11 +490,11 @@ class Node(Immutable, Generic[V]):
                     return Step(node)
                 return Step(node, node.to_members(accept))
             case Nack():
-                return self._nacked(sender, message)
+                return self._receive_nack(sender, message)
             case Accepted():
                 learner, chosen = self.learner.receive_accepted(sender, message)
                 step = self.learn(learner)
-                return self._tell_others(step, chosen)
+                return self._announce(step, chosen)
             case Chosen():
                 learner = self.learner.receive_chosen(message)
                 return self.learn(learner)
@@ -582,7 +582,7 @@ class Node(Immutable, Generic[V]):
             return Step(self)
         return Step(self, self.to(late_comer, Chosen(self.chosen)))
 
-    def _asked(self, sender: str, message: Prepare | Accept[V]) -> Step[Self, V]:
+    def _reply_as_acceptor(self, sender: str, message: Prepare | Accept[V]) -> Step[Self, V]:
         """Reply as an acceptor. If a value is already chosen, send the decision to the proposer."""
         if self.chosen is not NOTHING_CHOSEN:
             return self.tell(sender)
@@ -596,7 +596,7 @@ class Node(Immutable, Generic[V]):
             return Step(node)
         return Step(node, node.to(sender, reply))
 
-    def _nacked(self, sender: str, nack: Nack) -> Step[Self, V]:
+    def _receive_nack(self, sender: str, nack: Nack) -> Step[Self, V]:
         """Count a refusal, and report it if it ends the ballot."""
         proposer = self.proposer.receive_nack(sender, nack)
         node = replace(self, proposer=proposer)
@@ -605,7 +605,7 @@ class Node(Immutable, Generic[V]):
             return Step(node, events=(BallotLost(nack.id, proposer.highest_seen),))
         return Step(node)
 
-    def _tell_others(self, step: Step[Self, V], chosen: Chosen[V] | None) -> Step[Self, V]:
+    def _announce(self, step: Step[Self, V], chosen: Chosen[V] | None) -> Step[Self, V]:
         """Send the decision to all other members, if this node has just counted a quorum."""
         if chosen is None:
             return step

@@ -172,7 +172,7 @@ def perform(service: Service[Any, D], world: World[D], saved: Save[D] | None = N
             saved = _save(service, world, save)
         elif ready.send_after_persist:
             own += world.route(ready.send_after_persist)
-        _tell(world, ready)
+        _perform_local_effects(world, ready)
 
 
 def _save(service: Service[Any, D], world: World[D], save: Save[D]) -> Save[D] | None:
@@ -184,7 +184,7 @@ def _save(service: Service[Any, D], world: World[D], save: Save[D]) -> Save[D] |
         return None
 
 
-def _tell(world: World[Any], ready: Ready[Any, Any]) -> None:
+def _perform_local_effects(world: World[Any], ready: Ready[Any, Any]) -> None:
     """Perform the effects that do not delay other nodes: events, replies, jobs and logging."""
     for job in ready.jobs:
         world.work(job)

@@ -273,18 +273,18 @@ CLAIMS = separate_roles(3, 2, 2)
 class NamesItsVote(Node[str]):
     """It answers a Prepare with its own vote, as if one vote were a choice."""
 
-    def _asked(self, sender: str, message: Any) -> Step[Any, str]:
+    def _reply_as_acceptor(self, sender: str, message: Any) -> Step[Any, str]:
         accepted: Any = self.acceptor.accepted
         if isinstance(message, Prepare) and accepted is not NOTHING_ACCEPTED:
             return Step(self, self.to(sender, Chosen(accepted)))
-        return super()._asked(sender, message)
+        return super()._reply_as_acceptor(sender, message)
 
 
 class BelievesSilently(Node[str]):
     """It takes its own vote for a choice, and tells nobody until it is asked."""
 
-    def _asked(self, sender: str, message: Any) -> Step[Any, str]:
-        step: Step[Any, str] = super()._asked(sender, message)
+    def _reply_as_acceptor(self, sender: str, message: Any) -> Step[Any, str]:
+        step: Step[Any, str] = super()._reply_as_acceptor(sender, message)
         accepted: Any = step.node.acceptor.accepted
         if accepted is NOTHING_ACCEPTED:
             return step
@@ -295,11 +295,11 @@ class BelievesSilently(Node[str]):
 class TellsItsApplicationTooMuch(Node[str]):
     """An event is all that comes of it: no message leaves, and the node stays as it is."""
 
-    def _asked(self, sender: str, message: Any) -> Step[Any, str]:
+    def _reply_as_acceptor(self, sender: str, message: Any) -> Step[Any, str]:
         accepted: Any = self.acceptor.accepted
         if isinstance(message, Prepare) and accepted is not NOTHING_ACCEPTED:
             return Step(self, (), (ValueChosen(accepted),))
-        return super()._asked(sender, message)
+        return super()._reply_as_acceptor(sender, message)
 
 
 class HearsAnotherValue(Node[str]):

@@ -271,7 +271,7 @@ class Log(Immutable, Generic[C]):
         """Vote. Notify a proposer that is behind, and catch up from one that is far ahead."""
         slot = accept.slot
         if slot < self.slots.first:
-            return LogStep(self, self.to(sender, self._how_far()))
+            return LogStep(self, self.to(sender, self._progress_report()))
         if slot >= self.slots.window_start + self.slots.limits.reach:
             return self.ask_to_learn(sender)
 
@@ -301,7 +301,7 @@ class Log(Immutable, Generic[C]):
 
     def prepare(self) -> LogStep[Self, C]:
         """Start a ballot in every slot from the first one not known to be chosen."""
-        return self._after(self.proposer.prepare(self.slots))
+        return self._apply_proposer_step(self.proposer.prepare(self.slots))
 
     def abandon(self) -> Self:
         """End this node's ballot, if there is one. Queued commands stay until `drop_queue`."""
@@ -311,21 +311,21 @@ class Log(Immutable, Generic[C]):
 
     def append(self, commands: tuple[C, ...]) -> LogStep[Self, C]:
         """Queue commands, and propose as many as the window allows. Only a leader accepts them."""
-        return self._after(self.proposer.append(self.slots, commands))
+        return self._apply_proposer_step(self.proposer.append(self.slots, commands))
 
     def propose(self) -> LogStep[Self, C]:
         """As leader, propose in every free, prepared slot of the window."""
         if not self.proposer.leads:
             return LogStep(self)
-        return self._after(self.proposer.propose(self.slots))
+        return self._apply_proposer_step(self.proposer.propose(self.slots))
 
     def change_members(self, configuration: Configuration) -> LogStep[Self, C]:
         """Propose a membership change, as soon as the previous one is in effect."""
-        return self._after(self.proposer.change_members(self.slots, configuration))
+        return self._apply_proposer_step(self.proposer.change_members(self.slots, configuration))
 
     def name_disks(self) -> LogStep[Self, C]:
         """As the leader, record the incarnations of the initial members in the log."""
-        return self._after(self.proposer.name_disks(self.slots))
+        return self._apply_proposer_step(self.proposer.name_disks(self.slots))
 
     @property
     def knows_what_was_accepted(self) -> bool:
@@ -377,7 +377,7 @@ class Log(Immutable, Generic[C]):
 
         if proposer.leads:
             messages += proposer.proposals_again(slots)
-            messages += self.to_others(self._how_far())
+            messages += self.to_others(self._progress_report())
             proposer = replace(proposer, resent_below=proposer.next_slot)
             log = replace(log, proposer=proposer)
         return LogStep(log, messages)
@@ -386,14 +386,14 @@ class Log(Immutable, Generic[C]):
         """Count a promise for this ballot. If its sender is ahead, request the missing entries."""
         if page.id != self.ballot or not self.slots.has_ballot or sender not in self.voters:
             return LogStep(self)
-        step = self._after(self.proposer.receive_promise(self.slots, sender, page))
+        step = self._apply_proposer_step(self.proposer.receive_promise(self.slots, sender, page))
         return then(step, step.node._learn_from(sender, page.chosen_below))
 
     def _receive_nack(self, sender: str, nack: Nack) -> LogStep[Self, C]:
         """Count a refusal of the ballot. It holds for every slot."""
         return LogStep(self._with_slots(self.slots.receive_nack(sender, nack)))
 
-    def _after(self, step: ProposerStep[C]) -> LogStep[Self, C]:
+    def _apply_proposer_step(self, step: ProposerStep[C]) -> LogStep[Self, C]:
         """Apply a step of the proposer."""
         log = self
         if step.proposer is not self.proposer or step.slots is not self.slots:
@@ -508,15 +508,15 @@ class Log(Immutable, Generic[C]):
         is_change_pending = len(configurations.steps) > 1
         if is_change_chosen or is_change_pending:
             log = log._with_configurations(configurations)
-            step = then(step, log._part(self))
+            step = then(step, log._start_removal(self))
             log = step.node
 
         if log.proposer.leads:
-            messages = log.to_others(log._how_far())
+            messages = log.to_others(log._progress_report())
             if log.slots.configurations is not old_configurations:
                 # Removed members get this one last time, so that they learn of their removal.
                 removed = [member for member in self.voters if member not in log.voters]
-                messages += log.slots.to(log._how_far(), *removed)
+                messages += log.slots.to(log._progress_report(), *removed)
             if is_change_chosen or not log.slots.promises.holds_for_all_from(end):
                 messages += log.proposer.ask_for_promises(log.slots)
             step = replace(step, messages=step.messages + messages)
@@ -539,9 +539,9 @@ class Log(Immutable, Generic[C]):
             if chosen.id > self.ballot:
                 # Our ballot has ended, so voters must not treat their votes in it as chosen.
                 log = log.abandon()
-        return LogStep(log._stand_at(end), (), tuple(events))
+        return LogStep(log._move_to(end), (), tuple(events))
 
-    def _stand_at(self, slot: int) -> Self:
+    def _move_to(self, slot: int) -> Self:
         """Advance to this slot. All earlier ones are chosen."""
         slots = replace(self.slots, chosen_below=slot)
         proposer = self.proposer
@@ -551,7 +551,7 @@ class Log(Immutable, Generic[C]):
 
     def _lead_or_wait(self) -> LogStep[Self, C]:
         """Resume proposing in the current slot, if it is prepared."""
-        return self._after(self.proposer.lead_or_wait(self.slots))
+        return self._apply_proposer_step(self.proposer.lead_or_wait(self.slots))
 
     def install(self, chosen_below: int, configurations: Configurations) -> LogStep[Self, C]:
         """Continue after a snapshot. The caller has applied all slots below `chosen_below`."""
@@ -561,13 +561,13 @@ class Log(Immutable, Generic[C]):
         # has ended, and voters must not treat their votes in it as chosen.
         log = self.abandon() if self.leads else self
         log = replace(log, slots=log.slots.forget(chosen_below))
-        log = log._stand_at(chosen_below)
+        log = log._move_to(chosen_below)
         log = log._with_configurations(configurations)
         # This node knew the members of its old window. Those of later slots may have changed.
         old_window_end = self.chosen_below + self.slots.limits.window
         log = replace(log, slots=log.slots.with_new_members(old_window_end))
 
-        step = log._part(self)
+        step = log._start_removal(self)
         step = then(step, step.node._advance())
         return then(step, step.node._lead_or_wait())
 
@@ -606,7 +606,7 @@ class Log(Immutable, Generic[C]):
     # Leaving the cluster. A removed member is still needed to finish the slots in which it had a
     # vote. So it waits until enough current members have persisted those slots as chosen.
 
-    def _part(self, before: Self) -> LogStep[Self, C]:
+    def _start_removal(self, before: Self) -> LogStep[Self, C]:
         """After a membership change, notify the removed members, or wait for confirmation."""
         start = self.configurations.start
         if start == before.configurations.start:
@@ -658,7 +658,7 @@ class Log(Immutable, Generic[C]):
         ]
         return tuple(envelopes)
 
-    def _how_far(self) -> ChosenBelow:
+    def _progress_report(self) -> ChosenBelow:
         """Report which slots are chosen. Only a leader reports them under its own ballot."""
         ballot = self.ballot if self.leads else NO_PROPOSAL
         return ChosenBelow(ballot, self.chosen_below)

@@ -156,7 +156,7 @@ class LogNode(Immutable, Generic[C]):
             case Envelope():
                 return self._receive(input, now)
             case Append(commands):
-                return self._follow_up(self.log.append(commands), now)
+                return self._apply_log_step(self.log.append(commands), now)
             case Read(number):
                 return self._read(number, now)
             case Tick():
@@ -164,11 +164,11 @@ class LogNode(Immutable, Generic[C]):
             case PersistBegan() | PersistEnded() | PersistFailed():
                 return self._persist(input, now)
             case ChangeMembers(configuration):
-                return self._follow_up(self.log.change_members(configuration), now)
+                return self._apply_log_step(self.log.change_members(configuration), now)
             case Transfer(node_id):
                 return self._transfer(node_id)
             case Installed(chosen_below, configurations):
-                return self._follow_up(self.log.install(chosen_below, configurations), now)
+                return self._apply_log_step(self.log.install(chosen_below, configurations), now)
             case SetLinkLag(seconds):
                 return LogStep(replace(self, heartbeats=self.heartbeats.with_link_lag(seconds)))
             case _:
@@ -186,9 +186,9 @@ class LogNode(Immutable, Generic[C]):
             case PersistEnded():
                 heartbeats = self.heartbeats.persist_ended(now)
                 state = replace(self, heartbeats=heartbeats)
-                return state._follow_up(self.log.persist_ended(), now)
+                return state._apply_log_step(self.log.persist_ended(), now)
             case PersistFailed():
-                return self._apply(self.heartbeats.end_ballot("its disk failed", now))
+                return self._apply_reaction(self.heartbeats.end_ballot("its disk failed", now))
             case _:
                 assert_never(input)
 
@@ -208,14 +208,14 @@ class LogNode(Immutable, Generic[C]):
             case HeartbeatAnswer():
                 return state._receive_answer(sender, message, now)
             case Confirm():
-                return state._confirm(sender, message, now)
+                return state._receive_confirm(sender, message, now)
             case Confirmed():
-                return state._confirmed(sender, message, now)
+                return state._receive_confirmed(sender, message, now)
             case AskToRead(numbers):
                 readers = [Reader(sender, number) for number in numbers]
                 return state._wait_to_read(readers, now)
             case ReadFrom(numbers, slot):
-                return state._answered(numbers, slot)
+                return state._receive_read_from(numbers, slot)
             case TakeOver():
                 return state._take_over(message, now)
             case _:
@@ -235,11 +235,11 @@ class LogNode(Immutable, Generic[C]):
                 # asks every time, because a reply may be lost, and only a leader would retry.
                 return self._receive_for_log(sender, Learn(slot), now)
             case AcceptIn(slot=slot) if slot >= self.log.chosen_below and self._has_no_vote(sender):
-                return self._follow_up(self.log.ask_to_learn(sender.node_id), now)
+                return self._apply_log_step(self.log.ask_to_learn(sender.node_id), now)
             case Learn(slot) if self._has_no_vote(sender):
                 return self._teach(sender, slot, now)
             case _:
-                return self._follow_up(self.log.handle(sender, message), now)
+                return self._apply_log_step(self.log.handle(sender, message), now)
 
     # Non-voting nodes.
 
@@ -258,7 +258,7 @@ class LogNode(Immutable, Generic[C]):
         behind. Its target is the slot that is current then. It counts as caught up while it comes
         within the pipeline window of each target in `WINDOWS_TO_CATCH_UP` election timeouts.
         """
-        step = self._follow_up(self.log.handle(learner, Learn(slot)), now)
+        step = self._apply_log_step(self.log.handle(learner, Learn(slot)), now)
         log = step.node.log
         targets = dict(self.targets)
         earlier_progress = dict(self.log.proposer.learners)
@@ -298,7 +298,7 @@ class LogNode(Immutable, Generic[C]):
             heartbeats = heartbeats.allow_for_size(log.slots.weight)
 
         reaction = heartbeats.receive_heartbeat(message, log.promised, now)
-        step = replace(self, log=log)._apply(reaction)
+        step = replace(self, log=log)._apply_reaction(reaction)
         if reaction.answer is not None:
             step = _and_send(step, log.to(sender, reaction.answer))
 
@@ -325,7 +325,7 @@ class LogNode(Immutable, Generic[C]):
         log = self.log
         leader = message.follows
         state = replace(self, log=log.observe(leader))
-        step = state._apply(state.heartbeats.receive_answer(sender, message, now))
+        step = state._apply_reaction(state.heartbeats.receive_answer(sender, message, now))
         if leader == NO_PROPOSAL or step.node.heartbeats.stance is not Stance.ASKING:
             return step
         if sender == leader.node_id and leader < log.promised:
@@ -357,7 +357,7 @@ class LogNode(Immutable, Generic[C]):
         challenger = replace(reaction.heartbeats, followed=followed)
         reaction = reaction._replace(heartbeats=challenger)
         log = self.log.observe(promised).take_over_from(heartbeats.ballot)
-        return replace(self, log=log)._apply(reaction)
+        return replace(self, log=log)._apply_reaction(reaction)
 
     def _ignores(self, prepare: PrepareFrom, now: float) -> bool:
         """Whether to ignore a Prepare: a lease forbids it, or it is late and a leader is alive."""
@@ -373,17 +373,17 @@ class LogNode(Immutable, Generic[C]):
         heartbeats = self.heartbeats
         if self.log.is_member or heartbeats.leads:
             state = self._without_silent_learners(now)
-            step = state._apply(heartbeats.tick(now))
+            step = state._apply_reaction(heartbeats.tick(now))
             naming = step.node.log.name_disks()
-            step = then(step, step.node._follow_up(naming, now))
-            return _and_send(step, step.node._round_again())
+            step = then(step, step.node._apply_log_step(naming, now))
+            return _and_send(step, step.node._confirm_requests())
 
         # A non-voting node does not ask to lead. It requests missed entries from all members.
         if now < heartbeats.deadline:
             return LogStep(self)
         waiting = heartbeats.hold_back(now + heartbeats.timeout, followed=NOBODY)
         state = replace(self, log=replace(self.log, learning=None))
-        step = state._apply(Reaction(waiting))
+        step = state._apply_reaction(Reaction(waiting))
         log = step.node.log
         learning = log.ask_to_learn(*log.voters)
         state = replace(step.node, log=learning.node)
@@ -418,19 +418,19 @@ class LogNode(Immutable, Generic[C]):
         if not reaction.challenge:
             return LogStep(state)
         log = self.log.take_over_from(request.id)
-        return replace(state, log=log)._apply(reaction)
+        return replace(state, log=log)._apply_reaction(reaction)
 
-    def _follow_up(self, step: LogStep[Log[C], C], now: float) -> LogStep[Self, C]:
+    def _apply_log_step(self, step: LogStep[Log[C], C], now: float) -> LogStep[Self, C]:
         """Replace the log with its next state, and update the election state and reads."""
         log = step.node
         if log is self.log:
             return LogStep(self, step.messages, step.events)
 
-        if _leads_and_promises_alike(self.log, log):
+        if _has_same_ballots_and_members(self.log, log):
             result = LogStep(replace(self, log=log), step.messages, step.events)
         else:
             result = LogStep(self, step.messages, step.events)
-            result = then(result, self._settle(log, now))
+            result = then(result, self._update_election(log, now))
 
         # Waiting reads and a leadership transfer may have needed this step of the log.
         if result.node._has_reads():
@@ -440,7 +440,7 @@ class LogNode(Immutable, Generic[C]):
             result = then(result, result.node._take_over(handover, now))
         return result
 
-    def _settle(self, after: Log[C], now: float) -> LogStep[Self, C]:
+    def _update_election(self, after: Log[C], now: float) -> LogStep[Self, C]:
         """Update the election state after the log's ballot, promise or members have changed."""
         heartbeats = self.heartbeats
         if after.quorums is not heartbeats.quorums:
@@ -451,9 +451,9 @@ class LogNode(Immutable, Generic[C]):
             leases = leases.of_members(after.voters)
             if not after.is_member and after.phase is not Phase.IDLE:
                 reaction = reaction.heartbeats.end_ballot("it is no longer a member", now)
-        return replace(self, log=after, leases=leases)._apply(reaction)
+        return replace(self, log=after, leases=leases)._apply_reaction(reaction)
 
-    def _apply(self, reaction: Reaction) -> LogStep[Self, C]:
+    def _apply_reaction(self, reaction: Reaction) -> LogStep[Self, C]:
         """Apply an election `Reaction`, and report any change of leader."""
         if reaction.heartbeats is self.heartbeats and reaction == Reaction(self.heartbeats):
             return LogStep(self)
@@ -462,12 +462,12 @@ class LogNode(Immutable, Generic[C]):
         events = changes(self.heartbeats, heartbeats, reaction.ended)
         step = LogStep(state, messages, events)
         if log.phase is not Phase.LEADING:
-            step = then(step, state._refuse_what_waits())
+            step = then(step, state._refuse_waiting_requests())
         if heartbeats.followed.ballot != self.heartbeats.followed.ballot:
             step = then(step, step.node._forget_the_last_leader())
         return step
 
-    def _refuse_what_waits(self) -> LogStep[Self, C]:
+    def _refuse_waiting_requests(self) -> LogStep[Self, C]:
         """Refuse the waiting commands, changes and reads, because this node no longer leads."""
         if not (self.log.proposer.has_queue or self._has_reads()):
             return LogStep(self)
@@ -549,7 +549,7 @@ class LogNode(Immutable, Generic[C]):
         configurations = (configuration for _, configuration in steps)
         if self.leases.holds(log.ballot, configurations, now):
             reads, readers = reads.release()
-            return replace(self, reads=reads)._answer(readers, slot)
+            return replace(self, reads=reads)._answer_readers(readers, slot)
         if reads.is_open:
             return LogStep(self)
 
@@ -558,18 +558,18 @@ class LogNode(Immutable, Generic[C]):
         leases = self.leases.ask(log.ballot, now)
         state = replace(self, reads=reads, leases=leases)
         state, own_answer = state._confirmation(Confirm(log.ballot, reads.last_round), now)
-        step = LogStep(state, state._round_again())
+        step = LogStep(state, state._confirm_requests())
         if own_answer is None:
             return step
-        return then(step, state._confirmed(self.node_id, own_answer, now))
+        return then(step, state._receive_confirmed(self.node_id, own_answer, now))
 
-    def _round_again(self) -> tuple[Envelope[LogMessage[C]], ...]:
+    def _confirm_requests(self) -> tuple[Envelope[LogMessage[C]], ...]:
         """Ask the other members to confirm the current round."""
         if not self.reads.is_open:
             return ()
         return self.log.to_others(Confirm(self.log.ballot, self.reads.last_round))
 
-    def _confirm(self, leader: str, confirm: Confirm, now: float) -> LogStep[Self, C]:
+    def _receive_confirm(self, leader: str, confirm: Confirm, now: float) -> LogStep[Self, C]:
         """Reply to a leader that asks whether it still leads."""
         state, answer = self._confirmation(confirm, now)
         if answer is None:
@@ -584,7 +584,7 @@ class LogNode(Immutable, Generic[C]):
         state = self if leases is self.leases else replace(self, leases=leases)
         return state, Confirmed(confirm.id, confirm.round, seconds)
 
-    def _confirmed(self, sender: str, answer: Confirmed, now: float) -> LogStep[Self, C]:
+    def _receive_confirmed(self, sender: str, answer: Confirmed, now: float) -> LogStep[Self, C]:
         """Count a confirmation of the current round, and answer its reads once it has a quorum."""
         if answer.id != self.log.ballot or answer.round != self.reads.last_round:
             return LogStep(self)
@@ -594,9 +594,9 @@ class LogNode(Immutable, Generic[C]):
         if sender in self.log.voters:
             leases = leases.granted(sender, answer.id, answer.lease)
         state = replace(self, reads=reads, leases=leases)
-        return then(state._answer(confirmed, slot), state._serve_reads(now))
+        return then(state._answer_readers(confirmed, slot), state._serve_reads(now))
 
-    def _answer(self, readers: Iterable[Reader], slot: int) -> LogStep[Self, C]:
+    def _answer_readers(self, readers: Iterable[Reader], slot: int) -> LogStep[Self, C]:
         """Send each reader the slot that it must reach before it reads."""
         events: list[LogEvent[C]] = []
         others: dict[str, list[int]] = {}
@@ -610,7 +610,7 @@ class LogNode(Immutable, Generic[C]):
             messages += self.log.to(node_id, ReadFrom(tuple(numbers), slot))
         return LogStep(self, messages, tuple(events))
 
-    def _answered(self, numbers: tuple[int, ...], slot: int) -> LogStep[Self, C]:
+    def _receive_read_from(self, numbers: tuple[int, ...], slot: int) -> LogStep[Self, C]:
         """Report this follower's reads that the leader has confirmed."""
         answered = frozenset(numbers)
         ready = [ReadReady(number, slot) for number, _ in self.asking if number in answered]
@@ -632,7 +632,7 @@ class LogMachine(Machine[Any, LogState[C], Any], Generic[C]):
             """Handle one input at the instant `now` (seconds, monotonic)."""
 
 
-def _leads_and_promises_alike(before: Log[C], after: Log[C]) -> bool:
+def _has_same_ballots_and_members(before: Log[C], after: Log[C]) -> bool:
     """Whether a step has left the ballot, the promise and the members unchanged."""
     return (
         after.slots.blank is before.slots.blank

@@ -328,7 +328,7 @@ class Slots(Immutable, Generic[C]):
         def with_promise(_: int, node: Node[Entry[C]]) -> Node[Entry[C]]:
             return replace(node, acceptor=replace(node.acceptor, promised=promised))
 
-        slots = self._each(with_promise)
+        slots = self._map_nodes(with_promise)
         return replace(slots, blank=with_promise(0, self.blank))
 
     def prepare(self) -> Self:
@@ -341,11 +341,11 @@ class Slots(Immutable, Generic[C]):
             return replace(node, proposer=replace(proposer, quorums=node.quorums))
 
         blank = replace(self.blank, proposer=proposer)
-        return replace(self._each(with_ballot), blank=blank, promises=Promises())
+        return replace(self._map_nodes(with_ballot), blank=blank, promises=Promises())
 
     def abandon(self) -> Self:
         """End the ballot in every slot."""
-        slots = self._each(lambda _, node: node.abandon())
+        slots = self._map_nodes(lambda _, node: node.abandon())
         return replace(slots, blank=self.blank.abandon(), promises=Promises())
 
     def receive_nack(self, sender: str, nack: Nack) -> Self:
@@ -402,7 +402,7 @@ class Slots(Immutable, Generic[C]):
                 return node
             return self._decided_by(quorums, slot, node)
 
-        return self._each(with_members)
+        return self._map_nodes(with_members)
 
     def with_present_members(self) -> Self:
         """Assign the current members to the blank slot, and drop the promises of removed nodes."""
@@ -469,7 +469,7 @@ class Slots(Immutable, Generic[C]):
             proposer, _ = proposer.receive_promise(member, promise)
         return proposer
 
-    def _each(self, change: Callable[[int, Node[Entry[C]]], Node[Entry[C]]]) -> Self:
+    def _map_nodes(self, change: Callable[[int, Node[Entry[C]]], Node[Entry[C]]]) -> Self:
         """Apply a function to the `Node` of every slot in memory."""
         nodes = [change(slot, node) for slot, node in enumerate(self.nodes, self.first)]
         return replace(self, nodes=tuple(nodes))

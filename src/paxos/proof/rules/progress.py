@@ -108,9 +108,9 @@ class DoesNotYieldToBallots(Heartbeats):
 class WaitsForPromisesForever(Heartbeats):
     """Waits for promises forever."""
 
-    def _turn(self, stance: Stance, waits_until: float, **changes: Any) -> Self:
+    def _change_stance(self, stance: Stance, waits_until: float, **changes: Any) -> Self:
         deadline = NEVER if stance is Stance.CHALLENGING else waits_until
-        return super()._turn(stance, deadline, **changes)
+        return super()._change_stance(stance, deadline, **changes)
 
 
 class KeepsItsTimeoutFixed(Heartbeats):
@@ -127,7 +127,7 @@ class KeepsItsTimeoutFixed(Heartbeats):
 class DoesNotForwardValue(HeartbeatNode[str]):
     """Keeps its value instead of sending it to its leader."""
 
-    def _hand_on(self, *recipients: str) -> tuple[Envelope[Message[str]], ...]:
+    def _forward_value(self, *recipients: str) -> tuple[Envelope[Message[str]], ...]:
         return ()
 
 
