@@ -106,6 +106,15 @@ def test_who_has_promised_higher_does_not_confirm() -> None:
     assert node.said(Confirmed) == [Confirmed(C1, 1)]
 
 
+def test_a_leader_that_has_promised_a_higher_ballot_does_not_confirm_its_own_round() -> None:
+    node = ByHand().leader()
+    node.hear("C", PrepareFrom(C1, 0))
+    node.give(Read(7))
+    node.hear("B", Confirmed(A1, 1))
+    assert Confirm(A1, 1) in node.said(Confirm)
+    assert node.told(ReadReady) == []
+
+
 def test_a_question_that_was_lost_is_asked_again_with_the_next_round() -> None:
     node = ByHand().leader()
     node.give(Read(7))
