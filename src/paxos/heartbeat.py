@@ -267,11 +267,10 @@ class Heartbeats(Immutable):
         if self.leads:
             # Find the latest time at which a quorum of the replies is still valid.
             waits_until = -NEVER
-            for instant in sorted(answers.values(), reverse=True):
+            for instant in answers.values():
                 followers = [member for member, expiry in answers.items() if expiry >= instant]
                 if self.quorums.has_phase2(followers):
-                    waits_until = instant
-                    break
+                    waits_until = max(waits_until, instant)
         sorted_answers = tuple(sorted(answers.items()))
         return replace(self, answers=sorted_answers, waits_until=waits_until)
 
