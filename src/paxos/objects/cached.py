@@ -15,4 +15,5 @@ else:
         def __get__(self, instance: object, owner: type | None = None) -> Any:
             if instance is None:
                 return self
-            return vars(instance).setdefault(self.attrname, self.func(instance))
+            value = self.func(instance)
+            return vars(instance).setdefault(self.attrname, value)  # another thread may be first

@@ -5,7 +5,7 @@ from contextlib import suppress
 from copy import copy
 from datetime import timedelta
 from math import ceil
-from typing import Any, Final, Generic, TypeAlias, TypeVar
+from typing import Any, Final, Generic, TypeAlias, TypeVar, cast
 
 import msgspec
 from msgspec import inspect
@@ -27,10 +27,20 @@ LONGEST_DELAY: Final = 100 * 365 * 86_400
 
 _SETS: Final = (inspect.SetType, inspect.FrozenSetType)
 _EXACT: Final = (
-    *(inspect.StrType, inspect.BytesType, inspect.IntType, inspect.NoneType, inspect.UUIDType),
-    *(inspect.UnionType, inspect.ListType, inspect.TupleType, inspect.VarTupleType),
+    inspect.StrType,
+    inspect.BytesType,
+    inspect.IntType,
+    inspect.NoneType,
+    inspect.UUIDType,
+    inspect.UnionType,
+    inspect.ListType,
+    inspect.TupleType,
+    inspect.VarTupleType,
 )
 """Types whose equal values always have equal bytes."""
+
+_CONSTANT_FACTORIES: Final = (msgspec.NODEFAULT, list, dict, set)
+"""The default factories of fields that get an equal default each time."""
 
 _encode_in_order = msgspec.msgpack.Encoder(order="deterministic", enc_hook=dump_model).encode
 
@@ -52,7 +62,8 @@ class Coder(Generic[T]):
 
         self.info = info
         self._has_models = any(map(is_model_type, self._types))
-        self.has_records = self._has_models or any(isinstance(it, Record) for it in self._types)
+        self._records = [inner for inner in self._types if isinstance(inner, Record)]
+        self.has_records = self._has_models or bool(self._records)
         """Whether a stored value can have fields that this type lacks."""
 
     def encode(self, value: T, *, to_store: bool = True, is_key: bool = False) -> bytes:
@@ -65,10 +76,10 @@ class Coder(Generic[T]):
             MisuseError: The value has the wrong type, or it is `to_store` and would not be read
                 back intact.
         """
-        converts = not (is_key and (self._has_any or self._has_models))
+        must_keep_type = is_key and (self._has_any or self._has_models)
         try:
             decoded = self._decoder.decode(_encode(value))  # 1 may become 1.0
-            if not to_store or is_preserved(value, decoded, converts=converts):
+            if not to_store or is_preserved(value, decoded, converts=not must_keep_type):
                 return _encode(decoded)
         except RecursionError:
             raise MisuseError(
@@ -93,9 +104,13 @@ class Coder(Generic[T]):
             return data
         with suppress(TypeError, OverflowError, *UNREADABLE):  # the key has no other form
             key = self._decoder.decode(data)
-            same = self._lenient.decode(encode_any(_in_order(key, canonical)))
-            if are_equal(same, key):
-                return encode_any(_in_order(same)) if self._nests_sets else _encode(same)
+            normalized = encode_any(_in_order(key, map_scalar=canonical))
+            representative = self._lenient.decode(normalized)
+            if not are_equal(representative, key):
+                return data
+            if self._nests_sets:
+                return encode_any(_in_order(representative))
+            return _encode(representative)
         return data
 
     def decode(self, data: bytes) -> T:
@@ -125,9 +140,10 @@ class Coder(Generic[T]):
         """Whether decoding the same bytes twice may give different values."""
         if self._has_models:  # their fields are not in `_types`
             return True
-        records = [inner for inner in self._types if isinstance(inner, Record)]
-        factories = [field.default_factory for record in records for field in record.fields]
-        return any(it not in (msgspec.NODEFAULT, list, dict, set) for it in factories)
+        for record in self._records:
+            if any(field.default_factory not in _CONSTANT_FACTORIES for field in record.fields):
+                return True
+        return False
 
     @cached_property
     def _has_any(self) -> bool:
@@ -136,8 +152,11 @@ class Coder(Generic[T]):
     @cached_property
     def _nests_sets(self) -> bool:
         """Whether there are sets of sets. msgspec sorts them by `<`, which is not a total order."""
-        items = [_types_in(inner.item_type) for inner in self._types if isinstance(inner, _SETS)]
-        return any(isinstance(inner, _SETS) for types in items for inner in types)
+        sets = [inner for inner in self._types if isinstance(inner, _SETS)]
+        for outer in sets:
+            if any(isinstance(inner, _SETS) for inner in _types_in(outer.item_type)):
+                return True
+        return False
 
     @cached_property
     def _lenient(self) -> msgspec.msgpack.Decoder[T]:
@@ -170,7 +189,7 @@ def check_seconds(timeout: Timeout, *, is_strict: bool = False) -> float | None:
     if is_strict or isinstance(timeout, timedelta):
         return milliseconds("timeout", timeout, may_be_zero=True) / 1000
     try:
-        return 0.0 + timeout
+        return 0.0 + timeout  # unlike `float`, this rejects a string
     except (TypeError, OverflowError):
         raise MisuseError(f"`timeout` is a number of seconds, not {timeout!r:.100}") from None
 
@@ -178,54 +197,66 @@ def check_seconds(timeout: Timeout, *, is_strict: bool = False) -> float | None:
 def milliseconds(name: str, duration: object, *, may_be_zero: bool = False) -> int:
     """Convert seconds or a `timedelta` to milliseconds. Raises `MisuseError` if invalid."""
     seconds = duration.total_seconds() if isinstance(duration, timedelta) else duration
-    is_allowed = not isinstance(seconds, bool) and (may_be_zero or seconds != 0)
-    if isinstance(seconds, int | float) and is_allowed and 0 <= seconds <= LONGEST_DELAY:
-        return ceil(seconds * 1000 * (1 - 1e-15))  # 2.007 * 1000 is slightly above 2007
+    if isinstance(seconds, int | float) and not isinstance(seconds, bool):
+        is_long_enough = seconds >= 0 if may_be_zero else seconds > 0
+        if is_long_enough and seconds <= LONGEST_DELAY:
+            return ceil(seconds * 1000 * (1 - 1e-15))  # 2.007 * 1000 is slightly above 2007
+    sign = "non-negative" if may_be_zero else "positive"
     raise MisuseError(
-        f"`{name}` must be a {'non-negative' if may_be_zero else 'positive'} number of seconds or "
-        f"a timedelta, of at most 100 years, not {duration!r:.100}"
+        f"`{name}` must be a {sign} number of seconds or a timedelta, of at most 100 years, "
+        f"not {duration!r:.100}"
     )
 
 
-def _encode(value: Any) -> bytes:
+def _encode(value: object) -> bytes:
     try:
         return _encode_in_order(value)
     except TypeError:  # msgspec sorts only string keys and comparable items
         return encode_any(_in_order(value))
 
 
-def _in_order(value: Any, scalar: Callable[[object], object] = lambda it: it) -> Any:
+def _unchanged(value: object) -> object:
+    return value
+
+
+def _in_order(value: Any, map_scalar: Callable[[object], object] = _unchanged) -> object:
     """Sort all dicts and sets in a value by the bytes of their keys and items, and map scalars."""
-    known: object = value
-    if isinstance(known, dict):
-        return {key: _in_order(value[key], scalar) for key in sorted(value, key=_encode)}
-    if isinstance(known, set | frozenset):
-        return sorted((_in_order(item, scalar) for item in value), key=encode_any)
-    if isinstance(known, list | tuple):
-        return [_in_order(item, scalar) for item in value]
-    if is_model_class(type(known)):
-        return _in_order(dump_model(value), scalar)
+    inspected: object = value  # so that type checkers do not narrow `value` to unknown item types
+    if isinstance(inspected, dict):
+        keys = sorted(value, key=_encode)
+        return {key: _in_order(value[key], map_scalar) for key in keys}
+    if isinstance(inspected, set | frozenset):
+        items = [_in_order(item, map_scalar) for item in value]
+        return sorted(items, key=encode_any)
+    if isinstance(inspected, list | tuple):
+        return [_in_order(item, map_scalar) for item in value]
+    if is_model_class(type(inspected)):
+        return _in_order(dump_model(value), map_scalar)
+
     fields = fields_of(value)
     if fields is None:
-        return scalar(value)
-    inside = {name: _in_order(field, scalar) for name, field in fields.items()}
-    if not isinstance(known, msgspec.Struct):
-        return inside
-    ordered = copy(known)  # `replace` would pass lists to a `__post_init__` that expects sets
-    for name, field in inside.items():
-        msgspec.structs.force_setattr(ordered, name, field)
-    return ordered
+        return map_scalar(value)
+    ordered_fields = {name: _in_order(field, map_scalar) for name, field in fields.items()}
+    if not isinstance(inspected, msgspec.Struct):
+        return ordered_fields
+    struct = copy(inspected)  # `replace` would pass lists to a `__post_init__` that expects sets
+    for name, field in ordered_fields.items():
+        msgspec.structs.force_setattr(struct, name, field)
+    return struct
 
 
 def _types_in(info: inspect.Type) -> list[inspect.Type]:
     """Return this type and all types inside it. A type may contain itself."""
-    parts: list[Any] = [info]
+    parts: list[object] = [info]
     seen = set[int]()
     for part in parts:  # grows during the loop
-        known: object = part
-        if id(known) not in seen and isinstance(known, inspect.Type | inspect.Field | tuple):
-            seen.add(id(part))
-            parts += part if isinstance(known, tuple) else msgspec.structs.astuple(part)
+        if id(part) in seen:
+            continue
+        seen.add(id(part))
+        if isinstance(part, inspect.Type | inspect.Field):
+            parts.extend(msgspec.structs.astuple(part))
+        elif isinstance(part, tuple):
+            parts.extend(cast("tuple[object, ...]", part))
     return [part for part in parts if isinstance(part, inspect.Type)]
 
 
@@ -239,23 +270,32 @@ def _describe(info: Any) -> str:
                 f"make {cls.__name__} a msgspec.Struct or a dataclass, or a Pydantic model"
             )
         case inspect.UnionType(types=types):
-            return _union({*map(_describe, types)})
+            return _union({_describe(member) for member in types})
         case inspect.LiteralType(values=values):
             return _union({type(value).__name__ for value in values})
         case inspect.TupleType(item_types=types):
-            return f"tuple[{', '.join(map(_describe, types))}]"
+            items = ", ".join(_describe(item) for item in types)
+            return f"tuple[{items}]"
         case inspect.VarTupleType(item_type=inside):
             return f"tuple[{_describe(inside)}, ...]"
         case inspect.DictType(key_type=key, value_type=value):
             return f"dict[{_describe(key)}, {_describe(value)}]"
-        case inspect.AnyType() | inspect.NoneType():
-            return type(info).__name__.removesuffix("Type")
+        case inspect.AnyType():
+            return "Any"
+        case inspect.NoneType():
+            return "None"
         case _:
-            pass
+            return _describe_by_name(info)
+
+
+def _describe_by_name(info: Any) -> str:
+    """Describe a class, a scalar, or a collection with one type of item."""
     if hasattr(info, "cls"):
         return _name_of(info.cls)
     name = type(info).__name__.removesuffix("Type").lower()
-    return f"{name}[{_describe(info.item_type)}]" if hasattr(info, "item_type") else name
+    if hasattr(info, "item_type"):
+        return f"{name}[{_describe(info.item_type)}]"
+    return name
 
 
 def _name_of(annotation: Any) -> str:
@@ -268,7 +308,11 @@ def _name_of(annotation: Any) -> str:
 
 
 def _union(names: set[str]) -> str:
-    return " | ".join(sorted(names, key=lambda name: (name == "None", name)))
+    """Describe a union, with its members in alphabetical order, and None last."""
+    members = sorted(names - {"None"})
+    if "None" in names:
+        members.append("None")
+    return " | ".join(members)
 
 
 _TEXTS = Coder[str](str)

@@ -31,7 +31,8 @@ def cancel_on_sigterm() -> Generator[None]:
     A second SIGTERM terminates it immediately. This does nothing outside the main thread, or if the
     application handles SIGTERM itself.
     """
-    handler, task = _installed(), asyncio.current_task()
+    handler = _install_handler()
+    task = asyncio.current_task()
     if handler is None or task is None:
         yield
         return
@@ -53,14 +54,20 @@ def observe_shutdown() -> Callable[[BaseException], bool]:
     terminated subprocess may raise anything. After an earlier signal, only a cancellation counts.
     """
     numbers = signal.SIGINT, signal.SIGTERM
-    handlers = [_observed(number) for number in numbers]  # a handler may uninstall itself
-    was_signaled = any(map(_was_called, handlers))
+    handlers = [_observe(number) for number in numbers]  # a handler may uninstall itself
+
+    def has_signal_arrived() -> bool:
+        return any(_was_called(handler) for handler in handlers)
+
+    arrived_before = has_signal_arrived()
 
     def is_shutdown(error: BaseException) -> bool:
-        may_be_caused = not was_signaled or isinstance(error, asyncio.CancelledError)
         cause = error.__cause__ or error
-        is_raised = is_from_signal(cause, *numbers) or is_raised_by(cause, handlers)
-        return is_raised or (may_be_caused and any(map(_was_called, handlers)))
+        if is_from_signal(cause, *numbers) or is_raised_by(cause, handlers):
+            return True
+        if arrived_before and not isinstance(error, asyncio.CancelledError):
+            return False
+        return has_signal_arrived()
 
     return is_shutdown
 
@@ -69,20 +76,23 @@ class _Observer:
     """Wraps a signal handler of the application, to record that it was called."""
 
     def __init__(self, handler: Callable[..., object]) -> None:
-        self._handler, self.was_called = handler, False
+        self._handler = handler
+        self.was_called = False
 
     def __call__(self, *arguments: object) -> None:
         self.was_called = True
         self._handler(*arguments)
 
 
-def _observed(number: int) -> object:
+def _observe(number: int) -> object:
     """Return the handler of a signal. If it is the application's, wrap it first."""
     handler = signal.getsignal(number)
-    if callable(handler) and handler is not signal.default_int_handler:
+    if not callable(handler) or handler is signal.default_int_handler:
+        return handler
+    records_its_calls = _was_called(handler) is not None
+    if not records_its_calls:
         with suppress(ValueError):  # raised outside the main thread
-            if _was_called(handler) is None:
-                signal.signal(number, _Observer(handler))
+            signal.signal(number, _Observer(handler))
     return signal.getsignal(number)
 
 
@@ -119,11 +129,16 @@ class _Handler(ParentOnlyHandler):
 
         Tasks often cancel each other, and a second cancellation would interrupt their cleanup.
         """
-        running, before = self._running(), self._cancels_before
-        if running and not any(task.cancelling() > before.get(task, 0) for task in running):
-            before[running[0]] = -1  # never again, even if an earlier cancellation is withdrawn
-            running[0].cancel()
+        running = self._running()
+        if running and not any(self._is_cancelled(task) for task in running):
+            task = running[0]
+            self._cancels_before[task] = -1  # never again, even if a cancellation is withdrawn
+            task.cancel()
         loop.call_later(DELAY, self._cancel_one, loop)
+
+    def _is_cancelled(self, task: asyncio.Task[Any]) -> bool:
+        """Whether a task has been cancelled since the signal."""
+        return task.cancelling() > self._cancels_before.get(task, 0)
 
     def _running(self) -> list[asyncio.Task[Any]]:
         """Return the tasks that can be cancelled. A block may outlive the task that entered it."""
@@ -133,15 +148,13 @@ class _Handler(ParentOnlyHandler):
         """Unregister one block. After the last one, terminate if SIGTERM was received."""
         self.tasks.remove(task)
         if self.was_called and not self._running():
-            for stream in filter(None, (sys.stdout, sys.stderr)):
-                with suppress(OSError, ValueError):  # it may be broken or closed
-                    stream.flush()
+            _flush_output()
             _end_process()
         if not self.tasks and signal.getsignal(signal.SIGTERM) is self:
             signal.signal(signal.SIGTERM, signal.SIG_DFL)
 
 
-def _installed() -> _Handler | None:
+def _install_handler() -> _Handler | None:
     """Return the handler, or None if the application has one, or outside the main thread."""
     handler = signal.getsignal(signal.SIGTERM)
     if handler is signal.SIG_DFL:
@@ -151,6 +164,12 @@ def _installed() -> _Handler | None:
             signal.signal(signal.SIGTERM, handler)
             return handler
     return None
+
+
+def _flush_output() -> None:
+    for stream in filter(None, (sys.stdout, sys.stderr)):  # None under pythonw
+        with suppress(OSError, ValueError):  # it may be broken or closed
+            stream.flush()
 
 
 def _end_process() -> None:

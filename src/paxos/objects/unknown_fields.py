@@ -13,7 +13,7 @@ fields, it may be a changed copy. That is refused, because the fields would be l
 
 from collections import Counter, deque
 from collections.abc import Hashable
-from typing import Any, TypeAlias
+from typing import Any, NamedTuple
 
 from msgspec import inspect, msgpack
 
@@ -23,18 +23,29 @@ from paxos.objects.value_tree import ValueNode, infer_type, matches_some_reading
 from paxos.state_machine._typed import encoded
 from paxos.state_machine._typed.encoded import Slot
 
-_Fields: TypeAlias = tuple[object, tuple[tuple[Slot, bytes], ...]]
-"""The class of a record, and its unknown fields."""
+
+class _Stored(NamedTuple):
+    """An encoded value, and the coder of its declared type."""
+
+    coder: Coder[Any]
+    data: bytes
+
+
+class _Fields(NamedTuple):
+    """The class of a record, and its unknown fields."""
+
+    record_class: Any
+    unknown: tuple[tuple[Slot, bytes], ...]
 
 
 class UnknownFields:
     """The unknown fields in the reads and writes of one transaction or compare-and-set."""
 
     def __init__(self) -> None:
-        self._stored: dict[tuple[str, bytes], tuple[Coder[Any], bytes]] = {}
+        self._stored: dict[tuple[str, bytes], _Stored] = {}
         """The current value of each key that was read, by object and key."""
 
-        self._removed: dict[bytes, tuple[Coder[Any], bytes]] = {}
+        self._removed: dict[bytes, _Stored] = {}
         """The last value of each key that was removed. It may reappear in another dict."""
 
         self._has_unknown = False
@@ -48,14 +59,20 @@ class UnknownFields:
         """How many records with these fields were replaced, minus how many were written."""
 
         self._found_in: dict[_Fields, str] = {}
+        """The name of the object in which such a record was last replaced."""
+
         self._new_classes = set[object]()
+        """The classes of the written records that have no origin."""
 
     def read(self, name: str, key: bytes, coder: Coder[Any], data: bytes, value: object) -> None:
         """Record that the caller has `value`, which is stored as `data`."""
-        if coder.has_records:
-            self._stored[name, key] = coder, data
-            self._unparsed.append((coder, data, value))
-            self._has_unknown = self._has_unknown or _has_unknown(coder, data, value)
+        if not coder.has_records:
+            return
+        self._stored[name, key] = _Stored(coder, data)
+        self._unparsed.append((coder, data, value))
+        if not self._has_unknown:
+            self._has_unknown = _has_unknown(coder, data, value)
+        if self._has_unknown:
             self._parse_reads()
 
     def swap(
@@ -100,17 +117,18 @@ class UnknownFields:
                 old = _tree_of(*self._removed[key])
             data = self._merge(parse(coder.info, data, value), old)
         if key is not None:
-            self._stored[name, key] = coder, data
+            self._stored[name, key] = _Stored(coder, data)
         return data
 
     def check(self) -> None:
         """Raise `MisuseError` if the writes so far may have lost unknown fields."""
         for fields, count in self._lost.items():
-            cls: Any = fields[0]
-            if count > 0 and cls in self._new_classes:
-                names = ", ".join(_describe(slot) for slot, _ in fields[1])
+            record_class = fields.record_class
+            if count > 0 and record_class in self._new_classes:
+                names = ", ".join(_describe(slot) for slot, _ in fields.unknown)
+                object_name = self._found_in[fields]
                 raise MisuseError(
-                    f"{self._found_in[fields]!r} has a record of the class {cls.__name__} with "
+                    f"{object_name!r} has a record of the class {record_class.__name__} with "
                     f"fields that this code does not know ({names}). This write replaces it with "
                     "one that cannot be matched to it, and would lose them. Upgrade this client, "
                     "change the record in place in a transaction, or drop the fields with "
@@ -118,21 +136,23 @@ class UnknownFields:
                 )
 
     def _parse_reads(self) -> None:
-        while self._has_unknown and self._unparsed:
+        """Record the origins of all Python objects that were read so far."""
+        while self._unparsed:
             coder, data, value = self._unparsed.pop()
             for node in parse(coder.info, data, value).walk():
                 if node.value is not None:
                     self._origins.setdefault(id(node.value), []).append(node)
 
-    def _replace(self, name: str, stored: tuple[Coder[Any], bytes]) -> ValueNode | None:
+    def _replace(self, name: str, stored: _Stored) -> ValueNode | None:
         """Count the unknown fields of a value as lost, until they are written again."""
         if not self._has_unknown:
             return None
         tree = _tree_of(*stored)
         for node in tree.walk():
             if node.unknown:
-                self._lost[_fields_of(node)] += 1
-                self._found_in[_fields_of(node)] = name
+                fields = _fields_of(node)
+                self._lost[fields] += 1
+                self._found_in[fields] = name
         return tree
 
     def _origin(self, new: ValueNode) -> ValueNode | None:
@@ -157,40 +177,69 @@ class UnknownFields:
         if old is None or not _is_alike(old, new):
             old = ValueNode(b"")
             self._new_classes.add(new.cls)
+
         if isinstance(new.type, inspect.CollectionType):
-            pairs = zip(new.children.values(), self._match_items(new, old), strict=True)
-            return encoded.array_of([self._merge(item, origin) for item, origin in pairs])
-        children: dict[Any, bytes] = {}
-        for place, child in new.children.items():
-            children[place] = self._merge(child, old.children.get(place))
+            return self._merge_items(new, old)
         if isinstance(new.type, inspect.DictType):
-            keys = [self._merge(key, old.keys.get(place)) for place, key in new.keys.items()]
-            return encoded.map_of(zip(keys, children.values(), strict=True))
+            values = self._merge_by_place(new.children, old.children)
+            keys = self._merge_by_place(new.keys, old.keys)
+            return encoded.map_of(zip(keys.values(), values.values(), strict=True))
+        slots = self._merge_by_place(new.children, old.children)
         if old.unknown:
             self._lost[_fields_of(old)] -= 1
-        return _encode_record(new, children, old)
+        return _encode_record(new, slots, old)
+
+    def _merge_by_place(
+        self, new: dict[Hashable, ValueNode], old: dict[Hashable, ValueNode]
+    ) -> dict[Hashable, bytes]:
+        """Merge each new node with the old one in the same field, or under the same key."""
+        merged: dict[Hashable, bytes] = {}
+        for place, node in new.items():
+            merged[place] = self._merge(node, old.get(place))
+        return merged
+
+    def _merge_items(self, new: ValueNode, old: ValueNode) -> bytes:
+        """Encode a list or set, and give each item the unknown fields of an equal old one."""
+        matches = self._match_items(new, old)
+        merged: list[bytes] = []
+        for item, match in zip(new.children.values(), matches, strict=True):
+            merged.append(self._merge(item, match))
+        return encoded.array_of(merged)
 
     def _match_items(self, new: ValueNode, old: ValueNode) -> list[ValueNode | None]:
         """Return for each item of a list or set the old item that it equals, or None."""
-        origins = [self._origin(item) for item in new.children.values()]
-        moved = Counter(origin.data for origin in origins if origin is not None)
-        unmatched: dict[Hashable, deque[ValueNode]] = {}
-        for item in old.children.values():
-            if moved[item.data]:
-                moved[item.data] -= 1
-            else:
-                unmatched.setdefault(item.known, deque()).append(item)
-
+        candidates = self._items_not_reused(new, old)
         matches: list[ValueNode | None] = []
         for item in new.children.values():
-            equal = None if self._origin(item) else unmatched.get(item.known)
-            matches.append(equal.popleft() if equal else None)
+            if self._origin(item) is None and candidates.get(item.known):
+                matches.append(candidates[item.known].popleft())
+            else:
+                matches.append(None)
 
         # If only some of several equal items remain, nothing says which.
         for item, match in zip(new.children.values(), matches, strict=True):
-            if match and any(other.data != match.data for other in unmatched[item.known]):
+            if match is None:
+                continue
+            left_over = candidates[item.known]
+            if any(other.data != match.data for other in left_over):
                 self._new_classes.update(node.cls for node in item.walk())
         return matches
+
+    def _items_not_reused(self, new: ValueNode, old: ValueNode) -> dict[Hashable, deque[ValueNode]]:
+        """Return the old items whose Python objects are not in `new`, by their known fields."""
+        reused = Counter[bytes]()
+        for item in new.children.values():
+            origin = self._origin(item)
+            if origin is not None:
+                reused[origin.data] += 1
+
+        remaining: dict[Hashable, deque[ValueNode]] = {}
+        for item in old.children.values():
+            if reused[item.data]:
+                reused[item.data] -= 1
+            else:
+                remaining.setdefault(item.known, deque()).append(item)
+        return remaining
 
 
 def differs_only_in_defaults(coder: Coder[Any], found: bytes, expected: bytes) -> bool:
@@ -208,10 +257,11 @@ def _encode_record(new: ValueNode, slots: dict[Any, bytes], old: ValueNode) -> b
     if is_unchanged and not old.unknown:
         return new.data
     if encoded.is_array(new.data):  # an item of a set has no `value` to supply omitted defaults
-        slots = {slot: child.data for slot, child in old.children.items()} | slots
+        old_slots = {slot: child.data for slot, child in old.children.items()}
+        slots = old_slots | slots
     else:
-        omitted = [slot for slot in new.omitted if slots[slot] == new.children[slot].data]
-        slots = {slot: data for slot, data in slots.items() if slot not in omitted}
+        still_default = [slot for slot in new.omitted if slots[slot] == new.children[slot].data]
+        slots = {slot: data for slot, data in slots.items() if slot not in still_default}
     return encoded.record_of(slots | old.unknown | new.unknown)  # a model may have extra fields
 
 
@@ -233,7 +283,7 @@ def _is_alike(old: ValueNode, new: ValueNode) -> bool:
 
 
 def _fields_of(record: ValueNode) -> _Fields:
-    return record.cls, tuple(record.unknown.items())
+    return _Fields(record.cls, tuple(record.unknown.items()))
 
 
 def _describe(slot: Slot) -> str:

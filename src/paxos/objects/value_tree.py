@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterator
+from collections.abc import Hashable, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import chain, repeat
-from typing import Any
+from typing import Any, cast
 
 from msgspec import UNSET, inspect
 
 from paxos.objects.cached import cached_property
-from paxos.objects.equality import fields_of
+from paxos.objects.equality import Fields, fields_of
 from paxos.objects.models import as_record, encode_any
 from paxos.state_machine._typed import encoded
 from paxos.state_machine._typed.encoded import Record, Slot
@@ -61,7 +61,8 @@ class ValueNode:
             return self.data
         if isinstance(self.type, inspect.SetType | inspect.FrozenSetType):
             return frozenset(child.known for child in self.children.values())
-        return self.cls, frozenset((place, child.known) for place, child in self.children.items())
+        children = frozenset((place, child.known) for place, child in self.children.items())
+        return self.cls, children
 
     def walk(self) -> Iterator[ValueNode]:
         """Yield this node and all records and collections in it."""
@@ -76,17 +77,17 @@ class ValueNode:
 def parse(declared: inspect.Type, data: bytes, value: object = None) -> ValueNode:
     """Return the tree of a valid encoded value, and link its nodes to the objects in `value`."""
     declared, value = as_record(declared, value)
-    own = encoded.type_of(data, declared)
-    node = ValueNode(data, own, value)
-    if isinstance(own, Record):
-        _parse_record(node, own)
-    elif isinstance(own, inspect.DictType):
-        _parse_dict(node, own)
-    elif isinstance(own, inspect.TupleType):
+    actual = encoded.type_of(data, declared)
+    node = ValueNode(data, actual, value)
+    if isinstance(actual, Record):
+        _parse_record(node, actual)
+    elif isinstance(actual, inspect.DictType):
+        _parse_dict(node, actual)
+    elif isinstance(actual, inspect.TupleType):
         surplus = repeat(inspect.AnyType())  # nothing validates a record that is declared as `Any`
-        _parse_items(node, chain(own.item_types, surplus))
-    elif isinstance(own, inspect.CollectionType):
-        _parse_items(node, repeat(own.item_type))
+        _parse_items(node, chain(actual.item_types, surplus))
+    elif isinstance(actual, inspect.CollectionType):
+        _parse_items(node, repeat(actual.item_type))
     return node
 
 
@@ -120,19 +121,25 @@ def matches_some_reading(wanted: ValueNode, first: ValueNode, second: ValueNode)
 
 def _parse_record(node: ValueNode, record: Record) -> None:
     slots = encoded.slots_of(node.data)
-    value: Any = node.value
-    values = value._asdict() if hasattr(value, "_asdict") else fields_of(value) or {}
+    values = _field_values(node.value)
     tag = encoded.tag_slot(record)
     if tag is not None and tag in slots:
         node.children[tag] = ValueNode(slots.pop(tag))
     for slot, declared in encoded.fields_by_slot(record).items():
-        inside = values.get(declared.name, UNSET)
+        field_value = values.get(declared.name, UNSET)
         if slot in slots:
-            node.children[slot] = parse(declared.type, slots.pop(slot), inside)
-        elif inside is not UNSET:  # a default, which was omitted or is newer than the data
-            node.children[slot] = parse(declared.type, encode_any(inside))
+            node.children[slot] = parse(declared.type, slots.pop(slot), field_value)
+        elif field_value is not UNSET:  # a default, which was omitted or is newer than the data
+            node.children[slot] = parse(declared.type, encode_any(field_value))
             node.omitted.append(slot)
     node.unknown = slots
+
+
+def _field_values(record: Any) -> Fields:
+    """Return the fields of a record by name, or nothing if its Python object is not known."""
+    if hasattr(record, "_asdict"):  # a named tuple
+        return dict(record._asdict())
+    return fields_of(record) or {}
 
 
 def _parse_dict(node: ValueNode, declared: inspect.DictType) -> None:
@@ -145,7 +152,9 @@ def _parse_dict(node: ValueNode, declared: inspect.DictType) -> None:
 
 
 def _parse_items(node: ValueNode, types: Iterator[inspect.Type]) -> None:
-    given: Any = node.value
-    values = chain(given if isinstance(node.value, list | tuple) else (), repeat(None))
+    values: Sequence[object] = ()
+    if isinstance(node.value, list | tuple):  # the order of a set differs from that of its data
+        values = cast("Sequence[object]", node.value)
     for index, data in enumerate(encoded.items_of(node.data)):
-        node.children[index] = parse(next(types), data, next(values))
+        value = values[index] if index < len(values) else None
+        node.children[index] = parse(next(types), data, value)

@@ -15,7 +15,10 @@ UWSGI_HOOKS = "py-call-uwsgi-fork-hooks"
 
 
 def _private_descriptors() -> list[int]:
-    return [number for loop in private_loops for number in descriptors_of(loop)]
+    descriptors: list[int] = []
+    for loop in private_loops:
+        descriptors += descriptors_of(loop)
+    return descriptors
 
 
 keep_from_children(_private_descriptors, private_loops.clear)
