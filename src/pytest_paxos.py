@@ -38,8 +38,10 @@ def pytest_pycollect_makeitem(collector: pytest.Collector, name: str, obj: objec
     """
     cls = type(obj)
     marks = vars(cls).get("pytestmark")  # pytest allows one mark, or a list
-    listed = cast("list[object]", marks if isinstance(marks, list) else [marks])
-    if name.startswith("test") and "paxos_cluster" in (getattr(m, "name", "") for m in listed):
+    if not isinstance(marks, list):
+        marks = [marks]
+    mark_names = [getattr(mark, "name", "") for mark in cast("list[object]", marks)]
+    if name.startswith("test") and "paxos_cluster" in mark_names:
         raise collector.CollectError(
             f"{name} would not run: write paxos_cluster(machine={cls.__name__})"
         )
@@ -51,8 +53,9 @@ def paxos_cluster(request: pytest.FixtureRequest) -> Iterator[LocalCluster]:
     from paxos.testing import LocalCluster  # noqa: PLC0415 - see the module docstring
 
     marker = request.node.get_closest_marker("paxos_cluster")
+    args = () if marker is None else marker.args
     kwargs = {} if marker is None else dict(marker.kwargs)
     kwargs.setdefault("seed", request.config.getoption("--paxos-seed"))
-    with LocalCluster(*(() if marker is None else marker.args), **kwargs) as cluster:
+    with LocalCluster(*args, **kwargs) as cluster:
         print(f"To reproduce this cluster's run: --paxos-seed {cluster.seed}")  # noqa: T201 - pytest shows it if the test fails
         yield cluster

@@ -54,7 +54,7 @@ _SUITES = (
     "Endpoint",
     "TransportSuite",
 )
-_find = lazy_exports(
+_load_export = lazy_exports(
     __name__, "contract", "virtual_loop", "local_cluster", "store", "log_suite", "transport"
 )
 
@@ -62,4 +62,4 @@ _find = lazy_exports(
 def __getattr__(name: str) -> object:
     if name in _SUITES and find_spec("pytest") is None:
         raise ImportError(f"{name} needs pytest: pip install 'plain-paxos[testing]'")
-    return _find(name)
+    return _load_export(name)

@@ -20,7 +20,7 @@ from datetime import timedelta
 from functools import partial
 from pathlib import Path
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, Never, Self
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Never, Self
 
 from paxos import blocking
 from paxos._compat import compatible
@@ -55,6 +55,13 @@ SEGMENT_BYTES: Final = 1 << 19
 
 TIMEOUT: Final = 10.0
 """Seconds of virtual time to wait for a leader."""
+
+
+class _RunningNode(NamedTuple):
+    """The block in which a node runs, and the objects as its process sees them."""
+
+    block: TaskBlock[ObjectCluster]
+    cluster: ObjectCluster
 
 
 @compatible
@@ -100,9 +107,9 @@ class AsyncLocalCluster(ObjectCluster):
         self._machine = machine
         self._disks: dict[str, SimulatedDisk] = {}
         self._hosts: dict[str, Host] = {}
-        self._uses = Counter[object]()
-        self._running: dict[str, tuple[TaskBlock[ObjectCluster], ObjectCluster]] = {}
-        self._client = AsyncExitStack()
+        self._rng_uses = Counter[object]()
+        self._running: dict[str, _RunningNode] = {}
+        self._client_stack = AsyncExitStack()
         self._crashed: list[asyncio.Task[bool]] = []
         self._network: VirtualNetwork
 
@@ -119,31 +126,36 @@ class AsyncLocalCluster(ObjectCluster):
 
     def _rng(self, purpose: object) -> random.Random:
         """Return an independent random generator for this purpose."""
-        self._uses[purpose] += 1  # a client that reconnects must not reuse its old session ID
-        seed = f"{self.seed} {purpose} {self._uses[purpose]}"
+        self._rng_uses[purpose] += 1  # a client that reconnects must not reuse its old session ID
+        seed = f"{self.seed} {purpose} {self._rng_uses[purpose]}"
         return random.Random(seed)  # noqa: S311 - must be reproducible
 
     async def __aenter__(self) -> Self:
         loop = asyncio.get_running_loop()
-        self._network = getattr(loop, "network", None) or VirtualNetwork(loop).attach()
+        network: VirtualNetwork | None = getattr(loop, "network", None)
+        self._network = network or VirtualNetwork(loop).attach()
         self._network.rng = self._rng("network")
-        segments = 1 + 2 * self._own_settings.value_bytes // SEGMENT_BYTES
         for node in self.nodes:
-            self._disks[node] = SimulatedDisk()
-            configurations = Configurations.fixed(self._own_settings.initial_configuration)
-            create_log_store(
-                f"/{node}",
-                Owner("local", node, f"disk of {node}"),
-                configurations,
-                window=self._own_settings.log_limits.window,
-                secret=self._rng(node).randbytes(16),
-                segment_bytes=segments * SEGMENT_BYTES,
-                disk=self._disks[node],
-            )
+            self._create_store(node)
         await self.start(*self.nodes)
-        first = await self._client.enter_async_context(self.connect("test"))
-        super().__init__(self._own_settings, first.client)
+        connected = await self._client_stack.enter_async_context(self.connect("test"))
+        super().__init__(self._own_settings, connected.client)
         return self
+
+    def _create_store(self, node: str) -> None:
+        """Give a node a new disk, with an empty log."""
+        settings = self._own_settings
+        size_factor = 1 + 2 * settings.value_bytes // SEGMENT_BYTES  # room for two values
+        self._disks[node] = SimulatedDisk()
+        create_log_store(
+            f"/{node}",
+            Owner("local", node, f"disk of {node}"),
+            Configurations.fixed(settings.initial_configuration),
+            window=settings.log_limits.window,
+            secret=self._rng(node).randbytes(16),
+            segment_bytes=size_factor * SEGMENT_BYTES,
+            disk=self._disks[node],
+        )
 
     async def __aexit__(
         self,
@@ -155,7 +167,7 @@ class AsyncLocalCluster(ObjectCluster):
             error.add_note(f"To reproduce this run, give the cluster the seed {self.seed}")
         self.heal()
         await self.close()
-        await self._client.aclose()
+        await self._client_stack.aclose()
         await self.stop(*self._running)
         await asyncio.gather(*self._crashed, return_exceptions=True)
 
@@ -186,7 +198,8 @@ class AsyncLocalCluster(ObjectCluster):
 
     async def _start(self, node: str) -> None:
         rng = self._rng((node, "start"))
-        self._hosts[node] = host = Host(node)
+        host = Host(node)
+        self._hosts[node] = host
         program = running_node(
             self._own_settings,
             node,
@@ -200,26 +213,29 @@ class AsyncLocalCluster(ObjectCluster):
         )
         block = TaskBlock(program)
         with on(host):
-            self._running[node] = block, await block.enter()
+            cluster = await block.enter()
+            self._running[node] = _RunningNode(block, cluster)
 
     async def stop(self, *nodes: str) -> None:
         """Shut these nodes down gracefully. Raises `MisuseError` if one is not running."""
-        await asyncio.gather(*(self._block(node).leave() for node in nodes))
+        blocks = [self._pop_block(node) for node in nodes]
+        await asyncio.gather(*[block.leave() for block in blocks])
 
     async def crash(self, *nodes: str) -> None:
         """Simulate a power failure on these nodes. Data that they have not synced may be lost."""
         for node in nodes:
-            block = self._block(node)
+            block = self._pop_block(node)
             self._network.switch_off(self._hosts[node])
-            remaining = self._disks[node].state.power_cut(Drawn(self._rng((node, "power cut"))))
+            rng = self._rng((node, "power cut"))
+            remaining = self._disks[node].state.power_cut(Drawn(rng))
             self._disks[node] = SimulatedDisk(remaining)
             task = block.cancel()
             if task is not None:
                 self._crashed.append(task)
 
-    def _block(self, node: str) -> TaskBlock[ObjectCluster]:
+    def _pop_block(self, node: str) -> TaskBlock[ObjectCluster]:
         self._check_running(node)
-        return self._running.pop(node)[0]
+        return self._running.pop(node).block
 
     def _check_running(self, node: str) -> None:
         if node not in self._running:
@@ -237,15 +253,15 @@ class AsyncLocalCluster(ObjectCluster):
         deadline = loop.time() + TIMEOUT
         while loop.time() < deadline:
             for node in self.running:
-                server = self._running[node][1].server
+                server = self._running[node].cluster.server
                 if self._reaches_majority(node) and server is not None and server.leads:
                     return node
             await asyncio.sleep(0.005)
         raise FaultError(f"no leader was elected (running: {', '.join(self.running) or 'none'})")
 
     def _reaches_majority(self, node: str) -> bool:
-        is_cut = self._network.is_cut
-        return 2 * sum(not is_cut(node, other) for other in self._running) > len(self.nodes)
+        reachable = [other for other in self._running if not self._network.is_cut(node, other)]
+        return 2 * len(reachable) > len(self.nodes)
 
     async def advance(self, seconds: float | timedelta) -> None:
         """Jump the log's clock forward, to expire TTLs and end the delays of queue items.
@@ -258,24 +274,33 @@ class AsyncLocalCluster(ObjectCluster):
             MisuseError: `seconds` is negative or not a duration.
             FaultError: There is no leader.
         """
-        left = milliseconds("seconds", seconds, may_be_zero=True)
+        remaining_ms = milliseconds("seconds", seconds, may_be_zero=True)
         objects, _ = await self._log_clock()
-        known, end = objects.timers_set, 0  # leases renewed from here on stay out of the jump
+        known_timers = objects.timers_set  # leases renewed from here on stay out of the jump
+        end = 0  # the log's time just after the jump
         while True:
-            objects, uncounted = await self._log_clock()
-            is_starting = any(number <= known for number, _ in objects.starting.values())
-            jump = step = 0 if is_starting else left
-            if not (is_starting or left):  # finish each bucket that has a timer due by `end`
+            objects, uncounted_ms = await self._log_clock()
+            if any(number <= known_timers for number, _ in objects.starting.values()):
+                await self._tick(objects, uncounted_ms, 0, known_timers)  # start these timers first
+            elif remaining_ms:
+                if await self._tick(objects, uncounted_ms, remaining_ms, known_timers):
+                    remaining_ms = 0
+            else:  # finish each bucket that has a timer due by `end`
                 end = end or objects.now
-                first = objects.buckets[objects.schedule[0]] if objects.schedule else ()
-                if all(objects.deadlines[timer] > end for timer in first):
+                if not _has_timer_due(objects, end):
                     return
-                step = objects.schedule[0] - objects.now
-            tick = Objects.elapse.call(objects.now, max(0, uncounted) + max(1, step), known)
-            await asyncio.gather(
-                *[self.change(Objects.renew.call(n, 0, [])) for n in objects.leases]
-            )
-            left -= jump if await self.change(tick) else 0
+                until_bucket_ms = objects.schedule[0] - objects.now
+                await self._tick(objects, uncounted_ms, until_bucket_ms, known_timers)
+
+    async def _tick(
+        self, objects: Objects, uncounted_ms: int, step_ms: int, known_timers: int
+    ) -> bool:
+        """Renew all leases, and advance the clock. Return False if the leader ticked first."""
+        elapsed_ms = max(0, uncounted_ms) + max(1, step_ms)
+        tick = Objects.elapse.call(objects.now, elapsed_ms, known_timers)
+        renewals = [self.change(Objects.renew.call(lease, 0, [])) for lease in objects.leases]
+        await asyncio.gather(*renewals)
+        return await self.change(tick)
 
     async def _log_clock(self) -> tuple[Objects, int]:
         """Return the leader's objects, and the milliseconds since its last tick."""
@@ -297,15 +322,18 @@ class AsyncLocalCluster(ObjectCluster):
             MisuseError: A name is unknown.
         """
         names = {*self.nodes, *self._hosts}
-        if unknown := [given for given in (name, *others) if given not in names]:
-            known = ", ".join(sorted(names))
-            raise MisuseError(f"there is no node or client {unknown[0]}, only {known}")
-        pairs = [frozenset({name, other}) for other in others] or [frozenset({name})]
-        self._network.cuts.update(pairs)
+        for given in (name, *others):
+            if given not in names:
+                known = ", ".join(sorted(names))
+                raise MisuseError(f"there is no node or client {given}, only {known}")
+        if not others:
+            self._network.cuts.add(frozenset({name}))
+        for other in others:
+            self._network.cuts.add(frozenset({name, other}))
 
     def heal(self) -> None:
         """Restore all links that were cut."""
-        self._network.heal([*self._network.cuts])
+        self._network.heal(self._network.cuts)
 
     # Clients.
 
@@ -321,7 +349,8 @@ class AsyncLocalCluster(ObjectCluster):
         """
         if name in self._hosts:
             raise MisuseError(f"the name {name} is already in use: choose another name")
-        self._hosts[name] = host = Host(name)
+        host = Host(name)
+        self._hosts[name] = host
         try:
             async with AsyncExitStack() as stack:
                 with on(host):  # tasks that the caller's block starts must not inherit the host
@@ -336,7 +365,15 @@ class AsyncLocalCluster(ObjectCluster):
     def program(self, node: str) -> ObjectCluster:
         """Return the shared objects as seen by the process that runs this node."""
         self._check_running(node)
-        return self._running[node][1]
+        return self._running[node].cluster
+
+
+def _has_timer_due(objects: Objects, time: int) -> bool:
+    """Whether the earliest bucket has a timer that is due by this time of the log."""
+    if not objects.schedule:
+        return False
+    earliest_bucket = objects.buckets[objects.schedule[0]]
+    return any(objects.deadlines[timer] <= time for timer in earliest_bucket)
 
 
 @compatible
@@ -412,9 +449,10 @@ class LocalCluster(blocking.ObjectCluster):
 
     def sleep(self, seconds: float) -> None:
         """Advance virtual time by this many seconds, while the nodes keep running."""
+        longest_step = CALL_TIMEOUT / 2  # a longer call would be reported as stuck
         while seconds > 0:
-            self._wait(asyncio.sleep(min(seconds, CALL_TIMEOUT / 2)))
-            seconds -= CALL_TIMEOUT / 2
+            self._wait(asyncio.sleep(min(seconds, longest_step)))
+            seconds -= longest_step
 
     def advance(self, seconds: float | timedelta) -> None:
         """Jump the log's clock forward: see `AsyncLocalCluster.advance`."""

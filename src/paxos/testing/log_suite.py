@@ -16,7 +16,7 @@ A log holds a label, and batches of bytes in the order in which they were append
 
 import errno
 from collections.abc import Sequence
-from typing import ClassVar, Protocol
+from typing import ClassVar, Final, Protocol
 from zlib import crc32
 
 import pytest
@@ -29,6 +29,8 @@ from paxos.testing.store import StoreSuite
 from paxos.testing.store_bench import Acceptable
 
 __all__ = ["LogUnderTest", "WriteAheadLogSuite"]
+
+CHECKSUM_BYTES: Final = 4
 
 
 class LogUnderTest(Protocol):
@@ -66,20 +68,23 @@ class LogAsStore:
 
     def __init__(self, log: LogUnderTest) -> None:
         self._log = log
-        before = log.label
+        previous = log.label
         for number, batch in enumerate(log.batches):
-            check(batch[:4] == _link(before), f"batch {number} does not follow the batch before it")
-            before = batch
-        self._newest = before
+            follows_previous = batch[:CHECKSUM_BYTES] == _checksum(previous)
+            check(follows_previous, f"batch {number} does not follow the batch before it")
+            previous = batch
+        self._newest = previous
 
     @property
     def state(self) -> bytes:
         """The newest batch without its checksum, or the label."""
-        return self._newest[4:] if self._log.batches else self._newest
+        if not self._log.batches:
+            return self._newest
+        return self._newest[CHECKSUM_BYTES:]
 
     def save(self, state: bytes) -> None:
         """Append the state as a batch."""
-        batch = _link(self._newest) + state
+        batch = _checksum(self._newest) + state
         self._log.append(batch)
         self._newest = batch
 
@@ -88,8 +93,8 @@ class LogAsStore:
         self._log.close()
 
 
-def _link(batch: bytes) -> bytes:
-    return crc32(batch).to_bytes(4, "big")
+def _checksum(batch: bytes) -> bytes:
+    return crc32(batch).to_bytes(CHECKSUM_BYTES, "big")
 
 
 class WriteAheadLogSuite(StoreSuite):
@@ -125,7 +130,9 @@ class WriteAheadLogSuite(StoreSuite):
     def batch(self, number: int) -> bytes:
         """Return a batch that is filled with its own number."""
         size = self.batch_sizes[number % len(self.batch_sizes)]
-        return (b"%07d," % number * (size // 8 + 1))[:size]
+        word = b"%07d," % number
+        content = word * (size // 8 + 1)
+        return content[:size]
 
     def saved(self) -> tuple[DiskState, Acceptable]:
         """Return a disk for corruption tests, holding a log with batches of all sizes."""
@@ -150,11 +157,12 @@ class WriteAheadLogSuite(StoreSuite):
     def test_damage_to_two_sectors_is_a_fault_or_costs_nothing(self) -> None:
         """Damage to two adjacent sectors either raises a fault or loses nothing."""
         state, expected = self.saved()
-        for path, at in self.sectors(state):
+        garbage = b"\x55" * (2 * SECTOR_BYTES)
+        for path, offset in self.sectors(state):
             size = len(state.content(path))
-            damaged = state.damage(path, at, (b"\x55" * 2 * SECTOR_BYTES)[: size - at])
-            how = f"Bit rot destroyed two sectors at byte {at} of {path}."
-            self.require(damaged, expected, how, or_fault=True)
+            damaged = state.damage(path, offset, garbage[: size - offset])
+            scenario = f"Bit rot destroyed two sectors at byte {offset} of {path}."
+            self.require(damaged, expected, scenario, or_fault=True)
 
     def test_trimming_never_loses_the_tail(self) -> None:
         """After any crash, the newest batches remain, and the label is the old or the new one."""
@@ -176,8 +184,8 @@ class WriteAheadLogSuite(StoreSuite):
         before = self._log_with(12).state
         failures = self.failing(before, lambda log: log.trim(3, b"trimmed"), error, self.open_log)
         for failed in failures:
-            for left in (failed.disk.state, *self.power_cuts(failed.disk.state)):
-                self._require_tail(left, 3, {b"label", b"trimmed"}, failed.how)
+            for remaining in (failed.disk.state, *self.power_cuts(failed.disk.state)):
+                self._require_tail(remaining, 3, {b"label", b"trimmed"}, failed.how)
 
     def test_a_log_that_is_trimmed_and_appended_to_stays_small(self) -> None:
         """Files that are no longer needed are removed."""
@@ -189,7 +197,8 @@ class WriteAheadLogSuite(StoreSuite):
             log.trim(2, b"label")
             log.close()
             size = sum(len(disk.state.content(path)) for path in disk.state.paths)
-            limit = limit or 3 * size
+            if not limit:
+                limit = 3 * size  # of the first round
             taken = f"the log takes {size} bytes after {number} batches"
             check(size <= limit, f"{taken}, though only 2 are kept")
 
@@ -204,14 +213,21 @@ class WriteAheadLogSuite(StoreSuite):
         return disk
 
     def _require_tail(
-        self, state: DiskState, keep: int, labels: set[bytes], how: object, count: int = 12
+        self, state: DiskState, keep: int, labels: set[bytes], scenario: object, count: int = 12
     ) -> None:
+        """Require one of these labels, and at least the newest `keep` of `count` batches."""
         found: list[LogUnderTest] = []
         disk = SimulatedDisk(state)
-        fault = self.attempt(f"{how}\nopen", lambda: found.append(self.open_log(disk)))
-        check(fault is None, f"{how}\nBut open raised {fault!r}")
-        label, batches = found[0].label, found[0].batches
-        check(label in labels, f"{how}\nThe label is {label!r}")
-        check(len(batches) >= keep, f"{how}\n{keep} batches must remain; {len(batches)} are left")
-        newest = list(map(self.batch, range(count - len(batches), count)))
-        check(list(batches) == newest, f"{how}\nThe batches that are left are not the newest ones")
+        fault = self.attempt(f"{scenario}\nopen", lambda: found.append(self.open_log(disk)))
+        check(fault is None, f"{scenario}\nBut open raised {fault!r}")
+        label = found[0].label
+        batches = found[0].batches
+        check(label in labels, f"{scenario}\nThe label is {label!r}")
+        check(
+            len(batches) >= keep, f"{scenario}\n{keep} batches must remain; {len(batches)} are left"
+        )
+        newest = [self.batch(number) for number in range(count - len(batches), count)]
+        check(
+            list(batches) == newest,
+            f"{scenario}\nThe batches that are left are not the newest ones",
+        )

@@ -21,7 +21,7 @@ damage never restores old content. `paxos.proof.sim.disk_state` has the details.
 """
 
 import errno
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
 from random import Random
@@ -65,10 +65,10 @@ class StoreSuite(StoreBench):
         for state in (self.filled("a"), b"short", b"", self.filled("b"), b"\0", self.filled("c")):
             store = self.open(disk)
             store.save(state)
-            how = f"save({short(state)}) returned"
-            check(store.state == state, f"{how}, and the state is {short(store.state)}")
+            scenario = f"save({short(state)}) returned"
+            check(store.state == state, f"{scenario}, and the state is {short(store.state)}")
             store.close()
-            self.require(disk.state, {state: "saved last"}, f"{how}.")
+            self.require(disk.state, {state: "saved last"}, f"{scenario}.")
 
     def test_many_saves_in_one_life_end_with_the_last(self) -> None:
         """Repeated saves do not exhaust any resource."""
@@ -91,7 +91,8 @@ class StoreSuite(StoreBench):
 
     def test_open_never_creates(self) -> None:
         """A lost store must not be mistaken for a new one."""
-        empty, empty_directory = SimulatedDisk(), SimulatedDisk()
+        empty = SimulatedDisk()
+        empty_directory = SimulatedDisk()
         empty_directory.make_dir(self.folder)
         for disk in (empty, empty_directory):
             before = disk.state
@@ -168,26 +169,26 @@ class StoreSuite(StoreBench):
                 self._require_durable_after_open(crash.state, acceptable, crash)
         for failed in self._failing_saves(errno.EIO):
             if failed.fault is not None:
-                how = f"save raised {failed.fault!r}."
-                self._require_durable_after_open(failed.disk.state, self._old_or_new, how)
+                scenario = f"save raised {failed.fault!r}."
+                self._require_durable_after_open(failed.disk.state, self._old_or_new, scenario)
         for crash in self._crashes_of_create():
             if crash.before is None and self.look(crash.state, crash) is not None:
                 self._require_durable_after_open(crash.state, self._initial, crash)
 
     def test_a_second_crash_during_opening_costs_nothing_more(self) -> None:
         """A crash during a save, followed by another during `open`, loses no acknowledged state."""
-        checked: set[tuple[DiskState, frozenset[bytes]]] = set()
+        checked: set[DiskState] = set()
         crashes, acceptable = self._crashes_of_a_save(self.disk_with("x", "o"))
         for crash in self.some(crashes):
             disk = SimulatedDisk(crash.state)
             with disk.recorded() as record:
                 found = self.require_opened(disk, acceptable, crash).state
-            for again in self.crashes("the opening that followed", record):
-                if (again.state, frozenset(acceptable)) not in checked:
-                    checked.add((again.state, frozenset(acceptable)))
-                    self.require(again.state, acceptable, f"{crash}\n{again}")
-            given = {found: "what open had returned"}
-            self.require_after_power_cuts(disk.state, given, f"{crash}\nopen returned.")
+            for second_crash in self.crashes("the opening that followed", record):
+                if second_crash.state not in checked:
+                    checked.add(second_crash.state)
+                    self.require(second_crash.state, acceptable, f"{crash}\n{second_crash}")
+            returned = {found: "what open had returned"}
+            self.require_after_power_cuts(disk.state, returned, f"{crash}\nopen returned.")
 
     def test_two_saves_that_were_cut_off_never_pass_for_one(self) -> None:
         """Parts of two interrupted saves must not look like one complete write."""
@@ -233,31 +234,33 @@ class StoreSuite(StoreBench):
     @pytest.mark.parametrize("taken", [SECTOR_BYTES, 100], ids=["512-bytes", "100-bytes"])
     def test_a_write_that_takes_less_than_all_is_noticed(self, taken: int) -> None:
         """After a short write, `save` and `create` write the rest or raise a fault."""
-        how = f"Each write took {taken} bytes."
+        scenario = f"Each write took {taken} bytes."
         disk = self.disk_with("o")
         store = self.open(disk)
         disk.taken_by_a_write = taken
-        fault = self.attempt(f"{how} save", lambda: store.save(self.filled("n")))
-        self._require_done_or_fault(disk, fault, how)
+        fault = self.attempt(f"{scenario} save", lambda: store.save(self.filled("n")))
+        self._require_done_or_fault(disk, fault, scenario)
 
         disk = SimulatedDisk()
         disk.taken_by_a_write = taken
-        fault = self.attempt(f"{how} create", lambda: self.create(disk, self.filled("i")))
+        fault = self.attempt(f"{scenario} create", lambda: self.create(disk, self.filled("i")))
         disk.taken_by_a_write = None
-        self._require_created_or_fault(disk, fault, how)
+        self._require_created_or_fault(disk, fault, scenario)
 
     @pytest.mark.parametrize("given", [SECTOR_BYTES, 100, 0])
     def test_a_read_that_gives_less_than_all_is_noticed(self, given: int) -> None:
         """After a short read, `open` reads the rest or raises a fault."""
         disk = self.disk_with("x", "o")
         disk.given_by_a_read = given
-        how = f"Each read returned {given} bytes."
+        scenario = f"Each read returned {given} bytes."
         opened: list[StoreUnderTest] = []
-        fault = self.attempt(f"{how} open", lambda: opened.append(self.open(disk)))
+        fault = self.attempt(f"{scenario} open", lambda: opened.append(self.open(disk)))
         if fault is None:
-            check(opened[0].state == self.filled("o"), f"{how} Then open returned another state")
+            check(
+                opened[0].state == self.filled("o"), f"{scenario} Then open returned another state"
+            )
         else:
-            check(disk.open_handles == 0, f"{how} open raised {fault!r}, and left files open")
+            check(disk.open_handles == 0, f"{scenario} open raised {fault!r}, and left files open")
 
     @each_error
     def test_an_opening_whose_disk_fails_loses_nothing(self, error: int) -> None:
@@ -274,7 +277,8 @@ class StoreSuite(StoreBench):
     def test_a_create_whose_disk_fails_leaves_a_whole_store_or_none(self, error: int) -> None:
         """If `create` fails, either the store is complete or `create` can be retried."""
         initial = self.filled("i")
-        for failed in self.failing(SimulatedDisk().state, lambda d: self.create(d, initial), error):
+        empty = SimulatedDisk().state
+        for failed in self.failing(empty, lambda disk: self.create(disk, initial), error):
             self._require_created_or_fault(failed.disk, failed.fault, failed.how)
 
     # Damage. `open` either loses nothing or raises a fault. It never returns an older state.
@@ -284,19 +288,19 @@ class StoreSuite(StoreBench):
         """Corrupting any byte of any file must raise an error or leave the state intact."""
         state, expected = self.saved()
         for path, offset in self._offsets(state):
-            how = f"Bit rot changed byte {offset} of {path}."
-            self._require_right_or_fault(state.flip(path, offset, bits), expected, how)
+            scenario = f"Bit rot changed byte {offset} of {path}."
+            self._require_right_or_fault(state.flip(path, offset, bits), expected, scenario)
 
     @pytest.mark.parametrize("content", [bytes(SECTOR_BYTES), b"\xff" * SECTOR_BYTES],
                              ids=["zeros", "ones"])  # fmt: skip
     def test_no_damaged_sector_goes_unnoticed(self, content: bytes) -> None:
         """An unreadable sector either raises a fault or loses nothing."""
         state, expected = self.saved()
-        for path, at in self.sectors(state):
+        for path, offset in self.sectors(state):
             size = len(state.content(path))
-            damaged = state.damage(path, at, content[: size - at])
-            how = f"Bit rot destroyed the sector at byte {at} of {path}."
-            self._require_right_or_fault(damaged, expected, how)
+            damaged = state.damage(path, offset, content[: size - offset])
+            scenario = f"Bit rot destroyed the sector at byte {offset} of {path}."
+            self._require_right_or_fault(damaged, expected, scenario)
 
     def test_no_misplaced_sector_goes_unnoticed(self) -> None:
         """A sector that was written to the wrong offset either raises a fault or loses nothing.
@@ -311,53 +315,56 @@ class StoreSuite(StoreBench):
             store.close()
         expected = {self.filled("n"): "acknowledged"}
         for path in disk.state.paths:
-            was = [_split(state, path) for state in record.moments if path in state.paths]
-            now = _split(disk.state, path)
-            for at in range(len(now)):
-                history = {sectors[at] for sectors in was if at < len(sectors)}
-                for other, content in enumerate(now):
-                    if content not in history and len(content) == len(now[at]):
-                        damaged = disk.state.damage(path, at * SECTOR_BYTES, content)
-                        how = f"Sector {other} of {path} was written to sector {at}, too."
-                        self._require_right_or_fault(damaged, expected, how)
+            versions = [_sectors_of(state, path) for state in record.moments if path in state.paths]
+            current = _sectors_of(disk.state, path)
+            for target, overwritten in enumerate(current):
+                old_contents = {sectors[target] for sectors in versions if target < len(sectors)}
+                for source, content in enumerate(current):
+                    if content in old_contents or len(content) != len(overwritten):
+                        continue
+                    damaged = disk.state.damage(path, target * SECTOR_BYTES, content)
+                    scenario = f"Sector {source} of {path} was written to sector {target}, too."
+                    self._require_right_or_fault(damaged, expected, scenario)
 
     def test_damage_after_a_write_that_was_cut_off_brings_back_nothing_older(self) -> None:
         """`open` returns the acknowledged state or the one being saved, or raises a fault."""
         disk = self.disk_with("x", "o")
-        moments = disk.moments_of(partial(self.open(disk).save, self.filled("n")))
+        store = self.open(disk)
+        moments = disk.moments_of(partial(store.save, self.filled("n")))
         torn = [state.flush() for state in moments[1:-1]]
-        for state in (torn[n] for n in sorted({0, len(torn) // 2, len(torn) - 1})):
+        first_middle_last = sorted({0, len(torn) // 2, len(torn) - 1})
+        for index in first_middle_last:
+            state = torn[index]
             for path, offset in self._offsets(state):
-                how = f"A save was interrupted, and bit rot changed byte {offset} of {path}."
-                self._require_right_or_fault(state.flip(path, offset), self._old_or_new, how)
+                scenario = f"A save was interrupted, and bit rot changed byte {offset} of {path}."
+                self._require_right_or_fault(state.flip(path, offset), self._old_or_new, scenario)
 
     def test_what_was_found_sound_stays_sound(self) -> None:
         """Damage that `open` tolerates causes no loss later, in a crash or after a save."""
         state, expected = self.saved()
         for path, offset in self.sectors(state):
             damaged = state.flip(path, offset)
-            how = f"Bit rot changed byte {offset} of {path}."
-            if self.require(damaged, expected, how, or_fault=True) is None:
+            scenario = f"Bit rot changed byte {offset} of {path}."
+            if self.require(damaged, expected, scenario, or_fault=True) is None:
                 continue
             disk = SimulatedDisk(damaged)
             with disk.recorded() as record:
-                store = self.require_opened(disk, expected, how)
+                store = self.require_opened(disk, expected, scenario)
             for crash in self.some(self.crashes("the opening", record)):
-                self.require(crash.state, expected, f"{how} {crash}")
+                self.require(crash.state, expected, f"{scenario} {crash}")
             store.save(self.filled("z"))
             saved = {self.filled("z"): "acknowledged"}
-            self.require_after_power_cuts(disk.state, saved, f"{how} A save returned.")
+            self.require_after_power_cuts(disk.state, saved, f"{scenario} A save returned.")
 
     def test_a_file_of_another_length_gives_no_other_state(self) -> None:
         """A truncated or extended file either raises a fault or loses nothing."""
         state, expected = self.saved()
         for path in state.paths:
             content = state.content(path)
-            ends = {end + by for end in range(0, len(content) + 1, 512) for by in (-1, 0, 1)}
-            for end in sorted(ends | {len(content) + by for by in (-1, 0, 1, 512, 100_000)}):
-                other = content[: max(0, end)].ljust(end, b"\0")
-                how = f"{path} of {len(content)} bytes became one of {len(other)}."
-                self._require_right_or_fault(state.with_content(path, other), expected, how)
+            for size in _other_sizes(len(content)):
+                resized = content[:size].ljust(size, b"\0")
+                scenario = f"{path} of {len(content)} bytes became one of {size}."
+                self._require_right_or_fault(state.with_content(path, resized), expected, scenario)
 
     @pytest.mark.parametrize("content", [b"", bytes(8192), b"my diary\n" * 1000],
                              ids=["empty", "zeros", "a-diary"])  # fmt: skip
@@ -372,9 +379,9 @@ class StoreSuite(StoreBench):
             ("create", lambda: self.create(disk, self.filled("i"))),
         ):
             refusal = self.attempt(what, action, (*self.faults, *self.misuse))
-            how = f"The directory held unrelated files, and {what}"
-            check(refusal is not None, f"{how} accepted them")
-            check(_contents(disk.state) == _contents(state), f"{how} changed them")
+            scenario = f"The directory held unrelated files, and {what}"
+            check(refusal is not None, f"{scenario} accepted them")
+            check(_contents(disk.state) == _contents(state), f"{scenario} changed them")
             check(disk.open_handles == 0, f"{what} failed, and left files open")
 
     def test_a_lost_file_is_a_fault_or_costs_nothing(self) -> None:
@@ -428,55 +435,65 @@ class StoreSuite(StoreBench):
                 self.require(second.state, expected, f"{first}\n{second}")
 
     def _require_durable_after_open(
-        self, state: DiskState, acceptable: Acceptable, how: object
+        self, state: DiskState, acceptable: Acceptable, scenario: object
     ) -> None:
         disk = SimulatedDisk(state)
-        given = {self.require_opened(disk, acceptable, how).state: "what open had returned"}
-        self.require_after_power_cuts(disk.state, given, f"{how}\nThen the store was opened.")
+        store = self.require_opened(disk, acceptable, scenario)
+        returned = {store.state: "what open had returned"}
+        self.require_after_power_cuts(
+            disk.state, returned, f"{scenario}\nThen the store was opened."
+        )
 
-    def _require_whole_or_none(self, state: DiskState, how: object) -> None:
+    def _require_whole_or_none(self, state: DiskState, scenario: object) -> None:
         disk = SimulatedDisk(state)
-        if self.require(state, self._initial, how, or_fault=True) is not None:
-            what = f"{how}\nThen there was a store, and create"
+        if self.require(state, self._initial, scenario, or_fault=True) is not None:
+            what = f"{scenario}\nThen there was a store, and create"
             self.require_misuse(what, lambda: self.create(disk, self.filled("x")))
             self.require(disk.state, self._initial, f"{what} was refused.")
             return
-        how = f"{how}\nThen there was no store, and create was called again."
+        scenario = f"{scenario}\nThen there was no store, and create was called again."
         try:
             self.create(disk, self.filled("a"))
         except Exception as error:
-            raise ContractError(f"{how} It raised {error!r}") from error
-        self.require(disk.state, {self.filled("a"): "the initial one"}, how)
+            raise ContractError(f"{scenario} It raised {error!r}") from error
+        self.require(disk.state, {self.filled("a"): "the initial one"}, scenario)
 
     def _run_history(self, rng: Random, where: str) -> None:
         """Open the store many times on one disk, and stop or crash it in a random way each time."""
         disk = self.created()
         acceptable = self._initial
-        for life in range(20):
-            how = f"{where}, in run {life}:"
+        for run in range(20):
+            scenario = f"{where}, in run {run}:"
             with disk.recorded() as record:
-                store = self.require_opened(disk, acceptable, how)
+                store = self.require_opened(disk, acceptable, scenario)
             if rng.random() < 0.2:
                 _crash(disk, rng, record.moments)
                 continue
             acceptable = {store.state: "what open had returned"}
             for number in range(rng.randrange(3)):
-                state = b"%d of life %d" % (number, life)
+                state = b"%d of life %d" % (number, run)
                 store.save(state)
                 acceptable = {state: "acknowledged"}
             if rng.random() < 0.2:
                 store.close()
                 continue
-            last = self.filled(chr(ord("a") + life))
-            if rng.random() < 0.5:
-                _crash(disk, rng, disk.moments_of(partial(store.save, last)))
-            else:
-                disk.fault = nth_call_fails(rng.randrange(10), errno.EIO)
-                if self.attempt("save", partial(store.save, last)) is None:
-                    acceptable = {}
-                disk.fault = None
-                _crash(disk, rng, [disk.state])
+            last = self.filled(chr(ord("a") + run))
+            if self._crash_around_save(disk, partial(store.save, last), rng):
+                acceptable = {}
             acceptable[last] = "being saved when the previous run crashed"
+
+    def _crash_around_save(
+        self, disk: SimulatedDisk, save: Callable[[], None], rng: Random
+    ) -> bool:
+        """Crash during a save, or after one that may fail. Return whether it was acknowledged."""
+        if rng.random() < 0.5:
+            _crash(disk, rng, disk.moments_of(save))
+            return False
+        disk.fault = nth_call_fails(rng.randrange(10), errno.EIO)
+        fault = self.attempt("save", save)
+        disk.fault = None
+        _crash(disk, rng, [disk.state])
+        return fault is None
 
     def _failing_saves(self, error: int, written: int = 0) -> Iterator[Failed]:
         """Repeat a save once for each disk call that it makes, with that call failing."""
@@ -489,36 +506,45 @@ class StoreSuite(StoreBench):
         return self.failing(before, lambda store: store.save(self.filled("n")), error, opened)
 
     def _require_done_or_fault(
-        self, disk: SimulatedDisk, fault: Exception | None, how: str
+        self, disk: SimulatedDisk, fault: Exception | None, scenario: str
     ) -> None:
-        acceptable = {self.filled("n"): "being saved"} if fault is None else self._old_or_new
-        how += " save returned." if fault is None else f" save raised {fault!r}."
-        self.require(disk.state, acceptable, how)
-        self.require_after_power_cuts(disk.state, acceptable, how)
+        acceptable: Acceptable
+        if fault is None:
+            acceptable = {self.filled("n"): "being saved"}
+            scenario += " save returned."
+        else:
+            acceptable = self._old_or_new
+            scenario += f" save raised {fault!r}."
+        self.require(disk.state, acceptable, scenario)
+        self.require_after_power_cuts(disk.state, acceptable, scenario)
 
     def _require_created_or_fault(
-        self, disk: SimulatedDisk, fault: Exception | None, how: str
+        self, disk: SimulatedDisk, fault: Exception | None, scenario: str
     ) -> None:
-        check(disk.open_handles == 0, f"{how} Then create left files open")
+        check(disk.open_handles == 0, f"{scenario} Then create left files open")
         if fault is None:
-            self.require_after_power_cuts(disk.state, self._initial, f"{how} create returned.")
+            self.require_after_power_cuts(disk.state, self._initial, f"{scenario} create returned.")
         else:
-            self._require_whole_or_none(disk.state, how)
+            self._require_whole_or_none(disk.state, scenario)
 
     def _offsets(self, state: DiskState) -> Iterator[tuple[Path, int]]:
         """Yield a sample of offsets in each file, including the first and last of each sector."""
         for path in state.paths:
             size = len(state.content(path))
-            offsets = {*range(0, size, self.flip_every), *range(0, size, SECTOR_BYTES)}
+            offsets = set(range(0, size, self.flip_every))
+            offsets.update(range(0, size, SECTOR_BYTES))
             offsets.update(range(SECTOR_BYTES - 1, size, SECTOR_BYTES))
-            yield from ((path, offset) for offset in sorted(offsets))
+            for offset in sorted(offsets):
+                yield path, offset
 
-    def _require_right_or_fault(self, damaged: DiskState, expected: Acceptable, how: str) -> None:
+    def _require_right_or_fault(
+        self, damaged: DiskState, expected: Acceptable, scenario: str
+    ) -> None:
         disk = SimulatedDisk(damaged)
-        if self.require(damaged, expected, how, or_fault=True) is None:
+        if self.require(damaged, expected, scenario, or_fault=True) is None:
             self.attempt("open", lambda: self.open(disk))
-            check(_contents(disk.state) == _contents(damaged), f"{how} open changed a file")
-            check(disk.open_handles == 0, f"{how} open raised a fault, and left files open")
+            check(_contents(disk.state) == _contents(damaged), f"{scenario} open changed a file")
+            check(disk.open_handles == 0, f"{scenario} open raised a fault, and left files open")
 
 
 def _crash(disk: SimulatedDisk, rng: Random, moments: list[DiskState]) -> None:
@@ -534,6 +560,15 @@ def _contents(state: DiskState) -> dict[Path, bytes]:
     return {path: state.content(path) for path in state.paths}
 
 
-def _split(state: DiskState, path: Path) -> list[bytes]:
+def _sectors_of(state: DiskState, path: Path) -> list[bytes]:
     content = state.content(path)
-    return [content[at : at + SECTOR_BYTES] for at in range(0, len(content), SECTOR_BYTES)]
+    offsets = range(0, len(content), SECTOR_BYTES)
+    return [content[offset : offset + SECTOR_BYTES] for offset in offsets]
+
+
+def _other_sizes(size: int) -> list[int]:
+    """Return the sizes around each sector boundary of a file and around its end, and two more."""
+    sizes = {size + SECTOR_BYTES, size + 100_000}
+    for boundary in (*range(0, size + 1, SECTOR_BYTES), size):
+        sizes.update((max(0, boundary - 1), boundary, boundary + 1))
+    return sorted(sizes)

@@ -8,7 +8,6 @@ the acceptable ones.
 import os
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
-from itertools import groupby
 from pathlib import Path
 from random import Random
 from typing import Any, ClassVar, NamedTuple, Protocol
@@ -105,7 +104,8 @@ class StoreBench:
 
     def filled(self, letter: str) -> bytes:
         """Return a state that is filled with this letter and running offsets."""
-        words = (b"%s%07d" % (letter.encode(), n) for n in range(self.state_bytes // 8 + 1))
+        word_count = self.state_bytes // 8 + 1
+        words = [b"%s%07d" % (letter.encode(), number) for number in range(word_count)]
         return b"".join(words)[: self.state_bytes]
 
     def created(self) -> SimulatedDisk:
@@ -132,25 +132,32 @@ class StoreBench:
     def sectors(self, state: DiskState) -> Iterator[tuple[Path, int]]:
         """Yield the offset of each sector of each file."""
         for path in state.paths:
-            yield from ((path, at) for at in range(0, len(state.content(path)), SECTOR_BYTES))
+            size = len(state.content(path))
+            for offset in range(0, size, SECTOR_BYTES):
+                yield path, offset
 
     def look(self, state: DiskState, how: object) -> bytes | None:
         """Return the state of the store on this disk, or None if `open` raises a fault."""
         found: list[bytes] = []
 
-        def look() -> None:
+        def read_state() -> None:
             store = self.open(SimulatedDisk(state))
             found.append(store.state)
             store.close()
 
-        return None if self.attempt(f"{how}\nopen", look) is not None else found[0]
+        fault = self.attempt(f"{how}\nopen", read_state)
+        if fault is not None:
+            return None
+        return found[0]
 
     def require(
         self, state: DiskState, acceptable: Acceptable, how: object, *, or_fault: bool = False
     ) -> bytes | None:
         """Return the store's state. Raises `ContractError` if it is not acceptable."""
         found = self.look(state, how)
-        if not (found in acceptable or (found is None and or_fault)):
+        if found is None and or_fault:
+            return None
+        if found not in acceptable:
             raise ContractError(f"{how}\n{_mismatch(found, acceptable, or_fault=or_fault)}")
         return found
 
@@ -170,8 +177,8 @@ class StoreBench:
         self, state: DiskState, acceptable: Acceptable, how: object
     ) -> None:
         """Require an acceptable state after each possible power cut at this point."""
-        for left in self.power_cuts(state):
-            self.require(left, acceptable, CrashOutcome(left, how, state))
+        for remaining in self.power_cuts(state):
+            self.require(remaining, acceptable, CrashOutcome(remaining, how, state))
 
     def power_cuts(self, state: DiskState) -> Iterator[DiskState]:
         """Yield the distinct disk states that a power cut at this point can leave."""
@@ -182,17 +189,22 @@ class StoreBench:
         """Return every kill and power cut during the recorded calls, but none after the last."""
         found: dict[DiskState, CrashOutcome] = {}
         for state, call_number in zip(record.moments[:-1], record.after, strict=False):
-            calls = f"at call {call_number} of {len(record.calls)}, {record.calls[call_number - 1]}"
-            when = f"{what}, {calls if call_number else 'before the first call'}"
-            found.setdefault(state, CrashOutcome(state, f"The process was killed during {when}."))
-            for left in self.power_cuts(state):
-                how = f"During {when}, the process stalled."
-                found.setdefault(left, CrashOutcome(left, how, state))
+            if call_number == 0:
+                moment = f"{what}, before the first call"
+            else:
+                call = record.calls[call_number - 1]
+                moment = f"{what}, at call {call_number} of {len(record.calls)}, {call}"
+            killed = f"The process was killed during {moment}."
+            found.setdefault(state, CrashOutcome(state, killed))
+            stalled = f"During {moment}, the process stalled."
+            for remaining in self.power_cuts(state):
+                found.setdefault(remaining, CrashOutcome(remaining, stalled, state))
         return list(found.values())
 
     def some(self, crashes: list[CrashOutcome]) -> list[CrashOutcome]:
         """Sample at most `power_cuts_at_most / 4` of these crashes, for further testing."""
-        return crashes[:: 1 + len(crashes) * 4 // self.power_cuts_at_most]
+        stride = 1 + len(crashes) * 4 // self.power_cuts_at_most
+        return crashes[::stride]
 
     def attempt(
         self,
@@ -227,10 +239,11 @@ class StoreBench:
             disk = SimulatedDisk(before)
             subject = subject_on(disk)
             disk.fault = nth_call_fails(nth, error)
-            how = f"Call {nth + 1} of {len(record.calls)}, {call}, failed ({os.strerror(error)})."
-            fault = self.attempt(f"{how} Then it", partial(action, subject))
+            reason = os.strerror(error)
+            scenario = f"Call {nth + 1} of {len(record.calls)}, {call}, failed ({reason})."
+            fault = self.attempt(f"{scenario} Then it", partial(action, subject))
             disk.fault = None
-            yield Failed(subject, call, how, disk, fault)
+            yield Failed(subject, call, scenario, disk, fault)
 
     def require_fault(self, what: str, action: Callable[[], object]) -> None:
         """Raise `ContractError` unless the action raises a fault."""
@@ -242,34 +255,52 @@ class StoreBench:
 
 
 def _mismatch(found: bytes | None, acceptable: Acceptable, *, or_fault: bool) -> str:
-    expected_text = " or ".join(f"{short(state)}, {why}" for state, why in acceptable.items())
-    what = "found a fault" if found is None else f"returned {short(found)}"
-    (only, *others) = acceptable
-    if found is not None and not others and len(found) == len(only):
-        at = next(n for n in range(len(only)) if found[n] != only[n])
-        what += f", which differs from that at byte {at}"
-    return f"Expected {expected_text}{', or a fault' if or_fault else ''}. But open {what}."
+    """Describe how the result of `open` differs from the acceptable states."""
+    expected = " or ".join(f"{short(state)}, {reason}" for state, reason in acceptable.items())
+    if or_fault:
+        expected += ", or a fault"
+    if found is None:
+        return f"Expected {expected}. But open found a fault."
+    outcome = f"returned {short(found)}"
+    first = next(iter(acceptable))
+    if len(acceptable) == 1 and len(found) == len(first):
+        offset = next(index for index in range(len(first)) if found[index] != first[index])
+        outcome += f", which differs from that at byte {offset}"
+    return f"Expected {expected}. But open {outcome}."
 
 
 def what_was_lost(before: DiskState, after: DiskState) -> str:
     """Describe the unsynced data that was lost in a power cut."""
-    lost = [f"the name {path}" for path, cell in before.names if after.lookup(path) != cell.cached]
+    lost: list[str] = []
+    for path, cell in before.names:
+        if after.lookup(path) != cell.cached:
+            lost.append(f"the name {path}")
     for path in after.paths:
-        number = after.lookup(path)
-        if number is not None and number < len(before.files):
-            was, left = before.files[number], after.files[number]
-            if left.size.cached != was.size.cached:
-                lost.append(f"the size of {path}")
-            kept = [cell.cached for cell in left.sectors]
-            numbers = [n for n, cell in enumerate(was.sectors) if [cell.cached] != kept[n : n + 1]]
-            if numbers:
-                lost.append(f"{_sectors(numbers)} of {path}")
+        file_number = after.lookup(path)
+        if file_number is None or file_number >= len(before.files):
+            continue
+        file_before = before.files[file_number]
+        file_after = after.files[file_number]
+        if file_after.size.cached != file_before.size.cached:
+            lost.append(f"the size of {path}")
+        lost_sectors: list[int] = []
+        for number, sector in enumerate(file_before.sectors):
+            is_truncated = number >= len(file_after.sectors)
+            if is_truncated or file_after.sectors[number].cached != sector.cached:
+                lost_sectors.append(number)
+        if lost_sectors:
+            lost.append(f"{_describe_sectors(lost_sectors)} of {path}")
     return ", ".join(lost) or "nothing"
 
 
-def _sectors(numbers: list[int]) -> str:
-    """Format sector numbers as ranges."""
-    runs = groupby(enumerate(numbers), key=lambda pair: pair[1] - pair[0])
-    ends = [[number for _, number in run] for _, run in runs]
-    spans = (f"{run[0]}-{run[-1]}" if len(run) > 1 else str(run[0]) for run in ends)
-    return f"{'sector' if len(numbers) == 1 else 'sectors'} {', '.join(spans)}"
+def _describe_sectors(numbers: list[int]) -> str:
+    """Format ascending sector numbers as ranges, such as "sectors 0-3, 7"."""
+    runs: list[list[int]] = []
+    for number in numbers:
+        if runs and runs[-1][-1] == number - 1:
+            runs[-1].append(number)
+        else:
+            runs.append([number])
+    ranges = [f"{run[0]}-{run[-1]}" if len(run) > 1 else str(run[0]) for run in runs]
+    noun = "sector" if len(numbers) == 1 else "sectors"
+    return f"{noun} {', '.join(ranges)}"

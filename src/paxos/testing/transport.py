@@ -64,18 +64,19 @@ __all__ = ["Endpoint", "Hear", "TransportSuite"]
 
 def messages(value_bytes: int) -> list[Message[bytes]]:
     """Return one message of each kind, covering the extremes of values and numbers."""
-    one, last = ProposalID(1, "A"), ProposalID(MAX_NUMBER, "C")
+    first = ProposalID(1, "A")
+    last = ProposalID(MAX_NUMBER, "C")
     return [
         Prepare(last),
-        Promise(one, NOTHING_ACCEPTED),
-        Promise(last, Proposal(one, b"")),
-        Accept(Proposal(one, bytes(range(256)))),
+        Promise(first, NOTHING_ACCEPTED),
+        Promise(last, Proposal(first, b"")),
+        Accept(Proposal(first, bytes(range(256)))),
         Accepted(Proposal(last, b"\0")),
-        Nack(one, last),
-        Chosen(Proposal(one, b"\xff" * value_bytes)),
+        Nack(first, last),
+        Chosen(Proposal(first, b"\xff" * value_bytes)),
         Request(b"a value"),
         Heartbeat(NO_PROPOSAL, 0.1),
-        HeartbeatAnswer(one, 1e9),
+        HeartbeatAnswer(first, 1e9),
     ]
 
 
@@ -272,8 +273,10 @@ class TransportSuite(TransportBench):
         self, network: TestedNetwork, sender: TestedNode, recipient: str, size: int
     ) -> None:
         """Send this many bytes to a node that does not read them."""
-        for _ in range(size // self.value_bytes // 50 + 1):
-            for _ in range(50):
+        burst_size = 50
+        bursts = size // self.value_bytes // burst_size + 1
+        for _ in range(bursts):
+            for _ in range(burst_size):
                 value = bytes(self.value_bytes)  # a new object each time, to use memory
                 network.forge(sender, Envelope(sender.identity, recipient, Request(value)))
             await turns(5)

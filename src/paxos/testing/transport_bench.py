@@ -189,7 +189,11 @@ class TestedNetwork:
     async def all_nodes(self) -> AsyncGenerator[list[TestedNode]]:
         """Run all nodes."""
         async with AsyncExitStack() as running:
-            yield [await running.enter_async_context(self.node(name)) for name in self.addresses]
+            nodes: list[TestedNode] = []
+            for node_id in self.addresses:
+                node = await running.enter_async_context(self.node(node_id))
+                nodes.append(node)
+            yield nodes
 
     def new_envelope(self, sender: TestedNode, recipient: str) -> AnyEnvelope:
         """Return a new envelope."""
@@ -225,8 +229,10 @@ class TestedNetwork:
                     await self._wait_for_delivery(recipient)
                     self.judge()
         except TimeoutError as error:
-            who = f"{sender.node_id} sent this envelope {times} times, but {recipient.node_id}"
-            raise ContractError(f"{who} never received it: {envelope}") from error
+            raise ContractError(
+                f"{sender.node_id} sent this envelope {times} times, but {recipient.node_id} "
+                f"never received it: {envelope}"
+            ) from error
 
     async def _wait_for_delivery(self, recipient: TestedNode) -> None:
         before = len(recipient.heard)
@@ -245,24 +251,31 @@ class TestedNetwork:
         """Raise `ContractError` if a node received a forged envelope, or another node's."""
         for node in self.nodes:
             for envelope in node.heard[node.judged :]:
-                to, by = envelope.recipient, envelope.sender
-                if to != node.node_id:
-                    raise ContractError(f"{node.node_id} received an envelope for {to}: {envelope}")
+                if envelope.recipient != node.node_id:
+                    raise ContractError(
+                        f"{node.node_id} received an envelope for {envelope.recipient}: {envelope}"
+                    )
                 if envelope not in self.sent:
-                    raise ContractError(f"{node.node_id} received what {by} never sent: {envelope}")
+                    raise ContractError(
+                        f"{node.node_id} received what {envelope.sender} never sent: {envelope}"
+                    )
                 node.judged += 1
 
 
 def noises(data: bytes, seed: int) -> Generator[bytes]:
     """Yield garbage that an unknown peer might send: random bytes, and corrupted real data."""
-    random = Random(seed)  # noqa: S311 - must be reproducible
+    rng = Random(seed)  # noqa: S311 - must be reproducible
     yield from (b"", b"\0" * 64, b"\xff" * 64, b"GET / HTTP/1.1\r\nHost: shop\r\n\r\n")
-    yield from (random.randbytes(size) for size in (1, 4, 5, 64, 5000))
+    for size in (1, 4, 5, 64, 5000):
+        yield rng.randbytes(size)
     for _ in range(20):
         garbled = bytearray(data)
-        for _ in range(random.randint(1, 3)):
-            garbled[random.randrange(len(garbled))] = random.randrange(256)
-        yield bytes(garbled[: random.randint(1, len(garbled))])
+        for _ in range(rng.randint(1, 3)):
+            byte = rng.randrange(256)
+            offset = rng.randrange(len(garbled))
+            garbled[offset] = byte
+        length = rng.randint(1, len(garbled))
+        yield bytes(garbled[:length])
 
 
 # The event loop of a test.
@@ -273,13 +286,15 @@ def in_event_loop(test: Callable[P, Coroutine[Any, Any, None]]) -> Callable[P, N
 
     @functools.wraps(test)
     def run(*args: P.args, **kwargs: P.kwargs) -> None:
-        timeout = get_hook(args[0], "time_limit")
+        suite = args[0]
+        timeout = get_hook(suite, "time_limit")
         unhandled: list[str] = []
 
+        def record_error(_: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
+            unhandled.append(f"{context['message']}: {context}")
+
         async def main() -> None:
-            asyncio.get_running_loop().set_exception_handler(
-                lambda _, context: unhandled.append(f"{context['message']}: {context}")
-            )
+            asyncio.get_running_loop().set_exception_handler(record_error)
             try:
                 async with asyncio.timeout(2 * timeout):  # leave room for an inner timeout
                     await test(*args, **kwargs)

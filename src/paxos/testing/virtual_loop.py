@@ -15,7 +15,7 @@ from concurrent.futures import Executor
 from contextvars import Context, copy_context
 from functools import partial
 from itertools import count
-from typing import Any, TypeVar, TypeVarTuple
+from typing import Any, NamedTuple, TypeVar, TypeVarTuple
 
 from paxos.testing.virtual_network import VirtualNetwork
 
@@ -58,8 +58,10 @@ class _Selector(selectors.DefaultSelector):
         if pace is Pace.REAL_TIME:
             started = time.monotonic()
             events = super().select(timeout)
-            timeout = min(timeout, time.monotonic() - started)
-        self.now += timeout
+            waited = time.monotonic() - started
+            self.now += min(timeout, waited)
+        else:
+            self.now += timeout
         return events
 
 
@@ -78,6 +80,13 @@ class _NumberedTask(asyncio.Task[T]):
         return self._number
 
 
+class _DeferredCall(NamedTuple):
+    """A callback from another thread, which waits until the loop is idle."""
+
+    handle: asyncio.Handle
+    schedule: Callable[[], object]
+
+
 class VirtualLoop(SelectorEventLoop):
     """An event loop with a virtual clock and an in-memory network.
 
@@ -86,22 +95,23 @@ class VirtualLoop(SelectorEventLoop):
     """
 
     def __init__(self) -> None:
-        self._virtual = _Selector()
-        self._virtual.pace, self._virtual.take_call = self._pace, self._take_call
-        self._calls = deque[tuple[asyncio.Handle, Callable[[], object]]]()
+        self._virtual_selector = _Selector()
+        self._virtual_selector.pace = self._pace
+        self._virtual_selector.take_call = self._take_call
+        self._deferred_calls = deque[_DeferredCall]()
         self.pace_of_callers: Callable[[], Pace] = lambda: Pace.SKIP
         """Returns the pace that the calling threads allow, if other threads use this loop."""
 
-        self._jobs = 0
-        super().__init__(self._virtual)
+        self._executor_jobs = 0
+        super().__init__(self._virtual_selector)
         self._task_numbers = count()
         self.set_task_factory(self._new_task)
         self.network = VirtualNetwork(self).attach()
-        self._own_sockets = len(self._virtual.get_map())
+        self._own_sockets = len(self._virtual_selector.get_map())
 
     def time(self) -> float:
         """Return the virtual time, which starts at 0."""
-        return self._virtual.now
+        return self._virtual_selector.now
 
     def _new_task(
         self, loop: asyncio.AbstractEventLoop, coroutine: Any, /, **options: Any
@@ -109,9 +119,13 @@ class VirtualLoop(SelectorEventLoop):
         return _NumberedTask(next(self._task_numbers), coroutine, loop=loop, **options)
 
     def _pace(self) -> Pace:
-        is_isolated = not self._jobs and len(self._virtual.get_map()) == self._own_sockets
         pace = self.pace_of_callers()
-        return pace if is_isolated or pace is Pace.PAUSED else Pace.REAL_TIME
+        if pace is Pace.PAUSED:
+            return pace
+        has_real_sockets = len(self._virtual_selector.get_map()) != self._own_sockets
+        if self._executor_jobs or has_real_sockets:
+            return Pace.REAL_TIME
+        return pace
 
     def call_soon_threadsafe(
         self,
@@ -125,17 +139,19 @@ class VirtualLoop(SelectorEventLoop):
         """
         if not self.is_running() or asyncio._get_running_loop() is self:
             return super().call_soon_threadsafe(callback, *args, context=context)
-        context = copy_context() if context is None else context
+        if context is None:
+            context = copy_context()
         handle = asyncio.Handle(callback, args, self, context)
-        self._calls.append((handle, partial(self.call_soon, callback, *args, context=context)))
+        schedule = partial(self.call_soon, callback, *args, context=context)
+        self._deferred_calls.append(_DeferredCall(handle, schedule))
         super().call_soon_threadsafe(lambda: None)  # to wake the loop
         return handle
 
     def _take_call(self) -> bool:
         """Schedule the next call from another thread. Return False if there is none."""
-        if not self._calls:
+        if not self._deferred_calls:
             return False
-        handle, schedule = self._calls.popleft()
+        handle, schedule = self._deferred_calls.popleft()
         if not handle.cancelled():
             schedule()
         return True
@@ -145,12 +161,12 @@ class VirtualLoop(SelectorEventLoop):
     ) -> asyncio.Future[T]:
         """Run a function in a thread. The clock follows real time until it returns."""
         job = super().run_in_executor(executor, func, *args)
-        self._jobs += 1
+        self._executor_jobs += 1
         job.add_done_callback(self._end_job)
         return job
 
     def _end_job(self, _: asyncio.Future[Any]) -> None:
-        self._jobs -= 1
+        self._executor_jobs -= 1
 
 
 def run_in_virtual_time(main: Coroutine[Any, Any, T]) -> T:

@@ -30,6 +30,9 @@ LATENCY: Final = 0.0002
 LOST_TIMEOUT: Final = 3.0
 """Seconds after which a connection with unacknowledged data is lost."""
 
+HIGH_WATER_BYTES: Final = 64 << 10
+"""The default size of a write buffer above which a protocol is paused, as in asyncio."""
+
 
 @dataclass(eq=False)
 class Host:
@@ -87,42 +90,52 @@ class VirtualNetwork:
     @staticmethod
     def has(host: object, port: object) -> bool:
         """Return whether this address is virtual."""
-        at = host if isinstance(host, str) else next(iter(cast("Iterable[object]", host or [""])))
-        return at == HOST and isinstance(port, int) and 0 < port <= MAX_PORTS
+        if host and not isinstance(host, str):  # `create_server` also takes several hosts
+            host = next(iter(cast("Iterable[object]", host)))
+        return host == HOST and isinstance(port, int) and 0 < port <= MAX_PORTS
 
     def attach(self) -> VirtualNetwork:
         """Route the event loop's connections to virtual addresses through this network."""
         loop: Any = self.loop
-        serve, dial, connect = loop.create_server, loop.sock_connect, loop.create_connection
+        real_create_server = loop.create_server
+        real_sock_connect = loop.sock_connect
+        real_create_connection = loop.create_connection
 
         async def create_server(
             protocol_factory: Any, host: Any = None, port: Any = None, **options: Any
         ) -> Any:
             if self.has(host, port):
                 return Listener(self, port, protocol_factory)
-            return await serve(protocol_factory, host, port, **options)
+            return await real_create_server(protocol_factory, host, port, **options)
 
         async def sock_connect(sock: socket.socket, address: Any) -> None:
-            await (self.dial(sock, address[1]) if self.has(*address[:2]) else dial(sock, address))
+            host, port = address[:2]
+            if self.has(host, port):
+                await self.dial(sock, port)
+            else:
+                await real_sock_connect(sock, address)
 
         async def create_connection(protocol_factory: Any, *arguments: Any, **options: Any) -> Any:
             if options.get("sock") in self.dialed:
                 return self.connect(options["sock"], protocol_factory)
-            return await connect(protocol_factory, *arguments, **options)
+            return await real_create_connection(protocol_factory, *arguments, **options)
 
-        loop.create_server, loop.create_connection = create_server, create_connection
-        loop.sock_connect, loop.network = sock_connect, self
+        loop.create_server = create_server
+        loop.sock_connect = sock_connect
+        loop.create_connection = create_connection
+        loop.network = self
         return self
 
     def is_cut(self, one: str, other: str) -> bool:
         """Return whether the link between these two hosts is cut."""
-        return one != other and not self.cuts.isdisjoint(
-            map(frozenset, ([one], [other], [one, other]))
-        )
+        if one == other:
+            return False
+        is_isolated = frozenset({one}) in self.cuts or frozenset({other}) in self.cuts
+        return is_isolated or frozenset({one, other}) in self.cuts
 
     def heal(self, cuts: Iterable[frozenset[str]]) -> None:
         """Restore these links."""
-        self.cuts.difference_update([*cuts])
+        self.cuts.difference_update(list(cuts))
         self.changed.set()
         self.changed = asyncio.Event()
         for pipe in tuple(self.pipes):
@@ -142,9 +155,11 @@ class VirtualNetwork:
         """Wait until the listener at this port is reachable. Raises `OSError` if there is none."""
         source = current_host()
         await asyncio.sleep(LATENCY)
-        while (found := self.listeners.get(port)) and self.is_cut(source.name, found.host.name):
+        listener = self.listeners.get(port)
+        while listener is not None and self.is_cut(source.name, listener.host.name):
             await self.changed.wait()
-        if found is None or not source.is_up:
+            listener = self.listeners.get(port)
+        if listener is None or not source.is_up:
             raise ConnectionRefusedError(errno.ECONNREFUSED, os.strerror(errno.ECONNREFUSED))
         self.dialed[sock] = port
 
@@ -152,15 +167,16 @@ class VirtualNetwork:
         self, sock: socket.socket, factory: Callable[[], asyncio.BaseProtocol]
     ) -> tuple[Pipe, asyncio.BaseProtocol]:
         """Connect a new protocol to the listener that `sock` has dialed."""
-        listener = self.listeners.get(self.dialed.pop(sock))
+        port = self.dialed.pop(sock)
+        listener = self.listeners.get(port)
         if listener is None:
             sock.close()
             raise ConnectionResetError(errno.ECONNRESET, os.strerror(errno.ECONNRESET))
         protocol = factory()
-        mine = Pipe(self, protocol, current_host(), sock)
-        mine.other = listener.accept(mine)
-        protocol.connection_made(mine)
-        return mine, protocol
+        pipe = Pipe(self, protocol, current_host(), sock)
+        pipe.other = listener.accept(pipe)
+        protocol.connection_made(pipe)
+        return pipe, protocol
 
 
 class Listener:
@@ -171,7 +187,9 @@ class Listener:
     ) -> None:
         self.host = current_host()
         self.sockets: tuple[socket.socket, ...] = ()
-        self._network, self._port, self._factory = network, port, factory
+        self._network = network
+        self._port = port
+        self._factory = factory
         self._context = copy_context()
 
     async def start_serving(self) -> None:
@@ -209,15 +227,23 @@ class Pipe(asyncio.Transport):
         """`sock` exists only so that the caller can set socket options on it."""
         super().__init__({"socket": sock})
         self.host = host
-        self._network, self._protocol, self._sock = network, protocol, sock
+        self._network = network
+        self._protocol = protocol
+        self._sock = sock
         self._context = copy_context()
-        self._is_closing = self._is_paused = self._is_full = False
+        self._is_closing = False
+        self._is_paused = False
+        self._is_full = False
         self._unsent = deque[bytes]()
         self._unread = deque[bytes]()
-        self._high_water = 64 << 10
+        self._high_water = HIGH_WATER_BYTES
         self._loss_timer: asyncio.TimerHandle | None = None
-        self._free_at = 0.0
+        self._last_arrival = 0.0
         network.pipes[self] = None
+
+    @property
+    def _is_cut(self) -> bool:
+        return self._network.is_cut(self.host.name, self.other.host.name)
 
     # Sending.
 
@@ -232,30 +258,35 @@ class Pipe(asyncio.Transport):
         """Send the buffered data, unless the link is cut."""
         if not self._unsent:
             return
-        if not self._network.is_cut(self.host.name, self.other.host.name):
+        if not self._is_cut:
             while self._unsent:
                 self._deliver_later(self.other.receive, self._unsent.popleft())
             if self._loss_timer is not None:
                 self._loss_timer.cancel()
                 self._loss_timer = None
         elif self._loss_timer is None:
-            self._loss_timer = self._network.loop.call_later(
-                LOST_TIMEOUT,
-                self._end,
-                TimeoutError(errno.ETIMEDOUT, os.strerror(errno.ETIMEDOUT)),
-            )
+            timed_out = TimeoutError(errno.ETIMEDOUT, os.strerror(errno.ETIMEDOUT))
+            self._loss_timer = self._network.loop.call_later(LOST_TIMEOUT, self._end, timed_out)
+        self._update_flow_control()
+
+    def _update_flow_control(self) -> None:
+        """Pause or resume the protocol's writing if the buffer has crossed the high-water mark."""
         is_full = self.get_write_buffer_size() > self._high_water
-        if is_full != self._is_full:
-            self._is_full = is_full
-            protocol = cast("asyncio.Protocol", self._protocol)
-            (protocol.pause_writing if is_full else protocol.resume_writing)()
+        if is_full == self._is_full:
+            return
+        self._is_full = is_full
+        if is_full:
+            self._protocol.pause_writing()
+        else:
+            self._protocol.resume_writing()
 
     def _deliver_later(self, call: Callable[..., object], *arguments: object) -> None:
         """Schedule a call on the other side, after a delay and after everything sent before."""
         network = self._network
-        arrives_at = network.loop.time() + LATENCY * (0.5 + network.rng.random())
-        self._free_at = max(arrives_at, self._free_at + 1e-7)
-        network.loop.call_at(self._free_at, call, *arguments, context=self.other._context)
+        delay = LATENCY * (0.5 + network.rng.random())
+        arrives_at = network.loop.time() + delay
+        self._last_arrival = max(arrives_at, self._last_arrival + 1e-7)
+        network.loop.call_at(self._last_arrival, call, *arguments, context=self.other._context)
 
     # Receiving.
 
@@ -308,7 +339,7 @@ class Pipe(asyncio.Transport):
         self._network.loop.call_soon(self._protocol.connection_lost, error, context=self._context)
         if self._sock is not None:
             self._sock.close()
-        if not self._network.is_cut(self.host.name, self.other.host.name):
+        if not self._is_cut:
             self._deliver_later(self.other.close)
         else:
             self._unsent.clear()
@@ -333,4 +364,4 @@ class Pipe(asyncio.Transport):
 
     def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
         """Set the high-water mark. `low` is ignored."""
-        self._high_water = 64 << 10 if high is None else high
+        self._high_water = HIGH_WATER_BYTES if high is None else high

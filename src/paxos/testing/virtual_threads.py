@@ -26,8 +26,8 @@ class VirtualDiskThread(DiskThread):
 
     def __init__(self, close: Callable[[], None], data_dir: Path) -> None:
         self.data_dir = Path(os.devnull, data_dir.name)  # no real directory, so no free space check
-        self._finish = close
-        self._clock = asyncio.get_running_loop()
+        self._close_store = close
+        self._loop = asyncio.get_running_loop()
         self._free_at = 0.0
 
     @staticmethod
@@ -45,7 +45,7 @@ class VirtualDiskThread(DiskThread):
     def perform(self, work: Callable[[], object], done: WhenDone) -> None:
         """Schedule the job after all earlier ones."""
 
-        def perform() -> None:
+        def run_job() -> None:
             try:
                 result = work()
             except BaseException as error:  # noqa: BLE001 - the node handles it
@@ -53,13 +53,14 @@ class VirtualDiskThread(DiskThread):
             else:
                 done(result, None)
 
-        self._free_at = max(self._clock.time(), self._free_at) + SYNC_SECONDS
-        self._clock.call_at(self._free_at, perform)
+        self._free_at = max(self._loop.time(), self._free_at) + SYNC_SECONDS
+        self._loop.call_at(self._free_at, run_job)
 
     async def close(self, timeout: float) -> None:
         """Wait for the scheduled jobs, then close the store."""
-        await asyncio.sleep(max(0.0, self._free_at - self._clock.time()) + SYNC_SECONDS)
-        self._finish()
+        busy_for = max(0.0, self._free_at - self._loop.time())
+        await asyncio.sleep(busy_for + SYNC_SECONDS)
+        self._close_store()
 
 
 async def _with_timeout(coroutine: Coroutine[Any, Any, T]) -> T:
@@ -99,8 +100,10 @@ class VirtualThread(LoopThread):
             return Pace.SKIP
         if not self._waiting:
             return Pace.PAUSED
-        others = self._callers.difference(self._waiting)
-        return Pace.REAL_TIME if any(thread.is_alive() for thread in others) else Pace.SKIP
+        not_waiting = self._callers.difference(self._waiting)
+        if any(thread.is_alive() for thread in not_waiting):
+            return Pace.REAL_TIME
+        return Pace.SKIP
 
     async def _perform(self, call: ThreadCall[T]) -> T:
         self._callers.add(call.caller)
