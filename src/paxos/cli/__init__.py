@@ -45,7 +45,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     """Run a command line, and return its exit code."""
     _prepare_standard_streams()
     parser = program()
-    words = sys.argv[1:] if arguments is None else [*arguments]
+    words = sys.argv[1:] if arguments is None else list(arguments)
     if words[:1] == ["help"]:  # accept `paxos help` and `paxos help get`
         words = [*words[1:], "--help"]
     options = parser.parse_args(words)
@@ -57,8 +57,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
         from paxos.cli.logs import LoggedOutput  # noqa: PLC0415 - keeps startup fast
 
         errors = LoggedOutput(logging.ERROR)
+    text_stream = sys.stderr if files_on_stdout(options) else sys.stdout
     try:
-        with redirect_stdout(sys.stderr if files_on_stdout(options) else sys.stdout):
+        with redirect_stdout(text_stream):
             code, result = _dispatch(options, Output(quiet=options.json))
         if isinstance(result, dict):
             result = {"ok": code == OK, **result}
@@ -82,8 +83,10 @@ def _prepare_standard_streams() -> None:
         # `paxos lock` reports a lost lock itself, as its error.
         logging.lastResort.addFilter(lambda it: "was lost: somebody else" not in str(it.msg))
     # Keep files and sockets off a closed descriptor 0, 1 or 2. libuv aborts if it gets one.
-    while (descriptor := os.open(os.devnull, os.O_RDWR)) <= 2:
+    descriptor = os.open(os.devnull, os.O_RDWR)
+    while descriptor <= 2:
         os.set_inheritable(descriptor, True)
+        descriptor = os.open(os.devnull, os.O_RDWR)
     os.close(descriptor)
 
 
@@ -93,10 +96,11 @@ def _dispatch(options: argparse.Namespace, out: Output) -> Answer:
         # The node installs its own handlers late, and PID 1 in a container ignores any signal that
         # has no handler.
         signal.signal(signal.SIGTERM, lambda _number, _frame: sys.exit(OK))
-    module, _, name = options.function.partition(":")
+    module_name, _, function_name = options.function.partition(":")
     function: Callable[[argparse.Namespace, Output], Answer]
     try:
-        function = getattr(import_module(f"paxos.cli.{module}"), name)  # may load the rule files
+        module = import_module(f"paxos.cli.{module_name}")  # may load the rule files
+        function = getattr(module, function_name)
         return function(options, out)
     except InconclusiveError as error:
         return UNKNOWN, {"error": str(error)}

@@ -55,7 +55,8 @@ def positive_number(argument: str) -> float:
 
 def _seconds(argument: str) -> float:
     """Parse a number of seconds, or a duration with units such as 500ms or 1h30m."""
-    if (number := _number(argument)) is not None:
+    number = _number(argument)
+    if number is not None:
         return number
     term = f"({DECIMAL})({'|'.join(SECONDS_IN)})"
     if not re.fullmatch(f"(?:{term})+", argument):
@@ -94,9 +95,11 @@ def positive_duration(argument: str) -> float:
 
 def gibibytes(argument: str) -> float:
     """Parse a size above 0, in GiB. It may have a unit, as in 512MiB."""
-    found = re.fullmatch(f"({DECIMAL}) ?([A-Za-z]+)", argument)
-    if found and found[2] in BYTES_IN:
-        return positive_number(found[1]) * BYTES_IN[found[2]] / BYTES_IN["GiB"]
+    match = re.fullmatch(f"({DECIMAL}) ?([A-Za-z]+)", argument)
+    if match is not None:
+        count, unit = match.groups()
+        if unit in BYTES_IN:
+            return positive_number(count) * BYTES_IN[unit] / BYTES_IN["GiB"]
     if _number(argument) is None:
         raise argparse.ArgumentTypeError(
             f"{argument!r} is not a size{_comma_in(argument)}: write a number of GiB, or use one "
@@ -135,7 +138,8 @@ def file_to_write(argument: str) -> Path | IO[bytes]:
         raise argparse.ArgumentTypeError(f"{path} is a directory: name a file in it")
     if not os.path.isdir(path.parent):
         raise argparse.ArgumentTypeError(f"there is no directory {path.parent}: create it first")
-    return _writable(path, path if os.path.exists(path) else path.parent)
+    existing = path if os.path.exists(path) else path.parent
+    return _writable(path, existing)
 
 
 def _is_stdout(path: str) -> bool:
@@ -158,13 +162,15 @@ def _standard_stream(name: str) -> IO[bytes]:
 def files_on_stdout(options: argparse.Namespace) -> int:
     """Count the output files that are directed to standard output."""
     stdout = getattr(sys.stdout, "buffer", object())
-    return sum(value is stdout for value in vars(options).values())
+    files = [value for value in vars(options).values() if value is stdout]
+    return len(files)
 
 
 def directory_to_write(argument: str) -> Path:
     """Parse the name of an output directory, and check that it is writable or can be created."""
     path = file_name(argument)
-    existing = next(parent for parent in (path, *path.absolute().parents) if os.path.exists(parent))
+    ancestors = [path, *path.absolute().parents]
+    existing = next(ancestor for ancestor in ancestors if os.path.exists(ancestor))
     if not existing.is_dir():
         raise argparse.ArgumentTypeError(f"{existing} is not a directory: choose another path")
     return _writable(path, existing)
@@ -181,7 +187,9 @@ def node_range(argument: str) -> tuple[int, int]:
     found = re.fullmatch(r"([0-9]{1,3})(?:\.\.([0-9]{1,3}))?", argument)
     if found is None:
         raise argparse.ArgumentTypeError(f"{argument!r} is not a number of nodes: write 3 or 3..5")
-    return int(found[1]), int(found[2] or found[1])
+    fewest = int(found[1])
+    most = int(found[2]) if found[2] else fewest
+    return fewest, most
 
 
 def number_list(argument: str) -> tuple[int, ...]:

@@ -9,11 +9,12 @@ import difflib
 import json
 import os
 import re
-from collections.abc import Collection, Mapping
+import sys
+from collections.abc import Collection, Iterable, Mapping
 from importlib import import_module
 from itertools import pairwise
 from pathlib import Path
-from typing import Any, NoReturn
+from typing import Any, NoReturn, TypeAlias
 
 import paxos
 from paxos._compat import FLAGS
@@ -37,6 +38,10 @@ from paxos.errors import MisuseError
 
 __all__ = ["Command", "files_on_stdout", "name_in", "positive_number", "program", "whole_number"]
 
+# argparse has no public names for these types.
+Subparsers: TypeAlias = "argparse._SubParsersAction[Command]"  # pyright: ignore[reportPrivateUsage] - see above
+ArgumentGroup: TypeAlias = "argparse._ActionsContainer"  # pyright: ignore[reportPrivateUsage] - see above
+
 MAX_SUGGESTED = 5
 """The maximum number of names that an error suggests."""
 
@@ -55,7 +60,7 @@ GROUPS = {
 """The sections of `paxos --help`, with their commands in order."""
 
 
-def program() -> argparse.ArgumentParser:
+def program() -> "Command":
     """Build the parser for the whole command line."""
     parser = Command(
         prog="paxos",
@@ -116,34 +121,47 @@ class Command(argparse.ArgumentParser):
                 group.add_argument(name, help=self.subcommands[name].summary)
         return page.format_help()
 
-    def parse_known_args(self, *given: Any, **named: Any) -> Any:
+    def parse_known_args(self, args: Iterable[str] | None = None, namespace: Any = None) -> Any:
         """Load any lazy arguments, then parse. Unknown arguments are an error."""
-        if self.arguments_module is not None:
-            try:
-                import_module(self.arguments_module).add_arguments(self)
-            except KeyboardInterrupt:  # the import takes a while on a slow host
-                self.exit(3, "paxos: interrupted\n")
-            self.arguments_module = None
+        self._load_arguments()
+        words = sys.argv[1:] if args is None else list(args)
         if self.takes_program:
-            end = [*given[0], "--"].index("--")
-            self.set_defaults(program=given[0][end + 1 :])
-            given = given[0][:end], *given[1:]
-        self.wants_json = "--json" in (given[0] or ())
+            words = self._split_off_program(words)
+        self.wants_json = "--json" in words
         if self.takes_text:
-            words: list[str] = given[0] or []
             self.set_defaults(dash_is_text=("--", "-") in pairwise(words))
-        self.takes_text &= any(
-            word.startswith("-") and word.partition("=")[0] not in self._option_string_actions
-            for word in given[0] or ()
-        )
-        options, unknown = super().parse_known_args(*given, **named)
+            self.takes_text = any(self._is_unknown_option(word) for word in words)
+
+        options, unknown = super().parse_known_args(words, namespace)
         if self.takes_program and not options.program:
             self.error("put the command to run after --, as in NAME -- ./report.sh")
         if unknown:
             self.error(f"unknown arguments: {' '.join(unknown)}")
-        if getattr(options, "json", False) + files_on_stdout(options) > 1:
+        outputs = files_on_stdout(options)
+        if getattr(options, "json", False):
+            outputs += 1
+        if outputs > 1:
             self.error("standard output can carry only one file, or the --json result: name a file")
         return options, unknown
+
+    def _load_arguments(self) -> None:
+        if self.arguments_module is None:
+            return
+        try:
+            import_module(self.arguments_module).add_arguments(self)
+        except KeyboardInterrupt:  # the import takes a while on a slow host
+            self.exit(3, "paxos: interrupted\n")
+        self.arguments_module = None
+
+    def _split_off_program(self, words: list[str]) -> list[str]:
+        """Store the words after `--` as the option `program`, and return those before it."""
+        separator = words.index("--") if "--" in words else len(words)
+        self.set_defaults(program=words[separator + 1 :])
+        return words[:separator]
+
+    def _is_unknown_option(self, word: str) -> bool:
+        name, _, _ = word.partition("=")
+        return name.startswith("-") and name not in self._option_string_actions
 
     def error(self, message: str) -> NoReturn:
         """Print the reason and exit. Omit the usage text, which would bury the reason."""
@@ -160,9 +178,9 @@ class Command(argparse.ArgumentParser):
         self.exit(2, f"{printable(reason)}\n")
 
 
-def _command(commands: Any, name: str, function: str, text: str, example: str) -> Command:
+def _command(commands: Subparsers, name: str, function: str, text: str, example: str) -> Command:
     """Add a command. `function` names its implementation, as "module:name"."""
-    command: Command = commands.add_parser(
+    command = commands.add_parser(
         name,
         description=f"{text[0].upper()}{text[1:]}.",
         epilog=f"example: paxos {name} {example}".rstrip(),
@@ -178,34 +196,37 @@ def name_in(known: Collection[str], query: str, noun: str, listing: str) -> str:
 
     Raises `MisuseError` if no single name matches. `listing` is the command that lists the names.
     """
-    part = re.sub(r"[\s_]+", "-", query.lower())
-    part = f"{int(part):02}-" if part.isdecimal() else part
-    found = [part] if part in known else [name for name in known if part and part in name]
-    if len(found) == 1:
-        return found[0]
-    if not 0 < len(found) <= MAX_SUGGESTED:
-        found = difflib.get_close_matches(part, known, n=1, cutoff=0.4)
-    hint = f" Did you mean {' or '.join(found)}?" if found else ""
+    fragment = re.sub(r"[\s_]+", "-", query.lower())
+    if fragment.isdecimal():
+        fragment = f"{int(fragment):02}-"
+    if fragment in known:
+        return fragment
+    matches = [name for name in known if fragment and fragment in name]
+    if len(matches) == 1:
+        return matches[0]
+    if not matches or len(matches) > MAX_SUGGESTED:
+        matches = difflib.get_close_matches(fragment, known, n=1, cutoff=0.4)
+    hint = f" Did you mean {' or '.join(matches)}?" if matches else ""
     raise MisuseError(f"there is no {noun} {query!r}.{hint} `paxos {listing}` lists them")
 
 
-def _add(arguments: Any, name: str, text: str, **settings: Any) -> None:
+def _add(arguments: ArgumentGroup, name: str, text: str, **settings: Any) -> None:
     """Add an argument, written like `--seed N` or `KEY`. The uppercase word is the metavar."""
     option, _, metavar = name.rpartition(" ")
-    added = arguments.add_argument(
-        option or metavar.lower(), metavar=metavar, help=text, **settings
-    )
-    for old in (old for old, new in FLAGS.items() if new == option):
-        arguments.add_argument(old, dest=added.dest, help=argparse.SUPPRESS, **settings)
+    flag_or_name = option or metavar.lower()
+    action = arguments.add_argument(flag_or_name, metavar=metavar, help=text, **settings)
+    for old_flag, new_flag in FLAGS.items():
+        if new_flag == option:
+            arguments.add_argument(old_flag, dest=action.dest, help=argparse.SUPPRESS, **settings)
 
 
 def _add_number(
-    arguments: Any, name: str, minimum: int, text: str, default: int | None = None
+    arguments: ArgumentGroup, name: str, minimum: int, text: str, default: int | None = None
 ) -> None:
     _add(arguments, f"{name} N", text, type=whole_number(minimum), default=default)
 
 
-def _add_flag(arguments: Any, name: str, text: str) -> None:
+def _add_flag(arguments: ArgumentGroup, name: str, text: str) -> None:
     arguments.add_argument(name, action="store_true", help=text)
 
 
@@ -213,12 +234,12 @@ def _add_version(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("-V", "--version", action="version", version=f"paxos {paxos.__version__}")
 
 
-def _add_own_code(arguments: Any) -> None:
+def _add_own_code(arguments: ArgumentGroup) -> None:
     text = "use your own class instead of the built-in one, such as my.py:MyAcceptor"
     _add(arguments, "--with FILE.py:CLASS", text, dest="own")
 
 
-def _add_diagrams(arguments: Any) -> None:
+def _add_diagrams(arguments: ArgumentGroup) -> None:
     _add(arguments, "--svg FILE", "write the run as an SVG diagram", type=file_to_write)
     _add(arguments, "--mermaid FILE", "write the run as a Mermaid diagram", type=file_to_write)
 
@@ -226,7 +247,7 @@ def _add_diagrams(arguments: Any) -> None:
 # Nodes and clients.
 
 
-def _add_demo(commands: Any) -> None:
+def _add_demo(commands: Subparsers) -> None:
     text = "start real node processes and kill some: the others still agree"
     demo = _command(commands, "demo", "demo.command:demo", text, "--nodes 5 --seed 7")
     _add_flag(demo, "--log", "run a log of three nodes, kill its leader, and replace a member")
@@ -237,28 +258,33 @@ def _add_demo(commands: Any) -> None:
     _add(demo, "--keep DIR", "keep the nodes' data and logs in this new directory", type=file_name)
 
 
-def _add_node_commands(commands: Any) -> None:
+def _add_node_commands(commands: Subparsers) -> None:
     text = "create the data directory of a new node"
     init = _command(commands, "init", "node:init", text, "--node A ./a")
     _add(init, "--node ID", "the node's ID in the cluster", required=True)
+    _add_cluster(init)
+    init.add_argument("data_dir", type=file_name, metavar="DIR", help="the new data directory")
+
     node = _command(commands, "node", "node:run_node", "run a node until SIGTERM", "--node A")
     text = "the node's ID. On its first start, the node bootstraps the cluster with its peers"
     _add(node, "--node ID", text)
     text = "json: write the log and all messages as one JSON object per line (default: text)"
     node.add_argument("--log-format", choices=("text", "json"), default="text", help=text)
-    text = "show the contents of a data directory or backup, and check its integrity"
-    inspect = _command(commands, "inspect", "node:inspect", text, "./a")
-    text = "create a cluster's TLS certificates, and the authority that signs its tokens"
-    certs = _command(commands, "certs", "certs:make_certificates", text, "")
-    _add_cluster(init, node, certs)
-    init.add_argument("data_dir", type=file_name, metavar="DIR", help="the new data directory")
+    _add_cluster(node)
     text = "the data directory (default: next to the cluster file, such as shop-A)"
     node.add_argument("data_dir", type=file_name, metavar="DIR", help=text, nargs="?")
+
+    text = "show the contents of a data directory or backup, and check its integrity"
+    inspect = _command(commands, "inspect", "node:inspect", text, "./a")
     text = "a node's data directory, or a backup; - reads a backup from standard input"
     inspect.add_argument("data_dir", type=file_to_read, metavar="DIR", help=text)
 
+    text = "create a cluster's TLS certificates, and the authority that signs its tokens"
+    certs = _command(commands, "certs", "certs:make_certificates", text, "")
+    _add_cluster(certs)
 
-def _add_tokens(commands: Any) -> None:
+
+def _add_tokens(commands: Subparsers) -> None:
     text = "create, list or revoke tokens, which clients take from $PAXOS_TOKEN"
     tokens = _command(commands, "tokens", "tokens:tokens", text, "create web --role writer")
     _add_cluster(tokens)
@@ -271,20 +297,23 @@ def _add_tokens(commands: Any) -> None:
         action = actions.add_parser(name, help=text, argument_default=argparse.SUPPRESS)
         _add_flag(action, "--json", JSON_HELP)
         _add(action, "--cluster FILE", "the cluster file, as for `paxos certs`", type=file_name)
+
     create = actions.choices["create"]
     _add(create, "NAME", "who gets the token. Its ID starts with this name")
     text = "a reader reads and watches, a writer also writes and locks, an admin may do everything"
     create.add_argument("--role", choices=("reader", "writer", "admin"), required=True, help=text)
+
     revoke = actions.choices["revoke"]
     _add(revoke, "ID", "the token's ID, as `paxos tokens list` prints it")
     _add_flag(revoke, "--force", "accept an ID that this host has no record of")
     tokens.set_defaults(force=False)
 
 
-def _add_client_commands(commands: Any) -> None:
+def _add_client_commands(commands: Subparsers) -> None:
     text = "show the status of each node"
     status = _command(commands, "status", "status:status", text, "--watch")
     _add_flag(status, "--watch", "refresh every 2 seconds until Ctrl-C (log mode only)")
+
     text = "propose a value to a single-decision cluster, and print the chosen value"
     decide = _command(commands, "decide", "client:decide", text, "tea --node A")
     _add(decide, "VALUE", "the value to propose; - is standard input")
@@ -323,6 +352,7 @@ def _add_client_commands(commands: Any) -> None:
     text = "activate a new version of the commands, after a rolling upgrade"
     activate = _command(commands, "activate", "client:activate", text, "2")
     _add(activate, "VERSION", "a version that every member's code supports", type=whole_number(1))
+
     for command in (decide, put, get, watch):
         command.takes_text = True
     _add_connection(status, decide, put, get, watch, members, transfer, activate)
@@ -330,7 +360,7 @@ def _add_client_commands(commands: Any) -> None:
         _add(command, "--timeout SECONDS", TIMEOUT_HELP, type=positive_duration, default=10.0)
 
 
-def _add_objects(commands: Any) -> None:
+def _add_objects(commands: Subparsers) -> None:
     text = "list, read, edit or watch the shared objects: dicts, sets, counters and queues"
     example = "set config tea hot --type 'dict[str, str]'"
     objects = _command(commands, "objects", "objects:objects", text, example)
@@ -356,34 +386,40 @@ def _add_objects(commands: Any) -> None:
         if name in {"get", "set", "delete"}:
             key = "a key of a dict or an item of a set, as JSON; a string needs no quotes"
             _add(action, "KEY", key, nargs=None if name == "set" else "?", default=None)
+
     set_key = actions.choices["set"]
     _add(set_key, "VALUE", "the value, as JSON; a string needs no quotes; - is standard input")
     _add(set_key, "--type TYPE", "create the dict if needed, with a type such as 'dict[str, int]'")
     _add(set_key, "--ttl TIME", "remove the key after this time, like 1h", type=duration(0.1))
+
     states = "ready", "delayed", "in_progress"
     _add(actions.choices["jobs"], "--state STATE", f"only: {', '.join(states)}", choices=states)
     _add(actions.choices["cancel"], "ID", "the ID that `paxos objects jobs` shows")
     _add(actions.choices["requeue"], "TARGET", "the queue that gets the items")
+
     dump = actions.choices["dump"]
     load = actions.choices["load"]
     _add(dump, "FILE", "the file to write or replace; - is standard output", type=file_to_write)
     _add(load, "FILE", "the dump; - is standard input", type=file_to_read)
     dump.set_defaults(function="dump:dump")
     load.set_defaults(function="dump:load")
+
     for command in (objects, *actions.choices.values()):
         _add_connection(command)
         _add(command, "--timeout SECONDS", TIMEOUT_HELP, type=positive_duration)
     objects.set_defaults(timeout=10.0, type=None, ttl=None, state=None)
 
 
-def _add_lock_commands(commands: Any) -> None:
+def _add_lock_commands(commands: Subparsers) -> None:
     text = "list the locks that are held, with the host and PID of each holder and waiter"
     locks = _command(commands, "locks", "locks:locks", text, "--force-release report")
     _add(locks, "--force-release NAME", "take this lock away from its holders")
     _add(locks, "--timeout SECONDS", TIMEOUT_HELP, type=positive_duration, default=10.0)
+
     text = "run a command while holding a lock, and exit with its status"
     lock = _command(commands, "lock", "locks:lock", text, "report --once-per 1h -- ./report.sh")
-    lock.takes_program, lock.usage = True, "paxos lock NAME [options] -- COMMAND [ARGUMENT ...]"
+    lock.takes_program = True
+    lock.usage = "paxos lock NAME [options] -- COMMAND [ARGUMENT ...]"
     _add(lock, "NAME", "the lock. The command gets its token as $PAXOS_FENCING_TOKEN")
     text = "exit with status 75 if the lock stays busy this long; may be 0 (default: wait)"
     _add(lock, "--timeout SECONDS", text, type=duration(0))
@@ -395,7 +431,7 @@ def _add_lock_commands(commands: Any) -> None:
     _add_connection(locks, lock)
 
 
-def _add_backup_commands(commands: Any) -> None:
+def _add_backup_commands(commands: Subparsers) -> None:
     text = "write the cluster's state to a backup file"
     backup = _command(commands, "backup", "backup:backup", text, "shop.backup")
     text = "the backup file, which is replaced if it exists; - is standard output"
@@ -408,6 +444,7 @@ def _add_backup_commands(commands: Any) -> None:
     text = "how long to wait for the node's snapshot (default: 300)"
     _add(backup, "--timeout SECONDS", text, type=positive_duration, default=300.0)
     _add_connection(backup)
+
     text = "create a data directory from a backup, for a node of a new cluster"
     restore = _command(commands, "restore", "backup:restore_node", text, "shop.backup --node A ./a")
     text = "the backup, which must be the same for all nodes; - is standard input"
@@ -431,8 +468,10 @@ def _add_connection(*commands: argparse.ArgumentParser) -> None:
 def _add_cluster(*commands: argparse.ArgumentParser) -> None:
     """Add the cluster file of a node. A URL in the environment is meant for clients."""
     text = "the file that lists the nodes (default: a file in $PAXOS_CLUSTER, or cluster.toml)"
-    named = os.environ.get("PAXOS_CLUSTER", "")
-    default = Path(named if named and "://" not in named else "cluster.toml")
+    default = Path("cluster.toml")
+    from_environment = os.environ.get("PAXOS_CLUSTER", "")
+    if from_environment and "://" not in from_environment:
+        default = Path(from_environment)
     for command in commands:
         _add(command, "--cluster FILE", text, type=file_name, default=default)
 
@@ -440,7 +479,7 @@ def _add_cluster(*commands: argparse.ArgumentParser) -> None:
 # Learning and verification.
 
 
-def _add_learning_commands(commands: Any) -> None:
+def _add_learning_commands(commands: Subparsers) -> None:
     text = "list the rules of Paxos, or explain one with a quiz question"
     rules = _command(commands, "rules", "rules:rules", text, "adopts-the-highest")
     _add(rules, "RULE", "the rule to explain", nargs="?")
@@ -463,7 +502,7 @@ def _add_learning_commands(commands: Any) -> None:
     _add(lab, "--site DIR", text, type=directory_to_write)
 
 
-def _add_sim(commands: Any) -> None:
+def _add_sim(commands: Subparsers) -> None:
     text = "simulate thousands of runs with random faults"
     example = "--seeds 10000 --nodes 3..5 --faults all"
     command = _command(commands, "sim", "simulate:simulate", text, example)
@@ -473,21 +512,21 @@ def _add_sim(commands: Any) -> None:
     _add_number(runs, "--first-seed", 0, "seed of the first run (default: 0)", default=0)
     _add_number(runs, "--seed", 0, "run only this seed, and show its details")
 
-    happens = command.add_argument_group("cluster and faults")
+    cluster = command.add_argument_group("cluster and faults")
     text = "number of members, chosen for each run (default: 3..5)"
-    _add(happens, "--nodes N|N..M", text, type=node_range, default=(3, 5))
+    _add(cluster, "--nodes N|N..M", text, type=node_range, default=(3, 5))
     text = "all (default), none, or some, such as loss,kill,rot; `--faults help` lists them"
-    _add(happens, "--faults LIST", text, default="all")
-    happens.add_argument(
+    _add(cluster, "--faults LIST", text, default="all")
+    cluster.add_argument(
         "--kind",
         choices=("node", "heartbeat", "log"),
         help="node: one decision, without timers; heartbeat: with timers; log: a log with clients "
         "(default: node or heartbeat)",
     )
     text = "with --kind log --seed N: keep only these parts of the run: 1,4,9, or none"
-    _add(happens, "--parts LIST", text, type=number_list)
-    _add(happens, "--break RULE", "all nodes ignore this rule", dest="breaks")
-    _add_own_code(happens)
+    _add(cluster, "--parts LIST", text, type=number_list)
+    _add(cluster, "--break RULE", "all nodes ignore this rule", dest="breaks")
+    _add_own_code(cluster)
 
     campaign = command.add_argument_group("execution and output")
     _add_number(campaign, "--workers", 1, "number of processes (default: one per core)")
@@ -496,7 +535,7 @@ def _add_sim(commands: Any) -> None:
     _add(campaign, "--save DIR", "write shrunk failures to this directory", type=directory_to_write)
 
 
-def _add_checkers(commands: Any) -> None:
+def _add_checkers(commands: Subparsers) -> None:
     text = "model-check every order of messages, crashes and timeouts, within bounds"
     example = "--break promise-refuses-lower"
     command = _command(commands, "explore", "explore:explore", text, example)

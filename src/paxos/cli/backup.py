@@ -24,11 +24,14 @@ from paxos.state_machine.replica import Make
 
 def backup(options: argparse.Namespace, out: Output) -> Answer:
     """Back up a running cluster, or one node's data directory."""
-    file, data_dir = options.file, options.data_dir
+    file = options.file
+    data_dir = options.data_dir
     if data_dir is None:
         if options.own is not None:
             raise MisuseError("a running node already has its state machine class: omit --with")
-        cluster = with_node_ids(cluster_of(options)) if options.node else cluster_of(options)
+        cluster = cluster_of(options)
+        if options.node:
+            cluster = with_node_ids(cluster)
         info = asyncio.run(
             create_backup(cluster, file, node_id=options.node, timeout=options.timeout)
         )
@@ -45,26 +48,28 @@ def backup(options: argparse.Namespace, out: Output) -> Answer:
 
 def restore_node(options: argparse.Namespace, out: Output) -> Answer:
     """Create the data directory of an initial member of a new cluster from a backup."""
-    file, data_dir, node_id = options.file, options.data_dir, options.node
+    file = options.file
+    data_dir = options.data_dir
+    node_id = options.node
     cluster = read_cluster_file(options.cluster)
-    found = restore(file, cluster, node_id, data_dir)
+    info = restore(file, cluster, node_id, data_dir)
     out.print(f'Created data directory {data_dir} for node {node_id} of cluster "{cluster.name}"')
     others = sorted(cluster.addresses.keys() - cluster.joining - {node_id})
     if others:
         out.print(f"Restore {', '.join(others)} from the same file, then start all nodes")
-    return OK, {"folder": str(data_dir), "backup": _as_json(found)}
+    return OK, {"folder": str(data_dir), "backup": _as_json(info)}
 
 
 def show(file: File, out: Output) -> Answer:
     """Show a backup's contents. Fails if the backup is damaged or incomplete."""
-    found = read_backup(file)
-    taken = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(found.taken_at))
-    out.print(f"sound: {_summary(found)}")
-    out.print(f"taken    {taken}, from node {found.node_id}")
-    out.print(f"machine  {found.machine}, version {version_text(found.active_version)}")
-    if found.undecided:
-        out.print(_warning(found))
-    return OK, _as_json(found)
+    info = read_backup(file)
+    taken = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(info.taken_at))
+    out.print(f"sound: {_summary(info)}")
+    out.print(f"taken    {taken}, from node {info.node_id}")
+    out.print(f"machine  {info.machine}, version {version_text(info.active_version)}")
+    if info.undecided:
+        out.print(_warning(info))
+    return OK, _as_json(info)
 
 
 def _summary(info: LogBackup) -> str:
@@ -122,11 +127,12 @@ def _machine_named(name: str, data_dir: Path, own: str | None) -> Make[StateMach
     )
 
 
-def _own_class(named: str) -> Any:
-    found = re.fullmatch(r"(.+\.py):(\w+)", named)
-    if found is None:
-        raise MisuseError(f"{named!r} does not name a class: write it like shop.py:Inventory")
-    machine = getattr(imported(Path(found[1])), found[2], None)
+def _own_class(argument: str) -> Any:
+    match = re.fullmatch(r"(.+\.py):(\w+)", argument)
+    if match is None:
+        raise MisuseError(f"{argument!r} does not name a class: write it like shop.py:Inventory")
+    file, class_name = match.groups()
+    machine = getattr(imported(Path(file)), class_name, None)
     if not (isinstance(machine, type) and issubclass(machine, StateMachine)):
-        raise MisuseError(f"{found[1]} defines no state machine {found[2]}")
+        raise MisuseError(f"{file} defines no state machine {class_name}")
     return machine

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, TypeVar, cast
 from paxos.cli.output import OK, Answer, Output
 from paxos.engine.access import Grant
 from paxos.errors import MisuseError
-from paxos.runtime import read_cluster_file
+from paxos.runtime import Cluster, read_cluster_file
 from paxos.runtime.tls import (
     CLIENT,
     TOKEN_ISSUER,
@@ -63,31 +63,43 @@ def make_certificates(options: argparse.Namespace, out: Output) -> Answer:
         raise MisuseError(MISSING_TLS.format(options.cluster))
     authority = cluster.tls.authority
     files = {name: cluster.tls.named(name) for name in (*cluster.addresses, CLIENT)}
-    if len({authority, *(entry.certificate for entry in files.values())}) <= len(files):
+    certificates = [entry.certificate for entry in files.values()]
+    paths = [authority, *certificates]
+    if len(set(paths)) < len(paths):
         raise MisuseError("each node needs its own certificate: write {node} in its path")
-    signer, made = authority.with_suffix(".key"), list[str]()
+
+    signer = authority.with_suffix(".key")
     # The tokens' CA is independent, so the other certificates may all come from elsewhere.
-    is_complete = all(entry.certificate.exists() for entry in files.values())
+    is_complete = all(certificate.exists() for certificate in certificates)
     needs_signer = cluster.access is None or not is_complete
     if not authority.exists():
         make_certificate("authority", x509.DNSName("authority"), authority, signer, signed_by=None)
     elif needs_signer and not signer.exists():
         raise MisuseError(f"{signer} does not exist, but is needed to sign new certificates")
-    for name, (_, certificate, key) in ((name, entry.paths) for name, entry in files.items()):
+
+    created: list[str] = []
+    for name, entry in files.items():
+        _, certificate, key = entry.paths
         if certificate.exists():
             out.print(f"{name}  {certificate} exists, and is kept")
             continue
-        host: x509.GeneralName = x509.DNSName(name)
-        if name != CLIENT:
-            address = cluster.addresses[name]
-            named = x509.DNSName(host_in_certificate(address.host))
-            host = x509.IPAddress(address.ip) if address.ip else named
+        host = _host_of(name, cluster)
         make_certificate(name, host, certificate, key, signed_by=(authority, signer))
         out.print(f"{name}  {certificate}  {key}")
-        made.append(name)
+        created.append(name)
     if cluster.access is not None:
         _make_token_authority(cluster.access, out)
-    return OK, {"made": made}
+    return OK, {"made": created}
+
+
+def _host_of(name: str, cluster: Cluster) -> x509.GeneralName:
+    """Return the subject alternative name for a node, or for the client."""
+    if name == CLIENT:
+        return x509.DNSName(name)
+    address = cluster.addresses[name]
+    if address.ip:
+        return x509.IPAddress(address.ip)
+    return x509.DNSName(host_in_certificate(address.host))
 
 
 def _make_token_authority(access: Access, out: Output) -> None:
@@ -107,8 +119,9 @@ def _make_token_authority(access: Access, out: Output) -> None:
     key = _load_or_create_key(key_path)
     subject = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, TOKEN_ISSUER)])
     # No intermediate CAs, because nodes recognize a token by its direct issuer.
-    made = _sign(subject, key, None, x509.BasicConstraints(True, 0))
-    _write(access.authority, made.public_bytes(Encoding.PEM), 0o666)
+    constraints = x509.BasicConstraints(ca=True, path_length=0)
+    certificate = _sign(subject, key, None, constraints)
+    _write(access.authority, certificate.public_bytes(Encoding.PEM), 0o666)
     out.print(f"tokens  {access.authority}  {key_path}  {access.revoked}")
 
 
@@ -129,7 +142,7 @@ def make_token(tls: TLSFiles, access: Access, grant: Grant) -> str:
     )
     key = ec.generate_private_key(ec.SECP256R1())
     usage = x509.ExtendedKeyUsage([ExtendedKeyUsageOID.CLIENT_AUTH])
-    constraints = x509.BasicConstraints(False, None)
+    constraints = x509.BasicConstraints(ca=False, path_length=None)
     certificate = _sign(subject, key, (access.authority, key_path), constraints, usage)
     authorities = _read(tls.authority, x509.load_pem_x509_certificates)
     return encode_token(
@@ -152,10 +165,10 @@ def make_certificate(
     With `signed_by=None`, the result is a self-signed CA certificate.
     """
     subject = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, name)])
-    constraints = x509.BasicConstraints(signed_by is None, None)
+    constraints = x509.BasicConstraints(ca=signed_by is None, path_length=None)
     hosts = x509.SubjectAlternativeName([host])
-    made = _sign(subject, _load_or_create_key(key), signed_by, constraints, hosts)
-    _write(certificate, made.public_bytes(Encoding.PEM), 0o666)
+    signed = _sign(subject, _load_or_create_key(key), signed_by, constraints, hosts)
+    _write(certificate, signed.public_bytes(Encoding.PEM), 0o666)
 
 
 def _sign(
@@ -166,25 +179,45 @@ def _sign(
     *extensions: x509.ExtensionType,
 ) -> x509.Certificate:
     """Return a certificate for this key. `signed_by` is a CA's certificate and key, if any."""
-    signer = key
-    issuer = subject
-    own_id = signer_id = x509.SubjectKeyIdentifier.from_public_key(key.public_key())
-    if signed_by is not None:
-        signer = _load_or_create_key(signed_by[1])
-        issuer, signer_id = _ca_identity(*signed_by, signer)
+    key_id = x509.SubjectKeyIdentifier.from_public_key(key.public_key())
+    if signed_by is None:
+        signer = key
+        issuer = subject
+        signer_id = key_id
+    else:
+        ca_path, ca_key_path = signed_by
+        signer = _load_or_create_key(ca_key_path)
+        issuer, signer_id = _ca_identity(ca_path, ca_key_path, signer)
+
+    usage = x509.KeyUsage(
+        digital_signature=True,
+        content_commitment=False,
+        key_encipherment=False,
+        data_encipherment=False,
+        key_agreement=False,
+        key_cert_sign=constraints.ca,
+        crl_sign=constraints.ca,
+        encipher_only=False,
+        decipher_only=False,
+    )
     now = datetime.now(UTC)
-    made = x509.CertificateBuilder(issuer, subject, key.public_key(), x509.random_serial_number())
-    made = made.not_valid_before(now - timedelta(days=1)).not_valid_after(now + LIFETIME)
-    no = False
-    signs = constraints.ca
-    made = made.add_extension(constraints, critical=True)
-    usage = x509.KeyUsage(True, no, no, no, no, signs, signs, no, no)
-    made = made.add_extension(usage, critical=True)
-    signer_key = x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(signer_id)
-    for extension in (*extensions, own_id, signer_key):
-        made = made.add_extension(extension, critical=False)
+    builder = x509.CertificateBuilder(
+        issuer_name=issuer,
+        subject_name=subject,
+        public_key=key.public_key(),
+        serial_number=x509.random_serial_number(),
+    )
+    builder = builder.not_valid_before(now - timedelta(days=1))
+    builder = builder.not_valid_after(now + LIFETIME)
+    builder = builder.add_extension(constraints, critical=True)
+    builder = builder.add_extension(usage, critical=True)
+    authority_id = x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(signer_id)
+    for extension in (*extensions, key_id, authority_id):
+        builder = builder.add_extension(extension, critical=False)
+
     is_edwards = isinstance(signer, ed25519.Ed25519PrivateKey | ed448.Ed448PrivateKey)
-    return made.sign(signer, None if is_edwards else hashes.SHA256())
+    algorithm = None if is_edwards else hashes.SHA256()  # Edwards curves fix their own hash
+    return builder.sign(signer, algorithm)
 
 
 def _ca_identity(

@@ -17,6 +17,9 @@ from paxos.proof.histories.linearizability import MAX_STATES, Linearizability, c
 from paxos.proof.histories.sequential import MODELS, Hint
 
 MAX_TIMELINE_WIDTH = 60
+MAX_SPACING = 4
+"""The maximum number of columns between two moments of a timeline."""
+
 MAX_SHOWN = 30
 
 
@@ -25,10 +28,12 @@ def check(options: argparse.Namespace, out: Output) -> Answer:
     started = time.monotonic()
 
     def watch(_states: int) -> str | None:
-        over = options.seconds is not None and time.monotonic() - started > options.seconds
-        return f"the limit of {options.seconds:g} seconds was reached" if over else None
+        if options.seconds is not None and time.monotonic() - started > options.seconds:
+            return f"the limit of {options.seconds:g} seconds was reached"
+        return None
 
-    model, name = MODELS[options.model](), name_of_file(options.history)
+    model = MODELS[options.model]()
+    name = name_of_file(options.history)
     try:
         history = read_history(options.history)
         result = check_history(history, model, options.states or MAX_STATES, watch)
@@ -99,31 +104,45 @@ def _show_conflict(result: Linearizability, conflict: Conflict, out: Output) -> 
 
 def timeline(operations: Sequence[Operation]) -> list[str]:
     """Draw one line per operation, with a bar from its invocation to its return."""
-    moments = sorted({op.invoked for op in operations} | {op.returned or 0 for op in operations})
-    step = max(1, min(4, MAX_TIMELINE_WIDTH // max(1, len(moments))))
-    column = {moment: index * step for index, moment in enumerate(moments)}
-    processes = [f"{op.process}" for op in operations]
-    labels = [_describe(op) for op in operations]
-    widths = max(map(len, processes), default=0), max(map(len, labels), default=0)
+    moments: set[int] = set()
+    for operation in operations:
+        moments.add(operation.invoked)
+        moments.add(operation.returned or 0)
+    available = MAX_TIMELINE_WIDTH // max(1, len(moments))
+    spacing = max(1, min(available, MAX_SPACING))
+    column_of = {moment: index * spacing for index, moment in enumerate(sorted(moments))}
+
+    processes = _padded([str(operation.process) for operation in operations])
+    labels = _padded([_describe(operation) for operation in operations])
     lines: list[str] = []
-    for op, name, label in zip(operations, processes, labels, strict=True):
-        start, end = column[op.invoked], column[op.returned or 0]
+    for operation, process, label in zip(operations, processes, labels, strict=True):
+        start = column_of[operation.invoked]
+        end = column_of[operation.returned or 0]
         bar = " " * start + "|" + "-" * (end - start - 1) + "|"
-        where = f"lines {op.invoked} to {op.returned}"
-        lines.append(f"process {name:<{widths[0]}}  {label:<{widths[1]}}  {bar}  {where}")
+        where = f"lines {operation.invoked} to {operation.returned}"
+        lines.append(f"process {process}  {label}  {bar}  {where}")
     return lines
 
 
+def _padded(cells: Sequence[str]) -> list[str]:
+    """Pad the cells of a column to the same width."""
+    width = max((len(cell) for cell in cells), default=0)
+    return [cell.ljust(width) for cell in cells]
+
+
 def _describe(operation: Operation) -> str:
-    given, answer = operation.input, operation.output
+    given = operation.input
+    answer = operation.output
     match operation.f:
         case "read" | "get" | "pop":
             return f"{operation.f} -> {_text(answer)}"
         case "add" if not isinstance(answer, Missing):
             return f"add {_text(given)} -> {_text(answer)}"
         case "cas" if isinstance(given, tuple):
-            found = " -> another value was found" if answer is False else ""
-            return f"cas {' to '.join(map(_text, cast('tuple[object, ...]', given)))}{found}"
+            expected_and_new = cast("tuple[object, ...]", given)
+            change = " to ".join(_text(value) for value in expected_and_new)
+            failure = " -> another value was found" if answer is False else ""
+            return f"cas {change}{failure}"
         case "delete":
             return "delete"
         case _:

@@ -94,11 +94,14 @@ async def _decide_at(
                     problems.append(unreachable(cluster, node_id, error))
     except TimeoutError:
         quorums = cluster.quorums
-        votes = f"{max(quorums.phase1, quorums.phase2)} of {quorums.weight(quorums.members)} votes"
+        if cluster.source is None:  # a URL does not give the quorums
+            needed = "a quorum"
+        else:
+            largest_quorum = max(quorums.phase1, quorums.phase2)
+            needed = f"{largest_quorum} of {quorums.weight(quorums.members)} votes"
         raise InconclusiveError(
             f"no answer within {seconds:g} seconds: the outcome is unknown. A decision needs "
-            f"{'a quorum' if cluster.source is None else votes}: "
-            "are enough nodes running? It is safe to retry"
+            f"{needed}: are enough nodes running? It is safe to retry"
         ) from None
     except FaultError as fault:
         raise InconclusiveError(f"the outcome is unknown: {fault}. It is safe to retry") from fault
@@ -110,7 +113,9 @@ async def _decide_at(
 
 def put(options: argparse.Namespace, out: Output) -> Answer:
     """Set the value of a key."""
-    call = KeyValues.put.call(utf8("KEY", options.key), utf8("VALUE", value_of(options)))
+    key = utf8("KEY", options.key)
+    value = utf8("VALUE", value_of(options))
+    call = KeyValues.put.call(key, value)
     writes = _ask_log(options, lambda client: client.call(call, timeout=options.timeout))
     out.print(f"Stored. This was write number {writes}")
     return OK, {"writes": writes}
@@ -121,26 +126,32 @@ def get(options: argparse.Namespace, out: Output) -> Answer:
 
     With `--stale`, it reflects what one node has applied so far, and needs no quorum.
     """
-    limits = {"stale": options.stale, "timeout": options.timeout}
-    notes = Output(stderr=True, quiet=out.quiet)
-    answer: dict[str, object]
     if options.key is None:
-        lines = _ask_log(options, lambda client: all_keys(partial(client.ask, **limits)))
-        answer = {"keys": lines}
-        if not lines:
-            notes.print(f"There are no keys. {OBJECTS_HINT}")
-    else:
-        call = KeyValues.get.call(utf8("KEY", options.key))
-        value = _ask_log(options, lambda client: client.ask(call, **limits))
-        if value is None:
-            notes.print(OBJECTS_HINT)
-            return FAILED, {"value": None, "error": f"there is no key {options.key!r}"}
-        lines = [value]
-        answer = {"value": value}
+        return _list_keys(options, out)
+    call = KeyValues.get.call(utf8("KEY", options.key))
+    value = _ask_log(
+        options, lambda client: client.ask(call, stale=options.stale, timeout=options.timeout)
+    )
+    if value is None:
+        Output(stderr=True, quiet=out.quiet).print(OBJECTS_HINT)
+        return FAILED, {"value": None, "error": f"there is no key {options.key!r}"}
     if not out.quiet:
-        for line in lines:
-            write_line(line, keep="" if options.key is None else "\n\t")
-    return OK, answer
+        write_line(value, keep="\n\t")
+    return OK, {"value": value}
+
+
+def _list_keys(options: argparse.Namespace, out: Output) -> Answer:
+    async def read_keys(log_client: LogClient) -> list[str]:
+        ask = partial(log_client.ask, stale=options.stale, timeout=options.timeout)
+        return await all_keys(ask)
+
+    keys = _ask_log(options, read_keys)
+    if not keys:
+        Output(stderr=True, quiet=out.quiet).print(f"There are no keys. {OBJECTS_HINT}")
+    if not out.quiet:
+        for key in keys:
+            write_line(key)
+    return OK, {"keys": keys}
 
 
 def watch(options: argparse.Namespace, _: Output) -> Answer:
@@ -201,15 +212,25 @@ def read_log_cluster(options: argparse.Namespace) -> Cluster:
 def members(options: argparse.Namespace, out: Output) -> Answer:
     """Apply any requested membership change, then list the members."""
     cluster = with_node_ids(read_log_cluster(options))
-    change = options.add, options.remove, options.move, options.phase1 or 0, options.phase2 or 0
-    current = run_request(change_members(cluster, options.timeout, *change, force=options.force))
-    for member in current:
+    change = change_members(
+        cluster,
+        options.timeout,
+        add=options.add,
+        remove=options.remove,
+        move=options.move,
+        phase1=options.phase1 or 0,
+        phase2=options.phase2 or 0,
+        force=options.force,
+    )
+    described: list[dict[str, str]] = []
+    for member in run_request(change):
         out.print(f"{member.node_id}  {member.address}")
-        if cluster.source and member.address != str(cluster.addresses.get(member.node_id, "")):
+        address_in_file = str(cluster.addresses.get(member.node_id, ""))
+        if cluster.source and member.address != address_in_file:
             out.print(f"   {cluster.source} does not have this address: update the file")
-    described = [
-        {"node": m.node_id, "address": m.address, "incarnation": m.incarnation} for m in current
-    ]
+        described.append(
+            {"node": member.node_id, "address": member.address, "incarnation": member.incarnation}
+        )
     return OK, {"members": described}
 
 
@@ -233,24 +254,22 @@ async def change_members(
     deadline = now() + seconds
     status_timeout = min(CONNECT_TIMEOUT, seconds / 3)  # for nodes that may be down
     current = await _current_members(cluster, status_timeout)
-    current_ids = {fields.node_id for fields in current}
+    current_ids = {member.node_id for member in current}
     if add and await _have_joined(add, current, cluster, status_timeout):
         # An earlier attempt succeeded, but its reply was lost or its client gave up.
-        add, remove = (), sorted(current_ids.intersection(remove))
+        add = ()
+        remove = sorted(current_ids.intersection(remove))
     wanted = wanted_members(current, cluster, add, remove, move)
     if wanted == current and not (phase1 or phase2):
         return current
-    known = [
-        m if m.node_id in current_ids else await _with_incarnation(cluster, m, status_timeout)
-        for m in wanted
-    ]
+    new_members = await _with_incarnations(cluster, wanted, current_ids, status_timeout)
     async with LogClient(cluster) as log_client:
         unknown_outcome: UnknownOutcomeError | None = None
         while True:
             asked_at = now()
             try:
                 await log_client.change_members(
-                    known,
+                    new_members,
                     expected=current,
                     phase1=phase1,
                     phase2=phase2,
@@ -263,14 +282,15 @@ async def change_members(
                     raise
             except RefusedError as error:
                 # A retry that the deadline cuts short would turn a refusal into an unknown outcome.
-                next_reply_at = now() + RETRY_DELAY + (now() - asked_at)
+                round_trip = now() - asked_at
+                next_reply_at = now() + RETRY_DELAY + round_trip
                 is_final = not add or isinstance(error, AccessDeniedError)
                 if is_final or next_reply_at + RETRY_DELAY > deadline:
                     if unknown_outcome is None:
                         raise
                     raise unknown_outcome from error
             else:
-                return tuple(known)
+                return new_members
             await asyncio.sleep(RETRY_DELAY)
 
 
@@ -280,14 +300,14 @@ async def _current_members(cluster: Cluster, seconds: float) -> tuple[Member, ..
     newest = newest_of(statuses)
     if newest is None:
         raise UnreachableError("no node answers: " + "; ".join(map(str, statuses.values())))
-    return tuple(Member(*m) for m in newest.members)
+    return tuple(Member(*fields) for fields in newest.members)
 
 
 async def _have_joined(
     add: Sequence[str], current: tuple[Member, ...], cluster: Cluster, seconds: float
 ) -> bool:
     """Whether these nodes are already members, with their current incarnations."""
-    current_ids = {fields.node_id for fields in current}
+    current_ids = {member.node_id for member in current}
     for argument in add:
         node_id, address = _parse_member(argument, cluster)
         if node_id not in current_ids:
@@ -296,6 +316,19 @@ async def _have_joined(
         if not found.incarnation or found not in current:
             return False
     return True
+
+
+async def _with_incarnations(
+    cluster: Cluster, wanted: Iterable[Member], current_ids: set[str], seconds: float
+) -> tuple[Member, ...]:
+    """Return the wanted members, with the incarnations of the new ones filled in."""
+    members: list[Member] = []
+    for member in wanted:
+        if member.node_id in current_ids:
+            members.append(member)
+        else:
+            members.append(await _with_incarnation(cluster, member, seconds))
+    return tuple(members)
 
 
 async def _with_incarnation(cluster: Cluster, new: Member, seconds: float) -> Member:
@@ -321,7 +354,7 @@ def wanted_members(
     Items of `add` and `move` have the form ID or ID=HOST:PORT. A bare ID takes its address from the
     cluster file.
     """
-    members = {m.node_id: m for m in current}
+    members = {member.node_id: member for member in current}
     for node_id in remove:
         if node_id not in members:
             raise MisuseError(
@@ -343,8 +376,9 @@ def wanted_members(
     if not members:
         raise MisuseError("this would remove the last member: a cluster needs at least one")
     if add or move:
-        warn_of_unreachable({name: Address.parse(m.address) for name, m in members.items()})
-    return tuple(sorted(members.values(), key=lambda m: m.node_id))
+        addresses = {node_id: Address.parse(member.address) for node_id, member in members.items()}
+        warn_of_unreachable(addresses)
+    return tuple(members[node_id] for node_id in sorted(members))
 
 
 def _parse_member(argument: str, cluster: Cluster) -> tuple[str, str]:

@@ -61,19 +61,22 @@ def explore(options: argparse.Namespace, out: Output) -> Answer:
     if len(searches) > 1 and options.max_states is None:
         options.max_states = MAX_STATES_PER_SEARCH
     with ProgressLine(out) as line:
-        only, watch = invariant_of(rule) if rule else None, watch_search(options, line)
+        only = invariant_of(rule) if rule else None
+        watch = watch_search(options, line)
         plan = Plan(only, symmetry=not options.no_symmetry, watch=watch)
         results = _run_searches(searches, plan, out)
-    found = Exploration(results, line.seconds, rule)
-    found.show(out)
-    if found.played is not None:
+    exploration = Exploration(results, line.seconds, rule)
+    exploration.show(out)
+    if exploration.played is not None:
         if options.save is not None:
-            write_text(options.save, found.played.text, out)
+            write_text(options.save, exploration.played.text, out)
             command = lab_command(name_of_file(options.save), options.own)
             out.print(f"see it in the browser: {command}")
-        write_diagrams(options, out, found.played.cluster, found.happenings, found.title)
-    code, error = found.conclude()
-    return code, found.as_json() | error
+        write_diagrams(
+            options, out, exploration.played.cluster, exploration.happenings, exploration.title
+        )
+    code, error = exploration.conclude()
+    return code, exploration.as_json() | error
 
 
 def _run_searches(searches: dict[str, Search], plan: Plan, out: Output) -> list[AnyResult]:
@@ -81,22 +84,28 @@ def _run_searches(searches: dict[str, Search], plan: Plan, out: Output) -> list[
 
     Two chosen values are easier to understand than the bug that causes them.
     """
-    results, first, extra_states = list[AnyResult](), list[AnyResult](), 0
+    results: list[AnyResult] = []
+    lesser_violation: AnyResult | None = None
+    extra_states = 0
     for label, search in searches.items():
         result = search(plan)
         if plan.only is None and result.violation and result.violation.invariant not in SEVERE:
             out.print(f"{': '.join(result.violation)}. Does that lead to two chosen values?")
-            first, plan = [result], replace(plan, only=AGREEMENT)
+            lesser_violation = result
+            plan = replace(plan, only=AGREEMENT)
             result = search(plan)
         if isinstance(result, Result) and result.bounds.cluster.disjoint_quorums:
             out.print(f"{result.bounds.left_out}: messages go only to them")
         results.append(result)
         if label:
             out.print(f"{result.progress.states:>11,} states  {label}")
-        extra_states += result.progress.states if first else 0
+        if lesser_violation is not None:
+            extra_states += result.progress.states
         if result.violation is not None or extra_states > MAX_EXTRA_STATES:
             break
-    return results if results[-1].violation else results + first
+    if lesser_violation is not None and not results[-1].violation:
+        results.append(lesser_violation)
+    return results
 
 
 @dataclass(frozen=True)
@@ -116,7 +125,10 @@ class Exploration:
     @property
     def stopped(self) -> str | None:
         """Why a search stopped before visiting all states, or None."""
-        return next((r.stopped for r in self.results if r.stopped is not None), None)
+        for result in self.results:
+            if result.stopped is not None:
+                return result.stopped
+        return None
 
     @property
     def title(self) -> str:
@@ -149,21 +161,26 @@ class Exploration:
     @property
     def happenings(self) -> list[TraceEvent]:
         """The events of the counterexample. The last one is the broken invariant."""
-        violation, played = self.last.violation, self.played
+        violation = self.last.violation
+        played = self.played
         if violation is None or played is None:
             return []
-        is_shown = played.has_failed or violation.invariant in {b.invariant for b in played.broken}
-        return played.happenings if is_shown else [*played.happenings, Broke(*violation)]
+        already_broken = {broken.invariant for broken in played.broken}
+        if played.has_failed or violation.invariant in already_broken:
+            return played.happenings
+        return [*played.happenings, Broke(*violation)]
 
     def conclude(self) -> tuple[int, dict[str, str]]:
         """Return the exit code, and the error if there is one.
 
         Without `--break`, success means that no invariant broke; with it, that one did.
         """
-        violation, rule = self.last.violation, self.rule
+        violation = self.last.violation
+        rule = self.rule
         if violation is not None:
-            error = {"error": f"{violation.invariant} is broken: {violation.sentence}"}
-            return (FAILED, error) if rule is None else (OK, {})
+            if rule is not None:
+                return OK, {}
+            return FAILED, {"error": f"{violation.invariant} is broken: {violation.sentence}"}
         if self.stopped is not None:
             return UNKNOWN, {"error": f"not exhausted: {self.stopped}. This proves nothing"}
         if rule is not None:
@@ -172,19 +189,16 @@ class Exploration:
 
     def as_json(self) -> dict[str, Any]:
         """Convert the results for `--json`. `scenario` can be saved for `paxos replay`."""
-        example, steps = self.last.counterexample, [asdict(r.progress) for r in self.results]
+        example = self.last.counterexample
         invariant, sentence = self.last.violation or (None, None)
-        total = {
-            name: (max if name in {"depth", "bytes"} else sum)(counts[name] for counts in steps)
-            for name in steps[0]
-        }
+        total = self._total_progress()
         return total | {
             "exhausted": self.stopped is None and invariant is None,
             "stopped": self.stopped,
-            "renamings": max(r.renamings for r in self.results),
-            "local_states": sum(r.local_states for r in self.results),
-            "messages": sum(r.messages for r in self.results),
-            "steps_computed": sum(r.steps for r in self.results),
+            "renamings": max(result.renamings for result in self.results),
+            "local_states": sum(result.local_states for result in self.results),
+            "messages": sum(result.messages for result in self.results),
+            "steps_computed": sum(result.steps for result in self.results),
             "seconds": round(self.seconds, 3),
             "rate": round(total["states"] / max(self.seconds, 0.001)),
             "always": self._always(when_quiet=False),
@@ -195,28 +209,49 @@ class Exploration:
             "steps": None if example is None else example.steps,
             "scenario": None if self.played is None else self.played.text,
             "transcript": self.transcript,
-            "untested": untested([r.bounds for r in self.results]),
+            "untested": untested([result.bounds for result in self.results]),
         }
+
+    def _total_progress(self) -> dict[str, Any]:
+        """Add up the counts of all searches. For the depth and the memory, take the maximum."""
+        progresses = [asdict(result.progress) for result in self.results]
+        total: dict[str, Any] = {}
+        for name in progresses[0]:
+            counts = [progress[name] for progress in progresses]
+            total[name] = max(counts) if name in {"depth", "bytes"} else sum(counts)
+        return total
 
     def _always(self, *, when_quiet: bool) -> list[dict[str, Any]]:
         """Return a verdict for each invariant of all states, or of quiescent states only."""
-        holds = "holds" if self.stopped is None and self.last.violation is None else "so far"
+        is_exhausted = self.stopped is None and self.last.violation is None
+        unbroken = "holds" if is_exhausted else "so far"
         checks = {check.id: check for result in self.results for check in result.always}
-        wanted = [check for id, check in checks.items() if (id == DECIDES) is when_quiet]
-        return [asdict(check) | {"verdict": holds if check.holds else "broken"} for check in wanted]
+        rows: list[dict[str, Any]] = []
+        for check in checks.values():
+            is_about_quiet_states = check.id == DECIDES
+            if is_about_quiet_states == when_quiet:
+                verdict = unbroken if check.holds else "broken"
+                rows.append(asdict(check) | {"verdict": verdict})
+        return rows
 
     @property
     def _sometimes(self) -> list[Sometimes]:
         """The situations that the searches tried to reach, for the invariants that they checked."""
-        tested = {check.id for result in self.results for check in result.always}
-        untested = {invariant.id for invariant in INVARIANTS} - tested
-        situations = [s for result in self.results for s in result.sometimes]
-        reached = {s.id: s for s in sorted(situations, key=lambda s: s.reached)}
-        return [s for id, s in reached.items() if id not in untested]
+        tested: set[str] = set()
+        situations: list[Sometimes] = []
+        for result in self.results:
+            tested.update(check.id for check in result.always)
+            situations.extend(result.sometimes)
+        untested_ids = {invariant.id for invariant in INVARIANTS} - tested
+        # A situation counts as reached if any search reached it, so those come last.
+        situations.sort(key=lambda situation: situation.reached)
+        by_id = {situation.id: situation for situation in situations}
+        return [situation for situation in by_id.values() if situation.id not in untested_ids]
 
     def show(self, out: Output) -> None:
         """Print the results, and the counterexample or what was tested."""
-        summary, violation = self.as_json(), self.last.violation
+        summary = self.as_json()
+        violation = self.last.violation
         out.print(
             f"{plural(summary['states'], 'state')} ({summary['quiet']:,} quiet), "
             f"depth {summary['depth']}, "
@@ -235,7 +270,10 @@ class Exploration:
         for heading in ("always", "sometimes", "when_quiet"):
             out.print(f"\n{heading.replace('_', ' ')}", style="bold")
             for row in map(to_builtins, summary[heading]):
-                verdict = row.get("verdict") or ("reached" if row["reached"] else "never")
+                if heading == "sometimes":
+                    verdict = "reached" if row["reached"] else "never"
+                else:
+                    verdict = row["verdict"]
                 style = "green" if verdict in {"holds", "reached"} else "yellow"
                 out.print_wrapped(row["sentence"], f"  {verdict:<7} {row['id']:<22} ", style)
         out.print()
@@ -257,25 +295,31 @@ def _count(options: argparse.Namespace, out: Output, rule: Rule | None) -> Answe
     bounds = specification_bounds(options)
     with ProgressLine(out) as line:
         watch = watch_search(options, line)
-        right = found = specification(bounds, watch)
+        reference = specification(bounds, watch)
+        counted = reference
         if rule is not None:
-            found = specification(breaking(rule.id, bounds), watch)
+            counted = specification(breaking(rule.id, bounds), watch)
     out.print(
-        f"{plural(found.distinct, 'state')} of the specification, depth {found.depth}; "
-        f"{plural(found.states, 'state')} of our classes; in {line.seconds:.1f} s"
+        f"{plural(counted.distinct, 'state')} of the specification, depth {counted.depth}; "
+        f"{plural(counted.states, 'state')} of our classes; in {line.seconds:.1f} s"
     )
-    stopped = right.stopped or found.stopped
+    stopped = reference.stopped or counted.stopped
     _show_end(stopped, out)
-    answer = asdict(found) | {"exhausted": stopped is None, "seconds": round(line.seconds, 3)}
+    answer = asdict(counted) | {"exhausted": stopped is None, "seconds": round(line.seconds, 3)}
     if stopped is not None:
         return UNKNOWN, answer | {"error": f"not exhausted: {stopped}. The count is incomplete"}
     if rule is None:
         return OK, answer
-    answer |= {"violated": None, "steps": None, "scenario": None, "specification": right.distinct}
-    if (found.distinct, found.depth) == (right.distinct, right.depth):
+    answer |= {
+        "violated": None,
+        "steps": None,
+        "scenario": None,
+        "specification": reference.distinct,
+    }
+    if (counted.distinct, counted.depth) == (reference.distinct, reference.depth):
         same = f"without {rule.id} there are as many states as in Lamport's specification"
         why = "it has no learners, no heartbeats, and no crashes within these bounds"
-        return FAILED, answer | {"error": f"{same} ({why}): {right.distinct:,}"}
-    sentence = f"{found.distinct:,} states; Lamport's specification has {right.distinct:,}"
+        return FAILED, answer | {"error": f"{same} ({why}): {reference.distinct:,}"}
+    sentence = f"{counted.distinct:,} states; Lamport's specification has {reference.distinct:,}"
     out.print(f"without {rule.id}: {sentence}")
     return OK, answer | {"violated": EXACT_COUNT, "sentence": sentence}

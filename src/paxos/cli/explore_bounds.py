@@ -12,7 +12,7 @@ from string import ascii_lowercase, ascii_uppercase
 from typing import Any, TypeAlias
 
 from paxos.cli.argument_types import gibibytes, positive_duration, whole_number
-from paxos.cli.arguments import program
+from paxos.cli.arguments import ArgumentGroup, program
 from paxos.cli.output import plural
 from paxos.cli.rules import rule_named
 from paxos.errors import MisuseError
@@ -92,10 +92,15 @@ def add_arguments(command: argparse.ArgumentParser) -> None:
     text = "count the states of Lamport's specification; with --break, compare the counts"
     nodes.add_argument("--spec", choices=["lamport"], help=text)
 
-    of_any, of_a_log = map(command.add_argument_group, ("bounds", "with --kind log"))
+    bounds = command.add_argument_group("bounds")
     shared = _options_of(Bounds)
-    for option, field in (shared | _options_of(LogBounds) | shared).items():
-        _add_field(of_any if option in shared else of_a_log, option, field)
+    for option, field in shared.items():
+        _add_field(bounds, option, field)
+
+    log_only = command.add_argument_group("with --kind log")
+    for option, field in _options_of(LogBounds).items():
+        if option not in shared:
+            _add_field(log_only, option, field)
 
     search = command.add_argument_group("the search")
     text = "disable symmetry reduction: visit states that differ only in names"
@@ -114,19 +119,29 @@ def add_arguments(command: argparse.ArgumentParser) -> None:
 
 def _options_of(kind: type[Any]) -> dict[str, Field[Any]]:
     """Map each option derived from this bounds class to its field."""
-    return {it.metadata.get("option") or it.name: it for it in fields(kind) if it.metadata}
+    options: dict[str, Field[Any]] = {}
+    for field in fields(kind):
+        if field.metadata:
+            option = field.metadata.get("option") or field.name
+            options[option] = field
+    return options
 
 
-def _add_field(group: Any, option: str, field: Field[Any]) -> None:
-    default, flag = field.default, f"--{option.replace('_', '-')}"
-    settings: dict[str, Any] = {
-        "metavar": "NODES",
-        "action": "append" if default == () else "store",
-    }
-    if isinstance(default, bool):  # allow both forms if it is on: a rule's bounds may turn it off
-        settings = {"action": argparse.BooleanOptionalAction if default else "store_true"}
+def _add_field(group: ArgumentGroup, option: str, field: Field[Any]) -> None:
+    default = field.default
+    flag = f"--{option.replace('_', '-')}"
+    settings: dict[str, Any]
+    if default is True:  # allow both forms, because a rule's bounds may turn it off
+        settings = {"action": argparse.BooleanOptionalAction}
+    elif default is False:
+        settings = {"action": "store_true"}
     elif isinstance(default, int) or default is MISSING:
-        settings = {"metavar": "N", "type": whole_number(0 if default == 0 else 1)}
+        minimum = 0 if default == 0 else 1
+        settings = {"metavar": "N", "type": whole_number(minimum)}
+    elif default == ():
+        settings = {"metavar": "NODES", "action": "append"}
+    else:
+        settings = {"metavar": "NODES"}
     group.add_argument(flag, default=None, help=field.metadata["help"], **settings)
 
 
@@ -150,8 +165,9 @@ def searches_of(options: argparse.Namespace, rule: Rule | None) -> dict[str, Sea
     If no bounds are given, these are the `STANDARD` searches. `--kind` alone selects a subset.
     """
     names = {*CLUSTER_OPTIONS, *DECISION_OPTIONS, *_options_of(Bounds), *_options_of(LogBounds)}
-    given = [name for name in names - set(OUTPUT_OPTIONS) if getattr(options, name) is not None]
-    if given not in ([], ["kind"]) or options.kind == "roles":
+    given = {name for name in names if getattr(options, name) is not None}
+    given_bounds = given - {"kind", *OUTPUT_OPTIONS}
+    if given_bounds or options.kind == "roles":
         own = options.own and adopt(options.own, PARTS[options.kind or "node"])
         return {"": _search(options, rule, own)}
     own = options.own and adopt(options.own)
@@ -160,14 +176,33 @@ def searches_of(options: argparse.Namespace, rule: Rule | None) -> dict[str, Sea
 
 def standard_searches(kind: str | None, mutant: str | None) -> dict[str, Search]:
     """Return the `STANDARD` searches that apply to this kind of node and to this mutant."""
-    parsed = {line: program().parse_args(["explore", *line.split()]) for line in STANDARD}
-    return {
-        line: _search(args, None, mutant)
-        for line, args in parsed.items()
-        if kind in (None, "node" if args.kind in (None, "roles") else args.kind)
-        and (mutant is None or mutant in (LOG_MUTANTS if args.kind == "log" else MUTANTS))
-        and not (args.spec and mutant and MUTANTS[mutant].has_own(Quorums))  # it counts majorities
-    }
+    searches: dict[str, Search] = {}
+    for line in STANDARD:
+        options = program().parse_args(["explore", *line.split()])
+        if _is_of_kind(options, kind) and _can_run(options, mutant):
+            searches[line] = _search(options, None, mutant)
+    return searches
+
+
+def _is_of_kind(options: argparse.Namespace, kind: str | None) -> bool:
+    """Whether a search is about this kind of node. Separate roles count as "node"."""
+    if kind is None:
+        return True
+    if options.kind in (None, "roles"):
+        return kind == "node"
+    return kind == str(options.kind)
+
+
+def _can_run(options: argparse.Namespace, mutant: str | None) -> bool:
+    """Whether a search can use the classes of this mutant."""
+    if mutant is None:
+        return True
+    if options.kind == "log":
+        return mutant in LOG_MUTANTS
+    if mutant not in MUTANTS:
+        return False
+    # Lamport's specification counts majorities.
+    return not (options.spec and MUTANTS[mutant].has_own(Quorums))
 
 
 def _search(options: argparse.Namespace, rule: Rule | None, mutant: str | None) -> Search:
@@ -181,19 +216,24 @@ def _search(options: argparse.Namespace, rule: Rule | None, mutant: str | None) 
 
 def breaking(rule: str | None, bounds: Bounds) -> Bounds:
     """Return the bounds for nodes that run this mutant, if one is given."""
-    return replace(bounds, cluster=replace(bounds.cluster, breaks=rule)) if rule else bounds
+    if not rule:
+        return bounds
+    cluster = replace(bounds.cluster, breaks=rule)
+    return replace(bounds, cluster=cluster)
 
 
 def untested(bounds: Collection[Bounds | LogBounds]) -> list[str]:
     """List what searches within these bounds do not cover."""
-    ballots, crashes = (max(getattr(b, name) for b in bounds) for name in ("ballots", "crashes"))
+    ballots = max(search.ballots for search in bounds)
+    crashes = max(search.crashes for search in bounds)
+    how_many = f"more than {crashes}" if crashes else "any"
     missing = [
         f"more than {plural(ballots, 'ballot')} (--ballots)",
-        f"{f'more than {crashes}' if crashes else 'any'} crash (--crashes)",
+        f"{how_many} crash (--crashes)",
     ]
-    if not any(isinstance(b, LogBounds) for b in bounds):
+    if not any(isinstance(search, LogBounds) for search in bounds):
         missing.append("logs (--kind log)")
-    if not any(b.timeouts for b in bounds):
+    if not any(search.timeouts for search in bounds):
         missing.append("timers (--kind heartbeat)")
     return [*missing, "time, slow disks and broken disks (`paxos sim`)"]
 
@@ -203,10 +243,12 @@ def untested(bounds: Collection[Bounds | LogBounds]) -> list[str]:
 
 def decision_bounds(options: argparse.Namespace, rule: Rule | None) -> Bounds:
     """Return the bounds for a single decision. The nodes ignore `rule`, if it is given."""
-    _refuse(options, _options_of(LogBounds).keys() - _options_of(Bounds), "needs --kind log")
-    named = rule if options.like is None else rule_named(options.like)
-    if named is not None and all(getattr(options, name) is None for name in CLUSTER_OPTIONS):
-        bounds = bounds_of(named, broken=rule is not None)
+    log_options = _options_of(LogBounds).keys() - _options_of(Bounds).keys()
+    _refuse(options, log_options, "needs --kind log")
+    bounding_rule = rule if options.like is None else rule_named(options.like)
+    describes_cluster = any(getattr(options, name) is not None for name in CLUSTER_OPTIONS)
+    if bounding_rule is not None and not describes_cluster:
+        bounds = bounds_of(bounding_rule, broken=rule is not None)
     else:
         bounds = breaking(rule.id if rule else None, _bounds_of_cluster(options))
     if bounds.cluster.kind is not Kind.HEARTBEAT:
@@ -237,13 +279,17 @@ def _bounds_of_cluster(options: argparse.Namespace) -> Bounds:
             f"invalid bounds, {proposers} proposers and {nodes} nodes: there may be no more "
             f"proposers than nodes, and at most {len(ascii_uppercase)} nodes"
         )
-    members, values = tuple(ascii_uppercase[:nodes]), options.values or proposers
+    members = tuple(ascii_uppercase[:nodes])
+    values = options.values or proposers
     if values > len(ascii_lowercase):
         raise MisuseError(f"there may be at most {len(ascii_lowercase)} values")
-    pairs = range(max(proposers, values))  # cycle through the shorter list
-    proposals = tuple((members[i % proposers], ascii_lowercase[i % values]) for i in pairs)
+    proposals: list[tuple[str, str]] = []
+    for index in range(max(proposers, values)):  # cycle through the shorter list
+        proposer = members[index % proposers]
+        value = ascii_lowercase[index % values]
+        proposals.append((proposer, value))
     timeouts = 2 if kind is Kind.HEARTBEAT else 0
-    return Bounds(ClusterModel(members, kind), proposals, ballots=2, timeouts=timeouts)
+    return Bounds(ClusterModel(members, kind), tuple(proposals), ballots=2, timeouts=timeouts)
 
 
 def _bounds_of_roles(options: argparse.Namespace) -> Bounds:
@@ -278,20 +324,25 @@ def log_bounds(options: argparse.Namespace) -> LogBounds:
     if separate:
         _refuse(options, ["nodes"], "cannot be used with --acceptors: omit one of them")
     members = options.acceptors or options.nodes or 3
-    proposers = options.proposers or (2 if separate else min(2, members))
-    names, limit = tuple(ascii_uppercase[:members]), len(ascii_uppercase) - len(PROPOSER_NAMES)
+    default_proposers = 2 if separate else min(2, members)
+    proposers = options.proposers or default_proposers
+    names = tuple(ascii_uppercase[:members])
+    limit = len(ascii_uppercase) - len(PROPOSER_NAMES)
     candidates = PROPOSER_NAMES if separate else names
     if members > limit or proposers > len(candidates):
         raise MisuseError(f"there may be at most {limit} members, and no more proposers than nodes")
     given = _given(options, LogBounds)
-    if options.taught is not None:
-        given["taught"] = () if options.taught == "none" else _names(options.taught)
+    if options.taught == "none":
+        given["taught"] = ()
+    elif options.taught is not None:
+        given["taught"] = _names(options.taught)
     elif options.hints is False:
         given["taught"] = ()
     if options.asked is not None:
         given["asked"] = _names(options.asked)
     given["changes"] = tuple(map(_names, options.change or ()))
-    number = 1 if separate and proposers >= (options.ballots or 2) else None
+    ballots = options.ballots or 2
+    number = 1 if separate and proposers >= ballots else None
     return LogBounds(names, tuple(candidates[:proposers]), number=number, **given)
 
 

@@ -20,4 +20,4 @@ async def all_keys(ask: Callable[[Call[Any]], Awaitable[Any]]) -> list[str]:
     while page := await ask(KeyValues.keys_before.call(end)):
         found |= dict.fromkeys(page)
         end -= len(page)
-    return [*reversed(found)]
+    return list(reversed(found))

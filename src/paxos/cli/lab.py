@@ -28,8 +28,11 @@ def lab(options: argparse.Namespace, out: Output) -> Answer:
         write_site(options.site, out.print)
         out.print(f"The site is in {options.site}. Any web server can serve it.")
         return OK, {"site": str(options.site)}
-    fragment, step, text = "", "0", None
-    if re.fullmatch(r"lesson-\d+|lecture", options.scenario or "") and options.own is None:
+    fragment = ""
+    step = "0"
+    text = None
+    is_course_link = re.fullmatch(r"lesson-\d+|lecture", options.scenario or "")
+    if is_course_link and options.own is None:
         fragment = f"#{options.scenario}"
     elif options.scenario is not None:
         step, text = _find(options.scenario)
@@ -52,9 +55,11 @@ def _find(scenario: str) -> tuple[str, str]:
     """Return the step and text of a file, a bundled scenario, or a copied exercise."""
     link = re.fullmatch(r"(\d+)\.([\w-]+)", scenario)
     if link is None or Path(scenario).exists():
-        return "0", find_scenario(scenario)[1]
+        _, text = find_scenario(scenario)
+        return "0", text
+    step, packed = link.groups()
     try:
-        return link[1], unpack(link[2])
+        return step, unpack(packed)
     except (ValueError, zlib.error) as error:
         raise MisuseError("this link is damaged or truncated: copy the whole command") from error
 
@@ -71,4 +76,5 @@ def _listen(port: int | None) -> LabServer:
 
 def _has_screen() -> bool:
     """Whether a graphical browser can open. A text-mode browser would take over the terminal."""
-    return sys.platform != "linux" or bool({"DISPLAY", "WAYLAND_DISPLAY"} & os.environ.keys())
+    has_display = "DISPLAY" in os.environ or "WAYLAND_DISPLAY" in os.environ
+    return has_display or sys.platform != "linux"

@@ -43,31 +43,40 @@ def locks(options: argparse.Namespace, out: Output) -> Answer:
     return run_request(run())
 
 
-def _show(found: list[LockInfo], out: Output) -> Answer:
-    for each in found:
-        out.print(f"{each.name}: {each.kind}")
-        for claim in (*each.holders, *each.waiters):
-            out.print(f"  {_describe(claim, each.kind)}")
-    if not found:
+def _show(infos: list[LockInfo], out: Output) -> Answer:
+    for info in infos:
+        out.print(f"{info.name}: {info.kind}")
+        for claim in (*info.holders, *info.waiters):
+            out.print(f"  {_describe(claim, info.kind)}")
+    if not infos:
         out.print("No lock is held")
-    return OK, {"locks": found}
+    return OK, {"locks": infos}
 
 
 def _describe(claim: Contender, kind: str) -> str:
-    words = [
-        f"held with token {claim.token}" if claim.token else "waiting",
-        ("writer" if claim.exclusive else "reader") if kind == "rwlock" else "",
-        "unknown process" if claim.pid is None else f"host {claim.host}, PID {claim.pid}",
-        claim.note and f"note {claim.note!r}",
-        "" if claim.held_for is None else f"for {timedelta(seconds=int(claim.held_for))}",
-    ]
-    return ", ".join(filter(None, words))
+    facts = [f"held with token {claim.token}" if claim.token else "waiting"]
+    if kind == "rwlock":
+        facts.append("writer" if claim.exclusive else "reader")
+    if claim.pid is None:
+        facts.append("unknown process")
+    else:
+        facts.append(f"host {claim.host}, PID {claim.pid}")
+    if claim.note:
+        facts.append(f"note {claim.note!r}")
+    if claim.held_for is not None:
+        facts.append(f"for {timedelta(seconds=int(claim.held_for))}")
+    return ", ".join(facts)
 
 
 async def _force_release(cluster: ObjectCluster, name: str, out: Output) -> Answer:
     """Release the current holders by their claims, so that no later holder is affected."""
-    holders = [claim for claim in await cluster.contenders(name) if claim.token]
-    tokens = [claim.token for claim in holders if await cluster.force_release(claim)]
+    tokens: list[int] = []
+    for claim in await cluster.contenders(name):
+        if not claim.token:  # it only waits
+            continue
+        was_released = await cluster.force_release(claim)
+        if was_released:
+            tokens.append(claim.token)
     if not tokens:
         return FAILED, {"error": f"the lock {name!r} is not held: `paxos locks` lists the locks"}
     out.print(f"Released {name!r}. Each former holder finds out within 7 seconds")

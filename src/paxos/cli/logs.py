@@ -4,6 +4,7 @@ import json
 import logging
 import sys
 from datetime import UTC, datetime
+from types import TracebackType
 from typing import Any
 
 from paxos.cli.output import Output
@@ -45,9 +46,13 @@ def begin_log(form: str) -> None:
     handler = logging.StreamHandler(sys.stderr)
     if form == "json":
         handler.setFormatter(JSONLines())
-        sys.excepthook = lambda _, error, __: log.critical(
-            "this node stopped because of an internal error", exc_info=error
-        )
+        sys.excepthook = _log_crash
     else:
         handler.setFormatter(PrintableFormatter("%(asctime)s %(levelname)s %(message)s"))
     logging.basicConfig(level=logging.INFO, handlers=[handler])
+
+
+def _log_crash(
+    _type: type[BaseException], error: BaseException, _traceback: TracebackType | None
+) -> None:
+    log.critical("this node stopped because of an internal error", exc_info=error)

@@ -49,12 +49,12 @@ DESCRIPTOR_DIRS = Path("/dev"), Path("/dev/fd"), Path("/proc/self/fd")
 def init(options: argparse.Namespace, out: Output) -> Answer:
     """Create the data directory of a node that has never run."""
     cluster = read_cluster_file(options.cluster)
-    if cluster.is_log and options.node not in cluster.addresses:
-        raise MisuseError(
-            f"{options.cluster} has no node {options.node}: add [nodes.{options.node}] with its "
-            "address, and with joins = true if the cluster has run before"
-        )
     if cluster.is_log:
+        if options.node not in cluster.addresses:
+            raise MisuseError(
+                f"{options.cluster} has no node {options.node}: add [nodes.{options.node}] with "
+                "its address, and with joins = true if the cluster has run before"
+            )
         asyncio.run(require_unknown(cluster, options.node))
         forget_unjoined(options.data_dir)
         if inspect_bootstrap(options.data_dir) is not None:
@@ -67,7 +67,8 @@ def init(options: argparse.Namespace, out: Output) -> Answer:
     except StorageError as error:
         if not isinstance(error.__cause__, OSError):
             raise
-        reason, parent = error.__cause__.strerror, options.data_dir.parent
+        reason = error.__cause__.strerror
+        parent = options.data_dir.parent
         if not parent.exists():
             reason = f"there is no directory {parent}. Create it first"
         raise MisuseError(f"cannot create {options.data_dir}: {reason}") from error
@@ -87,7 +88,8 @@ def run_node(options: argparse.Namespace, out: Output) -> Answer:
     if options.log_format == "json" and not options.json:
         out = LoggedOutput(logging.INFO)
     cluster = read_cluster_file(options.cluster)
-    node_id, data_dir = options.node, options.data_dir
+    node_id = options.node
+    data_dir = options.data_dir
     if data_dir is None:
         if node_id is None:
             raise MisuseError("name the node, as in: paxos node --node A")
@@ -99,8 +101,10 @@ def run_node(options: argparse.Namespace, out: Output) -> Answer:
             )
         data_dir = data_dir_of(cluster, node_id, options.cluster.parent)
     elif node_id is None and cluster.is_log and is_unused(data_dir):
-        is_node = str(data_dir) in cluster.addresses  # `paxos node A` means `--node A`
-        start = f"paxos node --node {data_dir if is_node else f'A {data_dir}'}"
+        if str(data_dir) in cluster.addresses:  # `paxos node A` was meant as `--node A`
+            start = f"paxos node --node {data_dir}"
+        else:
+            start = f"paxos node --node A {data_dir}"
         raise MisuseError(
             f"there is no node in {data_dir}. If it has run before, check the path. For its first "
             f"start, name the node, as in: {start}"
@@ -158,7 +162,8 @@ async def _serve_until_signal(
         removal = tasks.create_task(_stop_once_removed(log, stop, out))
         # Only now, because startup may take long. It lasts until the node has stopped.
         signals.enter_context(stop_on_signal(stop, log.world.disk))
-        own_id, is_member = log.identity.node_id, log.node.log.is_member
+        own_id = log.identity.node_id
+        is_member = log.node.log.is_member
         await _run_until(stop, own_id, cluster, out, is_member=is_member)
         removal.cancel()
         return log.status()
@@ -193,22 +198,33 @@ def _print(out: Output, text: str) -> None:
 # Inspecting.
 
 
-WHEN_FULL = dict.fromkeys(("ext4", "xfs"), "the node can still stop cleanly") | dict.fromkeys(
-    ("btrfs", "zfs"), "any write can fail and stop the node, because every write needs new space"
-)
+STOPS_CLEANLY = "the node can still stop cleanly"
+COPY_ON_WRITE = "any write can fail and stop the node, because every write needs new space"
+
+WHEN_FULL = {
+    "ext4": STOPS_CLEANLY,
+    "xfs": STOPS_CLEANLY,
+    "btrfs": COPY_ON_WRITE,
+    "zfs": COPY_ON_WRITE,
+}
 """What happens when the disk is full, by file system type."""
 
 
 def file_system_of(data_dir: Path, mounts: Path = Path("/proc/self/mountinfo")) -> str:
     """Return the type of the directory's file system, or an empty string if it is unknown."""
-    data_dir, found, mount_point = data_dir.resolve(), "", Path()
+    data_dir = data_dir.resolve()
+    file_system = ""
+    longest_match = 0
     with suppress(OSError):
         for line in mounts.read_text(errors="surrogateescape").splitlines():
-            mount, _, kind = line.partition(" - ")
-            path = Path(mount.split()[4].replace("\\040", " "))
-            if data_dir.is_relative_to(path) and len(path.parts) >= len(mount_point.parts):
-                found, mount_point = kind.split()[0], path  # a later mount hides an earlier one
-    return found
+            mount_fields, _, source_fields = line.partition(" - ")  # see proc_pid_mountinfo(5)
+            mount_point = Path(mount_fields.split()[4].replace("\\040", " "))
+            depth = len(mount_point.parts)
+            # At the same depth, a later mount hides an earlier one.
+            if data_dir.is_relative_to(mount_point) and depth >= longest_match:
+                file_system = source_fields.split()[0]
+                longest_match = depth
+    return file_system
 
 
 USABLE = ("sound", "fresh")
@@ -224,24 +240,36 @@ def inspect(options: argparse.Namespace, out: Output) -> Answer:
         from paxos.cli.backup import show  # noqa: PLC0415 - only backups need it
 
         return show(options.data_dir, out)
-    found_log = inspect_log(options.data_dir)
-    if found_log is not None:
-        return _show_log(options.data_dir, found_log, out)
+    log_inspection = inspect_log(options.data_dir)
+    if log_inspection is not None:
+        return _show_log(options.data_dir, log_inspection, out)
     record = inspect_bootstrap(options.data_dir)
     if record is not None:
         return _show_bootstrap(record, out)
-    found = inspect_store(options.data_dir)
-    report, state = found.report, found.state
-    answer = _show_report(options.data_dir, report, report.answer.value, report.what, out)
+    return _show_decision(options.data_dir, out)
+
+
+def _show_decision(data_dir: Path, out: Output) -> Answer:
+    """Show the data directory of a node that makes a single decision."""
+    inspection = inspect_store(data_dir)
+    report = inspection.report
+    state = inspection.state
+    answer = _show_report(data_dir, report, report.answer.value, report.what, out)
     if state is None:
-        return FAILED, answer | {"error": found.problem}
-    accepted = None if state.accepted is NOTHING_ACCEPTED else state.accepted
-    shown = "nothing" if accepted is None else f"{text(accepted.value)} under {accepted.id}"
-    out.print(f"prepared up to {state.ballot}, promised {state.promised}, accepted {shown}")
+        return FAILED, answer | {"error": inspection.problem}
+
+    vote = state.accepted
+    if vote is NOTHING_ACCEPTED:
+        vote_text = "nothing"
+        vote_json = None
+    else:
+        vote_text = f"{text(vote.value)} under {vote.id}"
+        vote_json = {"id": str(vote.id), "value": json_value(vote.value)}
+    out.print(f"prepared up to {state.ballot}, promised {state.promised}, accepted {vote_text}")
     return OK, answer | {
         "ballot": state.ballot,
         "promised": str(state.promised),
-        "accepted": accepted and {"id": str(accepted.id), "value": json_value(accepted.value)},
+        "accepted": vote_json,
     }
 
 
@@ -267,8 +295,10 @@ def _show_report(
 ) -> dict[str, object]:
     """Show the store's condition and owner. Any problem is reported on standard error."""
     details = f": {what}" if answer in USABLE else ""
-    out.print(f"{answer}{details}{' (in use)' if report.locked else ''}")
-    if (owner := report.owner) is not None:
+    in_use = " (in use)" if report.locked else ""
+    out.print(f"{answer}{details}{in_use}")
+    owner = report.owner
+    if owner is not None:
         node = f'node {owner.node_id} of cluster "{owner.cluster}"'
         out.print(f"{node}, incarnation {owner.incarnation}")
     kind = file_system_of(data_dir)
@@ -285,27 +315,30 @@ def _show_report(
     }
 
 
-def _show_log(data_dir: Path, found: LogInspection, out: Output) -> Answer:
+def _show_log(data_dir: Path, inspection: LogInspection, out: Output) -> Answer:
     """Show the data directory of a log node. Fails if the node could not start from it."""
-    report = found.report
+    report = inspection.report
     answer = report.answer.value
-    if found.problem and answer in USABLE:
+    if inspection.problem and answer in USABLE:
         answer = "corrupt"
-    what = found.problem or report.what
+    what = inspection.problem or report.what
     described = _show_report(data_dir, report, answer, what, out)
-    out.print(f"records  {found.records} are readable; the last is {found.last}")
+    out.print(f"records  {inspection.records} are readable; the last is {inspection.last}")
     if report.torn:
         out.print(
             "torn     the last write is incomplete. It was never acknowledged, and is ignored"
         )
-    described |= {"records": found.records, "last_record": found.last}
-    described |= _anchor(found, out) | _log_state(found, out)
-    return (OK, described) if found.problem is None else (FAILED, described | {"error": what})
+    described |= {"records": inspection.records, "last_record": inspection.last}
+    described |= _show_anchor(inspection, out)
+    described |= _show_log_state(inspection, out)
+    if inspection.problem is not None:
+        return FAILED, described | {"error": what}
+    return OK, described
 
 
-def _anchor(found: LogInspection, out: Output) -> dict[str, object]:
+def _show_anchor(inspection: LogInspection, out: Output) -> dict[str, object]:
     """Show the metadata that is stored alongside the records."""
-    anchor = found.anchor
+    anchor = inspection.anchor
     if anchor is None:
         return {}
     snapshot = anchor.snapshot
@@ -325,9 +358,10 @@ def _anchor(found: LogInspection, out: Output) -> dict[str, object]:
     }
 
 
-def _log_state(found: LogInspection, out: Output) -> dict[str, object]:
+def _show_log_state(inspection: LogInspection, out: Output) -> dict[str, object]:
     """Show the state from which the node would start."""
-    report, state = found.report, found.state
+    report = inspection.report
+    state = inspection.state
     if state is None:
         return {}
     out.print(f"log      {plural(report.batches, 'write')} in {plural(report.segments, 'segment')}")
@@ -336,7 +370,8 @@ def _log_state(found: LogInspection, out: Output) -> dict[str, object]:
         f"all slots below {state.chosen_below} are chosen"
     )
     members = state.configurations.newest.members
-    out.print("members  " + ", ".join(f"{it.node_id} at {it.address}" for it in members))
+    addresses = [f"{member.node_id} at {member.address}" for member in members]
+    out.print(f"members  {', '.join(addresses)}")
     return {
         "segments": report.segments,
         "ballot": state.ballot,

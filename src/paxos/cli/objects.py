@@ -10,6 +10,7 @@ value from the shell is validated and encoded exactly as a program's would be.
 import argparse
 import ast
 import asyncio
+from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import asdict
 from datetime import date, datetime
@@ -25,15 +26,17 @@ from paxos.cli.client import read_log_cluster, run_request
 from paxos.cli.output import FAILED, OK, Answer, Output, encode_json, write_line
 from paxos.cli.values import parse_json, value_of
 from paxos.errors import MisuseError
-from paxos.objects import CommandError, Dict, OlderNodeError, connect
+from paxos.objects import CommandError, Dict, ObjectCluster, OlderNodeError, connect
 from paxos.objects.base import SharedObject
 from paxos.objects.client import ObjectClient
 from paxos.objects.job_list import cancel_call, move_items, read_claims, read_jobs
 from paxos.objects.machine import Objects
 from paxos.objects.serializers import Coder
 
-_CLASSES = str, int, float, bool, bytes, list, dict, tuple, set, frozenset, UUID, Decimal, date
-TYPES: dict[str, Any] = {it.__name__.lower(): it for it in (*_CLASSES, datetime)} | {"Any": Any}
+_SCALARS = str, int, float, bool, bytes
+_CONTAINERS = list, dict, tuple, set, frozenset
+_CLASSES = *_SCALARS, *_CONTAINERS, UUID, Decimal, date, datetime
+TYPES: dict[str, Any] = {cls.__name__.lower(): cls for cls in _CLASSES} | {"Any": Any}
 """The names in a declared type that the shell can construct values for."""
 
 
@@ -45,16 +48,24 @@ def objects(options: argparse.Namespace, out: Output) -> Answer:
     async def run() -> Answer:
         async with connect(read_log_cluster(options), timeout=options.timeout) as cluster:
             if options.action in {None, "list"}:
-                infos = await cluster.list_objects()
-                rows = [("NAME", "TYPE", "SIZE"), *map(msgspec.structs.astuple, infos)]
-                names, types = (max(len(row[column]) for row in rows) for column in (0, 1))
-                for name, kind, size in rows:
-                    out.print(f"{name:{names}}  {kind:{types}}  {size}")
-                return OK, {"objects": [*map(msgspec.structs.asdict, infos)]}
+                return await _list(cluster, out)
             kind = options.type or await _declared_type(cluster, options.name)
-            return await ACTIONS[options.action](Untyped(cluster, options.name, kind), options)
+            shared = Untyped(cluster, options.name, kind)
+            action = ACTIONS[options.action]
+            return await action(shared, options)
 
     return run_request(run())
+
+
+async def _list(cluster: ObjectCluster, out: Output) -> Answer:
+    infos = await cluster.list_objects()
+    rows = [("NAME", "TYPE", "SIZE")]
+    rows += [(info.name, info.type, str(info.size)) for info in infos]
+    name_width = max(len(name) for name, _, _ in rows)
+    type_width = max(len(kind) for _, kind, _ in rows)
+    for name, kind, size in rows:
+        out.print(f"{name:{name_width}}  {kind:{type_width}}  {size}")
+    return OK, {"objects": [msgspec.structs.asdict(info) for info in infos]}
 
 
 async def _declared_type(cluster: ObjectClient, name: str) -> str:
@@ -66,7 +77,9 @@ async def _declared_type(cluster: ObjectClient, name: str) -> str:
     try:
         await Untyped(cluster, name, "?").size()
     except CommandError as error:
-        return str(error).rpartition(" is a ")[2].removesuffix(", not a ?")
+        # This text is part of the replicated state machine, so it never changes.
+        _, _, types = str(error).rpartition(" is a ")
+        return types.removesuffix(", not a ?")
     hint = "see `paxos objects` and `paxos locks`, or create a dict with `set --type TYPE`"
     raise MisuseError(f"there is no object {name!r}: {hint}")
 
@@ -76,7 +89,10 @@ class Untyped(SharedObject):
 
     def __init__(self, cluster: ObjectClient, name: str, kind: str) -> None:
         super().__init__(cluster, name)
-        self.kind, self.sort = kind, kind.partition("[")[0]
+        self.kind = kind
+        self.sort = kind.partition("[")[0]
+        """The type without its parameters, such as "dict"."""
+
         self._coder_at: dict[int, Coder[Any]] = {}
 
     def coder(self, position: int) -> Coder[Any]:
@@ -87,8 +103,10 @@ class Untyped(SharedObject):
 
     def _new_coder(self, position: int) -> Coder[Any]:
         try:
-            inside = cast("ast.Subscript", ast.parse(self.kind, mode="eval").body).slice
-            return Coder(_type_of(getattr(inside, "elts", [inside])[position]))
+            declaration = cast("ast.Subscript", ast.parse(self.kind, mode="eval").body)
+            in_brackets = declaration.slice
+            parameters = in_brackets.elts if isinstance(in_brackets, ast.Tuple) else [in_brackets]
+            return Coder(_type_of(parameters[position]))
         except (AttributeError, LookupError, SyntaxError, TypeError, ValueError):
             limit = f"the shell builds values only from {', '.join(TYPES)}: use Python"
             raise MisuseError(f"{self.name!r} is a {self.kind}, but {limit}") from None
@@ -97,8 +115,10 @@ class Untyped(SharedObject):
         """Return the stored form of a dict's key or a set's item."""
         if self.sort not in {"dict", "set"}:
             raise MisuseError(f"{self.name!r} is a {self.kind}, which has no keys to get or delete")
-        self._coders = (self.coder(0),)
-        return await self._stored_key(_parse(self._coders[0], text, "KEY"))
+        key_coder = self.coder(0)
+        self._coders = (key_coder,)
+        key = _parse(key_coder, text, "KEY")
+        return await self._stored_key(key)
 
 
 def _type_of(node: ast.expr) -> Any:
@@ -127,15 +147,16 @@ def _plain(data: bytes) -> Any:
         raise MisuseError(f"a value cannot be read without its type: {error}; use Python") from None
 
 
-def _with_text_keys(value: Any) -> Any:
-    known: object = value
-    if isinstance(known, dict):
-        return {_as_text(key): _with_text_keys(value[key]) for key in value}
-    if isinstance(known, list | tuple):
-        return [*map(_with_text_keys, value)]
-    # JSON has no infinity or NaN, and `null` would look like a removed key.
-    is_special = isinstance(known, float) and not isfinite(known)
-    return str(value) if is_special else msgspec.to_builtins(value)
+def _with_text_keys(value: object) -> Any:
+    if isinstance(value, dict):
+        entries = cast("dict[object, object]", value)
+        return {_as_text(key): _with_text_keys(item) for key, item in entries.items()}
+    if isinstance(value, list | tuple):
+        items = cast("Iterable[object]", value)
+        return [_with_text_keys(item) for item in items]
+    if isinstance(value, float) and not isfinite(value):
+        return str(value)  # JSON has no infinity or NaN, and `null` would look like a removed key
+    return msgspec.to_builtins(value)
 
 
 def _as_text(key: object) -> str:
@@ -144,19 +165,33 @@ def _as_text(key: object) -> str:
 
 
 async def _get(shared: Untyped, options: argparse.Namespace) -> Answer:
-    if options.key is not None:
-        if (found := await shared._get(await shared.key(options.key))) is None:
-            return FAILED, {"error": f"{shared.name!r} has no key {options.key!r}"}
-        value: object = shared.sort == "set" or _plain(found)
-    elif shared.sort == "dict":
-        entries = (await shared._read()).items()
-        value = {_as_text(_plain(key)): _plain(data) for key, data in entries}
-    elif shared.sort == "set":
-        value = [*map(_plain, await shared._read())]
-    else:
-        items = [_plain(data) for _, data in sorted((await shared._read()).items())]
-        value = items if shared.sort == "queue" else sum(items)
-    return _show(value, options)
+    if options.key is None:
+        return _show(await _contents(shared), options)
+    key = await shared.key(options.key)
+    data = await shared._get(key)
+    if data is None:
+        return FAILED, {"error": f"{shared.name!r} has no key {options.key!r}"}
+    return _show(_entry_value(shared, data), options)
+
+
+async def _contents(shared: Untyped) -> object:
+    """Read a whole object, in the form that JSON can express."""
+    entries = await shared._read()
+    if shared.sort == "dict":
+        return {_as_text(_plain(key)): _plain(data) for key, data in entries.items()}
+    if shared.sort == "set":
+        return [_plain(key) for key in entries]
+    items = [_plain(entries[key]) for key in sorted(entries)]
+    if shared.sort == "queue":
+        return items
+    return sum(items)  # a counter has one entry, or none while it is 0
+
+
+def _entry_value(shared: Untyped, data: bytes) -> object:
+    """Decode the value of an entry. A set has no values, so its items show as true."""
+    if shared.sort == "set":
+        return True
+    return _plain(data)
 
 
 async def _stats(shared: Untyped, options: argparse.Namespace) -> Answer:
@@ -177,7 +212,8 @@ async def _workers_of(shared: Untyped) -> list[dict[str, object]]:
     read = partial(shared._cluster._read, stale=False)
     times: dict[tuple[str | None, int | None], list[int]] = {}
     for claim in await read_claims(read, shared.name, shared.kind):
-        times.setdefault(claim.process or (None, None), []).append(claim.held_for)
+        process = claim.process or (None, None)
+        times.setdefault(process, []).append(claim.held_for)
     return [
         {"host": host, "pid": pid, "jobs": len(held_for), "held_for": max(held_for) / 1000}
         for (host, pid), held_for in times.items()
@@ -204,7 +240,9 @@ async def _jobs(shared: Untyped, options: argparse.Namespace) -> Answer:
 
 async def _cancel(shared: Untyped, options: argparse.Namespace) -> Answer:
     _check_queue(shared, "cancel")
-    if not await shared._cluster.change(cancel_call(shared.name, shared.kind, options.id)):
+    cancel = cancel_call(shared.name, shared.kind, options.id)
+    was_waiting = await shared._cluster.change(cancel)
+    if not was_waiting:
         remedy = "`paxos objects jobs` lists the current IDs"
         return FAILED, {"error": f"{shared.name!r} has no waiting job {options.id}: {remedy}"}
     return OK, {}
@@ -230,9 +268,11 @@ async def _set(shared: Untyped, options: argparse.Namespace) -> Answer:
     if shared.sort != "dict":
         raise MisuseError(f"{shared.name!r} is a {shared.kind}: `set` changes only dicts")
     typed = Dict[Any, Any](shared._cluster, shared.name)
-    typed._coders = keys, values = shared.coder(0), shared.coder(1)
-    key = _parse(keys, options.key, "KEY")
-    value = _parse(values, options.value, "VALUE")
+    key_coder = shared.coder(0)
+    value_coder = shared.coder(1)
+    typed._coders = (key_coder, value_coder)
+    key = _parse(key_coder, options.key, "KEY")
+    value = _parse(value_coder, options.value, "VALUE")
     await typed.set(key, value, ttl=options.ttl)
     return OK, {}
 
@@ -241,7 +281,8 @@ async def _delete(shared: Untyped, options: argparse.Namespace) -> Answer:
     if options.key is None:
         await shared.delete()
         return OK, {}
-    remove = Objects.remove.call(shared.name, shared.kind, await shared.key(options.key))
+    key = await shared.key(options.key)
+    remove = Objects.remove.call(shared.name, shared.kind, key)
     if await shared._cluster.change(remove) is None:
         return FAILED, {"error": f"{shared.name!r} has no key {options.key!r}"}
     return OK, {}
@@ -252,8 +293,10 @@ async def _watch(shared: Untyped, _: argparse.Namespace) -> Answer:
         raise MisuseError(f"{shared.name!r} is a queue, which cannot be watched: use `get`")
     with suppress(asyncio.CancelledError):  # by Ctrl-C
         async for key, data in shared._updates():
-            change = {} if shared.sort == "counter" else {"key": _plain(key)}
-            change["value"] = None if data is None else shared.sort == "set" or _plain(data)
+            change: dict[str, object] = {}
+            if shared.sort != "counter":
+                change["key"] = _plain(key)
+            change["value"] = None if data is None else _entry_value(shared, data)
             if not write_line(encode_json(change)):
                 break
     return OK, None

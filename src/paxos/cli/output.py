@@ -25,7 +25,10 @@ if TYPE_CHECKING:
     from paxos.proof.scenario.cluster import ClusterModel
     from paxos.proof.scenario.trace import TraceEvent
 
-OK, FAILED, MISUSED, UNKNOWN = 0, 1, 2, 3
+OK = 0
+FAILED = 1
+MISUSED = 2
+UNKNOWN = 3
 """Exit codes: success, failure, invalid arguments, unknown outcome."""
 
 Answer: TypeAlias = tuple[int, dict[str, Any] | list[Any] | None]
@@ -74,14 +77,16 @@ class Output(Console):
             break_long_words=False,
             break_on_hyphens=False,
         )
-        self.print(Text.assemble((wrapped[: len(label)], style), wrapped[len(label) :]))
+        styled_label = (wrapped[: len(label)], style)
+        self.print(Text.assemble(styled_label, wrapped[len(label) :]))
 
     def print_table(self, rows: Iterable[tuple[str, str]], indent: int = 0) -> None:
         """Print rows of a name and a text. Long texts wrap within their column."""
         rows = list(rows)
         width = max((len(name) for name, _ in rows), default=0)
         for name, text in rows:
-            self.print_wrapped(text, f"{'':{indent}}{name:<{width}}  ")
+            label = " " * indent + name.ljust(width + 2)
+            self.print_wrapped(text, label)
 
 
 def stop_if_killed(live: Live) -> None:
@@ -116,8 +121,10 @@ def write_line(text: str, keep: str = "") -> bool:
     """
     if getattr(sys, "stdout", None) is None:  # it was closed
         return False
+    if sys.stdout.isatty():
+        text = printable(text, keep)
     try:
-        print(printable(text, keep) if sys.stdout.isatty() else text, flush=True)
+        print(text, flush=True)
     except BrokenPipeError:
         discard_output()
         return False
@@ -170,7 +177,9 @@ def name_of_file(file: Path | IO[bytes]) -> str:
 def write_text(path: Path | IO[bytes], text: str, out: Console) -> None:
     """Write a file and print its name. Raises `MisuseError` on failure."""
     if not isinstance(path, Path):
-        path.write((printable(text) if path.isatty() else text).encode())
+        if path.isatty():
+            text = printable(text)
+        path.write(text.encode())
         path.flush()
         return
     try:
@@ -184,7 +193,8 @@ def print_transcript(text: str, out: Console) -> None:
     """Print a scenario transcript, or a diff of one, in color."""
     colors = {"#": "dim", "-": "red", "+": "green", "@": "cyan"}
     for line in text.splitlines():
-        out.print(Text(line, "bold red" if "BROKEN" in line else colors.get(line[:1], "")))
+        style = "bold red" if "BROKEN" in line else colors.get(line[:1], "")
+        out.print(Text(line, style))
 
 
 def write_diagrams(

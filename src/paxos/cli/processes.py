@@ -107,11 +107,14 @@ class Job:
         family = with_descendants(roots, table)
         self.known = {(process.pid, process.start_time) for process in family}
         groups = self.shared_group, self.command  # the command may start a group itself
-        return [it for it in family if it.group in groups or it.pid == self.command]
+        return [
+            process for process in family if process.group in groups or process.pid == self.command
+        ]
 
     def is_running(self, table: Collection[Process]) -> bool:
         """Whether any process of the job has not exited yet."""
-        if members := self._members(table):
+        members = self._members(table)
+        if members:
             return not all(process.is_zombie for process in members)
         return send(-self.command, 0)  # the table may be incomplete
 

@@ -34,8 +34,9 @@ class ProgressLine:
         """`clock` is a monotonic clock, in seconds."""
         self._out = out
         self._clock = clock
-        self._started = self._printed = clock()
-        self._line: Callable[[], str] = str
+        self._started = clock()
+        self._printed = self._started
+        self._line: Callable[[], str] = lambda: ""
         self._live = Live(
             get_renderable=lambda: Text(f"{self.seconds:,.0f} s: {self._line()}"),
             console=out,
@@ -69,7 +70,8 @@ def usable_memory() -> float | None:
     """Return how many GiB of memory a search may use, or None if that is unknown."""
     if not hasattr(os, "sysconf"):
         return None
-    return MEMORY_FRACTION * os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") / GIB
+    physical_bytes = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+    return MEMORY_FRACTION * physical_bytes / GIB
 
 
 def watch_search(
@@ -82,18 +84,18 @@ def watch_search(
     memory = usable_memory() if options.memory is None else options.memory
 
     def watch(progress: Progress) -> str | None:
-        seconds, used = line.seconds, progress.bytes / GIB
+        seconds = line.seconds
+        used = progress.bytes / GIB
         rate = progress.states / max(seconds, 0.001)
         done = f"{progress.states:,} states, {rate:,.0f} per second"
         ahead = f"frontier {progress.frontier:,}, depth {progress.depth}"
         line.update(lambda: f"{done}, {ahead}, {used:.2f} GiB")
-        for limit, reached, what in (
-            (options.max_states, progress.states, "{:,} states"),
-            (options.seconds, seconds, "{:g} seconds"),
-            (memory, used, "{:.1f} GiB of memory"),
-        ):
-            if limit is not None and reached >= limit:
-                return f"the limit of {what.format(limit)} was reached"
+        if options.max_states is not None and progress.states >= options.max_states:
+            return f"the limit of {options.max_states:,} states was reached"
+        if options.seconds is not None and seconds >= options.seconds:
+            return f"the limit of {options.seconds:g} seconds was reached"
+        if memory is not None and used >= memory:
+            return f"the limit of {memory:.1f} GiB of memory was reached"
         return None
 
     return watch

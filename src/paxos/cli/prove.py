@@ -99,7 +99,10 @@ def run_proof(options: argparse.Namespace, out: Output) -> Answer:
 def _quorums(options: argparse.Namespace, rule: Rule | None) -> Quorums:
     """Return the quorums. A rule may need its own number of members to make a difference."""
     members = () if rule is None else rule.bounds.get("members", ())
-    size = len(options.weights or ()) or options.nodes or len(members) or DEFAULT_NODES
+    if options.weights:
+        size = len(options.weights)
+    else:
+        size = options.nodes or len(members) or DEFAULT_NODES
     if size > MAX_NODES:
         raise MisuseError(f"the cluster has {size} members, but the limit is {MAX_NODES}")
     weights = dict(zip(ascii_uppercase, options.weights or [1] * size, strict=False))
@@ -213,8 +216,10 @@ def _list_claims(out: Output) -> Answer:
     answer: dict[str, Any] = {}
     for heading, claims in ("theorems", THEOREMS), ("lemmas", LEMMAS):
         out.print(heading, style="bold")
-        out.print_table([(it.name, f"{it.sentence} ({it.source})") for it in claims], indent=2)
+        rows = [(claim.name, f"{claim.sentence} ({claim.source})") for claim in claims]
+        out.print_table(rows, indent=2)
         answer[heading] = [
-            {"name": it.name, "sentence": it.sentence, "source": it.source} for it in claims
+            {"name": claim.name, "sentence": claim.sentence, "source": claim.source}
+            for claim in claims
         ]
     return OK, answer

@@ -61,52 +61,60 @@ def _compare(options: argparse.Namespace, out: Output, text: str, played: Player
     """Report the run. Fails if the output differs or an invariant breaks unexpectedly."""
     has_output = any(block.output for block in parse(text))
     is_compared = has_output and not options.rewrite and not played.has_failed
-    differs = difference(text, played.text) if is_compared else ""
+    diff = difference(text, played.text) if is_compared else ""
     expected = {line.strip() for line in text.splitlines()}
     unexpected = [
         f"{broken.invariant} ({broken.sentence})"
         for broken in played.broken
         if f"BROKEN {broken.invariant}: {broken.sentence}" not in expected
     ]
-    print_transcript(differs or played.text, out)
+    print_transcript(diff or played.text, out)
     out.print(f"\nsee it in the browser: {lab_command(options.scenario, options.own)}")
     steps = _steps(played.commands)
     answer: dict[str, Any] = {
         "scenario": options.scenario,
         "steps": steps,
-        "same": not differs,
+        "same": not diff,
         "broken": [
             asdict(broken) | {"step": _steps(played.commands[: broken.step + 1])}
             for broken in played.broken
         ],
-        "difference": differs,
+        "difference": diff,
         "text": played.text,
     }
     if unexpected:
         return FAILED, answer | {"error": f"broken unexpectedly: {'; '.join(unexpected)}"}
-    if differs:
+    if diff:
         error = "the output differs from the file: - is the file, + is the output"
         return FAILED, answer | {"error": error}
-    verdict = "the output matches the file" if has_output else "the file has no output to compare"
     if options.rewrite:
         verdict = "the file was updated"
+    elif has_output:
+        verdict = "the output matches the file"
+    else:
+        verdict = "the file has no output to compare"
     out.print(f"\n{plural(steps, 'step')}: {verdict}")
     return OK, answer
 
 
 def _steps(commands: Iterable[object]) -> int:
     """Count the steps. As in diagrams, making a disk hang does not count."""
-    return sum(not isinstance(command, Hang) for command in commands)
+    steps = [command for command in commands if not isinstance(command, Hang)]
+    return len(steps)
 
 
 def find_scenario(scenario: str) -> tuple[Path | None, str]:
     """Return a scenario's path (None unless it is the user's own file) and its text."""
     path = Path(scenario)
-    if scenario == "-" or (path.exists() and not path.is_dir()):
-        file = None if scenario == "-" else path
-        return (file if path.is_file() else None), _read(file)
-    known, name = shipped(), scenario.removesuffix(SUFFIX)
-    return None, known[name_in(known, name, "file and no scenario", "replay")]
+    if scenario == "-":
+        return None, _read(None)
+    if path.is_file():
+        return path, _read(path)
+    if path.exists() and not path.is_dir():  # a pipe or a device, which cannot be rewritten
+        return None, _read(path)
+    bundled = shipped()
+    name = name_in(bundled, scenario.removesuffix(SUFFIX), "file and no scenario", "replay")
+    return None, bundled[name]
 
 
 def _read(file: Path | None) -> str:
@@ -115,9 +123,11 @@ def _read(file: Path | None) -> str:
     try:
         with file.open("rb") if file else open(0, "rb", closefd=False) as opened:
             content = opened.read(MAX_SCENARIO_BYTES + 1)
-        if len(content) <= MAX_SCENARIO_BYTES:
-            return content.decode("utf-8-sig")
-        raise FaultError(f"{path} is not a scenario: it has more than {MAX_SCENARIO_BYTES:,} bytes")
+        if len(content) > MAX_SCENARIO_BYTES:
+            raise FaultError(
+                f"{path} is not a scenario: it has more than {MAX_SCENARIO_BYTES:,} bytes"
+            )
+        return content.decode("utf-8-sig")
     except OSError as error:
         raise MisuseError(f"cannot read {path}: {error.strerror}") from error
     except UnicodeDecodeError as error:

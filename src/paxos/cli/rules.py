@@ -16,13 +16,15 @@ def rules(options: argparse.Namespace, out: Output) -> Answer:
     """List the rules, or explain one."""
     table = rules_as_json()
     if options.rule is None:
-        for of, heading in HEADINGS.items():
+        for subject, heading in HEADINGS.items():
             out.print(heading, style="bold")
-            out.print_table(((r["id"], r["rule"]) for r in table if r["of"] == of), indent=2)
+            rows = [(row["id"], row["rule"]) for row in table if row["of"] == subject]
+            out.print_table(rows, indent=2)
             out.print()
         out.print("`paxos rules RULE` explains one of them.")
         return OK, table
-    (rule,) = (row for row in table if row["id"] == rule_named(options.rule).id)
+    rule_id = rule_named(options.rule).id
+    rule = next(row for row in table if row["id"] == rule_id)
     out.print(rule["id"], style="bold")
     _ask(rule["lesson"], out)
     _explain(rule, out)
@@ -52,13 +54,14 @@ def _ask(lesson: dict[str, Any], out: Output) -> None:
 
 def _read_answer(count: int, out: Output) -> str:
     """Read the number of an answer. Returns an empty string if the user skips the question."""
+    choices = [str(number) for number in range(1, count + 1)]
     while True:
         try:
             given = out.input(f"Your answer (1 to {count}, or Enter to see it): ").strip()
         except EOFError:
             out.print()
             return ""
-        if not given or given in map(str, range(1, count + 1)):
+        if not given or given in choices:
             return given
 
 
@@ -80,8 +83,9 @@ def _explain(rule: dict[str, Any], out: Output) -> None:
     for name, command in ("See it", rule["shown_by"]), ("In a log", rule["shown_in_a_log_by"]):
         if command:  # not wrapped, so that it can be copied
             out.print(f"{name:<10}  paxos {command}")
-    if way := rule["way"]:
+    counterexample = rule["way"]
+    if counterexample:
         out.print("\nThe shortest path to the failure:")
-        for number, step in enumerate(way["steps"], start=1):
+        for number, step in enumerate(counterexample["steps"], start=1):
             out.print_wrapped(step, f"  {number:2}. ")
-        out.print_wrapped(way["sentence"], "  Broken: ")
+        out.print_wrapped(counterexample["sentence"], "  Broken: ")

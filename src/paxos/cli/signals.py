@@ -26,14 +26,18 @@ def stop_on_signal(stop: asyncio.Event, disk: DiskThread) -> Generator[None]:
     A thread that waits for a disk runs no signal handlers. So the main thread blocks the signals.
     The kernel then delivers them to another thread, and a watcher reads them from the wakeup fd.
     """
-    loop, ended = asyncio.get_running_loop(), threading.Event()
+    loop = asyncio.get_running_loop()
+    ended = threading.Event()
     reader, writer = socket.socketpair()
 
     def watch() -> None:
-        if any(number[0] in SIGNALS for number in iter(lambda: reader.recv(1), b"")):
-            loop.call_soon_threadsafe(stop.set)
+        while received := reader.recv(1):  # each byte is the number of a signal
+            if received[0] in SIGNALS:
+                loop.call_soon_threadsafe(stop.set)
+                break
         while not ended.wait(POLL_INTERVAL):
-            if error := disk.inline_hang(DISK_TIMEOUT):
+            error = disk.inline_hang(DISK_TIMEOUT)
+            if error:
                 log.error("%s", error)
                 os._exit(FAILED)  # as safe as a crash
 

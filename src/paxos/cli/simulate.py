@@ -48,7 +48,9 @@ def simulate(options: argparse.Namespace, out: Output) -> Answer:
         if not isinstance(config, LogSimOptions) or options.seed is None:
             raise MisuseError("--parts needs one seed of a log: add --kind log --seed N")
         config = replace(config, parts=options.parts)
-    return (_run_many if options.seed is None else _run_one)(options, config, out)
+    if options.seed is None:
+        return _run_many(options, config, out)
+    return _run_one(options, config, out)
 
 
 # One seed.
@@ -61,10 +63,12 @@ def _run_one(options: argparse.Namespace, config: SimOptions, out: Output) -> An
     faults = [fault.label for fault in outcome.plan.faults]
     nodes = outcome.plan.cluster.node_ids
     if outcome.slots is None:
-        kind, size = outcome.plan.cluster.kind.value, plural(len(outcome.commands), "command")
+        kind = outcome.plan.cluster.kind.value
+        size = plural(len(outcome.commands), "command")
     else:
-        answers = sum(event.type == "ok" for event in outcome.events)
-        kind, size = "log", f"{plural(outcome.slots, 'slot')}, {plural(answers, 'answer')}"
+        answers = [event for event in outcome.events if event.type == "ok"]
+        kind = "log"
+        size = f"{plural(outcome.slots, 'slot')}, {plural(len(answers), 'answer')}"
     answer: dict[str, Any] = {
         "runs": 1,
         "effects": outcome.effects,
@@ -100,8 +104,10 @@ def _save(directory: Path | None, name: str, text: str, out: Output) -> Path | N
     """Write a file to the directory given with `--save`, if any, and return its path."""
     if directory is None:
         return None
-    output.write_text(output.create_directory(directory, exist_ok=True) / name, text, out)
-    return directory / name
+    output.create_directory(directory, exist_ok=True)
+    path = directory / name
+    output.write_text(path, text, out)
+    return path
 
 
 # Many seeds.
@@ -121,28 +127,37 @@ def _run_many(options: argparse.Namespace, config: SimOptions, out: Output) -> A
         line.update(lambda: f"{runs}, {rate:,.0f} effects per second, {failures}")
 
     with workers as (executor, parallel), ProgressLine(out) as line:
-        stops = options.until_failure
         summary = run_campaign(
-            config, seeds, executor, parallel=parallel, until_failure=stops, progress=show
+            config,
+            seeds,
+            executor,
+            parallel=parallel,
+            until_failure=options.until_failure,
+            progress=show,
         )
     seconds = line.seconds
     _show_summary(summary, seconds, parallel, out)
     findings = _shrink_some(summary, options)
-    failures = [
-        _report(failure, findings.get(failure.seed), config, options, out, is_shown=i < MAX_SHOWN)
-        for i, failure in enumerate(summary.failures)
-    ]
+    failures: list[dict[str, Any]] = []
+    for index, failure in enumerate(summary.failures):
+        finding = findings.get(failure.seed)
+        is_shown = index < MAX_SHOWN
+        failures.append(_report(failure, finding, config, options, out, is_shown=is_shown))
     return _answer(summary, seconds, parallel, failures)
 
 
 def _shrink_some(summary: Summary, options: argparse.Namespace) -> dict[int, Finding]:
     """Shrink one failure per invariant, then others, up to a limit. Returns them by seed."""
-    limit = 1 if options.until_failure or options.breaks is not None else 0
     if options.save is not None:
         limit = MAX_SAVED
+    elif options.until_failure or options.breaks is not None:
+        limit = 1
+    else:
+        limit = 0
     first_by_invariant = {failure.invariant: failure for failure in reversed(summary.failures)}
-    chosen = [*first_by_invariant.values(), *summary.failures]
-    seeds = list(dict.fromkeys(failure.seed for failure in chosen))[:limit]
+    by_priority = [*first_by_invariant.values(), *summary.failures]
+    distinct_seeds = dict.fromkeys(failure.seed for failure in by_priority)
+    seeds = list(distinct_seeds)[:limit]
     return {seed: find(seed, summary.options) for seed in seeds}
 
 
@@ -156,7 +171,8 @@ def _report(
     is_shown: bool = True,
 ) -> dict[str, Any]:
     """Print a failure, save its scenario if requested, and return its JSON form."""
-    replay_command, path = replay_line(failure.seed, config), None
+    replay_command = replay_line(failure.seed, config)
+    path = None
     if finding is not None:
         path = _save(options.save, f"{failure.invariant}-{failure.seed}{SUFFIX}", finding.text, out)
     if is_shown:
@@ -184,11 +200,14 @@ def _show_summary(summary: Summary, seconds: float, parallel: int, out: Output) 
     for name, windows in sorted(summary.slowest.items()):
         out.print(f"slowest {name} after the last fault: {windows:.2f} liveness windows")
     out.print("\nNumber of runs in which this happened:")
-    claims, faults = summary.options.claims, summary.options.faults
-    counts = {f"{claim.id}: {claim.sometimes}": summary.reached[claim.id] for claim in claims}
-    counts |= {f"{fault.label}: {fault.what}": summary.happened[fault.label] for fault in faults}
-    for what, count in counts.items():
-        out.print_wrapped(what, f"  {count or 'never':>9}  ", "" if count else "bold red")
+    counts: dict[str, int] = {}
+    for claim in summary.options.claims:
+        counts[f"{claim.id}: {claim.sometimes}"] = summary.reached[claim.id]
+    for fault in summary.options.faults:
+        counts[f"{fault.label}: {fault.what}"] = summary.happened[fault.label]
+    for situation, count in counts.items():
+        style = "" if count else "bold red"
+        out.print_wrapped(situation, f"  {count or 'never':>9}  ", style)
     if summary.failures:
         out.print(f"\n{_broken(summary)}", style="bold red")
     elif not summary.interrupted:
@@ -202,7 +221,8 @@ def _broken(summary: Summary) -> str:
 def _answer(
     summary: Summary, seconds: float, parallel: int, failures: list[dict[str, Any]]
 ) -> Answer:
-    config, runs = summary.options, plural(summary.runs, "run")
+    config = summary.options
+    runs = plural(summary.runs, "run")
     answer: dict[str, Any] = {
         "runs": summary.runs,
         "effects": summary.effects,

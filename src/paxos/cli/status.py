@@ -72,8 +72,10 @@ def cluster_of(options: argparse.Namespace) -> Cluster:
     if not any(given.values()):
         return find_cluster(options.cluster)
     cluster = find_settings(options.cluster)
-    in_file = {} if cluster.tls is None else asdict(cluster.tls)
-    files = in_file | {name: path for name, path in given.items() if path is not None}
+    files = {} if cluster.tls is None else asdict(cluster.tls)
+    for name, path in given.items():
+        if path is not None:
+            files[name] = path
     if len(files) < len(given):
         raise MisuseError(
             "without [tls] in the cluster file, give all of --cacert, --cert and --private-key"
@@ -89,11 +91,16 @@ def with_node_ids(cluster: Cluster) -> Cluster:
     newest = newest_of(statuses)
     if newest is None:
         return replace(cluster, is_log=not _makes_one_decision(cluster, statuses))
-    addresses = {name: Address.parse(where) for name, _, where in newest.members}
-    for where, found in statuses.items():  # the members' own addresses may be unreachable from here
-        if isinstance(found, LogStatus):
-            addresses[found.node_id] = cluster.addresses[where]
+    addresses = _member_addresses(newest)
+    # Prefer the URL's addresses, because the members' own may be unreachable from here.
+    for url_address, status in statuses.items():
+        if isinstance(status, LogStatus):
+            addresses[status.node_id] = cluster.addresses[url_address]
     return replace(cluster, addresses=addresses)
+
+
+def _member_addresses(status: LogStatus) -> dict[str, Address]:
+    return {node_id: Address.parse(address) for node_id, _, address in status.members}
 
 
 def _makes_one_decision(cluster: Cluster, statuses: Mapping[str, Described]) -> bool:
@@ -128,13 +135,14 @@ def status(options: argparse.Namespace, out: Output) -> Answer:
             out.print(status.message)
         else:
             out.print(f"{node_id}  is not a member, and does not answer")
-    digests = {node_id: found.digests for node_id, found in details.items()}
-    differ = differing_copies(statuses) or [" and ".join(pair) for pair in differing(digests)]
-    problems = problems_in(statuses, members, differ)
-    if len({found.info.cluster_id for found in details.values()} - {""}) > 1:
+
+    problems = problems_in(statuses, members, _diverged_pairs(statuses, details))
+    infos = {node_id: node.info for node_id, node in details.items() if node.has_answered}
+    cluster_ids = {info.cluster_id for info in infos.values() if info.cluster_id}
+    if len(cluster_ids) > 1:
         problems.append("the cluster IDs differ: stop the nodes that belong to another cluster")
+
     result: dict[str, object] = {"nodes": _nodes_as_json(statuses, details)}
-    infos = {node_id: found.info for node_id, found in details.items() if found.has_answered}
     access = summarize_access(cluster, members, infos)
     if access is not None:
         out.print(access.text)
@@ -146,21 +154,31 @@ def status(options: argparse.Namespace, out: Output) -> Answer:
     return OK, result
 
 
+def _diverged_pairs(statuses: Mapping[str, Described], details: Mapping[str, Details]) -> list[str]:
+    """Name the pairs of nodes that have applied different commands, or have different states."""
+    pairs = differing_copies(statuses)
+    if pairs:
+        return pairs
+    state_digests = {node_id: node.digests for node_id, node in details.items()}
+    return [" and ".join(pair) for pair in differing(state_digests)]
+
+
 def _nodes_as_json(
     statuses: Mapping[str, Described], details: Mapping[str, Details]
 ) -> dict[str, dict[str, object]]:
-    described: dict[str, dict[str, object]] = {
-        node_id: {"error": status.message}
-        if isinstance(status, NoStatus)
-        else status_as_json(status)
-        for node_id, status in statuses.items()
-    }
-    for node_id, found in details.items():
-        described[node_id]["cluster_id"] = found.info.cluster_id or None
-        described[node_id]["library_version"] = found.info.library_version or None
-        described[node_id] |= load_as_json(found.load)
-        if found.info.access is not None:
-            described[node_id]["access"] = structs.asdict(found.info.access)
+    described: dict[str, dict[str, object]] = {}
+    for node_id, status in statuses.items():
+        if isinstance(status, NoStatus):
+            described[node_id] = {"error": status.message}
+        else:
+            described[node_id] = status_as_json(status)
+    for node_id, node in details.items():
+        fields = described[node_id]
+        fields["cluster_id"] = node.info.cluster_id or None
+        fields["library_version"] = node.info.library_version or None
+        fields.update(load_as_json(node.load))
+        if node.info.access is not None:
+            fields["access"] = structs.asdict(node.info.access)
     return described
 
 
@@ -168,15 +186,26 @@ def problems_in(
     statuses: Mapping[str, Described], members: Iterable[str], differ: Sequence[str]
 ) -> list[str]:
     """List the problems of these members. `differ` names the pairs whose states have diverged."""
-    found = {node_id: statuses.get(node_id) for node_id in members}
-    without = {node_id: status for node_id, status in found.items() if isinstance(status, NoStatus)}
-    silent = [node_id for node_id, reason in without.items() if reason.is_silent]
-    waiting = [node_id for node_id in without if node_id not in silent]
-    problems = [f"no answer from {', '.join(silent)}"] if silent else []
-    if waiting:
-        problems.append(f"no status from {', '.join(waiting)}: see the reply for the reason")
-    if leaderless := ", ".join(name for name, status in found.items() if _has_no_leader(status)):
-        problems.append(_why_no_leader(leaderless, found.values(), is_missing=bool(silent)))
+    member_statuses = {node_id: statuses.get(node_id) for node_id in members}
+    silent: list[str] = []
+    without_status: list[str] = []
+    leaderless: list[str] = []
+    for node_id, status in member_statuses.items():
+        if isinstance(status, NoStatus) and status.is_silent:
+            silent.append(node_id)
+        elif isinstance(status, NoStatus):
+            without_status.append(node_id)
+        elif isinstance(status, LogStatus) and not _has_leader(status):
+            leaderless.append(node_id)
+
+    problems: list[str] = []
+    if silent:
+        problems.append(f"no answer from {', '.join(silent)}")
+    if without_status:
+        problems.append(f"no status from {', '.join(without_status)}: see the reply for the reason")
+    if leaderless:
+        names = ", ".join(leaderless)
+        problems.append(_why_no_leader(names, member_statuses.values(), is_missing=bool(silent)))
     if differ:
         problems.append(
             f"the replicas on {', '.join(differ)} have diverged: a stale data directory was "
@@ -187,15 +216,15 @@ def problems_in(
 
 
 def _why_no_leader(
-    leaderless: str, found: Collection[Described | None], *, is_missing: bool
+    leaderless: str, statuses: Collection[Described | None], *, is_missing: bool
 ) -> str:
-    """Explain why these nodes have no leader. `found` has None for members that were not asked."""
-    if any(isinstance(s, LogStatus) and (s.leads or s.leader) for s in found):
+    """Explain why these nodes have no leader. A member that was not asked has the status None."""
+    if any(isinstance(status, LogStatus) and _has_leader(status) for status in statuses):
         return (
             f"no leader for {leaderless}: the leader does not receive its votes. Check its log "
             "for the reason"
         )
-    if None in found:
+    if None in statuses:
         return f"{leaderless} has no leader: run `paxos status` without --node to ask all nodes"
     remedy = "start the missing nodes" if is_missing else "if this persists, check the nodes' logs"
     return f"there is no leader at the moment: {remedy}"
@@ -211,12 +240,12 @@ async def survey(
     statuses = await statuses_of(cluster, nodes, seconds)
     newest = newest_of(statuses)
     if all_members and newest is not None:
-        omitted = {
-            name: Address.parse(where) for name, _, where in newest.members if name not in statuses
-        }
+        members = _member_addresses(newest)
+        omitted = {name: address for name, address in members.items() if name not in statuses}
         cluster = replace(cluster, addresses={**cluster.addresses, **omitted})
         statuses |= await statuses_of(cluster, omitted, seconds)
-    return cluster, {name: _verified(cluster, name, status) for name, status in statuses.items()}
+    verified = {name: _verified(cluster, name, status) for name, status in statuses.items()}
+    return cluster, verified
 
 
 def _verified(cluster: Cluster, node_id: str, status: Described) -> Described:
@@ -259,7 +288,8 @@ async def statuses_of(
 
 async def ask_each(nodes: Collection[str], ask: Callable[[str], Awaitable[T]]) -> dict[str, T]:
     """Call `ask` for all these nodes concurrently, and return the results by node ID."""
-    return dict(zip(nodes, await asyncio.gather(*map(ask, nodes)), strict=True))
+    results = await asyncio.gather(*(ask(node_id) for node_id in nodes))
+    return dict(zip(nodes, results, strict=True))
 
 
 def unreachable(cluster: Cluster, node_id: str, fault: Exception) -> str:
@@ -274,18 +304,22 @@ def unreachable(cluster: Cluster, node_id: str, fault: Exception) -> str:
 def newest_of(statuses: Mapping[str, Described]) -> LogStatus | None:
     """Return the status of the most advanced log node, or None if there is none."""
     logs = [status for status in statuses.values() if isinstance(status, LogStatus)]
-    return max(logs, key=lambda s: s.chosen_below, default=None)
+    return max(logs, key=lambda status: status.chosen_below, default=None)
 
 
 def members_in(statuses: Mapping[str, Described]) -> list[str]:
     """Return the members according to the most advanced node, or else the nodes that were asked."""
     newest = newest_of(statuses)
-    return list(statuses) if newest is None else [member[0] for member in newest.members]
+    return list(statuses) if newest is None else _member_ids(newest)
 
 
-def _has_no_leader(status: Described | None) -> bool:
-    """Whether this is a log node that neither leads nor follows a leader."""
-    return isinstance(status, LogStatus) and not (status.leads or status.leader)
+def _member_ids(status: LogStatus) -> list[str]:
+    return [node_id for node_id, _, _ in status.members]
+
+
+def _has_leader(status: LogStatus) -> bool:
+    """Whether this node leads, or follows a leader."""
+    return status.leads or bool(status.leader)
 
 
 def differing_copies(statuses: Mapping[str, Described]) -> list[str]:
@@ -302,18 +336,19 @@ async def _details(cluster: Cluster, statuses: Mapping[str, Described]) -> dict[
     """Fetch the details of each log node that replied."""
 
     async def ask(node_id: str) -> Details:
-        found = Details()
+        details = Details()
         with suppress(PaxosError):
             async with LogClient(cluster, node_id=node_id, pinned=True) as node:
-                found.info = await node.node_info(timeout=CONNECT_TIMEOUT)
-                found.has_answered = True
+                details.info = await node.node_info(timeout=CONNECT_TIMEOUT)
+                details.has_answered = True
                 with suppress(RefusedError):  # an older release has no metrics
                     metrics = await node.ask(NODE_METRICS, stale=True, timeout=CONNECT_TIMEOUT)
-                    found.load = load_in(metrics)
-                found.digests = await node.ask(STATE_DIGESTS, stale=True, timeout=CONNECT_TIMEOUT)
-        return found
+                    details.load = load_in(metrics)
+                details.digests = await node.ask(STATE_DIGESTS, stale=True, timeout=CONNECT_TIMEOUT)
+        return details
 
-    return await ask_each([name for name, it in statuses.items() if isinstance(it, LogStatus)], ask)
+    log_nodes = [node_id for node_id, status in statuses.items() if isinstance(status, LogStatus)]
+    return await ask_each(log_nodes, ask)
 
 
 def _details_text(details: Details | None) -> str:
@@ -328,7 +363,7 @@ def _details_text(details: Details | None) -> str:
 def _line(status: protocol.Status | LogStatus) -> str:
     role = "leads" if status.leads else f"follows {status.leader or 'nobody'}"
     if isinstance(status, LogStatus):
-        members = ", ".join(member[0] for member in status.members)
+        members = ", ".join(_member_ids(status))
         return (
             f"{role}, promised {status.promised}, slots chosen: {status.chosen_below}, applied: "
             f"{status.applied_below}, members: {members}, version: "
@@ -353,7 +388,7 @@ def status_as_json(status: protocol.Status | LogStatus) -> dict[str, object]:
             "chosen_below": status.chosen_below,
             "applied_below": status.applied_below,
             "snapshot_below": status.snapshot_below,
-            "members": [member[0] for member in status.members],
+            "members": _member_ids(status),
             "digest": status.digest.hex(),
             "syncs": status.syncs,
             "version": version,

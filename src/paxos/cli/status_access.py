@@ -24,16 +24,16 @@ def summarize_access(
     cluster: Cluster, members: Iterable[str], infos: Mapping[str, NodeInfo]
 ) -> AccessSummary | None:
     """Summarize what the nodes report. Return None if nothing suggests access control."""
-    heard = {node_id: info.access for node_id, info in infos.items()}
-    enforcing = {node_id: access for node_id, access in heard.items() if access is not None}
+    reported = {node_id: info.access for node_id, info in infos.items()}
+    enforcing = {node_id: access for node_id, access in reported.items() if access is not None}
     if cluster.access is None and not enforcing:
         return None
-    lacking = heard.keys() - enforcing.keys()
+    lacking = reported.keys() - enforcing.keys()
     for access in enforcing.values():
         lacking.update(access.waits_for)
     lacking -= enforcing.keys()
-    plaintext = {node_id: it for node_id, it in enforcing.items() if it.allows_plaintext}
-    silent = sorted(set(members) - heard.keys() - lacking)
+    plaintext = {name: access for name, access in enforcing.items() if access.allows_plaintext}
+    silent = sorted(set(members) - reported.keys() - lacking)
 
     facts: list[str] = []
     if lacking:

@@ -98,10 +98,11 @@ def watch(cluster: Cluster, options: argparse.Namespace, out: Output) -> Answer:
     if not cluster.is_log:
         raise MisuseError(f"{cluster.source or 'the URL'} does not describe a log: omit --watch")
     nodes = [cluster.require(options.node)] if options.node else list(cluster.addresses)
-    screen = Live(console=out, auto_refresh=False) if out.is_terminal and not out.quiet else None
     last: Sample | None = None
     code = OK
-    if screen is not None:
+    screen = None
+    if out.is_terminal and not out.quiet:
+        screen = Live(console=out, auto_refresh=False)
         stop_if_killed(screen)
     try:
         with screen or nullcontext():
@@ -115,7 +116,8 @@ def watch(cluster: Cluster, options: argparse.Namespace, out: Output) -> Answer:
                     screen.update(table_of(view), refresh=True)
                 elif not _print(view, options, out):
                     return code, None
-                sleep(max(0.0, INTERVAL - (monotonic() - started)))
+                elapsed = monotonic() - started
+                sleep(max(0.0, INTERVAL - elapsed))
     except KeyboardInterrupt:
         return code, None
 
@@ -153,7 +155,7 @@ def compare(sample: Sample, last: Sample | None) -> Comparison:
     members = members_in(sample.statuses)
     shown = [node_id for node_id in members if node_id in sample.statuses]
     before: Mapping[str, Metrics] = {} if last is None else last.metrics
-    rows = dict[str, NodeLine]()
+    rows: dict[str, NodeLine] = {}
     for node_id, status in sample.statuses.items():
         metrics = sample.metrics[node_id]
         previous = before.get(node_id, {})
@@ -227,7 +229,9 @@ def as_json(view: Comparison) -> dict[str, object]:
 def table_of(view: Comparison) -> Table:
     """Render a comparison as a table with one row per node."""
     clock = datetime.fromtimestamp(view.at).astimezone().strftime("%H:%M:%S")
-    writes = "" if view.writes_per_second is None else f"{view.writes_per_second:,.0f} writes/s"
+    writes = ""
+    if view.writes_per_second is not None:
+        writes = f"{view.writes_per_second:,.0f} writes/s"
     caption = "; ".join(view.problems) or "all members answer and follow a leader"
     if view.access is not None:
         caption += f"\n{view.access.text}"

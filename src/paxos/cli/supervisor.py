@@ -13,7 +13,6 @@ import signal
 import sys
 from collections.abc import Generator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
-from functools import partial
 from pathlib import Path
 from subprocess import DEVNULL, PIPE, Popen
 from typing import Final
@@ -203,7 +202,7 @@ class Supervisor:
                 _adopt_orphans()
                 self._probe = GroupProbe()
                 stack.callback(self._probe.close)
-            self._other_children = {it.pid for it in process_table() if it.parent == os.getpid()}
+            self._other_children = {child.pid for child in _own_children(process_table())}
             self._install_handlers(loop)
             self._command = self._start(program, environment, stdout)
             self._job = Job(self._command.pid, self._shared_group)
@@ -219,12 +218,10 @@ class Supervisor:
         for number in fatal_signals():
             loop.add_signal_handler(number, self._forward, number)
         if self._shared_group is None:  # otherwise, the terminal sends these to the command
-            for number, handler in (
-                (signal.SIGTSTP, self._suspend),
-                (signal.SIGWINCH, partial(self._send, signal.SIGWINCH)),
-            ):
-                if not _is_ignored(number):
-                    loop.add_signal_handler(number, handler)
+            if not _is_ignored(signal.SIGTSTP):
+                loop.add_signal_handler(signal.SIGTSTP, self._suspend)
+            if not _is_ignored(signal.SIGWINCH):
+                loop.add_signal_handler(signal.SIGWINCH, self._send, signal.SIGWINCH)
 
     def _start(
         self, program: Sequence[str], environment: Mapping[str, str], stdout: int | None
@@ -293,7 +290,7 @@ class Supervisor:
         others = set(self._other_children)
         if self._probe is not None and self._probe.process is not None:
             others.add(self._probe.process.pid)
-        return [it for it in table if it.parent == os.getpid() and it.pid not in others]
+        return [child for child in _own_children(table) if child.pid not in others]
 
     def _reap_orphans(self) -> None:
         if self._has_ended:
@@ -329,10 +326,17 @@ class Supervisor:
         self._send(signal.SIGCONT)
 
 
+def _own_children(table: list[Process]) -> list[Process]:
+    return [process for process in table if process.parent == os.getpid()]
+
+
 def _adopt_orphans() -> None:
     """Become the parent of orphaned descendants, which could otherwise not be recognized."""
     if sys.platform == "linux":
         with suppress(ImportError):
             import ctypes  # noqa: PLC0415 - some builds of Python lack it
 
-            ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, *map(ctypes.c_ulong, (1, 0, 0, 0)))
+            libc = ctypes.CDLL(None)
+            enable = ctypes.c_ulong(1)
+            unused = ctypes.c_ulong(0)
+            libc.prctl(PR_SET_CHILD_SUBREAPER, enable, unused, unused, unused)

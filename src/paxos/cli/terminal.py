@@ -10,7 +10,14 @@ CONTROL: Final = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]")
 
 def printable(text: str, keep: str = "\n\t") -> str:
     """Replace each control character that is not in `keep` with its Python escape sequence."""
-    return CONTROL.sub(lambda found: found[0] if found[0] in keep else ascii(found[0])[1:-1], text)
+
+    def escape(match: re.Match[str]) -> str:
+        character = match[0]
+        if character in keep:
+            return character
+        return ascii(character).strip("'")
+
+    return CONTROL.sub(escape, text)
 
 
 class PrintableFormatter(logging.Formatter):

@@ -77,7 +77,8 @@ def _list(access: Access, out: Output) -> Answer:
     if not issued:
         notes = Output(stderr=True, quiet=out.quiet)
         notes.print(f"{_records_of(access)} lists no tokens: see `paxos tokens create --help`")
-    return OK, {"tokens": [asdict(token) | {"revoked": token.id in revoked} for token in issued]}
+    described = [asdict(token) | {"revoked": token.id in revoked} for token in issued]
+    return OK, {"tokens": described}
 
 
 def _revoke(access: Access, token_id: str, is_forced: bool, out: Output) -> Answer:

@@ -42,7 +42,9 @@ def _play(options: argparse.Namespace, out: Output, directory: Path) -> Answer:
     answer["checks"] = {check.name: check.holds for check in checks}
     answer["timeline"] = demo.entries
     broken = [check.name for check in checks if not check.holds]
-    return (FAILED, answer | {"error": f"broken: {', '.join(broken)}"}) if broken else (OK, answer)
+    if broken:
+        return FAILED, answer | {"error": f"broken: {', '.join(broken)}"}
+    return OK, answer
 
 
 def _prepare(

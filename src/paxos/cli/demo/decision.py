@@ -23,8 +23,12 @@ from paxos.runtime import Cluster, client, inspect_store, protocol
 from paxos.runtime._net.listen import free_addresses
 from paxos.runtime.protocol import text
 
-MIN_NODES, MAX_NODES = 3, 9
+MIN_NODES = 3
+MAX_NODES = 9
 """The limits on the number of nodes. Two tolerate no failure, and ten are too many for one host."""
+
+MAX_KILL_DELAYS = (0.004, 0.02)
+"""Seconds before the leader and the other victim are killed, at most."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,12 +63,14 @@ class DecisionDemo(Demo[protocol.Status]):
         leader = await self.leader()  # it leads at least until a value is chosen
         proposers = self.rng.sample(sorted(self.nodes), 2)
         minority = asyncio.Semaphore((len(self.nodes) - 1) // 2)
+        victims = self.choose_victims(leader)
         async with asyncio.TaskGroup() as race:
             for node_id, value in zip(proposers, self.values, strict=True):
                 race.create_task(self._propose(node_id, value))
-            for node_id, max_delay in zip(self.choose_victims(leader), (0.004, 0.02), strict=True):
+            for node_id, max_delay in zip(victims, MAX_KILL_DELAYS, strict=True):
                 # Draw all random numbers here, since the order of the tasks varies.
-                delay, downtime = self.rng.uniform(0, max_delay), self.rng.uniform(0.2, 0.8)
+                delay = self.rng.uniform(0, max_delay)
+                downtime = self.rng.uniform(0.2, 0.8)
                 race.create_task(self._kill_and_restart(node_id, delay, downtime, minority))
         self.statuses.clear()  # a status from before a restart proves nothing
         await until(lambda: len(self._answers()) == len(self.nodes))
@@ -72,7 +78,8 @@ class DecisionDemo(Demo[protocol.Status]):
 
     def choose_victims(self, leader: str) -> tuple[str, str]:
         """Return the nodes to kill: the leader, and one other at random."""
-        return leader, self.rng.choice([name for name in sorted(self.nodes) if name != leader])
+        followers = [name for name in sorted(self.nodes) if name != leader]
+        return leader, self.rng.choice(followers)
 
     async def _propose(self, node_id: str, value: bytes) -> None:
         """Propose a value. When the node dies, propose the same value to the next one."""
@@ -138,15 +145,19 @@ class DecisionDemo(Demo[protocol.Status]):
         """Check agreement, validity, recovery, the disks and the exit codes, in this order."""
         answers = self._answers()
         values = {answer.value for answer in answers}
+        has_agreement = len(values) == 1 and len(answers) == len(self.nodes)
         replies = f"{len(answers)} of {len(self.nodes)} nodes answer {', '.join(map(text, values))}"
+
+        is_valid = bool(values) and values <= set(self.values)
         proposed = f"the proposed values are {' and '.join(map(text, self.values))}"
+
         disks = {name: inspect_store(node.data_dir).state for name, node in self.nodes.items()}
+        recovered = [self._has_recovered(node, disks[node.node_id]) for node in self.recoveries]
         returned = ", ".join(recovery.node_id for recovery in self.recoveries)
         restarted = f"restarted from disk with every promise and vote: {returned}"
-        recovered = [self._has_recovered(node, disks[node.node_id]) for node in self.recoveries]
         return [
-            DemoCheck("agreement", len(values) == 1 and len(answers) == len(self.nodes), replies),
-            DemoCheck("validity", bool(values) and values <= set(self.values), proposed),
+            DemoCheck("agreement", has_agreement, replies),
+            DemoCheck("validity", is_valid, proposed),
             DemoCheck("recovery", bool(recovered) and all(recovered), restarted),
             self._chosen_on_disk(answers, disks),
             self.clean_stop(),
@@ -170,16 +181,16 @@ class DecisionDemo(Demo[protocol.Status]):
         disks: Mapping[str, DurableState[bytes] | None],
     ) -> DemoCheck:
         """Check that a quorum of disks accepted the value, under the chosen ID or a later one."""
-        first = min(((ProposalID(o.number, o.node_id), o.value) for o in answers), default=None)
-        holders = [
-            node_id
-            for node_id, disk in sorted(disks.items())
-            if disk is not None
-            and first is not None
-            and disk.accepted is not NOTHING_ACCEPTED
-            and disk.accepted.id >= first[0]
-            and disk.accepted.value == first[1]
-        ]
+        holders: list[str] = []
+        if answers:
+            chosen_id, chosen_value = min(
+                (ProposalID(answer.number, answer.node_id), answer.value) for answer in answers
+            )
+            for node_id, disk in sorted(disks.items()):
+                if disk is None or disk.accepted is NOTHING_ACCEPTED:
+                    continue
+                if disk.accepted.id >= chosen_id and disk.accepted.value == chosen_value:
+                    holders.append(node_id)
         holds = self.cluster.quorums.has_phase2(holders)
         which = f"accepted on the disks of {', '.join(holders) or 'no node'}"
         return DemoCheck("on disk", holds, f"{which}: {'a' if holds else 'no'} quorum")

@@ -102,7 +102,8 @@ class LogDemo(Demo[LogStatus]):
         )
         super().__init__(out, directory, cluster, seed)
         self.writer = Writer(cluster)
-        self.killed = self.replaced = ""
+        self.killed = ""
+        self.replaced = ""
         self.contents: dict[str, NodeContent] = {}
         self._ballots: set[str] = set()
         """The ballots whose leaders are already on the timeline."""
@@ -135,7 +136,8 @@ class LogDemo(Demo[LogStatus]):
 
     async def _kill_leader(self) -> None:
         """Kill the leader while the client writes, and restart it about a second later."""
-        leader = self.killed = await self.leader()
+        leader = await self.leader()
+        self.killed = leader
         before = len(self.writer.acknowledged)
         await self.nodes[leader].end(signal.SIGKILL)
         killed_at = self.seconds
@@ -205,43 +207,72 @@ class LogDemo(Demo[LogStatus]):
 
     def measurements(self, out: Output) -> dict[str, Any]:
         """Print the writes, the speed, and the syncs since each node's last start."""
-        writer, times = self.writer, self.writer.times
+        writer = self.writer
+        outcomes = {
+            "acknowledged": len(writer.acknowledged),
+            "unknown": len(writer.unknown),
+            "refused": writer.refused,
+        }
+        writes = ", ".join(f"{number} {outcome}" for outcome, number in outcomes.items())
+        out.print(f"\nwrites      {writes}")
+
+        times = writer.times
         gap = max((later - earlier for earlier, later in pairwise(times)), default=0.0)
         rate = len(times) / (times[-1] - times[0]) if len(times) > 1 else 0.0
-        syncs = {name: content.status.syncs for name, content in self.contents.items()}
-        outcomes = {"acknowledged": len(writer.acknowledged), "unknown": len(writer.unknown)}
-        outcomes["refused"] = writer.refused
-        out.print("\nwrites      " + ", ".join(f"{n} {outcome}" for outcome, n in outcomes.items()))
         out.print(f"speed       {rate:,.0f} writes per second; the longest pause took {gap:.2f} s")
-        counts = ", ".join(f"{name} {count}" for name, count in syncs.items())
+
+        syncs = {name: content.status.syncs for name, content in self.contents.items()}
+        counts = ", ".join(f"{name} {number}" for name, number in syncs.items())
         out.print(f"disk syncs  {counts} (since each node's last start)")
+
+        applied = [content.status.applied_below for content in self.contents.values()]
         return {
             **outcomes,
             "commits_per_second": round(rate, 1),
             "longest_gap": round(gap, 3),
             "syncs": syncs,
-            "entries": max((e.status.applied_below for e in self.contents.values()), default=0),
+            "entries": max(applied, default=0),
         }
 
     def checks(self) -> list[DemoCheck]:
         """Check the writes, the agreement of the nodes, the failover and the replacement."""
-        writer, contents, members = self.writer, self.contents, self.members
-        acknowledged, unknown = set(writer.acknowledged), len(writer.unknown)
-        lost = {name: len(acknowledged - node.keys) for name, node in contents.items()}
-        missing = ", ".join(f"{name} lacks {number}" for name, number in lost.items() if number)
-        present = f"{len(acknowledged)} acknowledged writes on {', '.join(contents)}"
-        is_once = all(
-            node.writes == len(node.keys) and node.keys <= {*acknowledged, *writer.unknown}
-            for node in contents.values()
-        )
-        ends = {(node.status.digest, node.status.applied_below) for node in contents.values()}
-        views = {tuple(member[0] for member in node.status.members) for node in contents.values()}
+        states: set[tuple[bytes, int]] = set()
+        memberships: set[tuple[str, ...]] = set()
+        for content in self.contents.values():
+            status = content.status
+            states.add((status.digest, status.applied_below))
+            memberships.add(tuple(node_id for node_id, _, _ in status.members))
+        agreement = f"{len(self.contents)} nodes have the same state"
         failover = f"the leader {self.killed} was killed, and came back"
+        replacement = f"{NEW_MEMBER} replaced {self.replaced}"
         return [
-            DemoCheck("all there", bool(acknowledged) and not missing, missing or present),
-            DemoCheck("once", is_once, f"each was applied once; {unknown} have an unknown outcome"),
-            DemoCheck("agreement", len(ends) == 1, f"{len(contents)} nodes have the same state"),
+            self._nothing_lost(),
+            self._applied_once(),
+            DemoCheck("agreement", len(states) == 1, agreement),
             DemoCheck("failover", self.nodes[self.killed].starts == 2, failover),
-            DemoCheck("replaced", views == {members}, f"{NEW_MEMBER} replaced {self.replaced}"),
+            DemoCheck("replaced", memberships == {self.members}, replacement),
             self.clean_stop(),
         ]
+
+    def _nothing_lost(self) -> DemoCheck:
+        """Check that every node has every acknowledged write."""
+        acknowledged = set(self.writer.acknowledged)
+        losses: list[str] = []
+        for name, content in self.contents.items():
+            lost = acknowledged - content.keys
+            if lost:
+                losses.append(f"{name} lacks {len(lost)}")
+        if losses:
+            return DemoCheck("all there", holds=False, detail=", ".join(losses))
+        detail = f"{len(acknowledged)} acknowledged writes on {', '.join(self.contents)}"
+        return DemoCheck("all there", bool(acknowledged), detail)
+
+    def _applied_once(self) -> DemoCheck:
+        """Check that no node has applied a write twice, or one that was refused."""
+        possible_keys = {*self.writer.acknowledged, *self.writer.unknown}
+        holds = all(
+            content.writes == len(content.keys) and content.keys <= possible_keys
+            for content in self.contents.values()
+        )
+        detail = f"each was applied once; {len(self.writer.unknown)} have an unknown outcome"
+        return DemoCheck("once", holds, detail)

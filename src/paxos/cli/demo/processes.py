@@ -113,9 +113,14 @@ class Entry:
     @property
     def line(self) -> Text:
         """The formatted event. On a terminal, colors mark leaders, kills and decisions."""
-        style = "yellow" if self.what.startswith("leads") else ""
-        for word, color in ("chosen", "green"), ("killed", "red"):
-            style = color if word in self.what else style
+        if "killed" in self.what:
+            style = "red"
+        elif "chosen" in self.what:
+            style = "green"
+        elif self.what.startswith("leads"):
+            style = "yellow"
+        else:
+            style = ""
         return Text(f"{self.seconds:7.3f} s  {self.who:<5} {self.what}", style)
 
 
@@ -209,7 +214,8 @@ class Demo(ABC, Generic[S]):
     async def leader(self) -> str:
         """Wait for a leader, and return the node that most recently reported leading."""
         await until(lambda: any(status.leads for status in self.statuses.values()))
-        return [name for name, status in self.statuses.items() if status.leads][-1]
+        leaders = [name for name, status in self.statuses.items() if status.leads]
+        return leaders[-1]
 
     def watchers(self) -> list[Coroutine[Any, Any, None]]:
         """Return the background tasks that poll each node's status until the nodes are stopped."""
@@ -219,7 +225,8 @@ class Demo(ABC, Generic[S]):
         while True:
             if self.nodes[name].is_running:
                 with suppress(FaultError, RefusedError):
-                    self.note_status(name, cast("S", await status_of(self.cluster, name)))
+                    status = await status_of(self.cluster, name)
+                    self.note_status(name, cast("S", status))
             await asyncio.sleep(POLL_INTERVAL)
 
     def note_status(self, name: str, status: S) -> None:
