@@ -6,6 +6,7 @@ import logging
 from contextlib import AsyncExitStack, suppress
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 from paxos import durable
 from paxos.cli.key_values import KeyValues
@@ -129,7 +130,21 @@ def _new_loop() -> asyncio.AbstractEventLoop:
         import uvloop  # noqa: PLC0415 - not on every platform
     except ImportError:
         return asyncio.new_event_loop()
-    return uvloop.new_event_loop()
+    loop = uvloop.new_event_loop()
+    loop.set_exception_handler(_log_unhandled)
+    return loop
+
+
+def _log_unhandled(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
+    """Log an error, unless it is from a TLS handshake that nobody waits for anymore.
+
+    If a connect is canceled just as the peer hangs up, uvloop abandons the handshake's future.
+    """
+    future = context.get("future")
+    is_plain_future = future is not None and not isinstance(future, asyncio.Task)
+    if is_plain_future and isinstance(context.get("exception"), ConnectionError):
+        return
+    loop.default_exception_handler(context)
 
 
 async def _serve_until_signal(
