@@ -96,6 +96,25 @@ async def take(cluster: ObjectCluster, run: Run) -> None:
         run.is_done = True
 
 
+async def acquire(cluster: ObjectCluster, run: Run) -> None:
+    held = await cluster.acquire(run.name, timeout=5)
+    await held.release()
+
+
+async def receive(cluster: ObjectCluster, run: Run) -> None:
+    """Return the job in each way, and then acknowledge it."""
+    queues = [cluster.queue[int]("empty"), cluster.queue[int](run.name, retry_delay=0)]
+    job = await cluster.receive(queues)
+    await job.release()
+    job = await cluster.receive(queues, timeout=0)
+    await job.release(delay=0.1)
+    job = await cluster.receive(queues, timeout=5)
+    await job.fail()
+    job = await cluster.receive(queues)
+    run.is_done = True
+    await job.ack()
+
+
 async def watch(cluster: ObjectCluster, run: Run) -> None:
     counter = cluster.counter(run.name + " hits")
     async with aclosing(counter.watch()) as numbers:
@@ -123,6 +142,7 @@ async def background_tasks(cluster: ObjectCluster, run: Run) -> None:
             await asyncio.Event().wait()
 
     entered = asyncio.Queue[None]()
+    await cluster.acquire(f"{run.name} handle")
     for block in (cluster.lock(run.name), cluster.queue[int](run.name).take()):
         task = asyncio.create_task(hold(block))
         task.add_done_callback(lambda done: done.cancelled() or done.exception())
@@ -133,7 +153,7 @@ USES = [take, lock, lead, semaphore, read, watch, ephemeral_key, ephemeral_swap,
 
 
 async def check_nothing_is_left(cluster: ObjectCluster, run: Run) -> None:
-    assert await cluster.contenders(run.name) == [], run.name
+    assert await cluster.list_locks() == [], run.name
     assert await cluster.dict[str, int]("alive").copy() == {}, run.name
     assert run.is_done or await cluster.queue[int](run.name).copy() == [7], run.name
 
@@ -156,7 +176,7 @@ def test_a_cancelled_client_leaves_nothing_behind(use: Any, moment: str) -> None
 
 
 @pytest.mark.parametrize("moment", first_quick(MOMENTS))
-@pytest.mark.parametrize("use", first_quick([take, lock, lead, semaphore, read]))
+@pytest.mark.parametrize("use", first_quick([take, lock, lead, semaphore, read, acquire, receive]))
 def test_a_cancelled_block_is_released_while_the_cluster_stays_open(use: Any, moment: str) -> None:
     async def sweep(local: AsyncLocalCluster) -> None:
         async for run in at_every_point(
@@ -164,6 +184,7 @@ def test_a_cancelled_block_is_released_while_the_cluster_stays_open(use: Any, mo
         ):
             await asyncio.sleep(0.5)
             await check_nothing_is_left(local, run)
+            assert (await local.queue[int](run.name).stats()).in_progress == 0, run.name
 
     on_local_nodes(sweep, nodes="A")()
 

@@ -36,13 +36,17 @@ if TYPE_CHECKING:
     from paxos.objects.cluster import ObjectCluster, Transaction, connect, join
     from paxos.objects.containers import Changed, Counter, Dict, Queue, Set
     from paxos.objects.errors import *
+    from paxos.objects.handles import AcquiredLock, ReceivedJob
     from paxos.objects.job_list import JobInfo
     from paxos.objects.locks import Election, ReadWriteLock
 else:  # these import the network code, which the simulator does not need
-    __getattr__ = lazy_exports(__name__, "containers", "cluster", "locks", "errors", "job_list")
+    __getattr__ = lazy_exports(
+        __name__, "containers", "cluster", "locks", "errors", "job_list", "handles"
+    )
 
 __all__ = [
     "AccessDeniedError",
+    "AcquiredLock",
     "AddressTakenError",
     "Changed",
     "Claim",
@@ -68,6 +72,7 @@ __all__ = [
     "Queue",
     "QueueStats",
     "ReadWriteLock",
+    "ReceivedJob",
     "RefusedError",
     "RequestError",
     "SessionExpiredError",

@@ -2,7 +2,7 @@
 
 import asyncio
 import random
-from collections.abc import AsyncGenerator, Awaitable, Callable
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from datetime import timedelta
 from inspect import isawaitable
@@ -22,10 +22,11 @@ from paxos.objects.client import ObjectClient, OlderNodeError
 from paxos.objects.combined import EmptyMachine, with_objects
 from paxos.objects.containers import Counter, Dict, Queue, Set
 from paxos.objects.contexts import block
+from paxos.objects.handles import AcquiredLock, ReceivedJob
 from paxos.objects.lock_handle import HeldLock
 from paxos.objects.locks import LEASE_DURATION, Election, OnLost, ReadWriteLock
 from paxos.objects.machine import Objects
-from paxos.objects.queues import QueueOptions
+from paxos.objects.queues import QueueOptions, receive_from
 from paxos.objects.records import Claim, LockInfo, ObjectInfo, semaphore_of
 from paxos.objects.serializers import Timeout, check_seconds, milliseconds
 from paxos.objects.signals import cancel_on_sigterm
@@ -233,6 +234,38 @@ class ObjectCluster(ObjectClient):
             LockLostError: The lock was lost while the block was running.
         """
         return self.locks.block("cluster.lock(...)", name, note, timeout, on_lost)
+
+    async def acquire(
+        self, name: str, *, note: str | None = None, timeout: Timeout = None, on_lost: OnLost = None
+    ) -> AcquiredLock:
+        """Acquire a lock, and hold it until you call `release` on the result.
+
+        The arguments and errors are the same as for `lock`. But no task is cancelled if the lock is
+        lost or the cluster is closed, so pass `on_lost`, or use `holding` or `check`.
+        """
+        return await self.locks.acquire(name, note, timeout, on_lost)
+
+    async def receive(
+        self, queues: Iterable[Queue[V]], *, timeout: Timeout = None
+    ) -> ReceivedJob[V]:
+        """Wait for an item of any of these queues, and return a job that you acknowledge later.
+
+        The queues that have items take turns. While all are empty, this writes nothing to the log.
+        Retry options, and items that cannot be decoded, are handled as in `Queue.take`. A job that
+        you still hold returns to its queue when the cluster is closed, or this process crashes.
+
+        Args:
+            queues: Queues of this cluster.
+            timeout: How many seconds to wait. By default, there is no limit.
+
+        Raises:
+            TimeoutError: A quorum confirmed that all queues were still empty after `timeout`.
+            UnavailableError: The cluster did not respond within one more second. This is a subclass
+                of `TimeoutError`.
+            OverloadedError: This client already holds 10,000 jobs, and none ended in time.
+            CommandError: A queue or its dead-letter queue has another type.
+        """
+        return await receive_from(self, queues, timeout)
 
     def semaphore(
         self,

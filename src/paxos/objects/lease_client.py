@@ -59,6 +59,7 @@ PRIORITIES: Final = {
     Objects.renew.name: Priority.RENEWAL,
     Objects.release.name: Priority.RELEASE,
     Objects.refund.name: Priority.RELEASE,
+    Objects.return_later.name: Priority.RELEASE,
     Objects.finish.name: Priority.RELEASE,
     Objects.end_lease.name: Priority.RELEASE,
 }
@@ -110,6 +111,9 @@ class LockRequest:
 
     is_refundable: bool = False
     """Whether releasing the item refunds its attempt."""
+
+    return_delay: int = 0
+    """The milliseconds until the released item is ready again. A delay also refunds its attempt."""
 
     is_finishing: bool = False
     """Whether the item's acknowledgment was sent. Only its result says if the item was lost."""
@@ -448,8 +452,12 @@ class LeaseClient:
         request.lease = 0
 
     def _release_of(self, request: LockRequest, lease: int, *, was_held: bool) -> Release:
-        command = Objects.refund if request.is_refundable else Objects.release
-        call = command.call(lease, request.number)
+        if was_held and request.return_delay:
+            call = Objects.return_later.call(lease, request.number, request.return_delay)
+        elif request.is_refundable:
+            call = Objects.refund.call(lease, request.number)
+        else:
+            call = Objects.release.call(lease, request.number)
         return Release(request, lease, call, was_held, request.release_at)
 
     def _add_release(self, release: Release) -> None:

@@ -1,4 +1,8 @@
-"""The `async with` blocks that hold locks, leaderships and queue items."""
+"""Holding locks, leaderships and queue items.
+
+Each of them is acquired by an `async with` block. The block either gives it back on exit, or passes
+it on to one of the `handles`.
+"""
 
 from __future__ import annotations
 
@@ -6,13 +10,13 @@ import asyncio
 import logging
 import os
 import socket
+import time
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, aclosing, asynccontextmanager, suppress
 from contextvars import ContextVar
-from dataclasses import dataclass
 from functools import partial
 from inspect import isawaitable, signature
-from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 from paxos._compat import compatible
 from paxos.errors import FaultError, MisuseError, PaxosError
@@ -20,6 +24,8 @@ from paxos.heartbeat import NEVER
 from paxos.objects._machine.store import LARGEST
 from paxos.objects.contexts import ReusableContext, timed
 from paxos.objects.ephemeral_keys import KeyWrite
+from paxos.objects.handles import AcquiredLock, Hold
+from paxos.objects.handles import OnLost as OnLost  # noqa: PLC0414 - 0.4.0 had it here
 from paxos.objects.lease_client import RETRY_DELAY, LeaseClient, LockRequest, claim_of
 from paxos.objects.lease_driver import RELEASE_TIMEOUT, LeaseDriver
 from paxos.objects.lock_handle import HeldLock, LockLostError, UnavailableError
@@ -45,16 +51,18 @@ MAX_LOCKS: Final = 500
 but separately, so that a block that has an item can always ask for a lock.
 """
 
+MAX_JOBS: Final = 10_000
+"""How many jobs of `receive` one client holds or claims at a time."""
+
 CONFIRM_TIMEOUT: Final = 1.0
 """How many seconds past its timeout a waiter waits for confirmation that the lock is busy."""
 
 CANCEL_TIMEOUT: Final = 4.0
 """Seconds that `close` waits for a task that holds a lock, after each of two cancellations."""
 
-OnLost: TypeAlias = Callable[[], object] | None
-
 LOCK: Final = "the lock"
 ITEM: Final = "the hold on an item of the queue"
+JOB: Final = "a job of the queue"
 CLOSED: Final = "the cluster was closed before this lock was free"
 
 CALLING_THREAD: ContextVar[object] = ContextVar("asking", default=None)
@@ -63,21 +71,14 @@ CALLING_THREAD: ContextVar[object] = ContextVar("asking", default=None)
 log = logging.getLogger("paxos.objects")
 
 
-@dataclass(eq=False, slots=True)
-class _Block:
-    """A running block that holds a lock or a queue item."""
+class TakenItem(NamedTuple):
+    """An encoded queue item that this client holds."""
 
-    held: HeldLock
-    what: str
-    guard: asyncio.Timeout
-    """Cancels the block when the lock is lost."""
+    data: bytes
+    attempt: int | None
+    """The attempt's number. It is 0 without retry options, and None if the item must be skipped."""
 
-    task: asyncio.Task[Any] | None
-    thread: object
-    """The thread for which the task holds the lock, or None if the task runs the block itself."""
-
-    on_lost: OnLost = None
-    is_reported: bool = False
+    hold: Hold
 
 
 class Locks:
@@ -89,26 +90,67 @@ class Locks:
         process = socket.gethostname(), os.getpid()
         self._holder = LeaseClient(duration, cluster.client.rng, GRACE, process)
         self.lease = LeaseDriver(cluster, self._holder, self._update, self._fail_waiters)
-        self._slots = {what: asyncio.Semaphore(MAX_LOCKS) for what in (LOCK, ITEM)}
+        self.turns: dict[str, int] = {}
+        """When `receive` last served each queue, as a running number, oldest first."""
+
+        self._limits = {LOCK: MAX_LOCKS, ITEM: MAX_LOCKS, JOB: MAX_JOBS}
+        self._slots = {what: asyncio.Semaphore(limit) for what, limit in self._limits.items()}
         self._waiting: dict[LockRequest, asyncio.Future[None]] = {}
         """The requests that wait to be granted."""
 
-        self._ending: dict[LockRequest, asyncio.Future[None]] = {}
+        self._ending: dict[asyncio.Future[None], LockRequest] = {}
         """The requests that wait for the answer to their release or acknowledgment."""
 
-        self._blocks: dict[LockRequest, _Block] = {}
+        self._blocks: dict[LockRequest, Hold] = {}
+        self._handles: dict[LockRequest, Hold] = {}
+        self._waits: dict[asyncio.Timeout, None] = {}
+        """The timeouts of the blocks of `waiting_until`."""
+
         self._callbacks: set[asyncio.Task[None]] = set()
         self._is_closing = False
+        self._clock: Callable[[], float] = time.monotonic
+        """The clock of the event loop, once a lock has been granted. Threads may read it."""
 
-    def block(self, usage: str, *arguments: Any) -> ReusableContext[HeldLock]:
+    def block(
+        self,
+        usage: str,
+        lock: str,
+        note: str | None,
+        timeout: Timeout,
+        on_lost: OnLost,
+        terms: Terms = PLAIN,
+    ) -> ReusableContext[HeldLock]:
         """Return a reusable context manager for `hold`. Misuse errors quote `usage`."""
-        return ReusableContext(partial(self.hold, *arguments), f"{usage} as held")
+
+        def hold() -> AbstractAsyncContextManager[HeldLock]:
+            locks = self._cluster.locks  # a forked child has its own
+            return locks.hold(lock, note, timeout, on_lost, terms)
+
+        return ReusableContext(hold, f"{usage} as held")
 
     @asynccontextmanager
     async def hold(
         self, lock: str, note: str | None, timeout: Timeout, on_lost: OnLost, terms: Terms = PLAIN
     ) -> AsyncGenerator[HeldLock]:
         """Acquire a lock, and hold it for the block."""
+        async with self._locking(lock, note, timeout, on_lost, terms) as hold:
+            yield hold.held
+
+    async def acquire(
+        self, lock: str, note: str | None, timeout: Timeout, on_lost: OnLost
+    ) -> AcquiredLock:
+        """Acquire a lock, and hold it until its handle is released."""
+        timeout = check_seconds(timeout, is_strict=True)
+        async with self._locking(lock, note, timeout, on_lost, PLAIN) as hold:
+            hold.has_handle = True
+        token = hold.held.fencing_token
+        is_lost = partial(self._must_stop, hold.request, hold.thread)
+        return AcquiredLock(lock, token, is_lost, _locks=self, _hold=hold)
+
+    def _locking(
+        self, lock: str, note: str | None, timeout: Timeout, on_lost: OnLost, terms: Terms
+    ) -> AbstractAsyncContextManager[Hold]:
+        """Check the arguments of a lock, and return the context manager that holds it."""
         if note is None:
             server = self._cluster.server
             note = "" if server is None else server.identity.node_id
@@ -130,49 +172,133 @@ class Locks:
                 lock,
             )
         want = partial(self._holder.want, lock, note, terms)
-        async with self._holding(want, timeout, LOCK, on_lost) as (_, held):
-            yield held
+        return self._holding(want, timeout, LOCK, on_lost)
 
     @asynccontextmanager
     async def take(
         self, queue: str, kind: str, timeout: float | None, retry: Retry | None = None
     ) -> AsyncGenerator[tuple[bytes, int | None]]:
-        """Wait for an item of a queue, and acknowledge it if the block exits normally.
+        """Like `take_item`, but the block gets only the item and its attempt number."""
+        async with self.take_item(queue, kind, timeout, retry) as taken:
+            yield taken.data, taken.attempt
 
-        The block gets the item and its attempt number. That is 0 without `retry`, and None if the
-        item has no attempts left.
+    @asynccontextmanager
+    async def take_item(
+        self,
+        queue: str,
+        kind: str,
+        timeout: float | None,
+        retry: Retry | None,
+        *,
+        for_handle: bool = False,
+        max_wait: float = NEVER,
+    ) -> AsyncGenerator[TakenItem]:
+        """Wait for an item, and acknowledge it if the block exits normally without a handle.
+
+        `max_wait` shortens the wait at an empty queue, but not the wait for a slow cluster.
         """
         self._check_usable()
-        is_shutdown = None if retry is None else observe_shutdown()
-        make_request = partial(self._holder.take, queue, kind, retry)
-        async with self._holding(make_request, timeout, ITEM) as (request, _):
-            claim = request.lease, request.number
-            read = partial(self._cluster.read, Objects.item.call(*claim))
+        now = asyncio.get_running_loop().time
+        deadline = NEVER if timeout is None else now() + timeout
+        is_shutdown = None if retry is None or for_handle else observe_shutdown()
+
+        def make_request() -> LockRequest:
+            request = self._holder.take(queue, kind, retry)
+            request.deadline = now() + max_wait
+            return request
+
+        async with self._holding(make_request, timeout, JOB if for_handle else ITEM) as hold:
+            request = hold.request
             request.is_refundable = retry is not None  # unless the block starts and fails
-            left = max(0.0, request.deadline - asyncio.get_running_loop().time())
+            limit = None if timeout is None else max(deadline, now()) + CONFIRM_TIMEOUT
             try:
-                async with asyncio.timeout(None if timeout is None else left + CONFIRM_TIMEOUT):
-                    # A claim keeps its item, so any node that has applied the grant may answer.
-                    item = await _retrying(partial(read, stale=True)) or await _retrying(read)
-                    if item is None:
-                        raise self._report_loss(self._blocks[request])
-                    attempt = 0 if retry is None else await self._begin_attempt(*claim, retry)
+                async with asyncio.timeout_at(limit):
+                    taken = await self._fetch_item(hold, retry)
             except TimeoutError:
-                raise self._unavailable(f"{ITEM} {queue!r}") from None
+                raise self.unavailable(f"{hold.what} {queue!r}") from None
             try:
-                yield item, attempt  # any exception skips the acknowledgment
+                yield taken  # any exception skips the acknowledgment
             except BaseException as error:
                 if is_shutdown is not None:
                     request.is_refundable = self._is_closing or is_shutdown(error)
+                elif isinstance(error, Exception):  # the item cannot be decoded
+                    request.is_refundable = False
                 raise
-            self._holder.acknowledge(request)
-            await self._wait_for_release(request, None)
-            if not request.is_acknowledged:
-                raise self._report_loss(self._blocks[request])
+            if not hold.has_handle:
+                await self.acknowledge(hold)
+
+    async def _fetch_item(self, hold: Hold, retry: Retry | None) -> TakenItem:
+        """Read the item that a claim has taken, and count the attempt if there is a `retry`."""
+        lease = hold.request.lease
+        number = hold.request.number
+        read = partial(self._cluster.read, Objects.item.call(lease, number))
+        # A claim keeps its item, so any node that has applied the grant may answer.
+        data = await retrying(partial(read, stale=True)) or await retrying(read)
+        if data is None:
+            raise self._report_loss(hold)
+        attempt = 0 if retry is None else await self._begin_attempt(lease, number, retry)
+        return TakenItem(data, attempt, hold)
 
     async def _begin_attempt(self, lease: int, number: int, retry: Retry) -> int | None:
         call = Objects.attempt.call(lease, number, retry)
-        return await _retrying(partial(self._cluster.change, call, timeout=NEVER))
+        return await retrying(partial(self._cluster.change, call, timeout=NEVER))
+
+    async def acknowledge(self, hold: Hold) -> None:
+        """Remove a taken item from its queue. Raises `LockLostError` if it was lost instead."""
+        request = hold.request
+        if not (request.is_acknowledged or hold.was_lost):
+            self._cluster.client.check_loop()
+            self._holder.acknowledge(request)
+            await self._wait_for_release(request, None)
+        if not request.is_acknowledged:
+            raise self._report_loss(hold)
+
+    async def release(self, hold: Hold, *, delay: int = 0, has_failed: bool = False) -> None:
+        """Give back what a handle holds. An item is ready again after `delay` milliseconds."""
+        request = hold.request
+        if hold.is_returned or request.is_finishing:
+            return
+        if request not in self._handles:  # it was lost
+            hold.is_returned = True
+            return
+        self._cluster.client.check_loop()
+        if self._has_expired(request):
+            self._holder.lose(request)
+        hold.is_returned = True
+        request.return_delay = delay
+        if has_failed:
+            request.is_refundable = False
+        self._end_handle(hold)
+        if not request.is_lost:
+            await self._wait_for_release(request, RELEASE_TIMEOUT)
+        if request.is_lost:
+            self._report_loss(hold)
+
+    def _end_handle(self, hold: Hold) -> None:
+        del self._handles[hold.request]
+        if hold.request.is_lost:
+            hold.request.is_refundable = False
+        self._give_back(hold.request, hold.what)
+        self.lease.step_soon()
+
+    def _give_back(self, request: LockRequest, what: str) -> None:
+        self._slots[what].release()
+        self._holder.give_back(request)
+
+    @asynccontextmanager
+    async def waiting_until(self, deadline: float) -> AsyncGenerator[None]:
+        """Like `asyncio.timeout_at`, but also raise `MisuseError` once the cluster is closing."""
+        self._check_usable()
+        limit = asyncio.timeout_at(None if deadline == NEVER else deadline)
+        try:
+            async with limit:
+                self._waits[limit] = None
+                yield
+        except TimeoutError:
+            self._check_usable()
+            raise
+        finally:
+            self._waits.pop(limit, None)
 
     async def write_key(self, write: KeyWrite) -> bool:
         """Set an ephemeral key, and return whether the log accepted it."""
@@ -191,32 +317,37 @@ class Locks:
         timeout: float | None,
         what: str,
         on_lost: OnLost = None,
-    ) -> AsyncGenerator[tuple[LockRequest, HeldLock]]:
+    ) -> AsyncGenerator[Hold]:
+        """Wait for a lock or an item, and give it back on exit, unless a handle takes over."""
         if self._slots[what].locked():
             timeout = await self._wait_for_slot(what, timeout)
         else:
             await self._slots[what].acquire()
-        request, is_reachable = make_request(), True
+        is_reachable = True
+        request = make_request()
         try:
             await self._wait_for_grant(request, timeout, f"{what} {request.lock!r}")
-            async with self._guarding(request, what, on_lost) as block:
-                yield request, block.held
+            async with self._guarding(request, what, on_lost) as hold:
+                yield hold
+            if hold.has_handle:
+                self._check_usable()
+                self._handles[request] = hold
         except UnavailableError:
             is_reachable = request.is_there  # true if the block raised the error
             raise
         finally:
-            self._slots[what].release()
             self._waiting.pop(request, None)
             self._blocks.pop(request, None)
-            self._holder.give_back(request)
-            self.lease.step()
-            if request.releases and is_reachable and not request.is_lost:
-                await self._wait_for_release(request, RELEASE_TIMEOUT)
+            if request not in self._handles:
+                self._give_back(request, what)
+                self.lease.step()
+                if request.releases and is_reachable and not request.is_lost:
+                    await self._wait_for_release(request, RELEASE_TIMEOUT)
         if request.is_lost and not request.is_acknowledged:  # the release did not find the claim
-            raise self._report_loss(block)
+            raise self._report_loss(hold)
 
     async def _wait_for_slot(self, what: str, timeout: float | None) -> float | None:
-        """Wait until this client has fewer than `MAX_LOCKS` claims. Return the remaining timeout.
+        """Wait until this client is below its limit of claims. Return the remaining timeout.
 
         The wait always has a limit, because the other claims may depend on this one.
         """
@@ -228,8 +359,8 @@ class Locks:
         except TimeoutError:
             claims = "locks" if what == LOCK else "queue items"
             raise OverloadedError(
-                f"this client already holds or waits for {MAX_LOCKS} {claims}, which is the limit: "
-                "retry later, or spread the work over more clients"
+                f"this client already holds or waits for {self._limits[what]} {claims}, which is "
+                "the limit: retry later, or spread the work over more clients"
             ) from None
         if self._is_closing:
             self._slots[what].release()
@@ -240,7 +371,8 @@ class Locks:
         """Wait for a lock or an item. A plain `TimeoutError` means the log confirmed it is busy."""
         loop = asyncio.get_running_loop()
         granted = self._waiting[request] = loop.create_future()
-        request.deadline = NEVER if timeout is None else loop.time() + timeout
+        if timeout is not None:
+            request.deadline = min(request.deadline, loop.time() + timeout)
         self.lease.step()
         if timeout:
             await asyncio.wait([granted], timeout=timeout)
@@ -250,7 +382,7 @@ class Locks:
                 await granted
         except TimeoutError:
             if not request.is_there:  # otherwise, only `_identify` is late
-                raise self._unavailable(what) from None
+                raise self.unavailable(what) from None
         if self._is_closing:
             raise MisuseError(CLOSED)
         if not request.is_there:
@@ -258,14 +390,16 @@ class Locks:
 
     async def _wait_for_release(self, request: LockRequest, timeout: float | None) -> None:
         """Wait for the answer to a release or an acknowledgment, which continues in any case."""
-        answered = self._ending[request] = asyncio.get_running_loop().create_future()
+        answered: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._ending[answered] = request
         try:
             self.lease.step_soon()
             await asyncio.wait([answered], timeout=timeout)
         finally:
-            del self._ending[request]
+            del self._ending[answered]
 
-    def _unavailable(self, what: str) -> UnavailableError:
+    def unavailable(self, what: str) -> UnavailableError:
+        """Return the error for a wait that timed out without an answer from the cluster."""
         refusal = self._cluster.refusal and f", or {self._cluster.refusal}"
         return UnavailableError(
             f"{what} was not granted in time, because the cluster did not respond: check "
@@ -275,47 +409,56 @@ class Locks:
     @asynccontextmanager
     async def _guarding(
         self, request: LockRequest, what: str, on_lost: OnLost
-    ) -> AsyncGenerator[_Block]:
+    ) -> AsyncGenerator[Hold]:
         """Cancel the block when the lock is lost, and raise `LockLostError`."""
-        thread, now = CALLING_THREAD.get(), asyncio.get_running_loop().time
-
-        def is_lost() -> bool:
-            return not request.token or now() >= self._holder.good_until
-
-        def must_stop() -> bool:
-            return is_lost() or (self._is_closing and thread is not None)
-
+        thread = CALLING_THREAD.get()
+        self._clock = asyncio.get_running_loop().time
+        must_stop = partial(self._must_stop, request, thread)
         held = HeldLock(request.lock, request.token, must_stop, what)
         guard = asyncio.timeout_at(self._holder.good_until)
-        block = _Block(held, what, guard, asyncio.current_task(), thread, on_lost)
+        hold = Hold(request, held, what, guard, asyncio.current_task(), thread, on_lost)
         try:
             async with guard:
-                self._blocks[request] = block
+                self._blocks[request] = hold
                 held.check()
-                yield block
+                yield hold
         except TimeoutError:
             if not guard.expired():
                 raise
         finally:
-            was_lost = (guard.expired() or is_lost()) and not request.is_acknowledged
+            has_expired = guard.expired() or self._has_expired(request)
+            was_lost = has_expired and not request.is_acknowledged
             if was_lost:
                 self._holder.lose(request)
-                self._report_loss(block)
+                self._report_loss(hold)
         if was_lost:
             raise held.lost()
 
-    def _report_loss(self, block: _Block) -> LockLostError:
-        """Log the loss of a block's lock and call `on_lost`, once. Return the error to raise."""
-        if not block.is_reported:
-            block.is_reported = True
+    def _has_expired(self, request: LockRequest) -> bool:
+        return not request.token or self._clock() >= self._holder.good_until
+
+    def _must_stop(self, request: LockRequest, thread: object) -> bool:
+        """Whether `held.check()` raises. That is how closing stops a thread."""
+        return self._has_expired(request) or (self._is_closing and thread is not None)
+
+    def _report_loss(self, hold: Hold) -> LockLostError:
+        """Log the loss of a lock and call `on_lost`, once. Return the error to raise."""
+        if not hold.was_lost:
             log.warning(
-                "%s %r was lost: somebody else may have it by now", block.what, block.held.lock
+                "%s %r was lost: somebody else may have it by now",
+                hold.what,
+                hold.held.lock,
+                extra={"error_type": LockLostError},
             )
-            if block.on_lost is not None:
-                callback = asyncio.create_task(_call_back(block.on_lost))
-                self._callbacks.add(callback)
-                callback.add_done_callback(self._callbacks.discard)
-        return block.held.lost()
+            self._mark_lost(hold)
+        return hold.held.lost()
+
+    def _mark_lost(self, hold: Hold) -> None:
+        hold.was_lost = True
+        if hold.on_lost is not None:
+            callback = asyncio.create_task(_call_back(hold.on_lost))
+            self._callbacks.add(callback)
+            callback.add_done_callback(self._callbacks.discard)
 
     def begin_closing(self) -> None:
         """Stop granting locks, wake all waiters, and make `held.check()` raise in threads."""
@@ -323,8 +466,11 @@ class Locks:
         for granted in self._waiting.values():
             if not granted.done():
                 granted.set_result(None)
+        for limit in self._waits:
+            if not limit.expired():
+                limit.reschedule(-NEVER)
 
-    def _running(self, closer: object) -> dict[LockRequest, _Block]:
+    def _running(self, closer: object) -> dict[LockRequest, Hold]:
         """Return the blocks that may still be running, except those of the closing task."""
         return {
             request: block
@@ -345,6 +491,10 @@ class Locks:
                     task.cancel()
             if tasks:
                 await asyncio.wait(tasks, timeout=CANCEL_TIMEOUT)
+        for hold in reversed([*self._handles.values()]):  # each item returns to the front
+            if not hold.request.is_finishing:
+                self._mark_lost(hold)
+            self._end_handle(hold)
         running = self._running(closer)
         for request in self._holder.requests:
             if request not in running:
@@ -357,8 +507,9 @@ class Locks:
     def _update(self, now: float) -> None:
         """Wake the waiters, and cancel the blocks that have lost their locks."""
         is_closed = self.lease.is_closed
-        for request, answered in self._ending.items():
-            if (is_closed or not request.releases) and not answered.done():
+        for answered, request in self._ending.items():
+            has_ended = is_closed or request.is_lost or not request.releases
+            if has_ended and not answered.done():
                 answered.set_result(None)
         if is_closed:
             self._fail_waiters(MisuseError(CLOSED), None)
@@ -373,6 +524,22 @@ class Locks:
             when = now if request.is_lost else self._holder.good_until
             if when != block.guard.when() and not block.guard.expired():
                 block.guard.reschedule(when)
+        self._update_handles()
+
+    def _update_handles(self) -> None:
+        """End the handles that have been lost or acknowledged."""
+        ended = [request for request in self._handles if request.is_lost or request.is_acknowledged]
+        lost_jobs = 0
+        for request in ended:
+            hold = self._handles[request]
+            if request.is_lost and hold.what == JOB:  # there may be thousands: log them together
+                self._mark_lost(hold)
+                lost_jobs += 1
+            elif request.is_lost:
+                self._report_loss(hold)
+            self._end_handle(hold)
+        if lost_jobs:
+            log.warning("%d received jobs were lost: other workers may have them by now", lost_jobs)
 
     def _fail_waiters(self, error: PaxosError, about: object) -> bool:
         """Raise this error in the waiter for `about`, or all for None. Return if there was one."""
@@ -384,13 +551,13 @@ class Locks:
         return has_waiter
 
 
-async def _retrying(call: Callable[[], Awaitable[R]]) -> R:
-    """Repeat an idempotent call until it has a result. Losing the lease cancels this."""
+async def retrying(call: Callable[[], Awaitable[R]], subject: str = "a taken item") -> R:
+    """Repeat an idempotent call until it has a result. The caller must limit the time."""
     while True:
         try:
             return await call()
         except FaultError as error:
-            log.warning("no answer about a taken item, retrying: %s", error)
+            log.warning("no answer about %s, retrying: %s", subject, error)
             await asyncio.sleep(RETRY_DELAY)
 
 

@@ -1,17 +1,14 @@
 """Replicated queues, with delays, retries and dead letters."""
 
-import asyncio
-import logging
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Iterable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import replace
 from datetime import timedelta
 from functools import partial
-from typing import Any, ClassVar, Final, Generic, TypedDict, TypeVar
+from typing import Any, ClassVar, Generic, TypedDict, TypeVar, cast
 
 from paxos._compat import compatible
-from paxos.errors import FaultError, MisuseError
-from paxos.heartbeat import NEVER
+from paxos.errors import MisuseError
 from paxos.objects._machine.store import LARGEST
 from paxos.objects.attempts import unknown_fields_of
 from paxos.objects.base import SharedObject, paced
@@ -19,19 +16,17 @@ from paxos.objects.cached import cached_property
 from paxos.objects.client import ObjectClient
 from paxos.objects.contexts import ReusableContext
 from paxos.objects.decoding import DecodeError, OnError, decode_item, report
+from paxos.objects.delivery import UNREADABLE_DELAY, Consumer, Receiver
+from paxos.objects.handles import ReceivedJob
 from paxos.objects.job_list import JobInfo, JobState, cancel_call, move_items, read_jobs
-from paxos.objects.lock_handle import HeldLock, UnavailableError
-from paxos.objects.locks import CONFIRM_TIMEOUT
+from paxos.objects.lock_handle import HeldLock
 from paxos.objects.machine import Objects
 from paxos.objects.records import QueueStats, Retry
 from paxos.objects.serializers import Coder, Timeout, check_seconds, check_text, milliseconds
 
+__all__ = ["UNREADABLE_DELAY", "Queue", "QueueOptions", "receive_from"]
+
 V = TypeVar("V")
-
-UNREADABLE_DELAY: Final = 1.0
-"""Seconds that `take` waits after it has failed to decode every item of a queue."""
-
-log = logging.getLogger("paxos.objects")
 
 
 class QueueOptions(TypedDict, total=False):
@@ -40,10 +35,6 @@ class QueueOptions(TypedDict, total=False):
     max_attempts: int | None
     retry_delay: float | timedelta | None
     dead_letters: str | None
-
-
-class _SkipError(Exception):
-    """Skips an item that cannot be processed, without acknowledging it."""
 
 
 @compatible
@@ -133,7 +124,7 @@ class Queue(SharedObject, Generic[V]):
         try:
             return decode_item(self.name, self._item, found)
         except MisuseError as error:
-            await self._requeue(found, error)
+            await self._consumer(self._retry).requeue(found, error)
             raise
 
     def take(self, *, timeout: Timeout = None) -> AbstractAsyncContextManager[V]:
@@ -167,9 +158,10 @@ class Queue(SharedObject, Generic[V]):
     def take_with_attempt(
         self, *, timeout: Timeout = None
     ) -> AbstractAsyncContextManager[tuple[V, int]]:
-        """Like `take`, but the block gets `(item, attempt)`. The first attempt is 1.
+        """Hold an item for a block that gets `(item, attempt)`. The first attempt is 1.
 
-        This counts attempts even without retry options.
+        This behaves as `take` does with retry options, even if there are none: attempts are
+        counted, and a failed item goes to the end of the queue, not to the front.
         """
         take = partial(self._attempt, timeout, self._retry or Retry())
         return ReusableContext(take, "queue.take_with_attempt(...) as (item, attempt)")
@@ -179,62 +171,14 @@ class Queue(SharedObject, Generic[V]):
         async with self._attempt(timeout, self._retry) as (item, _):
             yield item
 
-    @asynccontextmanager
-    async def _attempt(
+    def _attempt(
         self, timeout: Timeout, retry: Retry | None
-    ) -> AsyncGenerator[tuple[V, int]]:
-        timeout = check_seconds(timeout, is_strict=retry is not None)
-        if timeout is not None and timeout <= 0:
-            await self._check_not_empty(retry)
-        now = asyncio.get_running_loop().time
-        deadline = NEVER if timeout is None else now() + timeout
-        skipped, logged, take = 0, set[int](), self._cluster.locks.take
-        while True:
-            left = None if timeout is None else max(0.0, deadline - now())
-            try:
-                async with take(self.name, self.kind, left, retry) as (data, attempt):
-                    if attempt is None:
-                        raise _SkipError
-                    try:
-                        item = self._item.decode(data)
-                    except MisuseError as error:
-                        if retry and retry.max_attempts:
-                            log.warning("%r: attempt at %.200r failed: %s", self, data, error)
-                            raise _SkipError from None
-                        await self._requeue(data, None if hash(data) in logged else error)
-                        logged.add(hash(data))
-                    else:
-                        yield item, attempt
-                        return
-            except _SkipError:
-                continue
-            skipped += 1
-            if skipped >= await self.size():
-                if now() >= deadline:
-                    raise TimeoutError(f"the queue {self.name!r} has no item that can be decoded")
-                skipped = 0
-                await asyncio.sleep(min(UNREADABLE_DELAY, deadline - now()))
+    ) -> AbstractAsyncContextManager[tuple[V, int]]:
+        seconds = check_seconds(timeout, is_strict=retry is not None)
+        return self._consumer(retry).take(seconds)
 
-    async def _check_not_empty(self, retry: Retry | None) -> None:
-        """Raise what `take(timeout=0)` raises if the queue is empty, without any write."""
-        try:
-            async with asyncio.timeout(CONFIRM_TIMEOUT):
-                if await self.size():
-                    return
-                if retry is not None and retry.dead_letters is not None:  # check its type
-                    await self._cluster.read(Objects.size.call(retry.dead_letters, self.kind))
-        except (FaultError, TimeoutError) as error:
-            raise UnavailableError(
-                f"the queue {self.name!r} could not be read, because the cluster did not respond: "
-                "check that a quorum of its nodes is running and reachable"
-            ) from error
-        raise TimeoutError(f"the queue {self.name!r} is empty")
-
-    async def _requeue(self, data: bytes, error: MisuseError | None) -> None:
-        """Append an item that this client cannot decode, and log `error`, if given."""
-        if error is not None:
-            log.warning("%r: moving the item %.200r to the end: %s", self, data, error)
-        await self._cluster.change(Objects.append.call(self.name, self.kind, data))
+    def _consumer(self, retry: Retry | None) -> Consumer[V]:
+        return Consumer(self._cluster, self.name, self.kind, self._item, retry)
 
     async def copy(self, *, stale: bool = False, on_error: OnError = None) -> list[V]:
         """Return a snapshot of the ready items, in order. Delayed and taken items are omitted.
@@ -321,3 +265,32 @@ class Queue(SharedObject, Generic[V]):
     @cached_property
     def _item(self) -> Coder[V]:
         return self._coders[0]
+
+
+async def receive_from(
+    cluster: ObjectClient, queues: Iterable[Queue[V]], timeout: Timeout
+) -> ReceivedJob[V]:
+    """Check the arguments of `receive`, and wait for a job."""
+    seconds = check_seconds(timeout, is_strict=True)
+    consumers = [_consumer_of(queue, cluster) for queue in _as_list(queues)]
+    if not consumers:
+        raise MisuseError("`receive` needs at least one queue")
+    return await Receiver(consumers, seconds).receive()
+
+
+def _as_list(queues: Iterable[Queue[V]]) -> list[Queue[V]]:
+    try:
+        return list(queues)
+    except TypeError:
+        raise MisuseError(f"`receive` takes a list of queues, not {queues!r:.100}") from None
+
+
+def _consumer_of(queue: Queue[V], cluster: ObjectClient) -> Consumer[V]:
+    if not isinstance(cast("object", queue), Queue):
+        raise MisuseError(
+            f'`receive` takes queues, as in [cluster.queue[str]("jobs")], not {queue!r:.100}'
+        )
+    consumer = queue._consumer(queue._retry)  # pyright: ignore[reportPrivateUsage] - same module
+    if consumer.cluster.locks is not cluster.locks:
+        raise MisuseError(f"{queue!r} belongs to another client: get all queues from this one")
+    return consumer

@@ -9,7 +9,7 @@ from typing import Final  # no future annotations: evaluating strings slows the 
 from msgspec.structs import replace
 
 from paxos.objects._machine.leases import item_key
-from paxos.objects._machine.store import new_query
+from paxos.objects._machine.store import new_query, query_since_4
 from paxos.objects._machine.timers import Timer, TimerStore
 from paxos.objects.records import QueueStats, Retry, Stored, Taken
 from paxos.state_machine.application import CommandError, command
@@ -72,6 +72,21 @@ class JobStore(TimerStore):
         if number in items and items[number].retry is not None:
             items[number] = replace(items[number], attempts=items[number].attempts - 1, retry=None)
         return self.release(lease, number)
+
+    @command(since=4)
+    def return_later(self, lease: int, number: int, delay: int) -> bool:
+        """Like `refund`, but add the item to the end of its queue after a delay."""
+        taken = self._taken_by(lease).pop(number, None)
+        was_found = self.release(lease, number)
+        if taken is not None and taken.queue is not None:
+            attempts = taken.attempts if taken.retry is None else taken.attempts - 1
+            self._enqueue(self.objects[taken.queue], taken.queue, taken.item, attempts, delay)
+        return was_found
+
+    @query_since_4
+    def ready_queues(self, queues: list[tuple[str, str]]) -> list[int]:
+        """Return the indexes of the queues that have a ready item. Each has a name and a type."""
+        return [index for index, (name, kind) in enumerate(queues) if self.size(name, kind)]
 
     @new_query
     def stats(self, name: str, kind: str) -> QueueStats:

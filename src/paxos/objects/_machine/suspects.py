@@ -59,10 +59,7 @@ class SuspectStore(JobStore, GrantTimeStore):
         started = self._granted_at(items[other].token)
         running_for = 0 if started is None else self.now - started
         delay = min(max(running_for, SHORTEST_POSTPONEMENT), LONGEST_POSTPONEMENT)
-        taken = items.pop(number)
-        self.release(lease, number)
-        if taken.queue is not None:
-            self._enqueue(self.objects[taken.queue], taken.queue, taken.item, taken.attempts, delay)
+        self.return_later(lease, number, delay)
 
     def _forget_suspect(self, suspect: bytes) -> None:
         self.suspects[suspect] -= 1
