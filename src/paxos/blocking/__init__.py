@@ -18,8 +18,9 @@ their calls. A forked child reconnects on its first call, as a client with its o
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Iterable
 from datetime import timedelta
+from functools import partial
 from inspect import iscoroutine
 from pathlib import Path
 from typing import TypeVar
@@ -36,7 +37,9 @@ from paxos.blocking.containers import (
     Set,
     SetMaker,
     SharedObject,
+    unwrap_queues,
 )
+from paxos.blocking.handles import AcquiredLock, ReceivedJob, wait_for_job, wait_for_lock
 from paxos.blocking.loop_thread import ClosedError
 from paxos.blocking.portal import ThreadBlock
 from paxos.objects import client, locks
@@ -59,6 +62,7 @@ from paxos.state_machine.application import Call, TypedStateMachine
 
 __all__ = [
     "AccessDeniedError",
+    "AcquiredLock",
     "AddressTakenError",
     "Calling",
     "Changed",
@@ -89,6 +93,7 @@ __all__ = [
     "QueueMaker",
     "QueueStats",
     "ReadWriteLock",
+    "ReceivedJob",
     "RefusedError",
     "RequestError",
     "SessionExpiredError",
@@ -109,6 +114,7 @@ __all__ = [
 ]
 
 R = TypeVar("R")
+V = TypeVar("V")
 N = TypeVar("N", bound=async_cluster.ObjectCluster | async_cluster.Transaction)
 
 
@@ -201,6 +207,19 @@ class ObjectCluster(ObjectClient, Connected, _Namespace[async_cluster.ObjectClus
         """Return a context manager that acquires a lock and holds it for the block."""
         callback = self._in_own_thread(on_lost)
         return self._block(self._inner.lock(name, note=note, timeout=timeout, on_lost=callback))
+
+    def acquire(
+        self, name: str, *, note: str | None = None, timeout: Timeout = None, on_lost: OnLost = None
+    ) -> AcquiredLock:
+        """Acquire a lock, and hold it until you call `release` on the result."""
+        callback = self._in_own_thread(on_lost)
+        request = partial(self._inner.acquire, name, note=note, timeout=timeout, on_lost=callback)
+        return wait_for_lock(self._portal, request)
+
+    def receive(self, queues: Iterable[Queue[V]], *, timeout: Timeout = None) -> ReceivedJob[V]:
+        """Wait for an item of any of these queues, and return a job that you acknowledge later."""
+        request = partial(self._inner.receive, unwrap_queues(queues), timeout=timeout)
+        return wait_for_job(self._portal, request)
 
     def semaphore(
         self,

@@ -10,11 +10,13 @@ from collections.abc import Callable, Coroutine, Generator, Iterable, Iterator, 
 from contextlib import closing
 from datetime import timedelta
 from functools import partial
-from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar, Unpack, get_args, overload
+from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar, Unpack, cast, get_args, overload
 
 from paxos._compat import compatible
 from paxos.blocking.base import Blocking, BlockingMaker
+from paxos.blocking.handles import ReceivedJob, wait_for_job
 from paxos.blocking.portal import ThreadBlock
+from paxos.errors import MisuseError
 from paxos.objects import base as async_base
 from paxos.objects import cluster as async_cluster
 from paxos.objects import containers
@@ -416,8 +418,12 @@ class Queue(SharedObject, Generic[V]):
         return self._block(self._inner.take(timeout=timeout))
 
     def take_with_attempt(self, *, timeout: Timeout = None) -> ThreadBlock[tuple[V, int]]:
-        """Like `take`, but the block gets `(item, attempt)`. The first attempt is 1."""
+        """Hold an item for a block that gets `(item, attempt)`. The first attempt is 1."""
         return self._block(self._inner.take_with_attempt(timeout=timeout))
+
+    def receive(self, *, timeout: Timeout = None) -> ReceivedJob[V]:
+        """Wait for the first item, and return it as a job that you acknowledge later."""
+        return wait_for_job(self._portal, partial(self._inner.receive, timeout=timeout))
 
     def stats(self, *, stale: bool = False) -> QueueStats:
         """Return how many items are ready, delayed and in progress."""
@@ -438,6 +444,19 @@ class Queue(SharedObject, Generic[V]):
     def requeue_dead_letters(self, *, limit: int | None = None) -> int:
         """Move the items of the dead-letter queue to the end of this one, and return how many."""
         return self._wait(self._inner.requeue_dead_letters(limit=limit))
+
+
+def unwrap_queues(queues: Iterable[Queue[V]]) -> list[containers.Queue[V]]:
+    """Return the asynchronous queues for `receive`. Raises `MisuseError` for anything else."""
+    usage = '`receive` takes a list of queues, as in [cluster.queue[str]("jobs")]'
+    if not isinstance(cast("object", queues), Iterable):
+        raise MisuseError(f"{usage}, not {queues!r:.100}")
+    unwrapped: list[containers.Queue[V]] = []
+    for queue in queues:
+        if not isinstance(cast("object", queue), Queue):
+            raise MisuseError(f"{usage}, but it contains {queue!r:.100}")
+        unwrapped.append(queue._inner)  # pyright: ignore[reportPrivateUsage] - same module
+    return unwrapped
 
 
 # Earlier releases used this name.

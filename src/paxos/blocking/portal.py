@@ -111,6 +111,10 @@ class Portal:
         self._is_deferred = False
         atexit.register(self.abort)  # `multiprocessing` may have dropped the parent's handlers
 
+    def run_cleanup(self, coroutine: Coroutine[Any, Any, T]) -> T:
+        """Like `run`, but this never reconnects, and still works while the cluster is closing."""
+        return self._thread.run(coroutine)
+
     def soon(self, coroutine: Coroutine[Any, Any, object]) -> None:
         """Run cleanup code without waiting for it."""
         self._thread.soon(coroutine)
