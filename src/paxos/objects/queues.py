@@ -177,6 +177,13 @@ class Queue(SharedObject, Generic[V]):
         seconds = check_seconds(timeout, is_strict=retry is not None)
         return self._consumer(retry).take(seconds)
 
+    async def receive(self, *, timeout: Timeout = None) -> ReceivedJob[V]:
+        """Wait for the first item, and return it as a job that you acknowledge later.
+
+        This is `ObjectCluster.receive` for one queue, and has the same `timeout` and errors.
+        """
+        return await receive_from(self._cluster, [self], timeout)
+
     def _consumer(self, retry: Retry | None) -> Consumer[V]:
         return Consumer(self._cluster, self.name, self.kind, self._item, retry)
 
