@@ -117,18 +117,21 @@ class Admission:
 
     def batches(self, now: float, *, in_flight: bool) -> Iterator[list[bytes]]:
         """Yield the batches to propose now. `in_flight` says whether an entry is still open."""
-        if batch := self.batcher.next_batch(now, in_flight=in_flight):
+        batch = self.batcher.next_batch(now, in_flight=in_flight)
+        if batch:
             yield self._track(batch, now)
         if self._queue.cost:
             self.expire(now)
         # A client's admitted commands are older than its queued ones, so they go first.
         while self._queue.cost and not self.batcher.waiting:
-            if batch := self._dequeue_small():
+            batch = self._dequeue_small()
+            if batch:
                 yield self._track(batch, now, is_ahead_of_turn=True)
-            elif batch := self._dequeue(now):
-                yield self._track(batch, now)
-            else:
+                continue
+            batch = self._dequeue(now)
+            if not batch:
                 return
+            yield self._track(batch, now)
 
     def applied(self, clients: int, now: float) -> None:
         """Record that this many clients were answered, and measure the finished batches."""

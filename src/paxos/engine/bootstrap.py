@@ -104,9 +104,8 @@ class Bootstrapper:
 
     def __init__(self, record: BootstrapRecord, file: Configuration) -> None:
         """Resume from a saved record. `file` is the initial membership in the cluster file."""
-        self.record = replace(
-            record, initial_members=tuple(member.node_id for member in file.members)
-        )
+        initial_members = tuple(member.node_id for member in file.members)
+        self.record = replace(record, initial_members=initial_members)
         """The record that is on disk, and may therefore be sent to others."""
 
         self.to_save: BootstrapRecord | None = None
@@ -131,10 +130,11 @@ class Bootstrapper:
     @property
     def not_ready_reason(self) -> str:
         """What this node is waiting for, and what the operator can do about it."""
-        own, joined = self.record, self.record.plan
+        own = self.record
+        joined = self.record.plan
         if not self.others:
             return f"{own.node_id} is bootstrapping a single-node cluster"
-        records = [peer for peer in self.replies.values() if isinstance(peer, BootstrapRecord)]
+        records = self._peer_records()
         for record in records:
             if joined is None and record.initial_members != own.initial_members:
                 return _differing_files(own, record)
@@ -146,7 +146,8 @@ class Bootstrapper:
                 return _lost_disks(own.node_id, own.node_id, _listing(lost))
         ready = {peer.node_id for peer in records if joined is None or peer.joined == joined}
         others = [peer.node_id for peer in self.others]
-        names = _listing([peer for peer in others if peer not in ready] or others)
+        missing = [peer for peer in others if peer not in ready]
+        names = _listing(missing or others)
         return (
             f"{own.node_id} is waiting for {names}: bootstrap needs all initial members. If a "
             f"cluster with this name ran before, do not remove {names} from cluster.toml: the "
@@ -178,7 +179,8 @@ class Bootstrapper:
     def _decide(self) -> None:
         if self.to_save is not None or self.may_vote:
             return
-        record, plan = self.record, self.record.plan
+        record = self.record
+        plan = self.record.plan
         if plan is None:
             self.to_save = self._next_record()
         elif self._is_agreed(plan):
@@ -189,19 +191,25 @@ class Bootstrapper:
         elif self._is_hopeless(plan):
             self.to_save = replace(record, round=record.round + 1)
 
+    def _peer_records(self) -> list[BootstrapRecord]:
+        """Return the replies of the members that are still bootstrapping."""
+        return [reply for reply in self.replies.values() if isinstance(reply, BootstrapRecord)]
+
     # Before joining a plan.
 
     def _next_record(self) -> BootstrapRecord | None:
         """Return the next record to save if this disk can join or propose a plan, or None."""
-        records = [reply for reply in self.replies.values() if isinstance(reply, BootstrapRecord)]
-        newest = max([record.round for record in (self.record, *records)])
+        records = self._peer_records()
+        newest = max(record.round for record in (self.record, *records))
         for record in records:
             plan = record.joined
             if plan is not None and plan.round == newest and self._may_join(plan):
                 return replace(self.record, round=newest, plan=plan)
         if self._may_propose(records):
             return replace(self.record, round=newest, plan=self._new_plan(records, newest))
-        return replace(self.record, round=newest) if newest > self.record.round else None
+        if newest > self.record.round:
+            return replace(self.record, round=newest)
+        return None
 
     def _may_join(self, plan: BootstrapPlan) -> bool:
         """Return whether a plan lists this disk, and every initial member in our cluster file.
@@ -209,19 +217,22 @@ class Bootstrapper:
         A member that was deleted from another node's file may hold the last copy of an older
         cluster.
         """
-        return self.record.is_in(plan) and None not in map(
-            plan.disk_of, self.record.initial_members
-        )
+        return self.record.is_in(plan) and self._lists_all_members(plan)
+
+    def _lists_all_members(self, plan: BootstrapPlan) -> bool:
+        return all(plan.disk_of(name) is not None for name in self.record.initial_members)
 
     def _may_propose(self, records: list[BootstrapRecord]) -> bool:
         """Return whether this is the first member, no member has a plan, and all files agree."""
-        return (
-            self.record.node_id == self.record.initial_members[0]
-            and {node.node_id for node in records} >= {node.node_id for node in self.others}
-            and all(
-                node.plan is None and node.initial_members == self.record.initial_members
-                for node in records
-            )
+        own = self.record
+        if own.node_id != own.initial_members[0]:
+            return False
+        answered = {record.node_id for record in records}
+        if any(member.node_id not in answered for member in self.others):
+            return False
+        return all(
+            record.plan is None and record.initial_members == own.initial_members
+            for record in records
         )
 
     def _new_plan(self, records: list[BootstrapRecord], newest: int) -> BootstrapPlan:
@@ -243,9 +254,9 @@ class Bootstrapper:
             return False
         own = self.record.node_id, self.record.incarnation(plan.round)
         answers = [self.replies.get(peer.node_id) for peer in self.others]
-        return any(isinstance(peer, Voter) and own in peer.members for peer in answers) or all(
-            isinstance(peer, BootstrapRecord) and peer.joined == plan for peer in answers
-        )
+        if any(isinstance(peer, Voter) and own in peer.members for peer in answers):
+            return True
+        return all(isinstance(peer, BootstrapRecord) and peer.joined == plan for peer in answers)
 
     def _is_hopeless(self, plan: BootstrapPlan) -> bool:
         """Return whether to abandon the plan because it can no longer complete.
@@ -259,15 +270,13 @@ class Bootstrapper:
             return False  # a silent member may already be voting
         present = {peer.node_id for peer in records if peer.is_in(plan)} | {self.record.node_id}
         is_complete = len(present) > len(records) and not self._refusing(plan)
-        lacks_member = None in map(plan.disk_of, self.record.initial_members)
-        return (not is_complete or lacks_member) and self._is_void(plan, present)
+        if is_complete and self._lists_all_members(plan):
+            return False
+        return self._is_void(plan, present)
 
     def _refusing(self, plan: BootstrapPlan) -> set[str]:
         """Return the members that will never vote in this plan, having moved to a later round."""
-        records = [
-            self.record,
-            *(record for record in self.replies.values() if isinstance(record, BootstrapRecord)),
-        ]
+        records = [self.record, *self._peer_records()]
         return {
             record.node_id for record in records if record.is_in(plan) and record.round > plan.round
         }
@@ -280,7 +289,8 @@ class Bootstrapper:
 
     def _check_voter(self, voter: Voter) -> None:
         """Raise `MisuseError` if `voter` belongs to a cluster in which this disk cannot vote."""
-        record, plan = self.record, self.record.plan
+        record = self.record
+        plan = self.record.plan
         known = dict(voter.members).get(record.node_id)
         own = None if plan is None else record.incarnation(plan.round)
         if known is None or known != own:
@@ -334,8 +344,8 @@ def _lost_disks(own: str, witness: str, lost: str) -> str:
 
 def _differing_states(own: BootstrapRecord, other: BootstrapRecord) -> str:
     """Explain that two nodes start from different backups."""
-    starts = [
-        f"{node.node_id} starts from {f'backup {node.state[:12]}' if node.state else 'no backup'}"
-        for node in (own, other)
-    ]
+    starts: list[str] = []
+    for record in (own, other):
+        source = f"backup {record.state[:12]}" if record.state else "no backup"
+        starts.append(f"{record.node_id} starts from {source}")
     return f"{', '.join(starts)}: run `paxos restore` on all initial members, with the same file"

@@ -89,7 +89,8 @@ SLOT_BYTES = 1024
 MIN_STRETCHED = 10_000
 """Snapshot intervals below this default are never lengthened, because the user chose them."""
 
-TURN_BYTES, TURN = 4 << 20, 0.25
+TURN_BYTES = 4 << 20
+TURN = 0.25
 """Members take turns writing a snapshot. A turn lasts `TURN` seconds per `TURN_BYTES`."""
 
 NO_SNAPSHOT = SnapshotInfo(0, NO_CONFIGURATIONS, 0, b"")
@@ -204,7 +205,8 @@ class CatchUp:
 
         This node already knows all slots below `known_below`.
         """
-        self._fetching.now, self._fetching.known_below = now, known_below
+        self._fetching.now = now
+        self._fetching.known_below = known_below
         match part:
             case Want(chosen_below, offset):
                 self._tasks.step(self._send_piece(sender, chosen_below, offset, now))
@@ -219,7 +221,8 @@ class CatchUp:
 
     def job_done(self, done: JobDone, known_below: int, now: float) -> None:
         """Handle the result of a job. Raises errors that must stop the node."""
-        self._fetching.now, self._fetching.known_below = now, known_below
+        self._fetching.now = now
+        self._fetching.known_below = known_below
         self._tasks.job_done(done)
 
     def read_for_client(self, client: Client, call: AskForSnapshot, now: float) -> None:
@@ -255,9 +258,8 @@ class CatchUp:
         reply: LogReply
         if found is not None:
             info, data = found
-            reply = SnapshotPart(
-                call.number, name_of(self._requests.replica.machine), info.description, data
-            )
+            machine_name = name_of(self._requests.replica.machine)
+            reply = SnapshotPart(call.number, machine_name, info.description, data)
         elif self.taking.in_progress or self._requests.replica.applied_below < call.below:
             self.taking.resume()
             reply = Overloaded(call.number)  # so that the client retries
@@ -316,13 +318,12 @@ class SnapshotTaking:
         replica = self._requests.replica
         replica.finish_entry()  # here, so that a failing command is not taken for a failed snapshot
         self.count_from(replica.applied_below)
-        delay = self._size() // TURN_BYTES * TURN
-        if delay:
-            delay *= sum(
-                member.node_id < node_id for member in replica.configurations.newest.members
-            )
-        if delay and replica.snapshot_is_stable:
-            self.resume_at = now + delay
+        turn = (self._size() // TURN_BYTES) * TURN
+        if turn and replica.snapshot_is_stable:
+            members = replica.configurations.newest.members
+            earlier = [member for member in members if member.node_id < node_id]
+            if earlier:
+                self.resume_at = now + turn * len(earlier)
         self._task = self._take()
         self._tasks.step(self._task)
 
@@ -347,14 +348,17 @@ class SnapshotTaking:
             self._tasks.step(self._task, (state, now))
 
     def _take(self) -> Steps:
-        out, replica = self._tasks.out, self._requests.replica
-        stream, has_started = None, False
+        out = self._tasks.out
+        replica = self._requests.replica
+        stream = None
+        has_started = False
         try:
             with self._keep_log_on_error():
                 stream = replica.snapshot()
             chunks = self._chunks(stream)
             if not replica.snapshot_is_stable:
-                chunks = iter((yield from self._gather(chunks)))
+                gathered = yield from self._gather(chunks)
+                chunks = iter(gathered)
             if self.resume_at < NEVER:
                 yield None  # until `resume`
             has_started = True
@@ -371,7 +375,8 @@ class SnapshotTaking:
             self._release()
             if has_started:
                 out.jobs.append(DropSnapshot())
-        self._task, self.resume_at = None, NEVER
+        self._task = None
+        self.resume_at = NEVER
         if stream is not None:
             stream.close()
 
@@ -402,9 +407,8 @@ class SnapshotTaking:
         try:
             yield
         except MachineError as error:
-            self._tasks.out.notes.append(
-                Note(f"keeps its whole log because it cannot take a snapshot: {error}", error)
-            )
+            text = f"keeps its whole log because it cannot take a snapshot: {error}"
+            self._tasks.out.notes.append(Note(text, error))
             raise JobRefusedError(str(error)) from error
 
     def count_from(self, below: int) -> None:
@@ -436,7 +440,8 @@ class SnapshotFetching:
     """
 
     def __init__(self, requests: PendingRequests, tasks: Tasks, taking: SnapshotTaking) -> None:
-        self.now, self.known_below = 0.0, 0
+        self.now = 0.0
+        self.known_below = 0
         """The current time, and the first slot whose entry this node does not know."""
 
         self._requests = requests
@@ -446,10 +451,13 @@ class SnapshotFetching:
         self._info = NO_SNAPSHOT
         """The snapshot that is being fetched."""
 
-        self._sender, self._last_piece_at, self._wanted = "", 0.0, 0
+        self._sender = ""
+        self._last_piece_at = 0.0
+        self._wanted = 0
         """The snapshot's sender, when its last piece arrived, and the offset of the next piece."""
 
-        self._waits = self._is_installing = False
+        self._waits = False
+        self._is_installing = False
         """Whether the task is waiting for a piece, and whether it has received all of them."""
 
         self._refused: deque[bytes] = deque(maxlen=MAX_REFUSED)
@@ -462,9 +470,8 @@ class SnapshotFetching:
         pieces keep arriving. An unreadable or inconsistent offer is refused.
         """
         if self._is_installing:
-            self._request_piece(
-                sender
-            )  # request nothing, but let the sender keep the entries that follow
+            # This requests nothing, but lets the sender keep the entries that follow.
+            self._request_piece(sender)
         is_stalled = self._waits and self.now >= self._last_piece_at + STALL_TIMEOUT
         if (self._task and not is_stalled) or offer.description in self._refused:
             return
@@ -483,7 +490,8 @@ class SnapshotFetching:
             self._task.close()
         below = info.chosen_below
         out.notes.append(Note(f"is fetching a snapshot of slots below {below} from {sender}"))
-        self._info, self._sender = info, sender
+        self._info = info
+        self._sender = sender
         self._task = self._fetch(info)
         self._tasks.step(self._task)
 
@@ -510,7 +518,8 @@ class SnapshotFetching:
     def _fetch(self, info: SnapshotInfo) -> Steps:
         restored: Restored[Any] | None = None
         try:
-            self._wanted = (yield BeginFetch(info)) or 0
+            offset = yield BeginFetch(info)
+            self._wanted = offset or 0
             while self._wanted < info.size:
                 self._last_piece_at = self.now
                 self._request_piece(self._sender)

@@ -100,6 +100,11 @@ class Caller:
         rng: The source of session numbers and retry jitter.
     """
 
+    _is_connected = False
+    _is_connecting = False
+    _hangs_up = False
+    """Whether the next `ready` must close the current connection."""
+
     def __init__(
         self, targets: Mapping[str, str], first: str, *, pinned: bool, silence: float, rng: Random
     ) -> None:
@@ -157,7 +162,6 @@ class Caller:
         self._opening: PendingOperation | None = None
         """The operation that opens a session. All retries use the same random number."""
 
-        self._is_connected = self._is_connecting = self._hangs_up = False
         self._connect_at = -NEVER
         self._retry_delay = RETRY_DELAY
         self._moves = 0
@@ -218,7 +222,8 @@ class Caller:
 
     def connected(self) -> None:
         """Report that the connection to `target` is open."""
-        self._is_connecting, self._is_connected = False, True
+        self._is_connecting = False
+        self._is_connected = True
         self._addresses.unreachable.pop(self.target, None)
         self.sends_timed_submits = False
         self._liveness.connected()
@@ -228,8 +233,10 @@ class Caller:
     def abandon(self, reason: str) -> None:
         """Fail all current and future operations, because the node belongs to another cluster."""
         self._leave()
-        self._abandoned, self._connect_at = reason, NEVER
-        self._session = self._opening = None
+        self._abandoned = reason
+        self._connect_at = NEVER
+        self._session = None
+        self._opening = None
         for operation in [*self._pending]:
             self._declined(operation, reason, Problem.OTHER_CLUSTER)
 
@@ -243,7 +250,9 @@ class Caller:
         """Report that the connection closed or could not be opened, with the reason if known."""
         if self._hangs_up:
             return  # already abandoned for another node
-        was_connected, self._is_connected, self._is_connecting = self._is_connected, False, False
+        was_connected = self._is_connected
+        self._is_connected = False
+        self._is_connecting = False
         if not was_connected:
             self._addresses.unreachable[self.target] = f": {reason}" if reason else ""
         for lane in self._lanes:
@@ -293,7 +302,8 @@ class Caller:
             self._retry_in_flight(is_unclear=True)
         connect = None
         if not (self._is_connected or self._is_connecting) and now >= self._connect_at:
-            self._is_connecting, connect = True, self.target
+            self._is_connecting = True
+            connect = self.target
         calls = self._calls(now)
         ended, self._ended = self._ended, []
         return CallerReady(hang_up, connect, calls, ended)
@@ -460,8 +470,10 @@ class Caller:
         self._answered(operation, reply)
 
     def _answered(self, operation: PendingOperation, reply: LogReply) -> None:
-        if isinstance(operation.call, Ask) and (hold := offered_hold(reply)):
-            self._offers.add(operation.call.query, hold)
+        if isinstance(operation.call, Ask):
+            hold = offered_hold(reply)
+            if hold:
+                self._offers.add(operation.call.query, hold)
         if operation is self._opening:
             self._opened(operation, reply)
             return
@@ -531,8 +543,10 @@ class Caller:
             self._explain_wait(operation)
         reasons = [operation.reason] if operation.reason else []
         if operation.problem is Problem.UNREACHABLE:
-            silent = self._addresses.unreachable or ({} if reasons else {self.target: ""})
-            reasons += [f"{address} does not answer{why}" for address, why in silent.items()]
+            for address, detail in self._addresses.unreachable.items():
+                reasons.append(f"{address} does not answer{detail}")
+            if not reasons:
+                reasons.append(f"{self.target} does not answer")
         operation.reason = f"nothing was done: {'; '.join(reasons)}"
 
     def _explain_wait(self, operation: PendingOperation) -> None:
@@ -593,7 +607,8 @@ class Caller:
     def _leave(self) -> None:
         """Abandon the connection. Replies that were already received count until `ready`."""
         if self._is_connected:
-            self._is_connected, self._hangs_up = False, True
+            self._is_connected = False
+            self._hangs_up = True
 
     def _retry_in_flight(self, *, is_unclear: bool) -> None:
         """Retry the requests in flight, whose replies will not arrive."""

@@ -175,7 +175,9 @@ class DecisionService:
     def status(self, now: float) -> Status:
         """Return the status at `now`. The time is a parameter because ticks may have stopped."""
         node = self.node
-        identity, state, chosen = node.node.identity, node.durable, node.chosen
+        identity = node.node.identity
+        state = node.durable
+        chosen = node.chosen
         return Status(
             identity.node_id,
             identity.incarnation,

@@ -42,6 +42,9 @@ A cluster that starts counting at its creation time therefore never repeats a nu
 one.
 """
 
+_MAX_OBJECTS_VERSION: Final = 15
+"""An encoded origin has four bits for the version of shared objects."""
+
 KNOWS_ORIGINS: Final = Offer(0, 0, b"")
 """A marker, sent to each peer with the handshake, that shows support for `Origin`."""
 
@@ -173,19 +176,31 @@ class FirstEntry:
         Call this until the replica has applied a command. `since` is when this node became the
         leader, or `NEVER` if no client is waiting.
         """
-        origin, connected, node = self._origin, self._connected, self._machine.node
-        if origin is None or not node.heartbeats.leads or connected.keys() - self.peers:
+        origin = self._origin
+        connected = self._connected
+        node = self._machine.node
+        if origin is None or not node.heartbeats.leads:
+            return False
+        has_older_peer = any(name not in self.peers for name in connected)
+        if has_older_peer:
             return False
         has_all = {node.node_id, *connected}.issuperset(node.log.voters)
         is_due = has_all or now >= since + node.heartbeats.timeout
         # An earlier leader may have left commands behind. Then it is too late for an origin.
         is_idle = node.log.proposer.next_slot == replica.applied_below
         if is_due and is_idle and node.log.may_change_members:
-            versions = [replica.machine.version, *connected.values()]
-            objects = min(15, *(parts_of(version)[0] for version in versions))
-            packed = BOOTSTRAP + objects * MAX_POSITION + origin.position
-            requests = [ActivateVersion(packed, origin.cluster_id)]
-            if objects and parts_of(replica.machine.active_version)[0]:  # the state has them
-                requests.append(ActivateVersion(version_of(objects, 1), 0))
-            self._machine.receive(Append(tuple(map(encode_request, requests))), now)
+            self._machine.receive(Append(self._commands(origin, replica)), now)
         return True
+
+    def _commands(self, origin: Origin, replica: Replica[Any]) -> tuple[bytes, ...]:
+        """Return the commands that record the origin, with the objects that all nodes support."""
+        objects = _MAX_OBJECTS_VERSION
+        for version in (replica.machine.version, *self._connected.values()):
+            supported, _ = parts_of(version)
+            objects = min(objects, supported)
+        packed = BOOTSTRAP + objects * MAX_POSITION + origin.position
+        requests = [ActivateVersion(packed, origin.cluster_id)]
+        active_objects, _ = parts_of(replica.machine.active_version)
+        if objects and active_objects:  # the state already has objects
+            requests.append(ActivateVersion(version_of(objects, 1), 0))
+        return tuple(encode_request(request) for request in requests)

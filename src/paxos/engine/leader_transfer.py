@@ -18,7 +18,8 @@ class LeaderTransfer:
     """
 
     def __init__(self, machine: LogMachine[bytes], connected: Container[str]) -> None:
-        self.is_stopping = self.may_stop = False
+        self.is_stopping = False
+        self.may_stop = False
         self.due = NEVER
         """When to ask the next member."""
 
@@ -33,12 +34,16 @@ class LeaderTransfer:
         if stops:
             self.is_stopping = True
             self.ask_next(now, leads=leads)
-        elif leads and (successor := self._best_successor()) is not None:
-            self._machine.receive(Transfer(successor), now)
+        elif leads:
+            successor = self._best_successor()
+            if successor is not None:
+                self._machine.receive(Transfer(successor), now)
 
     def ask_next(self, now: float, *, leads: bool) -> None:
         """Ask the next member to take over, or let this node stop if none is left."""
-        successor = self._best_successor() if leads and len(self._asked) < MAX_SUCCESSORS else None
+        successor = None
+        if leads and len(self._asked) < MAX_SUCCESSORS:
+            successor = self._best_successor()
         if successor is None:
             self.end()
             return
@@ -49,7 +54,8 @@ class LeaderTransfer:
     def end(self) -> None:
         """Finish the transfer, because another node is the leader or none can be."""
         if self.is_stopping:
-            self.may_stop, self.due = True, NEVER
+            self.may_stop = True
+            self.due = NEVER
 
     def _best_successor(self) -> str | None:
         """Return the connected member, not yet asked, that most recently answered a heartbeat.

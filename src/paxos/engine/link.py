@@ -287,7 +287,10 @@ class SendQueue:
     def _take_whole(self, bodies: list[bytes], now: float) -> None:
         """Take messages for a peer that is not known to accept fragments."""
         written = 0
-        while written < MAX_WRITE_BYTES and (message := self._next_message(now)):
+        while written < MAX_WRITE_BYTES:
+            message = self._next_message(now)
+            if message is None:
+                return
             if len(message.body) > INITIAL_WINDOW and now < self._undecided_until:
                 return
             bodies.append(message.body)

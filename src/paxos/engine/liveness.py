@@ -53,7 +53,9 @@ class Liveness:
 
     def connected(self) -> None:
         """Start over on a new connection."""
-        self._silent_since = self._unanswered_since = self._probed_at = NEVER
+        self._silent_since = NEVER
+        self._unanswered_since = NEVER
+        self._probed_at = NEVER
 
     def sent(self, owed_from: float) -> None:
         """Record that the node owes a reply from this time on, which is later for a held poll."""
@@ -62,7 +64,8 @@ class Liveness:
 
     def progressed(self, owed_from: float, *, owes_more: bool) -> None:
         """Record a reply, or a part of one."""
-        self._silent_since = self._unanswered_since = owed_from if owes_more else NEVER
+        self._silent_since = owed_from if owes_more else NEVER
+        self._unanswered_since = self._silent_since
         self._may_probe = True
 
     def served(self, round_trip: float) -> None:

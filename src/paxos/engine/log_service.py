@@ -147,7 +147,9 @@ class LogService(Generic[M]):
     _is_dirty = True
     """Whether `ready` may have something to return."""
 
-    _is_saving = _changed_while_saving = _lost_leadership = False
+    _is_saving = False
+    _changed_while_saving = False
+    _lost_leadership = False
     _leader_due = NEVER
     """When to refuse the requests that are held for lack of a leader."""
 
@@ -191,9 +193,8 @@ class LogService(Generic[M]):
         self._reading = self._reads.batcher
         self._members = MemberChanges(self._out)
         self._catch_up = CatchUp(
-            self._requests, self._out, store,
-            every=snapshot_entries, piece_bytes=piece_bytes,
-        )  # fmt: skip
+            self._requests, self._out, store, every=snapshot_entries, piece_bytes=piece_bytes
+        )
         self._snapshot = self._catch_up.taking
         self._connected: dict[str, int] = {}
         """The connected peers, each with the highest command version that it supports."""
@@ -258,12 +259,18 @@ class LogService(Generic[M]):
             return self._now
         if self._machine.stopped is not None:  # a stale node still serves stale reads
             return self._requests.due if self.is_outdated else NEVER
-        requests = self._leader_due  # batches that are held back need no tick
-        if requests == NEVER:
-            requests = min(self._proposing.due, self._reading.due)
-        others = self._leader_transfer.due, self._requests.due, self._thrifty.due
-        election = max(self.node.heartbeats.deadline, self._election_paused_until)
-        return min(election, requests, self._admission.expires_at, *others)
+        batches_due = self._leader_due  # batches that are held back need no tick
+        if batches_due == NEVER:
+            batches_due = min(self._proposing.due, self._reading.due)
+        election_due = max(self.node.heartbeats.deadline, self._election_paused_until)
+        return min(
+            election_due,
+            batches_due,
+            self._admission.expires_at,
+            self._leader_transfer.due,
+            self._requests.due,
+            self._thrifty.due,
+        )
 
     @property
     def queue_delay(self) -> float:
@@ -279,7 +286,8 @@ class LogService(Generic[M]):
         """Return why this node is not ready to serve clients, or an empty string."""
         if self.is_stopping:
             return "the node is stopping"
-        applied_below, reports = self.replica.applied_below, self.stats.reports
+        applied_below = self.replica.applied_below
+        reports = self.stats.reports
         return not_ready_reason(self.node, self._leader(now), reports, applied_below, now)
 
     def _leader(self, now: float) -> str:
@@ -295,7 +303,9 @@ class LogService(Generic[M]):
 
     def status(self, number: int = 0) -> LogStatus:
         """Return this node's status, as the reply to the request with this number."""
-        node, replica, identity = self.node, self.replica, self.node.log.identity
+        node = self.node
+        replica = self.replica
+        identity = self.node.log.identity
         members = node.log.configurations.newest.members
         return LogStatus(
             number,
@@ -388,8 +398,9 @@ class LogService(Generic[M]):
                     self._leaderless_since = self._now
             case RefusedByNode(node_id, reason):
                 self._refused[node_id] = self._now
-                if (saved := self._disks.refused(reason)) is not None:
-                    self._out.jobs.append(saved)
+                save_note = self._disks.refused(reason)
+                if save_note is not None:
+                    self._out.jobs.append(save_note)
                     self._retire()
 
     def _retire(self) -> None:
@@ -401,7 +412,10 @@ class LogService(Generic[M]):
 
     def _on_envelope(self, envelope: Envelope[LogMessage[bytes]]) -> bool:
         """Pass a message to the machine. Return whether it may have effects: few votes do."""
-        machine, message, now, node = self._machine, envelope.message, self._now, self._machine.node
+        machine = self._machine
+        message = envelope.message
+        now = self._now
+        node = self._machine.node
         if isinstance(message, AcceptedIn) and message.slot < node.log.slots.chosen_below:
             return False  # the slot is already chosen
         if isinstance(message, (AcceptIn, Decisions, ChosenBelow)) and self._must_defer(envelope):
@@ -447,32 +461,53 @@ class LogService(Generic[M]):
             events = tuple([event for event in events if not isinstance(event, Stopped)])
         for event in events:
             self._on_event(event)
-        snapshot, applied_below = self._snapshot, self._requests.replica.applied_below
-        is_due = applied_below >= snapshot.due_at or self._store.log_bytes >= snapshot.due_at_bytes
+        self._advance_snapshot()
+        if self._lost_leadership:
+            self._give_up_calls()
+        self._requests.poll(self._window, self._now)
+        if self._requests.answered:
+            self._admission.applied(self._requests.answered, self._now)
+            self._requests.answered = 0
+
+        out = self._out
+        send = self._thrifty.filter(ready.send, self._now)
+        effects = Ready(
+            ready.persist,
+            send,
+            ready.send_after_persist,
+            events,
+            out.replies,
+            out.parts,
+            out.jobs,
+            out.notes,
+        )
+        out.replies = []
+        out.parts = []
+        out.jobs = []
+        out.notes = []
+
+        has_calls = self._reading.waiting or self._admission.has_commands or self._members.waiting
+        self._is_dirty = bool(out.orders or has_calls or self._deferred)
+        self._changed_while_saving = self._is_saving
+        if ready.persist is not None:
+            self._is_saving = True
+        return effects
+
+    def _advance_snapshot(self) -> None:
+        """Begin, resume or finish this node's snapshot, if that is due."""
+        snapshot = self._snapshot
+        replica = self._requests.replica
+        is_due = (
+            replica.applied_below >= snapshot.due_at
+            or self._store.log_bytes >= snapshot.due_at_bytes
+        )
         # A snapshot cannot say that the cluster's origin is still to come.
-        if is_due and not self.is_stopping and not self.replica.is_blank:
+        if is_due and not self.is_stopping and not replica.is_blank:
             self._catch_up.begin_snapshot(self.node.node_id, self._now)
         if self._now >= snapshot.resume_at:
             snapshot.resume()
         if snapshot.is_written:
             snapshot.finish(self.node.durable, self._now)
-        if self._lost_leadership:
-            self._give_up_calls()
-        self._requests.poll(self._window, self._now)
-        out = self._out
-        if self._requests.answered:
-            self._admission.applied(self._requests.answered, self._now)
-            self._requests.answered = 0
-        effects = Ready(
-            ready.persist, self._thrifty.filter(ready.send, self._now), ready.send_after_persist,
-            events, out.replies, out.parts, out.jobs, out.notes,
-        )  # fmt: skip
-        out.replies, out.parts, out.jobs, out.notes = [], [], [], []
-        has_calls = self._reading.waiting or self._admission.has_commands or self._members.waiting
-        self._is_dirty = bool(out.orders or has_calls or self._deferred)
-        self._changed_while_saving = self._is_saving
-        self._is_saving = self._is_saving or ready.persist is not None
-        return effects
 
     def _resume_deferred(self) -> None:
         """Handle the deferred messages up to the next one that has effects."""
@@ -484,9 +519,11 @@ class LogService(Generic[M]):
 
     def persisted(self, now: float) -> None:
         """Report that the pending save is on stable storage."""
-        self._now, self._is_saving = max(self._now, now), False
+        self._now = max(self._now, now)
+        self._is_saving = False
         self._machine.persisted(now)
-        self._is_dirty |= self._changed_while_saving or self._machine.outputs > 0
+        if self._changed_while_saving or self._machine.outputs:
+            self._is_dirty = True
 
     def failed(self, error: FaultError) -> None:
         """Report that the pending save has failed, which stops the node."""
@@ -579,12 +616,16 @@ class LogService(Generic[M]):
 
     def _activate(self, client: Client, number: int, version: int) -> None:
         """Activate a version only if all nodes support it, because older code would stop."""
-        own, initial = self.replica.machine.version, bootstrap_version(self.replica)
+        own = self.replica.machine.version
+        initial = bootstrap_version(self.replica)
         version, members = requested(version, own), self.node.log.voters
-        if parts_of(version)[0] and knows(initial, version):
-            version, members = initial, ()
+        objects_version, _ = parts_of(version)
+        if objects_version and knows(initial, version):  # all initial members support it
+            version = initial
+            members = ()
         known = {**self._connected, self.node.node_id: own}
-        if reason := why_not_activate(version, members, known):
+        reason = why_not_activate(version, members, known)
+        if reason:
             self._reply(client, Declined(number, reason))
         else:
             request = encode_request(ActivateVersion(version, number))
@@ -605,12 +646,15 @@ class LogService(Generic[M]):
 
     def _flush_requests(self) -> None:
         """Pass the clients' requests on to the machine."""
-        machine, now, replica = self._machine, self._now, self._requests.replica
+        machine = self._machine
+        now = self._now
+        replica = self._requests.replica
         has_requests = self._admission.has_commands or self._reading.waiting
         has_work = has_requests or replica.is_blank or self._members.waiting or self._out.orders
         if not has_work or machine.stopped is not None:
             return
-        log, since = self.node.log, self._leaderless_since if has_requests else NEVER
+        log = self.node.log
+        since = self._leaderless_since if has_requests else NEVER
         is_held = replica.is_blank and self._first_entry.propose(replica, since, now)
         if has_requests and not self._awaits_leader() and not is_held:
             in_flight = log.leads and log.proposer.next_slot > log.chosen_below
@@ -619,7 +663,8 @@ class LogService(Generic[M]):
             for commands in self._admission.batches(now, in_flight=in_flight):
                 self.stats.proposed(commands, now)
                 machine.receive(Append(tuple(commands)), now)
-            if (read := self._reads.next_read(now)) is not None:
+            read = self._reads.next_read(now)
+            if read is not None:
                 machine.receive(read, now)
         if self._members.waiting and log.may_change_members:
             present = log.configurations.newest
@@ -662,7 +707,8 @@ class LogService(Generic[M]):
             case LeaderChanged(leader):
                 self._leaderless_since = self._now
                 self._election_paused_until = -NEVER
-                self.stats.leaders += leader != NO_PROPOSAL
+                if leader != NO_PROPOSAL:
+                    self.stats.leaders += 1
                 self._reads.start_over()
             case LeadershipLost():
                 self._lost_leadership = True

@@ -238,7 +238,8 @@ class Subscriptions:
 
     def touch(self, topics: list[Topic] | None) -> None:
         """Record that entries have changed these topics. None means all of them."""
-        for topic in self._tickets if topics is None else [None, *topics]:
+        changed = self._tickets if topics is None else [None, *topics]
+        for topic in changed:
             if topic not in self._tickets:
                 continue
             if topic not in self._throttled:
@@ -259,7 +260,8 @@ class Subscriptions:
         """Return the ticket of the next poll to rerun, or None if there is none for now."""
         while self._dirty and not self._stale:
             topic, _ = self._dirty.popitem(last=False)
-            if tickets := self._tickets.get(topic):
+            tickets = self._tickets.get(topic)
+            if tickets:
                 self._stale.update(tickets)
                 self._throttled[topic] = False
                 until = now + DELAY * len(tickets)
@@ -339,7 +341,9 @@ class LongPolls:
             self._out.replies.append((query.client, reply))
             return
         machine = self._machine()
-        topics = machine.topics_of(waiting.query.payload) if isinstance(machine, Topics) else None
+        topics = None
+        if isinstance(machine, Topics):
+            topics = machine.topics_of(waiting.query.payload)
         waiting.topics = tuple(dict.fromkeys(topics or [None]))
         waiting.is_urgent = self._is_urgent(waiting)
         if waiting.is_urgent:
@@ -402,7 +406,8 @@ class LongPolls:
             self._seen_below = applied_below
             self._results.clear()  # a part of the next entry may have run since they were shared
             machine = self._machine()
-            subscriptions.touch(machine.take_touched() if isinstance(machine, Topics) else None)
+            touched = machine.take_touched() if isinstance(machine, Topics) else None
+            subscriptions.touch(touched)
         answered = 0
         with self.budget:
             while answered < MAX_REPLIES and not self.budget.is_spent():
@@ -432,8 +437,12 @@ class LongPolls:
             heappop(self._deadlines)
             if waiting is None:
                 continue
-            peers = self._urgent if waiting.is_urgent else len(self._waiting) - self._urgent
-            hold = 0.0 if ticket < self._doubted_below else hold_to_offer(peers, short_poll)
+            if ticket < self._doubted_below:
+                hold = 0.0
+            elif waiting.is_urgent:
+                hold = hold_to_offer(self._urgent, short_poll)
+            else:
+                hold = hold_to_offer(len(self._waiting) - self._urgent, short_poll)
             self._answer(ticket, _unchanged(waiting.query, hold))
             answered += 1
 

@@ -26,15 +26,16 @@ def why_not_activate(version: int, members: Iterable[str], connected: Mapping[st
     version. `connected` maps each node to the version of its code.
     """
     known: dict[str, int | None] = {**dict.fromkeys(members), **connected}
-    lacking = [
-        f"{name} is not connected"
-        if supported is None
-        else f"{name} knows version {version_text(supported)}"
-        for name, supported in sorted(known.items())
-        if supported is None or not knows(supported, version)
-    ]
-    reason = f"start code that knows version {version_text(version)} on all nodes first: "
-    return (reason + ", ".join(lacking))[:1000] if lacking else ""
+    problems: list[str] = []
+    for name, supported in sorted(known.items()):
+        if supported is None:
+            problems.append(f"{name} is not connected")
+        elif not knows(supported, version):
+            problems.append(f"{name} knows version {version_text(supported)}")
+    if not problems:
+        return ""
+    advice = f"start code that knows version {version_text(version)} on all nodes first"
+    return f"{advice}: {', '.join(problems)}"[:1000]
 
 
 def why_no_quorum(wanted: Configuration, reachable: Container[str]) -> str:
@@ -84,7 +85,8 @@ class MemberChanges:
             outcome = _validate(call, present, connected)
             if isinstance(outcome, Configuration) and not isinstance(call, ForceMembers):
                 reachable = self._reachable(present, outcome, heartbeats)
-                if reason := why_no_quorum(outcome, reachable):
+                reason = why_no_quorum(outcome, reachable)
+                if reason:
                     if now < self._checking_since + CHECK_TIMEOUTS * heartbeats.timeout:
                         return
                     outcome = Declined(call.number, reason[:1000])

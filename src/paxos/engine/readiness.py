@@ -31,7 +31,8 @@ class LeaderReports:
         """Record a report, which the leader sends with each round of heartbeats."""
         if not self.is_fresh(now):
             self._reports.clear()  # more may have been chosen during the gap
-        self._reported_at, self.chosen_below = now, chosen_below
+        self._reported_at = now
+        self.chosen_below = chosen_below
         if not self._reports or now >= self._reports[-1][0] + self._window / SAMPLES:
             self._reports.append((now, chosen_below))
         self._forget(now)

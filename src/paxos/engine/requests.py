@@ -9,7 +9,6 @@ commands delay neither heartbeats nor each other's replies.
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from heapq import heappop, heappush
-from itertools import chain
 from typing import Any, Generic, TypeVar
 
 from paxos.engine.budget import Clock, TimeBudget, stopped_clock
@@ -71,7 +70,8 @@ class Batcher(Generic[T]):
 
     def answered(self, clients: int, now: float) -> None:
         """Record how many clients were answered together, which predicts the next batch size."""
-        self._expected, self._took = clients + len(self.waiting), now - self._started
+        self._expected = clients + len(self.waiting)
+        self._took = now - self._started
 
     def next_batch(self, now: float, *, in_flight: bool) -> list[T]:
         """Return the next batch if it is due. `in_flight` says whether another is pending."""
@@ -83,12 +83,16 @@ class Batcher(Generic[T]):
             if not self._counted:
                 self._latest = now + min(self._took, MAX_BATCH_DELAY)
             if count > self._counted:
-                self._counted, self.due = count, min(now + self._took / 2, self._latest)
+                self._counted = count
+                self.due = min(now + self._took / 2, self._latest)
             if now < self.due:
                 return []
         if not in_flight:
             self._started = now
-        batch, self.waiting, self.due, self._counted = self.waiting, [], NEVER, 0
+        batch = self.waiting
+        self.waiting = []
+        self.due = NEVER
+        self._counted = 0
         return batch
 
 
@@ -164,8 +168,10 @@ class PendingRequests:
         count = self.waiting + sum(map(len, batches))
         if len(query.payload) < REQUEST_BYTES:
             return count
-        queries = chain((it for _, _, it in self._queries), *batches)
-        size = self._runnable.cost + sum(len(it.payload) for it in queries)
+        size = self._runnable.cost
+        size += sum(len(other.payload) for _, _, other in self._queries)
+        for batch in batches:
+            size += sum(len(other.payload) for other in batch)
         return count + size // REQUEST_BYTES
 
     def wait_for(self, request: bytes, client: Client, number: int) -> bool:
@@ -230,7 +236,8 @@ class PendingRequests:
 
     def withdraw_queries(self) -> list[Query]:
         """Remove and return the queries that wait for a slot, lowest slot first."""
-        waiting, self._queries = sorted(self._queries), []
+        waiting = sorted(self._queries)
+        self._queries = []
         return [query for _, _, query in waiting]
 
     def withdraw_runnable(self) -> list[Query]:
@@ -300,11 +307,10 @@ class PendingRequests:
         while self.replica.mistakes:
             error = self.replica.mistakes.popleft()
             if isinstance(error, SlowCommandError):
-                self._out.notes.append(
-                    Note(f"was blocked by a slow command or query: {error}", error)
-                )
+                text = f"was blocked by a slow command or query: {error}"
             else:
-                self._out.notes.append(Note(f"caught an exception in a command: {error}", error))
+                text = f"caught an exception in a command: {error}"
+            self._out.notes.append(Note(text, error))
 
     def _finish_entry(self) -> None:
         """Complete the first unapplied entry, and reply to its clients."""
@@ -332,7 +338,8 @@ class PendingRequests:
         if self._is_held:
             return
         while self._queries and self._queries[0][0] <= self.replica.applied_below:
-            self.answer(heappop(self._queries)[2])
+            _, _, query = heappop(self._queries)
+            self.answer(query)
 
 
 def read_numbers(nonce: float) -> Iterator[int]:

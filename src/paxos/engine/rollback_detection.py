@@ -109,8 +109,10 @@ class PeerDisks:
         saved: _Note | _Records = {}
         with suppress(*UNREADABLE):
             saved = _notes.decode(note)
-        saved = saved if isinstance(saved, _Note) else _Note(saved, ())
-        self._known, self._lineage = saved.records, saved.lineage
+        if not isinstance(saved, _Note):
+            saved = _Note(saved, ())
+        self._known = saved.records
+        self._lineage = saved.lineage
         self._own = own
         self._interval = interval
         self._position = DiskPosition(ANONYMOUS, 0, 0)
@@ -142,8 +144,11 @@ class PeerDisks:
 
         Releases up to 0.3.0 ignore the first one, and later releases ignore the second.
         """
-        recorded = [(disk, known) for (node, disk), known in self._known.items() if node == node_id]
-        report = _Report(self._lineage_at(synced), dict(recorded[-1:]))
+        recorded: dict[str, _Known] = {}
+        for (peer, incarnation), known in self._known.items():
+            if peer == node_id:
+                recorded = {incarnation: known}  # only the one that has reported last
+        report = _Report(self._lineage_at(synced), recorded)
         position = encode_position(self._position.run, self._position.began, synced)
         return Piece(MAX_NUMBER, 0, _encode(report)), Piece(0, 1, position)
 
@@ -158,21 +163,25 @@ class PeerDisks:
         `synced` is the number of batches in this node's own directory.
         """
         found = decoded(_reports.decode, report)
-        found = found if isinstance(found, _Report) else _Report((DiskPosition(*found),))
+        if not isinstance(found, _Report):  # the format of 0.3.0
+            found = _Report((DiskPosition(*found),))
         known = self._known.pop((node_id, incarnation), None)
         is_stale = self._lacks(found.lineage, known)
-        known = known if is_stale else self._advanced(found.lineage, known)
+        if not is_stale:
+            known = self._advanced(found.lineage, known)
         if known is not None:
             self._known[node_id, incarnation] = known
         if len(self._known) > MAX_MEMBERS:
             del self._known[next(iter(self._known))]  # the one that has been silent for longest
-        if is_stale and self._may_accuse(found.recorded.get(self._own[1]), synced):
+        if not is_stale:
+            return
+        own_id, own_incarnation = self._own
+        if self._may_accuse(found.recorded.get(own_incarnation), synced):
             raise MalformedError(compatibility.stale_directory(node_id))
-        if is_stale:
-            raise MalformedError(
-                f"the data directories of {node_id} and {self._own[0]} have diverged. Stop the "
-                "node that runs from a copy"
-            )
+        raise MalformedError(
+            f"the data directories of {node_id} and {own_id} have diverged. Stop the "
+            "node that runs from a copy"
+        )
 
     def refused(self, reason: str) -> KeepNote | None:
         """Handle a peer's refusal. If it says that this node is stale, return a job to save it."""
@@ -197,18 +206,22 @@ class PeerDisks:
     def _lineage_at(self, synced: int) -> Lineage:
         """Return this directory's lineage, in which the current run ends at batch `synced`."""
         runs = [span for span in self._lineage if span.began <= synced]
-        return (*runs[:-1], *(DiskPosition(span.run, span.began, synced) for span in runs[-1:]))
+        if runs:
+            last = runs[-1]
+            runs[-1] = DiskPosition(last.run, last.began, synced)
+        return tuple(runs)
 
     def _lacks(self, lineage: Lineage, known: DiskPosition | None) -> bool:
         """Whether a lineage lacks the recorded batches, or attributes them to other runs."""
-        return known is not None and (
-            any(span.synced < known.synced for span in lineage[-1:])
-            or any(
-                span.run != known.run
-                and max(span.began, known.began) < min(span.synced, known.synced)
-                for span in lineage
-            )
-        )
+        if known is None or not lineage:
+            return False
+        if lineage[-1].synced < known.synced:
+            return True
+        for span in lineage:
+            overlaps = max(span.began, known.began) < min(span.synced, known.synced)
+            if overlaps and span.run != known.run:
+                return True
+        return False
 
     def _advanced(self, lineage: Lineage, known: _Known | None) -> _Known | None:
         """Return the newest batches of a run that has reported to this node."""
@@ -220,7 +233,10 @@ class PeerDisks:
 
     def _observed_runs(self, lineage: Lineage, known: DiskPosition | None) -> set[int]:
         """Return the runs that are known to belong to this cluster."""
-        return {lineage[-1].run, ANONYMOUS if known is None else known.run} - {ANONYMOUS}
+        runs = {lineage[-1].run}
+        if known is not None:
+            runs.add(known.run)
+        return runs - {ANONYMOUS}
 
     def _may_accuse(self, recorded: DiskPosition | None, synced: int) -> bool:
         """Return whether this directory is consistent with what the peer has recorded for it."""

@@ -19,8 +19,21 @@ from paxos.messages import HeartbeatAnswer
 from paxos.state_machine.application import Call
 
 BOUNDS = (
-    *(0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05),
-    *(0.1, 0.15, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0),
+    0.0005,
+    0.001,
+    0.0025,
+    0.005,
+    0.01,
+    0.025,
+    0.05,
+    0.1,
+    0.15,
+    0.25,
+    0.5,
+    1.0,
+    2.5,
+    5.0,
+    10.0,
 )
 """The upper bounds of the histogram buckets, in seconds."""
 

@@ -58,7 +58,8 @@ class Thrifty:
 
         Accepts go to all members during a membership change, and if one vote is a quorum.
         """
-        message, slots = envelope.message, before.log.slots
+        message = envelope.message
+        slots = before.log.slots
         if type(message) is AskToRead:  # repeated by each short poll, or for all held polls
             lasts = 2 * LONG_POLL_WINDOWS * before.heartbeats.timeout
             self._urgent_until[envelope.sender.node_id] = now + lasts
@@ -80,42 +81,55 @@ class Thrifty:
         if not self._delay or (not envelopes and now < self.due):
             return envelopes
         send: list[AnyEnvelope] = []
-        flush = [*self._held] if now >= self.due else []
+        to_flush = list(self._held) if now >= self.due else []
         for envelope in envelopes:
-            to, kind = envelope.recipient, envelope.message.__class__
-            is_spare = kind is AcceptIn and self.quorum and to not in self.quorum
-            if (is_spare or kind is ChosenBelow) and now >= self._urgent_until.get(to, now):
-                held = self._held.setdefault(to, [])
+            recipient = envelope.recipient
+            kind = envelope.message.__class__
+            is_spare_accept = kind is AcceptIn and self.quorum and recipient not in self.quorum
+            may_wait = is_spare_accept or kind is ChosenBelow
+            if may_wait and now >= self._urgent_until.get(recipient, now):
+                held = self._held.setdefault(recipient, [])
                 held.append(envelope)
                 if len(held) >= self._limits.window:  # a member cannot vote much further ahead
-                    flush.append(to)
+                    to_flush.append(recipient)
             else:
                 send.append(envelope)
                 if kind is not AcceptIn and kind is not Confirm:
-                    flush.append(to)
-        for to in flush:
-            if to in self._held:
-                send += self._compact(self._held.pop(to))
-        if not now < self.due < NEVER or not self._held:
-            self.due = now + self._delay if self._held else NEVER
+                    to_flush.append(recipient)
+        for recipient in to_flush:
+            if recipient in self._held:
+                send += self._compact(self._held.pop(recipient))
+
+        is_timer_running = now < self.due < NEVER
+        if not self._held:
+            self.due = NEVER
+        elif not is_timer_running:
+            self.due = now + self._delay
         return tuple(send)
 
     def _compact(self, held: list[AnyEnvelope]) -> list[AnyEnvelope]:
         """Keep only the newest `ChosenBelow`, and merge the Accepts that it covers into a page."""
         accepts = [envelope for envelope in held if type(envelope.message) is AcceptIn]
-        newest = [envelope for envelope in held if type(envelope.message) is ChosenBelow][-1:]
+        reports = [envelope for envelope in held if type(envelope.message) is ChosenBelow]
+        if not reports:
+            return accepts
+        report = reports[-1]
+        if not accepts:
+            return [report]
+
+        first_slot = accepts[0].message.slot
         chosen: list[Any] = []
-        first = accepts[0].message.slot if accepts else 0
-        for slot, envelope in enumerate(accepts if newest else (), first):
+        for slot, envelope in enumerate(accepts, first_slot):
             accept = envelope.message
-            if accept.slot != slot or not self._is_chosen(accept, newest[0].message):
+            if accept.slot != slot or not self._is_chosen(accept, report.message):
                 break
             chosen.append(accept.proposal)
-        if count := self._limits.how_many([proposal.value for proposal in chosen]):
+        count = self._limits.how_many([proposal.value for proposal in chosen])
+        if count:
             # A higher `chosen_below` would make the member request slots that the report covers.
-            page = Decisions(first, tuple(chosen[:count]), chosen_below=0)
+            page = Decisions(first_slot, tuple(chosen[:count]), chosen_below=0)
             accepts[:count] = [replace(accepts[0], message=page)]
-        return accepts + newest
+        return [*accepts, report]
 
     def _is_chosen(self, accept: AcceptIn[bytes], report: ChosenBelow) -> bool:
         """Whether the report proves this proposal chosen, as it would for a member's vote."""
