@@ -17,7 +17,7 @@ from paxos.runtime._backup.create import create_backup, create_backup_from_dir, 
 from paxos.runtime._backup.format import File, LogBackup, read_backup
 from paxos.runtime._bootstrap.restore import restore
 from paxos.runtime.cluster_file import read_cluster_file
-from paxos.state_machine._typed.schemas import version_text
+from paxos.state_machine._typed.versions import version_text
 from paxos.state_machine.application import StateMachine, TypedStateMachine, name_of
 from paxos.state_machine.replica import Make
 

@@ -34,7 +34,7 @@ from paxos.runtime._net.dial import CONNECT_TIMEOUT
 from paxos.runtime._net.log_protocol import LogStatus
 from paxos.runtime.cluster_url import find_settings
 from paxos.runtime.protocol import text
-from paxos.state_machine._typed.schemas import parts_of, version_text
+from paxos.state_machine._typed.versions import parts_of, version_text
 from paxos.state_machine.snapshots import STATE_DIGESTS, differing
 
 T = TypeVar("T")

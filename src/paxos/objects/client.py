@@ -27,7 +27,7 @@ from paxos.objects.watch import ChangePoller
 from paxos.runtime.cluster_file import LARGEST_COMMAND_BYTES, Cluster
 from paxos.runtime.errors import RefusedError, UnreachableError
 from paxos.runtime.log_client import DEFAULT_TIMEOUT, LogClient, UnknownOutcomeError
-from paxos.state_machine._typed.schemas import version_of, version_text
+from paxos.state_machine._typed.versions import version_of, version_text
 from paxos.state_machine.application import Call, MalformedCommandError, UnknownCommandError
 from paxos.state_machine.sessions import RequestError
 

@@ -23,7 +23,7 @@ from paxos.objects._machine.local_clock import LocalClock
 from paxos.objects._machine.timers import LEASE, PRECISE, RESOLUTION, Wait, waited_for
 from paxos.objects.combined import MARK, MachineWithObjects
 from paxos.objects.machine import Objects
-from paxos.state_machine._typed.schemas import version_of
+from paxos.state_machine._typed.versions import version_of
 from paxos.state_machine.application import Call
 from paxos.state_machine.sessions import ClientRequest, encode_request
 

@@ -251,7 +251,8 @@ class MachineMethod(Generic[S, P, R]):
 
     def __str__(self) -> str:
         full = signature(self.function)
-        return f"{self.name}{full.replace(parameters=list(full.parameters.values())[1:])}"
+        without_self = list(full.parameters.values())[1:]
+        return f"{self.name}{full.replace(parameters=without_self)}"
 
     def resolve(self) -> None:
         """Read the annotations, once. Raises `MisuseError` for an unsupported type."""
@@ -474,7 +475,9 @@ class TypedStateMachine(StateMachine):
 
     def restore(self, chunks: Iterable[bytes]) -> None:
         """Load the attributes from a snapshot. Missing attributes keep their initial values."""
-        values = {shape.name: decode_parts(shape, parts) for shape, parts in self._parts(chunks)}
+        values: dict[str, Any] = {}
+        for shape, parts in self._parts(chunks):
+            values[shape.name] = decode_parts(shape, parts)
         changes = _changes_of(self)
         for name, value in values.items():
             setattr(self, name, self._attributes[name].hold(value, changes.journal))
@@ -485,7 +488,9 @@ class TypedStateMachine(StateMachine):
         for shape, parts in self._parts(chunks):
             stored = join_parts(msgspec.inspect.type_info(shape.codec.annotation), parts)
             restored = shape.codec.encode(getattr(self, shape.name), self.active_version)
-            if restored != stored and loses(*map(msgspec.msgpack.decode, (stored, restored))):
+            if restored == stored:
+                continue
+            if loses(msgspec.msgpack.decode(stored), msgspec.msgpack.decode(restored)):
                 raise MisuseError(
                     f"{shape.name} has fields that this code does not know: install newer code"
                 )

@@ -82,11 +82,12 @@ def causes_of(error: BaseException, before: BaseException | None = None) -> list
     causes: list[BaseException | None] = [error]
     while causes:
         cause = causes.pop()
-        if cause is not None and cause is not before and not any(cause is seen for seen in found):
-            found.append(cause)
-            causes += [cause.__cause__, cause.__context__]
-            if isinstance(cause, BaseExceptionGroup):
-                causes += cause.exceptions
+        if cause is None or cause is before or any(cause is seen for seen in found):
+            continue
+        found.append(cause)
+        causes += [cause.__cause__, cause.__context__]
+        if isinstance(cause, BaseExceptionGroup):
+            causes += cause.exceptions
     return found
 
 
@@ -124,10 +125,10 @@ def with_deeper_stack(run: Callable[[], R]) -> R:
 
 def is_from_signal(error: BaseException, *numbers: int) -> bool:
     """Whether one of these signals (any signal by default) may have caused this exception."""
-    is_default = signal.getsignal(signal.SIGINT) is signal.default_int_handler
-    return (is_default and isinstance(error, KeyboardInterrupt)) or _is_from_handler(
-        error, *numbers
-    )
+    has_default_handler = signal.getsignal(signal.SIGINT) is signal.default_int_handler
+    if has_default_handler and isinstance(error, KeyboardInterrupt):
+        return True
+    return _is_from_handler(error, *numbers)
 
 
 @contextmanager
@@ -153,8 +154,10 @@ def _is_from_handler(error: BaseException, *numbers: int) -> bool:
 def is_raised_by(error: BaseException, handlers: Iterable[object]) -> bool:
     """Whether one of these signal handlers, which may be uninstalled, is in the traceback."""
     frames = [frame for frame, _ in walk_tb(error.__traceback__)]
-    functions = filter(callable, handlers)
-    return any(_is_call_of(function, frame) for function in functions for frame in frames)
+    for handler in handlers:
+        if callable(handler) and any(_is_call_of(handler, frame) for frame in frames):
+            return True
+    return False
 
 
 def _is_call_of(function: Any, frame: FrameType) -> bool:
@@ -166,9 +169,10 @@ def _is_call_of(function: Any, frame: FrameType) -> bool:
         return False
     # All functions that one decorator has wrapped share their code, but not their closures.
     cells = zip(frame.f_code.co_freevars, function.__closure__ or (), strict=True)
-    return all(
-        frame.f_locals[name] is it.cell_contents for name, it in cells if name in frame.f_locals
-    )
+    for name, cell in cells:
+        if name in frame.f_locals and frame.f_locals[name] is not cell.cell_contents:
+            return False
+    return True
 
 
 def words(error: BaseException) -> str:
@@ -195,7 +199,8 @@ def notes_of(error: BaseException) -> list[str]:
 
 def line_of(error: BaseException) -> str:
     """Return the innermost application line in the traceback, or an empty string."""
-    found, step = "", error.__traceback__
+    found = ""
+    step = error.__traceback__
     while step is not None:
         file = step.tb_frame.f_code.co_filename
         if not file.startswith(_OURS):

@@ -5,7 +5,8 @@ from itertools import islice
 
 from paxos.state_machine.application import CommandError, TypedStateMachine, command, query
 
-PAGE_KEYS, PAGE_BYTES = 1000, 500_000
+PAGE_KEYS = 1000
+PAGE_BYTES = 500_000
 """The maximum number of keys in one reply, and their maximum total size."""
 
 

@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from functools import partial
 from hashlib import blake2b
 from inspect import isgeneratorfunction
-from itertools import chain, takewhile
+from itertools import chain
 from traceback import clear_frames
 from typing import Any, Final, Generic, NoReturn, Protocol, TypeAlias, TypeVar, runtime_checkable
 
@@ -103,6 +103,9 @@ CACHES_ALL: Final = 3
 
 RESTORED_FROM: Final = 1 << 40
 """Only a cluster that was restored from a backup reaches this slot."""
+
+_OBJECTS_MARK: Final = b"\xc1"
+"""The first byte of the commands and queries of shared objects."""
 
 _encode = msgspec.msgpack.Encoder().encode
 
@@ -327,7 +330,8 @@ class Replica(Generic[M]):
                 raise
             raise MachineError(f"a query failed: {words(error)}") from error
         finally:
-            if (took := clock() - started) >= SLOW:
+            took = clock() - started
+            if took >= SLOW:
                 self._report_slow(f"before slot {self.applied_below}", "query", query, took)
 
     def _run_query(self, query: bytes) -> bytes:
@@ -346,8 +350,10 @@ class Replica(Generic[M]):
         self._check_no_snapshot()
         self.finish_entry()
         before = self._savepoint
-        ended = partial(self._on_snapshot_end, before, len(before.steps) if before else 0)
-        metadata, keeps = self._start_description(), before is not None
+        step_count = 0 if before is None else len(before.steps)
+        ended = partial(self._on_snapshot_end, before, step_count)
+        metadata = self._start_description()
+        keeps = before is not None
         self._snapshot = SnapshotStream(self._stream(), metadata, ended, keeps=keeps)
         return self._snapshot
 
@@ -421,15 +427,18 @@ class Replica(Generic[M]):
         self.finish_entry()
         description = restored.description
         self._check_fits(description)
-        self._sessions, self.machine = restored.sessions, restored.machine
+        self._sessions = restored.sessions
+        self.machine = restored.machine
         self._savepoint = restored.savepoint
         self.configurations = description.configurations
         self.applied_below = description.chosen_below
         self.digest = description.log_digest
         digest = restored.digest
         self._newest = replace(description, size=digest.size, state_digest=digest.value())
-        is_first = RESTORED_FROM <= self.applied_below == self.configurations.start
-        self.is_blank = is_first and not self._sessions and self.origin is None
+        is_from_backup = self.applied_below >= RESTORED_FROM
+        is_at_start = self.applied_below == self.configurations.start
+        has_run = bool(self._sessions) or self.origin is not None
+        self.is_blank = is_from_backup and is_at_start and not has_run
 
     @property
     def _position(self) -> SessionID:
@@ -464,7 +473,8 @@ class Replica(Generic[M]):
 
     def _is_cached(self, command: bytes) -> bool:
         """Whether a large result is cached anyway. Otherwise, a lost reply loses a popped value."""
-        return command[:1] == b"\xc1" and parts_of(self.machine.active_version)[0] >= CACHES_ALL
+        objects_version, _ = parts_of(self.machine.active_version)
+        return command.startswith(_OBJECTS_MARK) and objects_version >= CACHES_ALL
 
     def _run(self, command: bytes, *, is_retry: bool = False) -> bytes:
         """Apply a command to the machine. Errors that occur on all nodes become results."""
@@ -487,8 +497,10 @@ class Replica(Generic[M]):
         self._undo(causes)
         if reach in {Reach.DEEP, Reach.SHORT} and not is_retry:
             return with_deeper_stack(partial(self._run, command, is_retry=True))
-        is_exit = not is_retry and not all(isinstance(cause, Exception) for cause in causes)
-        if reach >= Reach.SHORT or (is_exit and not self._recurs(command, error)):
+        if reach >= Reach.SHORT:
+            self._fail(error)
+        may_be_signal = not all(isinstance(cause, Exception) for cause in causes)
+        if may_be_signal and not is_retry and not self._recurs(command, error):
             self._fail(error)
         self._report_error(error)
         # Exception messages differ between Python releases, so the result has only the name.
@@ -534,9 +546,7 @@ class Replica(Generic[M]):
     def _report_slow(self, where: str, kind: str, call: bytes, seconds: float) -> None:
         name = repr(call[:40])
         with suppress(*UNREADABLE):
-            match msgspec.msgpack.decode(
-                call.removeprefix(b"\xc1")
-            ):  # the prefix of shared objects
+            match msgspec.msgpack.decode(call.removeprefix(_OBJECTS_MARK)):
                 case [str(typed), *_]:
                     name = typed
                 case _:
@@ -597,20 +607,19 @@ class Replica(Generic[M]):
             machine.active_version = description.active_version
             sessions = Sessions.of_parts(_session_parts(chunks), self.limits)
             machine.restore(machine_parts(chunks))
-            again = digest_of(_stream(sessions, machine))
-            is_same = again.value() == description.state_digest or machine.has_converted(
-                machine_parts(chunks)
-            )
+            digest = digest_of(_stream(sessions, machine))
+            is_same = digest.value() == description.state_digest
+            is_whole = is_same or machine.has_converted(machine_parts(chunks))
         except BaseException as error:
             if is_from_signal(error):
                 raise
             raise SnapshotError(f"the snapshot cannot be restored: {words(error)}") from error
-        if not is_same:
+        if not is_whole:
             raise SnapshotError("the restored machine's snapshot differs: check `restore`")
         savepoint = None
         if not machine.undoes_failures:
             savepoint = Savepoint(self._make, description.active_version, chunks)
-        return Restored(description, sessions, machine, savepoint, again)
+        return Restored(description, sessions, machine, savepoint, digest)
 
     def _stream(self) -> Iterator[bytes]:
         try:
@@ -644,7 +653,8 @@ class Replica(Generic[M]):
         if description is not None:
             self._newest = description
             if before is not None and before is self._savepoint:
-                version, later = description.active_version, before.steps[count:]
+                version = description.active_version
+                later = before.steps[count:]
                 self._savepoint = Savepoint(self._make, version, chunks, later)
 
     def _check_alive(self) -> None:
@@ -687,17 +697,16 @@ def _stream(sessions: Sessions, machine: StateMachine) -> Iterator[bytes]:
     chunks = machine.snapshot()
     is_stable = get_hook(machine, "snapshot_is_stable")
     parts = list(sessions.parts()) if is_stable else sessions.parts()
-    return chunks_of(
-        chain(
-            ((PartKind.SESSIONS, part) for part in parts),
-            ((PartKind.MACHINE, chunk) for chunk in chunks),
-        )
-    )
+    of_sessions = ((PartKind.SESSIONS, part) for part in parts)
+    of_machine = ((PartKind.MACHINE, chunk) for chunk in chunks)
+    return chunks_of(chain(of_sessions, of_machine))
 
 
 def _session_parts(chunks: Iterable[bytes]) -> Iterator[bytes]:
-    parts = takewhile(lambda part: part[0] is PartKind.SESSIONS, parts_in(chunks))
-    return (part for _, part in parts)
+    for kind, part in parts_in(chunks):
+        if kind is not PartKind.SESSIONS:
+            return
+        yield part
 
 
 def _hash(record: object) -> bytes:

@@ -132,10 +132,13 @@ _decoder: msgspec.msgpack.Decoder[Request] = msgspec.msgpack.Decoder(Request)
 
 def _prefixes(*kinds: type[Wire]) -> tuple[bytes, ...]:
     """Return the first bytes of all requests of these classes."""
-    heads = {str(kind.__struct_config__.tag): kind.__struct_fields__ for kind in kinds}
-    return tuple(
-        REQUEST_VERSION + _encode((tag, *fields))[: 2 + len(tag)] for tag, fields in heads.items()
-    )
+    prefixes: list[bytes] = []
+    for kind in kinds:
+        tag = str(kind.__struct_config__.tag)
+        example = _encode((tag, *kind.__struct_fields__))
+        length = 2 + len(tag)  # the headers of the array and of its first item, and the tag
+        prefixes.append(REQUEST_VERSION + example[:length])
+    return tuple(prefixes)
 
 
 FROM_CLIENTS: Final = _prefixes(ClientRequest, OpenSession, CloseSession)
@@ -336,7 +339,8 @@ class Sessions:
 
         The result of a command that `is_exempt` is cached even if it exceeds `answer_bytes`.
         """
-        id, sequence = request.session, request.sequence
+        id = request.session
+        sequence = request.sequence
         if id is None:
             return answered(None, sequence, run, request.command, self.limits)
         session = self._sessions.get(id)
@@ -418,10 +422,11 @@ class Sessions:
         fit in `kept_bytes`, unless `answer_bytes` is smaller than an error message.
         """
         limits = self.limits
-        while len(self._sessions) > 1 and (
-            len(self._sessions) > limits.sessions or self._kept > limits.kept_bytes
-        ):
-            self._end(next(iter(self._sessions)))
+        while len(self._sessions) > 1:
+            if len(self._sessions) <= limits.sessions and self._kept <= limits.kept_bytes:
+                return
+            oldest = next(iter(self._sessions))
+            self._end(oldest)
 
     def _end(self, id: SessionID) -> None:
         session = self._sessions.pop(id)

@@ -82,7 +82,7 @@ class Description(Immutable):
     @property
     def chunks(self) -> int:
         """The number of chunks."""
-        return -(-self.size // CHUNK_BYTES)
+        return (self.size + CHUNK_BYTES - 1) // CHUNK_BYTES
 
 
 _Digest: TypeAlias = Annotated[bytes, Meta(min_length=DIGEST_BYTES, max_length=DIGEST_BYTES)]
@@ -108,7 +108,8 @@ def encode_description(description: Description) -> bytes:
 
 def decode_description(data: bytes) -> Description:
     """Decode a description. Raises only `MalformedError`."""
-    checksum, content = data[:DIGEST_BYTES], data[DIGEST_BYTES:]
+    checksum = data[:DIGEST_BYTES]
+    content = data[DIGEST_BYTES:]
     if checksum != _checksum(content):
         raise MalformedError(f"{len(data)} bytes are not a snapshot description, or are damaged")
     try:
@@ -152,7 +153,8 @@ def chunks_of(parts: Iterable[tuple[PartKind, bytes]]) -> Iterator[bytes]:
     """Join the parts into one stream, and yield it in chunks."""
     stream = bytearray()
     for kind, part in parts:
-        stream += kind.value.to_bytes(1, "big") + len(part).to_bytes(_HEADER_BYTES - 1, "big")
+        stream.append(kind.value)
+        stream += len(part).to_bytes(_HEADER_BYTES - 1, "big")
         stream += part
         while len(stream) >= CHUNK_BYTES:
             yield bytes(stream[:CHUNK_BYTES])
@@ -244,7 +246,8 @@ class SnapshotStream:
     def close(self) -> None:
         """Abandon the snapshot if it is incomplete, so that the replica can continue."""
         if self._description is None and not self._closed:
-            self._closed, self._stream = True, iter(())  # frees what the machine keeps for it
+            self._closed = True
+            self._stream = iter(())  # frees what the machine keeps for it
             self._on_end(None, [])
 
     def _finish(self) -> None:
@@ -328,8 +331,9 @@ all commands that were acknowledged earlier. Older nodes do not support it.
 
 def differing(digests: Mapping[str, Mapping[int, bytes]]) -> list[tuple[str, str]]:
     """Return the pairs of nodes whose states differed after the same slots."""
-    return [
-        (one, other)
-        for one, other in combinations(digests, 2)
-        if any(digests[other].get(slot, digest) != digest for slot, digest in digests[one].items())
-    ]
+    pairs: list[tuple[str, str]] = []
+    for one, other in combinations(digests, 2):
+        common_slots = digests[one].keys() & digests[other].keys()
+        if any(digests[one][slot] != digests[other][slot] for slot in common_slots):
+            pairs.append((one, other))
+    return pairs

@@ -25,7 +25,7 @@ from paxos.engine.rpc import Declined, NotLeader, Overloaded, Unclear
 from paxos.engine.stats import Durations
 from paxos.runtime._driver.disk_thread import off_the_loop
 from paxos.runtime.tls import first_expiry
-from paxos.state_machine._typed.schemas import version_text
+from paxos.state_machine._typed.versions import version_text
 
 if TYPE_CHECKING:  # avoids an import cycle
     from paxos.runtime.log_server import LogServer

@@ -73,7 +73,10 @@ def _readable(shape: Shape, part: Any, version: int) -> bytes:
     codec = shape.codec
     data = codec.encode(part, version)
     restored = codec.encode(codec.decode(data), version)
-    if restored != data and codec.encode(codec.decode(restored), version) != restored:
+    if restored == data:
+        return data
+    restored_twice = codec.encode(codec.decode(restored), version)
+    if restored_twice != restored:
         raise MisuseError(
             f"{shape.name} holds an object whose `__post_init__` changes its fields each time it "
             "is restored"
@@ -103,8 +106,8 @@ class _Splitter:
             keys, values = shape.contents(value, self.view)
             end = max(len(values), 1)  # an empty collection has one part
             for start in range(0, end, ITEMS_PER_PART):
-                some = slice(start, start + ITEMS_PER_PART)
-                yield from self._split_items(shape, keys[some], values[some])
+                batch = slice(start, start + ITEMS_PER_PART)
+                yield from self._split_items(shape, keys[batch], values[batch])
         elif isinstance(shape, RecordShape) and self._needs_split(shape, value):
             yield from self._split_struct(shape, value)
         else:
@@ -120,13 +123,15 @@ class _Splitter:
             if self._size([part]) <= PART_BYTES:
                 yield part
                 return
-            if half := len(values) // 2:
+            if len(values) > 1:
+                half = len(values) // 2
                 yield from self._split_items(shape, keys[:half], values[:half])
                 yield from self._split_items(shape, keys[half:], values[half:])
                 return
         for place, value in enumerate(values):
             if shape.is_dict and inside is not None:
-                yield from ({keys[place]: part} for part in self.parts(inside, value))
+                for part in self.parts(inside, value):
+                    yield {keys[place]: part}
             else:
                 yield shape.build(keys[place : place + 1], [value], self.view)
 
@@ -178,15 +183,16 @@ class _Splitter:
         for value in values:
             if weight > NESTED_ITEMS_PER_PART + 1:
                 break
-            own = shape.of(value)
-            if isinstance(own, CollectionShape):
-                contents = own.contents(value, self.view)
-                if len(contents[1]) > NESTED_ITEMS_PER_PART:  # copy it only once
-                    self.view.setdefault(id(value), (value, contents))
-                weight += self._weight(own.inside, contents[1])
-            elif isinstance(own, RecordShape):
-                for name, field in self._growing(own).items():
-                    weight += self._weight(field, [own.contents(value, self.view)[name]])
+            value_shape = shape.of(value)
+            if isinstance(value_shape, CollectionShape):
+                keys, items = value_shape.contents(value, self.view)
+                if len(items) > NESTED_ITEMS_PER_PART:  # copy it only once
+                    self.view.setdefault(id(value), (value, (keys, items)))
+                weight += self._weight(value_shape.inside, items)
+            elif isinstance(value_shape, RecordShape):
+                for name, field in self._growing(value_shape).items():
+                    collection = value_shape.contents(value, self.view)[name]
+                    weight += self._weight(field, [collection])
         return weight
 
     def _size(self, values: Any) -> int:

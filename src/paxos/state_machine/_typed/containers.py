@@ -24,6 +24,9 @@ V = TypeVar("V")
 
 Place: TypeAlias = "SupportsIndex | slice[Any, Any, Any]"
 
+SPARE_KEYS: Final = 99
+"""How many more removed keys than present ones a dict remembers. Rebuilding its list is slow."""
+
 _DICT: Final[type[dict[Any, Any]]] = dict
 _LIST: Final[type[list[Any]]] = list
 
@@ -90,7 +93,8 @@ class StateDict(_Logged, dict[K, V]):
 
     def __init__(self, items: dict[K, V], journal: Journal, shape: CollectionShape) -> None:
         super().__init__(items)
-        self._journal, self._shape = journal, shape
+        self._journal = journal
+        self._shape = shape
         self._keys: list[K] | None = None
         """All keys in order, including removed ones. Tracking starts when a command first removes a
         key. Only the last occurrence of a key counts.
@@ -110,8 +114,9 @@ class StateDict(_Logged, dict[K, V]):
     def restore_order(self) -> None:
         """Move the keys that undo has reinserted back to their positions."""
         if id(self) in self._journal.disordered:
-            keys = [*filter(self.__contains__, dict.fromkeys(reversed(self._keys or ())))][::-1]
-            values = [*map(super().__getitem__, keys)]
+            newest_first = dict.fromkeys(reversed(self._keys or ()))
+            keys = [key for key in reversed(newest_first) if key in self]
+            values = [_get_item(self, key) for key in keys]
             super().clear()
             super().update(zip(keys, values, strict=True))
             del self._journal.disordered[id(self)]
@@ -121,7 +126,7 @@ class StateDict(_Logged, dict[K, V]):
         journal = self._journal
         if journal.is_open and id(self) not in journal.reduced:
             keys = self._keys
-            if keys is None or len(keys) > 2 * len(self) + 99:
+            if keys is None or len(keys) > 2 * len(self) + SPARE_KEYS:
                 keys = list(self)
                 self._keys = keys
             journal.undo.append((type(self)._rewind_keys, self, keys, len(keys)))
@@ -132,11 +137,14 @@ class StateDict(_Logged, dict[K, V]):
         self._journal.disordered[id(self)] = self
 
     def _settle(self, key: K, value: V, *, is_new_key: bool = True) -> None:
-        if self._shape.inside is not None and _get_or_default(self, key, MISSING) is value:
-            ((own, copy),) = self._shape.check({key: value}, self._journal).items()
-            if is_new_key and repr(own) != repr(key):  # 1 for 1.0: a dict would keep the old key
-                del self[key]
-            self._store(own, self._shape.inside.hold(copy, self._journal))
+        """Replace a newly added value by a copy, unless it has been replaced or removed."""
+        inside = self._shape.inside
+        if inside is None or _get_or_default(self, key, MISSING) is not value:
+            return
+        checked_key, copy = self._shape.check({key: value}, self._journal).popitem()
+        if is_new_key and repr(checked_key) != repr(key):
+            del self[key]  # 1 for 1.0: a dict would keep the old key
+        self._store(checked_key, inside.hold(copy, self._journal))
 
     def _swap(self, place: K, copy: V) -> None:
         self._add(partial(type(self)._settle, is_new_key=False), place, copy)
@@ -172,9 +180,12 @@ class StateDict(_Logged, dict[K, V]):
 
     def update(self, *others: Any, **named: Any) -> None:
         new: Any = dict(*others, **named)
-        is_flat = self._shape.inside is None
-        for key, value in (self._shape.check(new, self._journal) if is_flat else new).items():
-            (self._store if is_flat else self.__setitem__)(key, value)
+        if self._shape.inside is None:
+            for key, value in self._shape.check(new, self._journal).items():
+                self._store(key, value)
+        else:
+            for key, value in new.items():
+                self[key] = value
 
     def setdefault(self, key: K, default: Any = None) -> Any:
         if key not in self:
@@ -192,7 +203,7 @@ class StateDict(_Logged, dict[K, V]):
         if not self:
             return super().popitem()
         keys: Any = self._keys if id(self) in self._journal.disordered else self
-        key = next(filter(self.__contains__, reversed(keys)))
+        key = next(key for key in reversed(keys) if key in self)
         return key, self.pop(key)
 
     def clear(self) -> None:
@@ -243,14 +254,16 @@ class StateList(_Logged, list[V]):
 
     def __init__(self, items: list[V], journal: Journal, shape: CollectionShape) -> None:
         super().__init__(items)
-        self._journal, self._shape = journal, shape
+        self._journal = journal
+        self._shape = shape
 
     def __reduce__(self) -> tuple[object, ...]:
         return list, (list(self),)  # a copy is a plain list
 
     def _settle(self, added_at: int, value: V) -> None:
         """Replace a newly added value by a copy, searching outward from its original index."""
-        inside, start = self._shape.inside, min(added_at, len(self))
+        inside = self._shape.inside
+        start = min(added_at, len(self))
         for distance in range(len(self) + 1):
             for place in (start - distance, start + distance):
                 if inside and 0 <= place < len(self) and _LIST.__getitem__(self, place) is value:
@@ -260,8 +273,9 @@ class StateList(_Logged, list[V]):
 
     def normalize(self, places: Sequence[int]) -> None:
         """Replace the items at these indexes that a snapshot would restore with other types."""
-        shape, journal = self._shape, self._journal
-        items = [*map(super().__getitem__, places)]
+        shape = self._shape
+        journal = self._journal
+        items = [_LIST.__getitem__(self, place) for place in places]
         try:
             copies = shape.check(items, journal)
         except MisuseError:
@@ -280,9 +294,9 @@ class StateList(_Logged, list[V]):
         new = list(items)
         if self._shape.inside is None:
             return list[V](self._shape.check(new, self._journal))
-        start, _, step = (place if isinstance(place, slice) else slice(place, None)).indices(
-            len(self)
-        )
+        if not isinstance(place, slice):
+            place = slice(place, None)
+        start, _, step = place.indices(len(self))
         for index, value in zip(count(start, step), new, strict=False):
             self._add(type(self)._settle, index, value)
         return new
@@ -303,7 +317,8 @@ class StateList(_Logged, list[V]):
         return slice(index, index + 1)
 
     def __setitem__(self, place: Place, value: Any) -> None:
-        new = self._checked(value if isinstance(place, slice) else [value], place)
+        values = value if isinstance(place, slice) else [value]
+        new = self._checked(values, place)
         self._splice(self._slice_of(place), new)
 
     def __delitem__(self, place: Place) -> None:

@@ -100,7 +100,8 @@ def type_of(data: bytes, declared: inspect.Type | None) -> inspect.Type | None:
     if isinstance(declared, inspect.Metadata):
         return type_of(data, declared.type)
     if isinstance(declared, inspect.UnionType):
-        members = [found for member in declared.types if (found := type_of(data, member))]
+        candidates = [type_of(data, member) for member in declared.types]
+        members = [member for member in candidates if member is not None]
         if len(members) > 1:  # msgspec allows that only for tagged structs
             slots = slots_of(data)
             members = [member for member in members if _has_tag(slots, member)]

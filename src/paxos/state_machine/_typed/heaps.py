@@ -17,7 +17,10 @@ SMALL_HEAP: Final = 1000
 
 def uses_heapq(cls: type, command: Callable[..., object]) -> bool:
     """Whether a command calls `heapq`, itself or through functions and methods that it names."""
-    functions = [item for item in [unwrap(command)] if isfunction(item)]
+    command = unwrap(command)
+    if not isfunction(command):
+        return False
+    functions = [command]
     for function in functions:  # grows during the loop
         names = {*_names_in(function.__code__)}
         if names & HEAP_FUNCTIONS:

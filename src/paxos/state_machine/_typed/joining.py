@@ -38,23 +38,28 @@ def join_parts(declared: inspect.Type | None, parts: list[bytes]) -> bytes:
     """Return the encoding of the whole value. `declared` is None for an unknown field."""
     if len(parts) == 1:
         return parts[0]
-    own = encoded.type_of(parts[0], declared)
-    if isinstance(own, Record):
-        slots, split = _take_apart(own, parts)
-        types = {slot: field.type for slot, field in encoded.fields_by_slot(own).items()}
+    member = encoded.type_of(parts[0], declared)
+    if isinstance(member, Record):
+        slots, split = _take_apart(member, parts)
+        fields = encoded.fields_by_slot(member)
+        types = {slot: field.type for slot, field in fields.items()}
         for slot, pieces in split.items():
             slots[slot] = join_parts(types.get(slot), pieces)
         return encoded.record_of(slots)
     if all(map(encoded.is_array, parts)):
-        return encoded.array_of([item for part in parts for item in encoded.items_of(part)])
+        items: list[bytes] = []
+        for part in parts:
+            items += encoded.items_of(part)
+        return encoded.array_of(items)
     if not all(map(encoded.is_map, parts)):
         raise TypeError("only dicts, lists and structs can be split into parts")
-    inside = own.value_type if isinstance(own, inspect.DictType) else None
+    inside = member.value_type if isinstance(member, inspect.DictType) else None
     values: dict[bytes, list[bytes]] = {}
     for part in parts:
         for key, value in encoded.entries_of(part):
             values.setdefault(key, []).append(value)
-    return encoded.map_of((key, join_parts(inside, pieces)) for key, pieces in values.items())
+    entries = [(key, join_parts(inside, pieces)) for key, pieces in values.items()]
+    return encoded.map_of(entries)
 
 
 def _decode_list(shape: CollectionShape, parts: list[bytes]) -> list[Any]:
@@ -74,8 +79,10 @@ def _decode_dict(shape: CollectionShape, parts: list[bytes]) -> dict[Any, Any]:
             entries.update(shape.codec.decode(whole))
         else:
             pairs = [encoded.entries_of(part)[0] for part in run]
-            key = shape.decode_key(pairs[0][0])
-            entries[key] = decode_parts(shape.inside, [value for _, value in pairs])
+            encoded_key, _ = pairs[0]
+            key = shape.decode_key(encoded_key)
+            pieces = [value for _, value in pairs]
+            entries[key] = decode_parts(shape.inside, pieces)
     return entries
 
 
@@ -101,11 +108,14 @@ def _decode_struct(shape: RecordShape, record: Record, parts: list[bytes]) -> An
     collections: dict[str, Any] = {}
     for slot, pieces in split.items():
         field = fields.get(slot)
-        if field is not None and isinstance(shape.fields[field.name], CollectionShape):
+        if field is None:
+            slots[slot] = join_parts(None, pieces)
+        elif isinstance(shape.fields[field.name], CollectionShape):
             collections[field.name] = decode_parts(shape.fields[field.name], pieces)
-            slots[slot] = encoded.map_of([]) if encoded.is_map(pieces[0]) else encoded.array_of([])
+            is_map = encoded.is_map(pieces[0])
+            slots[slot] = encoded.map_of([]) if is_map else encoded.array_of([])
         else:
-            slots[slot] = join_parts(None if field is None else field.type, pieces)
+            slots[slot] = join_parts(field.type, pieces)
     value = shape.codec.decode(encoded.record_of(slots))
     for name, collection in collections.items():
         shape.set(value, name, collection)
@@ -124,8 +134,13 @@ def _take_apart(
     for part in parts:
         for slot, data in encoded.slots_of(part).items():
             pieces.setdefault(slot, []).append(data)
-    slots = {slot: found[0] for slot, found in pieces.items()}
-    split = {slot: found for slot, found in pieces.items() if found != found[:1] * len(parts)}
+    slots: dict[Slot, bytes] = {}
+    split: dict[Slot, list[bytes]] = {}
+    for slot, values in pieces.items():
+        slots[slot] = values[0]
+        is_repeated = values.count(values[0]) == len(parts)
+        if not is_repeated:
+            split[slot] = values
     if not split:  # the pieces are equal too, as in a long list of zeros
         slot = _only_collection(record, slots)
         split[slot] = pieces[slot]
@@ -139,10 +154,10 @@ def _only_collection(record: Record, slots: dict[Slot, bytes]) -> Slot:
     splittable: list[Slot] = []
     for slot in fields.keys() & slots.keys():
         declared = fields[slot].type
-        own = encoded.type_of(slots[slot], declared)
-        if isinstance(own, inspect.CollectionType | inspect.DictType):
+        member = encoded.type_of(slots[slot], declared)
+        if isinstance(member, inspect.CollectionType | inspect.DictType):
             collections.append(slot)
-        if isinstance(own, inspect.ListType | inspect.DictType) and not _is_union(declared):
+        if isinstance(member, inspect.ListType | inspect.DictType) and not _is_union(declared):
             splittable.append(slot)
     found = splittable or collections  # the field's type may have changed since
     if len(found) != 1:

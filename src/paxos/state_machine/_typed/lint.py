@@ -13,9 +13,26 @@ from paxos.errors import MisuseError
 from paxos.state_machine._typed.heaps import HEAP_FUNCTIONS
 
 CHANGING: Final = {
-    *("add", "append", "appendleft", "clear", "difference_update", "discard", "extend"),
-    *("extendleft", "insert", "intersection_update", "pop", "popitem", "popleft", "remove"),
-    *("reverse", "rotate", "setdefault", "sort", "subtract", "symmetric_difference_update"),
+    "add",
+    "append",
+    "appendleft",
+    "clear",
+    "difference_update",
+    "discard",
+    "extend",
+    "extendleft",
+    "insert",
+    "intersection_update",
+    "pop",
+    "popitem",
+    "popleft",
+    "remove",
+    "reverse",
+    "rotate",
+    "setdefault",
+    "sort",
+    "subtract",
+    "symmetric_difference_update",
     "update",
 }
 """The methods that change dicts, lists, sets and similar types."""
@@ -31,16 +48,24 @@ def check_class_attributes(
     Reading such an attribute is allowed. Methods that the command calls are checked too. The check
     is static, so it misses changes that are not visible in the source.
     """
-    functions = [item for item in [unwrap(command)] if isfunction(item)]
+    command = unwrap(command)
+    if not isfunction(command):
+        return
+    functions = [command]
     for function in functions:  # grows during the loop
-        names = [name for name in function.__code__.co_names if hasattr(cls, name)]
-        used = {name: getattr_static(cls, name) for name in names if name not in annotated}
-        functions += {item for item in used.values() if isfunction(item)}.difference(functions)
-        values = {name for name, item in used.items() if not hasattr(item, "__get__")}
-        if not values:  # avoid parsing most functions
+        class_attributes: set[str] = set()
+        for name in function.__code__.co_names:
+            if name in annotated or not hasattr(cls, name):
+                continue
+            member = getattr_static(cls, name)
+            if isfunction(member) and member not in functions:
+                functions.append(member)
+            if not hasattr(member, "__get__"):
+                class_attributes.add(name)
+        if not class_attributes:  # avoid parsing most functions
             continue
         for name in _changed_by(function, cls):
-            if name in values:
+            if name in class_attributes:
                 raise MisuseError(
                     f"{function.__qualname__} changes {name}, which is not included in snapshots: "
                     f"annotate it in the class, as in `{name}: dict[str, int]`. Only a cache may "
@@ -55,14 +80,19 @@ def warnings_of(machine: Any) -> Iterator[str]:
     """
     commands: list[Any] = [*getattr(machine, "_commands", ())]
     attributes = getattr(machine, "_attributes", {}).values()
-    versions = [item.since for item in (*commands, *attributes)]
-    newest = max([*versions, *(item.codec.newest for item in attributes)], default=1)
+    versions = [command.since for command in commands]
+    for attribute in attributes:
+        versions += [attribute.since, attribute.codec.newest]
+    newest = max(versions, default=1)
     if newest > machine.version:
         yield (
             f"{machine.__name__} uses features of version {newest}, but declares a lower version, "
             f"so they can never be activated: set `version = {newest}` in the class"
         )
-    for function in filter(isfunction, [unwrap(item.function) for item in commands]):
+    for command in commands:
+        function = unwrap(command.function)
+        if not isfunction(function):
+            continue
         for name in sorted(_module_variables(function)):
             yield (
                 f"{function.__qualname__} changes the module variable {name}, which is not "
@@ -94,11 +124,16 @@ def _missing_modules(function: FunctionType) -> set[str]:
 def _module_variables(function: FunctionType) -> set[str]:
     """Return the module variables that a function changes."""
     source = _source_of(function)
-    declarations = [node for node in ast.walk(source) if isinstance(node, ast.Global)]
-    used = {name: function.__globals__.get(name) for name in function.__code__.co_names}
-    changed = {node.id for node in _changed_in(source) if isinstance(node, ast.Name)}
-    mutated = {name for name in changed if isinstance(used.get(name), MUTABLE)}
-    return mutated.union(*(node.names for node in declarations))
+    names: set[str] = set()
+    for node in ast.walk(source):
+        if isinstance(node, ast.Global):
+            names.update(node.names)
+    for node in _changed_in(source):
+        if not isinstance(node, ast.Name) or node.id not in function.__code__.co_names:
+            continue
+        if isinstance(function.__globals__.get(node.id), MUTABLE):
+            names.add(node.id)
+    return names
 
 
 def _source_of(function: Callable[..., object]) -> ast.Module:
@@ -111,7 +146,8 @@ def _source_of(function: Callable[..., object]) -> ast.Module:
 def _changed_by(method: FunctionType, cls: type) -> Iterator[str]:
     """Yield the attributes of a machine or its class that a method changes."""
     source = _source_of(method)
-    (self_name, *_) = method.__code__.co_varnames or ("self",)
+    variables = method.__code__.co_varnames
+    self_name = variables[0] if variables else "self"
     classes = [item.__name__ for item in cls.__mro__]
     owners = {self_name, f"type({self_name})", f"{self_name}.__class__", *classes}
     aliases = _aliases(source)
@@ -141,8 +177,11 @@ def _changed_in(source: ast.AST) -> Iterator[ast.expr]:
 
 def _aliases(source: ast.AST) -> dict[str, ast.expr]:
     """Return the value of each variable that is assigned only once, as in `names = self.names`."""
-    names = [node for node in ast.walk(source) if isinstance(node, ast.Name)]
-    stored = Counter(name.id for name in names if isinstance(name.ctx, ast.Store))
-    assignments = [node for node in ast.walk(source) if isinstance(node, ast.Assign)]
-    values = {ast.unparse(it.targets[0]): it.value for it in assignments if len(it.targets) == 1}
-    return {name: value for name, value in values.items() if stored[name] == 1}
+    stores = Counter[str]()
+    values: dict[str, ast.expr] = {}
+    for node in ast.walk(source):
+        if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store):
+            stores[node.id] += 1
+        elif isinstance(node, ast.Assign) and len(node.targets) == 1:
+            values[ast.unparse(node.targets[0])] = node.value
+    return {name: value for name, value in values.items() if stores[name] == 1}

@@ -29,8 +29,26 @@ from paxos.state_machine._typed.shapes import (
     UnionShape,
 )
 from paxos.state_machine._typed.undo import NEWEST
-from paxos.state_machine._typed.versions import *  # noqa: F403 - 0.3.0 had these names here
-from paxos.state_machine._typed.versions import VersionedCodec, since_in, without_since
+from paxos.state_machine._typed.versions import (  # noqa: F401 - 0.3.0 had these names here
+    ADDED,
+    BOOTSTRAP,
+    MAX_ADDED,
+    MAX_BESIDE_OBJECTS,
+    WITH_OBJECTS,
+    Since,
+    VersionedCodec,
+    added_as,
+    added_of,
+    joined,
+    knows,
+    loses,
+    parts_of,
+    requested,
+    since_in,
+    version_of,
+    version_text,
+    without_since,
+)
 
 _UNORDERED = (inspect.SetType, inspect.FrozenSetType)
 _WITHOUT_SCHEMA = (
@@ -77,9 +95,10 @@ def arguments_of(function: Callable[..., object]) -> tuple[type[Struct], Any]:
         _check_parameter(parameter, hints, where)
         annotation = hints[parameter.name]
         _check_type(annotation, f"{where}, parameter {parameter.name}", strict=True)
-        required = parameter.default is Parameter.empty
-        default = () if required else (parameter.default,)
-        fields.append((parameter.name, annotation, *default))
+        if parameter.default is Parameter.empty:
+            fields.append((parameter.name, annotation))
+        else:
+            fields.append((parameter.name, annotation, parameter.default))
     if "return" not in hints:
         raise MisuseError(f"{where}: annotate its return type, even if it is None")
     _check_type(hints["return"], f"{where}, return type", strict=False)
@@ -132,82 +151,119 @@ def _attribute(cls: type, name: str, annotation: Any) -> Shape:
     return _shape(name, annotation, since=since_in(annotation), first=first)
 
 
-def _shape(name: str, annotation: Any, **more: Any) -> Shape:
-    """Build the `Shape` for a type annotation in the state."""
+def _shape(name: str, annotation: Any, **common: Any) -> Shape:
+    """Build the `Shape` for a type annotation in the state. `common` has fields of `Shape`."""
     plain = plain_type(annotation)
-    members, inside, found = members_of(plain), get_args(plain), inspect.type_info(plain)
-    kind = None if members[1:] else kind_of(plain)
-    fits = _FITS.get(annotation) if isinstance(annotation, type) else None
-    more["fits"] = partial(is_, UNSET) if UnsetType in members else fits
-    more |= {"name": name, "codec": VersionedCodec(plain if kind else without_since(annotation))}
-    if kind:
-        is_nested = any(_holds(child, _can_change) for child in _children(found))
-        return CollectionShape(
-            is_dict=kind is dict,
-            inside=_shape(name, inside[-1]) if is_nested else None,
-            lengths=_lengths(annotation),
-            may_be_heap=kind is list and any(map(_is_sortable, _children(found))),
-            **more,
-        )
-    if not _holds(found, _can_change):
-        return Shape(**more)
-    if _is_opaque(found):
-        return Shape(is_opaque=True, **more)
-    if members[1:]:
-        shapes = {_class_of(it): _shape(name, it) for it in members if it is not UnsetType}
-        return UnionShape(members=shapes, other=Shape(**more), **more)
+    info = inspect.type_info(plain)
+    members = members_of(plain)
+    is_union = len(members) > 1
+    collection_kind = None if is_union else kind_of(plain)
+    common["name"] = name
+    common["fits"] = _fast_check(annotation, members)
+
+    if collection_kind is not None:
+        common["codec"] = VersionedCodec(plain)
+        return _collection_shape(collection_kind, annotation, info, common)
+    common["codec"] = VersionedCodec(without_since(annotation))
+    if not _holds(info, _can_change):
+        return Shape(**common)
+    if _is_opaque(info):
+        return Shape(is_opaque=True, **common)
+    if is_union:
+        shapes: dict[type, Shape] = {}
+        for member in members:
+            if member is not UnsetType:
+                shapes[_class_of(member)] = _shape(name, member)
+        return UnionShape(members=shapes, other=Shape(**common), **common)
     if origin_of(plain) is tuple:
-        items = [_shape(name, item) for item in inside if item is not Ellipsis]
-        return TupleShape(
-            make=tuple, items=repeat(items[0]) if Ellipsis in inside else items, **more
-        )
-    return _record_shape(plain, found, more)
+        return _tuple_shape(get_args(plain), common)
+    return _record_shape(plain, info, common)
 
 
-def _record_shape(record: Any, found: Any, more: dict[str, Any]) -> Shape:
-    is_struct = isinstance(found, inspect.StructType)
-    types = (
-        {field.name: field.type for field in fields_of(record)}
-        if is_struct
-        else get_type_hints(record, include_extras=True)
+def _fast_check(annotation: Any, members: list[Any]) -> Callable[[Any], bool] | None:
+    """Return the value of `Shape.fits` for a type and its union members."""
+    if UnsetType in members:
+        return partial(is_, UNSET)
+    if isinstance(annotation, type):
+        return _FITS.get(annotation)
+    return None
+
+
+def _collection_shape(
+    kind: type, annotation: Any, info: inspect.Type, common: dict[str, Any]
+) -> Shape:
+    children = list(_children(info))
+    value_shape = None
+    if any(_holds(child, _can_change) for child in children):
+        value_type = get_args(plain_type(annotation))[-1]
+        value_shape = _shape(common["name"], value_type)
+    return CollectionShape(
+        is_dict=kind is dict,
+        inside=value_shape,
+        lengths=_lengths(annotation),
+        may_be_heap=kind is list and any(_is_sortable(child) for child in children),
+        **common,
     )
-    fields = {
-        field.name: _shape(
+
+
+def _tuple_shape(item_types: tuple[Any, ...], common: dict[str, Any]) -> Shape:
+    name = common["name"]
+    if Ellipsis in item_types:
+        return TupleShape(make=tuple, items=repeat(_shape(name, item_types[0])), **common)
+    items = [_shape(name, item_type) for item_type in item_types]
+    return TupleShape(make=tuple, items=items, **common)
+
+
+def _record_shape(record: Any, info: Any, common: dict[str, Any]) -> Shape:
+    is_struct = isinstance(info, inspect.StructType)
+    if is_struct:
+        types = {field.name: field.type for field in fields_of(record)}
+    else:
+        types = get_type_hints(record, include_extras=True)
+    fields: dict[str, Shape] = {}
+    for field in info.fields:
+        annotation = types[field.name]
+        fields[field.name] = _shape(
             f"{record.__name__}.{field.name}",
-            types[field.name],
-            since=since_in(types[field.name]),
+            annotation,
+            since=since_in(annotation),
             first=partial(_first_of, field),
         )
-        for field in found.fields
-    }
-    if isinstance(found, inspect.NamedTupleType):
-        return TupleShape(make=record._make, items=[*fields.values()], **more)
+    if isinstance(info, inspect.NamedTupleType):
+        return TupleShape(make=record._make, items=list(fields.values()), **common)
+    attrs_post_init = getattr(record, "__attrs_post_init__", None)
     return RecordShape(
         fields=fields,
         mutable={name: shape for name, shape in fields.items() if shape.is_mutable},
         tracked={name: shape for name, shape in fields.items() if shape.is_tracked},
-        post_init=getattr(record, "__post_init__", getattr(record, "__attrs_post_init__", None)),
+        post_init=getattr(record, "__post_init__", attrs_post_init),
         has_dict=record.__dictoffset__ != 0,
         is_struct=is_struct,
         set=force_setattr if is_struct else object.__setattr__,
-        **more,
+        **common,
     )
 
 
 def _lengths(annotation: Any) -> tuple[int, float] | None:
-    found: Any = inspect.type_info(annotation)
-    while isinstance(found, inspect.Metadata):
-        found = found.type
-    least, most = found.min_length, found.max_length
-    return None if least is most is None else (least or 0, NEVER if most is None else most)
+    """Return the minimum and maximum length of a dict or list, or None if it has no limit."""
+    info: Any = inspect.type_info(annotation)
+    while isinstance(info, inspect.Metadata):
+        info = info.type
+    if info.min_length is None and info.max_length is None:
+        return None
+    minimum = info.min_length or 0
+    maximum = NEVER if info.max_length is None else info.max_length
+    return minimum, maximum
 
 
 def _first_value(cls: type, name: str, annotation: Any, where: str) -> Callable[[], Any]:
     """Return a factory for the initial value, so that machines never share a mutable one."""
-    kind, value = kind_of(annotation), getattr(cls, name, None)
-    if not hasattr(cls, name) and kind is not None:
+    kind = kind_of(annotation)
+    if hasattr(cls, name):
+        value = getattr(cls, name)
+    elif kind is not None:
         value = kind()
-    elif not hasattr(cls, name):
+    else:
         raise MisuseError(f"{where}: give it an initial value, as in `{name}: int = 0`")
     decoder: msgspec.msgpack.Decoder[Any] = msgspec.msgpack.Decoder(annotation)
     try:
@@ -246,22 +302,22 @@ def _check_recursively(
         )
     if isinstance(found, _WITHOUT_SCHEMA):
         raise MisuseError(f"{where}: Any and custom classes have no schema: use a concrete type")
-    inside: type | None = getattr(found, "cls", None)
-    if strict and inside is not None and _skips_fields(found):
+    record: type | None = getattr(found, "cls", None)
+    if strict and record is not None and _skips_fields(found):
         raise MisuseError(
-            f"{where}: make {inside.__name__} a msgspec.Struct with forbid_unknown_fields=True, "
+            f"{where}: make {record.__name__} a msgspec.Struct with forbid_unknown_fields=True, "
             "or a NamedTuple. Other types ignore unknown fields, so nodes of two versions would "
             "decode a command differently"
         )
-    if inside is not None and inside in enclosing:
-        raise MisuseError(
-            f"{where}: {inside.__name__} is recursive, and nesting limits differ between nodes: "
-            "refer to other records by key"
-        )
+    if record is not None:
+        if record in enclosing:
+            raise MisuseError(
+                f"{where}: {record.__name__} is recursive, and nesting limits differ between "
+                "nodes: refer to other records by key"
+            )
+        enclosing = (*enclosing, record)
     for child in _children(found):
-        _check_recursively(
-            child, where, strict, enclosing if inside is None else (*enclosing, inside)
-        )
+        _check_recursively(child, where, strict, enclosing)
 
 
 def _skips_fields(found: Any) -> bool:
@@ -287,17 +343,18 @@ def _holds(found: inspect.Type, test: Callable[[Any], bool]) -> bool:
 
 
 def _can_change(found: Any) -> bool:
-    return isinstance(found, _MUTABLE) or _is_open(found)
+    return isinstance(found, _MUTABLE) or _is_mutable_record(found)
 
 
-def _is_open(found: Any) -> bool:
+def _is_mutable_record(found: Any) -> bool:
     """Whether this is a record type that is not frozen."""
     if not isinstance(found, _RECORDS):
         return False
     record: Any = origin_of(found.cls)
-    is_struct = isinstance(found, inspect.StructType)
-    how = getattr(record, "__struct_config__" if is_struct else "__dataclass_params__", None)
-    return how is None or not how.frozen
+    if isinstance(found, inspect.StructType):
+        return not record.__struct_config__.frozen
+    options = getattr(record, "__dataclass_params__", None)  # attrs classes have none
+    return options is None or not options.frozen
 
 
 def _first_of(field: inspect.Field) -> Any:

@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping, Sequence, Sized
 from copy import copy as shallow_copy
 from copy import deepcopy
-from itertools import compress, repeat
-from operator import is_not
 from typing import Any, Final, TypeAlias, get_args
 
 from msgspec import Struct
@@ -120,7 +118,11 @@ class UnionShape(Shape, frozen=True, kw_only=True):
     other: Shape
 
     def of(self, value: object) -> Shape:
-        kind = dict if isinstance(value, dict) else list if isinstance(value, list) else type(value)
+        kind: type = type(value)
+        if isinstance(value, dict):
+            kind = dict
+        elif isinstance(value, list):
+            kind = list
         return self.members.get(kind, self.other)
 
     def hold(self, value: Any, journal: Journal) -> Any:
@@ -140,9 +142,8 @@ class TupleShape(Shape, frozen=True, kw_only=True):
     items: Iterable[Shape]
 
     def hold(self, value: Any, journal: Journal) -> Any:
-        return self.make(
-            it.hold(item, journal) for item, it in zip(value, self.items, strict=False)
-        )
+        pairs = zip(value, self.items, strict=False)
+        return self.make(shape.hold(item, journal) for item, shape in pairs)
 
     def visit(self, value: Any, journal: Journal, parent: object, place: object) -> None:
         for item, shape in zip(value, self.items, strict=False):
@@ -151,7 +152,8 @@ class TupleShape(Shape, frozen=True, kw_only=True):
             journal.seen[id(value)] = value, parent, place
 
     def copy(self, value: Any, view: View) -> Any:
-        return self.make(it.copy(item, view) for item, it in zip(value, self.items, strict=False))
+        pairs = zip(value, self.items, strict=False)
+        return self.make(shape.copy(item, view) for item, shape in pairs)
 
 
 class CollectionShape(Shape, frozen=True, kw_only=True):
@@ -184,9 +186,11 @@ class CollectionShape(Shape, frozen=True, kw_only=True):
 
     def check_length(self, value: Sized) -> None:
         """Raise `MisuseError` for too many or too few items."""
-        if self.lengths and not self.lengths[0] <= len(value) <= self.lengths[1]:
-            least, most = self.lengths
-            raise MisuseError(f"{self.name} has {len(value)} items, not {least} to {most}")
+        if self.lengths is None:
+            return
+        minimum, maximum = self.lengths
+        if not minimum <= len(value) <= maximum:
+            raise MisuseError(f"{self.name} has {len(value)} items, not {minimum} to {maximum}")
 
     def adopt(self, value: Any, journal: Journal) -> Any:
         copy = self.check(value, journal)
@@ -194,12 +198,15 @@ class CollectionShape(Shape, frozen=True, kw_only=True):
         return self.hold(copy, journal)
 
     def hold(self, value: Any, journal: Journal) -> Any:
-        if self.inside is None:
-            return (StateDict if self.is_dict else StateList)(value, journal, self)
-        value = dict(value) if self.is_dict else list(value)
-        for place in value if self.is_dict else range(len(value)):
-            value[place] = self.inside.hold(value[place], journal)
-        return (NestedDict if self.is_dict else NestedList)(value, journal, self)
+        inside = self.inside
+        if inside is None:
+            flat_class = StateDict if self.is_dict else StateList
+            return flat_class(value, journal, self)
+        if self.is_dict:
+            entries = {key: inside.hold(item, journal) for key, item in value.items()}
+            return NestedDict(entries, journal, self)
+        items = [inside.hold(item, journal) for item in value]
+        return NestedList(items, journal, self)
 
     def visit(self, value: Any, journal: Journal, parent: object, place: object) -> None:
         for view in journal.views:
@@ -210,23 +217,33 @@ class CollectionShape(Shape, frozen=True, kw_only=True):
     def contents(self, value: Any, view: View) -> tuple[list[Any], list[Any]]:
         """Return a shallow copy of the keys, if any, and values as of the start of a snapshot."""
         if id(value) not in view:
-            keys: list[Any] = []
-            if self.is_dict:
-                keys, values = [*dict[Any, Any].keys(value)], [*dict[Any, Any].values(value)]
-            else:
-                values = list[Any].copy(value) if issubclass(value.__class__, list) else [*value]
-            if self.may_be_heap and self.inside:
-                values = [self.inside.copy(item, view) for item in values]
-                values = deepcopy(values) if self.inside.is_opaque else values
+            current = self._shallow_copy(value, view)
             if id(value) not in view:  # unless a command on another thread has reached it since
-                return keys, values
+                return current
         saved: tuple[list[Any], list[Any]] = view[id(value)][1]
         return saved
 
+    def _shallow_copy(self, value: Any, view: View) -> tuple[list[Any], list[Any]]:
+        """Return the current keys and values. The methods of `dict` and `list` log no access."""
+        keys: list[Any] = []
+        if self.is_dict:
+            keys = list(dict[Any, Any].keys(value))
+            values = list(dict[Any, Any].values(value))
+        elif issubclass(value.__class__, list):
+            values = list[Any].copy(value)
+        else:
+            values = list(value)
+        if self.may_be_heap and self.inside:
+            values = [self.inside.copy(item, view) for item in values]
+            if self.inside.is_opaque:
+                values = deepcopy(values)
+        return keys, values
+
     def build(self, keys: list[Any], values: list[Any], view: View) -> Any:
         """Return a plain dict or list with copies of these `contents`."""
-        if self.inside is not None:
-            values = [*map(self.inside.copy, values, repeat(view))]
+        inside = self.inside
+        if inside is not None:
+            values = [inside.copy(value, view) for value in values]
         return dict(zip(keys, values, strict=True)) if self.is_dict else values
 
     def copy(self, value: Any, view: View) -> Any:
@@ -254,9 +271,10 @@ class RecordShape(Shape, frozen=True, kw_only=True):
     @property
     def may_be_split(self) -> bool:
         """Whether this is a struct that stays valid if its dicts and lists are emptied."""
-        collections = [it for it in self.fields.values() if isinstance(it, CollectionShape)]
-        has_minimum = any(collection.has_minimum for collection in collections)
-        return self.is_struct and self.post_init is None and not has_minimum
+        for field in self.fields.values():
+            if isinstance(field, CollectionShape) and field.has_minimum:
+                return False
+        return self.is_struct and self.post_init is None
 
     def hold(self, value: Any, journal: Journal) -> Any:
         own: Any = value.__copy__() if self.is_struct else shallow_copy(value)
@@ -297,31 +315,40 @@ class RecordShape(Shape, frozen=True, kw_only=True):
         if attributes is not None:
             value.__dict__.clear()
             value.__dict__.update(attributes)
-        any(map(self.set, repeat(value), self.fields, before))
+        for name, old in zip(self.fields, before, strict=True):
+            self.set(value, name, old)
 
     def contents(self, value: Any, view: View) -> dict[str, Any]:
         """Return the fields at the start of a snapshot."""
-        now = value, self._values(value)  # first, in case a command runs on another thread
-        return dict(zip(self.fields, view.get(id(value), now)[1], strict=True))
+        current = self._values(value)  # first, in case a command runs on another thread
+        _, values = view.get(id(value), (value, current))
+        return dict(zip(self.fields, values, strict=True))
 
     def copy(self, value: Any, view: View) -> Any:
         copy: Any = value.__copy__() if self.is_struct else object.__new__(value.__class__)
         for name, field in self.contents(value, view).items():
-            self.set(
-                copy, name, self.mutable[name].copy(field, view) if name in self.mutable else field
-            )
+            if name in self.mutable:
+                self.set(copy, name, self.mutable[name].copy(field, view))
+            else:
+                self.set(copy, name, field)
         return copy
 
     def _values(self, value: Any) -> Sequence[Any]:
         try:
-            return astuple(value) if self.is_struct else [getattr(value, it) for it in self.fields]
+            if self.is_struct:
+                return astuple(value)
+            return [getattr(value, name) for name in self.fields]
         except AttributeError as error:
-            name = next(it.name for name, it in self.fields.items() if not hasattr(value, name))
-            raise MisuseError(f"{name} was deleted: set it to a value instead") from error
+            deleted = next(name for name in self.fields if not hasattr(value, name))
+            raise MisuseError(
+                f"{self.fields[deleted].name} was deleted: set it to a value instead"
+            ) from error
 
     def _adopt_fields(self, value: Any, before: Sequence[Any], journal: Journal) -> None:
-        for name in compress(self.fields, map(is_not, self._values(value), before)):
-            self.set(value, name, self.fields[name].adopt(getattr(value, name), journal))
+        """Check and copy each field that the command has assigned."""
+        for name, new, old in zip(self.fields, self._values(value), before, strict=True):
+            if new is not old:
+                self.set(value, name, self.fields[name].adopt(new, journal))
 
     def _recompute(self, value: Any) -> None:
         """Drop the attributes that are not fields, and call `__post_init__`, as decoding does."""

@@ -12,7 +12,7 @@ The library's own most frequent commands are *trusted*: they skip these checks.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from itertools import chain, repeat
+from itertools import chain
 from math import inf
 from operator import is_
 from traceback import clear_frames
@@ -111,7 +111,8 @@ class Journal:
             is_there = dict[Any, Any].get(parent, place) is value
         elif issubclass(kind, list):
             old_place = list[Any].__getitem__(parent, slice(place, place + 1))
-            is_there = any(map(is_, chain(old_place, list[Any].__iter__(parent)), repeat(value)))
+            candidates = chain(old_place, list[Any].__iter__(parent))
+            is_there = any(item is value for item in candidates)
         else:
             is_there = issubclass(kind, tuple) or getattr(parent, place, None) is value
         return not is_there or self.was_removed(parent)
@@ -233,29 +234,41 @@ class Changes:
 
     def settle(self, state: State) -> None:
         """Check that the state can be stored in a snapshot. Raises `MisuseError` if not."""
-        journal, settled = self.journal, self._settled
-        steps: list[Step] = []
-        done = 0
-        while journal.unsettled or done < len(journal.records) or steps:
-            if done < len(journal.records):  # inner records first: outer ones may depend on them
-                for shape, record, before, _ in journal.records[done:]:
-                    steps.append((shape.settle, record, before, journal))
-                done = len(journal.records)
-            batch, journal.unsettled = journal.unsettled or [steps.pop()], []
-            for step in batch:
-                try:
-                    step[0](*step[1:])
-                except Exception:
-                    journal.seen |= {id(it): (it, state, name) for name, it in settled.items()}
-                    if not journal.was_removed(step[1]):  # if it has moved, its copy is checked
-                        raise
+        journal = self.journal
+        self._settle_values(state)
         # Equal values may be stored differently: 1 and 1.0, or dicts in another order.
+        settled = self._settled
         if state != settled or not all(map(is_, state.values(), settled.values())):
             self._settle_attributes(state)
             self.accept(state)
         if journal.after_settling is not None:
             journal.after_settling()
             journal.unsettled.clear()  # it changes no length
+
+    def _settle_values(self, state: State) -> None:
+        """Settle the new values, and then the accessed records. Each step can add more of both."""
+        journal = self.journal
+        record_steps: list[Step] = []
+        records_seen = 0
+        while True:
+            for shape, record, before, _ in journal.records[records_seen:]:
+                record_steps.append((shape.settle, record, before, journal))
+            records_seen = len(journal.records)
+            if journal.unsettled:
+                batch = journal.unsettled
+                journal.unsettled = []
+            elif record_steps:
+                batch = [record_steps.pop()]  # inner records first: outer ones may depend on them
+            else:
+                return
+            for check, value, *arguments in batch:
+                try:
+                    check(value, *arguments)
+                except Exception:
+                    for name, attribute in self._settled.items():
+                        journal.seen[id(attribute)] = (attribute, state, name)
+                    if not journal.was_removed(value):  # if it has moved, its copy is checked
+                        raise
 
     def _settle_attributes(self, state: State) -> None:
         if state.keys() != self._names:
@@ -286,7 +299,8 @@ class Changes:
             if journal.reduced:
                 journal.restore_order(max_reordered)
             state.update(self._settled)
-            while len(state) > len(self._settled):
-                del state[min(state.keys() - self._settled.keys())]
+            if len(state) > len(self._settled):
+                for added in state.keys() - self._settled.keys():
+                    del state[added]
         except BaseException as error:
             raise MachineError(f"a command cannot be undone: {error!r}") from error

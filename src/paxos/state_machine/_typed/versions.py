@@ -2,7 +2,6 @@
 
 from collections.abc import Iterator
 from dataclasses import dataclass
-from operator import ge
 from types import UnionType
 from typing import (
     Annotated,
@@ -125,22 +124,27 @@ def added_as(name: str, own: int) -> int:
         raise MisuseError(
             f"version {own} is too high to be added to a cluster: number versions from 1"
         )
-    return ADDED + crc32(name.encode()) * MAX_ADDED % MAX_BESIDE_OBJECTS
+    name_bits = (crc32(name.encode()) * MAX_ADDED) % MAX_BESIDE_OBJECTS
+    return ADDED + name_bits
 
 
 def added_of(version: int) -> int:
     """Return the bits of a version that identify an added application, or 0 without one."""
-    is_added = version >= WITH_OBJECTS + ADDED
-    return ADDED + (version & (MAX_BESIDE_OBJECTS - MAX_ADDED)) if is_added else 0
+    if version < WITH_OBJECTS + ADDED:
+        return 0
+    name_bits = version & (MAX_BESIDE_OBJECTS - MAX_ADDED)
+    return ADDED + name_bits
 
 
 def version_of(objects: int, own: int) -> int:
     """Combine an application's version with that of the objects, which is 0 without objects."""
-    if objects and own >= MAX_BESIDE_OBJECTS:
+    if not objects:
+        return own
+    if own >= MAX_BESIDE_OBJECTS:
         raise MisuseError(
             f"version {own} is too high for a machine with shared objects: number versions from 1"
         )
-    return WITH_OBJECTS + objects * MAX_BESIDE_OBJECTS + own if objects else own
+    return WITH_OBJECTS + objects * MAX_BESIDE_OBJECTS + own
 
 
 def parts_of(version: int) -> tuple[int, int]:
@@ -152,14 +156,21 @@ def parts_of(version: int) -> tuple[int, int]:
 
 def knows(own: int, version: int) -> bool:
     """Whether code of the version `own` supports everything in this version."""
-    has_application = added_of(version) in {0, added_of(own)}
-    return has_application and all(map(ge, parts_of(own), parts_of(version)))
+    if added_of(version) not in {0, added_of(own)}:
+        return False
+    known_objects, known_application = parts_of(own)
+    objects, application = parts_of(version)
+    return known_objects >= objects and known_application >= application
 
 
 def joined(one: int, other: int) -> int:
     """Return the component-wise maximum of two versions."""
     added = added_of(one) or added_of(other)
-    return version_of(*map(max, parts_of(one), parts_of(other))) + added
+    one_objects, one_application = parts_of(one)
+    other_objects, other_application = parts_of(other)
+    objects = max(one_objects, other_objects)
+    application = max(one_application, other_application)
+    return version_of(objects, application) + added
 
 
 def requested(version: int, own: int) -> int:
@@ -167,22 +178,29 @@ def requested(version: int, own: int) -> int:
 
     Requesting any version of an added application activates that application.
     """
-    is_for_added = added_of(own) and version < MAX_ADDED
-    return version_of(1, version) + added_of(own) if is_for_added else version
+    added = added_of(own)
+    if added and version < MAX_ADDED:
+        return version_of(1, version) + added
+    return version
 
 
 def version_text(version: int) -> str:
     """Format a version: "2", or "2 with objects 1"."""
     objects, own = parts_of(version)
-    if added := added_of(version):
-        return f"{own} of added machine {added % ADDED // MAX_ADDED:05x} with objects {objects}"
+    added = added_of(version)
+    if added:
+        name_hash = (added % ADDED) // MAX_ADDED
+        return f"{own} of added machine {name_hash:05x} with objects {objects}"
     return f"{own} with objects {objects}" if objects else str(own)
 
 
 def since_in(annotation: Any) -> int:
     """Return the version that is marked on an attribute or field itself, or 1."""
-    marks = get_args(annotation)[1:] if origin_of(annotation) is Annotated else ()
-    return next((mark.version for mark in marks if isinstance(mark, Since)), 1)
+    if origin_of(annotation) is Annotated:
+        for mark in get_args(annotation)[1:]:
+            if isinstance(mark, Since):
+                return mark.version
+    return 1
 
 
 def without_since(annotation: Any) -> Any:
@@ -216,9 +234,8 @@ def _versions_in(annotation: Any) -> Iterator[int]:
             raise MisuseError(f"{where}: give it a default, to be used for older snapshots")
         if record is not annotation:
             raise MisuseError(f"{where}: a field of a generic type cannot have Since")
-        if record.__struct_config__.array_like and any(
-            since_in(later.type) < since for later in fields[number:]
-        ):
+        precedes_older_field = any(since_in(later.type) < since for later in fields[number:])
+        if record.__struct_config__.array_like and precedes_older_field:
             raise MisuseError(f"{where}: in an array_like struct, new fields must come last")
         yield since
 
@@ -247,18 +264,27 @@ def _older_type(annotation: Any, version: int, *, strict: bool) -> Any:
         return Annotated[(_older_type(inside[0], version, strict=strict), *inside[1:])]
     if inside:
         older = tuple(_older_type(item, version, strict=strict) for item in inside)
-        return Union[older] if origin in {Union, UnionType} else origin[older]  # noqa: UP007 - `|` takes no tuple
+        if origin in {Union, UnionType}:
+            return Union[older]  # noqa: UP007 - `|` takes no tuple
+        return origin[older]
     if not _is_struct(annotation):
         raise MisuseError(f"{annotation.__name__}: make it a Struct, because it contains Since")
-    known = [item for item in fields_of(annotation) if since_in(item.type) <= version]
-    config = annotation.__struct_config__
+    return _older_struct(annotation, version, strict=strict)
+
+
+def _older_struct(struct: type[Struct], version: int, *, strict: bool) -> type[Struct]:
+    fields: list[Any] = []
+    encoded_names: dict[str, str] = {}
+    for field in fields_of(struct):
+        if since_in(field.type) <= version:
+            older = _older_type(field.type, version, strict=strict)
+            fields.append((field.name, older, *_default_of(field)))
+            encoded_names[field.name] = field.encode_name
+    config = struct.__struct_config__
     return msgspec.defstruct(
-        annotation.__name__,
-        [
-            (item.name, _older_type(item.type, version, strict=strict), *_default_of(item))
-            for item in known
-        ],
-        rename={item.name: item.encode_name for item in known},
+        struct.__name__,
+        fields,
+        rename=encoded_names,
         kw_only=True,
         frozen=True,
         tag=config.tag,
@@ -284,10 +310,12 @@ def loses(before: Any, after: Any) -> bool:
     default.
     """
     if before.__class__ is after.__class__ is dict:
-        return any(
-            loses(value, after[key]) if key in after else bool(value)
-            for key, value in before.items()
-        )
+        for key, value in before.items():
+            is_lost = loses(value, after[key]) if key in after else bool(value)
+            if is_lost:
+                return True
+        return False
     if before.__class__ is after.__class__ is list:
-        return any(map(loses, before, after)) or any(before[len(after) :])
+        dropped_items = before[len(after) :]
+        return any(map(loses, before, after)) or any(dropped_items)
     return bool(before != after)
