@@ -124,7 +124,10 @@ class Embedding(ABC, Generic[M_co]):
 
     def application_metrics(self) -> list[Metric]:
         """Return the current values of the metrics from `add_metrics`."""
-        return [metric for collect in self._collectors for metric in collect()]
+        metrics: list[Metric] = []
+        for collect in self._collectors:
+            metrics.extend(collect())
+        return metrics
 
     def _check_changes(self) -> None:
         self._applied.check()

@@ -47,24 +47,28 @@ class Pipe(asyncio.Transport):
         self._protocol = protocol
         self._loop = asyncio.get_running_loop()
         self._unread = bytearray()
-        self._is_paused = self._is_closing = False
+        self._is_paused = False
+        self._is_closing = False
 
     @classmethod
     def connect(cls, client: asyncio.Protocol, server: asyncio.Protocol) -> None:
         """Connect two protocols to each other."""
-        near, far = cls(client), cls(server)
-        near._other, far._other = far, near
-        client.connection_made(near)
-        server.connection_made(far)
+        client_end = cls(client)
+        server_end = cls(server)
+        client_end._other = server_end
+        server_end._other = client_end
+        client.connection_made(client_end)
+        server.connection_made(server_end)
 
-    def write(self, data: Any) -> None:
+    def write(self, data: bytes | bytearray | memoryview) -> None:
         if not self._is_closing:
             self._other._unread += data
             self._loop.call_soon(self._other._deliver)
 
     def _deliver(self) -> None:
         if self._unread and not self._is_paused:
-            data, self._unread = bytes(self._unread), bytearray()
+            data = bytes(self._unread)
+            self._unread = bytearray()
             self._protocol.data_received(data)
 
     def close(self) -> None:

@@ -11,14 +11,14 @@ if TYPE_CHECKING:  # avoids an import cycle
     from paxos.runtime.log_server import LogServer
 
 
-def figures_of(server: LogServer) -> dict[str, float]:
+def metrics_of(server: LogServer) -> dict[str, float]:
     """Return a node's counters, load, round trips and certificate expiry."""
-    tls = server.world.tls
-    ends = {} if tls is None else {"certificate_end": float(first_expiry(tls))}
-    load = {
-        "queue_delay": server.queue_delay,
-        "refusals": server.world.replies[rpc.Overloaded],
-        "election_timeout": server.node.heartbeats.timeout,
-    }
-    round_trips = {f"round_trip:{peer}": seconds for peer, seconds in server.round_trips.items()}
-    return server.stats.figures() | ends | load | round_trips
+    metrics = dict(server.stats.figures())
+    if server.world.tls is not None:
+        metrics["certificate_end"] = float(first_expiry(server.world.tls))
+    metrics["queue_delay"] = server.queue_delay
+    metrics["refusals"] = server.world.replies[rpc.Overloaded]
+    metrics["election_timeout"] = server.node.heartbeats.timeout
+    for peer, seconds in server.round_trips.items():
+        metrics[f"round_trip:{peer}"] = seconds
+    return metrics

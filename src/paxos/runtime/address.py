@@ -37,8 +37,9 @@ class Address:
     @property
     def is_loopback(self) -> bool:
         """Whether the address is reachable only from this host."""
-        is_local = self.host.lower() in {"localhost", "localhost."}
-        return is_local if self.ip is None else self.ip.is_loopback
+        if self.ip is not None:
+            return self.ip.is_loopback
+        return self.host.lower() in {"localhost", "localhost."}
 
     @classmethod
     def parse(cls, text: str) -> Address:
@@ -50,10 +51,12 @@ class Address:
             MisuseError: The text is not a valid address.
         """
         host, _, port = text.rpartition(":")
-        form = _HOST
+        host_pattern = _HOST
         if host.startswith("[") and host.endswith("]"):
-            host, form = host[1:-1], _IPV6
-        if not form.fullmatch(host) or not _PORT.fullmatch(port) or not 0 < int(port) < 65536:
+            host = host[1:-1]
+            host_pattern = _IPV6
+        is_port_valid = _PORT.fullmatch(port) and 0 < int(port) < 65536
+        if not host_pattern.fullmatch(host) or not is_port_valid:
             raise _invalid_address(text)
         return cls(host, int(port))
 

@@ -24,7 +24,6 @@ from typing import Annotated, Any, Literal, cast, get_args, get_type_hints
 
 import msgspec
 from msgspec import Meta, Struct
-from msgspec.structs import asdict, astuple
 
 from paxos._compat import compatible
 from paxos._redaction import MISPLACED_TOKEN, contains_token
@@ -170,15 +169,12 @@ class Cluster:
 
         Their incarnations are left empty. A node learns them from their messages.
         """
-        return Configuration(
-            tuple(
-                Member(node_id, "", str(address))
-                for node_id, address in self.addresses.items()
-                if node_id not in self.joining
-            ),
-            self.quorums.phase1,
-            self.quorums.phase2,
-        )
+        members = [
+            Member(node_id, "", str(address))
+            for node_id, address in self.addresses.items()
+            if node_id not in self.joining
+        ]
+        return Configuration(tuple(members), self.quorums.phase1, self.quorums.phase2)
 
     @property
     def older_value_bytes(self) -> int:
@@ -193,10 +189,11 @@ class Cluster:
 
         :meta private:
         """
-        return (
+        message = (
             f"a call of more than {self.older_value_bytes} bytes needs release 0.4.0 or later on "
             f"all members: upgrade {', '.join(sorted(nodes))}"
-        )[:1000]
+        )
+        return message[:1000]
 
     @property
     def log_limits(self) -> Limits[bytes]:
@@ -249,7 +246,8 @@ class Cluster:
     @property
     def slot_bytes(self) -> int:
         """The slot size that a store needs to hold any state of this cluster."""
-        needed, slot = self.value_bytes + STATE_OVERHEAD, BLOCK_BYTES
+        needed = self.value_bytes + STATE_OVERHEAD
+        slot = BLOCK_BYTES
         while capacity(slot) < needed:
             slot += BLOCK_BYTES
         return slot
@@ -258,19 +256,18 @@ class Cluster:
         """Raise `MisuseError` if this value is not bytes, or is too long."""
         if type(value) is not bytes:
             raise MisuseError(f"a value must be bytes, not {type(value).__name__}: encode it first")
-        if len(value) > self.value_bytes:
-            what, remedy = "value", "Propose a shorter one"  # the limit cannot be raised
-            if self.is_log:
-                what, remedy = "command", "Send a smaller command"
-                if len(value) <= LARGEST_COMMAND_BYTES:
-                    remedy += (
-                        ", or raise value_bytes under [limits] in the cluster.toml of all nodes "
-                        "and clients, and restart the nodes"
-                    )
-            raise MisuseError(
-                f"the {what} has {len(value)} bytes, but this cluster allows {self.value_bytes}. "
-                f"{remedy}"
+        if len(value) <= self.value_bytes:
+            return
+        sizes = f"has {len(value)} bytes, but this cluster allows {self.value_bytes}"
+        if not self.is_log:  # its limit cannot be raised
+            raise MisuseError(f"the value {sizes}. Propose a shorter one")
+        remedy = "Send a smaller command"
+        if len(value) <= LARGEST_COMMAND_BYTES:
+            remedy += (
+                ", or raise value_bytes under [limits] in the cluster.toml of all nodes "
+                "and clients, and restart the nodes"
             )
+        raise MisuseError(f"the command {sizes}. {remedy}")
 
     def require_log(self) -> None:
         """Raise `MisuseError` unless this cluster runs a replicated log."""
@@ -355,14 +352,17 @@ class _File(_Section):
 
 def warn_of_unreachable(addresses: Mapping[str, Address]) -> None:
     """Warn about addresses that other hosts cannot reach."""
-    is_local = all(address.is_loopback for address in addresses.values())
+    all_are_loopback = all(address.is_loopback for address in addresses.values())
     for node_id, address in addresses.items():
-        is_anywhere = address.ip is not None and address.ip.is_unspecified
-        if is_anywhere or (address.is_loopback and not is_local):
+        is_wildcard = address.ip is not None and address.ip.is_unspecified
+        if is_wildcard or (address.is_loopback and not all_are_loopback):
             log.warning(
                 "other hosts cannot reach %s at %s: use the address of its host, and set bind = "
-'"%s" in its cluster.toml', node_id, address, address
-            )  # fmt: skip
+                '"%s" in its cluster.toml',
+                node_id,
+                address,
+                address,
+            )
 
 
 def read_cluster_file(path: Path | str) -> Cluster:
@@ -398,45 +398,59 @@ def write_cluster_file(path: Path | str, cluster: Cluster) -> None:
     Raises:
         MisuseError: The file format cannot express this configuration. Nothing was written.
     """
-    weights, named = dict(cluster.quorums.weights), cluster.addresses.keys()
-    if weights.keys() | cluster.joining != named or not cluster.binds.keys() <= named:
+    weights = dict(cluster.quorums.weights)
+    node_ids = cluster.addresses.keys()
+    if weights.keys() | cluster.joining != node_ids or cluster.binds.keys() - node_ids:
         raise MisuseError(
             "`addresses` must list exactly the nodes in `quorums` and `joining`, and `binds` "
             "must be a subset of them"
         )
-    quorums, timing, lease = cluster.quorums, cluster.timing, cluster.lease
-    file = _File(
-        cluster.name,
-        {
-            node_id: _Node(
-                str(address),
-                str(cluster.binds[node_id]) if node_id in cluster.binds else None,
-                weights.get(node_id, 1),
-                node_id in cluster.joining,
-            )
-            for node_id, address in cluster.addresses.items()
-        },
-        "log" if cluster.is_log else "decision",
-        _Quorums(quorums.phase1, quorums.phase2),
-        _Timing(timing.interval, timing.window, timing.backoff),
-        _Limits(cluster.older_value_bytes, cluster.snapshot_entries, cluster.connections),
-        None if lease is None else _Lease(lease.duration, lease.drift),
-        None if cluster.tls is None else _TLS(*map(str, cluster.tls.paths)),
-        None if cluster.http is None else _HTTP(cluster.http.host, cluster.http.port_offset),
-    )
-    if (access := cluster.access) is not None:
-        file.access = _Access(str(access.authority), str(access.revoked), access.allow_plaintext)
-    data = msgspec.toml.encode(file)
+    data = msgspec.toml.encode(_file_of(cluster))
     if _parse(data, Path(path).parent) != cluster:
         raise MisuseError("cluster.toml has no option for some of these values, such as a seed")
     Path(path).write_bytes(data)
+
+
+def _file_of(cluster: Cluster) -> _File:
+    """Return the sections of the file that describes this cluster."""
+    weights = dict(cluster.quorums.weights)
+    nodes: dict[str, _Node] = {}
+    for node_id, address in cluster.addresses.items():
+        bind = cluster.binds.get(node_id)
+        nodes[node_id] = _Node(
+            address=str(address),
+            bind=None if bind is None else str(bind),
+            weight=weights.get(node_id, 1),
+            joins=node_id in cluster.joining,
+        )
+    timing = cluster.timing
+    file = _File(
+        cluster=cluster.name,
+        nodes=nodes,
+        mode="log" if cluster.is_log else "decision",
+        quorums=_Quorums(cluster.quorums.phase1, cluster.quorums.phase2),
+        timing=_Timing(timing.interval, timing.window, timing.backoff),
+        limits=_Limits(cluster.older_value_bytes, cluster.snapshot_entries, cluster.connections),
+    )
+    if cluster.lease is not None:
+        file.lease = _Lease(cluster.lease.duration, cluster.lease.drift)
+    if cluster.tls is not None:
+        tls = cluster.tls
+        file.tls = _TLS(str(tls.authority), str(tls.certificate), str(tls.key))
+    if cluster.http is not None:
+        file.http = _HTTP(cluster.http.host, cluster.http.port_offset)
+    if cluster.access is not None:
+        access = cluster.access
+        file.access = _Access(str(access.authority), str(access.revoked), access.allow_plaintext)
+    return file
 
 
 def _parse(data: bytes, directory: Path) -> Cluster:
     if any(line.count(b".") > MAX_DOTS for line in data.split(b"\n")):
         raise MisuseError("the file is nested too deeply")
     try:
-        return _cluster(msgspec.toml.decode(data, type=_File), directory.absolute())
+        file = msgspec.toml.decode(data, type=_File)
+        return _cluster(file, directory.absolute())
     except RecursionError as error:
         raise MisuseError("the file is nested too deeply") from error
     except UnicodeDecodeError as error:
@@ -444,12 +458,19 @@ def _parse(data: bytes, directory: Path) -> Cluster:
     except msgspec.ValidationError as error:
         raise MisuseError(_explained(error, _File)) from error
     except (msgspec.MsgspecError, ValueError) as error:
-        text = str(error)
-        if found := re.search(r"\(at line ([0-9]+),", text):  # its cause may be invisible
-            line = data.decode().split("\n")[int(found[1]) - 1].removesuffix("\r")
-            if not contains_token(line):
-                text += f": {line[:80]!r}"
-        raise MisuseError(text) from error
+        raise MisuseError(_with_quoted_line(str(error), data)) from error
+
+
+def _with_quoted_line(message: str, data: bytes) -> str:
+    """Append the line that a syntax error refers to, because the mistake may be invisible."""
+    position = re.search(r"\(at line ([0-9]+),", message)  # no attribute has it before Python 3.14
+    if position is None:
+        return message
+    lines = data.decode().split("\n")
+    line = lines[int(position[1]) - 1].removesuffix("\r")
+    if contains_token(line):
+        return message
+    return f"{message}: {line[:80]!r}"
 
 
 def _explained(error: Exception, section: type[_Section]) -> str:
@@ -482,7 +503,9 @@ def _cluster(file: _File, directory: Path) -> Cluster:
         check_name(name)
     if not file.nodes:
         raise MisuseError("there are no nodes: add [nodes.A] with an address")
-    addresses, binds, weights = dict[str, Address](), dict[str, Address](), dict[str, int]()
+    addresses: dict[str, Address] = {}
+    binds: dict[str, Address] = {}
+    weights: dict[str, int] = {}
     for node_id, section in sorted(file.nodes.items()):
         _check_quoted(node_id, section)
         try:
@@ -498,39 +521,66 @@ def _cluster(file: _File, directory: Path) -> Cluster:
         addresses[node_id] = address
         if not node.joins:
             weights[node_id] = node.weight
-    _check_log(file, weights)
+    _check_sections(file, weights)
     warn_of_unreachable(addresses)
-    quorums = {} if file.quorums is None else asdict(file.quorums)
-    timing = Timing(*astuple(file.timing))
-    lease = None if file.lease is None else Lease(*astuple(file.lease))
-    if lease is not None:
-        lease.check_within(timing)
+    timing = Timing(file.timing.interval, file.timing.window, file.timing.backoff)
     return Cluster(
-        file.cluster,
-        addresses,
-        Quorums.weighted(weights, **quorums),
-        binds,
-        timing,
-        file.limits.value_bytes,
-        file.mode == "log",
-        frozenset(addresses.keys() - weights.keys()),
-        file.limits.snapshot_entries,
-        lease,
-        None if file.tls is None else TLSFiles(*(directory / path for path in astuple(file.tls))),
-        file.limits.connections,
-        None if file.http is None else _http(file.http, (addresses | binds).values()),
-        access=None if file.access is None else _access(file.access, directory),
+        name=file.cluster,
+        addresses=addresses,
+        binds=binds,
+        timing=timing,
+        lease=_lease(file.lease, timing),
+        quorums=_quorums(file.quorums, weights),
+        value_bytes=file.limits.value_bytes,
+        is_log=file.mode == "log",
+        joining=frozenset(addresses.keys() - weights.keys()),
+        snapshot_entries=file.limits.snapshot_entries,
+        connections=file.limits.connections,
+        tls=_tls(file.tls, directory),
+        http=_http(file.http, (addresses | binds).values()),
+        access=_access(file.access, directory),
     )
 
 
-def _access(section: _Access, directory: Path) -> Access:
-    authority = directory / section.authority
-    return Access(authority, directory / section.revoked, section.allow_plaintext)
+def _quorums(section: _Quorums | None, weights: dict[str, int]) -> Quorums:
+    if section is None:
+        return Quorums.weighted(weights)
+    return Quorums.weighted(weights, phase1=section.phase1, phase2=section.phase2)
 
 
-def _http(section: _HTTP, listening: Iterable[Address]) -> HTTP:
+def _lease(section: _Lease | None, timing: Timing) -> Lease | None:
+    if section is None:
+        return None
+    lease = Lease(section.duration, section.drift)
+    lease.check_within(timing)
+    return lease
+
+
+def _tls(section: _TLS | None, directory: Path) -> TLSFiles | None:
+    if section is None:
+        return None
+    return TLSFiles(
+        authority=directory / section.authority,
+        certificate=directory / section.certificate,
+        key=directory / section.key,
+    )
+
+
+def _access(section: _Access | None, directory: Path) -> Access | None:
+    if section is None:
+        return None
+    return Access(
+        authority=directory / section.authority,
+        revoked=directory / section.revoked,
+        allow_plaintext=section.allow_plaintext,
+    )
+
+
+def _http(section: _HTTP | None, listening: Iterable[Address]) -> HTTP | None:
     """Read `[http]`. Raises `MisuseError` if any node's HTTP address would be invalid."""
-    http = HTTP(*astuple(section))
+    if section is None:
+        return None
+    http = HTTP(section.host, section.port_offset)
     for address in listening:
         http.at(address)
     return http
@@ -540,10 +590,15 @@ def _check_quoted(node_id: str, section: object) -> None:
     """Reject `[nodes.a.example.com]` with a clear error, because TOML reads it as nested tables."""
     parts = [node_id]
     while isinstance(section, dict) and "address" not in section:
-        key, section = next(iter(cast("dict[str, object]", section).items()), ("", None))
-        parts.append(key)
+        table = cast("dict[str, object]", section)
+        if not table:
+            return
+        first_key = next(iter(table))
+        parts.append(first_key)
+        section = table[first_key]
     if isinstance(section, dict) and len(parts) > 1:
-        raise MisuseError(f'a name with dots needs quotes: write [nodes."{".".join(parts)}"]')
+        name = ".".join(parts)
+        raise MisuseError(f'a name with dots needs quotes: write [nodes."{name}"]')
 
 
 def _check_node(node: _Node, mode: str) -> None:
@@ -555,26 +610,34 @@ def _check_node(node: _Node, mode: str) -> None:
         )
 
 
-def _check_log(file: _File, weights: Mapping[str, int]) -> None:
+def _check_sections(file: _File, weights: Mapping[str, int]) -> None:
+    """Check that the sections fit each other. `weights` has the initial members."""
     if file.tls is not None and CLIENT in file.nodes:
         raise MisuseError(
             f"with [tls], the name {CLIENT!r} is reserved for clients: rename the node"
         )
-    if file.mode != "log":
-        if file.lease is not None:
-            raise MisuseError(
-                'a single decision has no leases: remove [lease], or write mode = "log"'
-            )
-        if file.access is not None:
-            raise MisuseError('[access] requires log mode: remove it, or write mode = "log"')
-        if file.http is not None:
-            raise MisuseError('[http] requires log mode: remove it, or write mode = "log"')
-    elif not weights:
+    if file.mode == "log":
+        _check_log(file, weights)
+    else:
+        _check_single_decision(file)
+
+
+def _check_single_decision(file: _File) -> None:
+    if file.lease is not None:
+        raise MisuseError('a single decision has no leases: remove [lease], or write mode = "log"')
+    if file.access is not None:
+        raise MisuseError('[access] requires log mode: remove it, or write mode = "log"')
+    if file.http is not None:
+        raise MisuseError('[http] requires log mode: remove it, or write mode = "log"')
+
+
+def _check_log(file: _File, weights: Mapping[str, int]) -> None:
+    if not weights:
         raise MisuseError(
             "at least one node must not have joins = true. If all initial members were replaced, "
             "remove joins from a current member: `paxos members` lists them"
         )
-    elif len(weights) > MAX_MEMBERS:
+    if len(weights) > MAX_MEMBERS:
         raise MisuseError(f"a log has at most {MAX_MEMBERS} members: 3 or 5 are usual")
-    elif file.limits.value_bytes > LARGEST_COMMAND_BYTES:
+    if file.limits.value_bytes > LARGEST_COMMAND_BYTES:
         raise MisuseError(f"in log mode, value_bytes is at most {LARGEST_COMMAND_BYTES}")

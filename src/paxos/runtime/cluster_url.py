@@ -24,7 +24,7 @@ _SCHEME = re.compile(r"\s*([\w+-]+://|paxos:/)", re.IGNORECASE)
 _URL = re.compile(r"paxos://([^/?#]+)/([^/?#]+)/?(?:\?([^#]*))?", re.IGNORECASE)
 """The syntax of a cluster URL. `urlsplit` cannot be used: it rejects lists of IPv6 addresses."""
 
-_TLS_PARAMETERS = "cacert", "cert", "key"
+_TLS_PARAMETERS = {"cacert", "cert", "key"}
 
 
 def find_cluster(
@@ -43,18 +43,18 @@ def find_cluster(
     Raises:
         MisuseError: The URL or the token is invalid, or the file is missing or invalid.
     """
-    found = find_settings(cluster)
+    settings = find_settings(cluster)
     if token is not None:
-        return replace(found, token_context=load_token(token, "`token`"))
-    has_own_files = found.source is None and found.tls is not None
-    if isinstance(cluster, Cluster) or has_own_files or not found.is_log:
-        return found
+        return replace(settings, token_context=load_token(token, "`token`"))
+    is_url_with_files = settings.source is None and settings.tls is not None
+    if isinstance(cluster, Cluster) or is_url_with_files or not settings.is_log:
+        return settings
     token = os.environ.get(TOKEN_VARIABLE)
     if not token:
-        return found
-    if TOKEN_PREFIX not in token and found.access is None:
-        return found  # a program that predates tokens may use the variable for something else
-    return replace(found, token_context=load_token(token, f"${TOKEN_VARIABLE}"))
+        return settings
+    if TOKEN_PREFIX not in token and settings.access is None:
+        return settings  # a program that predates tokens may use the variable for something else
+    return replace(settings, token_context=load_token(token, f"${TOKEN_VARIABLE}"))
 
 
 def find_settings(cluster: Cluster | Path | str | None) -> Cluster:
@@ -67,41 +67,62 @@ def find_settings(cluster: Cluster | Path | str | None) -> Cluster:
         case str() if _SCHEME.match(cluster):
             return _parse(cluster)
         case str() | os.PathLike():
-            try:
-                return read_cluster_file(cluster)
-            except MisuseError as error:
-                if isinstance(error.__cause__, FileNotFoundError):  # perhaps a bare HOST:PORT
-                    raise MisuseError(f"{error}, or a URL: paxos://HOST:PORT/NAME") from None
-                raise
+            return _from_file(cluster)
         case None:
-            named = os.environ.get("PAXOS_CLUSTER")
-            if contains_token(named or ""):
-                raise MisuseError(f"{MISPLACED_TOKEN}, and remove it from $PAXOS_CLUSTER")
-            try:
-                return find_settings(named or "cluster.toml")
-            except MisuseError as error:
-                raise MisuseError(f"{error} (PAXOS_CLUSTER is {named or 'not set'})") from error
+            return _from_environment()
         case _:
             raise MisuseError(f"expected a paxos:// URL or the path of a file, not {cluster!r:.99}")
 
 
+def _from_file(path: Path | str) -> Cluster:
+    try:
+        return read_cluster_file(path)
+    except MisuseError as error:
+        if isinstance(error.__cause__, FileNotFoundError):  # perhaps a bare HOST:PORT
+            raise MisuseError(f"{error}, or a URL: paxos://HOST:PORT/NAME") from None
+        raise
+
+
+def _from_environment() -> Cluster:
+    url_or_path = os.environ.get("PAXOS_CLUSTER", "")
+    if contains_token(url_or_path):
+        raise MisuseError(f"{MISPLACED_TOKEN}, and remove it from $PAXOS_CLUSTER")
+    try:
+        return find_settings(url_or_path or "cluster.toml")
+    except MisuseError as error:
+        raise MisuseError(f"{error} (PAXOS_CLUSTER is {url_or_path or 'not set'})") from error
+
+
 def _parse(url: str) -> Cluster:
-    found = _URL.fullmatch(url.strip())
-    if found is None:
+    match = _URL.fullmatch(url.strip())
+    if match is None:
         raise MisuseError(
             f"{url!r} is not a cluster URL: write paxos://HOST:PORT,HOST:PORT/NAME"
             f"{typo_in_url(url.strip())}"
         )
-    hosts, name, query = found.groups()
-    addresses = {str(it): it for it in map(Address.written, unquote(hosts).split(","))}
-    pairs = sorted(parameter.partition("=") for parameter in query.split("&")) if query else []
-    if pairs and tuple(path and key for key, _, path in pairs) != _TLS_PARAMETERS:
-        raise MisuseError(f"?{query} is not a valid query: write ?cacert=FILE&cert=FILE&key=FILE")
-    files = [Path(unquote(path)).absolute() for _, _, path in pairs]
+    hosts, name, query = match.groups()
+    addresses: dict[str, Address] = {}
+    for host in unquote(hosts).split(","):
+        address = Address.written(host)
+        addresses[str(address)] = address
+    tls = _parse_tls_files(query) if query else None
     return Cluster(
-        check_name(name),
-        dict(sorted(addresses.items())),
-        Quorums.majority(addresses),
+        name=check_name(name),
+        addresses=dict(sorted(addresses.items())),
+        quorums=Quorums.majority(addresses),
         is_log=True,
-        tls=TLSFiles(*files) if files else None,
+        tls=tls,
     )
+
+
+def _parse_tls_files(query: str) -> TLSFiles:
+    """Return the files in a URL's query, which must name each of the three once."""
+    parameters = query.split("&")
+    paths: dict[str, Path] = {}
+    for parameter in parameters:
+        key, _, path = parameter.partition("=")
+        if path:
+            paths[key] = Path(unquote(path)).absolute()
+    if paths.keys() != _TLS_PARAMETERS or len(parameters) != len(paths):
+        raise MisuseError(f"?{query} is not a valid query: write ?cacert=FILE&cert=FILE&key=FILE")
+    return TLSFiles(authority=paths["cacert"], certificate=paths["cert"], key=paths["key"])

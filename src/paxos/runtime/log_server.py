@@ -72,7 +72,7 @@ from paxos.runtime._net.connection import Connection
 from paxos.runtime._net.hooks import PeerHandshake, ServerHooks
 from paxos.runtime._net.inbound import require_own
 from paxos.runtime._net.outbound import JITTER
-from paxos.runtime._node_metrics import figures_of
+from paxos.runtime._node_metrics import metrics_of
 from paxos.runtime.cluster_file import LARGEST_COMMAND_BYTES, Cluster
 from paxos.runtime.log_client import DEFAULT_TIMEOUT, LogClient
 from paxos.runtime.tls import TLS
@@ -188,13 +188,19 @@ class LogServer(Embedding[M_co]):
         self.work_budget = WorkBudget()
         """Keeps the application's tasks from delaying this node's heartbeats."""
 
-        self._store, replica = found.archive.store, found.replica
-        owner, now = self._store.owner, asyncio.get_running_loop().time()
+        self._store = found.archive.store
+        replica = found.replica
+        owner = self._store.owner
+        now = asyncio.get_running_loop().time()
         self.identity = Identity(owner.cluster, owner.node_id, owner.incarnation)
         node = LogNode[bytes].recover(
-            self.identity, self._store.state,
-            limits=cluster.log_limits, timing=cluster.timing, now=now, lease=cluster.lease,
-        )  # fmt: skip
+            self.identity,
+            self._store.state,
+            limits=cluster.log_limits,
+            timing=cluster.timing,
+            now=now,
+            lease=cluster.lease,
+        )
         self._service: LogService[StateMachine] = LogService(
             LogMachine[bytes](node, now),
             replica,
@@ -228,10 +234,10 @@ class LogServer(Embedding[M_co]):
         if self._service.is_outdated:
             self.world.peers.disconnect_all()
 
-    def _hooks(self, found: Recovered) -> ServerHooks[LogState[bytes], LogEvent[bytes]]:
+    def _hooks(self, recovered: Recovered) -> ServerHooks[LogState[bytes], LogEvent[bytes]]:
         return ServerHooks(
             save=self._save,
-            work=found.archive.perform,
+            work=recovered.archive.perform,
             handshake_to=self._handshake_to,
             encode=lambda envelope: wire.ENVELOPE + encode_unchecked(envelope),
             new_send_queue=partial(SendQueue, self.cluster.timing),
@@ -313,8 +319,11 @@ class LogServer(Embedding[M_co]):
         self.world.raise_if_failed()
         if self.world.is_closed:
             return "the node has stopped"
-        own = self._service.not_ready_reason(self.world.now()) or self._dispute()
-        return own or self._application_not_ready_reason()
+        return (
+            self._service.not_ready_reason(self.world.now())
+            or self._dispute()
+            or self._application_not_ready_reason()
+        )
 
     @property
     def stats(self) -> Stats:
@@ -384,7 +393,8 @@ class LogServer(Embedding[M_co]):
         self.world.raise_if_failed()
         status = self._service.status()
         if self.world.is_closed:
-            return StoppedLogStatus(*astuple(replace(status, leads=False, leader="")))
+            leaderless = replace(status, leads=False, leader="")
+            return StoppedLogStatus(*astuple(leaderless))
         return status
 
     # Server hooks.
@@ -396,20 +406,29 @@ class LogServer(Embedding[M_co]):
         self.stats.saves.add(perf_counter() - started)
 
     def _members(self) -> dict[str, str]:
-        steps = self.node.log.configurations.steps
-        return {member.node_id: member.address for _, step in steps for member in step.members}
+        """Return the address of each member, in the current and in all pending configurations."""
+        addresses: dict[str, str] = {}
+        for _, configuration in self.node.log.configurations.steps:
+            for member in configuration.members:
+                addresses[member.node_id] = member.address
+        return addresses
 
     def _handshake_to(self, node_id: str) -> bytes:
-        own, address = self.identity, self.cluster.addresses[self.identity.node_id]
+        """Return the handshake for a peer, followed by the markers of what this node supports."""
+        own = self.identity
+        handshake = wire.LogPeerHandshake(
+            cluster=own.cluster,
+            node_id=own.node_id,
+            incarnation=own.incarnation,
+            address=str(self.cluster.addresses[own.node_id]),
+            recipient=node_id,
+            common=self._settings,
+            version=self.replica.machine.version,
+        )
         markers = wire.encode_part(KNOWS_ORIGINS)
         if self._access is not None:
             markers += wire.encode_part(ENFORCES_ROLES)
-        return wire.encode(
-            wire.LogPeerHandshake(
-                own.cluster, own.node_id, own.incarnation, str(address), node_id, self._settings,
-                self.replica.machine.version,
-            )
-        ) + markers  # fmt: skip
+        return wire.encode(handshake) + markers
 
     def _disk_report(self, node_id: str) -> list[bytes]:
         report = self._peer_disks.report(node_id, self._store.synced)
@@ -417,18 +436,19 @@ class LogServer(Embedding[M_co]):
 
     def _admit(self, peer: PeerHandshake) -> None:
         assert isinstance(peer, wire.LogPeerHandshake)  # noqa: S101 - from `decode_handshake`
-        node_id, own = peer.node_id, self.identity.node_id
+        node_id = peer.node_id
+        own = self.identity.node_id
         if node_id == own:
             raise MalformedError(f"the peer uses this node's own ID, {node_id}")
         if peer.recipient != own:
             raise MalformedError(f"this is {own}, not {peer.recipient}")
-        known = dict(self.node.log.slots.blank.incarnations).get(node_id)
-        if known not in (None, peer.incarnation):
+        known_incarnation = dict(self.node.log.slots.blank.incarnations).get(node_id)
+        if known_incarnation is not None and known_incarnation != peer.incarnation:
             raise MalformedError(lost_disk(node_id))
-        differs = peer.common.differs_from(self._settings)
-        if differs:
+        differences = peer.common.differs_from(self._settings)
+        if differences:
             raise MalformedError(
-                f"the settings of {node_id} and {own} differ: {differs}. Run the same program "
+                f"the settings of {node_id} and {own} differ: {differences}. Run the same program "
                 "with the same limits on all nodes"
             )
         self._older.connected(node_id)
@@ -440,16 +460,14 @@ class LogServer(Embedding[M_co]):
     def _on_frames(self, peer: PeerHandshake, bodies: Iterable[bytes]) -> None:
         inputs: list[ServiceInput] = []
         for body in bodies:
-            if body[:1] == wire.ENVELOPE:
+            kind = body[:1]
+            if kind == wire.ENVELOPE:
                 envelope = decode_envelope(body[1:], envelope_type=CheckedEnvelope)
                 require_own(peer, envelope)
                 inputs.append(envelope)
-            elif body[:1] == wire.PIECE:
+            elif kind == wire.PIECE:
                 part = wire.decode_part(body[1:])
-                if part == KNOWS_ORIGINS:
-                    self._older.knows_origins(peer.node_id)
-                if part == ENFORCES_ROLES and self._access is not None:
-                    self._access.policy.peer_enforces_roles(peer.node_id)
+                self._record_marker(peer.node_id, part)
                 if isinstance(part, rpc.Piece) and is_report(part):
                     self._compare_disks(peer, part)
                 else:
@@ -458,6 +476,13 @@ class LogServer(Embedding[M_co]):
                 raise MalformedError("unexpected frame: not an envelope or a snapshot part")
         if inputs:
             self.world.feed(*inputs)
+
+    def _record_marker(self, node_id: str, part: rpc.Part) -> None:
+        """If the part is a marker that follows a handshake, record what the peer supports."""
+        if part == KNOWS_ORIGINS:
+            self._older.knows_origins(node_id)
+        if part == ENFORCES_ROLES and self._access is not None:
+            self._access.policy.peer_enforces_roles(node_id)
 
     def _compare_disks(self, peer: PeerHandshake, report: rpc.Piece) -> None:
         """Record a peer's report. Raises `MalformedError` if its data directory is stale."""
@@ -470,7 +495,8 @@ class LogServer(Embedding[M_co]):
         self._note_timer = None
         if self.world.is_closed:
             return
-        if (note := self._peer_disks.due_note(self.world.now())) is not None:
+        note = self._peer_disks.due_note(self.world.now())
+        if note is not None:
             self.world.work(note)
         else:
             loop = asyncio.get_running_loop()
@@ -491,18 +517,22 @@ class LogServer(Embedding[M_co]):
             return
         if isinstance(call, rpc.Ask) and self._answer_unconfirmed(client, call):
             return
-        if problem := self._why_declined(call):
+        problem = self._why_declined(call)
+        if problem:
             client.reply(rpc.Declined(call.number, problem))
-        elif (dispute := self._dispute()) and isinstance(call, rpc.Submit | rpc.Ask):
-            elsewhere = rpc.NotLeader(call.number, "", "")
-            client.reply(rpc.Declined(call.number, dispute) if self.leads else elsewhere)
-        else:
+            return
+        dispute = self._dispute()
+        if not dispute or not isinstance(call, rpc.Submit | rpc.Ask):
             self.world.feed_soon(Called(client, call), is_alone=client.has_sent_one)
+        elif self.leads:
+            client.reply(rpc.Declined(call.number, dispute))
+        else:
+            client.reply(rpc.NotLeader(call.number, "", ""))
 
     def _answer_unconfirmed(self, client: Connection, call: rpc.Ask) -> bool:
         """Answer a query that needs no leader. Return False for any other query."""
         if call.query == NODE_METRICS.payload:
-            _answer_locally(client, call, figures_of(self))
+            _answer_locally(client, call, metrics_of(self))
         elif call.query.startswith(IDENTIFY_PREFIX):
             self._identify(client, call)
         elif call.stale:
@@ -522,7 +552,9 @@ class LogServer(Embedding[M_co]):
             too_old = self._older.too_old_for(command_bytes, self.node.log.voters)
             if too_old:
                 return self.cluster.needs_upgrade(too_old)
-        return self._why_invalid(call) if isinstance(call, rpc.AskForMembers) else ""
+        if isinstance(call, rpc.AskForMembers):
+            return self._why_invalid(call)
+        return ""
 
     def _identify(self, client: Connection, call: rpc.Ask) -> None:
         """Describe this node. Raises `FaultError` unless it has the expected cluster ID."""
@@ -535,7 +567,8 @@ class LogServer(Embedding[M_co]):
             access=None if self._access is None else self._access.status(),
         )
         _answer_locally(client, call, info)
-        if call.query.removeprefix(IDENTIFY_PREFIX) in {b"", info.cluster_id.encode()}:
+        expected_id = call.query.removeprefix(IDENTIFY_PREFIX)
+        if not expected_id or expected_id == info.cluster_id.encode():
             return
         if not info.cluster_id:  # normal in a new cluster, so disconnect without a warning
             client.flush()
@@ -543,8 +576,10 @@ class LogServer(Embedding[M_co]):
         raise MalformedError(f"cluster ID mismatch: the ID of this node is {info.cluster_id}")
 
     def _dispute(self) -> str:
-        disputes = self._disputes
-        return disputes.reason(self._is_admitted, self.world.now()) if disputes.until else ""
+        """Return why this node may belong to a second cluster, or an empty string."""
+        if not self._disputes.until:
+            return ""
+        return self._disputes.reason(self._is_admitted, self.world.now())
 
     def _is_admitted(self, node_id: str) -> bool:
         """Whether the peer is a member, and has connected with the expected incarnation."""
@@ -554,8 +589,8 @@ class LogServer(Embedding[M_co]):
         """Return why this membership change is refused, or an empty string."""
         voters = self.node.log.voters
         problem = why_unfit(call, voters, self._access)
-        grows = self.leads and len(voters) == 1 < len(call.members)
-        if not problem and grows and self._may_bootstrap:
+        grows_from_one = self.leads and len(voters) == 1 and len(call.members) > 1
+        if not problem and grows_from_one and self._may_bootstrap:
             return why_unsafe_to_grow(self.cluster)
         return problem
 

@@ -51,7 +51,15 @@ class OtherProtocolError(MalformedError):
 
 FIRST_BYTES: Final = {
     "HTTP": (
-        *(b"GET ", b"HEAD ", b"POST ", b"PUT ", b"DELET", b"OPTIO", b"PATCH", b"CONNE", b"PRI *"),
+        b"GET ",
+        b"HEAD ",
+        b"POST ",
+        b"PUT ",
+        b"DELET",
+        b"OPTIO",
+        b"PATCH",
+        b"CONNE",
+        b"PRI *",
         b"HTTP/",
     ),
     "TLS": (b"\x16\x03", b"\x15\x03"),
@@ -194,19 +202,23 @@ class Frames:
             if self._missing > 0:
                 return
             data = b"".join(self._pieces)
-            self._pieces, self._missing = [], 0
+            self._pieces = []
+            self._missing = 0
         elif self._rest:
             data = self._rest + data
             self._rest = b""
-        at, end = 0, len(data)
-        while end - at >= FRAME.size:
-            after = at + FRAME.size + length_of(data, self.max_bytes, at)
-            if after > end:
-                self._pieces, self._missing = [data[at:]], after - end
+        start = 0
+        size = len(data)
+        while size - start >= FRAME.size:
+            body_start = start + FRAME.size
+            end = body_start + length_of(data, self.max_bytes, start)
+            if end > size:
+                self._pieces = [data[start:]]
+                self._missing = end - size
                 return
-            yield data[at + FRAME.size : after]
-            at = after
-        self._rest = data[at:]
+            yield data[body_start:end]
+            start = end
+        self._rest = data[start:]
 
 
 async def read_frame(reader: asyncio.StreamReader, max_bytes: int) -> bytes:
@@ -215,7 +227,8 @@ async def read_frame(reader: asyncio.StreamReader, max_bytes: int) -> bytes:
     Raises `ConnectionClosedError` at the end of the stream, and the errors of `length_of`.
     """
     try:
-        return await reader.readexactly(length_of(await reader.readexactly(FRAME.size), max_bytes))
+        header = await reader.readexactly(FRAME.size)
+        return await reader.readexactly(length_of(header, max_bytes))
     except (asyncio.IncompleteReadError, OSError) as error:
         reason = f"the connection ended: {error}. Check the other side's log for the reason"
         raise ConnectionClosedError(reason) from error

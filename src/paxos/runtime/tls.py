@@ -7,8 +7,8 @@ import logging
 import os
 import ssl
 import time
-from collections.abc import Awaitable, Callable, Iterable, Iterator
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Generator, Iterable, Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from functools import cache
 from pathlib import Path
@@ -73,11 +73,12 @@ class TLS:
     def of_node(self, node_id: str, host: str) -> TLS:
         """Return a copy for this node and host, with the default of `check_names` resolved."""
         own = replace(self, host=host_in_certificate(host))
-        is_named = self.check_names
-        if is_named is None:
+        check_names = self.check_names
+        if check_names is None:
             with suppress(ssl.SSLError, ValueError):
-                is_named = _name_in(own.certificates()[1]) == node_id
-        return replace(own, check_names=bool(is_named))
+                _, client_certificate = own.certificates()
+                check_names = _name_in(client_certificate) == node_id
+        return replace(own, check_names=bool(check_names))
 
     def check(self, node_id: str, transport: asyncio.BaseTransport) -> None:
         """Raise `MalformedError` if the connection's certificate does not belong to `node_id`."""
@@ -99,9 +100,10 @@ class TLS:
             ssl.SSLError: The contexts do not trust each other.
             ValueError: The handshake does not complete.
         """
-        there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
-        connecting = self.connecting.wrap_bio(back, there, server_hostname=self.host)
-        listening = self.listening.wrap_bio(there, back, server_side=True)
+        to_server = ssl.MemoryBIO()
+        to_client = ssl.MemoryBIO()
+        connecting = self.connecting.wrap_bio(to_client, to_server, server_hostname=self.host)
+        listening = self.listening.wrap_bio(to_server, to_client, server_side=True)
         for side in (connecting, listening) * 4:  # some elliptic curves need more steps
             with suppress(ssl.SSLWantReadError):
                 ssl.SSLObject.do_handshake(side)  # the context's own class would log a failure
@@ -120,8 +122,12 @@ def _name_in(certificate: Certificate) -> str:
 
 def attribute_of(certificate: Certificate, field: str, attribute: str) -> str:
     """Return the values of an attribute of a certificate's subject or issuer."""
-    names = certificate.get(field, ())
-    return " ".join(value for ((kind, value), *_) in names if kind == attribute)
+    values: list[str] = []
+    for name_part in certificate.get(field, ()):
+        kind, value = name_part[0]
+        if kind == attribute:
+            values.append(value)
+    return " ".join(values)
 
 
 def expiry_warning(tls: TLS, now: float) -> tuple[str, bool]:
@@ -130,17 +136,19 @@ def expiry_warning(tls: TLS, now: float) -> tuple[str, bool]:
     The CA certificate is checked too. `now` is a Unix timestamp.
     """
     try:
-        shown = tls.certificates()
+        certificates = tls.certificates()
     except ssl.SSLCertVerificationError as error:
         if error.verify_code != X509_V_ERR_CERT_HAS_EXPIRED:
             return f"this node's own certificate is not valid: {problem_of(error)}", True
         return "its certificate or its CA has expired, so new connections fail. Renew it", True
     except (ssl.SSLError, ValueError):
         return "", False
-    for certificate in _with_signers(tls, shown):
-        lifetime = _expiry_of(certificate) - ssl.cert_time_to_seconds(certificate["notBefore"])
-        if _expiry_of(certificate) - now < min(WARN_BEFORE, lifetime / 10):
-            name, end = _name_in(certificate), certificate["notAfter"]
+    for certificate in _with_signers(tls, certificates):
+        expiry = _expiry_of(certificate)
+        lifetime = expiry - ssl.cert_time_to_seconds(certificate["notBefore"])
+        if expiry - now < min(WARN_BEFORE, lifetime / 10):
+            name = _name_in(certificate)
+            end = certificate["notAfter"]
             return f"the certificate of {name} expires on {end}: renew it", False
     return "", False
 
@@ -151,18 +159,23 @@ def first_expiry(tls: TLS) -> int:
     The result is a Unix timestamp, or 0 if a certificate has already expired.
     """
     try:
-        return min(map(_expiry_of, _with_signers(tls, tls.certificates())), default=0)
+        certificates = _with_signers(tls, tls.certificates())
+        return min(map(_expiry_of, certificates), default=0)
     except (ssl.SSLError, ValueError):
         return 0
 
 
-def _with_signers(tls: TLS, shown: Iterable[Certificate]) -> Iterator[Certificate]:
+def _with_signers(tls: TLS, certificates: Iterable[Certificate]) -> Iterator[Certificate]:
     """Yield each certificate, followed by the newest certificate of its CA."""
     trusted: list[Certificate] = tls.connecting.get_ca_certs()  # pyright: ignore[reportAssignmentType] - as documented
-    for own in filter(None, shown):
-        yield own
-        signers = [ca for ca in trusted if ca["subject"] == own["issuer"]]
-        yield from sorted(signers, key=_expiry_of)[-1:]
+    for certificate in certificates:
+        if not certificate:  # the context did not ask for one
+            continue
+        yield certificate
+        signers = [ca for ca in trusted if ca["subject"] == certificate["issuer"]]
+        if signers:
+            signers.sort(key=_expiry_of)
+            yield signers[-1]
 
 
 def _expiry_of(certificate: Certificate) -> int:
@@ -178,15 +191,17 @@ async def watch_certificates(
     connections, so it should not be the leader. This is skipped if the certificates never verified,
     because custom contexts may trust only other nodes.
     """
-    last_warning, was_never_usable = expiry_warning(tls, time.time())  # it was logged at the start
+    last_warning, is_unusable = expiry_warning(tls, time.time())  # it was logged at the start
+    was_ever_usable = not is_unusable
     while True:
         await asyncio.sleep(CHECK_INTERVAL)
         warning, is_unusable = expiry_warning(tls, time.time())
-        if warning not in {"", last_warning}:
+        if warning and warning != last_warning:
             log.warning("%s: %s", node_id, warning)
         last_warning = warning
-        was_never_usable &= is_unusable
-        if is_unusable and not was_never_usable:
+        if not is_unusable:
+            was_ever_usable = True
+        elif was_ever_usable:
             await on_unusable()
 
 
@@ -201,8 +216,10 @@ def client_certificate_hint(context: ssl.SSLContext | None) -> str:
         return ""
     try:
         connecting = _read(ssl.PROTOCOL_TLS_CLIENT, context.files)
-        connecting.check_hostname, connecting.verify_mode = False, ssl.CERT_NONE
-        TLS(_read(ssl.PROTOCOL_TLS_SERVER, context.files), connecting, host=CLIENT).certificates()
+        connecting.check_hostname = False
+        connecting.verify_mode = ssl.CERT_NONE
+        listening = _read(ssl.PROTOCOL_TLS_SERVER, context.files)
+        TLS(listening, connecting, host=CLIENT).certificates()
     except ssl.SSLCertVerificationError as error:
         return f". Check {context.files.certificate}: {problem_of(error)}"
     except (ssl.SSLError, ValueError, MisuseError):
@@ -232,13 +249,15 @@ class TLSFiles:
 
     def named(self, name: str) -> TLSFiles:
         """Return the paths with `{node}` replaced by `name`."""
-        return TLSFiles(*(Path(str(path).replace("{node}", name)) for path in self.paths))
+        paths = [Path(str(path).replace("{node}", name)) for path in self.paths]
+        return TLSFiles(*paths)
 
     def load(self, name: str) -> TLS:
         """Load a node's files. Raises `MisuseError`, naming the file that cannot be used."""
         files = self.named(name)
         listening = _ReloadingContext(ssl.PROTOCOL_TLS_SERVER, files)
-        return TLS(listening, _ReloadingContext(ssl.PROTOCOL_TLS_CLIENT, files), check_names=True)
+        connecting = _ReloadingContext(ssl.PROTOCOL_TLS_CLIENT, files)
+        return TLS(listening, connecting, check_names=True)
 
     def load_client(self) -> ssl.SSLContext:
         """Load a client's files. Raises `MisuseError`, naming the file that cannot be used."""
@@ -275,7 +294,7 @@ class _ReloadingContext(ssl.SSLContext):
     def __init__(self, _: int, files: TLSFiles) -> None:
         self.files = files
         self.token_authority: Path | None = None
-        self._read_at: list[tuple[int, int]] = []
+        self._loaded_versions: list[tuple[int, int]] = []
         self._last_error = ""
         _check_not_pipe(files.key)
         self.refresh()
@@ -286,17 +305,19 @@ class _ReloadingContext(ssl.SSLContext):
         if self.token_authority is not None:
             paths.append(self.token_authority)
         try:
-            found = [(stat.st_mtime_ns, stat.st_ino) for stat in map(Path.stat, paths)]
+            stats = [path.stat() for path in paths]
         except OSError as error:
             section = "access" if error.filename == str(self.token_authority) else "tls"
             raise _unusable(error.filename, error.strerror, section) from error
-        if found != self._read_at:
-            latest = _read(self.protocol, self.files)
-            if self.token_authority is not None:
-                latest.load_verify_locations(cadata=read_token_authority(self.token_authority))
-            self._latest = latest
-            self._read_at = found
-            self.load_verify_locations(self.files.authority)  # for `get_ca_certs`
+        versions = [(stat.st_mtime_ns, stat.st_ino) for stat in stats]
+        if versions == self._loaded_versions:
+            return
+        latest = _read(self.protocol, self.files)
+        if self.token_authority is not None:
+            latest.load_verify_locations(cadata=read_token_authority(self.token_authority))
+        self._latest = latest
+        self._loaded_versions = versions
+        self.load_verify_locations(self.files.authority)  # for `get_ca_certs`
 
     def wrap_bio(
         self,
@@ -329,8 +350,8 @@ def read_token_authority(path: Path) -> bytes:
         raise _unusable(path, "the file must hold a certificate in PEM form", "access") from error
     except OSError as error:
         raise _unusable(path, error.strerror, "access") from error
-    found: list[Certificate] = store.get_ca_certs()  # pyright: ignore[reportAssignmentType] - as documented
-    if {_name_in(certificate) for certificate in found} != {TOKEN_ISSUER}:
+    certificates: list[Certificate] = store.get_ca_certs()  # pyright: ignore[reportAssignmentType] - as documented
+    if {_name_in(certificate) for certificate in certificates} != {TOKEN_ISSUER}:
         reason = "it is not an authority for tokens. Name a new file, and run `paxos certs`"
         raise _unusable(path, reason, "access")
     return b"".join(store.get_ca_certs(binary_form=True))
@@ -347,8 +368,9 @@ def _is_pipe(path: Path) -> bool:
 
 
 def _check_not_pipe(*paths: Path) -> None:
-    for path in filter(_is_pipe, paths):
-        raise _unusable(path, "the file is read more than once, so it must be a regular file")
+    for path in paths:
+        if _is_pipe(path):
+            raise _unusable(path, "the file is read more than once, so it must be a regular file")
 
 
 def _read(protocol: int, files: TLSFiles) -> ssl.SSLContext:
@@ -364,31 +386,31 @@ def _read(protocol: int, files: TLSFiles) -> ssl.SSLContext:
         wrong_phrase = f"the key's pass phrase does not match {PHRASE_VARIABLE}"
         return os.environ[PHRASE_VARIABLE]
 
-    def load_key(path: Path) -> None:
-        context.load_cert_chain(files.certificate, path, pass_phrase)
+    @contextmanager
+    def explaining_errors(path: Path, content: str) -> Generator[None]:
+        try:
+            yield
+        except ssl.SSLError as error:
+            if error.reason == "KEY_VALUES_MISMATCH":
+                reason = f"the key does not match the first certificate in {files.certificate}"
+            elif (error.reason or "").endswith(("_TOO_SMALL", "_TOO_WEAK")):
+                reason = f"OpenSSL rejects it as too weak ({error.reason}). Generate a stronger one"
+            else:
+                reason = wrong_phrase or f"the file must hold a {content} in PEM form"
+            raise _unusable(path, reason) from error
+        except OSError as error:
+            raise _unusable(path, error.strerror) from error
 
     context = ssl.SSLContext(protocol)
     context.verify_mode = ssl.CERT_REQUIRED
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # an intermediate CA is enough
-    steps: tuple[tuple[str, Callable[[Path], None]], ...] = (
-        ("certificate", context.load_verify_locations),
-        ("certificate", ssl.SSLContext(protocol).load_verify_locations),  # only validates the file
-        ("private key", load_key),
-    )
-    for path, (what, load) in zip(files.paths, steps, strict=True):
-        try:
-            load(path)
-        except OSError as error:
-            reason = error.strerror
-            if isinstance(error, ssl.SSLError):
-                reason = wrong_phrase or f"the file must hold a {what} in PEM form"
-                if error.reason == "KEY_VALUES_MISMATCH":
-                    reason = f"the key does not match the first certificate in {files.certificate}"
-                elif (error.reason or "").endswith(("_TOO_SMALL", "_TOO_WEAK")):
-                    reason = (
-                        f"OpenSSL rejects it as too weak ({error.reason}). Generate a stronger one"
-                    )
-            raise _unusable(path, reason) from error
+    with explaining_errors(files.authority, "certificate"):
+        context.load_verify_locations(files.authority)
+    with explaining_errors(files.certificate, "certificate"):
+        # This only validates the file, so that the next step can fail only because of the key.
+        ssl.SSLContext(protocol).load_verify_locations(files.certificate)
+    with explaining_errors(files.key, "private key"):
+        context.load_cert_chain(files.certificate, files.key, pass_phrase)
     return context
 
 
@@ -398,10 +420,10 @@ _read_once = cache(_read)
 def problem_of(error: ssl.SSLError) -> str:
     """Describe a TLS error of the remote end, with a remedy."""
     if isinstance(error, ssl.SSLCertVerificationError):
-        otherwise = (
+        default_remedy = (
             "sign all certificates with one CA, and set it as authority under [tls] everywhere"
         )
-        remedy = REMEDIES.get(error.verify_code, otherwise)
+        remedy = REMEDIES.get(error.verify_code, default_remedy)
         return f"certificate verify failed ({error.verify_message.rstrip('.')}): {remedy}"
     reason = error.reason or str(error)
     if reason == "PEER_DID_NOT_RETURN_A_CERTIFICATE":

@@ -64,7 +64,8 @@ class Access:
 def encode_token(authorities: bytes, certificate: bytes, key: bytes) -> str:
     """Return the token for these CA certificates, certificate and PKCS #8 key, all in DER form."""
     body = msgspec.msgpack.encode((authorities, certificate, key))
-    return TOKEN_PREFIX + urlsafe_b64encode(body + _checksum(body)).decode().rstrip("=")
+    encoded = urlsafe_b64encode(body + _checksum(body)).decode()
+    return TOKEN_PREFIX + encoded.rstrip("=")
 
 
 def _checksum(body: bytes) -> bytes:
@@ -169,7 +170,8 @@ def read_revoked(path: Path) -> tuple[list[str], str]:
         )
     token_ids: list[str] = []
     problem = ""
-    for number, line in enumerate(data.decode("utf-8-sig", "replace").splitlines(), 1):
+    lines = data.decode("utf-8-sig", "replace").splitlines()
+    for number, line in enumerate(lines, 1):
         token_id = line.partition("#")[0].strip()
         if TOKEN_ID.fullmatch(token_id):
             token_ids.append(token_id)

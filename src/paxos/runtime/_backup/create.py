@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import secrets
 import ssl
 import time
@@ -109,24 +110,25 @@ async def create_backup(
 async def _fetch(
     client: LogClient, cluster: Cluster, file: File, below: int, timeout: float
 ) -> LogBackup:
-    """Stream a node's snapshot into a backup."""
+    """Stream a node's snapshot, which covers at least the slots before `below`, into a backup."""
     reader = secrets.randbits(62)
     while True:
         first = await client.snapshot_part(reader, below, 0, timeout=timeout)
-        found = decode_description(first.description)
-        about = LogBackup(
+        description = decode_description(first.description)
+        status = await client.status()
+        metadata = LogBackup(
             cluster=cluster.name,
-            node_id=(await client.status()).node_id,
+            node_id=status.node_id,
             machine=first.machine,
             taken_at=int(time.time()),
-            chosen_below=found.chosen_below,
+            chosen_below=description.chosen_below,
             undecided=0,
-            active_version=found.active_version,
-            limits=found.limits,
+            active_version=description.active_version,
+            limits=description.limits,
         )
         stream = without_sessions(_chunks(client, first, reader, below))
         try:
-            return await asyncio.to_thread(write_stream, file, about, stream)
+            return await asyncio.to_thread(write_stream, file, metadata, stream)
         except _ReplacedError as error:  # the connection was lost, or too slow: start again
             if regular_path(file) is None:
                 raise BackupError(
@@ -139,7 +141,8 @@ async def _fetch(
 def _chunks(client: LogClient, first: SnapshotPart, reader: int, below: int) -> Iterator[bytes]:
     """Return an iterator over a snapshot, for use outside the client's event loop thread."""
     loop = asyncio.get_running_loop()
-    expected, digest = decode_description(first.description), Digest()
+    expected = decode_description(first.description)
+    digest = Digest()
 
     def chunks() -> Iterator[bytes]:
         part = first
@@ -152,7 +155,7 @@ def _chunks(client: LogClient, first: SnapshotPart, reader: int, below: int) -> 
             part = asyncio.run_coroutine_threadsafe(request, loop).result()
             if part.description != first.description:
                 raise _ReplacedError("the node has a newer snapshot")
-        if (digest.size, digest.value()) != (expected.size, expected.state_digest):
+        if digest.size != expected.size or digest.value() != expected.state_digest:
             raise BackupError("the node's snapshot does not match its digest: back up again")
 
     return chunks()
@@ -166,7 +169,8 @@ def machine_in(data_dir: Path) -> str:
     state = inspect(data_dir).state
     if state is None or not is_of_a_log(state):
         raise MisuseError(f"{data_dir} is not the data directory of a log node")
-    return decode_anchor(data_dir, Manifest.decode(data_dir, state).label).machine
+    manifest = Manifest.decode(data_dir, state)
+    return decode_anchor(data_dir, manifest.label).machine
 
 
 @compatible
@@ -198,13 +202,14 @@ def create_backup_from_dir(
     """
     with _copied(Path(data_dir), regular_path(file)) as store:
         make = adapted(make, store.machine)
-        replica = Replica(make, limits=_limits_of(store) or sessions, window=store.window)
+        limits = _limits_of(store) or sessions
+        replica = Replica(make, limits=limits, window=store.window)
         machine = name_of(replica.machine)
         if store.machine not in {machine, ""}:
             raise MisuseError(f"{data_dir} holds the state of {store.machine}, not of {machine}")
         catch_up(replica, store, Archive(store).stored_chunks(CHUNK_BYTES))
         undecided = _apply_votes(replica, store.state)
-        about = LogBackup(
+        metadata = LogBackup(
             cluster=store.owner.cluster,
             node_id=store.owner.node_id,
             machine=machine,
@@ -214,7 +219,7 @@ def create_backup_from_dir(
             active_version=replica.machine.active_version,
             limits=replica.limits,
         )
-        return write_backup(file, about, replica.machine.snapshot())
+        return write_backup(file, metadata, replica.machine.snapshot())
 
 
 def _limits_of(store: LogStore) -> SessionLimits | None:
@@ -225,9 +230,11 @@ def _limits_of(store: LogStore) -> SessionLimits | None:
 def _apply_votes(replica: Replica[M], state: LogState[bytes]) -> int:
     """Apply the accepted entries after the last known chosen one, and return their number."""
     known_below = replica.applied_below
-    while (vote := state.vote(replica.applied_below)) is not NOTHING_ACCEPTED:
+    while True:
+        vote = state.vote(replica.applied_below)
+        if vote is NOTHING_ACCEPTED:
+            return replica.applied_below - known_below
         replica.apply(replica.applied_below, vote.value)
-    return replica.applied_below - known_below
 
 
 @contextmanager
@@ -246,9 +253,9 @@ def _copied(data_dir: Path, beside: Path | None) -> Generator[LogStore]:
                 parent = Path(gettempdir()) if beside is None else beside.parent
                 scratch = stack.enter_context(scratch_dir(parent))
             except OSError as error:
+                place = "TMPDIR" if beside is None else beside.parent
                 raise BackupError(
-                    f"cannot create a temporary copy of {data_dir} in "
-                    f"{beside.parent if beside else 'TMPDIR'}: {error.strerror}"
+                    f"cannot create a temporary copy of {data_dir} in {place}: {error.strerror}"
                 ) from error
             try:
                 _copy(data_dir, scratch)
@@ -263,17 +270,25 @@ def _copied(data_dir: Path, beside: Path | None) -> Generator[LogStore]:
                 return
 
 
-def _copy(data_dir: Path, to: Path) -> None:
+def _copy(data_dir: Path, target_dir: Path) -> None:
     """Copy a data directory that its node may be writing to.
 
     The log is append-only, so copying the newest bytes first ensures that only its tail can be
     missing. The state file is copied before the others, because it lists them.
     """
-    names = sorted((path.name for path in data_dir.iterdir() if path.is_file()), reverse=True)
-    for name in sorted(names, key=STATE_FILE.__ne__):
-        with (data_dir / name).open("rb") as old, (to / name).open("wb") as new:
-            size = old.seek(0, 2)
-            for start in reversed(range(0, size, PIECE_BYTES)):
-                old.seek(start)
-                new.seek(start)
-                new.write(old.read(min(PIECE_BYTES, size - start)))
+    names = [path.name for path in data_dir.iterdir() if path.is_file()]
+    names.sort(reverse=True)
+    names.sort(key=lambda name: name != STATE_FILE)
+    for name in names:
+        _copy_backward(data_dir / name, target_dir / name)
+
+
+def _copy_backward(source: Path, target: Path) -> None:
+    """Copy a file in pieces, from its end to its start."""
+    with source.open("rb") as reader, target.open("wb") as writer:
+        size = reader.seek(0, os.SEEK_END)
+        for start in reversed(range(0, size, PIECE_BYTES)):
+            reader.seek(start)
+            writer.seek(start)
+            piece = reader.read(min(PIECE_BYTES, size - start))
+            writer.write(piece)

@@ -108,7 +108,8 @@ def without_sessions(snapshot: Iterable[bytes]) -> Iterator[bytes]:
 
     The rest is passed through unbuffered, because a single part may hold the entire state.
     """
-    chunks, buffer = iter(snapshot), bytearray()
+    chunks = iter(snapshot)
+    buffer = bytearray()
     for chunk in chunks:
         buffer += chunk
         while len(buffer) >= _PART.size:
@@ -135,7 +136,8 @@ def regular_path(file: File) -> Path | None:
 
 def write_backup(target: File, about: LogBackup, state: Iterable[bytes]) -> LogBackup:
     """Write a backup with the chunks that a machine's `snapshot` yields: see `write_stream`."""
-    return write_stream(target, about, chunks_of((PartKind.MACHINE, part) for part in state))
+    parts = ((PartKind.MACHINE, part) for part in state)
+    return write_stream(target, about, chunks_of(parts))
 
 
 def write_stream(target: File, about: LogBackup, stream: Iterable[bytes]) -> LogBackup:
@@ -148,7 +150,8 @@ def write_stream(target: File, about: LogBackup, stream: Iterable[bytes]) -> Log
     if not isinstance(target, str | os.PathLike):
         return _write(target, about, stream)
     try:
-        if (path := regular_path(target)) is not None:
+        path = regular_path(target)
+        if path is not None:
             return _replace(path, about, stream)
         with Path(target).open("wb") as pipe:
             return _write(pipe, about, stream)
@@ -156,13 +159,13 @@ def write_stream(target: File, about: LogBackup, stream: Iterable[bytes]) -> Log
         raise BackupError(f"cannot write {target}: {error.strerror}") from error
 
 
-def _replace(path: Path, about: LogBackup, stream: Iterable[bytes]) -> LogBackup:
+def _replace(path: Path, metadata: LogBackup, stream: Iterable[bytes]) -> LogBackup:
     _check_replaceable(path)
     real = Path(os.path.realpath(path))  # keep a symlink, and replace the file behind it
     with scratch_dir(real.parent) as scratch:
         unfinished = scratch / real.name
         with open(unfinished, "xb", opener=_for_owner_only) as file:
-            written = _write(file, about, stream)
+            written = _write(file, metadata, stream)
             os.fsync(file.fileno())
         if read_backup(unfinished) != written:
             raise BackupError(f"{path} failed verification after writing: check the disk")
@@ -197,15 +200,18 @@ def read_backup(path: File, *, copy_to: IO[bytes] | None = None) -> LogBackup:
 @contextmanager
 def on_disk(file: File, near: Path) -> Generator[Path]:
     """Yield the path of a backup. A stream is first saved on the disk that holds `near`."""
-    if (path := regular_path(file)) is not None:
+    path = regular_path(file)
+    if path is not None:
         yield path
         return
     try:
-        parent = next(filter(Path.is_dir, (near, *near.absolute().parents)))
-        with scratch_dir(parent) as scratch:
-            with (scratch / "backup").open("xb") as copy:
+        candidates = [near, *near.absolute().parents]
+        existing_dir = next(directory for directory in candidates if directory.is_dir())
+        with scratch_dir(existing_dir) as scratch:
+            saved = scratch / "backup"
+            with saved.open("xb") as copy:
                 read_backup(file, copy_to=copy)
-            yield scratch / "backup"
+            yield saved
     except OSError as error:
         raise BackupError(f"cannot copy the backup to {near}: {error.strerror}") from error
 
@@ -221,7 +227,7 @@ def _for_owner_only(path: str, flags: int) -> int:
     return os.open(path, flags, 0o600)
 
 
-def _write(file: IO[bytes], about: LogBackup, stream: Iterable[bytes]) -> LogBackup:
+def _write(file: IO[bytes], metadata: LogBackup, stream: Iterable[bytes]) -> LogBackup:
     if file.isatty():
         raise MisuseError("cannot write a backup to a terminal: name a file, or use a pipe")
     digest = Digest()
@@ -229,10 +235,10 @@ def _write(file: IO[bytes], about: LogBackup, stream: Iterable[bytes]) -> LogBac
     for chunk in stream:
         digest.add(chunk)
         _write_all(file, chunk)
-    written = replace(about, size=digest.size, digest=digest.value())
-    data = msgspec.msgpack.encode(written)
-    end = data + _LENGTH.pack(len(data))
-    _write_all(file, end + _checksum(end))
+    written = replace(metadata, size=digest.size, digest=digest.value())
+    encoded = msgspec.msgpack.encode(written)
+    trailer = encoded + _LENGTH.pack(len(encoded))
+    _write_all(file, trailer + _checksum(trailer))
     file.flush()
     return written
 
@@ -240,15 +246,15 @@ def _write(file: IO[bytes], about: LogBackup, stream: Iterable[bytes]) -> LogBac
 def _write_all(file: IO[bytes], data: bytes) -> None:
     """Write all data. An unbuffered stream (stdout under `python -u`) may write only a part."""
     while data:
-        data = data[file.write(data) :]
+        written = file.write(data)
+        data = data[written:]
 
 
-def _checksum(end: bytes) -> bytes:
-    return blake2b(_HEAD + end, digest_size=DIGEST_BYTES).digest()
+def _checksum(trailer: bytes) -> bytes:
+    return blake2b(_HEAD + trailer, digest_size=DIGEST_BYTES).digest()
 
 
-def _read(path: object, file: IO[bytes], copy: IO[bytes] | None) -> LogBackup:
-    head = file.read(len(_HEAD))
+def _check_head(path: object, head: bytes) -> None:
     if not head.startswith(_MAGIC):
         raise BackupError(f"{path} is not a backup: pass a file created by `paxos backup`")
     if head != _HEAD:
@@ -257,32 +263,50 @@ def _read(path: object, file: IO[bytes], copy: IO[bytes] | None) -> LogBackup:
             f"{path} is a backup of format {version}, but this library reads format "
             f"{FORMAT_VERSION}: install the version of the library that wrote it, or a newer one"
         )
+
+
+def _read(path: object, file: IO[bytes], copy: IO[bytes] | None) -> LogBackup:
+    """Verify a backup in one pass. `path` is only for messages."""
+    head = file.read(len(_HEAD))
+    _check_head(path, head)
     if copy is not None:
         copy.write(head)
-    digest, end = Digest(), b""
+
+    # Only the trailer says where the state ends, so the last bytes are kept out of the digest.
+    digest = Digest()
     padding = Padding(head)
+    tail = b""
     while piece := file.read(_MAX_END_BYTES):
         if copy is not None:
             copy.write(piece)
         padding.add(piece)
-        end += piece
-        digest.add(end[:-_MAX_END_BYTES])
-        end = end[-_MAX_END_BYTES:]
-    end = padding.strip(end)
-    end, checksum = end[:-DIGEST_BYTES], end[-DIGEST_BYTES:]
-    length = int.from_bytes(end[-_LENGTH.size :], "big") + _LENGTH.size
-    if _checksum(end[-length:]) != checksum:
-        raise BackupError(f"{path} is damaged or incomplete: use another backup")
-    try:
-        about = msgspec.msgpack.decode(end[-length : -_LENGTH.size], type=LogBackup)
-    except UNREADABLE as error:
-        raise BackupError(f"{path} has invalid metadata: {error}") from error
-    digest.add(end[:-length])
-    if (digest.size, digest.value()) != (about.size, about.digest):
+        tail += piece
+        digest.add(tail[:-_MAX_END_BYTES])
+        tail = tail[-_MAX_END_BYTES:]
+    rest_of_state, metadata = _split_tail(path, padding.strip(tail))
+    digest.add(rest_of_state)
+
+    if digest.size != metadata.size or digest.value() != metadata.digest:
         raise BackupError(
             f"{path} is damaged: its state does not match its digest. Use another backup"
         )
-    return about
+    return metadata
+
+
+def _split_tail(path: object, tail: bytes) -> tuple[bytes, LogBackup]:
+    """Split the last bytes of a backup into the rest of its state, and its verified metadata."""
+    checksum = tail[-DIGEST_BYTES:]
+    tail = tail[:-DIGEST_BYTES]
+    metadata_bytes = int.from_bytes(tail[-_LENGTH.size :], "big")
+    trailer_bytes = metadata_bytes + _LENGTH.size
+    trailer = tail[-trailer_bytes:]
+    if _checksum(trailer) != checksum:
+        raise BackupError(f"{path} is damaged or incomplete: use another backup")
+    try:
+        metadata = msgspec.msgpack.decode(trailer[: -_LENGTH.size], type=LogBackup)
+    except UNREADABLE as error:
+        raise BackupError(f"{path} has invalid metadata: {error}") from error
+    return tail[:-trailer_bytes], metadata
 
 
 def _check_replaceable(path: Path) -> None:

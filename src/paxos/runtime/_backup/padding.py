@@ -31,4 +31,5 @@ class Padding:
         """Return the last bytes of the file without the padding, if there is any."""
         if self._hashed % SECTOR_BYTES or self._tail != self._hash.digest():
             return end
-        return end[:-HASH_BYTES].rstrip(b"\0").removesuffix(b"\x80")
+        without_hash = end[:-HASH_BYTES]
+        return without_hash.rstrip(b"\0").removesuffix(b"\x80")

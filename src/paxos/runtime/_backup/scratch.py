@@ -21,12 +21,13 @@ def scratch_dir(parent: Path) -> Generator[Path]:
             if stale.stat().st_size and _try_lock(file):
                 _remove(stale)
     lock_file = parent / f"{PREFIX}{token_hex(8)}.lock"
+    directory = lock_file.with_suffix("")
     with lock_file.open("xb", buffering=0) as file:
         try:
             _try_lock(file)
             file.write(b"\n")
-            lock_file.with_suffix("").mkdir(0o700)
-            yield lock_file.with_suffix("")
+            directory.mkdir(0o700)
+            yield directory
         finally:
             file.close()  # Windows cannot remove an open file
             _remove(lock_file)

@@ -95,8 +95,9 @@ def prepare(
 
 def is_unused(data_dir: Path, disk: durable.Disk | None = None) -> bool:
     """Return whether a directory is missing, or holds neither a log nor a bootstrap record."""
-    names, prepared = _names(data_dir, disk), _names(data_dir / BOOTSTRAP_DIR, disk)
-    return names <= {BOOTSTRAP_DIR} and durable.STATE_FILE not in prepared
+    names = _names(data_dir, disk)
+    has_record = durable.STATE_FILE in _names(data_dir / BOOTSTRAP_DIR, disk)
+    return names <= {BOOTSTRAP_DIR} and not has_record
 
 
 def check_unused(data_dir: Path, disk: durable.Disk | None = None) -> None:
@@ -108,7 +109,8 @@ def check_unused(data_dir: Path, disk: durable.Disk | None = None) -> None:
 def _names(data_dir: Path, disk: durable.Disk | None) -> set[str]:
     """Return the relevant entries of a directory. The set is empty if it does not exist."""
     with suppress(durable.LostError), Directory(disk or real_disk(), data_dir) as opened:
-        return {name for name in opened.names() if name not in IGNORED and name[0] != "."}
+        visible = {name for name in opened.names() if not name.startswith(".")}
+        return visible - IGNORED
     return set()
 
 
@@ -119,21 +121,24 @@ def _open(
 
     Raises `MisuseError` if the cluster must have been bootstrapped without this directory.
     """
-    owner = durable.inspect(data_dir, disk=disk).owner
-    if owner is not None and owner.node_id != node_id:
-        raise MisuseError(f"{data_dir} belongs to node {owner.node_id}, not {node_id}")
-    owner = durable.inspect(data_dir / BOOTSTRAP_DIR, disk=disk).owner
-    if owner is not None and (owner.cluster, owner.node_id) != (cluster.name, node_id):
+    bootstrap_dir = data_dir / BOOTSTRAP_DIR
+    log_owner = durable.inspect(data_dir, disk=disk).owner
+    if log_owner is not None and log_owner.node_id != node_id:
+        raise MisuseError(f"{data_dir} belongs to node {log_owner.node_id}, not {node_id}")
+    owner = durable.inspect(bootstrap_dir, disk=disk).owner
+    if owner is not None and (owner.cluster != cluster.name or owner.node_id != node_id):
         forget_unjoined(data_dir, disk)
-    names, prepared = _names(data_dir, disk), _names(data_dir / BOOTSTRAP_DIR, disk)
-    is_bootstrapping = durable.STATE_FILE in prepared  # a crash may leave parts of a restored log
+
+    names = _names(data_dir, disk)
+    bootstrap_names = _names(bootstrap_dir, disk)
     if durable.STATE_FILE in names:
         _discard_record(data_dir, disk)
         return None
-    if names - {BOOTSTRAP_DIR} and not is_bootstrapping:
-        return None  # opening the log will report the error
-    if not is_bootstrapping:
-        if prepared:
+    # With a record, any other files are parts of a restored log that a crash has left.
+    if durable.STATE_FILE not in bootstrap_names:
+        if names - {BOOTSTRAP_DIR}:
+            return None  # opening the log will report the error
+        if bootstrap_names:
             raise MisuseError(f"{data_dir} is incomplete: run `paxos restore` again")
         if cluster.joining:
             raise MisuseError(
@@ -142,7 +147,7 @@ def _open(
                 f"directory. If it is lost, replace {node_id}"
             )
         prepare(cluster, node_id, data_dir, disk=disk)
-    return durable.open(data_dir / BOOTSTRAP_DIR, cluster=cluster.name, node_id=node_id, disk=disk)
+    return durable.open(bootstrap_dir, cluster=cluster.name, node_id=node_id, disk=disk)
 
 
 def inspect_bootstrap(data_dir: Path, disk: durable.Disk | None = None) -> BootstrapRecord | None:
@@ -240,9 +245,10 @@ def _join(
     """
     forget_unjoined(data_dir, disk)
     if not is_unused(data_dir, disk):
-        durable.open(
-            data_dir / BOOTSTRAP_DIR, cluster=cluster.name, node_id=node_id, disk=disk
-        ).close()
+        # Opening the record fails if it belongs to another node, or if a node is using it.
+        bootstrap_dir = data_dir / BOOTSTRAP_DIR
+        store = durable.open(bootstrap_dir, cluster=cluster.name, node_id=node_id, disk=disk)
+        store.close()
         if not is_bootstrapped:
             raise MisuseError(
                 f"{data_dir} was prepared for an initial member. If {node_id} is one, remove "
@@ -285,7 +291,8 @@ async def bootstrap_log(
     if store is None:
         return
     with store:
-        bootstrapper = Bootstrapper(decode_record(store.state), cluster.initial_configuration)
+        record = decode_record(store.state)
+        bootstrapper = Bootstrapper(record, cluster.initial_configuration)
         if bootstrapper.others:
             on_waiting()
         await _agree(bootstrapper, cluster, tls, partial(_save, store, worker))
@@ -314,14 +321,16 @@ async def _agree(
     save: Callable[[BootstrapRecord], Awaitable[None]],
 ) -> None:
     """Exchange records with the other initial members until this node may vote."""
-    loop, warn = asyncio.get_running_loop(), log_once(log.warning)
-    own, known, since = bootstrapper.record.node_id, dict(bootstrapper.replies), loop.time()
-    requests = dict[str, asyncio.Task[Answer]]()
+    loop = asyncio.get_running_loop()
+    warn = log_once(log.warning)
+    last_replies = dict(bootstrapper.replies)
+    last_change = loop.time()
+    requests: dict[str, asyncio.Task[Answer]] = {}
     connecting = None if tls is None else tls.connecting
     server = BootstrapServer(
         cluster, lambda: bootstrapper.record, lambda: bootstrapper.not_ready_reason
     )
-    async with server.listening(own, tls):
+    async with server.listening(bootstrapper.record.node_id, tls):
         try:
             while not bootstrapper.may_vote:
                 if bootstrapper.to_save is not None:
@@ -335,11 +344,14 @@ async def _agree(
                 await asyncio.wait(
                     requests.values(), timeout=WARN_AFTER, return_when=asyncio.FIRST_COMPLETED
                 )
-                for node_id in [peer for peer, task in requests.items() if task.done()]:
-                    bootstrapper.receive(requests.pop(node_id).result())
-                if bootstrapper.replies != known:
-                    known, since = dict(bootstrapper.replies), loop.time()
-                elif loop.time() - since > WARN_AFTER:
+                answered = [node_id for node_id, task in requests.items() if task.done()]
+                for node_id in answered:
+                    request = requests.pop(node_id)
+                    bootstrapper.receive(request.result())
+                if bootstrapper.replies != last_replies:
+                    last_replies = dict(bootstrapper.replies)
+                    last_change = loop.time()
+                elif loop.time() - last_change > WARN_AFTER:
                     warn(bootstrapper.not_ready_reason)
         finally:
             for task in requests.values():
@@ -359,11 +371,17 @@ async def _answer_of(
             missed(node.node_id)
             if str(error) != last_error:
                 last_error = str(error)
-                where = f"{node.node_id} at {node.address}"
-                if isinstance(error.__cause__, SilentError | SSLError | None):
-                    log.warning("%s does not answer as an initial member: %s", where, last_error)
-                else:  # it may start later
-                    log.info("%s does not answer: %s", where, last_error)
+                _log_silence(node, error)
+
+
+def _log_silence(node: Member, error: SilentError) -> None:
+    """Warn if something is wrong with a node. That it has not started yet is normal."""
+    where = f"{node.node_id} at {node.address}"
+    is_running = isinstance(error.__cause__, SilentError | SSLError | None)
+    if is_running:
+        log.warning("%s does not answer as an initial member: %s", where, str(error))
+    else:
+        log.info("%s does not answer: %s", where, str(error))
 
 
 async def require_unknown(cluster: Cluster, node_id: str) -> bool:
@@ -384,28 +402,34 @@ async def require_unknown(cluster: Cluster, node_id: str) -> bool:
         for other, address in cluster.addresses.items()
         if other != node_id
     ]
-    answers = await asyncio.gather(
-        *(ask(cluster, peer, connecting) for peer in others), return_exceptions=True
-    )
+    requests = [ask(cluster, peer, connecting) for peer in others]
+    answers = await asyncio.gather(*requests, return_exceptions=True)
+    is_bootstrapped = False
     for answer in answers:
-        if isinstance(answer, Voter) and (known := dict(answer.members).get(node_id)):
-            raise MisuseError(bootstrap.why_too_late(node_id, answer.node_id, known))
-        if isinstance(answer, BootstrapRecord):
+        if isinstance(answer, Voter):
+            incarnations = dict(answer.members)
+            known_incarnation = incarnations.get(node_id)
+            if known_incarnation:
+                reason = bootstrap.why_too_late(node_id, answer.node_id, known_incarnation)
+                raise MisuseError(reason)
+            if answer.node_id in incarnations and node_id not in incarnations:
+                is_bootstrapped = True
+        elif isinstance(answer, BootstrapRecord):
             _check_not_awaited(answer, cluster, node_id)
-        if isinstance(answer, BaseException) and not isinstance(answer, SilentError):
+        elif not isinstance(answer, SilentError):
             raise answer
-    lists = [(peer.node_id, dict(peer.members)) for peer in answers if isinstance(peer, Voter)]
-    return any(other in members and node_id not in members for other, members in lists)
+    return is_bootstrapped
 
 
 async def machine_of_peers(cluster: Cluster, node_id: str, tls: TLS | None) -> str:
     """Ask another node for the name of the cluster's state machine. Return "" if none answers."""
     tls = tls or cluster.load_tls(node_id)
     connecting = None if tls is None else tls.connecting
-    first = min(cluster.addresses.keys() - cluster.joining)
+    initial_member = min(cluster.addresses.keys() - cluster.joining)
     with suppress(PaxosError):
-        async with LogClient(cluster, node_id=first, tls=connecting) as client:
-            return (await client.node_info(timeout=WARN_AFTER)).machine
+        async with LogClient(cluster, node_id=initial_member, tls=connecting) as client:
+            info = await client.node_info(timeout=WARN_AFTER)
+            return info.machine
     return ""
 
 

@@ -38,9 +38,13 @@ UNFINISHED: Final = "log"
 
 
 def begin_restored(
-    data_dir: Path, bootstrap_dir: Path, owner: Owner, plan: BootstrapPlan, cluster: Cluster,
+    data_dir: Path,
+    bootstrap_dir: Path,
+    owner: Owner,
+    plan: BootstrapPlan,
+    cluster: Cluster,
     make: Make[StateMachine],
-) -> None:  # fmt: skip
+) -> None:
     """Create the log from the backup in `bootstrap_dir`. This call blocks.
 
     All initial members must have agreed on the plan. The call can be repeated after a crash,
@@ -53,12 +57,17 @@ def begin_restored(
             raise LockedError(data_dir, "another start of this node is still in progress")
         if (data_dir / STATE_FILE).exists():
             return
-        unfinished, backup = bootstrap_dir / UNFINISHED, bootstrap_dir / BACKUP
+        unfinished = bootstrap_dir / UNFINISHED
+        backup = bootstrap_dir / BACKUP
         if unfinished.exists():
             shutil.rmtree(unfinished)
-        first = Configurations.fixed(plan.configuration)
-        window, secret = cluster.log_limits.window, token_bytes(SECRET_BYTES)
-        create_log_store(unfinished, owner, first, window=window, secret=secret)
+        create_log_store(
+            unfinished,
+            owner,
+            Configurations.fixed(plan.configuration),
+            window=cluster.log_limits.window,
+            secret=token_bytes(SECRET_BYTES),
+        )
         with open_log_store(unfinished) as store:
             _load(store, backup, plan, make)
         gc.collect()  # free the machine's reference cycles before the node loads the same state
@@ -74,30 +83,33 @@ def begin_restored(
 
 def _load(store: LogStore, backup: Path, plan: BootstrapPlan, make: Make[StateMachine]) -> None:
     """Install the state in this backup as the first snapshot of an empty log."""
-    about, first_slot = read_backup(backup), plan.first_slot
-    if about.id != plan.state:
+    metadata = read_backup(backup)
+    first_slot = plan.first_slot
+    if metadata.id != plan.state:
         raise MisuseError(
             f"{backup} differs from the backup of the other members: restore it again"
         )
-    make = adapted(make, about.machine)
-    replica: Replica[StateMachine] = Replica(make, limits=about.limits, window=store.window)
+    make = adapted(make, metadata.machine)
+    replica: Replica[StateMachine] = Replica(make, limits=metadata.limits, window=store.window)
     machine = name_of(replica.machine)
-    if machine != about.machine:
-        raise OtherMachineError(backup, about.machine, machine)
-    described = Description(
+    if machine != metadata.machine:
+        raise OtherMachineError(backup, metadata.machine, machine)
+    description = Description(
         chosen_below=first_slot,
         configurations=Configurations(((first_slot, plan.configuration),)),
-        active_version=about.active_version,
-        limits=about.limits,
-        log_digest=about.digest,
-        state_digest=about.digest,
-        size=about.size,
+        active_version=metadata.active_version,
+        limits=metadata.limits,
+        log_digest=metadata.digest,
+        state_digest=metadata.digest,
+        size=metadata.size,
     )
-    replica.restore(described, BackupChunks(backup, about.size))
+    replica.restore(description, BackupChunks(backup, metadata.size))
     on_new_cluster = get_hook(replica.machine, "on_new_cluster")
     replica.machine.run_kept(partial(on_new_cluster, first_slot))
     store.belong_to(machine)
-    stream, incoming = replica.snapshot(), store.begin_snapshot()
+
+    stream = replica.snapshot()
+    incoming = store.begin_snapshot()
     for chunk in stream:
         incoming.add(incoming.wanted, chunk)
     incoming.info = info_of(stream.description)

@@ -81,13 +81,15 @@ async def ask(cluster: Cluster, node: Member, tls: ssl.SSLContext | None) -> Ans
 async def _ask(
     cluster: Cluster, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
 ) -> Answer:
-    writer.write(encode(wire.LogClientHandshake(cluster.name)) + encode(rpc.AskLogStatus(1)))
+    handshake = wire.LogClientHandshake(cluster.name)
+    writer.write(encode(handshake) + encode(rpc.AskLogStatus(number=1)))
     reply = wire.decode_reply(await read_frame(reader, ANSWER_BYTES))
     match reply:
         case rpc.LogStatus(node_id=node_id, members=members):
-            return Voter(node_id, tuple((name, disk) for name, disk, _ in members))
+            incarnations = [(member_id, incarnation) for member_id, incarnation, _ in members]
+            return Voter(node_id, tuple(incarnations))
         case rpc.Declined():  # it is bootstrapping
-            writer.write(encode(AskForRecord(2)))
+            writer.write(encode(AskForRecord(number=2)))
             return decode_record(await read_frame(reader, ANSWER_BYTES))
         case Refused(reason):
             raise SilentError(f"the peer rejected this node: {reason}")
@@ -138,7 +140,8 @@ class BootstrapServer:
                     await self._serve(reader, writer)
         except OtherProtocolError as fault:
             if fault.name == "HTTP":
-                writer.write(refusal(advice_for(fault.name, self._cluster, self._record().node_id)))
+                advice = advice_for(fault.name, self._cluster, self._record().node_id)
+                writer.write(refusal(advice))
         except (OSError, PaxosError):
             pass  # the other side will retry
         finally:
@@ -158,7 +161,8 @@ class BootstrapServer:
             return
         while True:
             body = await read_frame(reader, self._cluster.value_bytes + wire.CALL_OVERHEAD)
-            writer.write(encode(self._reply_to(_decode_call(body))))
+            reply = self._reply_to(_decode_call(body))
+            writer.write(encode(reply))
             await writer.drain()
 
     def _reply_to(self, call: Call) -> BootstrapRecord | rpc.LogReply:

@@ -59,11 +59,12 @@ def restore(
     data_dir = Path(data_dir)
     bootstrap_dir = data_dir.absolute() / BOOTSTRAP_DIR
     with on_disk(file, near=data_dir) as path:
-        about = read_backup(path)
-        _check_new_cluster(about, cluster, node_id)
+        metadata = read_backup(path)
+        _check_new_cluster(metadata, cluster, node_id)
         forget_unjoined(data_dir)
         check_unused(data_dir)
-        missing = [it for it in (bootstrap_dir, *bootstrap_dir.parents) if not it.exists()]
+        ancestry = [bootstrap_dir, *bootstrap_dir.parents]
+        missing = [directory for directory in ancestry if not directory.exists()]
         try:
             bootstrap_dir.mkdir(parents=True, exist_ok=True)
             _copy(path, bootstrap_dir / BACKUP)
@@ -71,17 +72,17 @@ def restore(
             raise MisuseError(f"cannot create {data_dir}: {error.strerror}") from error
         for directory in missing:
             Directory.make(real_disk(), directory)  # syncs its name
-        first_slot = max(about.chosen_below + 1, int(clock()) * SLOTS_A_SECOND)
-        prepare(cluster, node_id, data_dir, state=about.id, first_slot=first_slot)
-    return about
+        first_slot = max(metadata.chosen_below + 1, int(clock()) * SLOTS_A_SECOND)
+        prepare(cluster, node_id, data_dir, state=metadata.id, first_slot=first_slot)
+    return metadata
 
 
-def _check_new_cluster(about: LogBackup, cluster: Cluster, node_id: str) -> None:
+def _check_new_cluster(metadata: LogBackup, cluster: Cluster, node_id: str) -> None:
     cluster.require_log()
-    if cluster.name == about.cluster:
+    if cluster.name == metadata.cluster:
         raise MisuseError(
-            f"a restored cluster cannot reuse the name {about.cluster}: write another name into "
-            f'cluster.toml, such as cluster = "{about.cluster}-2". Otherwise, clients and nodes '
+            f"a restored cluster cannot reuse the name {metadata.cluster}: write another name into "
+            f'cluster.toml, such as cluster = "{metadata.cluster}-2". Otherwise, clients and nodes '
             "of the lost cluster would mistake it for theirs"
         )
     if cluster.require(node_id) in cluster.joining:
@@ -91,21 +92,21 @@ def _check_new_cluster(about: LogBackup, cluster: Cluster, node_id: str) -> None
         )
 
 
-def _copy(file: Path, to: Path) -> None:
+def _copy(file: Path, target: Path) -> None:
     """Copy a backup atomically, replacing the copy from any earlier attempt.
 
     On failure, such as a full disk, an empty file remains so that the node cannot start without the
     backup.
     """
-    unfinished = to.with_name(UNFINISHED_COPY)
-    with file.open("rb") as old:
+    unfinished = target.with_name(UNFINISHED_COPY)
+    with file.open("rb") as reader:
         unfinished.unlink(missing_ok=True)  # left by a killed attempt, and may be `file` itself
         try:
-            with unfinished.open("xb") as new:
-                shutil.copyfileobj(old, new, CHUNK_BYTES)
-                new.flush()
-                os.fsync(new.fileno())
+            with unfinished.open("xb") as writer:
+                shutil.copyfileobj(reader, writer, CHUNK_BYTES)
+                writer.flush()
+                os.fsync(writer.fileno())
         except OSError:
             unfinished.write_bytes(b"")
             raise
-    unfinished.replace(to)
+    unfinished.replace(target)

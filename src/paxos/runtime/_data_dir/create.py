@@ -52,10 +52,8 @@ def create_store(
     data_dir = Path(data_dir)
     owner = durable.Owner(cluster.name, cluster.require(node_id), new_incarnation())
     if cluster.is_log:
-        members, window = (
-            Configurations.fixed(cluster.initial_configuration),
-            cluster.log_limits.window,
-        )
+        members = Configurations.fixed(cluster.initial_configuration)
+        window = cluster.log_limits.window
         create_log_store(data_dir, owner, members, window=window, secret=new_secret(), disk=disk)
     else:
         initial = encode_state(DurableState())

@@ -58,7 +58,8 @@ class _KeptRecords(Records):
         for kind, number, start, _ in record_headers(batch):
             self.records += 1
             name, offset = place_of(position + start - RECORD_HEADER_BYTES)
-            self.last = f"{_KINDS.get(kind, 'a vote in slot')} {number}, at byte {offset} of {name}"
+            label = _KINDS.get(kind, "a vote in slot")
+            self.last = f"{label} {number}, at byte {offset} of {name}"
 
     def read(self, position: int, length: int) -> bytes:
         """Return a part of a batch."""
@@ -73,21 +74,26 @@ def inspect_log(data_dir: Path) -> LogInspection | None:
     If the node is running (`report.locked`), the directory may change during the inspection. Raises
     `StorageError` if the disk fails.
     """
-    found = durable.inspect(data_dir)
-    if found.state is None or not is_of_a_log(found.state):
+    encoded_manifest = durable.inspect(data_dir).state
+    if encoded_manifest is None or not is_of_a_log(encoded_manifest):
         return None
-    reading, anchor, state, problem = _KeptRecords(data_dir), None, None, None
-    report = write_ahead_log.inspect(data_dir, replay=reading.replay)
+    kept = _KeptRecords(data_dir)
+    anchor = None
+    state = None
+    problem = None
+    report = write_ahead_log.inspect(data_dir, replay=kept.replay)
     if report.answer not in {durable.Answer.SOUND, durable.Answer.FRESH}:
         problem = report.what
     try:
-        anchor = decode_anchor(data_dir, Manifest.decode(data_dir, found.state).label)
+        manifest = Manifest.decode(data_dir, encoded_manifest)
+        anchor = decode_anchor(data_dir, manifest.label)
         if problem is None:
-            state = recovered(reading, anchor, reading.read).state
+            state = recovered(kept, anchor, kept.read).state
     except (CorruptError, ForeignError, MalformedError) as fault:
         problem = str(fault)
     owner = report.owner
     if problem is None and owner is not None:
         disks = PeerDisks(report.note, (owner.node_id, owner.incarnation))
-        problem = f"its node {StaleDataError()}" if disks.is_outdated else None
-    return LogInspection(report, anchor, state, problem, reading.records, reading.last)
+        if disks.is_outdated:
+            problem = f"its node {StaleDataError()}"
+    return LogInspection(report, anchor, state, problem, kept.records, kept.last)

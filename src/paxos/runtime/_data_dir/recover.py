@@ -68,8 +68,10 @@ def recover(
         catch_up(replica, store, archive.stored_chunks(CHUNK_BYTES))
         owner = store.owner
         peer_disks = PeerDisks(store.note(), (owner.node_id, owner.incarnation))
+        run_number = 1 + secrets.randbits(62)
         try:
-            peer_disks.start(1 + secrets.randbits(62), store.began)(archive)
+            save_note = peer_disks.start(run_number, store.began)
+            save_note(archive)
         except FullError:  # a node must be able to start on a full disk
             peer_disks.start_failed()
     except BaseException:
@@ -95,5 +97,6 @@ def _has_commands(store: LogStore) -> bool:
     if store.chosen_below > 1 or store.snapshot is not None:
         return True
     votes = [vote for vote in store.state.votes if isinstance(vote, Proposal)]
-    entries = [*store.entries(0, 1), *(vote for vote in votes if isinstance(vote.value, Commands))]
-    return not all(is_only_origin(vote.value) for vote in entries)
+    accepted = [vote for vote in votes if isinstance(vote.value, Commands)]
+    chosen = store.entries(0, 1)
+    return not all(is_only_origin(proposal.value) for proposal in [*chosen, *accepted])

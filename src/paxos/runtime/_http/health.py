@@ -45,6 +45,9 @@ REQUEST_LINE = re.compile(
 )
 """A request whose target is a path, an absolute URL, or `*`: see RFC 9112, section 3.2."""
 
+OPTIONS_PATHS = {"/": "/readyz", "*": "/livez"}
+"""The pages that answer an OPTIONS request. HAProxy checks with `OPTIONS /` by default."""
+
 log = logging.getLogger("paxos.runtime")
 
 
@@ -100,14 +103,18 @@ class Health:
         if self._make_metrics is None or self.failure:
             return _status_page(self.not_ready_reason)
         if self._metrics is not None:
-            return 200, *await self._metrics.page()
-        if self._is_bootstrapping:
-            return 200, *self._make_metrics.page_while_starting()
-        return _status_page(self.not_ready_reason)
+            content_type, body = await self._metrics.page()
+        elif self._is_bootstrapping:
+            content_type, body = self._make_metrics.page_while_starting()
+        else:
+            return _status_page(self.not_ready_reason)
+        return 200, content_type, body
 
 
 def _status_page(problem: str) -> Page:
-    return 503 if problem else 200, TEXT, f"{problem or 'ok'}\n".encode()
+    if problem:
+        return 503, TEXT, f"{problem}\n".encode()
+    return 200, TEXT, b"ok\n"
 
 
 @asynccontextmanager
@@ -209,9 +216,10 @@ class _Pages:
             return encode_page((400, TEXT, b"this is not an HTTP request\n"))
         method = request["method"]
         path = request["path"] or "/"
-        if method == "OPTIONS":  # HAProxy checks with `OPTIONS /` by default
-            page = await self._page({"/": "/readyz", "*": "/livez"}.get(path, path))
+        if method == "OPTIONS":
+            page = await self._page(OPTIONS_PATHS.get(path, path))
             return encode_page(page, with_allow=True)
         if method not in {"GET", "HEAD"}:
             return encode_page((405, TEXT, b"use GET\n"), with_allow=True)
-        return encode_page(await self._page(path), with_body=method == "GET")
+        page = await self._page(path)
+        return encode_page(page, with_body=method == "GET")

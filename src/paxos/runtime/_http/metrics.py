@@ -6,6 +6,7 @@ Values are read at scrape time. Names follow the Prometheus conventions.
 from __future__ import annotations
 
 import asyncio
+import math
 import shutil
 from collections.abc import Iterator
 from pathlib import Path
@@ -85,9 +86,10 @@ class Metrics(Collector):
         server = self._server
         status = server.status()
         node = GaugeMetricFamily(
-            "paxos_node_info", "The node's ID, cluster and command version.",
+            "paxos_node_info",
+            "The node's ID, cluster and command version.",
             labels=("cluster", "node", "version"),
-        )  # fmt: skip
+        )
         node.add_metric((server.identity.cluster, status.node_id, version_text(status.version)), 1)
         yield node
         yield from _lifecycle(is_starting=False, is_ready=not server.not_ready_reason())
@@ -95,9 +97,10 @@ class Metrics(Collector):
         has_leader = status.leads or bool(status.leader)
         yield _gauge("paxos_has_leader", "Whether this node knows of a leader.", has_leader)
         yield CounterMetricFamily(
-            "paxos_leader_changes", "The number of leader changes that this node has seen.",
+            "paxos_leader_changes",
+            "The number of leader changes that this node has seen.",
             value=server.stats.leaders,
-        )  # fmt: skip
+        )
         yield _gauge("paxos_members", "The number of cluster members.", len(status.members))
         peers = GaugeMetricFamily(
             "paxos_peer_connected", "Whether this node is connected to the peer.", labels=("peer",)
@@ -116,13 +119,15 @@ class Metrics(Collector):
             "paxos_lag_slots", "Slots that the leader reports chosen, not yet applied.", lag
         )
         yield CounterMetricFamily(
-            "paxos_commands", "Chosen commands, including internal ones.",
+            "paxos_commands",
+            "Chosen commands, including internal ones.",
             value=server.stats.commands,
-        )  # fmt: skip
+        )
         refused = CounterMetricFamily(
-            "paxos_refused_calls", "Client requests that were rejected or have an unknown outcome.",
+            "paxos_refused_calls",
+            "Client requests that were rejected or have an unknown outcome.",
             labels=("reason",),
-        )  # fmt: skip
+        )
         for reason, reply in REFUSALS.items():
             refused.add_metric((reason,), server.world.replies[reply])
         yield refused
@@ -149,17 +154,20 @@ class Metrics(Collector):
     def _durations(self) -> Iterator[Metric]:
         stats = self._server.stats
         yield _histogram(
-            "paxos_disk_sync_duration_seconds", "Time to save votes and promises.",
+            "paxos_disk_sync_duration_seconds",
+            "Time to save votes and promises.",
             stats.saves,
-        )  # fmt: skip
+        )
         yield _histogram(
-            "paxos_commit_duration_seconds", "Time until commands are chosen, on the leader.",
+            "paxos_commit_duration_seconds",
+            "Time until commands are chosen, on the leader.",
             stats.commits,
-        )  # fmt: skip
+        )
         yield _histogram(
-            "paxos_heartbeat_duration_seconds", "Time until a member answers a heartbeat.",
+            "paxos_heartbeat_duration_seconds",
+            "Time until a member answers a heartbeat.",
             stats.heartbeats,
-        )  # fmt: skip
+        )
 
     def _resources(self) -> Iterator[Metric]:
         server = self._server
@@ -199,10 +207,10 @@ def _gauge(name: str, text: str, value: float) -> Metric:
 
 
 def _histogram(name: str, text: str, durations: Durations) -> Metric:
-    buckets = [
-        (f"{bound:g}" if bound < float("inf") else "+Inf", count)
-        for bound, count in durations.up_to()
-    ]
+    buckets: list[tuple[str, float]] = []
+    for bound, count in durations.up_to():
+        label = "+Inf" if bound == math.inf else f"{bound:g}"
+        buckets.append((label, count))
     return HistogramMetricFamily(name, text, buckets=buckets, sum_value=durations.total)
 
 

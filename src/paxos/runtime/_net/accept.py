@@ -148,7 +148,7 @@ class AcceptLoop:
                 tls = self._tls
                 if tls is not None:
                     await self._wait_for_tls_turn(sock)
-                    if self._allows_plaintext and sock.recv(1, socket.MSG_PEEK) != TLS_HANDSHAKE:
+                    if self._allows_plaintext and not _starts_with_tls(sock):
                         tls = None
                     elif _has_hung_up(sock):
                         return
@@ -178,6 +178,11 @@ class AcceptLoop:
         else:
             sock.close()
         self.resume()
+
+
+def _starts_with_tls(sock: socket.socket) -> bool:
+    """Whether a readable connection begins with a TLS handshake. This consumes no data."""
+    return sock.recv(1, socket.MSG_PEEK) == TLS_HANDSHAKE
 
 
 def _has_hung_up(sock: socket.socket) -> bool:

@@ -45,7 +45,7 @@ class AccessControl:
         self._turns = Turns()
         self._timer: asyncio.TimerHandle | None = None
         self._last_problem = ""
-        self._read_at = self._file_version()
+        self._loaded_version = self._file_version()
         token_ids, problem = read_revoked(settings.revoked)
         if problem:
             raise MisuseError(problem)
@@ -80,7 +80,8 @@ class AccessControl:
         if reason := self.why_no_tokens():
             raise MalformedError(reason)
         connection.grant = grant
-        self._holders.setdefault(grant.token_id, {})[connection] = None
+        holders = self._holders.setdefault(grant.token_id, {})
+        holders[connection] = None
 
     def admit_plaintext(self, connection: Connection) -> None:
         """Count a client that uses no TLS."""
@@ -116,16 +117,17 @@ class AccessControl:
         """Revoke the tokens that were added to the list. A damaged list restores none."""
         self.start()
         version = self._file_version()
-        if version == self._read_at:
+        if version == self._loaded_version:
             return
         token_ids, problem = read_revoked(self._settings.revoked)
         newly_revoked = self.policy.revoke(token_ids)
         for token_id in newly_revoked & self._holders.keys():
-            self._turns.defer(partial(self._disconnect, list(self._holders[token_id])))
+            connections = list(self._holders[token_id])
+            self._turns.defer(partial(self._disconnect, connections))
         if newly_revoked:
             log.info("%s: tokens revoked so far: %d", self._node_id, self.policy.revoked_count)
         if not problem:  # otherwise try again: the cause may be a lack of file descriptors
-            self._read_at = version
+            self._loaded_version = version
         elif problem != self._last_problem:
             log.warning("%s: %s", self._node_id, problem)
         self._last_problem = problem

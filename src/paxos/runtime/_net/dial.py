@@ -47,7 +47,14 @@ AddressInfo: TypeAlias = tuple[socket.AddressFamily, socket.SocketKind, int, str
 """One address of a host, as returned by `socket.getaddrinfo`."""
 
 _sockets: WeakSet[socket.socket] = WeakSet()
-keep_from_children(lambda: [it.fileno() for it in _sockets if it.fileno() >= 0], _sockets.clear)
+
+
+def _descriptors() -> list[int]:
+    """Return the outgoing sockets that are still open."""
+    return [sock.fileno() for sock in _sockets if sock.fileno() >= 0]
+
+
+keep_from_children(_descriptors, _sockets.clear)
 
 P = TypeVar("P", bound=asyncio.BaseProtocol)
 
@@ -70,16 +77,20 @@ class AddressRotation:
 
     def ordered(self, name: Address, found: Sequence[AddressInfo]) -> list[AddressInfo]:
         """Return the unused addresses in the resolver's order, then the least recently used."""
-        by_address = {info[4]: info for info in found}
+        by_address = {_socket_address(info): info for info in found}
         used = [address for address in self._used.get(name, []) if address in by_address]
         self._used[name] = used
-        unused = [info for info in found if info[4] not in used]
+        unused = [info for info in found if _socket_address(info) not in used]
         return unused + [by_address[address] for address in used]
 
     def connected(self, name: Address, address: SocketAddress) -> None:
         """Move an address to the end of the order."""
         others = [other for other in self._used[name] if other != address]
         self._used[name] = [*others, address]
+
+
+def _socket_address(info: AddressInfo) -> SocketAddress:
+    return info[4]
 
 
 async def connect(
@@ -106,7 +117,8 @@ async def _connect(
     tls: ssl.SSLContext | None,
     rotation: AddressRotation | None = None,
 ) -> tuple[asyncio.Transport, P]:
-    loop, name = asyncio.get_running_loop(), host_in_certificate(address.host) if tls else None
+    loop = asyncio.get_running_loop()
+    name = host_in_certificate(address.host) if tls else None
     async with asyncio.timeout(CONNECT_TIMEOUT):
         sock = await _connected_socket(address, rotation or AddressRotation())
         return await loop.create_connection(make, sock=sock, ssl=tls, server_hostname=name)
@@ -118,7 +130,8 @@ async def open_streams(
     """Connect a pair of streams. Raises `OSError`, also after `CONNECT_TIMEOUT`."""
     reader = asyncio.StreamReader()
     transport, stream = await connect(lambda: asyncio.StreamReaderProtocol(reader), address, tls)
-    return reader, asyncio.StreamWriter(transport, stream, reader, asyncio.get_running_loop())
+    writer = asyncio.StreamWriter(transport, stream, reader, asyncio.get_running_loop())
+    return reader, writer
 
 
 async def is_trusted(address: Address, tls: ssl.SSLContext) -> bool:
@@ -175,24 +188,28 @@ def reason_of(error: OSError) -> str:
     """Return a short description of a connection error."""
     if isinstance(error, ssl.SSLError):
         return problem_of(error)
-    number = errno.ETIMEDOUT if isinstance(error, TimeoutError) else error.errno or 0
-    if number > 0:
-        return os.strerror(number)
+    if isinstance(error, TimeoutError):
+        return os.strerror(errno.ETIMEDOUT)
+    if error.errno is not None and error.errno > 0:
+        return os.strerror(error.errno)
     return error.strerror or str(error) or type(error).__name__  # for example, a DNS error
 
 
 def _new_socket(info: tuple[int, int, int, str, object]) -> socket.socket:
     """Create a socket that no child inherits, even if it is forked while the socket connects."""
+    family, kind, ip_protocol, _, _ = info
     with fork_lock:
-        _sockets.add(sock := socket.socket(*info[:3]))
+        sock = socket.socket(family, kind, ip_protocol)
+        _sockets.add(sock)
     return sock
 
 
 async def _connected_socket(address: Address, rotation: AddressRotation) -> socket.socket:
-    found = rotation.ordered(address, await look_up(address))
+    resolved = await look_up(address)
+    candidates = rotation.ordered(address, resolved)
     try:
         sock = await start_connection(
-            found, happy_eyeballs_delay=NEXT_ADDRESS_DELAY, socket_factory=_new_socket
+            candidates, happy_eyeballs_delay=NEXT_ADDRESS_DELAY, socket_factory=_new_socket
         )
     except RuntimeError as error:  # uvloop raises it for some addresses
         raise OSError(str(error)) from error
@@ -209,30 +226,30 @@ async def look_up(address: Address) -> Sequence[AddressInfo]:
     """
     if address.ip is not None:
         return socket.getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM)
-    new = Future[Sequence[AddressInfo]]()
-    new.set_running_or_notify_cancel()  # a cancelled task must not cancel it for the others
-    found = _lookups.setdefault(address, new)
-    if found is new:
+    new_lookup = Future[Sequence[AddressInfo]]()
+    new_lookup.set_running_or_notify_cancel()  # a cancelled task must not cancel it for the others
+    lookup = _lookups.setdefault(address, new_lookup)
+    if lookup is new_lookup:
         thread = threading.Thread(
-            target=_look_up, args=(address, new), name="paxos look-up", daemon=True
+            target=_look_up, args=(address, lookup), name="paxos look-up", daemon=True
         )
         try:
             thread.start()
         except RuntimeError as error:  # the thread limit is reached
             del _lookups[address]
             raise OSError(str(error)) from error
-    return await asyncio.wrap_future(found)
+    return await asyncio.wrap_future(lookup)
 
 
-def _look_up(address: Address, found: Future[Sequence[AddressInfo]]) -> None:
+def _look_up(address: Address, lookup: Future[Sequence[AddressInfo]]) -> None:
     try:
         result = socket.getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM)
     except Exception as error:  # noqa: BLE001 - `UnicodeError` for an impossible name, `MemoryError`
         del _lookups[address]
-        found.set_exception(error if isinstance(error, OSError) else OSError(str(error)))
+        lookup.set_exception(error if isinstance(error, OSError) else OSError(str(error)))
     else:
         del _lookups[address]
-        found.set_result(result)
+        lookup.set_result(result)
 
 
 class Relay(asyncio.Protocol):
@@ -242,7 +259,7 @@ class Relay(asyncio.Protocol):
         """Pause reading from the client until `handshake` has been sent to the leader."""
         self._client = client
         self._leader: asyncio.Transport | None = None
-        self._early = [handshake]
+        self._unsent = [handshake]
         client.pause_reading()
 
     @property
@@ -266,7 +283,7 @@ class Relay(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Forward the frames buffered so far, and resume reading from the client."""
         self._leader = cast("asyncio.Transport", transport)
-        self._leader.writelines(self._early)
+        self._leader.writelines(self._unsent)
         if self._client.is_closing():
             self._leader.close()
         else:
@@ -283,7 +300,7 @@ class Relay(asyncio.Protocol):
     def forward(self, body: bytes) -> None:
         """Forward a frame from the client to the leader."""
         if self._leader is None:
-            self._early.append(protocol.frame(body))
+            self._unsent.append(protocol.frame(body))
         else:
             _forward(protocol.frame(body), self._leader)
 
@@ -293,9 +310,9 @@ class Relay(asyncio.Protocol):
             self._leader.close()
 
 
-def _forward(data: bytes, to: asyncio.Transport) -> None:
-    if to.is_closing():  # uvloop would raise an error
+def _forward(data: bytes, transport: asyncio.Transport) -> None:
+    if transport.is_closing():  # uvloop would raise an error
         return
-    to.write(data)
-    if to.get_write_buffer_size() > MAX_UNREAD_BYTES:
-        abort(to)
+    transport.write(data)
+    if transport.get_write_buffer_size() > MAX_UNREAD_BYTES:
+        abort(transport)

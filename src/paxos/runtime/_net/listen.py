@@ -79,7 +79,9 @@ def free_addresses(count: int) -> list[Address]:
 def connection_limit(cluster: Cluster) -> int:
     """Return the connection limit, leaving file descriptors for the disk and outgoing links."""
     descriptors = os.sysconf("SC_OPEN_MAX")  # -1 if there is no limit
-    return cluster.connections if descriptors < 0 else min(cluster.connections, descriptors // 2)
+    if descriptors < 0:
+        return cluster.connections
+    return min(cluster.connections, descriptors // 2)
 
 
 def advice_for(protocol: str, cluster: Cluster, node_id: str) -> str:
@@ -105,14 +107,15 @@ class Refusals:
     def __init__(self, cluster: Cluster, node_id: str) -> None:
         self._cluster = cluster
         self._node_id = node_id
-        self._named: set[str] = set()
+        self._logged: set[str] = set()
         self._quiet_until = 0.0
         self._suppressed = 0
 
     def log_failures(self, context: ssl.SSLContext) -> None:
         """Log failed TLS handshakes, which asyncio does not report."""
         refused = partial(self.log, "a connection")
-        cluster, node_id = self._cluster, self._node_id
+        cluster = self._cluster
+        node_id = self._node_id
 
         class Handshake(ssl.SSLObject):
             def do_handshake(self) -> None:
@@ -121,8 +124,10 @@ class Refusals:
                 except (ssl.SSLWantReadError, ssl.SSLWantWriteError):
                     raise  # the handshake continues later
                 except ssl.SSLError as error:
-                    is_http = error.reason == "HTTP_REQUEST"
-                    refused(advice_for("HTTP", cluster, node_id) if is_http else problem_of(error))
+                    if error.reason == "HTTP_REQUEST":
+                        refused(advice_for("HTTP", cluster, node_id))
+                    else:
+                        refused(problem_of(error))
                     raise
 
         context.sslobject_class = Handshake
@@ -132,11 +137,11 @@ class Refusals:
         now = asyncio.get_running_loop().time()
         if now >= self._quiet_until:
             self._quiet_until = now + LOG_INTERVAL
-            self._named.clear()
-        if who in self._named or len(self._named) >= MAX_LINES:
+            self._logged.clear()
+        if who in self._logged or len(self._logged) >= MAX_LINES:
             self._suppressed += 1
             return
-        self._named.add(who)
+        self._logged.add(who)
         more = f" ({self._suppressed} more were refused earlier)" if self._suppressed else ""
         self._suppressed = 0
         log.warning("%s refuses %s: %s%s", self._node_id, who, reason, more)
@@ -211,16 +216,19 @@ async def _hosts(bind: Address) -> list[str]:
     """
     hosts = [bind.host]
     if bind.ip is None:
-        hosts = sorted({str(found[4][0]) for found in await look_up(bind)})
+        resolved = await look_up(bind)
+        hosts = sorted({str(socket_address[0]) for *_, socket_address in resolved})
     elif bind.ip == IPv6Address("::"):
         hosts.append("0.0.0.0")  # noqa: S104 - asyncio would listen on IPv6 alone
-    return [host for host in hosts if _is_local(host)] or hosts
+    local_hosts = [host for host in hosts if _is_local(host)]
+    return local_hosts or hosts
 
 
 def _is_local(host: str) -> bool:
     """Return whether this IP address belongs to this host."""
+    family = socket.AF_INET6 if ":" in host else socket.AF_INET
     try:
-        with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET) as probe:
+        with socket.socket(family) as probe:
             probe.bind((host, 0))
     except OSError as error:
         return error.errno not in {errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT}

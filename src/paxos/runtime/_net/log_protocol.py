@@ -13,7 +13,6 @@ from collections.abc import Callable
 from typing import Final, Self, TypeAlias
 
 from msgspec.msgpack import Encoder
-from msgspec.structs import astuple
 
 from paxos.codec.decision import Name, Number, Wire
 from paxos.codec.log import MAX_MEMBERS, MAX_MESSAGE_BYTES
@@ -62,8 +61,13 @@ class SharedSettings(Wire, frozen=True):
 
     def differs_from(self, other: SharedSettings) -> str:
         """List the settings that differ, with both values. Empty if all match."""
-        pairs = zip(self.__struct_fields__, astuple(self), astuple(other), strict=True)
-        return ", ".join(f"{name} {one} and {two}" for name, one, two in pairs if one != two)
+        differences: list[str] = []
+        for name in self.__struct_fields__:
+            own_value = getattr(self, name)
+            other_value = getattr(other, name)
+            if own_value != other_value:
+                differences.append(f"{name} {own_value} and {other_value}")
+        return ", ".join(differences)
 
 
 class LogPeerHandshake(Wire, tag="log peer", frozen=True):

@@ -90,7 +90,8 @@ class Peers:
         self._connected_to_us: set[str] = set()
         """Nodes that are connected to this one."""
 
-        self._is_disconnected = self._has_synced = False
+        self._is_disconnected = False
+        self._has_synced = False
 
     @property
     def count(self) -> int:
@@ -106,14 +107,17 @@ class Peers:
         """Return the best known address of a node, or an empty string."""
         if node_id in self._links:
             return str(self._links[node_id].address)
-        return str(self._addresses[node_id][0]) if node_id in self._addresses else ""
+        if node_id in self._addresses:
+            return str(self._addresses[node_id][0])
+        return ""
 
     def set_members(self, members: Mapping[str, str]) -> None:
         """Keep a link to each member. `members` maps node IDs to their addresses in the log.
 
         A non-member keeps its link as long as it is connected to this node.
         """
-        before, self._members = self._members, members
+        before = self._members
+        self._members = members
         if members == before:
             return
         for node_id, address in members.items():
@@ -202,11 +206,12 @@ class Peers:
 
     def stop(self) -> None:
         """Close all links."""
-        pending = (self._report_timer, self._monitor, *self._running.values())
+        if self._report_timer is not None:
+            self._report_timer.cancel()
         self._report_disk()
-        for handle in pending:
-            if handle is not None:
-                handle.cancel()
+        self._monitor.cancel()
+        for task in self._running.values():
+            task.cancel()
 
     def _add_address(self, node_id: str, text: str) -> None:
         """Record a reported address of a node. Raises `MisuseError` if it is invalid."""
@@ -286,7 +291,7 @@ class Link:
         self.first_messages: Callable[[], Sequence[bytes]] = lambda: ()
         """Returns the messages that follow the handshake on each connection."""
 
-        self.refused: Callable[[str], object] = str
+        self.refused: Callable[[str], object] = lambda _reason: None
         """Called with the reason when the peer refuses the connection."""
 
         self.report: Callable[[LinkEvent], object] = lambda _event: None
@@ -343,9 +348,8 @@ class Link:
     def reach_at(self, addresses: Sequence[Address]) -> None:
         """Try these addresses in turn after the current connection breaks."""
         current = [self.address] if self.is_connected else []
-        self._addresses = deque(
-            [*current, *(address for address in addresses if address not in current)]
-        )
+        others = [address for address in addresses if address not in current]
+        self._addresses = deque(current + others)
 
     def wake(self) -> None:
         """Skip all retry delays, because the peer has just become able to reply."""
@@ -355,7 +359,7 @@ class Link:
 
     async def run(self) -> None:
         """Connect, send, and reconnect when the connection breaks. Never returns."""
-        retry = FIRST_RETRY
+        delay = FIRST_RETRY
         while True:
             try:
                 reader, writer = await open_streams(self.address, self._tls)
@@ -367,12 +371,13 @@ class Link:
                 self._addresses.rotate(-1)
             else:
                 self._problem = "the peer closed the connection; check its log for the reason"
-                started = asyncio.get_running_loop().time()
+                started = self._loop.time()
                 await self._use(reader, writer)
-                if asyncio.get_running_loop().time() - started > LAST_RETRY:
-                    retry = FIRST_RETRY  # only a lasting connection resets the backoff
-            await self._back_off(retry * (0.5 + self._jitter() / 2))
-            retry = min(2 * retry, LAST_RETRY)
+                if self._loop.time() - started > LAST_RETRY:
+                    delay = FIRST_RETRY  # only a lasting connection resets the backoff
+            share = 0.5 + self._jitter() / 2
+            await self._back_off(delay * share)
+            delay = min(2 * delay, LAST_RETRY)
 
     async def _back_off(self, seconds: float) -> None:
         self._awake.clear()
@@ -392,7 +397,8 @@ class Link:
         writer.transport.set_write_buffer_limits(high=0)
         first_frames = [protocol.frame(body) for body in self.first_messages()]
         writer.write(b"".join([self._handshake, *first_frames]))
-        queue = self.queue = self._new_queue(self._loop.time())
+        queue = self._new_queue(self._loop.time())
+        self.queue = queue
         self._transport = writer.transport
         reading = asyncio.create_task(self._listen(reader, queue))
         try:
@@ -404,7 +410,8 @@ class Link:
         except OSError as error:
             log.debug("the link to %s broke: %s", self._peer, error)
         finally:
-            self.queue = self._transport = None
+            self.queue = None
+            self._transport = None
             if self._timer is not None:
                 self._timer.cancel()
                 self._timer = None
@@ -439,17 +446,20 @@ class Link:
 
 async def report_lost(node_id: str, links: Mapping[str, Link]) -> None:
     """Log once when peers have been unreachable for a while. Never returns."""
-    lost, reported = set[str](), set[str]()
+    down_before: set[str] = set()
+    reported: set[str] = set()
     while True:
         await asyncio.sleep(LOST_TIMEOUT)
-        before, lost = lost, {peer for peer, link in links.items() if not link.is_connected}
-        unreached = before & lost
-        if not unreached <= reported:
-            hint = ". If they are down, start them. If they have moved, update the members in "
-            log.warning(
-                "%s cannot reach %s%s",
-                node_id,
-                "; ".join(str(links[peer]) for peer in sorted(unreached)),
-                f"{hint}cluster.toml" if len(unreached) == len(links) else "",
-            )
-        reported = unreached
+        down_now = {peer for peer, link in links.items() if not link.is_connected}
+        unreachable = down_before & down_now
+        if unreachable - reported:
+            problems = "; ".join(str(links[peer]) for peer in sorted(unreachable))
+            hint = ""
+            if len(unreachable) == len(links):
+                hint = (
+                    ". If they are down, start them. If they have moved, update the members in "
+                    "cluster.toml"
+                )
+            log.warning("%s cannot reach %s%s", node_id, problems, hint)
+        down_before = down_now
+        reported = unreachable

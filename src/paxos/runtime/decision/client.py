@@ -36,7 +36,8 @@ async def decide(
     """
     cluster.require_value(value)
     async with _call(cluster, node_id, protocol.Decide(value), tls) as reader:
-        return protocol.expected(protocol.ChosenOutcome, await _reply(reader, cluster), node_id)
+        reply = await _reply(reader, cluster)
+        return protocol.expected(protocol.ChosenOutcome, reply, node_id)
 
 
 async def status(
@@ -44,7 +45,8 @@ async def status(
 ) -> protocol.Status:
     """Return a node's status. Raises `UnreachableError` or another `FaultError`."""
     async with _call(cluster, node_id, protocol.AskStatus(), tls) as reader:
-        return protocol.expected(protocol.Status, await _reply(reader, cluster), node_id)
+        reply = await _reply(reader, cluster)
+        return protocol.expected(protocol.Status, reply, node_id)
 
 
 async def watch(
@@ -81,8 +83,8 @@ async def _call(
 
 
 async def _reply(reader: asyncio.StreamReader, cluster: Cluster) -> protocol.Reply:
-    largest = protocol.largest_frame(cluster.value_bytes)
-    reply = protocol.decode_reply(await protocol.read_frame(reader, largest))
+    body = await protocol.read_frame(reader, protocol.largest_frame(cluster.value_bytes))
+    reply = protocol.decode_reply(body)
     if isinstance(reply, protocol.Refused):
         raise RefusedError(reply.reason)
     return reply

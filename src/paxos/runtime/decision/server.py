@@ -118,9 +118,12 @@ class NodeServer:
         self.identity: Identity = machine.node.node.identity
         self._service = DecisionService(machine)
         self._chosen: asyncio.Future[Proposal[bytes]] = asyncio.get_running_loop().create_future()
-        handshake = protocol.encode(protocol.PeerHandshake(*astuple(self.identity)[:3]))
+        own = self.identity
+        handshake = protocol.encode(
+            protocol.PeerHandshake(own.cluster, own.node_id, own.incarnation)
+        )
         members = dict.fromkeys(cluster.addresses, "")
-        largest = protocol.largest_frame(cluster.value_bytes)
+        max_frame_bytes = protocol.largest_frame(cluster.value_bytes)
         hooks = ServerHooks(
             save=save,
             handshake_to=lambda _: handshake,
@@ -133,8 +136,8 @@ class NodeServer:
             on_frames=self._on_frames,
             on_call=self._on_call,
             lost=self._lost,
-            call_bytes=largest,
-            peer_bytes=largest,
+            call_bytes=max_frame_bytes,
+            peer_bytes=max_frame_bytes,
             members=lambda: members,
             on_event=self._on_event,
             finish=lambda: None,  # everything that matters is on the disk
@@ -202,7 +205,8 @@ class NodeServer:
         self.world.raise_if_failed()
         status = self._service.status(self.world.now())
         if self.world.is_closed:
-            return StoppedStatus(*astuple(replace(status, leads=False, leader=str(NO_PROPOSAL))))
+            leaderless = replace(status, leads=False, leader=str(NO_PROPOSAL))
+            return StoppedStatus(*astuple(leaderless))
         return status
 
     # Server hooks.
@@ -222,7 +226,8 @@ class NodeServer:
         call = protocol.decode_call(body)
         if isinstance(call, Decide):
             self.cluster.require_value(call.value)
-        client.is_watching |= isinstance(call, Watch)
+        if isinstance(call, Watch):
+            client.is_watching = True
         self.world.feed(Called(client, call))
 
     def _lost(self, connection: Connection) -> None:
