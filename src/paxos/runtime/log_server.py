@@ -18,7 +18,6 @@ from functools import partial
 from pathlib import Path
 from random import Random
 from time import perf_counter
-from typing import cast
 
 import msgspec
 from msgspec.structs import astuple, replace
@@ -58,8 +57,7 @@ from paxos.log.events import LogEvent, MembersChanged, Removed
 from paxos.log.log_node import LogMachine, LogNode
 from paxos.log.slots import LogState
 from paxos.messages import CheckedEnvelope, Identity
-from paxos.runtime._bootstrap.first_start import bootstrap_log, machine_of_peers, pending_bootstrap
-from paxos.runtime._data_dir.recover import Recovered, recover
+from paxos.runtime._data_dir.recover import Recovered
 from paxos.runtime._driver.disk_thread import DiskThread
 from paxos.runtime._driver.loop import AsyncioWorld, StoppedError, running
 from paxos.runtime._embedding import Embedding, M_co
@@ -73,12 +71,13 @@ from paxos.runtime._net.hooks import PeerHandshake, ServerHooks
 from paxos.runtime._net.inbound import require_own
 from paxos.runtime._net.outbound import JITTER
 from paxos.runtime._node_metrics import metrics_of
+from paxos.runtime._startup import Startup
 from paxos.runtime.cluster_file import LARGEST_COMMAND_BYTES, Cluster
 from paxos.runtime.log_client import DEFAULT_TIMEOUT, LogClient
 from paxos.runtime.tls import TLS
 from paxos.runtime.work_budget import WorkBudget, running_clock
 from paxos.state_machine.application import StateMachine
-from paxos.state_machine.replica import Make, Replica, WithObjects, adapted
+from paxos.state_machine.replica import Make, Replica
 from paxos.state_machine.sessions import (
     DEFAULT_LIMITS,
     REQUEST_OVERHEAD,
@@ -138,30 +137,27 @@ async def serve_log(
         SyncHungError: The disk still hangs when the block exits.
     """
     cluster.require_log()
-    data_dir, may_bootstrap = Path(data_dir), node_id is not None
+    data_dir = Path(data_dir)
+    may_bootstrap = node_id is not None
+    startup = Startup(cluster, data_dir, tls, disk, worker)
     if node_id is None:
-        record = await worker.run_blocking(lambda: pending_bootstrap(data_dir, disk))
-        node_id = None if record is None else record.node_id
-    name = node_id or ""
-    if node_id is None and cluster.http is not None:
-        report = await worker.run_blocking(lambda: durable.inspect(data_dir, disk=disk))
-        name = "" if report.owner is None else report.owner.node_id
-    async with serve_health(cluster, name) as health:
+        node_id = await startup.bootstrapping_node()
+    own_id = node_id or ""
+    if node_id is None and cluster.http is not None:  # the HTTP port opens before the log does
+        own_id = await startup.owner()
+
+    async with serve_health(cluster, own_id) as health:
         if node_id is not None:
-            bootstrap = partial(bootstrap_log, tls=tls, disk=disk, worker=worker)
-            await bootstrap(cluster, node_id, data_dir, make, on_waiting=health.waits_for_members)
-        if name in cluster.joining and isinstance(cast("object", make), WithObjects):
-            make = adapted(make, await machine_of_peers(cluster, name, tls))
-        recovered = await worker.run_blocking(
-            lambda: recover(data_dir, cluster, make, sessions, disk),
-            lambda late: late.archive.close(),
-        )
+            await startup.bootstrap(node_id, make, on_waiting=health.waits_for_members)
+        recovered = await startup.recover(own_id, make, sessions)
         disk_thread = worker(recovered.archive.close, data_dir)
-        start = partial(
-            LogServer[M_co], cluster, recovered, disk_thread,
-            clock=clock, may_bootstrap=may_bootstrap,
-        )  # fmt: skip
-        async with running(disk_thread, lambda tasks: start(tasks, tls, jitter)) as server:
+
+        def start(tasks: asyncio.TaskGroup) -> LogServer[M_co]:
+            return LogServer(
+                cluster, recovered, disk_thread, tasks, tls, jitter, clock, may_bootstrap
+            )
+
+        async with running(disk_thread, start) as server:
             health.serves(server, data_dir)
             async with server._helpers:  # pyright: ignore[reportPrivateUsage] - its own factory
                 yield server

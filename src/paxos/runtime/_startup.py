@@ -1,0 +1,67 @@
+"""The steps that lead from a data directory, which may be empty, to a node that can serve."""
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from pathlib import Path
+from typing import cast
+
+from paxos import durable
+from paxos.runtime._bootstrap.first_start import bootstrap_log, machine_of_peers, pending_bootstrap
+from paxos.runtime._data_dir.recover import Recovered, recover
+from paxos.runtime._driver.disk_thread import DiskThread
+from paxos.runtime.cluster_file import Cluster
+from paxos.runtime.tls import TLS
+from paxos.state_machine.application import StateMachine
+from paxos.state_machine.replica import Make, WithObjects, adapted
+from paxos.state_machine.sessions import SessionLimits
+
+
+@dataclass(frozen=True, slots=True)
+class Startup:
+    """One start of a log node. The fields are the arguments of `serve_log`."""
+
+    cluster: Cluster
+    data_dir: Path
+    tls: TLS | None
+    disk: durable.Disk | None
+    worker: type[DiskThread]
+
+    async def bootstrapping_node(self) -> str | None:
+        """Return the ID of the node whose bootstrap is in progress in the directory, if any."""
+        record = await self.worker.run_blocking(lambda: pending_bootstrap(self.data_dir, self.disk))
+        return None if record is None else record.node_id
+
+    async def owner(self) -> str:
+        """Return the ID of the node whose log is in the directory, or an empty string."""
+        report = await self.worker.run_blocking(
+            lambda: durable.inspect(self.data_dir, disk=self.disk)
+        )
+        return "" if report.owner is None else report.owner.node_id
+
+    async def bootstrap(
+        self, node_id: str, make: Make[StateMachine], on_waiting: Callable[[], None]
+    ) -> None:
+        """Make sure that the directory holds a log: see `bootstrap_log`."""
+        await bootstrap_log(
+            self.cluster,
+            node_id,
+            self.data_dir,
+            make,
+            tls=self.tls,
+            disk=self.disk,
+            worker=self.worker,
+            on_waiting=on_waiting,
+        )
+
+    async def recover(
+        self, node_id: str, make: Make[StateMachine], sessions: SessionLimits
+    ) -> Recovered:
+        """Open the log and replay it. If this is canceled, the log is closed again."""
+        if node_id in self.cluster.joining and isinstance(cast("object", make), WithObjects):
+            # A new log does not say which state machine the cluster runs.
+            cluster_machine = await machine_of_peers(self.cluster, node_id, self.tls)
+            make = adapted(make, cluster_machine)
+        return await self.worker.run_blocking(
+            lambda: recover(self.data_dir, self.cluster, make, sessions, self.disk),
+            lambda abandoned: abandoned.archive.close(),
+        )
