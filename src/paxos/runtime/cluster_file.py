@@ -19,7 +19,6 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from enum import IntEnum
 from pathlib import Path
-from types import NoneType
 from typing import Annotated, Any, Literal, cast, get_args, get_type_hints
 
 import msgspec
@@ -75,6 +74,8 @@ DEFAULT_CONNECTIONS = 512
 log = logging.getLogger("paxos.runtime")
 
 _NAME = re.compile(r"[A-Za-z0-9_.-]{1,64}")
+
+_NODE_HINT = '. Write each node as [nodes.A] with address = "127.0.0.1:7000" below'
 
 
 @dataclass(frozen=True, slots=True)
@@ -456,7 +457,7 @@ def _parse(data: bytes, directory: Path) -> Cluster:
     except UnicodeDecodeError as error:
         raise MisuseError("the file is not UTF-8 text: save it as UTF-8") from error
     except msgspec.ValidationError as error:
-        raise MisuseError(_explained(error, _File)) from error
+        raise MisuseError(f"{error}{_hint(msgspec.toml.decode(data), _File)}") from error
     except (msgspec.MsgspecError, ValueError) as error:
         raise MisuseError(_with_quoted_line(str(error), data)) from error
 
@@ -473,19 +474,33 @@ def _with_quoted_line(message: str, data: bytes) -> str:
     return f"{message}: {line[:80]!r}"
 
 
-def _explained(error: Exception, section: type[_Section]) -> str:
-    """Return the message of a validation error, with a hint about what the section allows."""
-    text = str(error)
-    if "`object`, got" in text and (section is _Node or text.endswith("`$.nodes`")):
-        return f'{text}. Write each node as [nodes.A] with address = "127.0.0.1:7000" below'
-    if "unknown field" in text:
-        inside = {f"`$.{name}`": hint for name, hint in get_type_hints(section).items()}
-        place = next((hint for name, hint in inside.items() if text.endswith(name)), section)
-        kind = next((hint for hint in get_args(place) if hint is not NoneType), place)
-        text += f". Known fields: {', '.join(kind.__struct_fields__)}"
-    if "enum value" in text:
-        text += '. Write "log" or "decision"'
-    return text
+def _hint(table: object, section: type[_Section]) -> str:
+    """Return advice about the first mistake in a table, to append to a message, or "".
+
+    msgspec reports the first mistake too, but only as text.
+    """
+    if not isinstance(table, dict):
+        return _NODE_HINT if section is _Node else ""
+    annotations = get_type_hints(section, include_extras=True)
+    for key, value in cast("dict[str, object]", table).items():
+        if key not in annotations:
+            return f". Known fields: {', '.join(section.__struct_fields__)}"
+        try:
+            msgspec.convert(value, annotations[key])
+        except msgspec.ValidationError:
+            return _hint_for_field(key, value, annotations[key])
+    return ""
+
+
+def _hint_for_field(key: str, value: object, annotation: object) -> str:
+    if key == "nodes":
+        return _NODE_HINT
+    if key == "mode":
+        return '. Write "log" or "decision"'
+    for option in get_args(annotation) or [annotation]:  # an optional section is a union
+        if isinstance(option, type) and issubclass(option, _Section):
+            return _hint(value, option)
+    return ""
 
 
 def check_name(name: str) -> str:
@@ -516,8 +531,11 @@ def _cluster(file: _File, directory: Path) -> Cluster:
                 raise MisuseError(f"another node has the same address, {address}")
             if node.bind is not None:
                 binds[node_id] = Address.written(node.bind)
-        except (MisuseError, msgspec.ValidationError) as error:
-            raise MisuseError(f"in [nodes.{node_id}], {_explained(error, _Node)}") from error
+        except msgspec.ValidationError as error:
+            hint = _hint(section, _Node)
+            raise MisuseError(f"in [nodes.{node_id}], {error}{hint}") from error
+        except MisuseError as error:
+            raise MisuseError(f"in [nodes.{node_id}], {error}") from error
         addresses[node_id] = address
         if not node.joins:
             weights[node_id] = node.weight
