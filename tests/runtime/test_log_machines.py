@@ -29,7 +29,7 @@ async def test_a_log_is_not_opened_for_another_machine(log_of_one: LogLoopback) 
     async with log_of_one.serving("A"), log_of_one.client() as client:
         await client.call(Ledger.add.call("tea"))
     with pytest.raises(
-        MisuseError, match=r"state of Ledger, not of Orders: start the node with Ledger$"
+        MisuseError, match=r"state of Ledger, not of Orders: .* Ledger\. .*machine_name = .Ledger."
     ):
         async with serve_log(log_of_one.cluster, log_of_one.folder("A"), Orders):
             pass

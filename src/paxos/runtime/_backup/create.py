@@ -168,7 +168,7 @@ def machine_in(data_dir: Path) -> str:
     """
     state = inspect(data_dir).state
     if state is None or not is_of_a_log(state):
-        raise MisuseError(f"{data_dir} is not the data directory of a log node")
+        raise MisuseError(f"{data_dir} is not the data directory of a log node: check the path")
     manifest = Manifest.decode(data_dir, state)
     return decode_anchor(data_dir, manifest.label).machine
 

@@ -133,7 +133,8 @@ def open_node_log(data_dir: Path, cluster: Cluster, disk: durable.Disk | None = 
         cluster.require(store.owner.node_id)
         if store.window != cluster.log_limits.window:
             raise MisuseError(
-                f"{data_dir} has a window of {store.window} slots, which can never change"
+                f"{data_dir} has a window of {store.window} slots, which can never change, but "
+                f"this node uses {cluster.log_limits.window}"
             )
     except MisuseError:
         store.close()
