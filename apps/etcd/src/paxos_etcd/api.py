@@ -61,9 +61,10 @@ class Api:
         methods = _data_methods(service) + _lock_methods(Locks(service))
         methods += _maintenance_methods(maintenance)
         self.by_grpc_path = {method.grpc_path: method for method in methods}
-        self.by_json_path = {
-            path: method for method in methods for path in method.json_paths.split()
-        }
+        self.by_json_path: dict[str, Method] = {}
+        for method in methods:
+            for path in method.json_paths.split():
+                self.by_json_path[path] = method
         self.started = Counter[str]()
         """How many calls have started, by gRPC path."""
 
@@ -101,7 +102,8 @@ class Api:
             if request is None:
                 raise EtcdError("malformed request: it is empty")
             if method.kind is not Kind.SERVER_STREAM:
-                await send(await method.handler(request))
+                response = await method.handler(request)
+                await send(response)
                 return
             running = method.handler(request, send)
         if needs_leader:
@@ -120,40 +122,49 @@ async def _run_stream(method: Method, receive: Receive, send: Send) -> None:
 
 
 def _data_methods(service: Service) -> list[Method]:
-    m = messages
     kv = "/etcdserverpb.KV"
     lease = "/etcdserverpb.Lease"
     stream = Kind.BIDI_STREAM
     return [
-        Method(f"{kv}/Range", "kv/range", m.RangeRequest, service.range),
-        Method(f"{kv}/Put", "kv/put", m.PutRequest, service.put),
-        Method(f"{kv}/DeleteRange", "kv/deleterange", m.DeleteRangeRequest, service.delete_range),
-        Method(f"{kv}/Txn", "kv/txn", m.TxnRequest, service.txn),
-        Method(f"{kv}/Compact", "kv/compaction", m.CompactionRequest, service.compact),
-        Method("/etcdserverpb.Watch/Watch", "watch", m.WatchRequest, service.watch, stream),
-        Method(f"{lease}/LeaseGrant", "lease/grant", m.LeaseGrantRequest, service.grant),
-        Method(f"{lease}/LeaseRevoke", "lease/revoke kv/lease/revoke", m.LeaseID, service.revoke),
-        Method(f"{lease}/LeaseKeepAlive", "lease/keepalive", m.LeaseID, service.keep_alive, stream),
+        Method(f"{kv}/Range", "kv/range", messages.RangeRequest, service.range),
+        Method(f"{kv}/Put", "kv/put", messages.PutRequest, service.put),
+        Method(
+            f"{kv}/DeleteRange", "kv/deleterange", messages.DeleteRangeRequest, service.delete_range
+        ),
+        Method(f"{kv}/Txn", "kv/txn", messages.TxnRequest, service.txn),
+        Method(f"{kv}/Compact", "kv/compaction", messages.CompactionRequest, service.compact),
+        Method("/etcdserverpb.Watch/Watch", "watch", messages.WatchRequest, service.watch, stream),
+        Method(f"{lease}/LeaseGrant", "lease/grant", messages.LeaseGrantRequest, service.grant),
+        Method(
+            f"{lease}/LeaseRevoke", "lease/revoke kv/lease/revoke", messages.LeaseID, service.revoke
+        ),
+        Method(
+            f"{lease}/LeaseKeepAlive",
+            "lease/keepalive",
+            messages.LeaseID,
+            service.keep_alive,
+            stream,
+        ),
         Method(
             f"{lease}/LeaseTimeToLive",
             "lease/timetolive kv/lease/timetolive",
-            m.LeaseTimeToLiveRequest,
+            messages.LeaseTimeToLiveRequest,
             service.time_to_live,
         ),
-        Method(f"{lease}/LeaseLeases", "lease/leases kv/lease/leases", m.Empty, service.leases),
+        Method(
+            f"{lease}/LeaseLeases", "lease/leases kv/lease/leases", messages.Empty, service.leases
+        ),
     ]
 
 
 def _lock_methods(locks: Locks) -> list[Method]:
-    m = messages
     return [
-        Method("/v3lockpb.Lock/Lock", "lock/lock", m.LockRequest, locks.lock, Kind.BLOCKING),
-        Method("/v3lockpb.Lock/Unlock", "lock/unlock", m.UnlockRequest, locks.unlock),
+        Method("/v3lockpb.Lock/Lock", "lock/lock", messages.LockRequest, locks.lock, Kind.BLOCKING),
+        Method("/v3lockpb.Lock/Unlock", "lock/unlock", messages.UnlockRequest, locks.unlock),
     ]
 
 
 def _maintenance_methods(service: Maintenance) -> list[Method]:
-    m = messages
     maintenance = "/etcdserverpb.Maintenance"
     auth = "/etcdserverpb.Auth"
     health = "/grpc.health.v1.Health"
@@ -162,21 +173,32 @@ def _maintenance_methods(service: Maintenance) -> list[Method]:
         Method(
             "/etcdserverpb.Cluster/MemberList",
             "cluster/member/list",
-            m.MemberListRequest,
+            messages.MemberListRequest,
             service.member_list,
         ),
-        Method(f"{maintenance}/Alarm", "maintenance/alarm", m.AlarmRequest, service.alarm),
-        Method(f"{maintenance}/Defragment", "maintenance/defragment", m.Empty, service.defragment),
+        Method(f"{maintenance}/Alarm", "maintenance/alarm", messages.AlarmRequest, service.alarm),
         Method(
-            f"{maintenance}/Snapshot", "maintenance/snapshot", m.Empty, service.snapshot, stream
+            f"{maintenance}/Defragment",
+            "maintenance/defragment",
+            messages.Empty,
+            service.defragment,
+        ),
+        Method(
+            f"{maintenance}/Snapshot",
+            "maintenance/snapshot",
+            messages.Empty,
+            service.snapshot,
+            stream,
         ),
     ]
     without_data = [
-        Method(f"{maintenance}/Status", "maintenance/status", m.Empty, service.status),
-        Method(f"{auth}/Authenticate", "auth/authenticate", m.Empty, service.authenticate),
-        Method(f"{auth}/AuthStatus", "auth/status", m.Empty, service.auth_status),
-        Method(f"{health}/Check", "", m.HealthCheckRequest, service.check_health),
-        Method(f"{health}/Watch", "", m.HealthCheckRequest, service.watch_health, stream),
-        Method("/paxosetcd.Import/Import", "paxos/import", m.ImportRequest, service.import_batch),
+        Method(f"{maintenance}/Status", "maintenance/status", messages.Empty, service.status),
+        Method(f"{auth}/Authenticate", "auth/authenticate", messages.Empty, service.authenticate),
+        Method(f"{auth}/AuthStatus", "auth/status", messages.Empty, service.auth_status),
+        Method(f"{health}/Check", "", messages.HealthCheckRequest, service.check_health),
+        Method(f"{health}/Watch", "", messages.HealthCheckRequest, service.watch_health, stream),
+        Method(
+            "/paxosetcd.Import/Import", "paxos/import", messages.ImportRequest, service.import_batch
+        ),
     ]
     return with_data + [method._replace(needs_data=False) for method in without_data]

@@ -98,7 +98,8 @@ def import_parser() -> argparse.ArgumentParser:
         metavar="N",
         help="how much of the history to copy (%(default)s)",
     )
-    for prefix, title in ("", "TLS, as for etcdctl"), ("to-", "TLS for --to, if it differs"):
+    tls_groups = {"": "TLS, as for etcdctl", "to-": "TLS for --to, if it differs"}
+    for prefix, title in tls_groups.items():
         add = command.add_argument_group(title).add_argument
         add(f"--{prefix}cacert", type=Path, metavar="FILE", help="the CA of the server")
         add(f"--{prefix}cert", type=Path, metavar="FILE", help="the client's certificate")
@@ -187,7 +188,8 @@ def _import(options: argparse.Namespace) -> None:
         options.to_cert or options.cert,
         options.to_key if options.to_cert else options.key,
     )
-    source_url = parse_urls(options.source, "--from", "https" if options.cacert else "http")[0]
+    default_scheme = "https" if options.cacert else "http"
+    source_url = parse_urls(options.source, "--from", default_scheme)[0]
     target_url = parse_urls(options.target, "--to", source_url.scheme)[0]
     with (
         closing(Gateway(source_url, source_tls)) as source,

@@ -146,15 +146,19 @@ def read_flags(arguments: Sequence[str], environment: Mapping[str, str]) -> tupl
     others: list[str] = []
     while pending:
         argument = pending.pop(0)
-        found = FLAG.fullmatch(argument)
-        if found is not None and found[1] in SHARED:
-            others.append("--" + argument.lstrip("-"))  # Go also accepts a single dash
-        elif found is None or not _is_etcd_flag(found[1]):
+        match = FLAG.fullmatch(argument)
+        if match is None:
             others.append(argument)
-        else:
-            name = found[1]
-            value = _take_value(name, pending) if found[2] is None else found[2]
+            continue
+        name, value = match.groups()
+        if name in SHARED:
+            others.append("--" + argument.lstrip("-"))  # Go also accepts a single dash
+        elif _is_etcd_flag(name):
+            if value is None:
+                value = _take_value(name, pending)
             flags[name] = _flag(name, value, f"--{name}")
+        else:
+            others.append(argument)
     return {name: flag for name, flag in flags.items() if flag.value}, others
 
 

@@ -22,7 +22,9 @@ CONTENT_TYPE = b"content-type", b"application/grpc"
 def is_grpc(exchange: Exchange) -> bool:
     """Return whether a request has the content type of gRPC, such as `application/grpc+proto`."""
     content_type = exchange.headers.get(b"content-type", b"").lower()
-    return content_type.partition(b";")[0].partition(b"+")[0].strip() == b"application/grpc"
+    media_type, _, _parameters = content_type.partition(b";")
+    base_type, _, _encoding = media_type.partition(b"+")
+    return base_type.strip() == b"application/grpc"
 
 
 class GrpcCall:
@@ -91,7 +93,8 @@ class GrpcCall:
         segments = await ProtobufEncoder(self._pacer).segments(response)
         if not exchange.has_started:
             exchange.start(200, [CONTENT_TYPE])
-        ready = [PREFIX.pack(False, sum(map(len, segments)))]
+        length = sum(len(segment) for segment in segments)
+        ready = [PREFIX.pack(False, length)]
         for segment in segments:
             if isinstance(segment, bytes):
                 ready.append(segment)

@@ -113,7 +113,8 @@ class Http2Connection:
             frame = bytes(buffer[:end])
             del buffer[:end]
             # A lone ping or window update is cheap, and must not wait behind requests.
-            if buffer or frame[3] == HEADERS:
+            frame_type = frame[3]
+            if buffer or frame_type == HEADERS:
                 await self.pacer.step()
             # `h2` would drop all streams, but they must complete (section 6.8).
             if not _is_graceful_goaway(frame):
@@ -155,8 +156,9 @@ class Http2Connection:
         if len(self._streams) >= self._max_streams:
             stream.refusal = "too many concurrent streams on this connection: raise --max-streams"
         self._streams[id] = stream
-        self._tasks[id] = asyncio.create_task(self._run(stream))
-        self._tasks[id].add_done_callback(forget)
+        task = asyncio.create_task(self._run(stream))
+        self._tasks[id] = task
+        task.add_done_callback(forget)
 
     async def _run(self, stream: "Http2Exchange") -> None:
         with suppress(OSError):  # the client is gone
@@ -177,9 +179,11 @@ class Http2Connection:
 
 
 def _is_graceful_goaway(frame: bytes) -> bool:
+    frame_type = frame[3]
     stream_id = frame[5:9]
     error_code = frame[13:17]
-    return frame[3] == GOAWAY and stream_id == error_code == bytes(4)
+    zero = bytes(4)
+    return frame_type == GOAWAY and stream_id == zero and error_code == zero
 
 
 class Http2Exchange(Exchange):

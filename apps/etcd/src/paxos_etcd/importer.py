@@ -75,10 +75,11 @@ class Gateway:
             for document in map(json.loads, response):
                 if "error" in document:
                     raise GatewayError(self._url, document["error"]["message"])
-                if document["result"].get("canceled"):
-                    reason = document["result"].get("cancel_reason", errors.COMPACTED)
+                result = document["result"]
+                if result.get("canceled"):
+                    reason = result.get("cancel_reason", errors.COMPACTED)
                     raise GatewayError(self._url, reason)
-                yield document["result"].get("events", [])
+                yield result.get("events", [])
         raise GatewayError(self._url, "the watch ended early. Import again")
 
     def _connect(self) -> http.client.HTTPConnection:
@@ -145,10 +146,17 @@ def import_store(source: Gateway, target: Gateway, keep_revisions: int) -> Summa
         target.call("paxos/import", **metadata, leases=batch)
     for batch in _batches(_records(source, first, revision)):
         target.call("paxos/import", **metadata, kvs=batch)
-    latest = int(source.call("kv/range", key=FIRST_KEY)["header"]["revision"])
+    new_head = source.call("kv/range", key=FIRST_KEY)
+    latest_revision = int(new_head["header"]["revision"])
     # This comes last, because a finished import cannot be repeated.
     target.call("paxos/import", **metadata, is_last=True)
-    return Summary(revision, first, int(head.get("count", 0)), len(leases), latest - revision)
+    return Summary(
+        revision=revision,
+        compacted=first,
+        keys=int(head.get("count", 0)),
+        leases=len(leases),
+        missed=latest_revision - revision,
+    )
 
 
 def _oldest_readable(source: Gateway, low: int, high: int) -> int:
@@ -175,9 +183,15 @@ def _records(source: Gateway, first: int, last: int) -> Iterator[Any]:
     """Return the keys that were not changed at revision `first`, and all changes from it on."""
     if first == last:
         # If the source is compacted here, a watch could wait forever for deletions that are gone.
-        return iter(sorted(_keys_at(source, last), key=lambda kv: int(kv["mod_revision"]) == last))
-    older = (kv for kv in _keys_at(source, first) if int(kv["mod_revision"]) < first)
+        records = list(_keys_at(source, last))
+        records.sort(key=lambda record: _revision_of(record) == last)  # the history comes last
+        return iter(records)
+    older = (record for record in _keys_at(source, first) if _revision_of(record) < first)
     return chain(older, _changes(source, first, last))
+
+
+def _revision_of(record: dict[str, Any]) -> int:
+    return int(record["mod_revision"])
 
 
 def _keys_at(source: Gateway, revision: int) -> Iterator[Any]:
@@ -187,8 +201,8 @@ def _keys_at(source: Gateway, revision: int) -> Iterator[Any]:
         yield from page.get("kvs", ())
         if not page.get("more"):
             return
-        next_key = base64.b64decode(page["kvs"][-1]["key"]) + b"\0"
-        request["key"] = base64.b64encode(next_key).decode()
+        last_key = base64.b64decode(page["kvs"][-1]["key"])
+        request["key"] = base64.b64encode(last_key + b"\0").decode()
 
 
 def _changes(source: Gateway, first: int, last: int) -> Iterator[Any]:
@@ -196,8 +210,10 @@ def _changes(source: Gateway, first: int, last: int) -> Iterator[Any]:
     with closing(source.watch(**ALL_KEYS, start_revision=first)) as watch:
         for events in watch:
             records = [event["kv"] for event in events]
-            yield from (kv for kv in records if int(kv["mod_revision"]) <= last)
-            if records and int(records[-1]["mod_revision"]) >= last:
+            for record in records:
+                if _revision_of(record) <= last:
+                    yield record
+            if records and _revision_of(records[-1]) >= last:
                 return
 
 

@@ -44,8 +44,9 @@ def parse(kind: Any, body: bytes) -> list[Any]:
             if len(requests) == MAX_REQUESTS:
                 raise EtcdError(errors.REQUEST_TOO_LARGE)
             document, end = decoder.raw_decode(text, found.start())
-            requests.append(kind())
-            _fill(requests[-1], document, MAX_DEPTH)
+            request = kind()
+            _fill(request, document, MAX_DEPTH)
+            requests.append(request)
     except (ValueError, RecursionError) as error:
         raise EtcdError(f"malformed request: {str(error)!a:.200}") from error
     return requests
@@ -104,7 +105,9 @@ def _scalar(field: Field, value: object) -> object:
         is_valid = type(value) is int
     if not is_valid:
         raise ValueError(f"{field.name} must be {expected}")
-    return field.choices.index(value) if value in field.choices else value
+    if value in field.choices:
+        return field.choices.index(value)
+    return value
 
 
 def _base64(field: Field, value: object) -> bytes:
@@ -135,7 +138,8 @@ def pieces(response: Any) -> Iterator[bytes]:
         separator = b","
         if field.is_repeated:
             starts = range(0, len(value), BATCH)
-            yield from _array(field, (value[start : start + BATCH] for start in starts))
+            batches = (value[start : start + BATCH] for start in starts)
+            yield from _array(field, batches)
         else:
             yield msgspec.json.encode(_to_json(field, value))
     if content:
@@ -160,7 +164,9 @@ def _array(field: Field, batches: Iterable[list[Any]]) -> Iterator[bytes]:
     """Yield an array that is not empty."""
     for index, batch in enumerate(batches):
         encoded = msgspec.json.encode([_to_json(field, value) for value in batch])
-        yield (b"," if index else b"[") + encoded[1:-1]
+        prefix = b"," if index else b"["
+        without_brackets = encoded[1:-1]
+        yield prefix + without_brackets
     yield b"]"
 
 

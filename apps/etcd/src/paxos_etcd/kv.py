@@ -5,7 +5,7 @@ and previous values from its own history, at the position of each operation. So 
 read is done on one node, in steps, and never passes through the log.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from operator import attrgetter
 from typing import Any
 
@@ -47,8 +47,9 @@ def to_command(request: Any, max_operations: int) -> Txn:
         total += len(txn.compare) + len(txn.success) + len(txn.failure)
         if total > MAX_TOTAL_OPERATIONS:
             raise EtcdError(errors.TOO_MANY_OPS)
-        operations = *txn.success, *txn.failure
-        pending += (op.request_txn for op in operations if op.HasField("request_txn"))
+        operations = [*txn.success, *txn.failure]
+        nested = [op.request_txn for op in operations if op.HasField("request_txn")]
+        pending.extend(nested)
     return _to_txn(request, max_operations)
 
 
@@ -57,13 +58,17 @@ def _to_txn(request: Any, budget: int) -> Txn:
     if budget < 0:
         raise EtcdError(errors.TOO_MANY_OPS)
     txn = Txn(
-        tuple(map(_to_compare, request.compare)),
-        tuple(_to_operation(_unwrap(op), budget) for op in request.success),
-        tuple(_to_operation(_unwrap(op), budget) for op in request.failure),
+        compare=tuple(_to_compare(compare) for compare in request.compare),
+        success=_to_branch(request.success, budget),
+        failure=_to_branch(request.failure, budget),
     )
     _check_duplicates(txn.success)
     _check_duplicates(txn.failure)
     return txn
+
+
+def _to_branch(ops: Iterable[Any], budget: int) -> tuple[Operation, ...]:
+    return tuple(_to_operation(_unwrap(op), budget) for op in ops)
 
 
 def writes(operation: Operation) -> Iterator[Put | Delete]:
@@ -78,7 +83,8 @@ def writes(operation: Operation) -> Iterator[Put | Delete]:
 def reads(request: Any) -> list[Any]:
     """Return the requests in all branches of a `TxnRequest` whose responses hold records."""
     found: list[Any] = []
-    for inner in map(_unwrap, (*request.success, *request.failure)):
+    for op in [*request.success, *request.failure]:
+        inner = _unwrap(op)
         if isinstance(inner, messages.TxnRequest):
             found += reads(inner)
         elif returns_records(inner):
@@ -96,7 +102,8 @@ def _unwrap(op: Any) -> Any:
     fields = op.ListFields()
     if len(fields) != 1:
         raise EtcdError(errors.KEY_NOT_FOUND)  # as etcd does
-    return fields[0][1]
+    _descriptor, request = fields[0]
+    return request
 
 
 def _to_compare(compare: Any) -> Compare:
@@ -124,7 +131,9 @@ def to_single_operation(request: Any) -> Get | Put | Delete:
     if isinstance(request, messages.DeleteRangeRequest):
         return Delete(request.key, request.range_end)
     if isinstance(request, messages.RangeRequest):
-        if not (0 <= request.sort_order <= DESCEND and 0 <= request.sort_target < len(SORT_FIELDS)):
+        is_order_known = 0 <= request.sort_order <= DESCEND
+        is_target_known = 0 <= request.sort_target < len(SORT_FIELDS)
+        if not is_order_known or not is_target_known:
             raise EtcdError(errors.INVALID_SORT)
         return Get(request.revision)
     if request.ignore_value and request.value:
@@ -143,12 +152,16 @@ def _check_duplicates(branch: tuple[Operation, ...]) -> None:
     for index, operation in enumerate(branch):
         for write in writes(operation):
             if isinstance(write, Delete):
-                deleted_by.append((KeyRange.of(write.key, write.range_end), index))
-            elif put_by.setdefault(write.key, index) != index:
+                keys = KeyRange.of(write.key, write.range_end)
+                deleted_by.append((keys, index))
+            elif write.key not in put_by:
+                put_by[write.key] = index
+            elif put_by[write.key] != index:
                 raise EtcdError(errors.DUPLICATE_KEY)
-    for keys, deleter in deleted_by:
-        if any(keys.covers(key) and putter != deleter for key, putter in put_by.items()):
-            raise EtcdError(errors.DUPLICATE_KEY)
+    for keys, delete_index in deleted_by:
+        for key, put_index in put_by.items():
+            if keys.covers(key) and put_index != delete_index:
+                raise EtcdError(errors.DUPLICATE_KEY)
 
 
 class Responder:
@@ -167,7 +180,8 @@ class Responder:
         response = messages.TxnResponse(succeeded=next(self._branches))
         response.header.SetInParent()
         responses: list[Reply] = []
-        for op in request.success if response.succeeded else request.failure:
+        branch = request.success if response.succeeded else request.failure
+        for op in branch:
             ((field, inner),) = op.ListFields()
             await self._pacer.step()
             reply = await self.operation(inner)
@@ -183,7 +197,8 @@ class Responder:
         revision = self._result.revision
         at = (revision, index) if self._result.changed else after(revision)
         if isinstance(request, messages.RangeRequest):
-            at = after(request.revision) if request.revision > 0 else at
+            if request.revision > 0:
+                at = after(request.revision)
             reply = await self._range(request, at)
         elif isinstance(request, messages.PutRequest):
             reply = Reply(messages.PutResponse())
@@ -217,12 +232,14 @@ class Responder:
 
     async def _scan(self, keys: KeyRange, at: Position) -> list[Record]:
         records: list[Record] = []
-        for number, page in enumerate(self._keys.scan(keys, at, SCAN_STEP)):
-            if at[0] <= self._keys.oldest:
+        revision, _ = at
+        pages = self._keys.scan(keys, at, SCAN_STEP)
+        for page_number, page in enumerate(pages):
+            if revision <= self._keys.oldest:
                 # A write has taken effect by now, so it must not look like a refusal.
                 raise EtcdError(errors.TIMED_OUT if self._result.changed else errors.COMPACTED)
             records += page
-            if number:
+            if page_number > 0:
                 await self._pacer.bulk_step()
         return records
 

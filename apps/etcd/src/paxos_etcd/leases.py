@@ -39,7 +39,11 @@ class LeaseClock:
         self._deadlines = {
             lease.serial: max(self._deadline(lease), earliest) for lease in leases.values()
         }
-        return [Revoke(id, lease.serial) for id, lease in leases.items() if self.left(lease) <= 0]
+        return [
+            Revoke(lease_id, lease.serial)
+            for lease_id, lease in leases.items()
+            if self.left(lease) <= 0
+        ]
 
     def left(self, lease: Lease) -> float:
         """Return the seconds that this lease had left at the last tick."""

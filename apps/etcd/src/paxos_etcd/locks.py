@@ -33,13 +33,15 @@ class Locks:
         node = self._node
         lease = request.lease
         if not lease:
-            lease = (await self._service.grant(messages.LeaseGrantRequest(TTL=DEFAULT_TTL))).ID
+            granted = await self._service.grant(messages.LeaseGrantRequest(TTL=DEFAULT_TTL))
+            lease = granted.ID
         key = b"%s/%x" % (request.name, lease)
         await node.require_room()
         is_absent = Compare(key, b"", Target.CREATE, Operator.EQUAL, 0)
         put = Put(key, lease=lease)
+        enter = Txn(compare=(is_absent,), success=(put,), failure=(put,))
         # Shielded, because a caller that leaves needs the result to remove its key.
-        entering = asyncio.create_task(node.write(Txn((is_absent,), (put,), (put,))))
+        entering = asyncio.create_task(node.write(enter))
         has_waited = False
         try:
             entered = await asyncio.shield(entering)
@@ -65,7 +67,8 @@ class Locks:
         if own.mod_revision == entered_at:
             return
         is_same = Compare(key, b"", Target.CREATE, Operator.EQUAL, own.create_revision)
-        result = await self._node.write(Txn((is_same,), (Put(key, lease=own.lease),)))
+        put = Put(key, lease=own.lease)
+        result = await self._node.write(Txn(compare=(is_same,), success=(put,)))
         if not result.branches[0]:
             raise EtcdError(errors.SESSION_EXPIRED)
 
@@ -83,12 +86,13 @@ class Locks:
         is_new = result.branches[0]
         if is_new or has_waited:  # otherwise, an earlier call may hold the lock with this key
             is_latest = Compare(key, b"", Target.MOD, Operator.EQUAL, result.revision)
-            self._node.write_later(Txn((is_latest,), (Delete(key),)))
+            self._node.write_later(Txn(compare=(is_latest,), success=(Delete(key),)))
 
     def _ahead_of(self, key: bytes, name: bytes) -> Record | None:
         """Return the contender just before this key, or None if the key holds the lock."""
         own = self._own_record(key)
-        contenders = self._node.store.keys.live(KeyRange(name + b"/", name + b"0"))
+        under_name = KeyRange(name + b"/", name + b"0")  # "0" is the byte after "/"
+        contenders = self._node.store.keys.live(under_name)
         earlier = [other for other in contenders if other.create_revision < own.create_revision]
         return max(earlier, key=attrgetter("create_revision"), default=None)
 

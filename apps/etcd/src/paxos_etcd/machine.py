@@ -123,7 +123,10 @@ class Store(StateMachine):
 
     def apply(self, command: bytes) -> bytes:
         """Apply an encoded `Command`, and return its encoded `Result`."""
-        return encode(self._run(_decoded(command)) or Result(self.state.revision))
+        result = self._run(_decoded(command))
+        if result is None:
+            result = Result(self.state.revision)
+        return encode(result)
 
     def _run(self, command: Command) -> Result | None:
         self._check_allowed(command)
@@ -207,14 +210,17 @@ class Store(StateMachine):
             elif isinstance(operation, Delete):
                 deleted = self.keys.live(KeyRange.of(operation.key, operation.range_end))
                 for record in deleted:
-                    self._write(Record(before + 1, step, record.key), record)
+                    deletion = Record(before + 1, step, record.key)
+                    self._write(deletion, record)
             steps.append(Step(state.revision, len(deleted)))
         return Result(state.revision, state.revision > before, tuple(branches), tuple(steps))
 
     def _path(self, txn: Txn, branches: list[bool]) -> Iterator[Get | Put | Delete]:
         """Yield the operations to run. As in etcd, nested comparisons see the state before."""
-        branches.append(all(map(self._holds, txn.compare)))
-        for operation in txn.success if branches[-1] else txn.failure:
+        succeeded = all(self._holds(compare) for compare in txn.compare)
+        branches.append(succeeded)
+        operations = txn.success if succeeded else txn.failure
+        for operation in operations:
             if isinstance(operation, Txn):
                 yield from self._path(operation, branches)
             else:
@@ -222,12 +228,14 @@ class Store(StateMachine):
 
     def _holds(self, compare: Compare) -> bool:
         records = self.keys.live(KeyRange.of(compare.key, compare.range_end))
-        if compare.target is Target.VALUE and not records:
-            return False
+        if not records:
+            if compare.target is Target.VALUE:
+                return False
+            records = [ABSENT]
         expected = compare.value if compare.target is Target.VALUE else compare.number
         holds = OPERATORS[compare.operator]
         field = FIELDS[compare.target]
-        return all(holds(getattr(record, field), expected) for record in records or [ABSENT])
+        return all(holds(getattr(record, field), expected) for record in records)
 
     def _check_put(self, put: Put) -> None:
         if (put.ignore_value or put.ignore_lease) and self.keys.get(put.key) is None:
@@ -237,10 +245,16 @@ class Store(StateMachine):
 
     def _put(self, put: Put, revision: int, step: int) -> None:
         old = self.keys.get(put.key) or ABSENT
-        value = old.value if put.ignore_value else put.value
-        lease = old.lease if put.ignore_lease else put.lease
-        created = old.create_revision or revision
-        self._write(Record(revision, step, put.key, created, old.version + 1, value, lease), old)
+        new = Record(
+            mod_revision=revision,
+            step=step,
+            key=put.key,
+            create_revision=old.create_revision or revision,
+            version=old.version + 1,
+            value=old.value if put.ignore_value else put.value,
+            lease=old.lease if put.ignore_lease else put.lease,
+        )
+        self._write(new, old)
 
     def _write(self, new: Record, old: Record) -> None:
         if old.lease:
@@ -260,8 +274,10 @@ class Store(StateMachine):
                 raise CommandError(errors.LEASE_EXISTS)
             self.attached[command.lease] = set()
             return self._start_countdown(command.lease, command.ttl)
-        if isinstance(command, Renew):  # as in etcd, an unknown lease is a TTL of 0, not an error
-            return None if lease is None else self._start_countdown(command.lease, lease.ttl)
+        if isinstance(command, Renew):
+            if lease is None:  # as in etcd, that is a TTL of 0, not an error
+                return None
+            return self._start_countdown(command.lease, lease.ttl)
         if lease is None:
             raise CommandError(errors.LEASE_NOT_FOUND)
         if command.serial in (None, lease.serial):
@@ -274,8 +290,10 @@ class Store(StateMachine):
         return Result(self.state.revision, ttl=ttl)
 
     def _revoke(self, lease: int) -> None:
-        self.transact(Txn(success=tuple(map(Delete, sorted(self.attached[lease])))))
-        del self.attached[lease], self.state.leases[lease]
+        deletions = tuple(Delete(key) for key in sorted(self.attached[lease]))
+        self.transact(Txn(success=deletions))
+        del self.attached[lease]
+        del self.state.leases[lease]
 
     # Imports.
 
@@ -336,9 +354,11 @@ class Store(StateMachine):
     def _assemble(self, piece: Piece) -> Result | None:
         """Stage a piece, and run the command when it is complete. A new upload replaces the old."""
         uploads = self.state.uploads
-        upload, data = (
-            (piece.upload, b"") if piece.is_first else uploads.get(piece.node_id, (0, b""))
-        )
+        if piece.is_first:
+            upload = piece.upload
+            data = b""
+        else:
+            upload, data = uploads.get(piece.node_id, (0, b""))
         if upload != piece.upload:
             raise CommandError(errors.TIMED_OUT)
         if not piece.is_last:
@@ -359,15 +379,17 @@ class Store(StateMachine):
 
     def restore(self, chunks: Iterable[bytes]) -> None:
         """Load the chunks of a snapshot."""
-        header = bytearray()
+        encoded_header = bytearray()
         records = list[Record]()
         for chunk in chunks:
             if chunk.startswith(b"h"):
-                header += chunk[1:]
+                encoded_header += chunk[1:]
             else:
                 records += msgspec.msgpack.decode(chunk[1:], type=list[Record])
-        self.state, oldest, self.extras = msgspec.structs.astuple(_decode_header(header))
-        self.keys = KeySpace(oldest, records)
+        header = _decode_header(encoded_header)
+        self.state = header.state
+        self.extras = header.extras
+        self.keys = KeySpace(header.oldest, records)
         self.attached = {lease: set() for lease in self.state.leases}
         for record in self.keys.live(KeyRange(b"", None)):
             if record.lease:
@@ -382,7 +404,8 @@ class Store(StateMachine):
             return
         for lease in list(state.leases):
             self._revoke(lease)
-        state.revision = state.compacted = max(state.revision + 1, position)
+        state.revision = max(state.revision + 1, position)
+        state.compacted = state.revision
         state.term = max(state.term, position)
         state.ballot = ""
         state.uploads = {}
@@ -405,15 +428,18 @@ def _is_in_order(batch: Import, keys: KeySpace) -> bool:
         return False
     if batch.compacted < 0 or max(batch.compacted, 1) != keys.oldest:
         return False
-    previous = keys.newest.mod_revision if keys.newest else 0
-    seen = set[bytes]()
+    history_end = keys.newest.mod_revision if keys.newest else 0
+    seen: set[bytes] = set()
     for record in batch.records:
-        if record.mod_revision >= max(previous, keys.oldest):
-            previous = record.mod_revision
-        elif previous or not record.version or record.key in seen or keys.get(record.key):
-            return False
+        if record.mod_revision >= max(history_end, keys.oldest):
+            history_end = record.mod_revision
+        else:
+            # Only a key from before the history may be older. It comes once, before all changes.
+            is_repeated = record.key in seen or keys.get(record.key) is not None
+            if history_end or not record.version or is_repeated:
+                return False
         seen.add(record.key)
-    return max(previous, keys.oldest) <= batch.revision
+    return max(history_end, keys.oldest) <= batch.revision
 
 
 def _decoded(command: bytes) -> Command:
@@ -424,8 +450,9 @@ def _decoded(command: bytes) -> Command:
 
 
 def _chunks(header: bytes, records: list[Record]) -> Iterator[bytes]:
-    starts = range(0, len(header), CHUNK_BYTES)
-    yield from (b"h" + header[start : start + CHUNK_BYTES] for start in starts)
+    """Yield the chunks of a snapshot. The first byte marks each as header or records."""
+    for start in range(0, len(header), CHUNK_BYTES):
+        yield b"h" + header[start : start + CHUNK_BYTES]
     batch = list[Record]()
     size = 0
     for record in records:

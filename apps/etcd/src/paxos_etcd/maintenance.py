@@ -130,7 +130,8 @@ class Maintenance:
             cluster = node.server.cluster
             await create_backup(cluster, file, node_id=node.node_id, tls=node.peer_tls)
             file.write(b"\x80")
-            file.write(bytes(-file.tell() % SECTOR_BYTES))
+            rest_of_sector = -file.tell() % SECTOR_BYTES
+            file.write(bytes(rest_of_sector))
             return file
         except BaseException as error:
             if file is not None:
@@ -178,18 +179,26 @@ class Maintenance:
         if not request.is_first and node.store.size > node.limits.quota_bytes:
             raise EtcdError(errors.NO_SPACE)
         records = tuple(
-            Record(kv.mod_revision, 0, kv.key, kv.create_revision, kv.version, kv.value, kv.lease)
+            Record(
+                mod_revision=kv.mod_revision,
+                step=0,
+                key=kv.key,
+                create_revision=kv.create_revision,
+                version=kv.version,
+                value=kv.value,
+                lease=kv.lease,
+            )
             for kv in request.kvs
         )
         command = Import(
-            request.ID,
-            request.is_first,
-            request.is_last,
-            request.revision,
-            request.compact_revision,
-            request.raft_term,
-            tuple((lease.ID, lease.TTL) for lease in request.leases),
-            records,
+            import_id=request.ID,
+            is_first=request.is_first,
+            is_last=request.is_last,
+            revision=request.revision,
+            compacted=request.compact_revision,
+            term=request.raft_term,
+            leases=tuple((lease.ID, lease.TTL) for lease in request.leases),
+            records=records,
         )
         result = await node.write_versioned(command)
         return node.stamped(messages.HeaderResponse(), result.revision)

@@ -39,8 +39,12 @@ def cluster_from_flags(flags: Flags, node_id: str, data_dir: Path) -> Cluster:
     if not NAME.fullmatch(node_id):
         raise MisuseError(f"{node_id!r} is not a valid --name: use up to 64 of A-Z a-z 0-9 _ . -")
     file = data_dir / CLUSTER_FILE
-    owner = inspect_store(data_dir).report.owner if data_dir.is_dir() else None
-    saved = read_cluster_file(file) if owner is not None and file.exists() else None
+    owner = None
+    if data_dir.is_dir():
+        owner = inspect_store(data_dir).report.owner
+    saved = None
+    if owner is not None and file.exists():
+        saved = read_cluster_file(file)
     if owner is not None and owner.node_id != node_id:
         raise MisuseError(f"{data_dir} belongs to {owner.node_id}: pass that as --name")
     peers = _peers(flags, node_id, saved)
@@ -50,23 +54,28 @@ def cluster_from_flags(flags: Flags, node_id: str, data_dir: Path) -> Cluster:
         is_joining = saved is not None and node_id in saved.joining and len(peers) > 1
     joining = {node_id} if is_joining else set[str]()
     cluster = Cluster(
-        _cluster_name(flags) if owner is None else owner.cluster,
-        {name: url.address for name, url in sorted(peers.items())},
-        Quorums.majority(sorted(peers.keys() - joining)),
-        _binds(flags, node_id, peers[node_id]),
-        _timing(flags),
+        name=_cluster_name(flags) if owner is None else owner.cluster,
+        addresses={name: url.address for name, url in sorted(peers.items())},
+        quorums=Quorums.majority(sorted(peers.keys() - joining)),
+        binds=_binds(flags, node_id, peers[node_id]),
+        timing=_timing(flags),
         is_log=True,
         joining=frozenset(joining),
         tls=_tls_for(flags, peers),
     )
     data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
-    unfinished = file.with_name(f"{CLUSTER_FILE}.new")
     if cluster != saved:
-        write_cluster_file(unfinished, cluster)
-        with unfinished.open("rb") as written:
-            os.fsync(written.fileno())
-        unfinished.replace(file)
+        _save(cluster, file)
     return replace(cluster, source=file.absolute())
+
+
+def _save(cluster: Cluster, file: Path) -> None:
+    """Replace the cluster file atomically."""
+    unfinished = file.with_name(f"{CLUSTER_FILE}.new")
+    write_cluster_file(unfinished, cluster)
+    with unfinished.open("rb") as written:
+        os.fsync(written.fileno())
+    unfinished.replace(file)
 
 
 def peer_tls_files(flags: Flags) -> TLSFiles | None:
@@ -79,7 +88,8 @@ def peer_tls_files(flags: Flags) -> TLSFiles | None:
         raise MisuseError(
             f"peers always verify each other's certificates: add {', '.join(missing)}"
         )
-    return TLSFiles(*(Path(flags[name].value).absolute() for name in names))
+    paths = [Path(flags[name].value).absolute() for name in names]
+    return TLSFiles(*paths)
 
 
 def is_on(flags: Flags, name: str) -> bool:
@@ -123,7 +133,9 @@ def _parse_members(flag: Flag) -> dict[str, Url]:
         if not NAME.fullmatch(name) or not text:
             raise MisuseError(f"{item!r} in {flag.source} is not like infra0=http://10.0.0.1:2380")
         (url,) = parse_urls(text, flag.source)
-        if peers.setdefault(name, url) != url:
+        if name not in peers:
+            peers[name] = url
+        elif peers[name] != url:
             log.warning("ignoring %s in %s: a member has one peer URL", item, flag.source)
     return peers
 
@@ -150,7 +162,9 @@ def _binds(flags: Flags, node_id: str, own: Url) -> dict[str, Address]:
         return {}
     flag = flags["listen-peer-urls"]
     urls = parse_urls(*flag)
-    chosen = own if own in urls else min(urls, key=lambda url: url.address.is_loopback)
+    chosen = own
+    if own not in urls:  # prefer one that other hosts can reach
+        chosen = min(urls, key=lambda url: url.address.is_loopback)
     if chosen.scheme != own.scheme:
         raise MisuseError(f"{flag.source} has {chosen}, but peers use {own}: use the same scheme")
     if len(urls) > 1:

@@ -1,5 +1,6 @@
 """Prometheus metrics under etcd's names, so that its dashboards and alerts keep working."""
 
+import math
 from collections.abc import Iterator
 from typing import Any
 
@@ -96,14 +97,17 @@ class Metrics(Collector):
         labels = (*GRPC_LABELS, "grpc_code")
         handled = CounterMetricFamily("grpc_server_handled", "Calls completed.", labels=labels)
         # A series that starts at zero lets `rate` see the first call.
-        for path, code in sorted({*api.handled, *((path, Code.OK) for path in api.by_grpc_path)}):
+        series = {(path, Code.OK) for path in api.by_grpc_path}
+        series.update(api.handled)
+        for path, code in sorted(series):
             name = "OK" if code is Code.OK else code.name.title().replace("_", "")
             handled.add_metric((*self._labels(path), name), api.handled[path, code])
         yield handled
 
     def _labels(self, path: str) -> tuple[str, str, str]:
         _, service, method = path.split("/")
-        return service, method, GRPC_TYPES.get(self._api.by_grpc_path[path].kind, "unary")
+        kind = self._api.by_grpc_path[path].kind
+        return service, method, GRPC_TYPES.get(kind, "unary")
 
 
 def _info(name: str, label: str, value: str) -> Metric:
@@ -113,5 +117,8 @@ def _info(name: str, label: str, value: str) -> Metric:
 
 
 def _histogram(name: str, text: str, durations: Any) -> Metric:
-    buckets = [(f"{bound:g}".replace("inf", "+Inf"), count) for bound, count in durations.up_to()]
+    buckets: list[tuple[str, float]] = []
+    for bound, count in durations.up_to():
+        label = "+Inf" if bound == math.inf else f"{bound:g}"
+        buckets.append((label, count))
     return HistogramMetricFamily(name, text, buckets=buckets, sum_value=durations.total)

@@ -44,7 +44,11 @@ class KeyRange(NamedTuple):
     @classmethod
     def of(cls, key: bytes, range_end: bytes) -> "KeyRange":
         """Interpret the `key` and `range_end` of a request."""
-        return cls(key, None if range_end == b"\0" else range_end or key + b"\0")
+        if range_end == b"\0":  # all keys from this one on
+            return cls(key, None)
+        if not range_end:  # only this key
+            return cls(key, key + b"\0")
+        return cls(key, range_end)
 
     def covers(self, key: bytes) -> bool:
         """Whether the key is in this range."""
@@ -118,18 +122,35 @@ class KeySpace:
         versions = self._versions.get(key)
         if versions is None:
             return None
-        index = len(versions) if at is None or versions[-1] < at else bisect_left(versions, at)
-        return versions[index - 1] if index and versions[index - 1].version else None
+        if at is None or versions[-1] < at:
+            record = versions[-1]
+        else:
+            earlier_count = bisect_left(versions, at)
+            if not earlier_count:
+                return None
+            record = versions[earlier_count - 1]
+        return record if record.version else None
 
     def keys(self, keys: KeyRange, limit: int | None = None) -> list[bytes]:
         """Return the keys in a range that have any record, even a deletion."""
         first = bisect_left(self._keys, keys.start)
         last = len(self._keys) if keys.end is None else bisect_left(self._keys, keys.end, first)
-        return self._keys[first : last if limit is None else min(last, first + limit)]
+        if limit is not None:
+            last = min(last, first + limit)
+        return self._keys[first:last]
 
     def live(self, keys: KeyRange) -> list[Record]:
         """Return the current records in a range, sorted by key."""
-        return [record for key in self.keys(keys) if (record := self.get(key))]
+        return self._existing(self.keys(keys), None)
+
+    def _existing(self, keys: list[bytes], at: Position | None) -> list[Record]:
+        """Return the records of those of these keys that exist at a position."""
+        records: list[Record] = []
+        for key in keys:
+            record = self.get(key, at)
+            if record is not None:
+                records.append(record)
+        return records
 
     def scan(self, keys: KeyRange, at: Position, step: int) -> Iterator[list[Record]]:
         """Yield the records in a range at a position, visiting `step` keys at a time.
@@ -138,7 +159,7 @@ class KeySpace:
         """
         while True:
             page = self.keys(keys, step)
-            yield [record for key in page if (record := self.get(key, at))]
+            yield self._existing(page, at)
             if len(page) < step:
                 return
             keys = keys._replace(start=page[-1] + b"\0")
@@ -148,14 +169,16 @@ class KeySpace:
         first = bisect_left(self._history, (revision,))
         last = first + limit
         if last < len(self._history):
-            last = bisect_left(self._history, after(self._history[last - 1].mod_revision), last)
+            last_revision = self._history[last - 1].mod_revision
+            last = bisect_left(self._history, after(last_revision), last)
         return self._history[first:last]
 
     def sweep(self, revision: int, limit: int) -> None:
         """Move `oldest` toward this revision, by about `limit` changes."""
-        swept = self.changes(0, limit)
-        del swept[bisect_left(swept, (revision,)) :]
-        del self._history[: len(swept)]
+        candidates = self.changes(0, limit)
+        count = bisect_left(candidates, (revision,))
+        swept = candidates[:count]
+        del self._history[:count]
         for record in swept:
             self._forget_base(record.key)
             if record.version:
@@ -167,17 +190,20 @@ class KeySpace:
         elif revision > self.oldest:
             # As in etcd, the events of this revision stay, but the values that they replaced go.
             self.oldest = revision
-            for record in self._history[: bisect_left(self._history, after(revision))]:
+            end = bisect_left(self._history, after(revision))
+            for record in self._history[:end]:
                 self._forget_base(record.key)
 
     def _forget_base(self, key: bytes) -> None:
-        if replaced := self._base.pop(key, None):
+        replaced = self._base.pop(key, None)
+        if replaced is not None:
             self._forget(replaced)
 
     def _forget(self, record: Record) -> None:
         """Remove the oldest record of its key."""
         self.size -= record.size
-        del self._versions[record.key][0]
-        if not self._versions[record.key]:
+        versions = self._versions[record.key]
+        del versions[0]
+        if not versions:
             del self._versions[record.key]
             del self._keys[bisect_left(self._keys, record.key)]

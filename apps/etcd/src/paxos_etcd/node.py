@@ -187,8 +187,9 @@ class StoreNode:
         store = self.store
         # The deletions of the compacted revision stay until a later write, so they must allow one.
         is_swept = store.keys.oldest >= store.state.revision
-        size = store.live_size if self.limits.compacts or is_swept else store.size
-        return size > self.limits.quota_bytes
+        if self.limits.compacts or is_swept:
+            return store.live_size > self.limits.quota_bytes
+        return store.size > self.limits.quota_bytes
 
     def alarms(self) -> list[int]:
         """Return the member IDs of the NOSPACE alarms. Any alarm stops puts on all nodes."""
@@ -224,17 +225,21 @@ class StoreNode:
     async def write(self, command: Command) -> Result:
         """Have every replica apply this command exactly once, and return its result."""
         payload = encode(command)
-        size = self.server.cluster.value_bytes
-        if len(payload) <= size:
+        max_bytes = self.server.cluster.value_bytes
+        if len(payload) <= max_bytes:
             return await self._submit(payload, urgent=isinstance(command, Renew))
-        size -= PIECE_OVERHEAD
+        return await self._submit_in_pieces(payload, max_bytes - PIECE_OVERHEAD)
+
+    async def _submit_in_pieces(self, payload: bytes, piece_bytes: int) -> Result:
+        """Upload a large command. The last piece runs it, and gets its result."""
         upload = secrets.randbits(62) + 1
         async with self._uploading:
             result = Result(0)
-            for start in range(0, len(payload), size):
-                end = start + size
+            for start in range(0, len(payload), piece_bytes):
+                end = start + piece_bytes
+                is_first = start == 0
                 is_last = end >= len(payload)
-                piece = Piece(self.node_id, upload, payload[start:end], start == 0, is_last)
+                piece = Piece(self.node_id, upload, payload[start:end], is_first, is_last)
                 result = await self._submit(encode(piece))
             return result
 
@@ -250,7 +255,8 @@ class StoreNode:
             self._deferred[command] = None
 
     async def _submit(self, payload: bytes, *, urgent: bool = False) -> Result:
-        result = decode_result(await self.sessions.submit(payload, urgent=urgent))
+        answer = await self.sessions.submit(payload, urgent=urgent)
+        result = decode_result(answer)
         self._acknowledged = max(self._acknowledged, result.revision)
         return result
 
@@ -320,7 +326,7 @@ class StoreNode:
         loop = asyncio.get_running_loop()
         writing: asyncio.Future[None] = loop.create_future()
         writing.set_result(None)
-        before = loop.time()
+        last_round = loop.time()
         try:
             while True:
                 status = self.server.status()
@@ -328,13 +334,14 @@ class StoreNode:
                 if self.hub.watchers and status.leader and not status.leads:
                     # The leader delays no entry for a follower that has read recently.
                     self._shared_barrier()
-                serving = status.leader if now - before < MAX_TICK else ""
-                before = now
-                expired = self._lease_clock.tick(self.store.state.leases, now, serving)
+                was_paused = now - last_round >= MAX_TICK
+                last_round = now
+                leader = "" if was_paused else status.leader
+                expired = self._lease_clock.tick(self.store.state.leases, now, leader)
                 compaction = self._compactor.due(self.store, now)
                 self._log_alarm()
                 if writing.done():
-                    writing.result()
+                    writing.result()  # an unexpected error stops the node
                     commands = self._own_commands() if self._has_caught_up else []
                     if status.leads:
                         commands += self._leader_commands(status.promised, expired, compaction)

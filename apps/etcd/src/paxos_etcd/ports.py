@@ -71,12 +71,12 @@ class Port:
         """Serve until canceled. Raises `MisuseError` if an address is not available."""
         try:
             with ExitStack() as stack:
-                listeners = [
-                    (listener, tls)
-                    for address, tls in endpoints
-                    for listener in await _listen(address, stack)
-                ]
-                await race(*(self._accept(listener, tls) for listener, tls in listeners))
+                listeners: dict[socket.socket, ssl.SSLContext | None] = {}
+                for endpoint in endpoints:
+                    for listener in await _listen(endpoint.address, stack):
+                        listeners[listener] = endpoint.tls
+                accepting = [self._accept(listener, tls) for listener, tls in listeners.items()]
+                await race(*accepting)
         finally:
             for task in self._connections:
                 task.cancel()
@@ -155,7 +155,8 @@ async def _listen(address: Address, stack: ExitStack) -> list[socket.socket]:
     listeners: list[socket.socket] = []
     try:
         found = await loop.getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM)
-        targets = list(dict.fromkeys((family, target) for family, *_, target in found))
+        with_duplicates = [(family, target) for family, *_, target in found]
+        targets = list(dict.fromkeys(with_duplicates))
         for family, target in targets:
             try:
                 listener = socket.create_server(target, family=family, backlog=socket.SOMAXCONN)

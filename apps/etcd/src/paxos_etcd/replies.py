@@ -36,7 +36,8 @@ class Records:
 
     def pages(self) -> Iterator[Records]:
         """Split the records into pages."""
-        start = size = 0
+        start = 0
+        size = 0
         for end, record in enumerate(self.records, 1):
             size += record.size
             if size >= PAGE_BYTES or end == len(self.records):
@@ -75,7 +76,9 @@ class Page:
 
     def encode(self) -> bytes:
         """Return the bytes of this part."""
-        message = type(self.reply.message)(**{self.reply.field: self.records.key_values()})
+        message_class = type(self.reply.message)
+        fields = {self.reply.field: self.records.key_values()}
+        message = message_class(**fields)
         data: bytes = message.SerializeToString()
         return data
 
@@ -102,7 +105,8 @@ class ProtobufEncoder:
             children = reply.content if isinstance(reply.content, list) else [reply.content]
             for child in children:
                 nested = await self.segments(child)
-                segments.append(tag + _varint(sum(map(len, nested))))
+                length = sum(len(segment) for segment in nested)
+                segments.append(tag + _varint(length))
                 segments += nested
         return segments
 

@@ -3,6 +3,7 @@
 import asyncio
 import secrets
 from collections.abc import AsyncIterator, Awaitable, Callable
+from functools import partial
 from typing import Any, NoReturn, TypeAlias
 
 from paxos.state_machine import CommandError
@@ -49,8 +50,10 @@ class Service:
         """Run one operation as a transaction of its own."""
         node = self.node
         command = Txn(success=(kv.to_single_operation(request),))
-        result = await self._transact(command, [request] if kv.returns_records(request) else [])
-        reply = await kv.Responder(node.store.keys, result, node.pacer).operation(request)
+        reads = [request] if kv.returns_records(request) else []
+        result = await self._transact(command, reads)
+        responder = kv.Responder(node.store.keys, result, node.pacer)
+        reply = await responder.operation(request)
         node.stamped(reply.message)
         return reply
 
@@ -59,7 +62,8 @@ class Service:
         node = self.node
         command = kv.to_command(request, node.limits.max_txn_ops)
         result = await self._transact(command, kv.reads(request))
-        reply = await kv.Responder(node.store.keys, result, node.pacer).txn(request)
+        responder = kv.Responder(node.store.keys, result, node.pacer)
+        reply = await responder.txn(request)
         node.stamped(reply.message, result.revision)
         return reply
 
@@ -109,8 +113,10 @@ class Service:
             raise EtcdError(errors.LEASE_TTL_TOO_LARGE)
         await self.node.require_room()
         lease = request.ID or secrets.randbits(62) + 1
-        result = await self.node.write(Grant(lease, max(request.TTL, MIN_TTL)))
-        return self.node.stamped(messages.LeaseResponse(ID=lease, TTL=result.ttl), result.revision)
+        ttl = max(request.TTL, MIN_TTL)
+        result = await self.node.write(Grant(lease, ttl))
+        response = messages.LeaseResponse(ID=lease, TTL=result.ttl)
+        return self.node.stamped(response, result.revision)
 
     async def revoke(self, request: Any) -> Any:
         """End a lease, and delete its keys."""
@@ -126,7 +132,8 @@ class Service:
         async def renew(lease: int) -> Any:
             await node.pacer.step()
             result = await node.write(Renew(lease))
-            return node.stamped(messages.LeaseResponse(ID=lease, TTL=result.ttl), result.revision)
+            response = messages.LeaseResponse(ID=lease, TTL=result.ttl)
+            return node.stamped(response, result.revision)
 
         async def receive() -> None:
             async for request in requests:
@@ -138,20 +145,14 @@ class Service:
 
         async def reply() -> None:
             while renewal := await renewals.get():
-                await send(await renewal)
+                response = await renewal
+                await send(response)
                 room.release()
 
         try:
             await race(receive(), reply())
         finally:
-            while not renewals.empty():
-                unanswered = renewals.get_nowait()
-                if unanswered is None:
-                    continue
-                if unanswered.done():
-                    unanswered.exception()  # so that asyncio does not log it
-                else:
-                    unanswered.cancel()
+            _abandon(renewals)
 
     async def time_to_live(self, request: Any) -> Any:
         """Describe a lease. A TTL of -1 means that it does not exist."""
@@ -176,6 +177,18 @@ class Service:
         return self.node.stamped(messages.LeaseLeasesResponse(leases=leases))
 
 
+def _abandon(renewals: asyncio.Queue[asyncio.Task[Any] | None]) -> None:
+    """Cancel the renewals whose replies will never be sent."""
+    while not renewals.empty():
+        renewal = renewals.get_nowait()
+        if renewal is None:
+            continue
+        if renewal.done():
+            renewal.exception()  # so that asyncio does not log it
+        else:
+            renewal.cancel()
+
+
 class WatchCall:
     """One call of the Watch method, which may carry many watches."""
 
@@ -193,17 +206,17 @@ class WatchCall:
         finally:
             self._stream.close()
 
-    async def _emit(self, produce: Callable[..., list[Any]], *arguments: Any) -> None:
+    async def _emit(self, produce: Callable[[], list[Any]]) -> None:
         async with self._sending:  # responses must leave in the order in which they are produced
             await self._node.pacer.step()
-            for response in produce(*arguments):
+            for response in produce():
                 await self._send(self._node.stamped(response))
 
     async def _receive(self, requests: AsyncIterator[Any]) -> None:
         async for request in requests:
             if request.HasField("create_request") and not request.create_request.start_revision:
                 await self._node.catch_up()  # or it would start with the client's earlier writes
-            await self._emit(self._handle, request)
+            await self._emit(partial(self._handle, request))
             self._has_work.set()
         await asyncio.Future[None]()  # the watches outlive the requests
 

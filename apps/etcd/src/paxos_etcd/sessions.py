@@ -37,7 +37,7 @@ class Pool:
             if load < WINDOW:
                 return client
         if len(self.load) >= MAX_SESSIONS:
-            return min(self.load, key=self.load.__getitem__)
+            return min(self.load, key=lambda client: self.load[client])
         client = await self._clients.enter_async_context(self._server.client())
         self.load[client] = 0
         return client
@@ -58,8 +58,9 @@ class Sessions:
         self._urgent = Pool(server, self._clients)
         """These have their own sessions, because other commands could fill the windows."""
 
-        self._leader: tuple[Address, LogClient] | None = None
-        self._leader_client = AsyncExitStack()
+        self._leader_address: Address | None = None
+        self._leader_client: LogClient | None = None
+        self._leader_stack = AsyncExitStack()
         self._opening = asyncio.Lock()
 
     @property
@@ -69,7 +70,7 @@ class Sessions:
 
     async def close(self) -> None:
         """Close all clients."""
-        await self._leader_client.aclose()
+        await self._leader_stack.aclose()
         await self._clients.aclose()
 
     async def submit(self, command: bytes, *, urgent: bool = False) -> bytes:
@@ -106,18 +107,20 @@ class Sessions:
         if status.leads or status.leader not in addresses:
             return None
         try:
-            client = await self._client_of(status.leader, Address.parse(addresses[status.leader]))
+            address = Address.parse(addresses[status.leader])
+            client = await self._client_of(status.leader, address)
             return await client.query(query, stale=True, timeout=LEADER_TIMEOUT)
         except PaxosError:  # this includes a leader of a release without queries
             return None
 
     async def _client_of(self, leader: str, address: Address) -> LogClient:
         async with self._opening:
-            if self._leader is None or self._leader[0] != address:
-                self._leader = None
-                await self._leader_client.aclose()
+            if self._leader_client is None or self._leader_address != address:
+                self._leader_client = None
+                await self._leader_stack.aclose()
                 cluster = self._server.cluster  # its file may be older than the leader
                 cluster = replace(cluster, addresses=cluster.addresses | {leader: address})
                 client = LogClient(cluster, node_id=leader, pinned=True, tls=self._tls)
-                self._leader = address, await self._leader_client.enter_async_context(client)
-            return self._leader[1]
+                self._leader_client = await self._leader_stack.enter_async_context(client)
+                self._leader_address = address
+            return self._leader_client

@@ -44,7 +44,9 @@ def settings_from(options: argparse.Namespace, flags: Flags) -> Settings:
     endpoints = _endpoints(listen, tls)
     _check_access(listen, flags, has_tls=tls is not None)
     urls = _advertised(options, flags, listen)
-    monitoring = parse_urls(*flags["listen-metrics-urls"]) if "listen-metrics-urls" in flags else []
+    monitoring: list[Url] = []
+    if "listen-metrics-urls" in flags:
+        monitoring = parse_urls(*flags["listen-metrics-urls"])
     monitors = _endpoints(monitoring, tls)
     limits = _limits(options, flags)
     peer_files = peer_tls_files(flags)
@@ -62,9 +64,21 @@ def settings_from(options: argparse.Namespace, flags: Flags) -> Settings:
         scheme = "paxos"
     if cluster.access is not None:
         log.warning("[access] protects only the peer port: every etcd client has all rights")
-    # As in etcd, a peer's certificate need not have the member's name as its common name.
-    peer_tls = replace(peer_files.load(node_id), check_names=False) if peer_files else None
-    return Settings(cluster, node_id, data_dir, endpoints, urls, limits, monitors, peer_tls, scheme)
+    peer_tls = None
+    if peer_files is not None:
+        # As in etcd, a peer's certificate need not have the member's name as its common name.
+        peer_tls = replace(peer_files.load(node_id), check_names=False)
+    return Settings(
+        cluster=cluster,
+        node_id=node_id,
+        data_dir=data_dir,
+        endpoints=endpoints,
+        urls=urls,
+        limits=limits,
+        monitoring=monitors,
+        peer_tls=peer_tls,
+        peer_scheme=scheme,
+    )
 
 
 def _merged(options: argparse.Namespace, flags: Flags) -> Flags:
@@ -243,8 +257,12 @@ def _retention(flags: Flags) -> dict[str, Any]:
         return {}
     if mode.value == "revision":
         return {"keep_revisions": whole_number(retention)}
-    text = f"{retention.value}h" if retention.value.isdecimal() else retention.value
-    if DURATION_PART.sub("", text):
+    duration = retention.value
+    if duration.isdecimal():
+        duration += "h"
+    unparsed = DURATION_PART.sub("", duration)
+    if unparsed:
         raise MisuseError(f"{retention.source} must be hours, or a duration such as 30m or 1h30m")
-    seconds = sum(float(count) * SECONDS[unit] for count, unit in DURATION_PART.findall(text))
+    parts = DURATION_PART.findall(duration)
+    seconds = sum(float(count) * SECONDS[unit] for count, unit in parts)
     return {"keep_revisions": 0, "keep_seconds": seconds}

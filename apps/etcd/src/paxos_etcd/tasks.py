@@ -34,4 +34,5 @@ async def race(*awaitables: Awaitable[object]) -> None:
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
-    next(task for task in tasks if task in done).result()
+    winner = next(task for task in tasks if task in done)
+    winner.result()  # raises its error

@@ -6,7 +6,7 @@ from typing import NamedTuple
 from paxos import MisuseError
 from paxos.runtime import Address
 
-URL = re.compile(r"(?:(https?)://)?([^/@]+)/*", re.IGNORECASE)
+URL = re.compile(r"(?:(?P<scheme>https?)://)?(?P<address>[^/@]+)/*", re.IGNORECASE)
 
 
 class Url(NamedTuple):
@@ -29,14 +29,17 @@ def parse_urls(text: str, source: str, default_scheme: str = "") -> list[Url]:
     urls: list[Url] = []
     for item in text.split(","):
         problem = f"{item!r} in {source} is not a URL like http://10.0.0.1:2379"
-        found = URL.fullmatch(item.strip())
-        if found is None or not (found[1] or default_scheme):
+        match = URL.fullmatch(item.strip())
+        if match is None:
+            raise MisuseError(problem)
+        scheme = match["scheme"] or default_scheme
+        if not scheme:
             raise MisuseError(problem)
         try:
-            address = Address.written(found[2])
+            address = Address.written(match["address"])
         except MisuseError as error:
             raise MisuseError(problem) from error
-        urls.append(Url((found[1] or default_scheme).lower(), address))
+        urls.append(Url(scheme.lower(), address))
     return urls
 
 

@@ -161,27 +161,31 @@ class WatchStream:
     def _create(self, request: Any) -> list[Any]:
         state = self._hub.store().state
         keys = KeyRange.of(request.key or b"\0", request.range_end)
-        if reason := self._refusal(request.watch_id, keys):
+        reason = self._refusal(request.watch_id, keys)
+        if reason:
             return [self._response(ALL_WATCHERS, created=True, canceled=True, cancel_reason=reason)]
-        id = request.watch_id
-        if not id:
-            while self._next_id in self._watchers:
-                self._next_id += 1
-            id = self._next_id
-            self._next_id = self._next_id + 1
+        watch_id = request.watch_id or self._unused_id()
         start = request.start_revision or state.revision + 1
-        watcher = self._watchers[id] = Watcher(self, id, keys, start, request)
+        watcher = Watcher(self, watch_id, keys, start, request)
+        self._watchers[watch_id] = watcher
         self._hub.add(watcher)
-        created = self._response(id, created=True)
+        created = self._response(watch_id, created=True)
         if start < state.compacted:
             return [created, self._cancel(watcher, compact_revision=state.compacted)]
         self.mark(watcher, start)
         return [created]
 
-    def _refusal(self, id: int, keys: KeyRange) -> str:
+    def _unused_id(self) -> int:
+        while self._next_id in self._watchers:
+            self._next_id += 1
+        watch_id = self._next_id
+        self._next_id += 1
+        return watch_id
+
+    def _refusal(self, watch_id: int, keys: KeyRange) -> str:
         if keys.end is not None and keys.end <= keys.start:
             return "mvcc: watcher range is empty"
-        if id and id in self._watchers:
+        if watch_id and watch_id in self._watchers:
             return "mvcc: duplicate watch ID provided on the WatchStream"
         if len(self._hub.watchers) >= self._hub.max_watchers:
             return f"this node has {self._hub.max_watchers} watchers already: raise --max-watchers"
@@ -201,11 +205,12 @@ class WatchStream:
         size = 0
         changes = store.keys.changes(watcher.next_revision, STEP)
         for record in changes:
-            if size > MAX_RESPONSE_BYTES and record.mod_revision >= watcher.next_revision:
+            starts_revision = record.mod_revision >= watcher.next_revision
+            if size > MAX_RESPONSE_BYTES and starts_revision:
                 break
             watcher.next_revision = record.mod_revision + 1
-            kind = NO_PUT if record.version else NO_DELETE
-            if watcher.keys.covers(record.key) and kind not in watcher.request.filters:
+            hiding_filter = NO_PUT if record.version else NO_DELETE
+            if watcher.keys.covers(record.key) and hiding_filter not in watcher.request.filters:
                 size += self._add_event(response, record, watcher.request.prev_kv)
         if changes and watcher.next_revision <= store.state.revision:
             self._behind[watcher] = None
@@ -213,15 +218,17 @@ class WatchStream:
 
     def _add_event(self, response: Any, record: Record, with_previous: bool) -> int:
         """Add an event to a response, and return its approximate size."""
-        event = response.events.add(
-            type="PUT" if record.version else "DELETE", kv=key_value(record)
-        )
-        position = record.mod_revision, record.step
-        if with_previous and (previous := self._hub.store().keys.get(record.key, position)):
-            event.prev_kv.CopyFrom(key_value(previous))
-            return record.size + previous.size
-        return record.size
+        event_type = "PUT" if record.version else "DELETE"
+        event = response.events.add(type=event_type, kv=key_value(record))
+        if not with_previous:
+            return record.size
+        position = (record.mod_revision, record.step)
+        previous = self._hub.store().keys.get(record.key, position)
+        if previous is None:
+            return record.size
+        event.prev_kv.CopyFrom(key_value(previous))
+        return record.size + previous.size
 
-    def _response(self, id: int, **fields: Any) -> Any:
+    def _response(self, watch_id: int, **fields: Any) -> Any:
         header = {"revision": self._hub.store().state.revision}
-        return messages.WatchResponse(header=header, watch_id=id, **fields)
+        return messages.WatchResponse(header=header, watch_id=watch_id, **fields)
