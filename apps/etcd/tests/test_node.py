@@ -114,6 +114,18 @@ def test_a_task_that_fails_unnoticed_is_logged(caplog):
     assert "Task exception was never retrieved" in caplog.text
 
 
+def test_has_leader_becomes_false_without_a_quorum(tmp_path):
+    async def lose_leader(log):
+        async with serve_log(log.cluster, log.folder("A"), Store) as server:
+            node = StoreNode(server, LeaseClock(), "", Limits())
+            assert node.has_leader  # an election may still succeed
+            await node.is_leaderless.wait()
+            assert not node.has_leader
+
+    with log_loopback(tmp_path, "AB") as log:
+        asyncio.run(asyncio.wait_for(lose_leader(log), 60))
+
+
 def test_a_follower_with_a_watcher_keeps_reading_so_that_no_entry_is_delayed(tmp_path):
     async def watch(log):
         async with AsyncExitStack() as stack:

@@ -89,7 +89,7 @@ class Api:
 
     async def _run(self, method: Method, receive: Receive, send: Send, needs_leader: bool) -> None:
         node = self.node
-        if needs_leader and node.is_leaderless.is_set():
+        if needs_leader and not node.has_leader:
             raise EtcdError(errors.NO_LEADER)
         if method.needs_data:
             await node.require_data()

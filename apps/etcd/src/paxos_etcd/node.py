@@ -113,6 +113,11 @@ class StoreNode:
         """The local replica. Never keep it across an `await`: a snapshot may replace it."""
         return self.server.machine
 
+    @property
+    def has_leader(self) -> bool:
+        """False once the node has been without a leader for three election timeouts."""
+        return not self.is_leaderless.is_set()
+
     def stamped(self, response: Any, revision: int | None = None) -> Any:
         """Complete the header of a response, and return the response."""
         header = response.header
