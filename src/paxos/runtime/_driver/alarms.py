@@ -59,7 +59,9 @@ class RepeatDetector:
 
 def longer_window(seconds: float) -> float:
     """Suggest an election timeout, as a round number, that tolerates delays of this length."""
-    return ceil(2 * seconds) if seconds > 1 else ceil(20 * seconds) / 10
+    if seconds > 1:
+        return ceil(2 * seconds)
+    return ceil(20 * seconds) / 10  # the same, in tenths of a second
 
 
 class EarlyWarnings:
@@ -69,7 +71,8 @@ class EarlyWarnings:
         """`window` is the election timeout in seconds."""
         self._node_id = node_id
         self.window = window
-        self._slow_saves, self._late_wakes = RepeatDetector(), RepeatDetector()
+        self._slow_saves = RepeatDetector()
+        self._late_wakes = RepeatDetector()
         self._cpu_time = 0.0
 
     def saved_slowly(self, seconds: float, now: float) -> None:
@@ -91,7 +94,8 @@ class EarlyWarnings:
         Either the host is overloaded, or the application blocks the event loop. A single stall is
         logged at INFO level if it was long enough for another node to take over.
         """
-        previous, self._cpu_time = self._cpu_time, thread_time()
+        previous = self._cpu_time
+        self._cpu_time = thread_time()
         cpu_used = self._cpu_time - previous
         if late < self.window / 2 or cpu_used > late / 2:
             return
@@ -124,7 +128,9 @@ class EarlyWarnings:
                         free >> 20,
                         wanted >> 20,
                     )
-                is_low = free < (1.2 * wanted if is_low else wanted)
+                # With a margin, space that hovers around the limit causes only one warning.
+                enough = 1.2 * wanted if is_low else wanted
+                is_low = free < enough
             await asyncio.sleep(CHECK_INTERVAL)
 
 
@@ -154,7 +160,8 @@ class ElectionWarnings:
             self._leaderless_since = NEVER
             return
         own = heartbeats.node_id
-        reachable = [own, *(peer for peer, is_up in peers.connected.items() if is_up)]
+        connected = [peer for peer, is_up in peers.connected.items() if is_up]
+        reachable = [own, *connected]
         quorums = heartbeats.quorums
         may_elect = quorums.has_phase1(reachable) and quorums.has_phase2(reachable)
         if not may_elect or not quorums.is_member(own):
@@ -184,7 +191,7 @@ def _why_elections_fail(
     where = "under [timing] in all cluster files and restart all nodes"
     if now >= heartbeats.persist_due or heartbeats.disk_lag:
         return "its disk is slow or hangs. Check the disk, or move the data directory to another"
-    slowest = max(round_trips, key=round_trips.__getitem__, default=None)
+    slowest = max(round_trips, key=lambda peer: round_trips[peer], default=None)
     if slowest is not None and round_trips[slowest] > timeout / 2:
         seconds = round_trips[slowest]
         return (

@@ -44,6 +44,10 @@ class SyncHungError(FaultError):
     """The node has stopped, but a save is still in progress because the disk hangs."""
 
 
+def _do_nothing() -> None:
+    pass
+
+
 class _Task:
     """A unit of disk work and its outcome."""
 
@@ -81,7 +85,7 @@ class DiskThread:
     is_inline = False
     """Whether a task is running on the event loop's own thread."""
 
-    on_hang: tuple[float, Callable[[], object]] = 0.0, bool
+    on_hang: tuple[float, Callable[[], object]] = (0.0, _do_nothing)
     """The seconds after which an inline task counts as hung, and the callback to run then."""
 
     _watched_until = 0.0
@@ -95,11 +99,13 @@ class DiskThread:
         self._closed = asyncio.Event()
         self._close_error: BaseException | None = None
         self._busy_since: float | None = None
-        self._ended_at, self._pending = 0.0, 0
+        self._ended_at = 0.0
+        self._pending = 0
         self._tasks: queue.SimpleQueue[_Task | None] = queue.SimpleQueue()
         self._handoff = threading.Lock()
         self._is_quick = False
-        self._seen, self._spent = 0, 0.0
+        self._sampled_tasks = 0
+        self._sampled_seconds = 0.0
         self._watchdog = watchdog.Watchdog(data_dir)
         _start_thread(self._run)
 
@@ -120,11 +126,13 @@ class DiskThread:
         Return True if it succeeded in that time. Otherwise, `done` is called later.
         """
         task = _Task(work, done)
-        task.is_awaited = task.ended.acquire()
-        self._busy_since, self._pending = self._loop.time(), self._pending + 1
+        task.ended.acquire()  # the thread releases it
+        task.is_awaited = True
+        self._busy_since = self._loop.time()
+        self._pending += 1
         self._tasks.put(task)
         if not task.ended.acquire(timeout=SLOW):
-            with self._handoff:
+            with self._handoff:  # it may have finished just now
                 task.is_awaited = task.seconds is not None
         return task.is_awaited and self._has_succeeded(task)
 
@@ -141,17 +149,23 @@ class DiskThread:
         task.done(task.result, task.error)
 
     def _note_end(self, task: _Task) -> None:
-        seconds = self.took = task.seconds or 0.0
+        seconds = task.seconds or 0.0
+        self.took = seconds
         self._ended_at = self._loop.time()
         self._pending -= 1
         self._busy_since = self._ended_at if self._pending else None
-        self._seen += 1
-        self._spent += seconds
+        self._sampled_tasks += 1
+        self._sampled_seconds += seconds
         if seconds >= SLOW:
-            self._is_quick, self._seen, self._spent = False, 0, 0.0
-        elif self._seen >= SAMPLE:
-            self._is_quick = self._spent < self._seen * QUICK
-            self._seen, self._spent = 0, 0.0
+            self._is_quick = False
+            self._start_sample()
+        elif self._sampled_tasks >= SAMPLE:
+            self._is_quick = self._sampled_seconds < self._sampled_tasks * QUICK
+            self._start_sample()
+
+    def _start_sample(self) -> None:
+        self._sampled_tasks = 0
+        self._sampled_seconds = 0.0
 
     @staticmethod
     async def run_blocking(call: Callable[[], R], discard: Discard[R] = lambda _: None) -> R:
@@ -183,8 +197,12 @@ class DiskThread:
     def inline_hang(self, timeout: float) -> SyncHungError | None:
         """Return an error if a task has blocked the event loop for that long. Thread-safe."""
         with self._handoff:
-            seconds = perf_counter() - self._watched_until + self.on_hang[0]
-            return self._hung(seconds) if self.is_inline and seconds >= timeout else None
+            hang_timeout, _ = self.on_hang
+            started = self._watched_until - hang_timeout
+            seconds = perf_counter() - started
+            if self.is_inline and seconds >= timeout:
+                return self._hung(seconds)
+            return None
 
     def _hung(self, seconds: float) -> SyncHungError:
         return SyncHungError(
@@ -196,7 +214,8 @@ class DiskThread:
         while (task := self._next()) is not None:
             seconds = task.run()
             with self._handoff:
-                task.seconds, is_awaited = seconds, task.is_awaited
+                task.seconds = seconds
+                is_awaited = task.is_awaited
             if is_awaited:
                 task.ended.release()
             else:
@@ -234,7 +253,9 @@ class InlineDisk(DiskThread):
         """
         with self._handoff:
             now = perf_counter()
-            self.is_inline, self._watched_until = now < self._watched_until, now + self.on_hang[0]
+            hang_timeout, _ = self.on_hang
+            self.is_inline = now < self._watched_until
+            self._watched_until = now + hang_timeout
         if self.is_inline:
             task = _Task(work, done)
             task.seconds = task.run()
@@ -248,14 +269,15 @@ class InlineDisk(DiskThread):
     def _next(self) -> _Task | None:
         while True:
             with self._handoff:  # keeps the event loop blocked during the callback
-                left = self._watched_until - perf_counter()
-                if left <= 0 and self.is_inline:
+                seconds_left = self._watched_until - perf_counter()
+                if seconds_left <= 0 and self.is_inline:
+                    _, callback = self.on_hang
                     with suppress(Exception):  # the log handler may raise
-                        self.on_hang[1]()
-            if left <= 0:
+                        callback()
+            if seconds_left <= 0:
                 return super()._next()
             with suppress(queue.Empty):
-                return self._tasks.get(timeout=left)
+                return self._tasks.get(timeout=seconds_left)
 
 
 async def run_to_completion(cleanup: Awaitable[object]) -> None:
@@ -282,7 +304,7 @@ async def off_the_loop(call: Callable[[], R], discard: Discard[R] = lambda _: No
         return await pending.done
     except asyncio.CancelledError:
         pending.drop()
-        await run_to_completion(asyncio.wait([pending.over], timeout=TIMEOUT))
+        await run_to_completion(asyncio.wait([pending.discarded], timeout=TIMEOUT))
         raise
 
 
@@ -290,10 +312,11 @@ class _Call(Generic[R]):
     """A call that runs on its own thread."""
 
     def __init__(self, call: Callable[[], R], discard: Discard[R]) -> None:
-        self._call, self._discard = call, discard
+        self._call = call
+        self._discard = discard
         self._loop = asyncio.get_running_loop()
         self.done: asyncio.Future[R] = self._loop.create_future()
-        self.over: asyncio.Future[None] = self._loop.create_future()
+        self.discarded: asyncio.Future[None] = self._loop.create_future()
         """Completes once a late result has been discarded."""
 
         _start_thread(self._run)
@@ -319,7 +342,7 @@ class _Call(Generic[R]):
             self.done.set_result(result)
 
     def _fail(self, error: BaseException) -> None:
-        self.over.set_result(None)
+        self.discarded.set_result(None)
         if not self.done.cancelled():
             self.done.set_exception(error)
 
@@ -327,7 +350,7 @@ class _Call(Generic[R]):
         try:
             self._discard(result)
         finally:
-            _call_in_loop(self._loop, self.over.set_result, None)
+            _call_in_loop(self._loop, self.discarded.set_result, None)
 
 
 def _call_in_loop(

@@ -122,7 +122,8 @@ class AsyncioWorld(World[D], Generic[D, E]):
         self.tls = tls
         self._service = service
         self._hooks = hooks
-        self.disk, disk.on_hang = disk, (cluster.timing.window, self._connections.cut_off_clients)
+        self.disk = disk
+        disk.on_hang = (cluster.timing.window, self._connections.cut_off_clients)
         self._tasks = tasks
         self._loop = asyncio.get_running_loop()
         self._failure: asyncio.Future[None] = self._loop.create_future()
@@ -130,9 +131,14 @@ class AsyncioWorld(World[D], Generic[D, E]):
         """The error of a save that failed after the node had stopped."""
 
         self.watchers: dict[Callable[[E], object], None] = {}  # ordered, unlike a set
-        self._performing = self._will_perform = self.is_closed = False
+        self._performing = False
+        self._will_perform = False
+        self.is_closed = False
         self._closed: asyncio.Future[None] = self._loop.create_future()
-        self._answered = self._answered_last = 0
+        self._answered = 0
+        self._answered_last = 0
+        """How many replies the last round of effects sent, of the rounds that sent any."""
+
         self.replies: Counter[type] = Counter()
         """The number of replies sent to clients, by type."""
 
@@ -169,8 +175,10 @@ class AsyncioWorld(World[D], Generic[D, E]):
         if self._leader() != self._own:
             return
         for node_id in self._hooks.members():
-            where = self.peers.address_of(node_id) if node_id != self._own else ""
-            if where and await is_trusted(Address.parse(where), tls.connecting):
+            if node_id == self._own:
+                continue
+            address = self.peers.address_of(node_id)
+            if address and await is_trusted(Address.parse(address), tls.connecting):
                 self._hooks.step_down()
                 return
 
@@ -286,7 +294,8 @@ class AsyncioWorld(World[D], Generic[D, E]):
         self._performing = True
         try:
             perform(self._service, self, saved)
-            while (save := self._to_save) is not None:
+            while self._to_save is not None:
+                save = self._to_save
                 self._to_save = None
                 work = partial(self._write, save.state)
                 if self.disk.perform_soon(work, partial(self._saved, save)):
@@ -297,7 +306,8 @@ class AsyncioWorld(World[D], Generic[D, E]):
         finally:
             self._performing = False
         if self._answered:
-            self._answered_last, self._answered = self._answered, 0
+            self._answered_last = self._answered
+            self._answered = 0
         if self._service.may_stop:
             self._may_stop.set()
         self._set_timer()
@@ -305,16 +315,19 @@ class AsyncioWorld(World[D], Generic[D, E]):
 
     def _set_timer(self) -> None:
         """Schedule a tick no later than the deadline. An early tick is harmless."""
-        at = self._service.deadline
-        if at is None or self.is_closed or self._timer_at <= at:
+        deadline = self._service.deadline
+        if deadline is None or self.is_closed or self._timer_at <= deadline:
             return
         if self._timer is not None:
             self._timer.cancel()
-        self._timer, self._timer_at = self._loop.call_at(at, self._tick), at
+        self._timer = self._loop.call_at(deadline, self._tick)
+        self._timer_at = deadline
 
     def _tick(self) -> None:
         now = self._loop.time()
-        late, self._timer, self._timer_at = now - self._timer_at, None, NEVER
+        late = now - self._timer_at
+        self._timer = None
+        self._timer_at = NEVER
         try:
             self._alarms.woke(late, now)
         finally:  # the application's log handler may raise
@@ -442,7 +455,8 @@ class AsyncioWorld(World[D], Generic[D, E]):
     def _close(self) -> None:
         if not self.is_closed:
             self._closed.set_result(None)
-        self.is_closed = self._connections.is_closed = True
+        self.is_closed = True
+        self._connections.is_closed = True
         for handle in (self._timer, self._restoring, *self._watching):
             if handle is not None:
                 handle.cancel()
@@ -506,11 +520,15 @@ def _unwrap_group() -> Generator[None]:
         if len(errors) > 1:
             raise
         error = errors[0]
-        reasons = error.__cause__, error.__context__, error.__suppress_context__
+        cause = error.__cause__
+        context = error.__context__
+        suppress_context = error.__suppress_context__
         try:
             raise error
         finally:  # raising it here has made the group its context
-            error.__cause__, error.__context__, error.__suppress_context__ = reasons
+            error.__cause__ = cause
+            error.__context__ = context
+            error.__suppress_context__ = suppress_context
 
 
 def _unique_errors(group: BaseExceptionGroup[BaseException]) -> list[BaseException]:
@@ -519,6 +537,8 @@ def _unique_errors(group: BaseExceptionGroup[BaseException]) -> list[BaseExcepti
 
     def is_new(error: BaseException) -> bool:
         inner: tuple[BaseException, ...] = getattr(error, "exceptions", ())  # only a group has them
-        return not inner or any(id(member) not in errors and is_new(member) for member in inner)
+        if not inner:
+            return True
+        return any(id(member) not in errors and is_new(member) for member in inner)
 
     return [member for member in errors.values() if is_new(member)]

@@ -51,11 +51,15 @@ class Watchdog:
             )
 
     def _pong(self) -> None:
-        self._pinged_at, self._has_warned = None, False
+        self._pinged_at = None
+        self._has_warned = False
 
     def _location(self) -> str:
         """Describe the innermost frame of application code on the event loop's thread."""
         frame = sys._current_frames().get(self._thread)  # pyright: ignore[reportPrivateUsage] - Python documents it
-        steps = traceback.extract_stack(frame) if frame else traceback.StackSummary()
-        own = [step for step in steps if not step.filename.startswith(LIBRARY_PATHS)]
-        return "".join(f" in {s.name} ({s.filename}, line {s.lineno})" for s in (own or steps)[-1:])
+        if frame is None:
+            return ""
+        stack = traceback.extract_stack(frame)
+        application = [entry for entry in stack if not entry.filename.startswith(LIBRARY_PATHS)]
+        innermost = application[-1] if application else stack[-1]
+        return f" in {innermost.name} ({innermost.filename}, line {innermost.lineno})"

@@ -14,11 +14,11 @@ from functools import partial
 from itertools import chain
 from typing import TYPE_CHECKING, cast
 
+from paxos.codec.compatibility import IDENTIFY_PREFIX
 from paxos.codec.decision import MalformedError
 from paxos.engine import decision_service, rpc
 from paxos.engine.access import Grant
 from paxos.engine.events import PromiseInTransit
-from paxos.engine.identity import IDENTIFY
 from paxos.engine.link import Reassembler
 from paxos.errors import FaultError, MisuseError
 from paxos.heartbeat import NEVER
@@ -27,7 +27,7 @@ from paxos.runtime._net import listen
 from paxos.runtime._net import log_protocol as wire
 from paxos.runtime._net.client_slots import Need, need_of
 from paxos.runtime._net.dial import CLOSE_TIMEOUT, Relay, limit_reads
-from paxos.runtime._net.hooks import PeerHandshake
+from paxos.runtime._net.hooks import Handshake, PeerHandshake
 from paxos.runtime._net.http import refusal
 from paxos.runtime._net.listen import TOO_MANY
 
@@ -75,7 +75,9 @@ class Connection(asyncio.Protocol):
         self._backlog: Iterator[bytes] = iter(())
         """Received frames that are held back until this client is unsaturated and has its turn."""
 
-        self._waiting = 0
+        self._pending = 0
+        """The number of requests that have no reply yet."""
+
         self._polls: set[int] = set()
         """The numbers of the pending requests that are long polls."""
 
@@ -139,7 +141,8 @@ class Connection(asyncio.Protocol):
                 self._report_slow_upload()
         except protocol.OtherProtocolError as fault:
             advice = self._connections.advice_for(fault.name)
-            self.refuse(advice, refusal(advice) if fault.name == "HTTP" else b"")
+            answer = refusal(advice) if fault.name == "HTTP" else b""
+            self.refuse(advice, answer)
         except (MalformedError, MisuseError) as fault:
             self.refuse(str(fault))
         except FaultError as fault:
@@ -198,20 +201,20 @@ class Connection(asyncio.Protocol):
 
     def reply(self, reply: rpc.LogReply | decision_service.Reply) -> None:
         """Send a reply. While other requests are pending, buffer it to batch the writes."""
-        self._waiting -= 1
+        self._pending -= 1
         if self._polls and isinstance(reply, rpc.LogReply):
             self._polls.discard(reply.number)
-        if self._waiting <= len(self._polls):
+        if self._pending <= len(self._polls):
             self._report_activity()
         if self._is_slow and self._is_buffer_full:
             if isinstance(reply, decision_service.Happened):
                 return
             if isinstance(reply, rpc.Answered):
                 reply = rpc.Unclear(reply.number)
-        if self._waiting and not self._replies:
+        if self._pending and not self._replies:
             self._loop.call_soon(self.flush)
         self._replies += self._connections.encode(reply)
-        if not self._waiting or len(self._replies) >= FLUSH_BYTES:
+        if not self._pending or len(self._replies) >= FLUSH_BYTES:
             self.flush()
 
     def refuse(self, reason: str, answer: bytes = b"") -> None:
@@ -221,7 +224,9 @@ class Connection(asyncio.Protocol):
         self._backlog = iter(())
         if self.transport is not None and not self.transport.is_closing():
             self.flush()
-            self.transport.write(answer or protocol.encode(protocol.Refused(reason[:1000])))
+            if not answer:
+                answer = protocol.encode(protocol.Refused(reason[:1000]))
+            self.transport.write(answer)
             self.transport.close()
             self._set_timer(CLOSE_TIMEOUT, self.abort)
 
@@ -239,7 +244,8 @@ class Connection(asyncio.Protocol):
     def flush(self) -> None:
         """Send the buffered replies."""
         if self._replies:
-            replies, self._replies = self._replies, bytearray()
+            replies = self._replies
+            self._replies = bytearray()
             self._write(replies)
         if self._paused:
             self._update_flow_control()
@@ -255,10 +261,10 @@ class Connection(asyncio.Protocol):
             self._backlog = chain(self._backlog, self._frames.cut(data))
             self._pause()
             return
-        only = self._frames.only(data)
-        self.has_sent_one = only is not None
-        if only is not None and (self._connections.may_skip_budget or self._may_continue(0)):
-            self._on_frame(only)
+        lone_frame = self._frames.only(data)
+        self.has_sent_one = lone_frame is not None
+        if lone_frame is not None and (self._connections.may_skip_budget or self._may_continue(0)):
+            self._on_frame(lone_frame)
         else:
             if data:
                 self._backlog = self._frames.cut(data)
@@ -293,10 +299,16 @@ class Connection(asyncio.Protocol):
             self._cancel_timer()
             self.peer = handshake
             self._on_frame = self._on_early_frame
-            return
-        if self.grant is not None and hooks.access is not None:
+        else:
+            self._start_client(handshake)
+
+    def _start_client(self, handshake: Handshake) -> None:
+        """Find a slot for a client, and decide who handles its requests."""
+        access = self._connections.hooks.access
+        if self.grant is not None and access is not None:
             self._who = f"the token {self.grant.token_id}"
-            if reason := hooks.access.policy.why_revoked(self.grant):
+            reason = access.policy.why_revoked(self.grant)
+            if reason:
                 # It gets no slot, but a moment in which its calls fail with the reason.
                 self._set_timer(FIRST_CALL_TIMEOUT, partial(self.refuse, reason))
                 self._on_frame = partial(self._deny_call, reason)
@@ -330,15 +342,15 @@ class Connection(asyncio.Protocol):
             self._write(b"".join([protocol.frame(body) for body in acknowledgments]))
 
     def _on_call(self, body: bytes) -> None:
-        self._waiting += 1
+        self._pending += 1
         self._connections.hooks.on_call(self, body)
-        if self._waiting <= len(self._polls) + 1:  # otherwise, it was already working
+        if self._pending <= len(self._polls) + 1:  # otherwise, it was already working
             self._report_activity()
-        if self._waiting >= MAX_PIPELINED and not self._paused:
+        if self._pending >= MAX_PIPELINED and not self._paused:
             self._update_flow_control()
 
     def _deny_call(self, reason: str, body: bytes) -> None:
-        self._waiting += 1
+        self._pending += 1
         self.deny(wire.decode_call(body), reason)
 
     def _set_timer(self, seconds: float, callback: Callable[[], None]) -> None:
@@ -367,7 +379,7 @@ class Connection(asyncio.Protocol):
         if not self._has_slot:
             return
         slots = self._connections.slots
-        if self.is_watching or self._waiting > len(self._polls):
+        if self.is_watching or self._pending > len(self._polls):
             slots.mark_working(self)
         elif self._polls or self._relay is not None:
             slots.mark_waiting(self)
@@ -402,7 +414,7 @@ class Connection(asyncio.Protocol):
     @property
     def _is_saturated(self) -> bool:
         """Whether the client reads too slowly or has too many pending requests."""
-        return self._is_slow or self._waiting >= MAX_PIPELINED
+        return self._is_slow or self._pending >= MAX_PIPELINED
 
     @property
     def _is_buffer_full(self) -> bool:
@@ -439,4 +451,4 @@ class Connection(asyncio.Protocol):
 
 def _is_identify(call: rpc.LogCall) -> bool:
     """Whether this is the check of the cluster ID that a client sends ahead of its requests."""
-    return isinstance(call, rpc.Ask) and not call.number and call.query.startswith(IDENTIFY)
+    return isinstance(call, rpc.Ask) and not call.number and call.query.startswith(IDENTIFY_PREFIX)

@@ -115,9 +115,7 @@ class Connections:
         for client in self._open:
             if client.peer is None and client.transport is not None:
                 with suppress(OSError, AttributeError):  # an in-process client has no socket
-                    number = client.transport.get_extra_info("socket").fileno()
-                    with socket.fromfd(number, socket.AF_INET, socket.SOCK_STREAM) as duplicate:
-                        duplicate.shutdown(socket.SHUT_RDWR)
+                    _shut_down(client.transport)
         log.warning(
             "%s: a hung disk sync is blocking this node, so its clients were disconnected",
             self.name,
@@ -261,6 +259,13 @@ class Connections:
         return relay
 
 
+def _shut_down(transport: asyncio.Transport) -> None:
+    """End a connection from any thread. Its transport belongs to the event loop, and stays open."""
+    descriptor = transport.get_extra_info("socket").fileno()
+    with socket.fromfd(descriptor, socket.AF_INET, socket.SOCK_STREAM) as duplicate:
+        duplicate.shutdown(socket.SHUT_RDWR)
+
+
 def _require_certificate(transport: asyncio.Transport) -> None:
     """Raise `MalformedError` for TLS without a client certificate, which would have all rights."""
     has_tls = transport.get_extra_info("ssl_object") is not None
@@ -274,8 +279,11 @@ def _require_certificate(transport: asyncio.Transport) -> None:
 def require_own(peer: PeerHandshake, envelope: AnyEnvelope) -> None:
     """Raise `MalformedError` if the envelope's sender does not match the peer's handshake."""
     sender = envelope.sender
-    own = sender.node_id == peer.node_id and sender.incarnation == peer.incarnation
-    if not own or sender.cluster != peer.cluster:
+    if (
+        sender.node_id != peer.node_id
+        or sender.incarnation != peer.incarnation
+        or sender.cluster != peer.cluster
+    ):
         raise MalformedError(
             f"{peer.node_id} sent a message as {sender.node_id} of {sender.cluster}"
         )
