@@ -9,19 +9,15 @@ import pytest
 import paxos
 from paxos.codec import compatibility
 from paxos.codec.compatibility import OlderPeers
-from paxos.state_machine.snapshots import APPLIED_BELOW, STATE_DIGESTS
 
 SOURCE = Path(paxos.__file__).parent
 
 
 def test_no_other_module_of_a_node_spells_out_a_query():
-    paths = [*SOURCE.glob("engine/**/*.py"), *SOURCE.glob("runtime/**/*.py")]
+    paths = []
+    for package in ("engine", "runtime", "state_machine"):
+        paths += (SOURCE / package).rglob("*.py")
     assert [path for path in paths if re.search(r'b"\\0[a-z]', path.read_text())] == []
-
-
-def test_the_replica_answers_the_listed_queries():
-    assert APPLIED_BELOW.payload == compatibility.APPLIED_BELOW_QUERY
-    assert STATE_DIGESTS.payload == compatibility.STATE_DIGESTS_QUERY
 
 
 def test_the_table_of_releases_names_existing_modules():

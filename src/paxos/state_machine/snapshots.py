@@ -16,6 +16,7 @@ from msgspec import Meta
 from msgspec.msgpack import Decoder, Encoder
 from msgspec.structs import astuple, replace
 
+from paxos.codec.compatibility import APPLIED_BELOW_QUERY, STATE_DIGESTS_QUERY
 from paxos.codec.decision import UNREADABLE, MalformedError, Number
 from paxos.errors import FaultError, MisuseError
 from paxos.immutable import Immutable
@@ -302,7 +303,7 @@ MAX_COMPARED: Final = 1 << 20
 """The largest state in bytes whose digest is computed for `STATE_DIGESTS`."""
 
 STATE_DIGESTS: Final[Call[dict[int, bytes]]] = Call(
-    "state digests", "query", b"\0digests of the whole state", Decoder(dict[int, bytes])
+    "state digests", "query", STATE_DIGESTS_QUERY, Decoder(dict[int, bytes])
 )
 """A built-in query for the digests of the whole state, by slot. It reveals divergence that has not
 affected a result yet. Send it to each node with `stale=True`. Older nodes do not support it. The
@@ -323,7 +324,7 @@ def digest_key(slot: int, size: int, active_version: int, known_version: int) ->
     return -slot - (1 << 62)
 
 
-APPLIED_BELOW: Final[Call[int]] = Call("applied below", "query", b"\0applied below", Decoder(int))
+APPLIED_BELOW: Final[Call[int]] = Call("applied below", "query", APPLIED_BELOW_QUERY, Decoder(int))
 """A built-in query for the first slot that has not been applied. As a linearizable read, it covers
 all commands that were acknowledged earlier. Older nodes do not support it.
 """
