@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import closing, suppress
+from inspect import unwrap
 
 import pytest
 import uvloop
@@ -218,7 +219,7 @@ async def test_too_much_at_once_is_pushed_back(
     log_of_one: LogLoopback, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     disks = put_on_slow_disks(monkeypatch)
-    monkeypatch.setitem(log_service.Service.__init__.__kwdefaults__, "max_pending", 2)
+    monkeypatch.setitem(unwrap(log_service.Service.__init__).__kwdefaults__, "max_pending", 2)
     async with log_of_one.serving("A"), log_of_one.client() as client:
         await client.call(Ledger.add.call("tea"))
         with disks["A"].hanging():
