@@ -26,7 +26,7 @@ from paxos.objects.records import Claim, RawChange, Watched
 from paxos.objects.watch import ChangePoller
 from paxos.runtime.cluster_file import LARGEST_COMMAND_BYTES, Cluster
 from paxos.runtime.errors import RefusedError, UnreachableError
-from paxos.runtime.log_client import DEFAULT_TIMEOUT, LogClient, UnknownOutcomeError
+from paxos.runtime.log_client import DEFAULT_TIMEOUT, LogClient, UnknownOutcomeError, watch_query
 from paxos.state_machine._typed.versions import version_of, version_text
 from paxos.state_machine.application import Call, MalformedCommandError, UnknownCommandError
 from paxos.state_machine.sessions import RequestError
@@ -70,11 +70,20 @@ class ObjectClient:
         Each call on an object may take `timeout` seconds. The default is 10 seconds, counted only
         once `server` has seen a leader.
         """
+        self._settings = settings
+        self._session_ttl = session_ttl
+        self.timeout = DEFAULT_TIMEOUT if timeout is None else timeout
+        self._attach(client, server)
+        self._awaits_leader = server is not None and timeout is None
+
+    def _attach(self, client: LogClient, server: runtime.LogServer | None) -> None:
+        """Set all state that belongs to one process. A forked child calls this again.
+
+        So objects and watches must look up `client`, `locks` and `poller` here for each call.
+        """
         self.client = client
         self.server = server
-        self._settings = settings
-        self.timeout = DEFAULT_TIMEOUT if timeout is None else timeout
-        self._awaits_leader = server is not None and timeout is None
+        self._awaits_leader = False
         self._leader_wait = asyncio.Lock()
         self.refusal = ""
         """Why the latest attempt to activate a version was refused, or "".
@@ -83,8 +92,7 @@ class ObjectClient:
         """
 
         self._older_node_until = 0.0
-        self._session_ttl = session_ttl
-        self.locks = Locks(self, session_ttl)
+        self.locks = Locks(self, self._session_ttl)
         self.poller = ChangePoller(self._changes_of)
 
     async def call(self, call: Call[R], *, timeout: float | None = None) -> R:
@@ -148,7 +156,11 @@ class ObjectClient:
             timeout: Raise `TimeoutError` after this many seconds without a new result, even in an
                 outage. That ends the watch. By default, there is no limit.
         """
-        return timed(self.client.watch(call), timeout)
+        return timed(watch_query(call, self._ask_when_changed), timeout)
+
+    async def _ask_when_changed(self, query: bytes, known: bytes | None) -> bytes | None:
+        """Long-poll through the current client, which a fork may replace during a watch."""
+        return await self.client.ask_when_changed(query, known)
 
     async def change(
         self,

@@ -311,11 +311,9 @@ class LogClient:
         Short-lived results may be skipped. While the cluster has no quorum, this logs warnings and
         keeps retrying.
         """
-        _check_call("query", call)
-        ask = partial(self.ask_when_changed, call.payload)
-        async with aclosing(answers(ask, call.name)) as results:
-            async for answer in results:
-                yield call.decode(answer)
+        async with aclosing(watch_query(call, self.ask_when_changed)) as results:
+            async for result in results:
+                yield result
 
     async def ask_when_changed(
         self, query: bytes, known: bytes | None, *, timeout: float = DEFAULT_TIMEOUT
@@ -629,6 +627,17 @@ class LogClient:
         connection, self._connection = self._connection, None
         if connection is not None:
             connection.abort()
+
+
+async def watch_query(
+    call: Call[R], ask_when_changed: Callable[[bytes, bytes | None], Awaitable[bytes | None]]
+) -> AsyncGenerator[R]:
+    """Yield the decoded result of a typed query, and then each changed result."""
+    _check_call("query", call)
+    ask = partial(ask_when_changed, call.payload)
+    async with aclosing(answers(ask, call.name)) as results:
+        async for answer in results:
+            yield call.decode(answer)
 
 
 async def answers(
