@@ -112,12 +112,13 @@ class ObjectClient:
             UnknownOutcomeError: The call timed out and may have taken effect.
         """
         if timeout is None:
-            await self.call_timeout()
-        timeout = DEFAULT_TIMEOUT if timeout is None else timeout
+            await self.call_timeout()  # only to wait for the first leader
+            timeout = DEFAULT_TIMEOUT
         try:
             return await self.client.call(call, timeout=timeout)
         except UnknownCommandError as unknown:  # the machine may have just been added
-            if (await self.client.node_info(timeout=timeout)).machine != EmptyMachine.machine_name:
+            node = await self.client.node_info(timeout=timeout)
+            if node.machine != EmptyMachine.machine_name:
                 raise
             try:
                 await self.client.activate_version(1, timeout=timeout)
@@ -139,9 +140,10 @@ class ObjectClient:
             CommandError: The state machine rejected the query.
             UnreachableError: The call timed out.
         """
-        if timeout is None and not stale:
-            await self.call_timeout()
-        timeout = DEFAULT_TIMEOUT if timeout is None else timeout
+        if timeout is None:
+            timeout = DEFAULT_TIMEOUT
+            if not stale:
+                await self.call_timeout()  # only to wait for the first leader
         return await self.client.ask(call, stale=stale, timeout=timeout)
 
     def watch(
@@ -176,18 +178,24 @@ class ObjectClient:
 
         :meta private:
         """
-        sent = _guarded(call, holding)
-        self.check_size(sent if sized_as is None else _guarded(sized_as, holding))
-        submit, payload = self.client.submit, MARK + sent.payload
+        guarded = _guarded(call, holding)
+        if sized_as is None:
+            self.check_size(guarded)
+        else:
+            self.check_size(_guarded(sized_as, holding))
+        payload = MARK + guarded.payload
         priority = priority_of(call)
         if timeout is None:
             timeout = await self.call_timeout()
         try:
-            result = sent.decode(await submit(payload, timeout, priority))
+            answer = await self.client.submit(payload, timeout, priority)
         except UnknownCommandError:
-            await self._activate_objects(max(getattr(Objects, call.name).newest, 2))
-            result = sent.decode(await submit(payload, self.timeout, priority))
-        return cast("R", result) if holding is None else call.decode(result)
+            command = getattr(Objects, call.name)
+            await self._activate_objects(max(command.newest, 2))
+            answer = await self.client.submit(payload, self.timeout, priority)
+        if holding is not None:
+            answer = guarded.decode(answer)  # the guard returns the encoded result of `call`
+        return call.decode(answer)
 
     async def overwrite(
         self,
@@ -209,9 +217,11 @@ class ObjectClient:
         if overwrite is None:
             return await self.change(call, holding, sized_as=sized_as)
         now = asyncio.get_running_loop().time
-        has_changed = may_have_removed = False
+        has_changed = False
+        may_have_removed = False
         try:
-            deadline = await self.call_timeout() + now()
+            timeout = await self.call_timeout()
+            deadline = now() + timeout
             await lease.wait_for_turn(overwrite, deadline - now())
             try:
                 time_left = max(0.0, deadline - now())
@@ -219,7 +229,8 @@ class ObjectClient:
             except (asyncio.CancelledError, UnknownOutcomeError, RequestError):
                 may_have_removed = removes
                 raise
-            has_changed = cast("object", result) is not False or call.name == Objects.delete.name
+            had_no_effect = cast("object", result) is False
+            has_changed = not had_no_effect or call.name == Objects.delete.name
             return result
         finally:
             lease.end_overwrite(
@@ -231,17 +242,21 @@ class ObjectClient:
 
         :meta private:
         """
-        own = copy(self)
-        own.timeout = await self.call_timeout() if timeout is None else timeout
-        own.server, own._awaits_leader = None, False
-        return own
+        if timeout is None:
+            timeout = await self.call_timeout()
+        duplicate = copy(self)
+        duplicate.timeout = timeout
+        duplicate.server = None
+        duplicate._awaits_leader = False
+        return duplicate
 
     def fits(self, call: Call[Any], holding: HeldLock | None) -> bool:
         """Whether this command is within the size limit of all releases.
 
         :meta private:
         """
-        return len(MARK + _guarded(call, holding).payload) <= self._settings.older_value_bytes
+        guarded = _guarded(call, holding)
+        return len(MARK + guarded.payload) <= self._settings.older_value_bytes
 
     async def read(self, call: Call[R], *, stale: bool = False) -> R:
         """Run a query of `Objects`. A stale read uses the node in this process, if any.
@@ -253,23 +268,26 @@ class ObjectClient:
         try:
             return await self._read(call, stale=stale)
         except (UnknownCommandError, MalformedCommandError, OlderNodeError):
-            is_known = partial(getattr(Objects, call.name).is_known, call.payload)
-            if is_known(2):
+            query = getattr(Objects, call.name)
+            if query.is_known(call.payload, 2):
                 raise
-        await self._activate_objects(3 if is_known(3) else 4)
+        needed_version = 3 if query.is_known(call.payload, 3) else 4
+        await self._activate_objects(needed_version)
         return await self._read(call, stale=False)
 
     async def _read(self, call: Call[R], *, stale: bool) -> R:
         self.check_size(call)
         query = MARK + call.payload
         if stale and self.server is not None:
-            return call.decode(self.server.replica.query(query).value())
+            outcome = self.server.replica.query(query)
+            return call.decode(outcome.value())
         timeout = self.timeout if stale else await self.call_timeout()
         try:
-            return call.decode(await self.client.query(query, stale=stale, timeout=timeout))
+            answer = await self.client.query(query, stale=stale, timeout=timeout)
         except UnknownCommandError:
             await self._check_no_objects()
-            return call.decode(Objects().query(call.payload))
+            answer = Objects().query(call.payload)
+        return call.decode(answer)
 
     async def read_when_changed(self, call: Call[Any], known: bytes | None) -> bytes | None:
         """Long-poll a query of `Objects`, and return its encoded result once it is not `known`.
@@ -329,13 +347,14 @@ class ObjectClient:
 
         :meta private:
         """
-        size, limit = len(call.payload) + len(MARK), self._settings.value_bytes
-        if size > limit:
-            remedy = ", or raise value_bytes in the cluster.toml of all nodes and clients"
-            raise MisuseError(
-                f"this call takes {size} bytes, but the cluster allows {limit}: write less"
-                + (remedy if size <= LARGEST_COMMAND_BYTES else "")
-            )
+        size = len(call.payload) + len(MARK)
+        limit = self._settings.value_bytes
+        if size <= limit:
+            return
+        remedy = "write less"
+        if size <= LARGEST_COMMAND_BYTES:
+            remedy += ", or raise value_bytes in the cluster.toml of all nodes and clients"
+        raise MisuseError(f"this call takes {size} bytes, but the cluster allows {limit}: {remedy}")
 
     async def _changes_of(self, watched: list[Watched]) -> dict[int, list[RawChange] | None]:
         call = Objects.news.call(watched)
@@ -354,26 +373,25 @@ class ObjectClient:
 
     async def _wait_for_leader(self) -> None:
         """Wait until this node has seen a leader, or another node answers a query."""
-        server, has_warned = self.server, False
+        server = self.server
+        has_warned = False
         while self._awaits_leader and server is not None and not server.stats.leaders:
-            try:  # a query, because it is safe to repeat
-                await self.client.ask(self.marked(Objects.line.call("")), timeout=WARN_AFTER)
+            try:
+                await self._probe(WARN_AFTER)
             except UnreachableError:
                 if not has_warned:
                     has_warned = True
-                    connected = server.world.peers.connected
-                    missing = [name for name, is_up in connected.items() if not is_up]
-                    log.warning(
-                        "%s: there is no leader yet: calls wait until a majority of nodes are "
-                        "running. Missing: %s",
-                        server.identity.node_id,
-                        ", ".join(missing) or "none, so a leader should come soon",
-                    )
+                    _warn_of_no_leader(server)
             except PaxosError:
                 break  # the actual call will raise this error
             else:
                 break
         self._awaits_leader = False
+
+    async def _probe(self, timeout: float) -> None:
+        """Send a query that every version of the objects knows. It is safe to repeat."""
+        query = self.marked(Objects.line.call(""))
+        await self.client.ask(query, timeout=timeout)
 
     async def _check_no_objects(self) -> None:
         """After an unknown query, raise `OlderNodeError` unless the node has no objects at all.
@@ -381,7 +399,7 @@ class ObjectClient:
         A node without objects rejects all their queries. In that case, no object exists yet.
         """
         try:
-            await self.client.ask(self.marked(Objects.line.call("")), timeout=self.timeout)
+            await self._probe(self.timeout)
         except UnknownCommandError:
             return
         raise OlderNodeError("the leader runs an older release of the library: upgrade all nodes")
@@ -392,7 +410,8 @@ class ObjectClient:
         This retries until the timeout, because nodes need a moment to connect after they start.
         Then it raises `RefusedError`, which names the nodes that are down or run older code.
         """
-        loop, version = asyncio.get_running_loop(), version_of(needed, 1)
+        loop = asyncio.get_running_loop()
+        version = version_of(needed, 1)
         deadline = loop.time() + self.timeout
         while True:
             try:
@@ -410,6 +429,16 @@ class ObjectClient:
                 self.refusal = ""
                 return
             await asyncio.sleep(RETRY_DELAY)
+
+
+def _warn_of_no_leader(server: runtime.LogServer) -> None:
+    connected = server.world.peers.connected
+    missing = [name for name, is_up in connected.items() if not is_up]
+    log.warning(
+        "%s: there is no leader yet: calls wait until a majority of nodes are running. Missing: %s",
+        server.identity.node_id,
+        ", ".join(missing) or "none, so a leader should come soon",
+    )
 
 
 def _guarded(call: Call[Any], holding: HeldLock | None) -> Call[Any]:

@@ -173,7 +173,7 @@ class LogClient:
         rng: random.Random | None = None,
     ) -> None:
         self._cluster = cluster
-        self._first = cluster.require(node_id) if node_id else None
+        self._first_node = cluster.require(node_id) if node_id else None
         self._pinned = pinned
         self._tls = tls or cluster.load_client_tls()
         self.rng = random.SystemRandom() if rng is None else rng
@@ -189,7 +189,8 @@ class LogClient:
         self._connection: NodeConnection | None = None
         self._rotation = AddressRotation()
         self._timer: asyncio.TimerHandle | None = None
-        self._will_perform, self._timer_at = False, NEVER
+        self._timer_at = NEVER
+        self._will_perform = False
         self._context = Context()
         """The context of the task that opened the client. Connections outlive single calls."""
 
@@ -197,6 +198,8 @@ class LogClient:
         """Whether the node that last identified itself runs release 0.4.0 or later."""
 
         self._polls_until = -NEVER
+        """Until when watches poll, because the node does not support long polls."""
+
         self._needs_relay = False
         """Whether the last redirect was unreachable, so that the next node should relay."""
 
@@ -204,9 +207,10 @@ class LogClient:
         if self._caller is not None:
             raise MisuseError("this client is already open: use it, or create another")
         targets = {node_id: str(address) for node_id, address in self._cluster.addresses.items()}
-        first = self._first or self.rng.choice(list(targets))
+        first = self._first_node or self.rng.choice(list(targets))
         silence = SILENCE_TIMEOUTS * self._cluster.timing.window
-        self._loop, self._context = asyncio.get_running_loop(), copy_context()
+        self._loop = asyncio.get_running_loop()
+        self._context = copy_context()
         self._timer_at = NEVER
         self._caller = Caller(targets, first, pinned=self._pinned, silence=silence, rng=self.rng)
         self._perform()
@@ -218,9 +222,12 @@ class LogClient:
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        caller, self._caller = self._caller, None
-        if caller is not None and (closing := caller.close()) is not None:
-            self._write([closing])
+        caller = self._caller
+        self._caller = None
+        if caller is not None:
+            close_session = caller.close()
+            if close_session is not None:
+                self._write([close_session])
         if self._timer is not None:
             self._timer.cancel()
         self._hang_up()
@@ -238,14 +245,16 @@ class LogClient:
         This is the typed form of `command`, and raises the same errors.
         """
         _check_call("command", call)
-        return call.decode(await self.command(call.payload, timeout=timeout))
+        result = await self.command(call.payload, timeout=timeout)
+        return call.decode(result)
 
     async def ask(
         self, call: Call[R], *, stale: bool = False, timeout: float = DEFAULT_TIMEOUT
     ) -> R:
         """Run a query of a typed state machine, and return its result. See `query`."""
         _check_call("query", call)
-        return call.decode(await self.query(call.payload, stale=stale, timeout=timeout))
+        result = await self.query(call.payload, stale=stale, timeout=timeout)
+        return call.decode(result)
 
     async def command(
         self, command: bytes, *, timeout: float = DEFAULT_TIMEOUT, urgent: bool = False
@@ -282,7 +291,8 @@ class LogClient:
         if not self._is_upgraded:
             timeout = await self._check_release(command, timeout)
         operation = PendingOperation(rpc.Submit(0, b""), command, priority=priority)
-        return _outcome(await self._execute(operation, timeout)).value()
+        reply = await self._execute(operation, timeout)
+        return _outcome(reply).value()
 
     async def query(
         self, query: bytes, *, stale: bool = False, timeout: float = DEFAULT_TIMEOUT
@@ -303,7 +313,8 @@ class LogClient:
         self._cluster.require_value(query)
         if not self._is_upgraded:
             timeout = await self._check_release(query, timeout)
-        return _outcome(await self._read(rpc.Ask(0, query, bool(stale)), timeout)).value()
+        reply = await self._read(rpc.Ask(0, query, bool(stale)), timeout)
+        return _outcome(reply).value()
 
     async def watch(self, call: Call[R]) -> AsyncGenerator[R]:
         """Yield the result of a typed query, and then each changed result.
@@ -331,14 +342,17 @@ class LogClient:
             self._cluster.require_value(query)
         loop = asyncio.get_running_loop()
         if loop.time() >= self._polls_until:
-            asked = rpc.Ask(0, when_changed(query, known), stale=False)
+            long_poll = rpc.Ask(0, when_changed(query, known), stale=False)
             with suppress(RefusedError):  # an earlier release: fall back to polling
-                outcome = _outcome(await self._read(asked, timeout))
+                reply = await self._read(long_poll, timeout)
+                outcome = _outcome(reply)
                 if outcome.sequence == UNCHANGED:
                     return None
                 if outcome.sequence == CHANGED:
                     return outcome.value()
-        answer = _outcome(await self._read(rpc.Ask(0, query, stale=False), timeout)).value()
+
+        reply = await self._read(rpc.Ask(0, query, stale=False), timeout)
+        answer = _outcome(reply).value()
         if loop.time() >= self._polls_until:
             self._polls_until = loop.time() + POLL_FALLBACK_PERIOD
         if answer != known:
@@ -379,18 +393,23 @@ class LogClient:
                 up, or the cluster would lose its quorum.
             UnknownOutcomeError: The change may have been made, or may still be.
         """
-        wanted, before = _member_fields(members), _member_fields(expected)
+        new_members = _member_fields(members)
+        old_members = _member_fields(expected)
         now = asyncio.get_running_loop().time
         deadline = now() + timeout
+        request = rpc.AskForMembers(0, new_members, old_members, phase1, phase2)
         try:
-            await self._request(rpc.AskForMembers(0, wanted, before, phase1, phase2), timeout)
+            await self._request(request, timeout)
         except AccessDeniedError:
             raise
         except RefusedError:
-            # Only now is the client connected to the leader, which may run an earlier release.
-            if not force or not (await self.node_info(timeout=timeout)).knows_force_members:
+            if not force:
                 raise
-            forced = rpc.ForceMembers(0, wanted, before, phase1, phase2)
+            # Only now is the client connected to the leader, which may run an earlier release.
+            leader = await self.node_info(timeout=timeout)
+            if not leader.knows_force_members:
+                raise
+            forced = rpc.ForceMembers(0, new_members, old_members, phase1, phase2)
             await self._request(forced, deadline - now())
 
     async def transfer_leadership(self, node_id: str, *, timeout: float = DEFAULT_TIMEOUT) -> None:
@@ -413,16 +432,18 @@ class LogClient:
 
     async def status(self, *, timeout: float = DEFAULT_TIMEOUT) -> rpc.LogStatus:
         """Return the status of the node to which this client is connected."""
-        return protocol.expected(rpc.LogStatus, await self._read(rpc.AskLogStatus(0), timeout))
+        reply = await self._read(rpc.AskLogStatus(0), timeout)
+        return protocol.expected(rpc.LogStatus, reply)
 
     async def node_info(self, *, timeout: float = DEFAULT_TIMEOUT) -> NodeInfo:
         """Return the cluster ID and library version of the node that this client is using."""
         try:
-            return _info_in(await self._read(identify(""), timeout))
+            reply = await self._read(identify(""), timeout)
         except (ClusterMismatchError, AccessDeniedError):
             raise
         except RefusedError:  # by the state machine of an earlier release
             return NodeInfo()
+        return _info_in(reply)
 
     async def snapshot_part(
         self, reader: int, below: int, offset: int, *, timeout: float = DEFAULT_TIMEOUT
@@ -432,7 +453,8 @@ class LogClient:
         `reader` is a random ID that must be the same for all parts.
         """
         call = rpc.AskForSnapshot(0, reader, below, offset)
-        return protocol.expected(rpc.SnapshotPart, await self._read(call, timeout))
+        reply = await self._read(call, timeout)
+        return protocol.expected(rpc.SnapshotPart, reply)
 
     def check_loop(self) -> None:
         """Raise `MisuseError` if called outside the event loop that opened the client."""
@@ -455,7 +477,8 @@ class LogClient:
         now = asyncio.get_running_loop().time
         deadline = now() + timeout
         # Unlike `status`, this waits while the nodes are bootstrapping, as the call itself would.
-        if not (await self.node_info(timeout=timeout)).library_version:
+        node = await self.node_info(timeout=timeout)
+        if not node.library_version:
             status = await self.status(timeout=deadline - now())
             raise RefusedError(self._cluster.needs_upgrade([status.node_id]))
         return deadline - now()
@@ -467,7 +490,8 @@ class LogClient:
         connection that other tasks share.
         """
         try:
-            wire.decode_call(wire.encode(call)[protocol.FRAME.size :])
+            frame = wire.encode(call)
+            wire.decode_call(frame[protocol.FRAME.size :])
         except MalformedError as error:
             raise MisuseError(f"cannot encode the request {call}: {error}") from error
         await self._execute(PendingOperation(call, changes=changes), timeout)
@@ -490,7 +514,8 @@ class LogClient:
         operation.timeout = NEVER if timeout is None else timeout
         operation.deadline = loop.time() + operation.timeout
         timer = loop.call_later(operation.timeout, self._wake, operation)
-        answer = self._answers[operation] = loop.create_future()
+        answer = loop.create_future()
+        self._answers[operation] = answer
         caller.begin(operation)
         self._perform_soon(is_alone=len(self._answers) == 1)
         try:
@@ -519,7 +544,7 @@ class LogClient:
             return
         if reply.number or isinstance(reply, rpc.LogStatus):
             self._caller.heard(reply, asyncio.get_running_loop().time())
-        else:
+        else:  # the reply to `identify`, which `_write` sends without a number
             self._pin(connection, self._caller, _info_in(reply))
         self._perform_soon(is_alone=reply.number > 0 and len(self._answers) == 1)
 
@@ -533,10 +558,12 @@ class LogClient:
 
     def _pin(self, connection: NodeConnection, caller: Caller, info: NodeInfo) -> None:
         """Pin the first cluster ID, and fail permanently if a node reports another one."""
-        connection.may_identify = self._is_upgraded = bool(info.library_version)
+        self._is_upgraded = bool(info.library_version)
+        connection.may_identify = self._is_upgraded
         caller.sends_timed_submits = info.knows_timed_submit
-        self.cluster_id = self.cluster_id or info.cluster_id
-        if info.cluster_id not in {"", self.cluster_id}:
+        if not self.cluster_id:
+            self.cluster_id = info.cluster_id
+        if info.cluster_id and info.cluster_id != self.cluster_id:
             caller.abandon(
                 f"cluster ID mismatch: {caller.target} belongs to cluster {info.cluster_id}, but "
                 f"this client was using {self.cluster_id}. A new cluster was bootstrapped as "
@@ -560,15 +587,19 @@ class LogClient:
 
     def _perform_soon(self, *, is_alone: bool = False) -> None:
         """Batch the effects of this event loop iteration. A lone operation does not wait."""
-        if is_alone and not self._will_perform:
+        if self._will_perform:
+            return
+        if is_alone:
             self._perform()
-        elif not self._will_perform:
+        else:
             self._will_perform = True
             asyncio.get_running_loop().call_soon(self._perform)
 
     def _perform(self) -> None:
+        """Do what the caller has asked for: connect, send, end operations, and set its timer."""
         self._will_perform = False
-        caller, loop = self._caller, asyncio.get_running_loop()
+        caller = self._caller
+        loop = asyncio.get_running_loop()
         if caller is None:
             return
         ready = caller.ready(loop.time())
@@ -579,24 +610,28 @@ class LogClient:
         self._write(ready.send)
         for operation in ready.ended:
             self._wake(operation)
-        if (deadline := caller.deadline) < self._timer_at:  # an early timer is harmless
+        deadline = caller.deadline
+        if deadline < self._timer_at:  # an early timer is harmless
             if self._timer is not None:
                 self._timer.cancel()
-            self._timer, self._timer_at = loop.call_at(deadline, self._tick), deadline
+            self._timer = loop.call_at(deadline, self._tick)
+            self._timer_at = deadline
 
     def _tick(self) -> None:
         self._timer_at = NEVER
         self._perform()
 
     async def _dial(self, address: Address) -> NodeConnection:
-        make = partial(NodeConnection, self, has_tls=self._tls is not None)
-        return (await connect(make, address, self._tls, self._rotation))[1]
+        new_connection = partial(NodeConnection, self, has_tls=self._tls is not None)
+        _, connection = await connect(new_connection, address, self._tls, self._rotation)
+        return connection
 
     async def _connect(self, target: str) -> None:
         try:
             connection = await self._dial(Address.parse(target))  # a node may have reported it
         except (OSError, MisuseError) as error:
-            self._needs_relay = target not in map(str, self._cluster.addresses.values())
+            configured = [str(address) for address in self._cluster.addresses.values()]
+            self._needs_relay = target not in configured
             self.lost(None, _why_not_connected(error, self._tls))
             return
         if connection.transport is None or connection.transport.is_closing():  # lost already
@@ -606,25 +641,29 @@ class LogClient:
         if self._caller is None:
             self._hang_up()
             return
-        handshake = wire.LogGuestHandshake if self._needs_relay else wire.LogClientHandshake
+        handshake_class = wire.LogGuestHandshake if self._needs_relay else wire.LogClientHandshake
         self._needs_relay = False
-        connection.transport.write(wire.encode(handshake(self._cluster.name)))
+        handshake = handshake_class(self._cluster.name)
+        connection.transport.write(wire.encode(handshake))
         if self.cluster_id:  # a node of another cluster ignores all calls after this one
             self._write([identify(self.cluster_id)])
         self._caller.connected()
         self._perform()
 
-    def _write(self, sent: list[rpc.LogCall]) -> None:
+    def _write(self, calls: list[rpc.LogCall]) -> None:
         connection = self._connection
-        if sent and connection is not None and connection.transport is not None:
-            if connection.transport.is_closing():  # uvloop would raise an error
-                return
-            if not self.cluster_id and connection.may_identify:
-                sent = [identify(""), *sent]
-            connection.transport.write(b"".join([wire.encode(call) for call in sent]))
+        if not calls or connection is None or connection.transport is None:
+            return
+        if connection.transport.is_closing():  # uvloop would raise an error
+            return
+        if not self.cluster_id and connection.may_identify:
+            calls = [identify(""), *calls]
+        frames = [wire.encode(call) for call in calls]
+        connection.transport.write(b"".join(frames))
 
     def _hang_up(self) -> None:
-        connection, self._connection = self._connection, None
+        connection = self._connection
+        self._connection = None
         if connection is not None:
             connection.abort()
 
