@@ -6,9 +6,9 @@ import pytest
 
 from engine.test_log_service import Ledger, Node
 from engine.test_snapshots_for_clients import asked
-from paxos.engine import catch_up
-from paxos.engine.catch_up import SnapshotTaking
+from paxos.engine import snapshot_taking
 from paxos.engine.rpc import SnapshotPart
+from paxos.engine.snapshot_taking import SnapshotTaking
 from paxos.log import Configuration, Configurations, Member
 from paxos.state_machine import Replica
 from paxos.state_machine._typed import chunking
@@ -33,7 +33,7 @@ def waiting(monkeypatch):
     while node.archive.store.snapshot is None:
         node.add()
         node.do_jobs()
-    monkeypatch.setattr(catch_up, "TURN_BYTES", node.archive.store.snapshot.size)
+    monkeypatch.setattr(snapshot_taking, "TURN_BYTES", node.archive.store.snapshot.size)
     members = Configuration.of([Member("0", "first"), Member("A", "of A")])
     node.service.replica.configurations = Configurations.fixed(members)
     while node.service.replica.applied_below < 23:
@@ -42,7 +42,7 @@ def waiting(monkeypatch):
 
 
 def test_a_member_writes_the_common_slot_when_it_is_its_turn(waiting):
-    due = waiting.now + catch_up.TURN
+    due = waiting.now + snapshot_taking.TURN
     assert not waiting.jobs
     while not waiting.jobs:
         assert waiting.now < due

@@ -1,18 +1,18 @@
 """Catch-up: a lagging node receives what it missed, as log entries or as a snapshot.
 
-Each node takes snapshots regularly so that it can trim its log. It offers its newest snapshot to
-lagging peers, and fetches one itself if the entries that it lacks have been trimmed.
+Each node takes snapshots regularly so that it can trim its log: see `snapshot_taking`. It offers
+its newest one to lagging peers, and fetches one itself if the entries that it lacks were trimmed.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Generator, Iterator
-from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
+from collections.abc import Generator
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from paxos._compat import get_hook
 from paxos.codec.decision import MalformedError
+from paxos.engine.disk_tasks import REFUSALS, Steps, Tasks
 from paxos.engine.events import AnyJob, Client, JobDone, Note, Outbox, Restore, StoreView
 from paxos.engine.requests import PendingRequests
 from paxos.engine.rpc import (
@@ -26,41 +26,35 @@ from paxos.engine.rpc import (
     SnapshotPart,
     Want,
 )
+from paxos.engine.snapshot_taking import (  # noqa: F401 - earlier releases had the constants here
+    MIN_STRETCHED,
+    NO_SNAPSHOT,
+    SLOT_BYTES,
+    TURN,
+    TURN_BYTES,
+    SnapshotTaking,
+    info_of,
+)
 from paxos.errors import FaultError, MisuseError
-from paxos.heartbeat import NEVER
-from paxos.log.entries import NO_CONFIGURATIONS, Commands, Entry
+from paxos.log.entries import Commands, Entry
 from paxos.log.events import Installed
 from paxos.log.messages import Decisions
-from paxos.log.slots import LogState
 from paxos.state_machine.application import StateMachine, name_of
-from paxos.state_machine.errors import MachineError
 from paxos.state_machine.replica import Replica, Restored
-from paxos.state_machine.snapshots import (
-    CHUNK_BYTES,
-    Description,
-    SnapshotError,
-    SnapshotStream,
-    decode_description,
-    encode_description,
-)
+from paxos.state_machine.snapshots import CHUNK_BYTES, decode_description
 from paxos.store.jobs import (
-    AddChunk,
     AddPiece,
     BeginFetch,
-    BeginSnapshot,
     Chunks,
     DropFetched,
-    DropSnapshot,
     Entries,
-    FinishSnapshot,
     InstallFetched,
-    JobRefusedError,
     OpenFetched,
     ReadEntries,
     ReadPiece,
     ReadSnapshot,
 )
-from paxos.store.snapshot_info import SnapshotInfo, max_log_bytes
+from paxos.store.snapshot_info import SnapshotInfo
 
 if TYPE_CHECKING:
     from paxos.store.log_store import LogStore
@@ -83,27 +77,8 @@ REREAD_DELAY = 0.25
 A peer repeats its request with every heartbeat, although the page may still be on a slow link.
 """
 
-SLOT_BYTES = 1024
-"""Snapshots are spaced so that they write at most this many bytes per slot."""
-
-MIN_STRETCHED = 10_000
-"""Snapshot intervals below this default are never lengthened, because the user chose them."""
-
-TURN_BYTES = 4 << 20
-TURN = 0.25
-"""Members take turns writing a snapshot. A turn lasts `TURN` seconds per `TURN_BYTES`."""
-
-NO_SNAPSHOT = SnapshotInfo(0, NO_CONFIGURATIONS, 0, b"")
-
 MAX_REFUSED = 64
 """How many unusable snapshots are remembered: one for each possible member."""
-
-
-Steps: TypeAlias = Generator[AnyJob | None, Any, None]
-"""A task as a generator: it yields a job to receive its result, or yields None to wait."""
-
-REFUSALS = (JobRefusedError, SnapshotError, MalformedError)
-"""Errors that abort a task without stopping the node."""
 
 
 def catch_up(replica: Replica[M], store: LogStore, chunks: Chunks | None) -> None:
@@ -122,35 +97,6 @@ def catch_up(replica: Replica[M], store: LogStore, chunks: Chunks | None) -> Non
         for proposal in store.entries(replica.applied_below, REPLAY_BYTES):
             replica.apply(replica.applied_below, proposal.value)
     replica.configurations = store.state.configurations  # no entry contains the first ones
-
-
-class Tasks:
-    """Submits jobs to the disk, and resumes the tasks that wait for their results."""
-
-    def __init__(self, out: Outbox) -> None:
-        self.out = out
-        self._waiting: dict[int, tuple[AnyJob, Steps]] = {}
-        """The tasks, by the ID of the job that they wait for."""
-
-    def step(self, task: Steps, given: object = None, error: Exception | None = None) -> None:
-        """Resume a task with the result or error that it was waiting for."""
-        try:
-            job = task.send(given) if error is None else task.throw(error)
-        except (StopIteration, *REFUSALS):
-            return
-        if job is not None:
-            self._waiting[id(job)] = job, task
-            self.out.jobs.append(job)
-
-    def job_done(self, done: JobDone) -> None:
-        """Resume the task that submitted this job. Raises errors that must stop the node."""
-        if done.error is not None:
-            if not isinstance(done.error, REFUSALS):
-                raise done.error
-            self.out.notes.append(Note(f"failed a background job: {done.error}", done.error))
-        if id(done.job) in self._waiting:
-            _, task = self._waiting.pop(id(done.job))
-            self.step(task, done.result, done.error)
 
 
 class CatchUp:
@@ -271,164 +217,6 @@ class CatchUp:
             self.begin_snapshot()
             reply = Overloaded(call.number)
         self._out.replies.append((client, reply))
-
-
-class SnapshotTaking:
-    """The snapshot that this node is taking, if any, and when the next one is due."""
-
-    def __init__(
-        self, requests: PendingRequests, tasks: Tasks, store: StoreView, every: int
-    ) -> None:
-        """Take a snapshot after `every` entries, or sooner if they outgrow the last snapshot."""
-        self._requests = requests
-        self._tasks = tasks
-        self._store = store
-        self._every = every
-        self.due_at = self._after(store.snapshot.chosen_below if store.snapshot else 0)
-        """The number of applied slots at which the next snapshot is due.
-
-        A full disk does not lower it, because constant retries would only fill the disk again.
-        """
-
-        self.due_at_bytes = max_log_bytes(store.snapshot)
-        """The size of the log, in bytes, at which the next snapshot is due."""
-
-        self.is_gathering = False
-        """Whether the replica is paused until all chunks are in memory. If so, call `gather`."""
-
-        self.is_written = False
-        """Whether all chunks are on disk. If so, call `finish`."""
-
-        self.resume_at = NEVER
-        """When this node's turn to write the snapshot starts. Call `resume` at that time."""
-
-        self._task: Steps | None = None
-
-    @property
-    def in_progress(self) -> bool:
-        """Whether a snapshot is being taken."""
-        return self._task is not None
-
-    def begin(self, node_id: str = "", now: float = 0.0) -> None:
-        """Capture the current state, and write it when it is this member's turn.
-
-        All members capture the same slot, so that their digests can be compared. They take turns
-        encoding and writing it, so that the rest can still form a quorum at full speed.
-        """
-        replica = self._requests.replica
-        replica.finish_entry()  # here, so that a failing command is not taken for a failed snapshot
-        self.count_from(replica.applied_below)
-        turn = (self._size() // TURN_BYTES) * TURN
-        if turn and replica.snapshot_is_stable:
-            members = replica.configurations.newest.members
-            earlier = [member for member in members if member.node_id < node_id]
-            if earlier:
-                self.resume_at = now + turn * len(earlier)
-        self._task = self._take()
-        self._tasks.step(self._task)
-
-    def resume(self) -> None:
-        """Stop waiting for this node's turn."""
-        if self.resume_at < NEVER:
-            self.resume_at = NEVER
-            self.gather()
-
-    def gather(self) -> None:
-        """Read the next chunk into memory. After the last one, the replica resumes."""
-        if self._task is not None:
-            self._tasks.step(self._task)
-
-    def finish(self, state: LogState[bytes], now: float) -> None:
-        """Install the snapshot. `state` must not be older than any state that is being saved.
-
-        Otherwise the store would write old votes again, and treat them as the newest.
-        """
-        self.is_written = False
-        if self._task is not None:
-            self._tasks.step(self._task, (state, now))
-
-    def _take(self) -> Steps:
-        out = self._tasks.out
-        replica = self._requests.replica
-        stream = None
-        has_started = False
-        try:
-            with self._keep_log_on_error():
-                stream = replica.snapshot()
-            chunks = self._chunks(stream)
-            if not replica.snapshot_is_stable:
-                gathered = yield from self._gather(chunks)
-                chunks = iter(gathered)
-            if self.resume_at < NEVER:
-                yield None  # until `resume`
-            has_started = True
-            yield BeginSnapshot()
-            for chunk in chunks:
-                yield AddChunk(chunk)
-            self.is_written = True
-            state, now = yield None  # from `finish`
-            yield FinishSnapshot(info_of(stream.description), state, now)
-            below = stream.description.chosen_below
-            self.due_at = self._after(below)  # its size is known now
-            out.notes.append(Note(f"has a snapshot of all slots below {below}"))
-        except REFUSALS:  # it is tried again when the next one is due
-            self._release()
-            if has_started:
-                out.jobs.append(DropSnapshot())
-        self._task = None
-        self.resume_at = NEVER
-        if stream is not None:
-            stream.close()
-
-    def _gather(self, chunks: Iterator[bytes]) -> Generator[None, None, list[bytes]]:
-        """Pause the replica and read all chunks into memory, one per step of the node."""
-        gathered: list[bytes] = []
-        self.is_gathering = True
-        self._requests.hold()
-        yield
-        for chunk in chunks:
-            gathered.append(chunk)
-            yield
-        self._release()
-        return gathered
-
-    def _release(self) -> None:
-        if self.is_gathering:
-            self.is_gathering = False
-            self._requests.release()
-
-    def _chunks(self, stream: SnapshotStream) -> Iterator[bytes]:
-        with self._keep_log_on_error():
-            yield from stream
-
-    @contextmanager
-    def _keep_log_on_error(self) -> Generator[None]:
-        """Keep the log if the machine cannot take a snapshot: it may be the only full copy."""
-        try:
-            yield
-        except MachineError as error:
-            text = f"keeps its whole log because it cannot take a snapshot: {error}"
-            self._tasks.out.notes.append(Note(text, error))
-            raise JobRefusedError(str(error)) from error
-
-    def count_from(self, below: int) -> None:
-        """Schedule the next snapshot, after one at `below` was taken or fetched."""
-        self.due_at = self._after(below)
-        self.due_at_bytes = self._store.log_bytes + max_log_bytes(self._store.snapshot)
-
-    def _after(self, below: int) -> int:
-        """Return the slot of the next snapshot, aligned so that nodes can compare digests.
-
-        The interval grows by doubling, so nodes with different snapshot sizes still share some
-        slots.
-        """
-        every = self._every
-        while MIN_STRETCHED <= every < self._size() // SLOT_BYTES:
-            every *= 2
-        return below - below % every + every
-
-    def _size(self) -> int:
-        return (self._store.snapshot or NO_SNAPSHOT).size
 
 
 class SnapshotFetching:
@@ -575,17 +363,6 @@ class SnapshotFetching:
 
 def _size_of(entry: Entry[bytes]) -> int:
     return sum(map(len, entry.commands)) if isinstance(entry, Commands) else 0
-
-
-def info_of(description: Description, encoded: bytes = b"") -> SnapshotInfo:
-    """Return what the store needs to know about a snapshot. `encoded` is its description."""
-    return SnapshotInfo(
-        description.chosen_below,
-        description.configurations,
-        description.size,
-        description.state_digest,
-        encoded or encode_description(description),
-    )
 
 
 def _info_of_offer(offer: Offer) -> SnapshotInfo:

@@ -19,7 +19,7 @@ from paxos.durable.errors import LockedError
 from paxos.durable.segments import SECRET_BYTES
 from paxos.durable.store import STATE_FILE
 from paxos.engine.bootstrap import BootstrapPlan
-from paxos.engine.catch_up import info_of
+from paxos.engine.snapshot_taking import info_of
 from paxos.errors import MisuseError
 from paxos.log.entries import Configurations
 from paxos.runtime._backup.format import BackupChunks, read_backup, sync_directory

@@ -1,0 +1,198 @@
+"""When a node takes a snapshot, and how it writes one without blocking. No I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Iterator
+from contextlib import contextmanager
+
+from paxos.engine.disk_tasks import REFUSALS, Steps, Tasks
+from paxos.engine.events import Note, StoreView
+from paxos.engine.requests import PendingRequests
+from paxos.heartbeat import NEVER
+from paxos.log.entries import NO_CONFIGURATIONS
+from paxos.log.slots import LogState
+from paxos.state_machine.errors import MachineError
+from paxos.state_machine.snapshots import Description, SnapshotStream, encode_description
+from paxos.store.jobs import AddChunk, BeginSnapshot, DropSnapshot, FinishSnapshot, JobRefusedError
+from paxos.store.snapshot_info import SnapshotInfo, max_log_bytes
+
+SLOT_BYTES = 1024
+"""Snapshots are spaced so that they write at most this many bytes per slot."""
+
+MIN_STRETCHED = 10_000
+"""Snapshot intervals below this default are never lengthened, because the user chose them."""
+
+TURN_BYTES = 4 << 20
+TURN = 0.25
+"""Members take turns writing a snapshot. A turn lasts `TURN` seconds per `TURN_BYTES`."""
+
+NO_SNAPSHOT = SnapshotInfo(0, NO_CONFIGURATIONS, 0, b"")
+
+
+class SnapshotTaking:
+    """The snapshot that this node is taking, if any, and when the next one is due."""
+
+    def __init__(
+        self, requests: PendingRequests, tasks: Tasks, store: StoreView, every: int
+    ) -> None:
+        """Take a snapshot after `every` entries, or sooner if they outgrow the last snapshot."""
+        self._requests = requests
+        self._tasks = tasks
+        self._store = store
+        self._every = every
+        self.due_at = self._after(store.snapshot.chosen_below if store.snapshot else 0)
+        """The number of applied slots at which the next snapshot is due.
+
+        A full disk does not lower it, because constant retries would only fill the disk again.
+        """
+
+        self.due_at_bytes = max_log_bytes(store.snapshot)
+        """The size of the log, in bytes, at which the next snapshot is due."""
+
+        self.is_gathering = False
+        """Whether the replica is paused until all chunks are in memory. If so, call `gather`."""
+
+        self.is_written = False
+        """Whether all chunks are on disk. If so, call `finish`."""
+
+        self.resume_at = NEVER
+        """When this node's turn to write the snapshot starts. Call `resume` at that time."""
+
+        self._task: Steps | None = None
+
+    @property
+    def in_progress(self) -> bool:
+        """Whether a snapshot is being taken."""
+        return self._task is not None
+
+    def begin(self, node_id: str = "", now: float = 0.0) -> None:
+        """Capture the current state, and write it when it is this member's turn.
+
+        All members capture the same slot, so that their digests can be compared. They take turns
+        encoding and writing it, so that the rest can still form a quorum at full speed.
+        """
+        replica = self._requests.replica
+        replica.finish_entry()  # here, so that a failing command is not taken for a failed snapshot
+        self.count_from(replica.applied_below)
+        turn = (self._size() // TURN_BYTES) * TURN
+        if turn and replica.snapshot_is_stable:
+            members = replica.configurations.newest.members
+            earlier = [member for member in members if member.node_id < node_id]
+            if earlier:
+                self.resume_at = now + turn * len(earlier)
+        self._task = self._take()
+        self._tasks.step(self._task)
+
+    def resume(self) -> None:
+        """Stop waiting for this node's turn."""
+        if self.resume_at < NEVER:
+            self.resume_at = NEVER
+            self.gather()
+
+    def gather(self) -> None:
+        """Read the next chunk into memory. After the last one, the replica resumes."""
+        if self._task is not None:
+            self._tasks.step(self._task)
+
+    def finish(self, state: LogState[bytes], now: float) -> None:
+        """Install the snapshot. `state` must not be older than any state that is being saved.
+
+        Otherwise the store would write old votes again, and treat them as the newest.
+        """
+        self.is_written = False
+        if self._task is not None:
+            self._tasks.step(self._task, (state, now))
+
+    def _take(self) -> Steps:
+        out = self._tasks.out
+        replica = self._requests.replica
+        stream = None
+        has_started = False
+        try:
+            with self._keep_log_on_error():
+                stream = replica.snapshot()
+            chunks = self._chunks(stream)
+            if not replica.snapshot_is_stable:
+                gathered = yield from self._gather(chunks)
+                chunks = iter(gathered)
+            if self.resume_at < NEVER:
+                yield None  # until `resume`
+            has_started = True
+            yield BeginSnapshot()
+            for chunk in chunks:
+                yield AddChunk(chunk)
+            self.is_written = True
+            state, now = yield None  # from `finish`
+            yield FinishSnapshot(info_of(stream.description), state, now)
+            below = stream.description.chosen_below
+            self.due_at = self._after(below)  # its size is known now
+            out.notes.append(Note(f"has a snapshot of all slots below {below}"))
+        except REFUSALS:  # it is tried again when the next one is due
+            self._release()
+            if has_started:
+                out.jobs.append(DropSnapshot())
+        self._task = None
+        self.resume_at = NEVER
+        if stream is not None:
+            stream.close()
+
+    def _gather(self, chunks: Iterator[bytes]) -> Generator[None, None, list[bytes]]:
+        """Pause the replica and read all chunks into memory, one per step of the node."""
+        gathered: list[bytes] = []
+        self.is_gathering = True
+        self._requests.hold()
+        yield
+        for chunk in chunks:
+            gathered.append(chunk)
+            yield
+        self._release()
+        return gathered
+
+    def _release(self) -> None:
+        if self.is_gathering:
+            self.is_gathering = False
+            self._requests.release()
+
+    def _chunks(self, stream: SnapshotStream) -> Iterator[bytes]:
+        with self._keep_log_on_error():
+            yield from stream
+
+    @contextmanager
+    def _keep_log_on_error(self) -> Generator[None]:
+        """Keep the log if the machine cannot take a snapshot: it may be the only full copy."""
+        try:
+            yield
+        except MachineError as error:
+            text = f"keeps its whole log because it cannot take a snapshot: {error}"
+            self._tasks.out.notes.append(Note(text, error))
+            raise JobRefusedError(str(error)) from error
+
+    def count_from(self, below: int) -> None:
+        """Schedule the next snapshot, after one at `below` was taken or fetched."""
+        self.due_at = self._after(below)
+        self.due_at_bytes = self._store.log_bytes + max_log_bytes(self._store.snapshot)
+
+    def _after(self, below: int) -> int:
+        """Return the slot of the next snapshot, aligned so that nodes can compare digests.
+
+        The interval grows by doubling, so nodes with different snapshot sizes still share some
+        slots.
+        """
+        every = self._every
+        while MIN_STRETCHED <= every < self._size() // SLOT_BYTES:
+            every *= 2
+        return below - below % every + every
+
+    def _size(self) -> int:
+        return (self._store.snapshot or NO_SNAPSHOT).size
+
+
+def info_of(description: Description, encoded: bytes = b"") -> SnapshotInfo:
+    """Return what the store needs to know about a snapshot. `encoded` is its description."""
+    return SnapshotInfo(
+        description.chosen_below,
+        description.configurations,
+        description.size,
+        description.state_digest,
+        encoded or encode_description(description),
+    )
