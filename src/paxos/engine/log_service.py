@@ -585,8 +585,9 @@ class LogService(Generic[M]):
             self._reply(client, self._not_leader(number))
         elif len(request) > self._value_bytes + REQUEST_OVERHEAD:
             reason = (
-                f"the command has more than {self._value_bytes} bytes. Set the same value_bytes "
-                "in the cluster.toml of all nodes and clients, and restart the nodes"
+                f"the command has more than {self._value_bytes} bytes: its request has "
+                f"{len(request)}. Set the same value_bytes in the cluster.toml of all nodes and "
+                "clients, and restart the nodes"
             )
             self._reply(client, Declined(number, reason))
         elif not request.startswith(FROM_CLIENTS):

@@ -160,7 +160,9 @@ def encode_request(request: Request) -> bytes:
 def decode_request(data: bytes) -> Request:
     """Decode a request. Raises only `MalformedError`."""
     if len(data) > MAX_VALUE_BYTES:
-        raise MalformedError(f"the request exceeds the limit of {MAX_VALUE_BYTES} bytes")
+        raise MalformedError(
+            f"the request has {len(data)} bytes, but the limit is {MAX_VALUE_BYTES}"
+        )
     if data[:1] != REQUEST_VERSION:
         raise MalformedError(
             f"unsupported request version {data[:1].hex()}, expected {REQUEST_VERSION.hex()}"
