@@ -53,17 +53,20 @@ class Page(PageState):
     def click(self, action: str, value: str) -> None:
         """Apply a click. If that is impossible, say why in the note."""
         verb, _, argument = action.partition(" ")
-        self.note, self.is_trouble = "", False
+        self.note = ""
+        self.is_trouble = False
         self.seeks &= verb in ("look", "seek")
         self.plays &= verb in ("look", "on", "terms")
         if verb not in ("look", "guess", "say", "drop", "terms"):
-            self.asked, self.guess = "", -1
+            self.asked = ""
+            self.guess = -1
         try:
             if not hasattr(self, f"do_{verb}"):
                 raise MisuseError(f"the lab has no action {verb!r}")
             getattr(self, f"do_{verb}")(argument, value)
         except MisuseError as error:
-            self.note, self.is_trouble = str(error), True
+            self.note = str(error)
+            self.is_trouble = True
             if isinstance(error, OwnCodeError):  # the step is half applied, so replay the run
                 _cache.pop(self.run, None)
                 self.at = self.recording.last
@@ -86,12 +89,15 @@ class Page(PageState):
             self._begin(LESSONS[int(which) - 1].start, settles=True)
             self.lesson = int(which) - 1
         elif kind == "without":
-            option, is_log = f"breaks={rule_of(which).id}", rule_of(which).is_of_a_log
+            option = f"breaks={rule_of(which).id}"
+            is_log = rule_of(which).is_of_a_log
             self._begin(_new_log(options=option) if is_log else f"{FRESH.strip()} {option}")
         else:
             self._begin(story(name))
-            self.at, self.plays = 0, self.at > 0
-        self.name, self.home = name, self.at
+            self.plays = self.at > 0
+            self.at = 0
+        self.name = name
+        self.home = self.at
 
     def do_lesson(self, index: str, _: str) -> None:
         """Open a lesson."""
@@ -106,31 +112,43 @@ class Page(PageState):
         found = re.fullmatch(r"(node|log) ([1-7]) (\d) (\d)", fields)
         if found is None:
             raise MisuseError(f"{fields!r} is not a cluster: choose one in the dialog")
-        self.dialog, count = "", int(found[2])
-        promises, votes = (int(size) or count // 2 + 1 for size in found.groups()[2:])
-        options = f"phase1={promises} phase2={votes}" * (found.groups()[2:] != ("0", "0"))
+        self.dialog = ""
+        kind = found[1]
+        count = int(found[2])
+        phase1 = int(found[3])  # 0 stands for a majority
+        phase2 = int(found[4])
+        majority = count // 2 + 1
+        promises = phase1 or majority
+        votes = phase2 or majority
+        options = f"phase1={promises} phase2={votes}" if phase1 or phase2 else ""
         if max(promises, votes) > count:
             raise MisuseError(
                 f"A quorum cannot be larger than the cluster: choose at most {count}."
             )
         if promises + votes <= count:
-            if found[1] == "log":
+            if kind == "log":
                 raise MisuseError(
                     f"In a log, the two quorum sizes must add up to more than {count}."
                 )
             options += " breaks=quorums-meet"
+        if kind == "log":
+            self._begin(_new_log(NODES[:count], options))
+            return
         sizes = f"Phase 1 needs {promises} of them, and phase 2 needs {votes}."
         opening = f"cluster node {' '.join(NODES[:count])} {options}"
-        text = f"# {count} nodes must agree on one value. {sizes}\n{opening}"
-        self._begin(_new_log(NODES[:count], options) if found[1] == "log" else text)
+        self._begin(f"# {count} nodes must agree on one value. {sizes}\n{opening}")
 
     def do_lecture(self, place: str, _: str = "") -> None:
         """Open one story of the lecture, paused. The summary follows the last story."""
-        playlist, stories = self.playlist, self.stories
+        playlist = self.playlist
+        stories = self.stories
         number = max(1, min(_place(place.removesuffix(" end"), 1), len(stories) + 1))
         self.do_start(stories[min(number, len(stories)) - 1])
-        self.lecture, self.playlist, self.plays = number, playlist, False
-        self.at = self.recording.last if place.endswith(" end") else self.at
+        self.lecture = number
+        self.playlist = playlist
+        self.plays = False
+        if place.endswith(" end"):
+            self.at = self.recording.last
 
     def do_playlist(self, _: str, names: str) -> None:
         """Start a lecture of these stories."""
@@ -142,7 +160,7 @@ class Page(PageState):
     def do_demo(self, step: str, _: str) -> None:
         """Continue the run of the first screen from one of its steps."""
         self._begin("\n".join(page.demo().steps_until(max(1, _place(step, 1)))))
-        self.note = YOUR_TURN * (self.at > 1)
+        self.note = YOUR_TURN if self.at > 1 else ""
 
     def do_link(self, _: str, link: str) -> None:
         """Open a link: see `PageState.link`. Punctuation after it is ignored."""
@@ -159,11 +177,13 @@ class Page(PageState):
         try:
             if len(words) > 1:
                 self._keep(played(unpack(words[1])))
-            self.at = int(words[0]) if words else self.at
+            if words:
+                self.at = int(words[0])
         except (MisuseError, ValueError, zlib.error) as error:
             self._begin(FRESH)
             why = f" ({error})" if isinstance(error, MisuseError) else ""
-            self.note, self.is_trouble = f"That link is damaged, so here is a new run.{why}", True
+            self.note = f"That link is damaged, so here is a new run.{why}"
+            self.is_trouble = True
 
     def do_cut(self, _: str, question: str) -> None:
         """Drop the steps that follow, so that others can continue from here."""
@@ -180,15 +200,19 @@ class Page(PageState):
 
     def do_seek(self, *_: str) -> None:
         """Run one slice of the search for a failure. The page polls until the search finishes."""
-        at, search = self.at, _search_at(self.run, self.at)
+        at = self.at
+        search = _search_at(self.run, self.at)
         search.go_on()
-        self.seeks, self.note = not search.is_over, search.description
-        if (failure := search.failure) is not None:
+        self.seeks = not search.is_over
+        self.note = search.description
+        failure = search.failure
+        if failure is not None:
             before = self.recording.text_until(at) if at else failure.opening
             self._begin("\n".join(map(str, [before, *failure.commands])))
-            told = text_of_broken(Broke(*failure.violation))
-            self.note = f"Found, in {self.at - at} steps. {told} Watch."
-            self.at, self.plays = at, self.at > 0
+            violation = text_of_broken(Broke(*failure.violation))
+            self.note = f"Found, in {self.at - at} steps. {violation} Watch."
+            self.plays = self.at > 0
+            self.at = at
 
     # Changing the run.
 
@@ -208,9 +232,11 @@ class Page(PageState):
     def do_join(self, argument: str, _: str) -> None:
         """Restart a node if it is down, then request the membership change after its name."""
         name, _, line = argument.partition(" ")
-        start, view = self.at, self.recording.beats[self.at].nodes.get(name)
-        is_down = view is not None and not view.is_up
-        self._skip_through([f"restart {name}", "run 1"] * is_down + [line])  # it must connect first
+        start = self.at
+        view = self.recording.beats[self.at].nodes.get(name)
+        if view is not None and not view.is_up:
+            self._skip_through([f"restart {name}", "run 1"])  # it must connect first
+        self._skip_through([line])
         self._play_from(start)
 
     def do_snapshot(self, leader: str, _: str) -> None:
@@ -218,7 +244,8 @@ class Page(PageState):
         run = self.recording
         if not run.is_log or leader not in run.cluster.node_ids or run.cluster.snapshot > 20:
             raise MisuseError("this run takes no early snapshots: start a new log")
-        below, every = run.beats[self.at].nodes[leader].below, run.cluster.snapshot
+        below = run.beats[self.at].nodes[leader].below
+        every = run.cluster.snapshot
         for slot in range(below, below - below % every + every):
             self._skip_through([f"ask {leader} put count {slot}", "run 0.01"])
         self.note = (
@@ -229,12 +256,14 @@ class Page(PageState):
         """Restart the lesson, and play a solution."""
         self.do_start(f"lesson-{self.lesson + 1}")
         self._skip_through(LESSONS[self.lesson].solution)
-        self.is_shown, self.note = True, ""
+        self.is_shown = True
+        self.note = ""
         self._play_from(self.home)
 
     def do_take(self, *_: str) -> None:
         """Turn a story into the reader's own run, so that its messages can be clicked."""
-        self.name, self.note = "", YOUR_TURN
+        self.name = ""
+        self.note = YOUR_TURN
 
     # Playback and display.
 
@@ -254,11 +283,14 @@ class Page(PageState):
 
     def do_open(self, dialog: str, _: str) -> None:
         """Open a dialog or, without a name, close it."""
-        self.dialog, self.picked = dialog, -1
+        self.dialog = dialog
+        self.picked = -1
         if self.lesson < 0:  # in a lesson, the rule is the reader's answer
             self.rule = ""
 
-    do_on, do_pause, do_close = do_play, do_look, do_open
+    do_on = do_play
+    do_pause = do_look
+    do_close = do_open
 
     def do_beside(self, *_: str) -> None:
         """Toggle the comparison with a run that obeys all rules."""
@@ -276,13 +308,17 @@ class Page(PageState):
 
     def do_rule(self, rule: str, _: str) -> None:
         """Select a rule."""
-        self.rule, self.picked = rule_of(rule).id, -1
+        self.rule = rule_of(rule).id
+        self.picked = -1
 
     def do_pick(self, index: str, value: str) -> None:
         """Select an answer to the question about a rule. Only the first one counts."""
-        is_first, self.picked = self.picked < 0, _place(value or index)
-        self.guesses += is_first
-        self.right += is_first and self.picked == rule_of(self.rule or ORDER[0]).lesson.right
+        is_first = self.picked < 0
+        self.picked = _place(value or index)
+        if is_first:
+            self.guesses += 1
+            if self.picked == rule_of(self.rule or ORDER[0]).lesson.right:
+                self.right += 1
 
     def do_quiz(self, argument: str, _: str) -> None:
         """Toggle the quiz. `quiz begin` also opens a run for it."""
@@ -293,7 +329,8 @@ class Page(PageState):
         if self.quiz:
             is_supported = not (self.recording.has_time or self.recording.cluster.breaks)
             self.note = QUIZ_IS_ON if is_supported else ELSEWHERE
-            self.note += " Click a drink to begin." * self.is_home
+            if self.is_home:
+                self.note += " Click a drink to begin."
 
     def do_guess(self, index: str, value: str) -> None:
         """Check a quiz answer. If it is right, deliver the message."""
@@ -306,7 +343,9 @@ class Page(PageState):
 
     def do_say(self, _: str, note: str) -> None:
         """Deliver the message that the quiz asked about."""
-        line, self.asked, self.guess = self.asked, "", -1
+        line = self.asked
+        self.asked = ""
+        self.guess = -1
         self._perform(line)
         self.note = note
 
@@ -354,7 +393,8 @@ class Page(PageState):
                 self._extend()
             else:
                 self._perform(line)
-            self.at, self.plays = self.recording.last, False
+            self.at = self.recording.last
+            self.plays = False
 
     def _extend(self) -> None:
         """Let time pass or, if there are no timers, deliver everything that can be delivered.
@@ -376,7 +416,8 @@ class Page(PageState):
         text = run.text_until(run.last)
         packed = "" if text == FRESH else pack(text)
         if packed != self.run:
-            self.run, self.name = packed, ""
+            self.run = packed
+            self.name = ""
         _recording_of(packed, run)
 
 
@@ -412,7 +453,8 @@ class PageAnswer(msgspec.Struct):
 def answer(question: str | bytes) -> str:
     """Take a `Click` as JSON, and return a `PageAnswer` as JSON."""
     click = msgspec.json.decode(question, type=Click)
-    state, copy = click.state or Page(), ""
+    state = click.state or Page()
+    copy = ""
     state.click(click.do, click.value)
     if click.do == "cut":
         state.note = f"Copied {'a link' if click.site else 'a command'} that opens this run."

@@ -137,7 +137,8 @@ def first_answers() -> str:
     pages: dict[str, int] = {}
     answers: dict[str, int] = {}
     for width in WIDTHS:
-        ahead = [(f"link{name}", "null", DEPTH * bool(name)) for name in ("", *_short_links())]
+        ahead = [("link", "null", 0)]
+        ahead += [(f"link{name}", "null", DEPTH) for name in _short_links()]
         while ahead:
             action, state, depth = ahead.pop()
             question = f"{width} {action} {state}"
@@ -168,7 +169,9 @@ def _next_clicks(html: str, action: str, depth: int) -> list[tuple[str, int]]:
         return [(do, 1) for do in FIRST_CLICK.findall(html)] + takeovers
     if action.startswith(("act", "lesson")) and depth < DEPTH:
         letters = [(unescape(do), depth + 1) for do in LETTER.findall(html)]
-        return letters + [("play", DEPTH)] * (depth == 1)
+        if depth == 1:
+            return [*letters, ("play", DEPTH)]
+        return letters
     is_over = re.search(r"<output>(\d+) / \1<", html)
     if action.startswith(("act", "lesson", "link", "demo")) or is_over:
         return []

@@ -105,7 +105,10 @@ class PageState(msgspec.Struct, omit_defaults=True):
             name = f"lecture{self.playlist}.{self.lecture}"
         if self.name:
             return f"#{name}" if self.at == self.home else f"#{name}.{self.at}"
-        return f"#{name}{'.' * bool(name)}{self.at}.{self.run}" if self.run else f"#{name}"
+        if not self.run:
+            return f"#{name}"
+        prefix = f"{name}." if name else ""
+        return f"#{prefix}{self.at}.{self.run}"
 
 
 def pack(text: str) -> str:

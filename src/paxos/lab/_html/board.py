@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from paxos.lab._html.markup import Child, Html, button, el
+from paxos.lab._html.markup import Child, Html, button, classes, el
 from paxos.lab._model.ballot_status import needs_of, retry_command
 from paxos.lab._model.recording import Letter, Recording
 from paxos.lab._model.tally import missing, up_to
@@ -20,6 +20,9 @@ LETTER = 25
 
 MAX_STAMPS = 7
 """How many older messages an inbox shows, abbreviated to their senders."""
+
+MAX_DOTS = 3
+"""The largest quorum for which a card has room to show each member."""
 
 NEXT_LETTER = ".letter .open:enabled"
 
@@ -37,10 +40,15 @@ def inbox(
     for letter in waiting:
         if letter.ends[1] == name:
             copies.setdefault(letter.envelope, []).append(letter)
-    groups = sorted(copies.values(), key=lambda group: len(copies) > room and group[0].id in wanted)
-    older = groups[: 1 - room or None] if len(groups) > room else []
+    groups = list(copies.values())
+    older: list[list[Letter]] = []
+    if len(groups) > room:
+        groups.sort(key=lambda group: group[0].id in wanted)  # so that these stay visible
+        full_rows = room - 1  # the first row holds the stamps
+        older = groups[: len(groups) - full_rows]
     stamps = [_letter(run, state, group, "stamp") for group in older[-MAX_STAMPS:]]
-    more = f"+{len(older) - MAX_STAMPS}" * (len(older) > MAX_STAMPS)
+    hidden = len(older) - MAX_STAMPS
+    more = f"+{hidden}" if hidden > 0 else ""
     letters = [
         _letter(run, state, group, "letter next" if group[0].id in wanted else "letter")
         for group in groups[len(older) :]
@@ -52,12 +60,14 @@ def inbox(
 def _letter(run: Recording, state: PageState, copies: list[Letter], kind: str) -> Html:
     """Return a message in flight: one button delivers it, and another drops it."""
     letter = copies[0]
-    (sender, recipient), message = letter.ends, letter.message
-    line, is_up = run.line_of(letter, state.at), run.beats[state.at].nodes[recipient].is_up
-    count = f"{len(copies)} \u00d7 " * (len(copies) > 1)
-    said = count + message_text(message, paper=state.paper)
+    sender, recipient = letter.ends
+    line = run.line_of(letter, state.at)
+    is_up = run.beats[state.at].nodes[recipient].is_up
+    count = f"{len(copies)} \u00d7 " if len(copies) > 1 else ""
+    said = count + message_text(letter.message, paper=state.paper)
     title = f"Deliver to {recipient}: {said}" if is_up else f"{recipient} is down: restart it"
-    css, key = f"{kind} {color(run, letter.ballot)}", f"letter-{letter.id}"
+    css = f"{kind} {color(run, letter.ballot)}"
+    key = f"letter-{letter.id}"
     if kind == "stamp":
         return el("button", sender, cls=css, data_do=f"act {line}", data_key=key, title=title,
                   aria_label=f"From {sender}. {title}", disabled=not is_up)  # fmt: skip
@@ -74,15 +84,19 @@ def _letter(run: Recording, state: PageState, copies: list[Letter], kind: str) -
 
 def card(run: Recording, state: PageState, name: str) -> Html:
     """Return the state of a node, with a button that crashes or restarts it."""
-    at, view = state.at, run.beats[state.at].nodes[name]
+    at = state.at
+    view = run.beats[state.at].nodes[name]
     verb = "Crash" if view.is_up else "Restart"
-    do, label = f"act {verb.lower()} {name}", f"{verb} {name}"
+    do = f"act {verb.lower()} {name}"
+    label = f"{verb} {name}"
     power = button(verb, do, cls="power", data_next=".play", aria_label=label)
     if run.is_log:
-        facts, knows = log_card(run, at, view, name), False
+        facts = log_card(run, at, view, name)
+        knows = False
     else:
-        facts, knows = [_memory(run, state, name), _ballot(run, at, name)], bool(view.knows)
-    css = "card" + " knows" * knows + " down" * (not view.is_up)
+        facts = [_memory(run, state, name), _ballot(run, at, name)]
+        knows = bool(view.knows)
+    css = classes("card", knows=knows, down=not view.is_up)
     return el("div", el("h2", name), facts, power, cls=css)
 
 
@@ -90,12 +104,15 @@ def _memory(run: Recording, state: PageState, name: str) -> Html:
     """Return a node's promise and vote. A fact that has just changed is highlighted."""
 
     def row(what: str, text: str | None, now: ProposalID | None, then: ProposalID | None) -> Html:
-        css = f"{color(run, now)}{' new' * (now != then)}"
+        css = classes(color(run, now), new=now != then)
         fact = el("dd", text or "\u2013", title=text, data_key=f"{what}-{now}", cls=css)
         return el("div", el("dt", what), fact)
 
-    view, old = run.beats[state.at].nodes[name], run.beats[max(state.at - 1, 0)].nodes[name]
-    promised, vote, verb = view.promised, view.vote, "accepted" if state.paper else "voted"
+    view = run.beats[state.at].nodes[name]
+    old = run.beats[max(state.at - 1, 0)].nodes[name]
+    promised = view.promised
+    vote = view.vote
+    verb = "accepted" if state.paper else "voted"
     promise = row("promised", str(promised) if promised.number else None, promised, old.promised)
     text = vote and f"{vote.value} in {vote.id}"
     return el("dl", promise, row(verb, text, vote and vote.id, old.vote and old.vote.id))
@@ -103,13 +120,15 @@ def _memory(run: Recording, state: PageState, name: str) -> Html:
 
 def _ballot(run: Recording, at: int, name: str) -> Child:
     """Return what a node knows, the progress of its ballot, or a field for a proposal."""
-    quorums, view = run.cluster.real_quorums, run.beats[at].nodes[name]
+    quorums = run.cluster.real_quorums
+    view = run.beats[at].nodes[name]
     if not view.is_up:
         return el("p", "has halted" if view.has_stopped else "is down", cls="wish")
     if view.knows:
         return el("p", f"knows: {view.knows.value} is chosen", cls="wish")
     if view.phase is Phase.IDLE or (view.phase is Phase.LEADING and not view.proposes):
-        submit, wish = el("button", "Propose", data_next=NEXT_LETTER), view.wants or run.drink(name)
+        submit = el("button", "Propose", data_next=NEXT_LETTER)
+        wish = view.wants or run.drink(name)
         return _form(wish, f"What {name} wants", submit, f"act propose {name} VALUE")
     is_asking = view.phase is Phase.PREPARING
     more = missing(quorums, view.supporters, is_phase1=is_asking)
@@ -120,7 +139,9 @@ def _ballot(run: Recording, at: int, name: str) -> Child:
     if found is not None and found.is_stuck:
         do = f"act {retry_command(run, at, name)}"
         text = button("Retry", do, data_next=NEXT_LETTER, title=str(text))
-    return el("p", dots * (len(dots) < 4), " ", text, cls=f"wish {color(run, view.ballot)}")
+    if len(dots) > MAX_DOTS:
+        dots = []
+    return el("p", dots, " ", text, cls=f"wish {color(run, view.ballot)}")
 
 
 def _form(value: str, label: str, submit: Html, action: str) -> Html:
@@ -156,7 +177,9 @@ def log_card(run: Recording, at: int, view: LogView, name: str) -> list[Child]:
     else:
         data = f"data: {view.holds or 'none'}" if view.is_up else ""
         last = el("p", data, cls="wish", title=data)
-    snapshot = f" \u00b7 snapshot up to slot {view.snapshot_below - 1}" * bool(view.snapshot_below)
+    snapshot = ""
+    if view.snapshot_below:
+        snapshot = f" \u00b7 snapshot up to slot {view.snapshot_below - 1}"
     return [el("p", _leadership(view), snapshot, cls="stance"), el("ol", boxes, cls="log"), last]
 
 
@@ -171,9 +194,9 @@ def _leadership(view: LogView) -> str:
 def _box(run: Recording, view: LogView, slot: int, cell: SlotView | None, top: int) -> Html:
     """Return a slot as one node sees it."""
     if cell is not None:
-        classes = f"{color(run, cell.id)} {'known' if cell.is_known else 'voted'}"
+        css = f"{color(run, cell.id)} {'known' if cell.is_known else 'voted'}"
         said = f"slot {slot}: {cell.value}, {'chosen' if cell.is_known else 'a vote'} in {cell.id}"
-        return el("li", abbreviated(cell.value), cls=classes, title=said)
+        return el("li", abbreviated(cell.value), cls=css, title=said)
     if slot < view.below:
         return el("li", "in snap\u00adshot", cls="kept", title=f"slot {slot} came in a snapshot")
     if slot < top:

@@ -1,6 +1,6 @@
 """Draws a run with one step for each beat, alone or above the same steps with all rules."""
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 from paxos.lab._html.markup import Child, Html, button, el
 from paxos.lab._model.recording import Recording
@@ -45,34 +45,72 @@ def picture_of(
     first = max(1, steps - MAX_STEPS + 1)
     picture = Picture(run.visible_nodes, run.tally.places, steps, width, row, font, at, first)
     picture.non_voters = () if run.is_log else run.cluster.proposers
-    picture.arrows += {(a.sender, a.recipient, a.sent, a.end, a.fate, a.phase): a
-                       for a in _arrows(run, at, first, paper=paper)}.values()  # fmt: skip
+    picture.arrows += _without_overlaps(_arrows(run, at, first, paper=paper))
     picture.milestones += _decisions(run, at, first)
     for name in picture.node_ids:
-        crash: int | None = None
-        for step, beat in enumerate(run.beats[: at + 1]):
-            view = beat.nodes[name]
-            if view.is_up == (crash is not None):
-                picture.outages += [] if crash is None else [(name, crash, step)]
-                crash = None if view.is_up else step
-            is_sampled = step >= first or step % (first // 100 + 1) == 0
-            if step and is_sampled and (name in beat.marks or name in beat.saved):
-                label = beat.marks.get(name, "").replace("for slot", "slot")
-                kind, saves = KINDS.get(label.partition(" ")[0], ""), name in beat.saved
-                is_proposer = paper and kind == "vote" and not run.is_log and view.proposes
-                if is_proposer and view.proposes != run.beats[step - 1].nodes[name].proposes:
-                    label = f"proposes {view.proposes.value}"  # or its own vote hides the Accept
-                label = in_paper_terms(label) if paper and step >= first else label
-                ballot = max(view.promised, view.ballot)
-                picture.marks.append(PictureMark(name, step, label, kind, ballot, saves))
-        picture.outages += [] if crash is None else [(name, crash, None)]
-    marked = {(mark.node_id, mark.step) for mark in picture.marks}
-    arrived = [a for a in picture.arrows if a.fate == "arrived" and a.sender != a.recipient]
-    for end, arrow in {(a.recipient, a.end): a for a in arrived}.items():
-        if end not in marked:
-            ballot = ballot_of(arrow.message)
-            picture.marks.append(PictureMark(*end, "", "silent", ballot, tooltip=arrow.label))
+        picture.outages += _outages(run, at, name)
+        picture.marks += _marks(run, at, first, name, paper=paper)
+    picture.marks += _silent_marks(picture)
     return picture
+
+
+def _without_overlaps(arrows: Iterable[PictureArrow]) -> list[PictureArrow]:
+    """Keep one of the arrows that would be drawn on top of each other."""
+    by_position: dict[object, PictureArrow] = {}
+    for arrow in arrows:
+        position = arrow.sender, arrow.recipient, arrow.sent, arrow.end, arrow.fate, arrow.phase
+        by_position[position] = arrow
+    return list(by_position.values())
+
+
+def _outages(run: Recording, at: int, name: str) -> Iterator[tuple[str, int, int | None]]:
+    """Yield the node with the beats of each crash and restart. None means it is still down."""
+    down_since: int | None = None
+    for step, beat in enumerate(run.beats[: at + 1]):
+        is_up = beat.nodes[name].is_up
+        if down_since is None and not is_up:
+            down_since = step
+        elif down_since is not None and is_up:
+            yield name, down_since, step
+            down_since = None
+    if down_since is not None:
+        yield name, down_since, None
+
+
+def _marks(run: Recording, at: int, first: int, name: str, *, paper: bool) -> Iterator[PictureMark]:
+    """Yield a dot for each beat in which a node acts or saves. Old beats are only sampled."""
+    sample_interval = first // 100 + 1
+    for step, beat in enumerate(run.beats[1 : at + 1], start=1):
+        is_old = step < first
+        if is_old and step % sample_interval != 0:
+            continue
+        saves = name in beat.saved
+        if name not in beat.marks and not saves:
+            continue
+        view = beat.nodes[name]
+        label = beat.marks.get(name, "").replace("for slot", "slot")
+        kind = KINDS.get(label.partition(" ")[0], "")
+        is_proposer = paper and kind == "vote" and not run.is_log and view.proposes
+        if is_proposer and view.proposes != run.beats[step - 1].nodes[name].proposes:
+            label = f"proposes {view.proposes.value}"  # or its own vote hides the Accept
+        if paper and not is_old:
+            label = in_paper_terms(label)
+        ballot = max(view.promised, view.ballot)
+        yield PictureMark(name, step, label, kind, ballot, saves)
+
+
+def _silent_marks(picture: Picture) -> list[PictureMark]:
+    """Return a dot for each arrival that causes no visible action."""
+    marked = {(mark.node_id, mark.step) for mark in picture.marks}
+    silent: dict[tuple[str, int], PictureMark] = {}
+    for arrow in picture.arrows:
+        if arrow.fate != "arrived" or arrow.sender == arrow.recipient:
+            continue
+        place = arrow.recipient, arrow.end
+        if place not in marked:
+            ballot = ballot_of(arrow.message)
+            silent[place] = PictureMark(*place, "", "silent", ballot, tooltip=arrow.label)
+    return list(silent.values())
 
 
 def _arrows(run: Recording, at: int, first: int, *, paper: bool) -> Iterator[PictureArrow]:
@@ -83,12 +121,15 @@ def _arrows(run: Recording, at: int, first: int, *, paper: bool) -> Iterator[Pic
         is_old = max((letter.sent, *letter.arrived, *lost)) < first - 1
         if letter.sent > at or is_old or not {*letter.ends} <= visible:
             continue
-        message, recipient, ends = letter.message, letter.ends[1], (*letter.ends, letter.sent)
+        message = letter.message
+        recipient = letter.ends[1]
+        ends = (*letter.ends, letter.sent)
         label = message_text(message, paper=paper)
         for step in letter.arrived:
             is_known = isinstance(message, ChosenBelow) and recipient not in run.beats[step].marks
             if first <= step <= at and not is_known:
-                key, again = f"{letter.id}-{step}", f"act {run.line_of(letter, at)}"
+                key = f"{letter.id}-{step}"
+                again = f"act {run.line_of(letter, at)}"
                 yield PictureArrow(key, *ends, step, "arrived", message, label, again)
         if lost and first <= lost[0] <= at:
             yield PictureArrow(f"{letter.id}", *ends, lost[0], "lost", message, label)
@@ -104,7 +145,8 @@ def _decisions(run: Recording, at: int, first: int) -> Iterator[Milestone]:
         if value not in earlier and step <= at and (step >= first - 1 or not run.is_log):
             what = f"slot {slot}" if run.is_log else shortened(value, 7, 1)
             is_bad = bool(earlier)
-            yield Milestone(step, f"{what} is chosen{', too!' * is_bad}", what, is_bad)
+            text = f"{what} is chosen, too!" if is_bad else f"{what} is chosen"
+            yield Milestone(step, text, what, is_bad)
         earlier.append(value)
 
 
@@ -123,13 +165,17 @@ def parting(run: Recording, right: Recording) -> int | None:
 
 def side_by_side(run: Recording, state: PageState, width: int) -> Html:
     """Draw both runs up to this beat, one above the other."""
-    right, at = run.with_all_rules(), state.at
-    parts_at, rule = parting(run, right), "our code" if run.own_code else "the rule"
+    right = run.with_all_rules()
+    at = state.at
+    parts_at = parting(run, right)
+    rule = "our code" if run.own_code else "the rule"
     row = max(40, min(64, ROOM // (2 * len(run.visible_nodes))))
     above = picture_of(run, at, width, row, 13, paper=state.paper)
     below = picture_of(right, at, width, row, 13, paper=state.paper)
     below.arrows = [arrow._replace(action="") for arrow in below.arrows]
-    above.parting = below.parting = parts_at if parts_at is not None and parts_at <= at else None
+    has_parted = parts_at is not None and parts_at <= at
+    above.parting = parts_at if has_parted else None
+    below.parting = above.parting
     caption = right.beats[at].caption.text or "Nothing has happened yet."
     return el(
         "main",
@@ -150,9 +196,11 @@ def _comparison(run: Recording, right: Recording, at: int, parts_at: int | None)
         return ["So far, both are the same. ", button(f"Go to step {parts_at}", f"go {parts_at}")]
     if at == parts_at:
         return "Here the runs diverge."
-    ends = [
-        " and ".join(dict.fromkeys(c.value for c in up_to(at, side.tally.chosen)))
-        for side in (run, right)
-    ]
     go_on = button("Continue with all rules", "restore")
-    return f"Chosen above: {ends[0] or 'nothing'}. Chosen below: {ends[1] or 'nothing'}. ", go_on
+    return f"Chosen above: {_chosen(run, at)}. Chosen below: {_chosen(right, at)}. ", go_on
+
+
+def _chosen(run: Recording, at: int) -> str:
+    """List the distinct values that are chosen up to this beat."""
+    values = dict.fromkeys(candidate.value for candidate in up_to(at, run.tally.chosen))
+    return " and ".join(values) or "nothing"

@@ -8,7 +8,7 @@ from textwrap import dedent
 from typing import Any
 from urllib.parse import quote
 
-from paxos.lab._html.markup import Child, Html, button, buttons, el
+from paxos.lab._html.markup import Child, Html, button, buttons, classes, el
 from paxos.lab._model.recording import Recording
 from paxos.lab._text.glossary import in_paper_terms, meanings, table
 from paxos.lab._text.lessons import COURSE, LESSONS, lesson_name
@@ -169,7 +169,8 @@ def _rules(state: PageState) -> Html:
     """List the rules that can be removed."""
 
     def item(id: str) -> Html:
-        return el("li", button(rule_of(id).rule, f"rule {id}", cls="picked" * (id == state.rule)))
+        css = classes(picked=id == state.rule)
+        return el("li", button(rule_of(id).rule, f"rule {id}", cls=css))
 
     ask = button("Quiz me on the rules", "open questions", cls="primary")
     parts = [el("h3", "Start here"), el("ul", map(item, START)), ask, el("h3", "All rules")]
@@ -203,7 +204,8 @@ def _about(rule: Rule, why: str) -> list[Html]:
 
 def _question(rule: Rule, state: PageState) -> Html:
     """Render a quiz question about a rule. The rule is revealed after the reader answers."""
-    lesson, is_answered = rule.lesson, state.picked >= 0
+    lesson = rule.lesson
+    is_answered = state.picked >= 0
     verdicts = {state.picked: "wrong", lesson.right: "right"} if is_answered else {}
     answers = [
         button(text, f"pick {i}", cls=verdicts.get(i, "")) for i, text in enumerate(lesson.answers)
@@ -251,14 +253,15 @@ FILES = {
 def _code(run: Recording, at: int, file: str) -> list[Child]:
     """Return a file, or else the function that handled the message of this step."""
     heads = [
-        [button(name, f"open code {name}", cls="picked" * (name == file)), f" {about} "]
+        [button(name, f"open code {name}", cls=classes(picked=name == file)), f" {about} "]
         for name, about in FILES.items()
     ]
     if file in FILES:
         text = files("paxos").joinpath(file).read_text(encoding="utf-8")
         return [el("p", heads), el("pre", text, tabindex=0)]
     function, said = _code_behind(run, at)
-    path, (lines, first) = function.__module__.replace(".", "/"), getsourcelines(function)
+    path = function.__module__.replace(".", "/")
+    lines, first = getsourcelines(function)
     where = el("p", said, " ", el("code", f"{path}.py, line {first}"))
     return [where, el("pre", dedent("".join(lines)), tabindex=0), el("p", "Whole files: ", heads)]
 
@@ -268,7 +271,8 @@ def _code_behind(run: Recording, at: int) -> tuple[Any, str]:
     said = "This function casts each vote on this page, and in a real cluster:"
     found = getattr(*BEHIND["Accept"]), said
     for letter in run.letters:
-        (sender, recipient), kind = letter.ends, type(letter.message).__name__
+        sender, recipient = letter.ends
+        kind = type(letter.message).__name__
         if at in letter.arrived and not letter.is_own and kind in BEHIND:
             said = f"{recipient} received from {sender}: “{says(letter.message)}” So this ran:"
             return getattr(*BEHIND[kind]), said

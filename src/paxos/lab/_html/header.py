@@ -3,7 +3,7 @@
 import re
 from itertools import pairwise
 
-from paxos.lab._html.markup import Child, Html, button, buttons, el, join
+from paxos.lab._html.markup import Child, Html, button, buttons, classes, el, join
 from paxos.lab._model.quiz import ELSEWHERE, SILENCE, is_said_without, possible_answers, reason
 from paxos.lab._model.recording import Recording
 from paxos.lab._text.glossary import in_paper_terms
@@ -29,6 +29,9 @@ from paxos.proof.scenario.diagram.chart import ballot_of
 LONG = 76
 """A headline with more characters than this gets a smaller font."""
 
+LONG_STORY = 240
+"""The same for the comment below it."""
+
 WRONG = "Here it goes wrong: "
 """Starts the sentence of a story that names the mistake."""
 
@@ -40,7 +43,8 @@ WELCOME = (
 
 def guide(run: Recording, state: PageState) -> Html:
     """Return the context, the task if there is one, the headline and the hint."""
-    if state.asked and isinstance(command := parse(state.asked), Deliver):
+    command = parse(state.asked) if state.asked else None
+    if isinstance(command, Deliver):
         headline, hint = _question(run, command, state.guess)
         kind = "answers"
     else:
@@ -55,7 +59,7 @@ def guide(run: Recording, state: PageState) -> Html:
         "section",
         el("div", _context(run, state), _removed(run, state), cls="context"),
         el("div", el("h2", task, cls="task") if task else None, text, cls="told"),
-        cls="guide" + " broken" * is_bad + " with-task" * bool(task),
+        cls=classes("guide", broken=is_bad, with_task=bool(task)),
         aria_live="polite",
         data_key="guide",
     )
@@ -63,33 +67,50 @@ def guide(run: Recording, state: PageState) -> Html:
 
 def _narration(run: Recording, state: PageState) -> tuple[str, Child, str]:
     """Return the headline of this step, the hint below it, and the class of that hint."""
-    at, trouble = state.at, "trouble" * state.is_trouble
+    at = state.at
+    trouble = classes(trouble=state.is_trouble)
     if state.is_home:
         return "Three computers must agree on one drink.", state.note or WELCOME, trouble
-    headline, story = headline_of(run, at), story_of(run, at)
+    headline = headline_of(run, at)
+    story = story_of(run, at)
     if state.lesson >= 0 and not state.is_trouble:
         hint, kind = _in_a_lesson(run, state)
         is_setup = at == state.home and not kind and state.lesson > 0
         return "" if is_setup else headline, [state.note, " ", hint], kind
-    tells = is_story(state.name) and not run.cluster.breaks
-    to_try = None if state.beside or tells else what_to_try(run, at)
+    is_narrated = is_story(state.name) and not run.cluster.breaks
+    to_try = None if state.beside or is_narrated else what_to_try(run, at)
     if state.note == ELSEWHERE:
         return headline, [state.note, " ", button("Start the quiz", "quiz begin")], ""
     if state.note:
         return headline, [state.note, " ", None if state.is_trouble else to_try], trouble
-    if at == run.last > 0 and (is_story(state.name) or is_simulated(run)) and (end := verdict(run)):
-        comments = [story_of(run, step) for step in range(run.last + 1)]
-        why = [text for text in comments if WRONG in text] or [text for text in comments if text]
-        label = el("b", "What went wrong: ") if why and WRONG in why[-1] else None
-        return end, [label, "".join(why[-1:]).rpartition(WRONG)[2]], "story"
+    is_at_end = at > 0 and at == run.last
+    if is_at_end and (is_story(state.name) or is_simulated(run)):
+        ending = verdict(run)
+        if ending:
+            return ending, _what_went_wrong(run), "story"
     if at == 0 < run.last and (run.broken or is_simulated(run)) and not state.lecture:
         failure = min((step for step, _ in run.broken.values()), default=run.last)
         to_try = button("Jump to the failure", f"go {failure}")
     # A comment may also describe the following steps.
     goes_on = 0 < at < run.last and run.beats[at + 1].story is None and not story.startswith("Here")
-    told = [el("b", "In this part: ") if goes_on else None, story] if story else new_word(run, at)
-    kind = "story" * bool(story) + " long" * (len(story) > 240)
-    return headline, [told, " ", to_try, _after_a_story(run, state) if tells else None], kind
+    narration: Child
+    if story:
+        narration = [el("b", "In this part: ") if goes_on else None, story]
+    else:
+        narration = new_word(run, at)
+    next_story = _after_a_story(run, state) if is_narrated else None
+    kind = classes(story=bool(story), long=len(story) > LONG_STORY)
+    return headline, [narration, " ", to_try, next_story], kind
+
+
+def _what_went_wrong(run: Recording) -> Child:
+    """Return the last comment that names the mistake, or else the last comment."""
+    comments = [story_of(run, step) for step in range(run.last + 1)]
+    for comment in reversed(comments):
+        if WRONG in comment:
+            _, _, mistake = comment.rpartition(WRONG)
+            return [el("b", "What went wrong: "), mistake]
+    return next((comment for comment in reversed(comments) if comment), "")
 
 
 def _after_a_story(run: Recording, state: PageState) -> Child:
@@ -111,8 +132,10 @@ def _context(run: Recording, state: PageState) -> Child:
     if not state.lecture and (not is_story(state.name) or run.cluster.breaks):
         return None
     title = headline_of(run, 0).rstrip(".")
-    how = "Page Down advances." if state.lecture else "Press Play, or Next for single steps."
-    about = how if state.at == 0 and not state.plays else titles().get(state.name, title)
+    instruction = (
+        "Page Down advances." if state.lecture else "Press Play, or Next for single steps."
+    )
+    about = instruction if state.at == 0 and not state.plays else titles().get(state.name, title)
     return el("p", el("b", place), " ", None if about.startswith(DROPPED) else about)
 
 
@@ -123,18 +146,23 @@ def _removed(run: Recording, state: PageState) -> Html | None:
     what = "our code" if run.own_code else "the rule"
     text = "One run only" if state.beside else f"Compare with {what}"
     can_seek = not (run.has_time or state.lecture or state.lesson >= 0)
-    ways = [
+    actions = [
         button(text, "beside") if run.last else None,
         button("Find a failure", "seek") if can_seek else None,
     ]
     if run.own_code:
-        return el("p", f"All nodes run your {run.own_code}. ", ways, cls="removed")
-    return el("p", "Removed: ", el("s", rule_of(run.cluster.breaks).rule), " ", ways, cls="removed")
+        return el("p", f"All nodes run your {run.own_code}. ", actions, cls="removed")
+    return el(
+        "p", "Removed: ", el("s", rule_of(run.cluster.breaks).rule), " ", actions, cls="removed"
+    )
 
 
 def is_secret(run: Recording, state: PageState) -> bool:
     """Whether the reader still has to find out which rule is missing."""
-    if state.lesson < 0 or not (lesson := LESSONS[state.lesson]).is_secret:
+    if state.lesson < 0:
+        return False
+    lesson = LESSONS[state.lesson]
+    if not lesson.is_secret:
         return False
     return not CONDITIONS[lesson.goal](run) or state.rule != run.cluster.breaks
 
@@ -149,10 +177,12 @@ def _task(run: Recording, state: PageState) -> str:
 
 def _in_a_lesson(run: Recording, state: PageState) -> tuple[Child, str]:
     """Return the hint of a lesson and its class: solved, failed, or still open."""
-    lesson, is_at_end = LESSONS[state.lesson], state.at == run.last
+    lesson = LESSONS[state.lesson]
+    is_at_end = state.at == run.last
     if is_at_end and CONDITIONS[lesson.goal](run):
         if is_secret(run, state):
-            ask = el("b", "Not that one. " * bool(state.rule), "Which rule is missing? ")
+            wrong_guess = "Not that one. " if state.rule else ""
+            ask = el("b", wrong_guess, "Which rule is missing? ")
             rules = [button(text, f"rule {rule}") for rule, text in COURSE.suspects.items()]
             return [ask, rules], "answers"
         return _success(state), "solved"
@@ -181,29 +211,35 @@ def _success(state: PageState) -> Child:
 
 def _question(run: Recording, command: Deliver, guess: int) -> tuple[str, Child]:
     """Ask what a node will say. After a wrong answer, give the right one, and say why."""
-    answers, envelope = possible_answers(run, str(command)), command.envelope
+    answers = possible_answers(run, str(command))
+    envelope = command.envelope
     if 0 <= guess < len(answers):
         return _correction(run, command, answers, [*answers][guess])
     choices = [[button(text, f"guess {i}", data_home=not i), " "] for i, text in enumerate(answers)]
-    heard, ballot = says(envelope.message), str(ballot_of(envelope.message))
-    of_it = "" if ballot in heard else f" in ballot {ballot}"
-    return f"{envelope.recipient} receives{of_it}: \u201c{heard}\u201d What will it say?", choices
+    heard = says(envelope.message)
+    ballot = str(ballot_of(envelope.message))
+    in_ballot = "" if ballot in heard else f" in ballot {ballot}"
+    return (
+        f"{envelope.recipient} receives{in_ballot}: \u201c{heard}\u201d What will it say?",
+        choices,
+    )
 
 
 def _correction(
     run: Recording, command: Deliver, answers: dict[str, str], wrong: str
 ) -> tuple[str, Child]:
     """Say why an answer is wrong. Offer to remove the rule that it overlooks."""
-    rule, who = answers[wrong], command.envelope.recipient
+    rule = answers[wrong]
+    who = command.envelope.recipient
     right = next(text for text, forgotten in answers.items() if not forgotten)
-    says = "says nothing." if right == SILENCE else f"says: \u201c{right}\u201d"
+    reply = "says nothing." if right == SILENCE else f"says: \u201c{right}\u201d"
     drop = None
     if is_said_without(run, command, wrong, rule):
         drop = button(
             "Continue without the rule", f"drop {rule}", "danger", title=rule_of(rule).rule
         )
-    ways = [button("Continue", "say", data_home=True), " ", drop]
-    return reason(run, command, rule), [f"{who} {says} ", ways]
+    actions = [button("Continue", "say", data_home=True), " ", drop]
+    return reason(run, command, rule), [f"{who} {reply} ", actions]
 
 
 def reading_time(run: Recording, at: int) -> int:

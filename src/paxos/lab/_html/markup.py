@@ -46,6 +46,12 @@ def buttons(actions: Mapping[str, str]) -> list[Html]:
     return [button(text, action) for text, action in actions.items()]
 
 
+def classes(*names: str, **switches: bool) -> str:
+    """Join CSS classes: the names, and each switch that is true. `with_task` means `with-task`."""
+    enabled = [name.replace("_", "-") for name, is_on in switches.items() if is_on]
+    return " ".join([*names, *enabled])
+
+
 @cache
 def _attribute(key: str) -> str:
     return f" {key.replace('_', '-')}"

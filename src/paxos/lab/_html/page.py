@@ -4,7 +4,7 @@ from functools import cache
 
 from paxos.lab._html import board, dialogs, header, panels
 from paxos.lab._html.diagram import picture_of, side_by_side
-from paxos.lab._html.markup import Html, button, buttons, el, join
+from paxos.lab._html.markup import Html, button, buttons, classes, el, join
 from paxos.lab._model.recording import Recording
 from paxos.lab._text.hints import next_letters
 from paxos.lab._text.lessons import COURSE, LESSONS
@@ -15,7 +15,11 @@ from paxos.proof.scenario.diagram.picture import Picture
 NARROW = 1000
 """Below this width (pixels), the picture is above the nodes."""
 
-WIDEST, MARGIN, INBOX, CARD, LOG_CARD = 1600, 40, 296, 290, 372
+WIDEST = 1600
+MARGIN = 40
+INBOX = 296
+CARD = 290
+LOG_CARD = 372
 """Widths in pixels, as in `style.css`."""
 
 DOORS = (
@@ -32,20 +36,23 @@ MENU = {"Lessons": "lessons", "Stories": "stories", "Cluster": "cluster", "Gloss
 
 def body(run: Recording, state: PageState, width: int) -> Html:
     """Return the contents of the page's body."""
-    kind, parts = "", [header.guide(run, state)]
+    kind = ""
+    parts = [header.guide(run, state)]
     if state.is_home:
-        kind, parts = "home", [*parts, _welcome(state, width)]
+        kind = "home"
+        parts.append(_welcome(state, width))
     elif state.lecture > len(state.stories):
-        kind, parts = "summary", [_summary(state)]
+        kind = "summary"
+        parts = [_summary(state)]
     elif state.beside and run.cluster.breaks is not None:
         room = min(width, WIDEST) - (24 if width < NARROW else MARGIN)
         parts += [side_by_side(run, state, room), _controls(run, state)]
     else:
-        kind = "watching" * is_story(state.name)
+        kind = classes(watching=is_story(state.name))
         parts += [_board(run, state, width), _controls(run, state), panels.below(run, state)]
     if state.seeks:
         parts.append(el("i", hidden=True, data_do="seek", data_after=0))
-    css = f"page {kind}{' log-page' * run.is_log}{' lecture' * bool(state.lecture)}"
+    css = classes("page", kind, log_page=run.is_log, lecture=bool(state.lecture))
     shown = el("div", _header(state), parts, cls=css, data_key="page")
     export = _picture(run, state, max(width, NARROW)) if state.dialog == "picture" else None
     return join([shown, dialogs.dialog(run, state, export)])
@@ -54,14 +61,15 @@ def body(run: Recording, state: PageState, width: int) -> Html:
 def _header(state: PageState) -> Html:
     box = el("input", type="checkbox", role="switch", data_do="terms", checked=state.paper)
     terms = el("label", box, " Paper terms", title="Prepare, Promise, Accept, Accepted")
+    menu: list[Html] = []
     if state.lecture:
-        following = "Summary" if state.lecture == len(state.stories) else "Next story"
-        ahead = buttons({following: f"lecture {state.lecture + 1}", "Picture": "open picture"})
-        menu = ahead * (state.lecture <= len(state.stories))
+        if state.lecture <= len(state.stories):
+            following = "Summary" if state.lecture == len(state.stories) else "Next story"
+            menu += buttons({following: f"lecture {state.lecture + 1}", "Picture": "open picture"})
         menu += buttons({"Choose stories": "open lecture", "End the lecture": "start"})
     else:
-        menu = [button(text, f"open {dialog}") for text, dialog in MENU.items()]
-        menu.insert(0, button("Start over", "start"))
+        menu.append(button("Start over", "start"))
+        menu += [button(text, f"open {dialog}") for text, dialog in MENU.items()]
         menu.append(button("Break a rule", "open rules", cls="danger"))
     return el("header", el("h1", "Paxos lab"), el("nav", terms, menu))
 
@@ -78,7 +86,8 @@ def demo() -> Recording:
 
 def _welcome(state: PageState, width: int) -> Html:
     """Return the first screen. The page's script reveals the demo's steps one by one."""
-    run, is_narrow = demo(), width < NARROW
+    run = demo()
+    is_narrow = width < NARROW
     room = width - 44 if is_narrow else min(width, WIDEST) - MARGIN - 400
     row, font = (52, 12) if is_narrow else (80, 15)
     picture = picture_of(run, run.last, room, row, font, paper=state.paper)
@@ -117,17 +126,30 @@ def _summary(state: PageState) -> Html:
 def _row(run: Recording) -> int:
     """Return the height of a node's row (pixels), as in `style.css`."""
     count = len(run.visible_nodes)
-    return 92 if run.is_log else {4: 76, 5: 62, 6: 52}.get(count, 50 if count > 6 else 100)
+    if run.is_log:
+        return 92
+    if count <= 3:
+        return 100
+    return {4: 76, 5: 62, 6: 52}.get(count, 50)
 
 
 def _picture(run: Recording, state: PageState, width: int) -> Picture:
     if width < NARROW:  # it stays in view, so it must leave room for the nodes
         row = max(34, min(46, 170 // len(run.visible_nodes)))
         return picture_of(run, state.at, width - 24, row, 12, paper=state.paper)
-    is_watching, row = is_story(state.name), _row(run)
-    nodes = (LOG_CARD if run.is_log else CARD) + INBOX * (not is_watching)
-    room = min(width, WIDEST) - MARGIN - nodes
-    font = min(18 if state.lecture else 16 if is_watching else 15, row // 4 + 1)
+    is_watching = is_story(state.name)
+    row = _row(run)
+    nodes_width = LOG_CARD if run.is_log else CARD
+    if not is_watching:
+        nodes_width += INBOX
+    room = min(width, WIDEST) - MARGIN - nodes_width
+    if state.lecture:
+        largest_font = 18
+    elif is_watching:
+        largest_font = 16
+    else:
+        largest_font = 15
+    font = min(largest_font, row // 4 + 1)
     return picture_of(run, state.at, room, row, font, paper=state.paper)
 
 
@@ -135,32 +157,42 @@ def _board(run: Recording, state: PageState, width: int) -> Html:
     """Return the picture and the nodes. While a story plays, the picture replaces the inboxes."""
     is_led = state.at == run.last and state.lesson < 1
     wanted = next_letters(run) if is_led else frozenset[int]()
-    waiting, room = run.in_flight(state.at), 4 if width < NARROW else _row(run) // board.LETTER
-    nodes, is_watching = list[Html](), is_story(state.name)
+    waiting = run.in_flight(state.at)
+    room = 4 if width < NARROW else _row(run) // board.LETTER
+    nodes = list[Html]()
+    is_watching = is_story(state.name)
     for name in run.visible_nodes:
         inbox = None if is_watching else board.inbox(run, state, name, waiting, room, wanted)
         card = board.card(run, state, name)
         nodes.append(el("li", inbox, card, cls="node", data_key=f"node-{name}"))
     picture = Html(_picture(run, state, width).inline())
-    css = f"board row-{_row(run)}{' compact' * (_row(run) < 90)}"
+    css = classes("board", f"row-{_row(run)}", compact=_row(run) < 90)
     return el("main", el("ol", nodes, cls="nodes"), picture, cls=css, data_key="board")
 
 
 def _quiz(state: PageState) -> Html:
     box = el("input", type="checkbox", data_do="quiz", checked=state.quiz)
-    score = f": {state.right} of {state.guesses} right" * bool(state.guesses)
+    score = f": {state.right} of {state.guesses} right" if state.guesses else ""
     return el("label", box, f" Quiz me{score}", title="Predict a node's reply before it is sent")
 
 
 def _controls(run: Recording, state: PageState) -> Html:
-    at, last = state.at, run.last
-    back, following = "go -1", "go +1"
+    at = state.at
+    last = run.last
+    back = "go -1"
+    following = "go +1"
     if at == last and state.lecture:
         following = f"lecture {state.lecture + 1}"
     if at == 0 and state.lecture > 1:
         back = f"lecture {state.lecture - 1} end"
-    at_the_end = "Let time pass" if run.has_time else "Deliver everything"
-    play = "Pause" if state.plays else "Play" if at < last else at_the_end
+    if state.plays:
+        play = "Pause"
+    elif at < last:
+        play = "Play"
+    elif run.has_time:
+        play = "Let time pass"
+    else:
+        play = "Deliver everything"
     can_play = state.plays or at < last or run.has_time or run.deliverable()
     keys = {"go 0": "Home", f"go {last}": "End"}
     take = button("Take over", "take", title="Deliver and drop messages yourself")

@@ -11,7 +11,7 @@ from math import cos, pi, sin
 
 from paxos.lab._html.board import abbreviated, color, slots_at
 from paxos.lab._html.header import is_secret
-from paxos.lab._html.markup import Child, Html, button, buttons, el
+from paxos.lab._html.markup import Child, Html, button, buttons, classes, el
 from paxos.lab._model.ballot_status import may_vote
 from paxos.lab._model.recording import Recording
 from paxos.lab._model.tally import up_to
@@ -70,20 +70,22 @@ def _votes(run: Recording, at: int) -> Html:
     shown = sorted(begun, key=lambda ballot: ballot in won.values())[-MAX_BALLOTS:]
     rows = [_ballot(run, at, ballot) for ballot in begun if ballot in shown]
     heading = el("h3", "Votes ", el("small", "the global view: no node sees this"))
-    key = [
-        [el("i", "A" * (mark == "never"), cls=mark), f" {text} "] for mark, text in MARKS.items()
-    ]
+    key: list[Child] = []
+    for mark, text in MARKS.items():
+        sample = "A" if mark == "never" else ""
+        key += [el("i", sample, cls=mark), f" {text} "]
     table: Child = [el("table", rows), el("p", key, cls="legend")] if rows else "No ballot yet."
     return el("section", heading, table, cls="ballots")
 
 
 def _ballot(run: Recording, at: int, ballot: ProposalID) -> Iterator[Html]:
     """Yield a ballot's rows. If a rule is removed, a ballot may propose two values."""
-    quorums, may = run.cluster.real_quorums, may_vote(run, at, ballot)
+    quorums = run.cluster.real_quorums
+    may = may_vote(run, at, ballot)
 
-    def row(voters: list[str], *told: Child) -> Html:
+    def row(voters: list[str], *outcome: Child) -> Html:
         dots = el("td", _dots(quorums.members, voters, may))
-        return el("tr", el("th", str(ballot)), dots, el("td", told), cls=color(run, ballot))
+        return el("tr", el("th", str(ballot)), dots, el("td", outcome), cls=color(run, ballot))
 
     candidates = [c for c in up_to(at, run.tally.proposed) if c.id == ballot]
     if not candidates:
@@ -92,9 +94,11 @@ def _ballot(run: Recording, at: int, ballot: ProposalID) -> Iterator[Html]:
         yield row([], "is collecting promises" if is_active else "has proposed nothing")
     chosen = {c.value for c in up_to(at, run.tally.chosen)}
     for candidate in candidates:
-        voters, css = run.tally.voters_of(candidate, at), ""
+        voters = run.tally.voters_of(candidate, at)
+        css = ""
         if quorums.has_phase2(voters):
-            fate, css = " is chosen", "won"
+            fate = " is chosen"
+            css = "won"
         elif not quorums.has_phase2({*voters, *may}):
             fate = f" {'has no quorum' if run.cluster.breaks else 'cannot be chosen'} in {ballot}"
         elif candidate.value in chosen:
@@ -106,7 +110,8 @@ def _ballot(run: Recording, at: int, ballot: ProposalID) -> Iterator[Html]:
 
 def _slots(run: Recording, at: int) -> Html:
     """Return the votes in each slot: a row for each ballot, then a row of the chosen entries."""
-    slots, tally = slots_at(run, at), run.tally
+    slots = slots_at(run, at)
+    tally = run.tally
     shown = [c for c in up_to(at, tally.proposed) if c.slot in slots]
     rows = [el("tr", el("th", "ballot"), [el("th", f"slot {slot}") for slot in slots])]
     for ballot in sorted({c.id for c in shown})[-MAX_BALLOTS:]:
@@ -131,7 +136,12 @@ def _slots(run: Recording, at: int) -> Html:
 def _dots(members: Iterable[str], voters: list[str], may: list[str]) -> Iterator[Html]:
     """Yield a mark for each member: it has voted, it still may, or it never will."""
     for name in members:
-        mark = "voted" if name in voters else "may" if name in may else "never"
+        if name in voters:
+            mark = "voted"
+        elif name in may:
+            mark = "may"
+        else:
+            mark = "never"
         yield el("i", name, cls=mark, title=f"{name} {MARKS[mark]}")
 
 
@@ -143,11 +153,12 @@ def _script(run: Recording, at: int, *, is_secret: bool) -> Html:
     first = max(0, min(at - 2, run.last - 3))
     lines: list[Html] = []
     for place in range(first, min(first + 4, run.last + 1)):
-        command = run.steps_of(place)[0].partition(" breaks=" if is_secret else "\n")[0]
+        first_step = run.steps_of(place)[0]
+        command, _, _ = first_step.partition(" breaks=" if is_secret else "\n")
         text = run.beats[place].caption.text if run.is_log and place else _unescaped(command)
         go = button(text, f"go {place}", title=command[:200])
-        lines.append(el("li", go, cls="here" * (place == at)))
-    ways = [
+        lines.append(el("li", go, cls=classes(here=place == at)))
+    actions = [
         button("Share", "open share", title="Copy this run as an exercise"),
         button("Picture", "open picture"),
         button("Code", "open code", title="See the code behind this step"),
@@ -155,7 +166,7 @@ def _script(run: Recording, at: int, *, is_secret: bool) -> Html:
     example = "ask A get tea" if run.is_log else "crash A"
     field = el("input", name="line", placeholder=f"Type a command: {example}", aria_label="Command")
     form = el("form", field, data_do="type", data_key=f"command-{run.last}")
-    return el("section", el("h3", "Steps ", ways), el("ol", lines), form, cls="script")
+    return el("section", el("h3", "Steps ", actions), el("ol", lines), form, cls="script")
 
 
 def _unescaped(command: str) -> str:
@@ -166,14 +177,17 @@ def _unescaped(command: str) -> str:
 @lru_cache(maxsize=64)
 def ring(names: tuple[str, ...], cut: frozenset[Link], *, is_live: bool) -> Html:
     """Draw the nodes as a ring, on which messages travel. If it is live, a click cuts a link."""
-    turn, drop = 2 * pi / len(names), 22 * (len(names) == 3)
+    turn = 2 * pi / len(names)
+    drop = 22 if len(names) == 3 else 0  # to center a triangle
     places = {
         name: (170 + 128 * sin(i * turn), 150 + drop - 110 * cos(i * turn))
         for i, name in enumerate(names)
     }
     links: list[Html] = []
     for a, b in combinations(names, 2):
-        (x1, y1), (x2, y2), is_cut = places[a], places[b], (a, b) in cut or (b, a) in cut
+        x1, y1 = places[a]
+        x2, y2 = places[b]
+        is_cut = (a, b) in cut or (b, a) in cut
         lines = [el("line", x1=x1, y1=y1, x2=x2, y2=y2, cls=css) for css in ("grip", "wire")]
         cable = el(
             "g", lines, cls="cable cut" if is_cut else "cable", role="button", tabindex=0,
@@ -214,12 +228,16 @@ def _log_tools(run: Recording, at: int) -> Html:
     readers = [name for name in members[:3] if nodes[name].is_up]
     tools = {f"Read key tea at {name}": f"act ask {name} get tea" for name in readers}
     if leader:
-        for name in [name for name in nodes if name not in members][:1]:
-            grown = " ".join([*members, name])
-            tools[f"Add node {name}"] = f"join {name} ask {leader} members {grown}"
-        for name in [name for name in members if name != leader][-1:]:
-            others = " ".join(member for member in members if member != name)
-            tools[f"Remove node {name}"] = f"act ask {leader} members {others}"
+        spares = [name for name in nodes if name not in members]
+        if spares:
+            added = spares[0]
+            grown = " ".join([*members, added])
+            tools[f"Add node {added}"] = f"join {added} ask {leader} members {grown}"
+        followers = [name for name in members if name != leader]
+        if followers:
+            removed = followers[-1]
+            others = " ".join(member for member in members if member != removed)
+            tools[f"Remove node {removed}"] = f"act ask {leader} members {others}"
         if run.cluster.snapshot <= 20:
             tools["Write until a snapshot"] = f"snapshot {leader}"
     return el("p", buttons(tools), cls="tools")

@@ -51,12 +51,14 @@ def needs(run: Recording) -> Needs | None:
 
 def needs_of(run: Recording, at: int, ballot: ProposalID) -> Needs | None:
     """Return what a ballot needs after this beat, or None if it is no longer active."""
-    name, view = ballot.node_id, run.beats[at].nodes[ballot.node_id]
+    name = ballot.node_id
+    view = run.beats[at].nodes[ballot.node_id]
     if not view.is_up or view.knows or view.ballot != ballot or view.phase is Phase.IDLE:
         return None
     is_phase1 = view.phase is Phase.PREPARING
     question, answer = (Prepare, Promise) if is_phase1 else (Accept, Accepted)
-    why_lost, may = why_lost_by(run, at, ballot), may_vote(run, at, ballot)
+    why_lost = why_lost_by(run, at, ballot)
+    may = may_vote(run, at, ballot)
     asks_itself = any(m.is_own and m.ballot == ballot and m.is_in_flight(at) for m in run.letters)
     has = view.supporters | {name} if name in may and asks_itself else view.supporters
     useful = [m for m in run.deliverable(at) if m.ballot == ballot and {*m.ends} - {name} - has]
@@ -92,7 +94,8 @@ def may_vote(run: Recording, at: int, ballot: ProposalID) -> list[str]:
 
 def why_lost_by(run: Recording, at: int, ballot: ProposalID) -> str:
     """Say which promises block a ballot. Empty if it can succeed, or if a rule is removed."""
-    quorums, nodes = run.cluster.real_quorums, run.beats[at].nodes
+    quorums = run.cluster.real_quorums
+    nodes = run.beats[at].nodes
     proposed = [c for c in up_to(at, run.tally.proposed) if c.id == ballot]
     voters = {voter for c in proposed for voter in run.tally.voters_of(c, at)}
     able = {*may_vote(run, at, ballot), *voters}

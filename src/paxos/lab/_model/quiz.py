@@ -79,7 +79,8 @@ def is_said_without(run: Recording, command: Deliver, answer: str, rule: str) ->
             other.perform(step)
     except MisuseError:  # an earlier step is impossible without the rule
         return False
-    who, sent = command.envelope.recipient, other.sent_in(other.last)
+    who = command.envelope.recipient
+    sent = other.sent_in(other.last)
     return answer in {says(envelope.message) for envelope in sent if envelope.sender.node_id == who}
 
 
@@ -125,8 +126,10 @@ def reason(run: Recording, command: Deliver, rule: str) -> str:
         told = after.beats[-1].caption
         if told.mark.startswith("must"):
             return f"No. {told.text}"
-    sender, name = command.envelope.sender.node_id, command.envelope.recipient
-    message, view = command.envelope.message, run.beats[-1].nodes[name]
+    sender = command.envelope.sender.node_id
+    name = command.envelope.recipient
+    message = command.envelope.message
+    view = run.beats[-1].nodes[name]
     if rule == "quorum-of-promises" and isinstance(message, Prepare):
         return f"No. {sender} has only asked to begin."
     if rule in REASONS:

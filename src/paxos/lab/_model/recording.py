@@ -207,7 +207,8 @@ class Recording:
 
         `story` is the comment above the line. It starts a new part of the scenario.
         """
-        first, cut = len(self._steps), self.player.cut
+        first = len(self._steps)
+        cut = self.player.cut
         if story is None and self._begins_part:
             story = ""
         if story is not None:
@@ -223,7 +224,8 @@ class Recording:
         if self.player.cut != cut:
             self._add(line, caption_of_links(cut, self.player.cut))
         if len(self._steps) == first and story:  # the comment describes the last beat
-            self.beats[-1].story, self._story = self.beats[-1].story or story, None
+            self.beats[-1].story = self.beats[-1].story or story
+            self._story = None
         if len(self._steps) > first:
             self._typed.append(Typed(story, line, first, len(self._steps)))
 
@@ -254,8 +256,10 @@ class Recording:
                 try:
                     right.perform(line)
                 except MisuseError as error:
-                    told = Caption(f"That is impossible here: {_why_impossible(line, error)}.", -1)
-                    beat.caption = max(beat.caption, told, key=attrgetter("rank"))
+                    summary = Caption(
+                        f"That is impossible here: {_why_impossible(line, error)}.", -1
+                    )
+                    beat.caption = max(beat.caption, summary, key=attrgetter("rank"))
             beat.caption = beat.caption if beat.caption.text else NOTHING_NEW
         right._keeps_pace = False
         return right
@@ -271,12 +275,14 @@ class Recording:
         This excludes messages to a node that is down, and messages across a cut link.
         """
         at = self.last if at is None else at
-        cut, nodes = self.beats[at].cut, self.beats[at].nodes
+        cut = self.beats[at].cut
+        nodes = self.beats[at].nodes
         return [m for m in self.in_flight(at) if m.ends not in cut and nodes[m.ends[1]].is_up]
 
     def sent_in(self, at: int) -> set[Envelope[Any]]:
         """Return the messages that were sent in a beat."""
-        first, end = (side(self.letters, at, key=_sent) for side in (bisect_left, bisect_right))
+        first = bisect_left(self.letters, at, key=_sent)
+        end = bisect_right(self.letters, at, key=_sent)
         return {letter.envelope for letter in self.letters[first:end]}
 
     def line_of(self, letter: Letter, at: int) -> str:
@@ -361,7 +367,9 @@ class Recording:
 
     def _add_step(self, line: str, happenings: Sequence[TraceEvent]) -> None:
         """Count the votes of a node's step, and add it with its caption."""
-        before, nodes, sent = self.beats[-1].nodes, self._look(), _left(happenings)
+        before = self.beats[-1].nodes
+        nodes = self._look()
+        sent = _left(happenings)
         # A disk may hold a vote that was never sent. But a log's disks also hold learned entries,
         # and a removed rule may make a disk lose votes.
         are_disks_exact = not (self.is_log or self.cluster.breaks)
@@ -370,17 +378,19 @@ class Recording:
         broken = (e for e in happenings if isinstance(e, Broke) and e.invariant not in self.broken)
         is_repeat = any(envelope in self._newest for envelope in sent)
         facts = StepFacts(self, happenings, before, nodes, chosen, next(broken, None), is_repeat)
-        told = log_caption(facts) if self.is_log else caption(facts)
-        if told.rank > 1 and not (nodes != before or facts.broke or self._is_progress(happenings)):
-            told = Caption(told.text, 1)
-        is_quiet = told.rank == 1 and nodes == before
+        summary = log_caption(facts) if self.is_log else caption(facts)
+        if summary.rank > 1 and not (
+            nodes != before or facts.broke or self._is_progress(happenings)
+        ):
+            summary = Caption(summary.text, 1)
+        is_quiet = summary.rank == 1 and nodes == before
         is_quiet &= (not self.is_log and facts.is_over) or not sent
-        beat = self._add(line, told, self._joins(happenings), is_quiet=is_quiet)
+        beat = self._add(line, summary, self._joins(happenings), is_quiet=is_quiet)
         beat.nodes = nodes
         beat.saved |= {e.node_id for e in happenings if isinstance(e, SaveEnded)}
-        if told.mark and not self._prepares:
-            beat.marks[chosen.voter if chosen else facts.node_id] = told.mark
-            self.words.setdefault(told.mark.partition(" ")[0], self.last)
+        if summary.mark and not self._prepares:
+            beat.marks[chosen.voter if chosen else facts.node_id] = summary.mark
+            self.words.setdefault(summary.mark.partition(" ")[0], self.last)
         self.tally.merge_into(self.last)
         self.tally.is_known |= any(view.knows for view in nodes.values())
         for happening in happenings:
@@ -394,8 +404,8 @@ class Recording:
             case EntryChosen(slot, proposal):
                 self.learned[happening.node_id, slot] = proposal.id
             case Broke(invariant):
-                told = text_of_broken(happening, is_log=self.is_log)
-                self.broken.setdefault(invariant, (self.last, told))
+                text = text_of_broken(happening, is_log=self.is_log)
+                self.broken.setdefault(invariant, (self.last, text))
             case Heard() | Replied():
                 question = happening.question
                 self.unanswered = {
@@ -425,14 +435,15 @@ class Recording:
         letter = None if id is None else self.letters[id]
         if letter is not None and letter.is_own and not self.is_log:
             return 2 if letter.sent == self.last else 1
-        return int(self.has_time)
+        return 1 if self.has_time else 0
 
     def _lose(self, line: str, envelope: Envelope[Any]) -> None:
         """Add the loss of a message. Consecutive losses share a beat."""
         if isinstance(envelope.message, CHATTER):
             self._add(line, Caption(""))
             return
-        sender, recipient = ends = envelope.sender.node_id, envelope.recipient
+        sender = envelope.sender.node_id
+        recipient = envelope.recipient
         lost = 0 if self._story else self.beats[-1].lost
         text = f"A message from {sender} to {recipient} is lost."
         if self.has_time:  # give no count, since hidden heartbeats may be lost too
@@ -440,32 +451,39 @@ class Recording:
         elif lost:
             text = f"{lost + 1} messages are lost."
         # While time passes, messages to a crashed node are lost repeatedly.
-        is_usual = ends in self.player.cut or not self.player.servers[recipient].is_up
-        told = Caption(text, 2)
-        beat = self._add(line, told, 2 if lost or (self.has_time and is_usual) else 0)
-        if lost or beat.caption is told:
-            beat.lost, beat.caption = lost + 1, told
+        is_usual = (sender, recipient) in self.player.cut or not self.player.servers[
+            recipient
+        ].is_up
+        summary = Caption(text, 2)
+        beat = self._add(line, summary, 2 if lost or (self.has_time and is_usual) else 0)
+        if lost or beat.caption is summary:
+            beat.lost = lost + 1
+            beat.caption = summary
 
-    def _add(self, line: str, told: Caption, joins: int = 0, *, is_quiet: bool = False) -> Beat:
+    def _add(self, line: str, summary: Caption, joins: int = 0, *, is_quiet: bool = False) -> Beat:
         """Add a step, and return its beat.
 
         The step is merged into the last beat unless its rank exceeds `joins`. Consecutive messages
         that change nothing also share a beat.
         """
         self._steps.append(line)
-        beat, story = self.beats[-1], self._story
+        beat = self.beats[-1]
+        story = self._story
         is_empty = self.last > 0 and beat.caption is NOTHING_NEW
         shares = is_quiet and beat.is_quiet
-        begins = story or (told.rank > joins and not is_empty and not shares)
+        begins = story or (summary.rank > joins and not is_empty and not shares)
         if begins and not (self._keeps_pace or self._prepares):
-            beat = Beat(told if told.text else NOTHING_NEW, beat.nodes, beat.cut, story)
-            beat.is_quiet, self._story = is_quiet, None
+            beat = Beat(summary if summary.text else NOTHING_NEW, beat.nodes, beat.cut, story)
+            beat.is_quiet = is_quiet
+            self._story = None
             self.beats.append(beat)
         elif not self._prepares:
             beat.is_quiet = shares
-            if shares or told.rank + self._keeps_pace > beat.caption.rank:
-                beat.caption = told
-        beat.steps, beat.cut = beat.steps + 1, self.player.cut
+            wins_tie = self._keeps_pace and summary.rank == beat.caption.rank
+            if shares or wins_tie or summary.rank > beat.caption.rank:
+                beat.caption = summary
+        beat.steps += 1
+        beat.cut = self.player.cut
         return beat
 
     def _is_progress(self, happenings: Sequence[TraceEvent]) -> bool:
@@ -483,7 +501,8 @@ class Recording:
         for event in happenings:
             if not isinstance(event, Left | Arrived | Lost):
                 continue
-            envelope, copies = event.envelope, self._in_flight.get(event.envelope, ())
+            envelope = event.envelope
+            copies = self._in_flight.get(event.envelope, ())
             if isinstance(envelope.message, CHATTER):
                 continue
             if isinstance(event, Left):
@@ -518,7 +537,8 @@ RECURRING = (commands.Deliver, Arrive, commands.TickNode, commands.Timer, comman
 
 def _why_impossible(line: str, error: MisuseError) -> str:
     """Say why a command of another run is impossible in this one."""
-    why, ends = str(error).partition(". ")[0], line.split()[1:2]
+    why = str(error).partition(". ")[0]
+    ends = line.split()[1:2]
     if " was never sent" in why or why.startswith("no such "):
         command = commands.parse(line) if line.startswith("deliver") else None
         said = isinstance(command, commands.Deliver) and says(command.envelope.message)

@@ -55,10 +55,14 @@ class FailureSearch:
     @property
     def description(self) -> str:
         """A sentence about the search's progress."""
-        states, ballots = self._search.progress.states, self._search.table.model.bounds.ballots
+        states = self._search.progress.states
+        ballots = self._search.table.model.bounds.ballots
         tried = f"{states:,} reachable states were checked, with up to {ballots} ballots"
-        limit = ", but the search stopped at its limit" * (states > MAX_STATES)
-        return f"{tried}: no failure{limit if self.is_over else ' yet'}."
+        if not self.is_over:
+            return f"{tried}: no failure yet."
+        if states > MAX_STATES:
+            return f"{tried}: no failure, but the search stopped at its limit."
+        return f"{tried}: no failure."
 
     def go_on(self) -> None:
         """Run one slice of the search."""
@@ -72,7 +76,8 @@ class FailureSearch:
 
 def _bounds(run: Recording, steps: list[Any]) -> tuple[Bounds, str | None]:
     """Return the search bounds, and the ID of the invariant to violate (None for any)."""
-    named, only = Bounds(run.cluster, (), ballots=1, hints=False), None
+    named = Bounds(run.cluster, (), ballots=1, hints=False)
+    only = None
     if run.cluster.breaks and not run.own_code:
         rule = rule_of(run.cluster.breaks)
         only = invariant_of(rule)

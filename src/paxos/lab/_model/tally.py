@@ -124,7 +124,8 @@ class VoteCount:
 
     def _count(self, vote: Vote, at: int) -> Choice | None:
         self.votes[vote] = at
-        candidate, voters = vote.candidate, self.voters_of(vote.candidate, at)
+        candidate = vote.candidate
+        voters = self.voters_of(vote.candidate, at)
         if candidate in self.chosen or not self.quorums_at(candidate.slot).has_phase2(voters):
             return None
         earlier = tuple(other.value for other in self.chosen if other.slot == candidate.slot)

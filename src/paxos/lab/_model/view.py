@@ -52,13 +52,15 @@ class View(NamedTuple):
 
 def view_of(server: Server) -> View:
     """Return the view of a single-decision node."""
-    disk, is_first = server.acknowledged, server.identity.incarnation == FIRST_INCARNATION
+    disk = server.acknowledged
+    is_first = server.identity.incarnation == FIRST_INCARNATION
     saved_vote = _if_any(disk.accepted)
     if server.process is None:
         has_stopped = server.why_down.startswith("it has stopped")
         return View(disk, is_first, disk.promised, saved_vote, has_stopped=has_stopped)
     node = plain_node(server.process.machine.node)
-    proposer, ballot = node.proposer, node.proposer.ballot
+    proposer = node.proposer
+    ballot = node.proposer.ballot
     supporters = {voter for voter, vote in node.learner.votes if vote.id == ballot}
     supports_itself = saved_vote is not None and saved_vote.id == ballot
     if proposer.phase is Phase.PREPARING:

@@ -112,8 +112,8 @@ class StepFacts:
 
     def first(self, kind: type[Any]) -> Any:
         """Return the first message or event of this kind, or None."""
-        told = [e.event for e in self.happenings if isinstance(e, Told)]
-        everything = (*(envelope.message for envelope in self.left), *told, *self.happenings)
+        events = [e.event for e in self.happenings if isinstance(e, Told)]
+        everything = (*(envelope.message for envelope in self.left), *events, *self.happenings)
         return next((e for e in everything if isinstance(e, kind)), None)
 
 
@@ -126,8 +126,9 @@ def caption(facts: StepFacts) -> Caption:
         return Caption(text, 3, "breaks a rule")
     if amid := [e.command for e in facts.happenings[1:] if isinstance(e, Commanded)]:
         return Caption(f"In the middle of this step: {amid[0]}.", 3, "interrupted")
-    if told := _event(facts) or _asks(facts):
-        return told
+    action = _event(facts) or _asks(facts)
+    if action is not None:
+        return action
     if facts.is_over and facts.first(EnvelopeRefused) is None:
         who = "All nodes" if all(v.is_up for v in facts.after.values()) else "All running nodes"
         value = facts.after[facts.node_id].knows.value
@@ -178,7 +179,9 @@ def _event(facts: StepFacts) -> Caption | None:
                 return Caption(f"{node} halts: {_clause(error)}.", 3, "stops")
             case Told(node, ValueChosen(chosen)):
                 others = any(view.knows for name, view in facts.before.items() if name != node)
-                also = ", and tells the others" if facts.first(Chosen) else ", too" * others
+                also = ", too" if others else ""
+                if facts.first(Chosen):
+                    also = ", and tells the others"
                 return Caption(f"Now {node} knows that {chosen.value} is chosen{also}.", 3, "knows")
             case Told(node, LeadershipAcquired(id)) if facts.first(Accept) is None:
                 return Caption(f"{node} leads with ballot {id}.", 2, "leads")
@@ -191,7 +194,9 @@ def _event(facts: StepFacts) -> Caption | None:
 
 def _asks(facts: StepFacts) -> Caption | None:
     """Describe a proposer's Prepare or Accept."""
-    who, accept, prepare = facts.node_id, facts.first(Accept), facts.first(Prepare)
+    who = facts.node_id
+    accept = facts.first(Accept)
+    prepare = facts.first(Prepare)
     if not accept and not prepare:
         return None
     value = accept and accept.proposal.value
@@ -209,7 +214,8 @@ def _asks(facts: StepFacts) -> Caption | None:
 
 
 def _chosen(facts: StepFacts, choice: Choice) -> Caption:
-    value, earlier = choice.candidate.value, choice.earlier
+    value = choice.candidate.value
+    earlier = choice.earlier
     believes = {name: view.knows.value for name, view in facts.after.items() if view.knows}
     if others := [previous for previous in earlier if previous != value]:
         so = f"it is chosen, although {others[0]} is chosen, too!"
@@ -223,8 +229,12 @@ def _chosen(facts: StepFacts, choice: Choice) -> Caption:
 
 
 def _asks_for_votes(facts: StepFacts, value: str) -> Caption:
-    node, breaks, heard = facts.node_id, facts.run.cluster.breaks, facts.first(Arrived)
-    before, wants, mark = facts.before[node], facts.after[node].wants, f"proposes {value}"
+    node = facts.node_id
+    breaks = facts.run.cluster.breaks
+    heard = facts.first(Arrived)
+    before = facts.before[node]
+    wants = facts.after[node].wants
+    mark = f"proposes {value}"
     not_its_own = "" if wants in (None, value) else f", not {wants}"
     if not_its_own and breaks:
         return Caption(f"{node} proposes {value}{not_its_own}.", 3, mark)
@@ -242,7 +252,8 @@ def _must_propose(facts: StepFacts, promisers: list[str], value: str, not_its_ow
 
     Empty if no vote constrains it.
     """
-    node_id, ballot = facts.node_id, facts.first(Accept).proposal.id
+    node_id = facts.node_id
+    ballot = facts.first(Accept).proposal.id
     votes = {name: facts.before[name].vote for name in promisers}
     known = {name: vote for name, vote in votes.items() if vote and vote.id < ballot}
     highest = max((vote.id for vote in known.values()), default=None)
@@ -255,21 +266,23 @@ def _must_propose(facts: StepFacts, promisers: list[str], value: str, not_its_ow
         whose = "its own" if voter == node_id else f"{voter}'s"
         which = f"{whose} for {value} in {highest} is from the highest ballot"
         return f"Of the votes that {node_id} knows, {which}. So {so}"
-    told = "voted" if voter == node_id else f"told {node_id} of its vote"
-    why = f"{voter} {told} for {value} in {highest}, so {value} may be chosen already."
+    reported = "voted" if voter == node_id else f"told {node_id} of its vote"
+    why = f"{voter} {reported} for {value} in {highest}, so {value} may be chosen already."
     return f"{why} {node_id} must propose it{not_its_own}."
 
 
 def _heard(facts: StepFacts, envelope: Envelope[Message[str]]) -> Caption:
     """Describe how a node replies to a message, or what it learns from it."""
-    sender, node = envelope.sender.node_id, envelope.recipient
+    sender = envelope.sender.node_id
+    node = envelope.recipient
     if (refused := facts.first(EnvelopeRefused)) is not None:
         why = f": {refused.reason}"
         if "lost its disk" in why:
             why = ", which lost its disk and forgot its promises"
         return Caption(f"{node} ignores {sender}{why}.", 2, "ignores")
-    if told := _answer(facts, sender) or _changes(facts, sender, envelope.message):
-        return told
+    reaction = _answer(facts, sender) or _changes(facts, sender, envelope.message)
+    if reaction is not None:
+        return reaction
     if isinstance(envelope.message, Heartbeat | HeartbeatAnswer):
         return Caption("")
     if knows := facts.after[node].knows:
@@ -280,7 +293,8 @@ def _heard(facts: StepFacts, envelope: Envelope[Message[str]]) -> Caption:
 def _changes(facts: StepFacts, sender: str, message: Message[str]) -> Caption | None:
     """Describe the effect of a message that gets no reply, or return None if it has none."""
     node = facts.node_id
-    before, after = facts.before[node], facts.after[node]
+    before = facts.before[node]
+    after = facts.after[node]
     match message:
         case Prepare() | Accept() if facts.first(SaveBegan):
             return Caption(f"{node} saves its answer before it sends it.", 2, "saves")
@@ -303,12 +317,18 @@ def _changes(facts: StepFacts, sender: str, message: Message[str]) -> Caption | 
 
 def _counts(facts: StepFacts, sender: str, reply: Promise[str] | Accepted[str]) -> str:
     """Say how a proposer counts a promise or a vote. Empty if it does not matter."""
-    node, is_promise = facts.node_id, isinstance(reply, Promise)
-    before, after = facts.before[node], facts.after[node]
-    has, is_phase1 = after.supporters, after.phase is Phase.PREPARING
+    node = facts.node_id
+    is_promise = isinstance(reply, Promise)
+    before = facts.before[node]
+    after = facts.after[node]
+    has = after.supporters
+    is_phase1 = after.phase is Phase.PREPARING
     lacks = missing(facts.run.cluster.real_quorums, has, is_phase1=is_phase1)
     one, many = ("yes", "promises") if is_promise else ("vote", "votes")
-    whose = names(["its own"] * (node in has) + [f"{name}'s" for name in sorted(has - {node})])
+    owners = [f"{name}'s" for name in sorted(has - {node})]
+    if node in has:
+        owners.insert(0, "its own")
+    whose = names(owners)
     progress = f"{node} has {len(has)} of the {len(has) + lacks} {many} that it needs: {whose}."
     counts = has != before.supporters
     if counts and lacks and is_promise and is_phase1:
@@ -324,7 +344,8 @@ def _counts(facts: StepFacts, sender: str, reply: Promise[str] | Accepted[str]) 
 
 def _answer(facts: StepFacts, sender: str = "") -> Caption | None:  # noqa: C901 - one per reply
     """Describe a node's reply, if it sent one."""
-    node, is_own = facts.node_id, facts.node_id == sender
+    node = facts.node_id
+    is_own = facts.node_id == sender
     again = (1, "") if is_own else (2, "repeats")
     for envelope in facts.left:
         match envelope.message:
@@ -343,7 +364,7 @@ def _answer(facts: StepFacts, sender: str = "") -> Caption | None:  # noqa: C901
             case Accepted(proposal):
                 return Caption(f"{node} votes for {proposal.value}.", 2, f"votes {proposal.value}")
             case Nack(id, promised):
-                what = f"{'its own ' * is_own}ballot {id}"
+                what = f"its own ballot {id}" if is_own else f"ballot {id}"
                 return Caption(
                     f"{node} says no to {what}: it has promised {promised}.", 2, "says no"
                 )
@@ -368,7 +389,8 @@ DISKS: dict[type[Any], tuple[str, str]] = {
 
 def caption_of_fault(facts: StepFacts) -> Caption:
     """Describe a command that acts on a node or its disk, such as a crash."""
-    node, after = facts.node_id, facts.after.get(facts.node_id)
+    node = facts.node_id
+    after = facts.after.get(facts.node_id)
     if answer := _answer(facts):
         return answer
     match facts.command:
@@ -376,11 +398,13 @@ def caption_of_fault(facts: StepFacts) -> Caption:
             text, mark = DISKS[type(command)]
             return Caption(text.format(node), 2, mark)
         case commands.Crash() if after:
-            kept = f" Its disk keeps {_memory(after.disk)}."
-            if facts.before[node].is_saving:
+            if facts.run.cluster.breaks:  # a removed rule may make it lose saved state
+                kept = ""
+            elif facts.before[node].is_saving:
                 kept = " It was saving, and perhaps that is on its disk."
-            is_exact = not facts.run.cluster.breaks  # a removed rule may make it lose saved state
-            return Caption(f"{node} has crashed.{kept * is_exact}", 2, "crashes")
+            else:
+                kept = f" Its disk keeps {_memory(after.disk)}."
+            return Caption(f"{node} has crashed.{kept}", 2, "crashes")
         case commands.Restart() if failed := facts.first(StayedDown):
             return Caption(f"{node} does not start: {_clause(failed.error)}.", 2, "stays down")
         case commands.Restart():

@@ -88,9 +88,10 @@ def _second_promise(run: Recording, at: int) -> str:
     """Explain why a node may promise a second ballot, the first time that one does."""
     for step, (before, beat) in enumerate(pairwise(run.beats[: at + 1]), 1):
         for name, mark in beat.marks.items():
-            old, new = before.nodes[name].promised, beat.nodes[name].promised
+            old = before.nodes[name].promised
+            new = beat.nodes[name].promised
             if mark == "promises" and old.number > 0 and old < new:
-                return f"{new} is higher, so {name} may promise it, too." * (step == at)
+                return f"{new} is higher, so {name} may promise it, too." if step == at else ""
     return ""
 
 
@@ -129,7 +130,9 @@ def _ignored_vote(run: Recording, at: int) -> str:
 
 def _late_own_vote(run: Recording, at: int) -> str:
     """Explain why the first proposer has not voted for its own proposal yet."""
-    for letter in run.letters if run.words.get("proposes") == at else ():
+    if run.words.get("proposes") != at:
+        return ""
+    for letter in run.letters:
         if isinstance(letter.message, Accept) and letter.is_own and letter.is_in_flight(at):
             return f"{letter.ends[0]} has not voted yet: its message to itself is on the way, too."
     return ""
@@ -189,7 +192,8 @@ def advice(run: Recording, found: Needs) -> Child:
 
     If the last step belongs to another ballot that can no longer succeed, say that first.
     """
-    last, text = needs_of(run, run.last, current(run)), found.why_lost or _progress(run, found)
+    last = needs_of(run, run.last, current(run))
+    text = found.why_lost or _progress(run, found)
     if last and last.why_lost and not found.why_lost:
         nacks = [m for m in run.letters if isinstance(m.message, Nack) and m.ballot == last.ballot]
         said_no = sorted({nack.ends[0] for nack in nacks})
@@ -201,13 +205,14 @@ def advice(run: Recording, found: Needs) -> Child:
 
 def _progress(run: Recording, found: Needs) -> str:
     """Say what a ballot has, and what it still needs."""
-    name, what = found.ballot.node_id, "yes" if found.is_phase1 else "vote"
+    name = found.ballot.node_id
+    what = "yes" if found.is_phase1 else "vote"
     size = enough(run.cluster.real_quorums, is_phase1=found.is_phase1)
     whose = [f"{sender}'s" for sender in sorted({letter.ends[0] for letter in found.answers})]
     if len(whose) >= found.lacks and size:
         are = "is" if len(whose) == 1 else "are"
         return f"{name} can go on: {names(whose)} {what} {are} on the way." if whose else ""
-    own = f"Besides its own {what}, " * (name in found.has)
+    own = f"Besides its own {what}, " if name in found.has else ""
     number = {1: "one", 2: "two", 3: "three"}.get(found.lacks, found.lacks)
     rule = f": {size} are enough" if size else ": they must form a quorum"
     more = f"{own}{name} still needs {number} more"
@@ -216,7 +221,9 @@ def _progress(run: Recording, found: Needs) -> str:
 
 def _remedy(run: Recording, found: Needs) -> Child:
     """Offer a retry for a stuck ballot, or a repair if too few nodes are reachable."""
-    name, nodes, quorums = found.ballot.node_id, run.beats[-1].nodes, run.cluster.real_quorums
+    name = found.ballot.node_id
+    nodes = run.beats[-1].nodes
+    quorums = run.cluster.real_quorums
     near = found.has | {
         other
         for other, view in nodes.items()
@@ -250,7 +257,8 @@ def _next_proposer(run: Recording) -> tuple[str, Html | None]:
     """Return a node that can start its first ballot, and a button that makes it propose."""
     begun = {ballot.node_id for ballot in run.tally.ballots}
     for name in reversed(run.cluster.node_ids):
-        view, drink = run.beats[-1].nodes[name], run.drink(name)
+        view = run.beats[-1].nodes[name]
+        drink = run.drink(name)
         if view.is_up and not view.knows and name not in begun:
             return name, button(f"Let {name} ask for {drink}", f"act propose {name} {drink}")
     return "", None

@@ -78,7 +78,8 @@ def _all_learn(run: Recording) -> bool:
 
 def _votes_late(run: Recording) -> bool:
     """Whether a node has voted for another value after one was chosen."""
-    votes, chosen = run.tally.votes.items(), run.tally.chosen.items()
+    votes = run.tally.votes.items()
+    chosen = run.tally.chosen.items()
     return any(v.candidate.value != c.value and when > at for c, at in chosen for v, when in votes)
 
 

@@ -102,7 +102,8 @@ def _message(facts: StepFacts, message: Any) -> Caption | None:
             text = f"{node} says yes to ballot {id}, for every slot from {first} on{told}."
             return Caption(text, 2, "promises")
         case log.AcceptIn(slot, proposal):
-            asks, mark = f"{node} asks for votes for slot {slot}", f"proposes slot {slot}"
+            asks = f"{node} asks for votes for slot {slot}"
+            mark = f"proposes slot {slot}"
             if isinstance(facts.command, CallNode):
                 request = say_request(facts.command.call)
                 return Caption(f"A client asks {node}: {request} So {asks}.", 2, mark)
@@ -135,7 +136,8 @@ def _pending(facts: StepFacts) -> list[calls.LogCall]:
 
 def _after_applying(facts: StepFacts) -> str:
     """Finish the sentence about a learned slot with what the node did next."""
-    replied, applied = facts.first(Replied), facts.first(Applied)
+    replied = facts.first(Replied)
+    applied = facts.first(Applied)
     answers = replied is not None and isinstance(replied.reply, calls.Answered)
     if applied is not None and applied.outcomes and all(o.repeated for o in applied.outcomes):
         so = "and only answers" if answers else "so nothing changes"
@@ -145,8 +147,10 @@ def _after_applying(facts: StepFacts) -> str:
 
 def _asked(facts: StepFacts, asked: calls.LogCall) -> Caption:
     """Describe a client's request, and why it does not get a slot now."""
-    node, view = facts.node_id, facts.after[facts.node_id]
-    taken, why = sum(not cell.is_known for cell in view.cells), ""
+    node = facts.node_id
+    view = facts.after[facts.node_id]
+    taken = sum(not cell.is_known for cell in view.cells)
+    why = ""
     if isinstance(reply := getattr(facts.first(Replied), "reply", None), calls.Declined):
         why = f" {node} declines: {reply.reason}."
     elif asked in _pending(facts):

@@ -61,8 +61,10 @@ def say(words: Sequence[str]) -> str:
     """Describe a command given as scenario words, followed by its session sequence number."""
     number = ""
     if len(words) > 4 and words[-4] == "in":
-        of, sequence = words[-3:-1]
-        words, number = words[:-4], f" (no. {sequence})" * (of != "()")
+        session, sequence = words[-3:-1]
+        words = words[:-4]
+        if session != "()":
+            number = f" (no. {sequence})"
     verb, *rest = map(unpadded, words)
     if verb in ("object", "look"):
         text = OBJECT_CALLS.get(rest[0], rest[0].replace("_", " "))

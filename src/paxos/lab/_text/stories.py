@@ -76,7 +76,8 @@ def headline_of(run: Recording, at: int) -> str:
 
 def verdict(run: Recording) -> str:
     """Describe the end of a run that fails to make progress. Empty for any other run."""
-    breaks, nodes = run.cluster.breaks, run.beats[-1].nodes
+    breaks = run.cluster.breaks
+    nodes = run.beats[-1].nodes
     is_about_progress = breaks and not run.own_code and rule_of(breaks).breaks == "progress"
     is_failure = (run.beats[0].story or "").startswith(DROPPED) and is_about_progress
     if is_simulated(run) and not run.broken:
@@ -86,7 +87,9 @@ def verdict(run: Recording) -> str:
     unaware = [name for name, view in nodes.items() if view.is_up and not view.knows]
     if not run.tally.chosen:
         return "Stuck: nothing is chosen."
-    return f"Stuck: a value is chosen, but {names(unaware)} never learned it." * bool(unaware)
+    if unaware:
+        return f"Stuck: a value is chosen, but {names(unaware)} never learned it."
+    return ""
 
 
 def is_simulated(run: Recording) -> bool:
@@ -99,7 +102,8 @@ def sentences(story: str) -> list[str]:
 
     Later paragraphs are for readers of the file.
     """
-    paragraphs = story.split("\n\n")[story.startswith(DROPPED) : 2]
+    first = 1 if story.startswith(DROPPED) else 0
+    paragraphs = story.split("\n\n")[first:2]
     text = re.sub(r"\s+", " ", SOURCES.sub("", " ".join(paragraphs))).strip()
     return [sentence for sentence in re.split(r"(?<=[.?!])\s", text) if sentence]
 
@@ -109,7 +113,8 @@ def parts(text: str) -> Iterator[tuple[Line, str | None]]:
     comment: list[str] = []
     for block in parse(text):
         lines = [line.text[1:].strip() for line in block.lines if line.text.startswith("#")]
-        comment += ["", *lines] if lines else []
+        if lines:
+            comment += ["", *lines]
         for place, command in enumerate(block.commands):
             yield command, None if place else "\n".join(comment).strip()
             comment = []
@@ -127,7 +132,8 @@ def story_of(run: Recording, at: int) -> str:
 
     The first comment appears below the title, or at step 1 in a scenario that removes a rule.
     """
-    first, here = run.beats[0].story or "", run.beats[at].story or ""
+    first = run.beats[0].story or ""
+    here = run.beats[at].story or ""
     if first.startswith(DROPPED) and at < 2:
         return " ".join(sentences(first)) if at else ""
     return " ".join(sentences(here)[0 if at else 1 :])
