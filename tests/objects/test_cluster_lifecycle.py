@@ -79,7 +79,7 @@ OPERATIONS = "restart", "backup", "backup-data-dir", "wipe", "wipe+init"
 
 def can_open(program, first):
     """Whether a program has everything that the state of the first program needs."""
-    return program == first or program not in {"join", "serve_log"}
+    return program == first or program != "serve_log"
 
 
 @dataclass(frozen=True)

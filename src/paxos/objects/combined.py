@@ -22,6 +22,7 @@ from paxos.state_machine.application import (
     UnknownCommandError,
     name_of,
 )
+from paxos.state_machine.key_values import KeyValues
 
 MARK: Final = b"\xc1"
 """The only byte that msgpack never uses."""
@@ -58,7 +59,11 @@ class MachineWithObjects(StateMachine, Topics):
 
         In a log that has only objects, the class behaves like a node without your machine until the
         log activates it. The log keeps its machine name.
+
+        Without a machine of your own, a log that `paxos node` created keeps its key-value store.
         """
+        if cls.make is EmptyMachine and name == KeyValues.__name__:
+            return with_objects(KeyValues)
         if name != EmptyMachine.machine_name or name == cls.machine_name or not cls.may_be_added:
             return cls
         version = cls.version + added_as(cls.machine_name, cls.make.version)
