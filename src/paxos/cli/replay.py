@@ -1,7 +1,6 @@
 """`paxos replay`: play a scenario, and compare its output with the file."""
 
 import argparse
-import re
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
@@ -14,7 +13,14 @@ from paxos.cli.output import FAILED, OK, Answer, Output, plural, print_transcrip
 from paxos.errors import FaultError, MisuseError
 from paxos.proof.rules.own_code import with_own_code
 from paxos.proof.scenario.commands import Hang
-from paxos.proof.scenario.transcript import SUFFIX, difference, lab_command, parse, shipped
+from paxos.proof.scenario.transcript import (
+    SUFFIX,
+    LineError,
+    difference,
+    lab_command,
+    parse,
+    shipped,
+)
 from paxos.proof.sim.player import MAX_LISTED, Player, play
 
 MAX_SCENARIO_BYTES = 4 << 20
@@ -32,7 +38,7 @@ def replay(options: argparse.Namespace, out: Output) -> Answer:
         raise MisuseError(f"{options.scenario} cannot be changed: --rewrite needs your own file")
     try:
         played = play(text)
-    except MisuseError as error:
+    except LineError as error:
         return _show_until(error, text, out)
     output.write_diagrams(options, out, played.cluster, played.happenings, _about(text))
     if options.rewrite and path is not None:
@@ -40,10 +46,9 @@ def replay(options: argparse.Namespace, out: Output) -> Answer:
     return _compare(options, out, text, played)
 
 
-def _show_until(error: MisuseError, text: str, out: Output) -> Answer:
+def _show_until(error: LineError, text: str, out: Output) -> Answer:
     """Play the scenario up to the line with the error, and list the possible next deliveries."""
-    named = re.match(r"line ([0-9]+)", str(error))
-    above = text.split("\n")[: int(named[1]) - 1] if named else []
+    above = text.split("\n")[: error.line - 1]
     try:
         played = play("\n".join(above))
     except MisuseError:  # nothing has happened yet

@@ -2,6 +2,7 @@
 
 import re
 from itertools import pairwise
+from typing import NamedTuple
 
 from paxos.lab._html.markup import Child, Html, button, buttons, classes, el, join
 from paxos.lab._model.quiz import ELSEWHERE, SILENCE, is_said_without, possible_answers, reason
@@ -41,20 +42,33 @@ WELCOME = (
 )
 
 
+class Narration(NamedTuple):
+    """What the top of the page says about a step."""
+
+    headline: str
+    hint: Child
+    kind: str = ""
+    """The CSS class of the hint."""
+
+    is_stuck: bool = False
+    """Whether the headline says that the run has failed to make progress."""
+
+
 def guide(run: Recording, state: PageState) -> Html:
     """Return the context, the task if there is one, the headline and the hint."""
     command = parse(state.asked) if state.asked else None
     if isinstance(command, Deliver):
         headline, hint = _question(run, command, state.guess)
-        kind = "answers"
+        narration = Narration(headline, hint, "answers")
     else:
-        headline, hint, kind = _narration(run, state)
+        narration = _narration(run, state)
+    headline = narration.headline
     task = _task(run, state)
     now = el("p", headline, cls="now long" if len(headline) > LONG else "now")
-    text = join([now, el("p", hint, cls=f"hint {kind}")])
+    text = join([now, el("p", narration.hint, cls=f"hint {narration.kind}")])
     if state.paper:
         text = Html(re.sub(r"(?<=>)[^<]+", lambda found: in_paper_terms(found[0]), text))
-    is_bad = headline.startswith("Stuck") or any(at == state.at for at, _ in run.broken.values())
+    is_bad = narration.is_stuck or any(at == state.at for at, _ in run.broken.values())
     return el(
         "section",
         el("div", _context(run, state), _removed(run, state), cls="context"),
@@ -65,42 +79,42 @@ def guide(run: Recording, state: PageState) -> Html:
     )
 
 
-def _narration(run: Recording, state: PageState) -> tuple[str, Child, str]:
-    """Return the headline of this step, the hint below it, and the class of that hint."""
+def _narration(run: Recording, state: PageState) -> Narration:
+    """Return the headline of this step, and the hint below it."""
     at = state.at
     trouble = classes(trouble=state.is_trouble)
     if state.is_home:
-        return "Three computers must agree on one drink.", state.note or WELCOME, trouble
+        return Narration("Three computers must agree on one drink.", state.note or WELCOME, trouble)
     headline = headline_of(run, at)
     story = story_of(run, at)
     if state.lesson >= 0 and not state.is_trouble:
         hint, kind = _in_a_lesson(run, state)
         is_setup = at == state.home and not kind and state.lesson > 0
-        return "" if is_setup else headline, [state.note, " ", hint], kind
+        return Narration("" if is_setup else headline, [state.note, " ", hint], kind)
     is_narrated = is_story(state.name) and not run.cluster.breaks
     to_try = None if state.beside or is_narrated else what_to_try(run, at)
     if state.note == ELSEWHERE:
-        return headline, [state.note, " ", button("Start the quiz", "quiz begin")], ""
+        return Narration(headline, [state.note, " ", button("Start the quiz", "quiz begin")])
     if state.note:
-        return headline, [state.note, " ", None if state.is_trouble else to_try], trouble
+        return Narration(headline, [state.note, " ", None if state.is_trouble else to_try], trouble)
     is_at_end = at > 0 and at == run.last
     if is_at_end and (is_story(state.name) or is_simulated(run)):
         ending = verdict(run)
         if ending:
-            return ending, _what_went_wrong(run), "story"
+            return Narration(ending, _what_went_wrong(run), "story", is_stuck=True)
     if at == 0 < run.last and (run.broken or is_simulated(run)) and not state.lecture:
         failure = min((step for step, _ in run.broken.values()), default=run.last)
         to_try = button("Jump to the failure", f"go {failure}")
     # A comment may also describe the following steps.
     goes_on = 0 < at < run.last and run.beats[at + 1].story is None and not story.startswith("Here")
-    narration: Child
+    comment: Child
     if story:
-        narration = [el("b", "In this part: ") if goes_on else None, story]
+        comment = [el("b", "In this part: ") if goes_on else None, story]
     else:
-        narration = new_word(run, at)
+        comment = new_word(run, at)
     next_story = _after_a_story(run, state) if is_narrated else None
     kind = classes(story=bool(story), long=len(story) > LONG_STORY)
-    return headline, [narration, " ", to_try, next_story], kind
+    return Narration(headline, [comment, " ", to_try, next_story], kind)
 
 
 def _what_went_wrong(run: Recording) -> Child:

@@ -48,6 +48,7 @@ from paxos.proof.scenario.trace import (
 from paxos.proof.sim.log.cluster import LogCluster
 from paxos.proof.sim.log.commands import Arrive
 from paxos.proof.sim.player import PlayedStep, Player
+from paxos.proof.sim.server import NeverSentError
 
 
 @dataclass(eq=False, slots=True, frozen=True)
@@ -537,14 +538,16 @@ RECURRING = (commands.Deliver, Arrive, commands.TickNode, commands.Timer, comman
 
 def _why_impossible(line: str, error: MisuseError) -> str:
     """Say why a command of another run is impossible in this one."""
-    why = str(error).partition(". ")[0]
-    ends = line.split()[1:2]
-    if " was never sent" in why or why.startswith("no such "):
-        command = commands.parse(line) if line.startswith("deliver") else None
-        said = isinstance(command, commands.Deliver) and says(command.envelope.message)
-        what = f"said: \u201c{said.rstrip('.')}\u201d" if said else "sent that message"
-        return f"{ends[0].partition('>')[0]} never {what}"
-    return why
+    if not isinstance(error, NeverSentError):
+        first_sentence, _, _ = str(error).partition(". ")
+        return first_sentence
+    verb, link, *_ = line.split()
+    sender, _, _ = link.partition(">")
+    command = commands.parse(line) if verb == "deliver" else None
+    said = says(command.envelope.message) if isinstance(command, commands.Deliver) else ""
+    if said:
+        return f"{sender} never said: \u201c{said.rstrip('.')}\u201d"
+    return f"{sender} never sent that message"
 
 
 def _left(happenings: Iterable[TraceEvent]) -> set[Envelope[Any]]:

@@ -56,8 +56,7 @@ def view_of(server: Server) -> View:
     is_first = server.identity.incarnation == FIRST_INCARNATION
     saved_vote = _if_any(disk.accepted)
     if server.process is None:
-        has_stopped = server.why_down.startswith("it has stopped")
-        return View(disk, is_first, disk.promised, saved_vote, has_stopped=has_stopped)
+        return View(disk, is_first, disk.promised, saved_vote, has_stopped=server.has_stopped)
     node = plain_node(server.process.machine.node)
     proposer = node.proposer
     ballot = node.proposer.ballot

@@ -275,9 +275,11 @@ def _heard(facts: StepFacts, envelope: Envelope[Message[str]]) -> Caption:
     """Describe how a node replies to a message, or what it learns from it."""
     sender = envelope.sender.node_id
     node = envelope.recipient
-    if (refused := facts.first(EnvelopeRefused)) is not None:
-        why = f": {refused.reason}"
-        if "lost its disk" in why:
+    refused = facts.first(EnvelopeRefused)
+    if refused is not None:
+        if sender == node:
+            why = f": {refused.reason}"
+        else:  # a scenario delivers only genuine envelopes, so only the incarnation can be wrong
             why = ", which lost its disk and forgot its promises"
         return Caption(f"{node} ignores {sender}{why}.", 2, "ignores")
     reaction = _answer(facts, sender) or _changes(facts, sender, envelope.message)

@@ -36,6 +36,14 @@ SUFFIX = ".scenario"
 T = TypeVar("T")
 
 
+class LineError(MisuseError):
+    """A line of a scenario is invalid or impossible."""
+
+    def __init__(self, line: int, problem: str) -> None:
+        super().__init__(f"line {line}: {problem}")
+        self.line = line
+
+
 class Line(Immutable):
     """One line of a file, with its 1-based line number."""
 
@@ -70,7 +78,7 @@ def _block(lines: Sequence[Line]) -> Block:
     at = next((at for at, line in enumerate(lines) if line.text == RULE), len(lines))
     block = Block(tuple(lines[:at]), tuple(line.text for line in lines[at + 1 :]))
     if at < len(lines) and not block.commands:
-        raise MisuseError(f"line {lines[at].number}: there is no command above this {RULE}")
+        raise LineError(lines[at].number, f"there is no command above this {RULE}")
     return block
 
 
@@ -96,7 +104,7 @@ def numbered(line: Line, action: Callable[[Line], T]) -> T:
     try:
         return action(line)
     except MisuseError as error:
-        raise MisuseError(f"line {line.number}: {error}") from error
+        raise LineError(line.number, str(error)) from error
 
 
 def difference(expected: str, found: str) -> str:

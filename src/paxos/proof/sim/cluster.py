@@ -293,6 +293,7 @@ class Stage:
             self.around.effects += 1
             self._watch(trace.Crashed(server.node_id, Ending.KILL_UNWRITTEN.value))
         server.why_down = str(command)
+        server.has_stopped = False
         return server
 
     def _restart(self, command: commands.Restart) -> None:

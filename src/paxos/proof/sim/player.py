@@ -32,12 +32,11 @@ from paxos.proof.sim.decision.nodes import text_of_server
 from paxos.proof.sim.log import commands as of_a_log
 from paxos.proof.sim.log.cluster import LogCluster
 from paxos.proof.sim.log.narrator import LogNarrator, text_of_log_server
-from paxos.proof.sim.server import Server
+from paxos.proof.sim.server import NeverSentError, Server
 from paxos.quorum import Quorums
 
 MAX_STEPS = 10_000
 """The maximum number of steps in one `run`, which guards against clusters that never go quiet."""
-
 MAX_LISTED = 12
 """The maximum number of pending messages that an error lists."""
 
@@ -254,10 +253,10 @@ class Player:
         """Return the message that a command names."""
         try:
             return self._stage.nodes.find(named)
-        except MisuseError as error:
+        except NeverSentError as error:
             there = list(dict.fromkeys(map(self._name, self._undelivered))) or ["nothing"]
             listed = ", ".join(there[:MAX_LISTED]) + (", ..." if len(there) > MAX_LISTED else "")
-            raise MisuseError(f"{error}. Not delivered yet: {listed}") from error
+            raise NeverSentError(f"{error}. Not delivered yet: {listed}") from error
 
     def _name(self, envelope: AnyEnvelope) -> str:
         """Name a message as commands do: `A>B prepare 1.A`, or `A>B AcceptIn` in a log."""

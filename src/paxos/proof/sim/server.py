@@ -16,7 +16,7 @@ from typing import Any, NamedTuple, Protocol, cast
 
 from paxos.durable.errors import StorageError
 from paxos.engine.events import AnyJob, JobDone, Restore
-from paxos.errors import FaultError
+from paxos.errors import FaultError, MisuseError
 from paxos.machine import Tick
 from paxos.messages import Envelope, Identity
 from paxos.proof.rules.breakage import Perform
@@ -32,6 +32,10 @@ from paxos.proof.sim.process import Memory, Process, Serving, State, Work
 from paxos.proof.sim.simulated_disk import Record, SimulatedDisk, nth_call_fails
 from paxos.service import Save, World
 from paxos.store.jobs import CloseStore
+
+
+class NeverSentError(MisuseError):
+    """A command names a message that no node has sent."""
 
 
 class Nodes(Protocol):
@@ -64,7 +68,7 @@ class Nodes(Protocol):
         ...
 
     def find(self, delivery: Any) -> AnyEnvelope:
-        """Return the message that a command names. Raises `MisuseError` if it was never sent."""
+        """Return the message that a command names. Raises `NeverSentError`."""
         ...
 
     def delivery_of(self, envelope: AnyEnvelope) -> Instruction | None:
@@ -153,6 +157,9 @@ class Server(World[State]):
 
         self.last_catch_up: AnyEnvelope | None = None
         """The newest message that was sent with the low priority of a catch-up."""
+
+        self.has_stopped = False
+        """Whether its last process exited on its own, instead of being killed."""
 
         self.why_down = "it was never started"
         self.watch = around.watch
@@ -410,6 +417,7 @@ class Server(World[State]):
     def _end(self, error: FaultError | None) -> None:
         """Record that the process has exited on its own."""
         self.end(Ending.KILL_WRITTEN, "it has stopped" + (f": {error}" if error else ""))
+        self.has_stopped = True
         self.watch(trace.Ended(self.node_id, error))
 
     # The store.
@@ -462,6 +470,7 @@ class Server(World[State]):
         self.disk.kill()
         self.process = None
         self.why_down = why
+        self.has_stopped = False
 
     def break_disk(self, failure: str) -> None:
         """Make the next disk call fail. `Fail` describes the kinds of failure."""

@@ -10,7 +10,6 @@ from msgspec.structs import replace
 
 from paxos import durable
 from paxos.codec.decision import decode_state, encode_state
-from paxos.errors import MisuseError
 from paxos.messages import NOTHING_ACCEPTED, Identity, Proposal
 from paxos.node import DurableState
 from paxos.proof.scenario.abstract_time import at_rest
@@ -20,7 +19,7 @@ from paxos.proof.scenario.syntax import text_of_durable, text_of_envelope, text_
 from paxos.proof.scenario.trace import AnyEnvelope, TraceEvent, Values
 from paxos.proof.sim.disk_state import DiskState
 from paxos.proof.sim.process import Serving
-from paxos.proof.sim.server import Nodes, Server
+from paxos.proof.sim.server import NeverSentError, Nodes, Server
 from paxos.proof.sim.simulated_disk import SimulatedDisk
 from paxos.service import Save
 
@@ -49,7 +48,7 @@ class DecisionNodes(Nodes):
 
     def find(self, delivery: Deliver | Lose) -> AnyEnvelope:
         if delivery.envelope not in self.sent:
-            raise MisuseError(f"{text_of_envelope(delivery.envelope)!r} was never sent")
+            raise NeverSentError(f"{text_of_envelope(delivery.envelope)!r} was never sent")
         return delivery.envelope
 
     def delivery_of(self, envelope: AnyEnvelope) -> Deliver:

@@ -25,7 +25,6 @@ from paxos.engine.identity import KNOWS_ORIGINS, new_origin
 from paxos.engine.log_service import LogService
 from paxos.engine.rollback_detection import ACCUSATION, PeerDisks, encode_position
 from paxos.engine.thrifty import Thrifty
-from paxos.errors import MisuseError
 from paxos.immutable import Immutable
 from paxos.log.entries import Configurations, Entry, Limits
 from paxos.log.log_node import LogMachine, LogNode
@@ -41,7 +40,7 @@ from paxos.proof.sim.log.cluster import LogCluster
 from paxos.proof.sim.log.commands import Applied, Arrive, CopyRefused, LoseNewest, TookOn
 from paxos.proof.sim.log.key_value import KeyValueMachine, machine_of
 from paxos.proof.sim.process import Process
-from paxos.proof.sim.server import Nodes, Server
+from paxos.proof.sim.server import NeverSentError, Nodes, Server
 from paxos.proof.sim.simulated_disk import SimulatedDisk
 from paxos.state_machine.replica import Replica, Restored
 from paxos.state_machine.sessions import REQUEST_OVERHEAD, Outcome, SessionLimits
@@ -151,7 +150,7 @@ class LogNodes(Nodes):
         kind = delivery.kind
         sent = self._sent.get((link, kind), ())
         if delivery.place >= len(sent):
-            raise MisuseError(f"no such {kind}: only {len(sent)} were sent on {'>'.join(link)}")
+            raise NeverSentError(f"no such {kind}: only {len(sent)} were sent on {'>'.join(link)}")
         return cast("AnyEnvelope", sent[delivery.place])
 
     def delivery_of(self, envelope: AnyEnvelope) -> Arrive | None:
