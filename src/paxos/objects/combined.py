@@ -45,13 +45,12 @@ class MachineWithObjects(StateMachine, Topics):
     def __init__(self) -> None:
         self.own = self.make()
         self.objects = Objects()
-        self.has_objects = isinstance(self.own, EmptyMachine)
+        was_added_later = bool(added_of(self.version))
+        self.has_objects = was_added_later or isinstance(self.own, EmptyMachine)
         """Whether the log has activated objects. Always true for a log without another machine."""
 
-        self.has_own = not added_of(self.version)
+        self.has_own = not was_added_later
         """Whether your machine is active. One that was added later must be activated first."""
-
-        self.has_objects |= not self.has_own
 
     @classmethod
     def for_log_of(cls, name: str) -> type[MachineWithObjects]:
@@ -77,15 +76,20 @@ class MachineWithObjects(StateMachine, Topics):
     @property
     def active_version(self) -> int:
         """The versions that the log has activated."""
-        objects = self.has_objects * self.objects.active_version
-        return version_of(objects, self.own.active_version) + self.has_own * added_of(self.version)
+        objects_version = self.objects.active_version if self.has_objects else 0
+        version = version_of(objects_version, self.own.active_version)
+        if self.has_own:
+            version += added_of(self.version)
+        return version
 
     @active_version.setter
     def active_version(  # pyright: ignore[reportIncompatibleVariableOverride] - a property, too
         self, version: int
     ) -> None:
-        objects, self.own.active_version = parts_of(version)
-        self.has_objects, self.objects.active_version = objects > 0, max(objects, 1)
+        objects_version, own_version = parts_of(version)
+        self.own.active_version = own_version
+        self.objects.active_version = max(objects_version, 1)
+        self.has_objects = objects_version > 0
         self.has_own = added_of(version) == added_of(self.version)
 
     @property
@@ -103,11 +107,15 @@ class MachineWithObjects(StateMachine, Topics):
 
     def query(self, query: bytes) -> bytes:
         """Pass the query to the machine that it belongs to."""
-        return self.objects.query(query[1:]) if query[:1] == MARK else self.own.query(query)
+        if query[:1] == MARK:
+            return self.objects.query(query[1:])
+        return self.own.query(query)
 
     def topics_of(self, query: bytes) -> list[Topic] | None:
         """Return the topics of an object query, or None: any command may affect your queries."""
-        return self.objects.topics_of(query[1:]) if query[:1] == MARK else None
+        if query[:1] == MARK:
+            return self.objects.topics_of(query[1:])
+        return None
 
     def is_urgent(self, query: bytes) -> bool:
         """Whether this is an urgent query of the objects."""
@@ -122,7 +130,8 @@ class MachineWithObjects(StateMachine, Topics):
         own = self._active.snapshot()
         if not self.has_objects:
             return own
-        return chain(own, (MARK + chunk for chunk in self.objects.snapshot()))
+        marked = (MARK + chunk for chunk in self.objects.snapshot())
+        return chain(own, marked)
 
     def restore(self, chunks: Iterable[bytes]) -> None:
         """Load both machines from a snapshot."""
