@@ -59,6 +59,18 @@ with blocking.join("cluster.toml", "A") as cluster:
         worker.join()
     assert next(cluster.counter("sum").watch()) == 45
 
+    inbox = cluster.queue[int]("inbox")
+    handles = []
+    def receive():
+        handles.extend([cluster.receive([inbox]), cluster.acquire("ledger")])
+    receiver = threading.Thread(target=receive)
+    receiver.start()
+    inbox.put(7)  # the waiting greenlet does not block this one
+    receiver.join()
+    handles[0].ack()
+    handles[1].release()
+    assert (inbox.jobs(), cluster.contenders("ledger")) == ([], [])
+
     lost = threading.Event()
     def on_lost():
         cluster.counter("losses").add()
