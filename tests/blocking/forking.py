@@ -141,6 +141,53 @@ def a_child_inherits_no_lock_job_or_key(cluster):
     assert jobs.pop() == 7
 
 
+def a_child_cannot_settle_the_handles_of_its_parent(cluster):
+    jobs = cluster.queue[int]("jobs")
+    for item in range(3):
+        jobs.put(item)
+    job = jobs.receive()
+    held = cluster.acquire("a")
+
+    def try_to_settle():
+        assert (job.is_lost, held.is_lost) == (True, True)
+        for call in (job.ack, held.check):
+            with raises(blocking.LockLostError):
+                call()
+        for call in (job.release, job.fail, held.release):
+            call()
+
+    def work():
+        try_to_settle()
+        cluster.receive([jobs]).ack()  # this reconnects
+        try_to_settle()
+        jobs.receive()  # the exit returns these two
+        cluster.acquire("b")
+
+    wait_for(in_child(work))
+    assert [lock.name for lock in cluster.list_locks()] == ["a"]
+    assert (job.is_lost, held.is_lost) == (False, False)
+    job.ack()
+    held.release()
+    assert [listed.item for listed in jobs.jobs()] == [2]
+
+
+def a_child_cannot_finish_a_transaction_of_its_parent(cluster):
+    children = []
+
+    def add(tx):
+        tx.counter("hits").add()
+        children.append(fork())
+
+    try:
+        cluster.transact(add)
+    except blocking.MisuseError:
+        assert children == [0]
+        sys.exit()
+    assert children != [0]
+    wait_for(*children)
+    assert cluster.counter("hits").get() == 1
+
+
 def a_grandchild_reconnects_too(cluster):
     hits, lock = cluster.counter("hits"), cluster.lock("a")
 

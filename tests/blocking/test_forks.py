@@ -13,6 +13,7 @@ from paxos import blocking
 from paxos.cli import main
 from paxos.runtime import Address
 from paxos.runtime._net import dial
+from paxos.state_machine import TypedStateMachine, command, query
 from runtime.loopback import free_addresses
 
 PROGRAM = Path(__file__).with_name("forking.py")
@@ -21,6 +22,7 @@ SCENARIOS = [
     "a_child_continues_in_the_middle_of_a_batch",
     "children_have_their_own_sessions",
     "a_child_inherits_no_lock_job_or_key",
+    "a_child_cannot_settle_the_handles_of_its_parent",
     "a_grandchild_reconnects_too",
     "multiprocessing_works",
     "a_fork_may_interrupt_calls_of_other_threads",
@@ -39,10 +41,10 @@ def file(tmp_path):
 
 
 def run(file, how, *words):
-    command = [sys.executable, "-W", "ignore::DeprecationWarning", PROGRAM, how, *words]
+    arguments = [sys.executable, "-W", "ignore::DeprecationWarning", PROGRAM, how, *words]
     with blocking.join(file, "A") if how == "connect" else nullcontext():
         ran = subprocess.run(
-            command, cwd=file.parent, capture_output=True, text=True, timeout=120, check=False
+            arguments, cwd=file.parent, capture_output=True, text=True, timeout=120, check=False
         )
     errors = [line for line in ran.stderr.splitlines() if "bootstrapping a new" not in line]
     assert (ran.returncode, errors) == (0, []), ran.stderr
@@ -75,6 +77,36 @@ def test_a_child_holds_locks_under_its_own_pid_with_the_session_ttl_of_its_paren
         with (lock := cluster.semaphore("gpu", limit=2)):
             pass
         assert status_of_child(hold) == 0
+
+
+class Tally(TypedStateMachine):
+    total: int = 0
+
+    @command
+    def add(self) -> None:
+        self.total += 1
+
+    @query
+    def get(self) -> int:
+        return self.total
+
+
+def test_a_watch_of_a_state_machine_continues_in_the_child(file):
+    def sees_its_write():
+        cluster.call(Tally.add.call())
+        return next(started) == next(unstarted) == 2
+
+    with blocking.join(file, "A", machine=Tally) as cluster:
+        cluster.call(Tally.add.call())
+        started = cluster.watch(Tally.get.call())
+        unstarted = cluster.watch(Tally.get.call())
+        assert next(started) == 1
+        assert status_of_child(sees_its_write) == 0
+
+
+@pytest.mark.long
+def test_a_child_cannot_finish_a_transaction_of_its_parent(file):
+    run(file, "connect", "a_child_cannot_finish_a_transaction_of_its_parent")
 
 
 def test_a_child_does_not_wait_for_a_dns_lookup_of_its_parent(monkeypatch):

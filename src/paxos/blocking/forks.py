@@ -1,5 +1,8 @@
 """Turns the cluster that a forked child has inherited into a new client.
 
+Dicts, locks and watches refer only to their `ObjectCluster`, which holds the current connection. So
+the child replaces what that one object holds, and all of them keep working.
+
 Only the forking thread survives a fork. The child has a copy of the parent's event loop, with tasks
 that will never run again, and its kernel objects are shared with the parent. So the child must not
 use any of it, and must not even free it: finalizers would unregister the parent's sockets from the
@@ -29,19 +32,11 @@ async def reconnected(cluster: ObjectCluster, keep: list[object]) -> AsyncGenera
         cluster: The cluster, which is changed in place.
         keep: Receives the parent's state, which must never be freed.
     """
-    client = LogClient(cluster.client._cluster, tls=cluster.client._tls)
-    client.cluster_id = cluster.client.cluster_id
+    inherited = cluster.client
+    client = LogClient(inherited._cluster, tls=inherited._tls)
+    client.cluster_id = inherited.cluster_id
     async with client:
-        fresh = ObjectCluster(
-            cluster._settings, client, None, cluster.timeout, cluster._session_ttl
-        )
-        # Dicts, locks and watches that were created before the fork refer to these three objects.
-        # So each of them keeps its identity, and shares all attributes with its replacement.
-        pairs: list[tuple[object, object]]
-        pairs = [(cluster.client, client), (cluster.locks, fresh.locks), (cluster, fresh)]
-        fresh.client, fresh.locks = cluster.client, cluster.locks
-        for old, new in pairs:
-            keep.append(vars(old))
-            old.__class__, old.__dict__ = type(new), vars(new)
+        keep.extend(vars(cluster).values())
+        cluster._attach(client, server=None)
         async with _closing(cluster, cancel_holders=True):
             yield cluster
