@@ -10,7 +10,6 @@ Any number of threads or greenlets can share a cluster. An event loop on a backg
 their calls. A forked child reconnects on its first call, as a client with its own session.
 """
 
-# ruff: noqa: F403, F405 - `paxos.objects.errors` lists the errors for both APIs
 # Methods have only a summary line here. `Blocking` adds the rest from `paxos.objects`.
 # Subclasses narrow the type of `_inner`, which is set only once.
 # pyright: reportIncompatibleVariableOverride=false
@@ -48,8 +47,29 @@ from paxos.objects.attempts import Attempt
 from paxos.objects.cached import cached_property
 from paxos.objects.combined import EmptyMachine
 from paxos.objects.containers import Changed
-from paxos.objects.errors import *
-from paxos.objects.errors import MisuseError
+from paxos.objects.errors import (
+    AccessDeniedError,
+    AddressTakenError,
+    ClusterMismatchError,
+    CommandError,
+    DecodeError,
+    FaultError,
+    LockLostError,
+    MachineError,
+    MisuseError,
+    OlderNodeError,
+    OverloadedError,
+    PaxosError,
+    RefusedError,
+    RequestError,
+    SessionExpiredError,
+    StorageError,
+    SyncHungError,
+    UnavailableError,
+    UnknownCommandError,
+    UnknownOutcomeError,
+    UnreachableError,
+)
 from paxos.objects.job_list import JobInfo
 from paxos.objects.lock_handle import HeldLock
 from paxos.objects.locks import OnLost
@@ -188,16 +208,19 @@ class ObjectCluster(ObjectClient, Connected, _Namespace[async_cluster.ObjectClus
         attempt = self._wait(Attempt.first(self._inner, function, timeout, holding))
         while True:
             inner = async_cluster.Transaction(attempt)
+            transaction = Transaction.around(inner, self._portal)
             try:
-                result = function(Transaction.around(inner, self._portal))
+                result = function(transaction)
             except Exception as error:
-                if self._wait(attempt.end(error)):
+                reads_were_consistent = self._wait(attempt.end(error))
+                if reads_were_consistent:
                     raise
             else:
                 if iscoroutine(result):
                     result.close()
                     raise MisuseError("a blocking `transact` cannot run an async function")
-                if self._wait(attempt.end()):
+                has_committed = self._wait(attempt.end())
+                if has_committed:
                     return result
             attempt = attempt.next()
 

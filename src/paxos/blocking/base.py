@@ -77,20 +77,20 @@ class Blocking(Generic[A]):
     def _call(self, function: Callable[[], T]) -> T:
         """Run a function that is not thread-safe on the event loop's thread."""
 
-        async def called() -> T:
+        async def call() -> T:
             return function()
 
-        return self._portal.run(called())
+        return self._portal.run(call())
 
     def _iterate(self, inner: AsyncGenerator[T, None]) -> Generator[T, None, None]:
         """Iterate over an asynchronous generator from the calling thread."""
 
-        async def following() -> T:
+        async def next_item() -> T:
             return await anext(inner)
 
         try:
             while True:
-                yield self._portal.run(following())
+                yield self._portal.run(next_item())
         except StopAsyncIteration:
             return
         finally:  # the garbage collector may run this in any thread
@@ -126,7 +126,9 @@ class Connected(Blocking[ObjectCluster]):
 
         :meta private:
         """
-        return cls.__new__(cls)._open(inner, LoopThread() if beside is None else beside._portal)
+        host = LoopThread() if beside is None else beside._portal
+        wrapper = cls.__new__(cls)
+        return wrapper._open(inner, host)
 
     @classmethod
     def opened_on_first_call(cls, unopened: ObjectCluster) -> Self:
@@ -141,7 +143,8 @@ class Connected(Blocking[ObjectCluster]):
     def _open(
         self, inner: AbstractAsyncContextManager[ObjectCluster], host: LoopThread | Portal
     ) -> Self:
-        self._portal, self._is_owner = Portal(inner, host), True
+        self._portal = Portal(inner, host)
+        self._is_owner = True
         try:
             self._inner = self._portal.open()
             return self

@@ -96,7 +96,8 @@ class SharedObject(Named[async_base.SharedObject]):
         self, prefix: str | bytes | None, timeout: Timeout, on_error: OnError = None
     ) -> Generator[Any, None, None]:
         """Yield the changes. Each batch takes one round trip to the event loop's thread."""
-        with closing(self._iterate(timed(self._inner._batches(prefix), timeout))) as batches:
+        async_batches = timed(self._inner._batches(prefix), timeout)
+        with closing(self._iterate(async_batches)) as batches:
             for batch in batches:
                 for change in self._while_open(batch):
                     if isinstance(change, DecodeError):
@@ -292,7 +293,8 @@ class Dict(SharedObject, Generic[K, V]):
         return self._copy(partial(self._inner.copy, prefix=prefix, stale=stale), on_error)
 
     def __iter__(self) -> Iterator[K]:
-        yield from self._while_open(self._wait(self._inner._keys()))
+        keys = self._wait(self._inner._keys())
+        yield from self._while_open(keys)
 
     def watch(
         self,

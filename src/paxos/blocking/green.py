@@ -44,29 +44,31 @@ class Wakeup:
 
     def __init__(self) -> None:
         """Start unset."""
-        self._lock = self._sockets = None
+        self._lock: _thread.LockType | None = None
+        self._reader: _socket.socket | None = None
+        self._writer: _socket.socket | None = None
         if _is_patched():  # a native lock would block all greenlets, and a green one is unsafe
-            self._sockets = _socket.socketpair()
+            self._reader, self._writer = _socket.socketpair()
         else:
             self._lock = _thread.allocate_lock()
             self._lock.acquire()
 
     def set(self) -> None:
         """End the wait. This is idempotent."""
-        with suppress(RuntimeError, OSError):  # already set, or the waiter is gone
-            if self._sockets is not None:
-                self._sockets[1].shutdown(socket.SHUT_WR)  # a forked child could steal a byte
-            elif self._lock is not None:
+        if self._writer is not None:
+            with suppress(OSError):  # already set, or the waiter is gone
+                self._writer.shutdown(socket.SHUT_WR)  # a forked child could steal a byte
+            self._writer.close()
+        elif self._lock is not None:
+            with suppress(RuntimeError):  # already set
                 self._lock.release()
-        if self._sockets is not None:
-            self._sockets[1].close()
 
     def wait(self) -> None:
         """Wait for `set`. Call this once."""
-        if self._sockets is not None:
-            with socket.socket(fileno=self._sockets[0].detach()) as green:
-                green.settimeout(None)
-                green.recv(1)
+        if self._reader is not None:
+            with socket.socket(fileno=self._reader.detach()) as green_socket:
+                green_socket.settimeout(None)
+                green_socket.recv(1)
         elif self._lock is not None:
             self._lock.acquire()
 
@@ -84,8 +86,9 @@ class NativeThread:
         self._relayed = deque[Callable[[], None]]()
         """Callbacks that the relay greenlet runs on behalf of this thread."""
 
-        companion = self._relay if self._is_green else self._run
-        self._thread = threading.Thread(target=companion, name=name, daemon=True)
+        # In a patched process, `threading` starts a greenlet, which then starts the OS thread.
+        entry_point = self._relay if self._is_green else self._run
+        self._thread = threading.Thread(target=entry_point, name=name, daemon=True)
 
     @property
     def is_current(self) -> bool:
@@ -131,14 +134,16 @@ class NativeThread:
 
     def _relay(self) -> None:
         """Start the thread, and log on its behalf: a handler's green lock would deadlock there."""
-        loggers = [*map(logging.getLogger, LOGGERS)]
+        loggers = [logging.getLogger(name) for name in LOGGERS]
         for logger in loggers:
             logger.filters = [*logger.filters, self._divert]
-        _unpatched("start_new_thread")(self._run_beside_greenlets, ())
+        start_native_thread = _unpatched("start_new_thread")
+        start_native_thread(self._run_beside_greenlets, ())
         process = os.getpid()  # a greenlet survives a fork
         while (not self._has_ended or self._relayed) and os.getpid() == process:
             if self._relayed:
-                self._relayed.popleft()()
+                callback = self._relayed.popleft()
+                callback()
             else:
                 time.sleep(POLL_INTERVAL)
         for logger in loggers:
@@ -147,6 +152,8 @@ class NativeThread:
             threading.Event().wait()
 
     def _divert(self, record: logging.LogRecord) -> bool:
-        if self.is_current:
-            self._relayed.append(lambda: logging.getLogger(record.name).callHandlers(record))
-        return not self.is_current
+        """Filter out a log record of this thread, and let the relay greenlet emit it instead."""
+        if not self.is_current:
+            return True
+        self._relayed.append(lambda: logging.getLogger(record.name).callHandlers(record))
+        return False

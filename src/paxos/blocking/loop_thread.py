@@ -39,7 +39,8 @@ class ThreadCall(Generic[T]):
 
     def __init__(self, coroutine: Coroutine[Any, Any, T], gate: Gate | None) -> None:
         """Prepare the call in the caller's thread."""
-        self.coroutine, self.gate = coroutine, gate
+        self.coroutine = coroutine
+        self.gate = gate
         self.caller = threading.current_thread()
         self.task: asyncio.Task[None] | None = None
         self.error: BaseException | None = None
@@ -92,7 +93,7 @@ class LoopThread:
             self._failure = error
         self._is_ending = True
         self._started.set()
-        for call in [*self._calls]:
+        for call in list(self._calls):
             self._end(call, INTERRUPTED)
 
     @property
@@ -109,7 +110,8 @@ class LoopThread:
             coroutine.close()
             raise MisuseError("a blocking call cannot be made from the cluster's own event loop")
         call = ThreadCall(coroutine, gate)
-        call.wakeup = wakeup = Wakeup()
+        wakeup = Wakeup()
+        call.wakeup = wakeup
         try:
             self._submit(call)
             wakeup.wait()
@@ -130,8 +132,12 @@ class LoopThread:
         self._calls[call] = None  # first, so that an exiting thread finds it
         if self.is_forked:
             self._end(call, FORKED)
-        elif self._is_ending or not self._post(lambda: self._begin(call)):
+        elif self._is_ending:
             self._end(call, CLOSED)
+        else:
+            is_posted = self._post(lambda: self._begin(call))
+            if not is_posted:
+                self._end(call, CLOSED)
 
     def _post(self, callback: Callable[[], object]) -> bool:
         """Schedule a callback in the loop, in order. Return False if there is no loop."""
@@ -157,7 +163,8 @@ class LoopThread:
             self._end(call)
             task.remove_done_callback(interrupted)  # so the loop sleeps, and frees the GIL
 
-        call.task = task = asyncio.create_task(complete())
+        task = asyncio.create_task(complete())
+        call.task = task
         task.add_done_callback(interrupted)
 
     async def _perform(self, call: ThreadCall[T]) -> T:
@@ -165,7 +172,9 @@ class LoopThread:
 
     def _end(self, call: ThreadCall[Any], problem: str | None = None) -> None:
         """Wake the caller, once. If `problem` is given, the caller raises `ClosedError`."""
-        if self._calls.pop(call, call) is call:
+        try:
+            del self._calls[call]  # atomically, because two threads may end a call
+        except KeyError:
             return
         if problem is not None:
             call.error = ClosedError(problem)
@@ -177,7 +186,8 @@ class LoopThread:
 
     async def cancel_calls(self, gate: Gate) -> None:
         """Cancel the calls that came through this gate, and wait until they have ended."""
-        tasks = [call.task for call in [*self._calls] if call.gate is gate and call.task]
+        calls = [call for call in list(self._calls) if call.gate is gate]
+        tasks = [call.task for call in calls if call.task is not None]
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)

@@ -17,7 +17,6 @@ import os
 import threading
 from collections.abc import Callable, Coroutine
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, nullcontext, suppress
-from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, Never, TypeVar
 
@@ -54,7 +53,7 @@ class Portal:
         self._is_deferred = False
         """Whether the first call has yet to start the thread."""
 
-        self._reconnecting: dict[int, threading.Lock] = {}
+        self._reconnect_locks: dict[int, threading.Lock] = {}
         """A lock for each process. The parent's may be held, or predate gevent's patches."""
 
     @classmethod
@@ -69,7 +68,7 @@ class Portal:
         """Open the cluster. If this raises, call `abort`."""
         atexit.register(self.abort)
         if self._owns_thread:
-            self._thread.kept += self.root, self._blocks
+            self._thread.kept += [self.root, self._blocks]
             self._thread.start()
         self._cluster = self.run(self.root.enter())
         return self._cluster
@@ -78,7 +77,8 @@ class Portal:
         """Return the result of a coroutine. Raises `ClosedError` once the cluster is closing."""
         if self._is_deferred or self._thread.is_forked:
             try:
-                with self._reconnecting.setdefault(os.getpid(), threading.Lock()):
+                lock = self._reconnect_locks.setdefault(os.getpid(), threading.Lock())
+                with lock:
                     self._reconnect()
             except BaseException:
                 coroutine.close()
@@ -87,10 +87,13 @@ class Portal:
 
     def _reconnect(self) -> None:
         """Start this process's thread and client, unless another thread has just done so."""
-        inherited, cluster = self._thread, self._cluster
-        is_real = type(inherited) is LoopThread  # a test cluster exists only in the parent
-        needs_thread = self._is_deferred or inherited.is_forked
-        if self.is_closing or not (is_real and needs_thread) or cluster is None:
+        inherited = self._thread
+        cluster = self._cluster
+        if self.is_closing or cluster is None:
+            return
+        if type(inherited) is not LoopThread:  # a test cluster exists only in the parent
+            return
+        if not self._is_deferred and not inherited.is_forked:
             return
         if expects_unsafe_forks():
             log.warning(
@@ -98,15 +101,17 @@ class Portal:
                 "start uWSGI with --lazy-apps, or with --enable-threads --%s",
                 UWSGI_HOOKS,
             )
-        thread, root = LoopThread(), TaskBlock(reconnected(cluster, inherited.kept))
+        thread = LoopThread()
+        root = TaskBlock(reconnected(cluster, inherited.kept))
         try:
             thread.start()
             thread.run(root.enter())
         except BaseException:
             thread.close()
             raise
-        self.root, self._blocks = root, {}
-        thread.kept += self.root, self._blocks
+        self.root = root
+        self._blocks = {}
+        thread.kept += [self.root, self._blocks]
         self._thread = thread  # last, because other threads test these two without the lock
         self._is_deferred = False
         atexit.register(self.abort)  # `multiprocessing` may have dropped the parent's handlers
@@ -138,7 +143,8 @@ class Portal:
         """Exit a block as a `with` statement does. Return whether the error is suppressed."""
         if block.is_inherited:
             return False
-        forwarded, traceback = _forwardable(error), None if error is None else error.__traceback__
+        forwarded = _forwardable(error)
+        traceback = None if error is None else error.__traceback__
 
         async def leave() -> bool:
             try:
@@ -150,10 +156,13 @@ class Portal:
         try:
             return self._thread.run(leave())
         except Exception as raised:
-            is_own = raised is forwarded or isinstance(raised, ClosedError)
-            if error is None or (isinstance(error, Exception) and not is_own):
+            if error is None:
                 raise
-            return False  # `LockLostError` must not mask Ctrl-C or `SystemExit`
+            if not isinstance(error, Exception):
+                return False  # `LockLostError` must not mask Ctrl-C or `SystemExit`
+            if raised is forwarded or isinstance(raised, ClosedError):
+                return False  # the `with` statement raises the block's own error
+            raise
         finally:
             if error is not None:
                 error.__traceback__ = traceback  # omit the frames of the loop's thread
@@ -174,11 +183,14 @@ class Portal:
     def close(self, error: BaseException | None) -> None:
         """Close the cluster now, or when the last of the other threads exits its `with` block."""
         closer = threading.current_thread()
-        close = partial(self._close, error, lambda it: it is not closer and _is_alive(it))
+
+        def is_other_live_thread(thread: threading.Thread) -> bool:
+            return thread is not closer and _is_alive(thread)
+
         try:
-            close()
+            self._close(error, is_other_live_thread)
         except (KeyboardInterrupt, SystemExit):  # finish first; a second interrupt ends the wait
-            close()
+            self._close(error, is_other_live_thread)
             raise
 
     def abort(self) -> None:
@@ -188,11 +200,13 @@ class Portal:
     def _close(
         self, error: BaseException | None, is_running: Callable[[threading.Thread], bool]
     ) -> None:
+        """Close the cluster, unless a thread that `is_running` is still inside a block."""
         if self._is_closed:
             return
         self.is_closing = True
         with suppress(ClosedError):
-            if not self._thread.run(self._drain(is_running)):
+            is_drained = self._thread.run(self._drain(is_running))
+            if not is_drained:
                 return
         try:
             with suppress(ClosedError):
@@ -213,8 +227,11 @@ class Portal:
         await self._thread.cancel_calls(self)
         if self._cluster is not None:
             self._cluster.locks.begin_closing()
-        ending = [b for b, owner in self._blocks.items() if b.is_ending or not is_running(owner)]
-        await asyncio.gather(*map(self._abort, ending))
+        aborts: list[Coroutine[Any, Any, None]] = []
+        for block, owner in self._blocks.items():
+            if block.is_ending or not is_running(owner):
+                aborts.append(self._abort(block))
+        await asyncio.gather(*aborts)
         return not self._blocks
 
     def _finish(self) -> None:
@@ -260,7 +277,9 @@ class ThreadBlock(AbstractContextManager[T], Generic[T]):
             self._entered.remove(block)
             return self._portal.leave(block, error)
         finally:
-            self._discard(block or self._entered.innermost(threading.get_ident()))
+            if block is None:  # an interrupt came first
+                block = self._entered.innermost(threading.get_ident())
+            self._discard(block)
 
     def _discard(self, block: TaskBlock[T]) -> None:
         self._entered.remove(block)
@@ -277,7 +296,8 @@ class ThreadBlock(AbstractContextManager[T], Generic[T]):
     if not TYPE_CHECKING:  # a type checker reports this mistake itself
 
         def __getattr__(self, name: str) -> Never:
-            usage = getattr(vars(self).get("_inner"), "usage", "...")
+            inner = vars(self).get("_inner")  # not `self._inner`, which could recurse
+            usage = getattr(inner, "usage", "...")
             raise AttributeError(
                 f"{name!r} is not available outside the block: write `with {usage}:`"
             )
@@ -289,9 +309,9 @@ class BlockEndedError(Exception):
 
 def _forwardable(error: BaseException | None) -> BaseException | None:
     """Return the exception to raise in the loop's task for this exception of a `with` block."""
-    if error is None or (
-        isinstance(error, Exception) and not isinstance(error, StopIteration | StopAsyncIteration)
-    ):
+    if error is None:
+        return None
+    if isinstance(error, Exception) and not isinstance(error, StopIteration | StopAsyncIteration):
         return error
     ended = BlockEndedError(repr(error))
     ended.__cause__ = error  # `take` checks whether a signal caused it

@@ -19,6 +19,8 @@ class TaskBlock(Generic[T]):
         """Prepare the block."""
         self._inner = inner
         self._left: asyncio.Future[BaseException | None]
+        """Completes when the block is left, with the exception to raise in it, if any."""
+
         self.task: asyncio.Task[bool] | None = None
         self._process = os.getpid()
 
@@ -37,11 +39,12 @@ class TaskBlock(Generic[T]):
         loop = asyncio.get_running_loop()
         entered: asyncio.Future[T] = loop.create_future()
         self._left = loop.create_future()
-        self.task = task = loop.create_task(self._hold(entered))
-        task.add_done_callback(lambda _: task.cancelled() or task.exception())  # mark as retrieved
-        first: list[asyncio.Future[Any]] = [task, entered]
+        task = loop.create_task(self._hold(entered))
+        task.add_done_callback(_mark_error_as_retrieved)
+        self.task = task
+        outcomes: list[asyncio.Future[Any]] = [task, entered]
         try:
-            await asyncio.wait(first, return_when=asyncio.FIRST_COMPLETED)
+            await asyncio.wait(outcomes, return_when=asyncio.FIRST_COMPLETED)
         except asyncio.CancelledError:
             self.cancel()
             raise
@@ -70,15 +73,19 @@ class TaskBlock(Generic[T]):
 
     async def abort(self) -> None:
         """Cancel the block, unless it is already exiting, and wait until it has exited."""
-        if (task := self.cancel()) is not None:
+        task = self.cancel()
+        if task is not None:
             await asyncio.wait([task])
 
     def check(self) -> None:
         """Raise the error that ended the block, if there was one."""
-        if self.task and self.task.done() and not (self.task.cancelled() or self.is_inherited):
+        if self.task is None or self.is_inherited:
+            return
+        if self.task.done() and not self.task.cancelled():
             self.task.result()
 
     async def _hold(self, entered: asyncio.Future[T]) -> bool:
+        """Stay in the block until it is left. Return whether it has suppressed an error."""
         error: BaseException | None = None
         async with self._inner as value:
             entered.set_result(value)
@@ -86,3 +93,9 @@ class TaskBlock(Generic[T]):
             if error is not None:
                 raise error
         return error is not None
+
+
+def _mark_error_as_retrieved(task: asyncio.Task[bool]) -> None:
+    """Keep asyncio from logging the error of a block that nobody leaves."""
+    if not task.cancelled():
+        task.exception()
