@@ -10,7 +10,7 @@ of its fields, so those fields must not change within a version.
 from collections.abc import Callable
 from dataclasses import fields
 from functools import cache
-from typing import Annotated, Any, Generic, TypeAlias, TypeVar, cast
+from typing import Annotated, Any, Generic, TypeAlias, TypeVar
 
 import msgspec
 from msgspec import Meta, Struct
@@ -179,7 +179,8 @@ def envelope_from_json(
 def encode_state(state: DurableState[bytes]) -> bytes:
     """Encode a durable state. Raises `MisuseError` if it is invalid."""
     accepted = None if state.accepted is NOTHING_ACCEPTED else state.accepted
-    return encoded(_State(STATE_VERSION, state.ballot, state.promised, accepted), decode_state)
+    wire = _State(STATE_VERSION, state.ballot, state.promised, accepted)
+    return encoded(wire, decode_state)
 
 
 def decode_state(data: bytes) -> DurableState[bytes]:
@@ -206,10 +207,14 @@ def _to_wire(envelope: Envelope[Message[bytes]]) -> Wire:
 
 
 def _envelope_of(wire: WireEnvelope[_WireMessage], value_bytes: int) -> Envelope[Message[bytes]]:
-    sent, message = wire.message, cast("Message[bytes]", wire.message)
-    if isinstance(sent, _Promise):
-        message = Promise(sent.id, _accepted_of(sent.accepted))
+    """Validate a decoded envelope, and convert it from its wire form."""
+    message: Message[bytes]
+    if isinstance(wire.message, _Promise):
+        message = Promise(wire.message.id, _accepted_of(wire.message.accepted))
+    else:
+        message = wire.message
     require_real_ids(message)
+
     match message:
         case Accept(vote) | Accepted(vote) | Chosen(vote) | Promise(_, Proposal() as vote):
             require_real(vote.id)
@@ -263,16 +268,20 @@ def require_real(id: ProposalID, *, may_be_none: bool = False) -> None:
 
     `may_be_none` allows `NO_PROPOSAL`.
     """
-    if not (id.number and id.node_id) and not (may_be_none and id == NO_PROPOSAL):
-        raise MalformedError(f"{tuple(id)} is not a proposal ID")
+    if id.number and id.node_id:
+        return
+    if may_be_none and id == NO_PROPOSAL:
+        return
+    raise MalformedError(f"{tuple(id)} is not a proposal ID")
 
 
 @cache
 def _fields_with_ids(kind: type[Immutable]) -> list[tuple[str, bool]]:
     """Return the fields that hold a proposal ID, and whether it may be `NO_PROPOSAL`."""
-    types = [(field.name, field.type) for field in fields(kind)]
-    return [
-        (name, annotation is IDOrNone)
-        for name, annotation in types
-        if annotation in (ProposalID, IDOrNone)
-    ]
+    found: list[tuple[str, bool]] = []
+    for field in fields(kind):
+        annotation: object = field.type
+        if annotation in (ProposalID, IDOrNone):
+            may_be_none = annotation is IDOrNone
+            found.append((field.name, may_be_none))
+    return found

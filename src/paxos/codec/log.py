@@ -60,13 +60,18 @@ class Encoder:
         """Encode a record, with its header. Raises `MisuseError` for an invalid one."""
         match record:
             case PromiseRecord(ballot, promised):
-                kind, number, body = PROMISE, ballot, encoded(promised, decode_promised)
+                kind = PROMISE
+                number = ballot
+                body = encoded(promised, decode_promised)
             case ChosenRecord(below):
-                kind, number, body = CHOSEN, below, b""
+                kind = CHOSEN
+                number = below
+                body = b""
             case _:
                 is_change = isinstance(record.proposal.value, Change)
                 kind = VOTE_OF_CHANGE if is_change else VOTE
-                number, body = record.slot, self.proposal(record.proposal)
+                number = record.slot
+                body = self.proposal(record.proposal)
         if not 0 <= number <= MAX_NUMBER:
             raise MisuseError(f"{number} is out of bounds: 0 to {MAX_NUMBER} are allowed")
         return _HEADER.pack(kind, len(body), number) + body
@@ -92,7 +97,8 @@ def decode_envelope(
         case AcceptIn(_, proposal):
             _check_proposal(proposal)
         case PromiseFrom(accepted=accepted):
-            if not all(one < next_one for (one, _), (next_one, _) in pairwise(accepted)):
+            slots = [slot for slot, _ in accepted]
+            if any(earlier >= later for earlier, later in pairwise(slots)):
                 raise MalformedError("a promise must list each slot once, in increasing order")
             for _, proposal in accepted:
                 _check_proposal(proposal)
@@ -138,18 +144,20 @@ the slot of a vote, the ballot of a promise, or the slot below which everything 
 
 def record_headers(batch: bytes) -> Iterator[RecordHeader]:
     """Yield the headers of the records in a batch. Raises `MalformedError`."""
-    at, end = 0, len(batch)
-    while at < end:
-        if end - at < RECORD_HEADER_BYTES:
+    offset = 0
+    end = len(batch)
+    while offset < end:
+        if end - offset < RECORD_HEADER_BYTES:
             raise MalformedError("a record header is truncated")
-        kind, length, number = _HEADER.unpack_from(batch, at)
-        at += RECORD_HEADER_BYTES
-        if not PROMISE <= kind <= CHOSEN or length > end - at or number > MAX_NUMBER:
+        kind, length, number = _HEADER.unpack_from(batch, offset)
+        offset += RECORD_HEADER_BYTES
+        is_known_kind = PROMISE <= kind <= CHOSEN
+        if not is_known_kind or offset + length > end or number > MAX_NUMBER:
             raise MalformedError(
                 f"invalid record header: kind {kind}, length {length}, number {number}"
             )
-        yield kind, number, at, length
-        at += length
+        yield kind, number, offset, length
+        offset += length
 
 
 def decode_promised(body: bytes) -> ProposalID:
