@@ -140,17 +140,21 @@ class PosixDisk:
         """
         import fcntl  # noqa: PLC0415 - Windows has none, and must be able to import this module
 
-        how = (fcntl.LOCK_SH if shared else fcntl.LOCK_EX) | fcntl.LOCK_NB
-        flags = os.O_RDONLY if shared else os.O_RDWR | os.O_CREAT
+        if shared:
+            operation = fcntl.LOCK_SH | fcntl.LOCK_NB
+            flags = os.O_RDONLY
+        else:
+            operation = fcntl.LOCK_EX | fcntl.LOCK_NB
+            flags = os.O_RDWR | os.O_CREAT
         try:
-            fcntl.flock(directory, how)
+            fcntl.flock(directory, operation)
             if directory not in self._lock_files:
                 # If the lock file cannot be opened, rely on the directory lock alone.
                 with suppress(FileNotFoundError, NotADirectoryError, PermissionError):
                     file = _opened(os.open(LOCK_FILE, flags, 0o600, dir_fd=directory))
                     self._lock_files[directory] = file
             if directory in self._lock_files:
-                fcntl.flock(self._lock_files[directory], how)
+                fcntl.flock(self._lock_files[directory], operation)
         except (BlockingIOError, PermissionError):  # the latter on SMB
             return False
         return True
@@ -204,7 +208,9 @@ class PosixDisk:
         finally:
             _HANDLES.discard(handle)
             # gevent's `os.close` defers closing a directory, which would stay locked meanwhile.
-            (sys.modules[os.name] if "gevent.os" in sys.modules else os).close(handle)
+            # The module behind `os` has the original function.
+            unpatched_os = sys.modules[os.name] if "gevent.os" in sys.modules else os
+            unpatched_os.close(handle)
 
 
 def real_disk(platform: str = sys.platform) -> Disk:
@@ -246,13 +252,16 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 
-def _call(path: Path, what: str, method: Callable[P, R], *args: P.args, **kwargs: P.kwargs) -> R:
+def _call(
+    path: Path, operation: str, method: Callable[P, R], *args: P.args, **kwargs: P.kwargs
+) -> R:
     """Call a `Disk` method, and convert an `OSError` into the matching `StorageError`."""
     try:
         return method(*args, **kwargs)
     except OSError as error:
         error_type = _BY_ERRNO.get(error.errno, DiskError)
-        raise error_type(path, f"{what} failed ({error.strerror or repr(error)})") from error
+        cause = error.strerror or repr(error)
+        raise error_type(path, f"{operation} failed ({cause})") from error
 
 
 class File:
@@ -283,10 +292,11 @@ class File:
     def write(self, offset: int, data: bytes) -> None:
         """Write at this byte offset, without syncing."""
         written = self._write(offset, data)
+        if written >= len(data):
+            return
         # A nearly full disk makes a short write. Only the next write reports the error.
-        if written < len(data) and written + self._write(offset + written, data[written:]) != len(
-            data
-        ):
+        rest = data[written:]
+        if self._write(offset + written, rest) != len(rest):
             raise DiskError(
                 self.path, f"wrote only {written} of {len(data)} bytes at byte {offset}"
             )
@@ -307,10 +317,11 @@ class Directory:
     """An open directory. Closing it also closes the files that were opened in it."""
 
     def __init__(self, disk: Disk, path: Path) -> None:
-        self.path = path = path.absolute()  # the working directory may change
+        self.path = path.absolute()  # the working directory may change
         self._disk = disk
         self._open: dict[int, Path] = {}
-        self._handle = self._hold(path, _call(path, "open", get_hook(disk, "open_dir"), path))
+        self._handle = _call(self.path, "open", get_hook(disk, "open_dir"), self.path)
+        self._open[self._handle] = self.path
 
     @staticmethod
     def make(disk: Disk, path: Path) -> None:
@@ -321,9 +332,10 @@ class Directory:
         with suppress(DeniedError), Directory(disk, path.absolute().parent) as parent:
             parent.sync()
 
-    def _hold(self, path: Path, handle: int) -> int:
+    def _track(self, path: Path, handle: int) -> File:
+        """Wrap the handle of a file, and remember to close it with this directory."""
         self._open[handle] = path
-        return handle
+        return File(self._disk, path, handle, self._close)
 
     def _close(self, handle: int) -> None:
         path = self._open.pop(handle, None)
@@ -342,13 +354,13 @@ class Directory:
         """Create or truncate a file."""
         path = self.path / name
         handle = _call(path, "create", self._disk.create_file, path)
-        return File(self._disk, path, self._hold(path, handle), self._close)
+        return self._track(path, handle)
 
     def open(self, name: str, *, writable: bool = False) -> File:
         """Open an existing file."""
         path = self.path / name
         handle = _call(path, "open", self._disk.open_file, path, writable=writable)
-        return File(self._disk, path, self._hold(path, handle), self._close)
+        return self._track(path, handle)
 
     def holds(self, name: str) -> bool:
         """Return whether an entry with this name exists."""
@@ -412,7 +424,8 @@ class Guard:
     def __deepcopy__(self, _: object) -> Guard:
         """Return a guard for a copied store, with a lock of its own."""
         copied = Guard(self._name, self._path)
-        copied.failure, copied._closed = self.failure, self._closed
+        copied.failure = self.failure
+        copied._closed = self._closed
         return copied
 
     @property
@@ -437,8 +450,7 @@ class Guard:
         # Concurrent saves would write to the same place. A close during a sync would let the
         # operating system reuse the handle for another file.
         if self._lock.locked():
-            what = f"a call to this {self._name} is in progress"
-            raise MisuseError(f"{what}: wait until it is done")
+            raise MisuseError(f"a call to this {self._name} is in progress: wait until it is done")
         if closes:
             self._closed = True
         elif not self.is_usable:

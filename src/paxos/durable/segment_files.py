@@ -68,8 +68,16 @@ class Manifest:
 
     def encode(self) -> bytes:
         """Return the manifest as the state of a store."""
-        segments = (self.secret, self.segment_bytes, self.first, self.last)
-        return _MANIFEST.pack(_MAGIC, FORMAT_VERSION, *segments, *self.snapshot) + self.label
+        fields = _MANIFEST.pack(
+            _MAGIC,
+            FORMAT_VERSION,
+            self.secret,
+            self.segment_bytes,
+            self.first,
+            self.last,
+            *self.snapshot,
+        )
+        return fields + self.label
 
     @classmethod
     def decode(cls, path: Path, data: bytes) -> Self:
@@ -106,7 +114,7 @@ class Content:
     """
 
 
-NOTHING_READ = Content("a log without a batch", 1, 0)
+NOTHING_READ = Content("a log without a batch", serial=1, batches=0)
 
 
 def is_of_a_log(state: bytes) -> bool:
@@ -129,8 +137,8 @@ def open_segment(
         what = "this segment of the log is missing"
         raise CorruptError(directory.path / segment_name(number), 0, what) from error
     if file.size != segment_bytes:
-        at = min(file.size, segment_bytes)
-        raise CorruptError(file.path, at, f"the segment should end at byte {segment_bytes}")
+        offset = min(file.size, segment_bytes)
+        raise CorruptError(file.path, offset, f"the segment should end at byte {segment_bytes}")
     return file
 
 
@@ -138,45 +146,67 @@ def read_segments(
     directory: Directory, owner: Owner, manifest: Manifest, replay: Replay
 ) -> Content:
     """Read all segments. Raises `CorruptError` if acknowledged data may be lost."""
-    size, content = manifest.segment_bytes, NOTHING_READ
-    first_serials: list[int] = []
-    for number in range(manifest.first, manifest.last + 1):
+    size = manifest.segment_bytes
+    numbers = range(manifest.first, manifest.last + 1)
+    if not numbers:
+        return NOTHING_READ
+
+    # Read all headers first: each one says where the segment before it must end.
+    first_serials: dict[int, int] = {}
+    for number in numbers:
         file = open_segment(directory, number, size)
         header = file.read_at(0, SECTOR_BYTES)
-        first_serials.append(decode_header(file.path, header, owner, number, size))
+        first_serials[number] = decode_header(file.path, header, owner, number, size)
         file.close()
-    for index, serial in enumerate(first_serials):
-        file = open_segment(directory, manifest.first + index, size)
-        until = first_serials[index + 1] if index + 1 < len(first_serials) else None
-        number = manifest.first + index
-        content = _read_segment(file, manifest.secret, number, serial, until, replay)
+
+    content = NOTHING_READ
+    for number in numbers:
+        file = open_segment(directory, number, size)
+        until = first_serials.get(number + 1)
+        content = _read_segment(file, manifest.secret, number, first_serials[number], until, replay)
         file.close()
-    return replace(content, batches=content.serial - first_serials[0]) if first_serials else content
+    return replace(content, batches=content.serial - first_serials[manifest.first])
 
 
 def _read_segment(
-    file: File, secret: bytes, number: int, first: int, until: int | None, replay: Replay
+    file: File, secret: bytes, number: int, first_serial: int, until: int | None, replay: Replay
 ) -> Content:
     """Read one segment. `until` is the first serial number of the next segment, if there is one."""
     image = file.read_at(0, file.size)
-    salt, free = salt_of(secret, number), free_sector(secret, number)
-    newest = [SECTOR_BYTES]
+    salt = salt_of(secret, number)
+    free = free_sector(secret, number)
+    last_batch_offset = SECTOR_BYTES
 
-    def on_batch(at: int, payload: bytes) -> None:
-        newest[0] = at
-        replay(position_of(number, at), payload)
+    def on_batch(offset: int, payload: bytes) -> None:
+        nonlocal last_batch_offset
+        last_batch_offset = offset
+        replay(position_of(number, offset), payload)
 
-    at, serial = read_batches(image, SECTOR_BYTES, first, salt, on_batch, until=until)
-    if until is not None or serial == first:
-        if serial != until:
-            raise CorruptError(file.path, at, "an acknowledged batch is damaged")
-        return Content("more segments follow", serial, 0)
-    tail = judge_tail(image, at, serial, salt, free)
+    end, serial = read_batches(image, SECTOR_BYTES, first_serial, salt, on_batch, until=until)
+    if serial == until:
+        return Content("more segments follow", serial, batches=0)
+    # A segment is listed only once its first batch, and all of earlier segments, are synced.
+    if until is not None or serial == first_serial:
+        raise CorruptError(file.path, end, "an acknowledged batch is damaged")
+
+    tail = judge_tail(image, end, serial, salt, free)
     if not tail.row.sound:
-        raise CorruptError(file.path, min(tail.bad, default=at), tail.row.what)
-    wiped = min(max(tail.used, at + max_batch_bytes(len(image))), len(image))
-    settle = image[newest[0] : at] + free * ((wiped - at) // SECTOR_BYTES)
-    return Content(tail.row.what, serial, 0, tail.torn, tail.bad, at, newest[0], settle)
+        raise CorruptError(file.path, min(tail.bad, default=end), tail.row.what)
+
+    # `open` rewrites the last batch, and frees all sectors that a torn batch may have reached.
+    torn_batch_end = end + max_batch_bytes(len(image))
+    wipe_end = min(max(tail.used, torn_batch_end), len(image))
+    free_sectors = free * ((wipe_end - end) // SECTOR_BYTES)
+    return Content(
+        tail.row.what,
+        serial,
+        batches=0,
+        torn=tail.torn,
+        bad=tail.bad,
+        end=end,
+        settle_at=last_batch_offset,
+        settle=image[last_batch_offset:end] + free_sectors,
+    )
 
 
 def make_spare(
@@ -188,14 +218,15 @@ def make_spare(
     """
     if UNFINISHED in directory.names():
         directory.remove(UNFINISHED)  # never overwrite it: it may be a link to a segment
-    file, free = directory.create(UNFINISHED), free_sector(secret, number)
+    file = directory.create(UNFINISHED)
+    free = free_sector(secret, number)
     try:
         piece_bytes = segment_bytes if at_once else PIECE_BYTES
-        for at in range(0, segment_bytes, piece_bytes):
-            if at:
-                yield
-            piece = min(piece_bytes, segment_bytes - at)
-            file.write(at, free * (piece // SECTOR_BYTES))
+        for offset in range(0, segment_bytes, piece_bytes):
+            if offset > 0:
+                yield  # the caller decides when to write the next piece
+            length = min(piece_bytes, segment_bytes - offset)
+            file.write(offset, free * (length // SECTOR_BYTES))
             file.sync()  # a file system with delayed allocation reports a full disk only here
     except FullError:
         with suppress(StorageError):
@@ -210,15 +241,16 @@ def make_spare(
 
 def find_spare(directory: Directory, secret: bytes, number: int, segment_bytes: int) -> SpareSteps:
     """Return the existing spare segment if it is complete and unused, or else create one."""
-    if segment_name(number) in directory.names():
-        file = directory.open(segment_name(number), writable=True)
-        whole = free_sector(secret, number) * (segment_bytes // SECTOR_BYTES)
-        if file.size == segment_bytes and file.read_at(0, segment_bytes) == whole:
+    name = segment_name(number)
+    if name in directory.names():
+        file = directory.open(name, writable=True)
+        unused = free_sector(secret, number) * (segment_bytes // SECTOR_BYTES)
+        if file.size == segment_bytes and file.read_at(0, segment_bytes) == unused:
             # Rename it again, because the earlier sync of the directory may have failed.
-            directory.rename(segment_name(number), UNFINISHED)
-            directory.rename(UNFINISHED, segment_name(number))
+            directory.rename(name, UNFINISHED)
+            directory.rename(UNFINISHED, name)
             directory.sync()
             return file
         file.close()
-        directory.remove(segment_name(number))
+        directory.remove(name)
     return (yield from make_spare(directory, secret, number, segment_bytes, at_once=True))

@@ -39,11 +39,15 @@ FORMAT_VERSION = 1
 _MAGIC = b"PaxosSeg"
 _CHECKSUM = struct.Struct(">I")  # CRC-32 of all that follows it in the sector
 _HEADER = struct.Struct(">8sHxxIQQ65p65p65p")  # magic, version, size, number, serial; the owner
-_SECTOR = struct.Struct(">IQIII")  # checksum; serial, place in the batch; bytes and CRC of it
+_SECTOR = struct.Struct(">IQIII")  # checksum; serial, index in the batch; its length and CRC
 _FIELDS = struct.Struct(">QIII")  # the same without the checksum
 
 PAYLOAD_BYTES = SECTOR_BYTES - _SECTOR.size
 """How many bytes of a batch a sector holds."""
+
+OFFSET_BITS = 32
+OFFSET_MASK = (1 << OFFSET_BITS) - 1
+"""A *position* in a log has a segment number in its high bits, and an offset in these low bits."""
 
 SECRET_BYTES = 16
 """The length of a store's random secret in bytes."""
@@ -70,9 +74,9 @@ def free_sector(secret: bytes, number: int) -> bytes:
     return end * (SECTOR_BYTES // _FREE_END_BYTES)
 
 
-def _derived(secret: bytes, what: bytes, number: int, size: int) -> bytes:
+def _derived(secret: bytes, purpose: bytes, number: int, size: int) -> bytes:
     segment = number.to_bytes(8, "big")
-    return blake2b(segment, digest_size=size, key=secret, person=what).digest()
+    return blake2b(segment, digest_size=size, key=secret, person=purpose).digest()
 
 
 def segment_name(number: int) -> str:
@@ -82,12 +86,15 @@ def segment_name(number: int) -> str:
 
 def position_of(number: int, at: int) -> int:
     """Return the position of a batch's payload: its segment, and its offset in payload bytes."""
-    return number << 32 | at // SECTOR_BYTES * PAYLOAD_BYTES
+    payload_offset = at // SECTOR_BYTES * PAYLOAD_BYTES
+    return (number << OFFSET_BITS) | payload_offset
 
 
 def place_of(position: int) -> tuple[str, int]:
     """Return the file that contains a position, and the offset of its sector."""
-    return segment_name(position >> 32), (position & 0xFFFF_FFFF) // PAYLOAD_BYTES * SECTOR_BYTES
+    number = position >> OFFSET_BITS
+    sector = (position & OFFSET_MASK) // PAYLOAD_BYTES
+    return segment_name(number), sector * SECTOR_BYTES
 
 
 def encode_header(owner: Owner, number: int, segment_bytes: int, serial: int) -> bytes:
@@ -118,18 +125,21 @@ def decode_header(path: Path, sector: bytes, owner: Owner, number: int, segment_
 
 def sectors_for(length: int) -> int:
     """Return how many sectors a batch of `length` bytes takes: at least one."""
-    return max(1, -(-length // PAYLOAD_BYTES))
+    return max(1, (length + PAYLOAD_BYTES - 1) // PAYLOAD_BYTES)
 
 
 def encode_batch(payload: bytes, serial: int, salt: int) -> bytes:
     """Return the sectors of a batch."""
-    length, whole = len(payload), crc32(payload)
-    sectors: list[bytes] = []
-    for place in range(sectors_for(length)):
-        piece = payload[place * PAYLOAD_BYTES : (place + 1) * PAYLOAD_BYTES]
-        body = _FIELDS.pack(serial, place, length, whole) + piece.ljust(PAYLOAD_BYTES, b"\0")
-        sectors += (_CHECKSUM.pack(crc32(body, salt)), body)
-    return b"".join(sectors)
+    length = len(payload)
+    batch_checksum = crc32(payload)
+    parts: list[bytes] = []
+    for index in range(sectors_for(length)):
+        start = index * PAYLOAD_BYTES
+        piece = payload[start : start + PAYLOAD_BYTES].ljust(PAYLOAD_BYTES, b"\0")
+        body = _FIELDS.pack(serial, index, length, batch_checksum) + piece
+        checksum = _CHECKSUM.pack(crc32(body, salt))
+        parts += (checksum, body)
+    return b"".join(parts)
 
 
 def read_batches(
@@ -140,24 +150,29 @@ def read_batches(
     Stop before the serial `until`. Return the offset and serial of the first batch that is
     incomplete or missing.
     """
-    last = len(image) - SECTOR_BYTES
-    while at <= last and serial != until:
-        checksum, found, place, length, whole = _SECTOR.unpack_from(image, at)
-        if found != serial or place or checksum != crc32(image[at + 4 : at + SECTOR_BYTES], salt):
+    offset = at
+    last_offset = len(image) - SECTOR_BYTES
+    while offset <= last_offset and serial != until:
+        checksum, sector_serial, index, length, batch_checksum = _SECTOR.unpack_from(image, offset)
+        if sector_serial != serial or index != 0:
             break
+        body = image[offset + _CHECKSUM.size : offset + SECTOR_BYTES]
+        if checksum != crc32(body, salt):
+            break
+
         if length <= PAYLOAD_BYTES:  # fast path: most batches are small
-            start = at + _SECTOR.size
-            on_batch(at, image[start : start + length])
-            at += SECTOR_BYTES
+            start = offset + _SECTOR.size
+            on_batch(offset, image[start : start + length])
+            offset += SECTOR_BYTES
         else:
-            end = at + sectors_for(length) * SECTOR_BYTES
-            payload, bad = piece_of(image[at:end], salt, 0, length)
-            if bad is not None or len(payload) < length or crc32(payload) != whole:
+            end = offset + sectors_for(length) * SECTOR_BYTES
+            payload, bad_offset = piece_of(image[offset:end], salt, 0, length)
+            if bad_offset is not None or len(payload) < length or crc32(payload) != batch_checksum:
                 break
-            on_batch(at, payload)
-            at = end
+            on_batch(offset, payload)
+            offset = end
         serial += 1
-    return at, serial
+    return offset, serial
 
 
 def piece_of(sectors: bytes, salt: int, offset: int, length: int) -> tuple[bytes, int | None]:
@@ -166,13 +181,16 @@ def piece_of(sectors: bytes, salt: int, offset: int, length: int) -> tuple[bytes
     `sectors` contain the part, which starts at `offset` in the payload of the first sector.
     """
     pieces: list[bytes] = []
-    serial = _SECTOR.unpack_from(sectors)[1]
-    for at in range(0, len(sectors), SECTOR_BYTES):
-        checksum, found, *_ = _SECTOR.unpack_from(sectors, at)
-        if found != serial or checksum != crc32(sectors[at + 4 : at + SECTOR_BYTES], salt):
-            return b"", at
-        pieces.append(sectors[at + _SECTOR.size : at + SECTOR_BYTES])
-    return b"".join(pieces)[offset : offset + length], None
+    _, serial, *_ = _SECTOR.unpack_from(sectors)
+    for start in range(0, len(sectors), SECTOR_BYTES):
+        end = start + SECTOR_BYTES
+        checksum, sector_serial, *_ = _SECTOR.unpack_from(sectors, start)
+        body = sectors[start + _CHECKSUM.size : end]
+        if sector_serial != serial or checksum != crc32(body, salt):
+            return b"", start
+        pieces.append(sectors[start + _SECTOR.size : end])
+    payload = b"".join(pieces)
+    return payload[offset : offset + length], None
 
 
 @dataclass(frozen=True, slots=True)
@@ -260,34 +278,48 @@ def judge_tail(image: bytes, at: int, serial: int, salt: int, free: bytes) -> Ta
 
     `serial` is the serial number of the next batch, and `free` is the contents of a free sector.
     """
-    bad: list[int] = []
-    claims: set[tuple[int, int]] = set()  # the batch's length and checksum, per good sector
-    taken: set[int] = set()  # the indexes of bad sectors that are not free
-    good: set[int] = set()
-    later = strange = False
+    bad_offsets: list[int] = []
+    overwritten: set[int] = set()  # the indexes of bad sectors that do not end like a free one
+    good: set[int] = set()  # the indexes of the next batch's good sectors
+    descriptions: set[tuple[int, int]] = set()  # that batch's length and checksum, by those sectors
+    has_later_batch = False
+    has_misplaced_sector = False
     used = at
-    for start in range(at, len(image), SECTOR_BYTES):
-        sector = image[start : start + SECTOR_BYTES]
+    for index, offset in enumerate(range(at, len(image), SECTOR_BYTES)):
+        sector = image[offset : offset + SECTOR_BYTES]
         if sector == free:
             continue
-        used = start + SECTOR_BYTES
-        place_here = (start - at) // SECTOR_BYTES
-        checksum, found, place, length, whole = _SECTOR.unpack_from(sector)
+        used = offset + SECTOR_BYTES
+        checksum, sector_serial, sector_index, length, batch_checksum = _SECTOR.unpack_from(sector)
         if checksum != crc32(sector[_CHECKSUM.size :], salt):
-            bad.append(start)
+            bad_offsets.append(offset)
             if not sector.endswith(free[-_FREE_END_BYTES:]):
-                taken.add(place_here)
-        elif found == serial and place == place_here:
-            good.add(place)
-            claims.add((length, whole))
+                overwritten.add(index)
+        elif sector_serial == serial and sector_index == index:
+            good.add(index)
+            descriptions.add((length, batch_checksum))
+        elif sector_serial > serial:
+            has_later_batch = True
         else:
-            later |= found > serial
-            strange |= found <= serial
-    count = max((sectors_for(length) for length, _ in claims), default=1)
-    missing = not taken.union(good).issuperset(range(count))
-    strange |= len(claims) > 1 or max(good, default=0) >= count
-    strange |= bool(claims) and at + count * SECTOR_BYTES > len(image)
-    strange |= bool(good) and not missing and not bad  # all sectors are good, but the batch is not
-    evidence = TailEvidence(bool(good), missing, bool(bad), later, strange)
+            has_misplaced_sector = True
+
+    sector_count = max((sectors_for(length) for length, _ in descriptions), default=1)
+    is_unfinished = not (good | overwritten).issuperset(range(sector_count))
+
+    is_strange = has_misplaced_sector
+    if good:
+        sectors_disagree = len(descriptions) > 1 or max(good) >= sector_count
+        exceeds_segment = at + sector_count * SECTOR_BYTES > len(image)
+        # `read_batches` has rejected this batch, so one of its sectors should be free or bad.
+        looks_complete = not is_unfinished and not bad_offsets
+        is_strange = is_strange or sectors_disagree or exceeds_segment or looks_complete
+
+    evidence = TailEvidence(
+        begun=bool(good),
+        unfinished=is_unfinished,
+        bad=bool(bad_offsets),
+        later=has_later_batch,
+        strange=is_strange,
+    )
     row = next(row for row in TABLE if row.when(evidence))
-    return Tail(row, row.sound and bool(good), tuple(bad), used)
+    return Tail(row, torn=row.sound and evidence.begun, bad=tuple(bad_offsets), used=used)

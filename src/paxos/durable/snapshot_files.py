@@ -87,7 +87,7 @@ class SnapshotWriter:
         self._file: File | None = directory.create(self._name)
         self._header = _header(owner, number)
         self._digest = digest_of_stream()
-        self._rest = bytearray()
+        self._buffer = bytearray()
         self._unsynced = 0
 
     def add(self, data: bytes) -> None:
@@ -98,11 +98,11 @@ class SnapshotWriter:
         file = self._require_open()
         self._digest.update(data)
         self.size += len(data)
-        self._rest += data
-        while len(self._rest) >= BLOCK_BYTES:
-            block = (self.size - len(self._rest)) // BLOCK_BYTES
-            self._write(file, block, bytes(self._rest[:BLOCK_BYTES]))
-            del self._rest[:BLOCK_BYTES]
+        self._buffer += data
+        while len(self._buffer) >= BLOCK_BYTES:
+            block = (self.size - len(self._buffer)) // BLOCK_BYTES
+            self._write(file, block, bytes(self._buffer[:BLOCK_BYTES]))
+            del self._buffer[:BLOCK_BYTES]
             self._unsynced += BLOCK_BYTES
             if self._unsynced >= SYNC_BYTES:
                 self._sync(file)
@@ -139,8 +139,8 @@ class SnapshotWriter:
 
     def _write_ends(self, file: File) -> None:
         """Write the missing parts: the last block and the header."""
-        if self._rest:
-            self._write(file, self.size // BLOCK_BYTES, bytes(self._rest))
+        if self._buffer:
+            self._write(file, self.size // BLOCK_BYTES, bytes(self._buffer))
         file.write(0, self._header)
 
     def _write(self, file: File, block: int, data: bytes) -> None:
@@ -176,7 +176,7 @@ class SnapshotReader:
         except LostError as error:
             raise CorruptError(directory.path / name, 0, "this snapshot is missing") from error
         self._header = _header(owner, snapshot.number)
-        blocks = -(-self.size // BLOCK_BYTES)
+        blocks = (self.size + BLOCK_BYTES - 1) // BLOCK_BYTES
         end = SECTOR_BYTES + self.size + blocks * _CHECKSUM.size
         try:
             self._check_file(end)
@@ -192,9 +192,12 @@ class SnapshotReader:
         end = min(offset + length, self.size)
         if offset < 0 or offset >= end:
             return b""
-        first, last = offset // BLOCK_BYTES, (end - 1) // BLOCK_BYTES
-        data = b"".join(map(self._block, range(first, last + 1)))
-        return data[offset - first * BLOCK_BYTES : end - first * BLOCK_BYTES]
+        first_block = offset // BLOCK_BYTES
+        last_block = (end - 1) // BLOCK_BYTES
+        blocks = [self._read_block(block) for block in range(first_block, last_block + 1)]
+        data = b"".join(blocks)
+        data_offset = first_block * BLOCK_BYTES
+        return data[offset - data_offset : end - data_offset]
 
     def chunks(self, length: int = BLOCK_BYTES) -> Iterator[bytes]:
         """Yield the stream in pieces of `length` bytes. Raises `CorruptError` at a damaged block.
@@ -227,12 +230,12 @@ class SnapshotReader:
                 raise ForeignError(self._file.path, "this file holds another snapshot")
             raise CorruptError(self._file.path, 0, "the header is corrupt")
 
-    def _block(self, block: int) -> bytes:
-        wanted = min(BLOCK_BYTES, self.size - block * BLOCK_BYTES)
-        data = self._file.read_at(_offset_of(block), _CHECKSUM.size + wanted)
+    def _read_block(self, block: int) -> bytes:
+        offset = _offset_of(block)
+        length = min(BLOCK_BYTES, self.size - block * BLOCK_BYTES)
+        data = self._file.read_at(offset, _CHECKSUM.size + length)
+        (checksum,) = _CHECKSUM.unpack_from(data)
         body = data[_CHECKSUM.size :]
-        if _CHECKSUM.pack(crc32(body, _salt(self._header, block))) != data[: _CHECKSUM.size]:
-            raise CorruptError(
-                self._file.path, _offset_of(block), "a block of the snapshot is damaged"
-            )
+        if checksum != crc32(body, _salt(self._header, block)):
+            raise CorruptError(self._file.path, offset, "a block of the snapshot is damaged")
         return body

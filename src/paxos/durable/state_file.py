@@ -108,7 +108,8 @@ def decode_header(path: Path, file: bytes) -> tuple[Owner, int]:
     if len(block) < BLOCK_BYTES or not is_good(block):
         # It is still a store if the magic matches, or the first slot starts with a good sector.
         first_sector = file[BLOCK_BYTES : BLOCK_BYTES + SECTOR_BYTES]
-        if _MAGIC.startswith(block[_CHECKSUM.size :][: len(_MAGIC)]) or is_good(first_sector):
+        magic = block[_CHECKSUM.size : _CHECKSUM.size + len(_MAGIC)]  # it may be truncated
+        if _MAGIC.startswith(magic) or is_good(first_sector):
             raise CorruptError(path, 0, "the header is corrupt")
         raise ForeignError(path, "this is not a store, or it is completely destroyed")
     magic, version, slot_bytes, *names = _HEADER.unpack_from(block, _CHECKSUM.size)
@@ -173,20 +174,24 @@ class SlotReading:
 
 def read_slot(image: bytes, slot: int) -> SlotReading:
     """Read a slot. A misplaced or impossible sector is bad, even with a good checksum."""
-    seen: dict[int, tuple[int, int]] = {}  # serial -> what all its sectors must have in common
+    # All sectors of one write must agree on whether its state was saved, and on its length.
+    descriptions: dict[int, tuple[int, int]] = {}  # by serial
     bad: list[int] = []
-    for number, at in enumerate(range(0, len(image), SECTOR_BYTES)):
-        sector = image[at : at + SECTOR_BYTES]
+    slot_offset = BLOCK_BYTES + slot * len(image)
+    for number, offset in enumerate(range(0, len(image), SECTOR_BYTES)):
+        sector = image[offset : offset + SECTOR_BYTES]
         fields = _SECTOR.unpack_from(sector, _CHECKSUM.size)
-        version, in_slot, saved, in_row, length, serial = fields
-        if not (
-            is_good(sector)
-            and (version, in_slot, in_row) == (FORMAT_VERSION, slot, number)
-            and (saved <= 1 and length <= capacity(len(image)) and 1 <= serial <= MAX_SERIAL)
-            and seen.setdefault(serial, (saved, length)) == (saved, length)
-        ):
-            bad.append(BLOCK_BYTES + slot * len(image) + at)
-    return SlotReading(frozenset(seen), tuple(bad))
+        version, sector_slot, saved, sector_number, length, serial = fields
+
+        is_in_place = version == FORMAT_VERSION and sector_slot == slot and sector_number == number
+        is_possible = saved <= 1 and length <= capacity(len(image)) and 1 <= serial <= MAX_SERIAL
+        if not (is_good(sector) and is_in_place and is_possible):
+            bad.append(slot_offset + offset)
+        elif serial not in descriptions:
+            descriptions[serial] = (saved, length)
+        elif descriptions[serial] != (saved, length):
+            bad.append(slot_offset + offset)
+    return SlotReading(frozenset(descriptions), tuple(bad))
 
 
 @dataclass(frozen=True, slots=True)
@@ -283,10 +288,12 @@ def recover(first: SlotReading, second: SlotReading) -> Recovery:
     newest = max(whole, key=lambda slot: max(readings[slot].serials))
     (serial,) = readings[newest].serials
     other = readings[1 - newest]
+    stale_serials = [found for found in other.serials if found < serial]
+    later_serials = [found for found in other.serials if found > serial]
     evidence = SlotEvidence(
         same=serial in other.serials,
-        stale=sum(found < serial for found in other.serials),
-        later=sum(found > serial for found in other.serials),
+        stale=len(stale_serials),
+        later=len(later_serials),
         rot=bool(other.bad),
     )
     row = next(row for row in TABLE if row.when(evidence))

@@ -112,17 +112,20 @@ class StoreContent:
 
         Raises `CorruptError` if it may be lost.
         """
-        row, newest = self.recovery.row, self.recovery.newest
+        row = self.recovery.row
+        newest = self.recovery.newest
         if newest is None or not row.sound:
             raise CorruptError(self.path, min(self.bad, default=BLOCK_BYTES), row.what)
-        if max(self.readings[0].serials | self.readings[1].serials) > MAX_SERIAL_FOUND:
+        serials = self.readings[0].serials | self.readings[1].serials
+        if max(serials) > MAX_SERIAL_FOUND:
             raise CorruptError(self.path, BLOCK_BYTES, "the serial number is impossibly high")
         return newest
 
     @property
     def state(self) -> bytes:
         """The newest acknowledged state."""
-        return decode_slot(self.slots[self.newest()])[0]
+        state, _ = decode_slot(self.slots[self.newest()])
+        return state
 
     def report(self, *, locked: bool) -> Report:
         """Return a report of the contents."""
@@ -171,20 +174,25 @@ def _settle(file: File, content: StoreContent) -> tuple[int, int]:
     to good sectors of the new serial, which looks like a corrupted acknowledged write.
     """
     newest = content.newest()
-    image, other = content.slots[newest], content.readings[1 - newest]
+    image = content.slots[newest]
     _write_slot(file, newest, image)
-    serial = max(content.readings[newest].serials | other.serials)
-    if other.is_whole:
+
+    other = 1 - newest
+    other_reading = content.readings[other]
+    serial = max(content.readings[newest].serials | other_reading.serials)
+    if other_reading.is_whole:
         return newest, serial
+
     state, saved = decode_slot(image)
-    healed = encode_slot(1 - newest, len(image), serial + 1, state, saved=saved)
-    start = BLOCK_BYTES + (1 - newest) * len(image)
-    for at in other.bad:
-        file.write(at, healed[at - start : at - start + SECTOR_BYTES])
-    if other.bad:
+    repaired = encode_slot(other, len(image), serial + 1, state, saved=saved)
+    slot_offset = BLOCK_BYTES + other * len(image)
+    for offset in other_reading.bad:
+        start = offset - slot_offset
+        file.write(offset, repaired[start : start + SECTOR_BYTES])
+    if other_reading.bad:
         file.sync()
-    _write_slot(file, 1 - newest, healed)
-    return 1 - newest, serial + 1
+    _write_slot(file, other, repaired)
+    return other, serial + 1
 
 
 class Store:
@@ -228,11 +236,14 @@ class Store:
                 raise `BrokenError`.
         """
         with self._guard.turn():
-            slot, serial = 1 - self._slot, self._serial + 1
+            slot = 1 - self._slot
+            serial = self._serial + 1
             image = encode_slot(slot, self._slot_bytes, serial, state, saved=True)
             with self._guard.final:
                 _write_slot(self._file, slot, image)
-                self._slot, self._serial, self._state = slot, serial, state
+                self._slot = slot
+                self._serial = serial
+                self._state = state
 
     def close(self) -> None:
         """Close the files and release the lock. Idempotent."""
@@ -313,7 +324,8 @@ def open(  # noqa: A001 - for the call `durable.open`, like `gzip.open`
     opened = Directory(real_disk() if disk is None else disk, Path(directory))
     with ExitStack() as on_failure:
         on_failure.callback(opened.close)
-        store = settled(opened, *locked(opened, cluster, node_id))
+        file, content = locked(opened, cluster, node_id)
+        store = settled(opened, file, content)
         on_failure.pop_all()
     return store
 
@@ -326,7 +338,7 @@ def locked(
     _lock(directory)
     content = _read(file)
     _require_owner(content, cluster, node_id)
-    content.newest()
+    content.newest()  # raises `CorruptError` unless the store is sound
     return file, content
 
 
@@ -346,17 +358,19 @@ def inspect(directory: str | Path, *, disk: Disk | None = None) -> Report:
     Raises:
         StorageError: The disk failed.
     """
-    locked = False
+    disk = real_disk() if disk is None else disk
+    is_locked = False
     try:
-        with Directory(real_disk() if disk is None else disk, Path(directory)) as opened:
-            locked = not opened.lock(shared=True)
-            return _read(opened.open(STATE_FILE)).report(locked=locked)
+        with Directory(disk, Path(directory)) as opened:
+            is_locked = not opened.lock(shared=True)
+            content = _read(opened.open(STATE_FILE))
+            return content.report(locked=is_locked)
     except LostError as error:
-        return Report(Answer.LOST, str(error), locked)
+        return Report(Answer.LOST, str(error), is_locked)
     except ForeignError as error:
-        return Report(Answer.FOREIGN, str(error), locked)
+        return Report(Answer.FOREIGN, str(error), is_locked)
     except CorruptError as error:
-        return Report(Answer.CORRUPT, str(error), locked)
+        return Report(Answer.CORRUPT, str(error), is_locked)
 
 
 def _lock(directory: Directory) -> None:
@@ -365,10 +379,12 @@ def _lock(directory: Directory) -> None:
 
 
 def _require_owner(content: StoreContent, cluster: str | None, node_id: str | None) -> None:
-    found = content.owner
-    for what, wanted, owner in (
-        ("cluster", cluster, found.cluster),
-        ("node", node_id, found.node_id),
-    ):
-        if wanted is not None and wanted != owner:
-            raise ForeignError(content.path, f"it belongs to {what} {owner!r}, not to {wanted!r}")
+    owner = content.owner
+    if cluster is not None and cluster != owner.cluster:
+        raise ForeignError(
+            content.path, f"it belongs to cluster {owner.cluster!r}, not to {cluster!r}"
+        )
+    if node_id is not None and node_id != owner.node_id:
+        raise ForeignError(
+            content.path, f"it belongs to node {owner.node_id!r}, not to {node_id!r}"
+        )

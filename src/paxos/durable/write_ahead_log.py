@@ -51,6 +51,8 @@ from paxos.durable.segment_files import (
     read_segments,
 )
 from paxos.durable.segments import (
+    OFFSET_BITS,
+    OFFSET_MASK,
     PAYLOAD_BYTES,
     SECRET_BYTES,
     encode_batch,
@@ -80,6 +82,12 @@ NOTE_BYTES = 64 << 10
 """The size of each of the two slots in the note file, which are written alternately."""
 
 _NOTE = Struct(">IQI")  # CRC-32 of all that follows, the number of the note, its length
+_NOTE_CHECKSUM_BYTES = 4
+
+_SPARE_BYTES_PER_BYTE = 2
+"""How many bytes of the spare segment are written for each byte that is appended. At this rate, the
+spare is ready before the current segment is half full, and most small batches need no second sync.
+"""
 
 _MAX_OPEN_SEGMENTS = 16
 
@@ -154,7 +162,7 @@ class WriteAheadLog:
         """How many bytes of the spare segment are due to be written. Negative if ahead."""
 
         self._readers: dict[int, File] = {}
-        self._snapshots = manifest.snapshot.number
+        self._last_snapshot_number = manifest.snapshot.number
         self._has_note = False
         self._guard = Guard("log", directory.path)
         self._settle(content)
@@ -181,7 +189,9 @@ class WriteAheadLog:
 
     def fits(self, payload: bytes) -> bool:
         """Whether this batch fits in the current segment. If not, it starts a new one."""
-        room = self._manifest.segment_bytes - self._end if self._file is not None else 0
+        if self._file is None:  # a new log has no segment yet
+            return False
+        room = self._manifest.segment_bytes - self._end
         return sectors_for(len(payload)) * SECTOR_BYTES <= room
 
     def append(self, payload: bytes, head: bytes = b"", *, from_reserve: bool = False) -> int:
@@ -208,22 +218,27 @@ class WriteAheadLog:
             )
         with self._guard.turn():
             fits = self.fits(payload)
-            if not (fits and (from_reserve or self._spare_steps)):
+            # Unless a spare exists or is being written, the rest of this segment is the reserve.
+            may_skip_spare = from_reserve or self._spare_steps is not None
+            if not (fits and may_skip_spare):
                 self._require_spare()
             with self._guard.final:
-                return self._append(payload) if fits else self._begin_segment(payload, head)
+                if fits:
+                    return self._append(payload)
+                return self._begin_segment(payload, head)
 
     def read(self, position: int, length: int) -> bytes:
         """Read `length` bytes of a batch. Raises `CorruptError` if they are damaged."""
-        number, offset = position >> 32, position & 0xFFFF_FFFF
+        number = position >> OFFSET_BITS
+        sector, start = divmod(position & OFFSET_MASK, PAYLOAD_BYTES)
+        file_offset = sector * SECTOR_BYTES
         with self._guard.turn():
             file = self._reader(number)
-            sector, start = divmod(offset, PAYLOAD_BYTES)
-            count = sectors_for(start + length)
-            sectors = file.read_at(sector * SECTOR_BYTES, count * SECTOR_BYTES)
-            piece, bad = piece_of(sectors, salt_of(self._manifest.secret, number), start, length)
-        if bad is not None:
-            raise CorruptError(file.path, sector * SECTOR_BYTES + bad, "a sector is damaged")
+            sectors = file.read_at(file_offset, sectors_for(start + length) * SECTOR_BYTES)
+            salt = salt_of(self._manifest.secret, number)
+            piece, bad_offset = piece_of(sectors, salt, start, length)
+        if bad_offset is not None:
+            raise CorruptError(file.path, file_offset + bad_offset, "a sector is damaged")
         return piece
 
     def write_snapshot(self) -> SnapshotWriter:
@@ -232,8 +247,8 @@ class WriteAheadLog:
         A failure here or in the returned writer does not affect the log.
         """
         with self._guard.turn():
-            self._snapshots += 1
-            return SnapshotWriter(self._directory, self.owner, self._snapshots)
+            self._last_snapshot_number += 1
+            return SnapshotWriter(self._directory, self.owner, self._last_snapshot_number)
 
     def snapshot(self) -> SnapshotReader | None:
         """Open the log's snapshot, if there is one. The caller closes it."""
@@ -262,7 +277,7 @@ class WriteAheadLog:
                 raise MisuseError(f"a label of {len(label)} bytes needs a larger manifest_bytes")
             manifest = replace(self._manifest, first=first, label=label)
             if snapshot is not None:
-                manifest = replace(manifest, snapshot=self._finished(snapshot))
+                manifest = replace(manifest, snapshot=self._finish_snapshot(snapshot))
             old = self._manifest
             with self._guard.final:
                 self._save(manifest)
@@ -271,7 +286,7 @@ class WriteAheadLog:
                 for number in range(old.first, first):
                     self._drop(number)
 
-    def _finished(self, snapshot: SnapshotWriter) -> SnapshotID:
+    def _finish_snapshot(self, snapshot: SnapshotWriter) -> SnapshotID:
         """Finish a snapshot. A full disk does not affect the log; other failures are permanent."""
         try:
             finished = snapshot.finish()
@@ -297,10 +312,9 @@ class WriteAheadLog:
             if is_new:
                 self._directory.create(name).close()
             with closing(self._directory.open(name, writable=True)) as file:
-                number = _newest_note(file)[0] + 1
-                image = _NOTE.pack(0, number, len(note))[4:] + note
-                image = crc32(image).to_bytes(4, "big") + image
-                file.write((number + 1) % 2 * NOTE_BYTES, image.ljust(NOTE_BYTES, b"\0"))
+                last_number, _ = _newest_note(file)
+                slot = last_number % 2  # the one that does not hold the last note
+                file.write(slot * NOTE_BYTES, _encode_note(last_number + 1, note))
                 file.sync()
             if is_new:
                 self._directory.rename(name, NOTE_FILE)
@@ -343,15 +357,18 @@ class WriteAheadLog:
 
     def _remove_leftovers(self) -> None:
         """Remove files that a crash left behind. Unrelated files are not touched."""
-        first, newest = self._manifest.first, self._manifest.snapshot.number
+        installed = self._manifest.snapshot.number
         for name in self._directory.names():
-            digits = name.removesuffix(".new").rpartition("-")[2]
+            _, _, digits = name.removesuffix(".new").rpartition("-")
             number = int(digits) if digits.isdecimal() else 0
-            if (
-                (name == segment_name(number) and number < first)
-                or (name == snapshot_name(number) and number <= newest + 1 and number != newest)
-                or name == f"{snapshot_name(number)}.new"
-            ):
+            if name == segment_name(number):
+                is_leftover = number < self._manifest.first
+            elif name == snapshot_name(number):
+                # It was replaced, or it was finished and never installed.
+                is_leftover = number < installed or number == installed + 1
+            else:
+                is_leftover = name == f"{snapshot_name(number)}.new"
+            if is_leftover:
                 self._directory.discard(name)
 
     def _require_spare(self) -> None:
@@ -369,30 +386,27 @@ class WriteAheadLog:
         return make(self._directory, manifest.secret, manifest.last + 1, manifest.segment_bytes)
 
     def _make_spare(self, steps: SpareSteps, appended: int = MAX_SEGMENT_BYTES) -> None:
-        """Write two more bytes of the spare for each byte appended. By default, write all of it.
-
-        At this rate, the spare is ready before the current segment is half full, and most small
-        batches need no second sync.
-        """
+        """Write the part of the spare that is due after `appended` bytes. By default, write all."""
         self._spare_steps = steps
-        self._spare_bytes_due += 2 * appended
+        self._spare_bytes_due += _SPARE_BYTES_PER_BYTE * appended
         try:
             while self._spare_bytes_due > 0:
                 next(steps)
                 self._spare_bytes_due -= PIECE_BYTES
                 self.sync_count += 1
-        except StopIteration as stop:
-            self._spare_steps, self._spare, self.full, self._spare_bytes_due = (
-                None,
-                stop.value,
-                None,
-                0,
-            )
-            self.sync_count += 2
-        except FullError as error:
+        except StopIteration as finished:
+            self._spare = finished.value
+            self._spare_steps = None
+            self._spare_bytes_due = 0
+            self.full = None
+            self.sync_count += 2  # of the last piece, and of the directory
+        except NoHandleError as error:
             # Running out of file descriptors is transient, so each batch retries.
-            is_transient = isinstance(error, NoHandleError)
-            self._spare_steps, self.full = self._next_spare() if is_transient else None, error
+            self._spare_steps = self._next_spare()
+            self.full = error
+        except FullError as error:
+            self._spare_steps = None
+            self.full = error
 
     def _append(self, payload: bytes) -> int:
         """Write a batch after the last one."""
@@ -410,17 +424,22 @@ class WriteAheadLog:
 
     def _begin_segment(self, payload: bytes, head: bytes) -> int:
         """Write a batch to the spare segment, and start creating the next spare."""
-        file, number = self._spare, self._manifest.last + 1
+        file = self._spare
         assert file is not None  # noqa: S101 - the callers have made sure of it
-        salt, size = salt_of(self._manifest.secret, number), self._manifest.segment_bytes
-        header = encode_header(self.owner, number, size, self.serial)
+        number = self._manifest.last + 1
+        salt = salt_of(self._manifest.secret, number)
+        header = encode_header(self.owner, number, self._manifest.segment_bytes, self.serial)
         image = header + encode_batch(head + payload, self.serial, salt)
         file.write(0, image)
         self._sync(file)
         self._save(replace(self._manifest, last=number))
+
         if self._file is not None:
             self._file.close()
-        self._file, self._salt, self._end, self._spare = file, salt, len(image), None
+        self._file = file
+        self._salt = salt
+        self._end = len(image)
+        self._spare = None
         self.serial += 1
         self._make_spare(self._next_spare(), len(image))
         return position_of(number, SECTOR_BYTES) + len(head)
@@ -441,7 +460,8 @@ class WriteAheadLog:
         file = self._readers.pop(number, None)
         if file is None:
             if len(self._readers) >= _MAX_OPEN_SEGMENTS:
-                self._readers.pop(next(iter(self._readers))).close()
+                least_recently_used = next(iter(self._readers))
+                self._readers.pop(least_recently_used).close()
             file = open_segment(self._directory, number, self._manifest.segment_bytes)
         self._readers[number] = file
         return file
@@ -522,34 +542,45 @@ def _read(directory: Directory, owner: Owner, manifest: Manifest, replay: Replay
 
 def _note_in(directory: Directory) -> bytes:
     with suppress(LostError), closing(directory.open(NOTE_FILE)) as file:
-        return _newest_note(file)[1]
+        _, note = _newest_note(file)
+        return note
     return b""
+
+
+def _encode_note(number: int, note: bytes) -> bytes:
+    """Return the bytes of a whole slot of the note file."""
+    header = _NOTE.pack(0, number, len(note))
+    checksum = crc32(header[_NOTE_CHECKSUM_BYTES:] + note)
+    image = _NOTE.pack(checksum, number, len(note)) + note
+    return image.ljust(NOTE_BYTES, b"\0")
 
 
 def _newest_note(file: File) -> tuple[int, bytes]:
     """Return the number and the contents of the last complete note, or 0 and no bytes."""
-    data, found = b"", [(0, b"")]
-    with suppress(DiskError):  # the next note repairs a sector that cannot be read
+    try:
         data = file.read(2 * NOTE_BYTES)
+    except DiskError:  # the next note repairs a sector that cannot be read
+        data = b""
+    notes = [(0, b"")]
     for start in range(0, len(data) - _NOTE.size, NOTE_BYTES):
         checksum, number, length = _NOTE.unpack_from(data, start)
         end = start + _NOTE.size + length
-        if crc32(data[start + 4 : end]) == checksum:
-            found.append((number, data[start + _NOTE.size : end]))
-    return max(found)
+        if crc32(data[start + _NOTE_CHECKSUM_BYTES : end]) == checksum:
+            notes.append((number, data[start + _NOTE.size : end]))
+    return max(notes)
 
 
 def _report(owner: Owner, manifest: Manifest, content: Content, *, locked: bool) -> LogReport:
     return LogReport(
-        Answer.SOUND if manifest.last else Answer.FRESH,
-        content.what,
-        locked,
-        owner,
-        manifest.label,
-        content.batches,
-        manifest.last - manifest.first + 1,
-        content.torn,
-        content.bad,
+        answer=Answer.SOUND if manifest.last else Answer.FRESH,
+        what=content.what,
+        locked=locked,
+        owner=owner,
+        label=manifest.label,
+        batches=content.batches,
+        segments=manifest.last - manifest.first + 1,
+        torn=content.torn,
+        bad=content.bad,
     )
 
 
@@ -580,7 +611,9 @@ def inspect(
             if manifest.snapshot.number:
                 SnapshotReader(opened, found.owner, manifest.snapshot).check()
             note = _note_in(opened)
-    except (ForeignError, CorruptError) as error:
-        answer = Answer.CORRUPT if isinstance(error, CorruptError) else Answer.FOREIGN
-        return LogReport(answer, str(error), found.locked, found.owner)
-    return replace(_report(found.owner, manifest, content, locked=found.locked), note=note)
+    except ForeignError as error:
+        return LogReport(Answer.FOREIGN, str(error), found.locked, found.owner)
+    except CorruptError as error:
+        return LogReport(Answer.CORRUPT, str(error), found.locked, found.owner)
+    report = _report(found.owner, manifest, content, locked=found.locked)
+    return replace(report, note=note)
