@@ -68,11 +68,20 @@ _labels = msgspec.msgpack.Decoder(_Label)
 
 def encode_anchor(anchor: Anchor) -> bytes:
     """Encode an anchor as a label. Raises `MisuseError` for one that could not be decoded."""
-    found, steps = anchor.snapshot, anchor.configurations.steps
-    snapshot = found and (found.chosen_below, found.size, found.digest, found.description)
-    rest = anchor.first_kept, snapshot, anchor.machine
+    info = anchor.snapshot
+    snapshot_fields = None
+    if info is not None:
+        snapshot_fields = (info.chosen_below, info.size, info.digest, info.description)
+    fields = (
+        ANCHOR_VERSION,
+        anchor.window,
+        anchor.configurations.steps,
+        anchor.first_kept,
+        snapshot_fields,
+        anchor.machine,
+    )
     try:
-        data = _encode((ANCHOR_VERSION, anchor.window, steps, *rest))
+        data = _encode(fields)
         _labels.decode(data)  # a cheap check, because anchors rarely change
     except (TypeError, OverflowError, *UNREADABLE) as error:
         raise MisuseError(f"invalid log metadata: {error}") from error
@@ -86,7 +95,7 @@ def decode_anchor(path: Path, label: bytes) -> Anchor:
     in the anchor is invalid.
     """
     try:
-        version, window, steps, first_kept, found, machine = _labels.decode(label)
+        version, window, steps, first_kept, snapshot_fields, machine = _labels.decode(label)
     except UNREADABLE as error:
         raise ForeignError(
             path, f"this write-ahead log does not belong to a node ({error})"
@@ -96,8 +105,9 @@ def decode_anchor(path: Path, label: bytes) -> Anchor:
     if version != ANCHOR_VERSION:
         what = f"this log's records have format {version}, but this release reads {ANCHOR_VERSION}"
         raise ForeignError(path, what)
-    configurations, snapshot = Configurations(steps), None
-    if found is not None:
-        chosen_below, size, digest, description = found
+    configurations = Configurations(steps)
+    snapshot = None
+    if snapshot_fields is not None:
+        chosen_below, size, digest, description = snapshot_fields
         snapshot = SnapshotInfo(chosen_below, configurations, size, digest, description)
     return Anchor(window, configurations, first_kept, snapshot, machine)

@@ -26,12 +26,12 @@ node can send requests under many names.
 
 
 @dataclass
-class _Lent:
+class _Loan:
     """A snapshot that another node is fetching. It stays readable if a newer one replaces it."""
 
     info: SnapshotInfo
     reader: SnapshotReader
-    wanted_at: float
+    last_used_at: float
 
 
 class Archive:
@@ -48,7 +48,7 @@ class Archive:
         self.store = store
         self._kept = kept
         self._page_bytes = page_bytes
-        self._lent: dict[str, _Lent] = {}
+        self._loans: dict[str, _Loan] = {}
         self.writing: IncomingSnapshot | None = None
         """The snapshot that this node is taking."""
 
@@ -76,7 +76,7 @@ class Archive:
     def close(self, state: LogState[bytes] | None = None) -> None:
         """Close all snapshots that peers are reading, and then the store (see `LogStore.close`)."""
         try:
-            for recipient in tuple(self._lent):
+            for recipient in tuple(self._loans):
                 self._release(recipient)
         finally:
             self.store.close(state)
@@ -97,15 +97,16 @@ class Archive:
         """
         store = self.store
         if slot >= store.first_kept:
-            if recipient in self._lent:
+            if recipient in self._loans:
                 end = store.chosen_below
                 if end - slot <= store.tail(end, self._kept):
                     self._release(recipient)
-            return Entries(slot, store.entries(slot, self._page_bytes), store.chosen_below)
-        lent = self._lent.get(recipient)
-        if lent is None or lent.info.chosen_below <= slot or _is_idle(lent, now):
-            lent = self._lend(recipient, slot, now)
-        return lent.info
+            page = store.entries(slot, self._page_bytes)
+            return Entries(slot, page, store.chosen_below)
+        loan = self._loans.get(recipient)
+        if loan is None or loan.info.chosen_below <= slot or _is_idle(loan, now):
+            loan = self._lend(recipient, slot, now)
+        return loan.info
 
     def read_snapshot(
         self, reader: str, below: int, offset: int, size: int, now: float
@@ -114,48 +115,54 @@ class Archive:
 
         Return None if no snapshot covers all slots below `below`.
         """
-        lent = self._lent.get(reader)
-        if lent is None or lent.info.chosen_below < below:
+        loan = self._loans.get(reader)
+        if loan is None or loan.info.chosen_below < below:
             newest = self.store.snapshot
             if newest is None or newest.chosen_below < below:
                 return None
-            lent = self._lend(reader, below, now)
-        lent.wanted_at = now
-        return lent.info, lent.reader.read(offset, size)
+            loan = self._lend(reader, below, now)
+        loan.last_used_at = now
+        return loan.info, loan.reader.read(offset, size)
 
     def lent_to(self, recipient: str, chosen_below: int, now: float) -> SnapshotReader | None:
         """Return the snapshot that `recipient` is fetching, if it is still open."""
-        lent = self._lent.get(recipient)
-        if lent is None or lent.info.chosen_below != chosen_below:
+        loan = self._loans.get(recipient)
+        if loan is None or loan.info.chosen_below != chosen_below:
             return None  # a newer one is offered when the node asks for entries again
-        lent.wanted_at = now
-        return lent.reader
+        loan.last_used_at = now
+        return loan.reader
 
-    def _lend(self, recipient: str, slot: int, now: float) -> _Lent:
+    def _lend(self, recipient: str, slot: int, now: float) -> _Loan:
         self._release(recipient)
-        if len(self._lent) >= MAX_LENT:
-            self._release(min(self._lent, key=lambda name: self._lent[name].wanted_at))
-        info, reader = self.store.snapshot, self.store.open_snapshot()
+        if len(self._loans) >= MAX_LENT:
+            longest_idle = min(self._loans, key=lambda name: self._loans[name].last_used_at)
+            self._release(longest_idle)
+        info = self.store.snapshot
+        reader = self.store.open_snapshot()
         if info is None or reader is None:
             raise FaultError(f"slot {slot} is neither in the log nor in a snapshot")
-        lent = self._lent[recipient] = _Lent(info, reader, now)
-        return lent
+        loan = _Loan(info, reader, now)
+        self._loans[recipient] = loan
+        return loan
 
     def trim(self, now: float) -> None:
         """Drop the entries that the snapshot covers, except a tail and any that peers need."""
-        for recipient, lent in tuple(self._lent.items()):
-            if _is_idle(lent, now):
+        for recipient, loan in tuple(self._loans.items()):
+            if _is_idle(loan, now):
                 self._release(recipient)
         snapshot = self.store.snapshot
-        newest = 0 if snapshot is None else snapshot.chosen_below
-        distances = [newest - lent.info.chosen_below for lent in self._lent.values()]
-        self.store.trim(max(self.store.tail(newest, self._kept), *distances, 0))
+        snapshot_below = 0 if snapshot is None else snapshot.chosen_below
+        keep = max(self.store.tail(snapshot_below, self._kept), 0)
+        # A peer that fetches an older snapshot needs all entries after it.
+        for loan in self._loans.values():
+            keep = max(keep, snapshot_below - loan.info.chosen_below)
+        self.store.trim(keep)
 
     def _release(self, recipient: str) -> None:
-        lent = self._lent.pop(recipient, None)
-        if lent is not None:
-            lent.reader.close()
+        loan = self._loans.pop(recipient, None)
+        if loan is not None:
+            loan.reader.close()
 
 
-def _is_idle(lent: _Lent, now: float) -> bool:
-    return now > lent.wanted_at + TIMEOUT
+def _is_idle(loan: _Loan, now: float) -> bool:
+    return now > loan.last_used_at + TIMEOUT

@@ -21,6 +21,7 @@ from paxos._compat import compatible
 from paxos.codec.decision import MAX_NUMBER
 from paxos.codec.log import MAX_PAGE, RECORD_HEADER_BYTES, Encoder, decode_proposal
 from paxos.durable import Disk, FullError, Owner, write_ahead_log
+from paxos.durable.segments import OFFSET_BITS
 from paxos.durable.snapshot_files import SnapshotReader, SnapshotWriter
 from paxos.durable.write_ahead_log import SEGMENT_BYTES, WriteAheadLog
 from paxos.errors import FaultError, MisuseError
@@ -61,7 +62,7 @@ class SlotIndex:
 
     def put(self, slot: int, position: int, length: int) -> None:
         """Record the newest vote of this slot."""
-        segment = position >> 32
+        segment = position >> OFFSET_BITS
         if slot > self._highest.get(segment, -1):
             self._highest[segment] = slot
         index = slot - self.base
@@ -85,7 +86,8 @@ class SlotIndex:
 
     def bytes_from(self, slot: int) -> int:
         """Return the size of all votes from this slot on, in bytes."""
-        return sum(self._lengths[max(0, slot - self.base) :])
+        start = max(0, slot - self.base)
+        return sum(self._lengths[start:])
 
     def hole(self, end: int) -> int | None:
         """Return the first slot below `end` without a vote, if there is one."""
@@ -103,7 +105,9 @@ class SlotIndex:
 
     def forget_segments_before(self, first: int) -> None:
         """Forget the segments before `first`."""
-        self._highest = {n: slot for n, slot in self._highest.items() if n >= first}
+        self._highest = {
+            segment: slot for segment, slot in self._highest.items() if segment >= first
+        }
 
     def first_needed(self, segments: range, keep_from: int) -> int:
         """Return the first segment with a vote for slot `keep_from` or later, or the newest."""
@@ -114,7 +118,8 @@ class SlotIndex:
 
     def highest_before(self, first: int) -> int:
         """Return the highest slot with a vote in a segment before `first`, or -1."""
-        return max((slot for n, slot in self._highest.items() if n < first), default=-1)
+        slots = [slot for segment, slot in self._highest.items() if segment < first]
+        return max(slots, default=-1)
 
 
 class Found(Immutable, gc=True):
@@ -211,15 +216,17 @@ class LogStore:
         self.began = log.serial
         """The value of `synced` when the store was opened."""
 
-        self.keep_note, self.note = log.keep_note, log.note
+        self.keep_note = log.keep_note
+        self.note = log.note
         self._log = log
         self._anchor = found.anchor
         self._index = found.index
         self._encoder = encoder
-        self._chosen_below = self._marked_below = found.state.chosen_below
-        """The first slot that is not known to be chosen, in memory and as recorded on disk. The
-        value on disk may lag.
-        """
+        self._chosen_below = found.state.chosen_below
+        """The first slot that is not known to be chosen."""
+
+        self._marked_below = found.state.chosen_below
+        """The same slot according to the newest mark on disk, which may lag."""
 
         self._promise = encoder.record(PromiseRecord(found.state.ballot, found.state.promised))
         """The newest promise on disk, encoded."""
@@ -306,12 +313,15 @@ class LogStore:
         if slot < self.first_kept:
             raise MisuseError(f"slot {slot} is trimmed: send the snapshot")
         page: list[Proposal[Entry[bytes]]] = []
-        for number in range(slot, min(slot + at_most, self._chosen_below)):
+        page_bytes = 0
+        end = min(slot + at_most, self._chosen_below)
+        for number in range(slot, end):
             position, length = self._index.place(number)
-            max_bytes -= length
-            if page and max_bytes < 0:
+            page_bytes += length
+            if page and page_bytes > max_bytes:
                 break
-            page.append(decode_proposal(self._log.read(position, length)))
+            data = self._log.read(position, length)
+            page.append(decode_proposal(data))
         return tuple(page)
 
     def save_snapshot(
@@ -342,8 +352,9 @@ class LogStore:
         except BaseException:
             writer.abandon()
             raise
-        own = writer.digest() if digest is None else digest
-        info = SnapshotInfo(chosen_below, configurations, writer.size, own, description)
+        if digest is None:
+            digest = writer.digest()
+        info = SnapshotInfo(chosen_below, configurations, writer.size, digest, description)
         self.install(IncomingSnapshot(info, writer))
         return info
 
@@ -361,7 +372,7 @@ class LogStore:
         Raises:
             SnapshotRefusedError: `info` shows that this log cannot use it.
         """
-        self._anchor_with(info, self.first_kept)
+        self._anchor_with(info, self.first_kept)  # only to check that it fits
         if not info.configurations.steps:
             raise SnapshotRefusedError("the snapshot lists no members")
         return IncomingSnapshot(info, self._log.write_snapshot())
@@ -409,9 +420,9 @@ class LogStore:
         snapshot = self.snapshot
         if snapshot is None:
             return 0
-        numbers = self._log.segments
-        first = self._index.first_needed(numbers, snapshot.chosen_below - keep)
-        if first == numbers.start:
+        segments = self._log.segments
+        first = self._index.first_needed(segments, snapshot.chosen_below - keep)
+        if first == segments.start:
             return 0
         first_kept = max(self.first_kept, self._index.highest_before(first) + 1)
         anchor = replace(self._anchor, first_kept=first_kept)
@@ -419,13 +430,14 @@ class LogStore:
         self._anchor = anchor
         self._index.forget_below(first_kept)
         self._index.forget_segments_before(first)
-        return first - numbers.start
+        return first - segments.start
 
     def tail(self, end: int, at_most: int) -> int:
         """Return how many slots before `end` to keep in the log after a snapshot covers them."""
         room = max_log_bytes(self.snapshot)
         for count in range(at_most):
-            room -= self._index.place(end - 1 - count)[1]
+            _, length = self._index.place(end - 1 - count)
+            room -= length
             if room < 0:
                 return count
         return at_most
@@ -440,10 +452,11 @@ class LogStore:
             if not self._log.is_usable:
                 return
             state = self.state if state is None else state
-            records = [*records_since(self.state, state)]
-            below = max(self._chosen_below, state.chosen_below)
-            if below > self._marked_below and not any(isinstance(r, ChosenRecord) for r in records):
-                records.append(ChosenRecord(below))
+            records = list(records_since(self.state, state))
+            chosen_below = max(self._chosen_below, state.chosen_below)
+            has_mark = any(isinstance(record, ChosenRecord) for record in records)
+            if chosen_below > self._marked_below and not has_mark:
+                records.append(ChosenRecord(chosen_below))
             if records:
                 with suppress(FullError):  # none of it was acknowledged
                     self._append(tuple(records), from_reserve=True)
@@ -465,7 +478,8 @@ class LogStore:
             data = self._encoder.record(record)
             if batch and size + len(data) > room:
                 self._append_batch(batch, from_reserve=from_reserve)
-                batch, size = [], 0
+                batch = []
+                size = 0
             batch.append((record, data))
             size += len(data)
         self._append_batch(batch, from_reserve=from_reserve)
@@ -473,20 +487,21 @@ class LogStore:
     def _append_batch(
         self, batch: list[tuple[Record[bytes], bytes]], *, from_reserve: bool
     ) -> None:
+        """Append records with their encodings as one batch, and remember where each one is."""
         payload = b"".join([data for _, data in batch])
         head = b"" if self._log.fits(payload) else self._head()
-        at = self._log.append(payload, head, from_reserve=from_reserve)
+        position = self._log.append(payload, head, from_reserve=from_reserve)
         self.log_bytes += len(payload)
         for record, data in batch:
             match record:
                 case VoteRecord(slot):
                     length = len(data) - RECORD_HEADER_BYTES
-                    self._index.put(slot, at + RECORD_HEADER_BYTES, length)
+                    self._index.put(slot, position + RECORD_HEADER_BYTES, length)
                 case PromiseRecord():
                     self._promise = data
                 case _:
                     self._marked_below = max(self._marked_below, record.below)
-            at += len(data)
+            position += len(data)
 
     def _head(self) -> bytes:
         """Return the head of a new segment: the newest promise and mark, which outlive trimming."""
@@ -494,10 +509,13 @@ class LogStore:
 
     def _anchor_with(self, info: SnapshotInfo, first_kept: int) -> Anchor:
         """Return the anchor with this snapshot. Raises `SnapshotRefusedError` if too large."""
-        steps = info.configurations
-        anchor = replace(self._anchor, configurations=steps, snapshot=info, first_kept=first_kept)
+        anchor = replace(
+            self._anchor, configurations=info.configurations, snapshot=info, first_kept=first_kept
+        )
+        # `trim` increases `first_kept`, and the anchor must still fit then.
+        largest = replace(anchor, first_kept=MAX_NUMBER)
         try:
-            size = len(encode_anchor(replace(anchor, first_kept=MAX_NUMBER)))  # `trim` increases it
+            size = len(encode_anchor(largest))
         except MisuseError as error:
             raise SnapshotRefusedError(str(error)) from error
         if size > self._log.label_capacity:
@@ -557,7 +575,7 @@ def create_log_store(
         manifest_bytes: The size of the manifest, which limits members and pending changes.
         disk: The disk to use instead of the real one.
     """
-    anchor = Anchor(window, configurations, 0, None)
+    anchor = Anchor(window, configurations, first_kept=0, snapshot=None)
     write_ahead_log.init(
         data_dir,
         owner,

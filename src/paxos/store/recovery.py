@@ -103,17 +103,22 @@ def recovered(records: Records, anchor: Anchor, read: Read) -> Found:
         position = records.positions[-1] if records.positions else 0
         what = f"all slots below {chosen_below} are chosen, but slot {hole} has no entry"
         raise records.corrupt(position, what)
-    votes: list[Proposal[Entry[bytes]] | NothingAccepted] = [
-        _vote(records, index, slot, read) for slot in range(chosen_below, index.end)
-    ]
-    ids = [vote.id for vote in votes if vote is not NOTHING_ACCEPTED]
+
+    promised = records.promised
+    votes: list[Proposal[Entry[bytes]] | NothingAccepted] = []
+    for slot in range(chosen_below, index.end):
+        vote = _vote(records, index, slot, read)
+        votes.append(vote)
+        if vote is not NOTHING_ACCEPTED:
+            promised = max(promised, vote.id)  # accepting also promises
+
     state = LogState(
-        records.ballot,
-        max([records.promised, *ids]),
-        chosen_below,
-        tuple(votes),
-        chosen_below,
-        _configurations(records, index, anchor, chosen_below, read),
+        ballot=records.ballot,
+        promised=promised,
+        first=chosen_below,
+        votes=tuple(votes),
+        chosen_below=chosen_below,
+        configurations=_configurations(records, index, anchor, chosen_below, read),
     )
     return Found(state, anchor, index)
 
@@ -152,17 +157,21 @@ def _configurations(
         if anchor.snapshot_below <= slot < chosen_below:
             vote = _vote(records, index, slot, read)
             if vote is NOTHING_ACCEPTED or not isinstance(vote.value, Change):
-                raise records.corrupt(
-                    index.place(slot)[0], "a membership change is missing from its slot"
-                )
+                position, _ = index.place(slot)
+                raise records.corrupt(position, "a membership change is missing from its slot")
             configurations = configurations.having_chosen(slot, vote.value, anchor.window)
     return configurations.from_slot(chosen_below)
 
 
 def _slots_of_changes(records: Records, index: SlotIndex) -> list[int]:
     """Return the sorted slots whose newest vote is for a membership change."""
-    newest = {records.slots[n]: records.positions[n] for n in sorted(records.changes)}
-    return sorted([slot for slot, at in newest.items() if index.place(slot)[0] == at])
+    slots: set[int] = set()
+    for vote_number in records.changes:
+        slot = records.slots[vote_number]
+        newest_position, _ = index.place(slot)
+        if records.positions[vote_number] == newest_position:
+            slots.add(slot)
+    return sorted(slots)
 
 
 @compatible
@@ -193,7 +202,8 @@ def open_log_store(
         path, cluster=cluster, node_id=node_id, replay=records.replay, disk=disk
     )
     try:
-        found = recovered(records, decode_anchor(path, log.label), log.read)
+        anchor = decode_anchor(path, log.label)
+        found = recovered(records, anchor, log.read)
         return LogStore(log, found, Encoder() if encoder is None else encoder)
     except BaseException:
         log.close()
