@@ -79,16 +79,27 @@ def compatible(target: T) -> T:
     """
     if not isinstance(target, type):
         return cast("T", _with_old_keywords(target))
-    for name, member in tuple(vars(target).items()):
-        if isfunction(member) and (name == "__init__" or not name.startswith("_")):
+
+    members = dict(vars(target))
+    for name, member in members.items():
+        is_public = name == "__init__" or not name.startswith("_")
+        if is_public and isfunction(member):
             setattr(target, name, _with_old_keywords(member))
-    for new in ATTRIBUTES.keys() & {*vars(target), *target.__annotations__}:
-        member = vars(target).get(new)
-        setattr(target, ATTRIBUTES[new], member if isfunction(member) else _alias(new))
-    for new in HOOKS.keys() & vars(target).keys():
-        setattr(target, HOOKS[new], _OldHook(new))
-    if fields := vars(target).get("__match_args__"):
-        setattr(target, "__match_args__", tuple(ATTRIBUTES.get(name, name) for name in fields))  # noqa: B010 - mypy forbids the assignment
+
+    for new, old in ATTRIBUTES.items():
+        if isfunction(members.get(new)):
+            setattr(target, old, vars(target)[new])
+        elif new in members or new in target.__annotations__:
+            setattr(target, old, _alias(new))
+
+    for new, old in HOOKS.items():
+        if new in members:
+            setattr(target, old, _OldHook(new))
+
+    fields = members.get("__match_args__")
+    if fields:
+        old_fields = tuple(ATTRIBUTES.get(name, name) for name in fields)
+        setattr(target, "__match_args__", old_fields)  # noqa: B010 - mypy forbids the assignment
     return target
 
 
@@ -118,7 +129,9 @@ class _OldHook:
 
 def old_exports(package: dict[str, Any]) -> None:
     """Add the old names of a package's exports to its globals."""
-    package.update({old: package[new] for old, new in EXPORTS[package["__name__"]].items()})
+    renamed = EXPORTS[package["__name__"]]
+    for old, new in renamed.items():
+        package[old] = package[new]
 
 
 def _alias(name: str) -> property:
