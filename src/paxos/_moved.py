@@ -192,6 +192,8 @@ class _OldPaths(InspectLoader):
 
     def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
         """Find the longest old path that equals `name` or is a parent package of it."""
+        if not name.startswith("paxos."):  # every import of the host program comes here first
+            return None
         old = name
         while old and old not in MOVED:
             old = old.rpartition(".")[0]
