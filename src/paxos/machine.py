@@ -273,7 +273,9 @@ class Machine(Generic[N, D, V]):
             if not self._now <= now < float("inf"):
                 raise MisuseError(f"time went from {self._now} to {now}: use a monotonic clock")
             if len(self._send) + len(self._events) >= MAX_QUEUED:
-                raise MisuseError("too many pending outputs: call ready() after each receive()")
+                raise MisuseError(
+                    f"too many pending outputs ({self.outputs}): call ready() after each receive()"
+                )
             if isinstance(input, Propose):
                 check_possible(input.value)
             self._now = now

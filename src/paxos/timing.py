@@ -62,7 +62,10 @@ class Timing:
 
     def __post_init__(self) -> None:
         if not 0 < self.interval < self.window < NEVER or not 0 < self.backoff < NEVER:
-            raise MisuseError("timing needs 0 < interval < window and 0 < backoff, in seconds")
+            raise MisuseError(
+                "timing needs 0 < interval < window and 0 < backoff, in seconds, got "
+                f"interval={self.interval}, window={self.window}, backoff={self.backoff}"
+            )
 
     def delay(self, node_id: str, attempt: int) -> float:
         """Return the backoff before this attempt, as a pure function of the seed and the arguments.

@@ -136,7 +136,7 @@ def test_only_what_is_there_can_be_dropped(first: int) -> None:
 def test_a_label_has_a_bound_and_nothing_happens_beyond_it() -> None:
     disk = log_with(b"one")
     log, _ = opened(disk)
-    with pytest.raises(MisuseError, match="needs a larger manifest_bytes"):
+    with pytest.raises(MisuseError, match=r"exceeds the limit of \d+ bytes: init the log"):
         log.commit(bytes(4096))
     log.append(b"two")
     assert log.label == b"label"

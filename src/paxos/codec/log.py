@@ -120,8 +120,13 @@ def decode_proposal(data: bytes) -> Proposal[Entry[bytes]]:
 def _check_proposal(proposal: Proposal[Entry[bytes]]) -> None:
     require_real(proposal.id)
     entry = proposal.value
-    if isinstance(entry, Commands) and sum(map(len, entry.commands)) > MAX_ENTRY_BYTES:
-        raise MalformedError(f"the commands in one entry exceed {MAX_ENTRY_BYTES} bytes")
+    if isinstance(entry, Commands):
+        size = sum(map(len, entry.commands))
+        if size > MAX_ENTRY_BYTES:
+            raise MalformedError(
+                f"the commands in one entry have {size} bytes, but at most {MAX_ENTRY_BYTES} are "
+                "allowed"
+            )
 
 
 # Records

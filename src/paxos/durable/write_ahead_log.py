@@ -271,10 +271,17 @@ class WriteAheadLog:
         """
         first = self._manifest.first if first is None else first
         with self._guard.turn():
-            if not self._manifest.first <= first <= max(self._manifest.last, 1):
-                raise MisuseError(f"the log cannot start at segment {first}")
+            newest = max(self._manifest.last, 1)
+            if not self._manifest.first <= first <= newest:
+                raise MisuseError(
+                    f"the log cannot start at segment {first}: choose one from "
+                    f"{self._manifest.first} to {newest}"
+                )
             if len(label) > self.label_capacity:
-                raise MisuseError(f"a label of {len(label)} bytes needs a larger manifest_bytes")
+                raise MisuseError(
+                    f"a label of {len(label)} bytes exceeds the limit of {self.label_capacity} "
+                    "bytes: init the log with a larger manifest_bytes"
+                )
             manifest = replace(self._manifest, first=first, label=label)
             if snapshot is not None:
                 manifest = replace(manifest, snapshot=self._finish_snapshot(snapshot))
@@ -304,8 +311,9 @@ class WriteAheadLog:
         This takes only one sync, because a save may be waiting. The first note after opening takes
         two, because it goes to a new file: after a failed sync, the old file may not be durable.
         """
-        if len(note) > NOTE_BYTES - _NOTE.size:
-            raise MisuseError(f"a note of {len(note)} bytes exceeds {NOTE_BYTES - _NOTE.size}")
+        limit = NOTE_BYTES - _NOTE.size
+        if len(note) > limit:
+            raise MisuseError(f"a note of {len(note)} bytes exceeds the limit of {limit} bytes")
         with self._guard.turn():
             is_new = not self._has_note or NOTE_FILE not in self._directory.names()
             name = f"{NOTE_FILE}.new" if is_new else NOTE_FILE

@@ -132,7 +132,7 @@ class Configuration(Encodable):
 def _quorums_of(configuration: Configuration) -> Quorums:
     node_ids = [member.node_id for member in configuration.members]
     if node_ids != sorted(set(node_ids)):
-        raise MisuseError("members must be unique and sorted by node ID")
+        raise MisuseError(f"members must be unique and sorted by node ID, got {node_ids}")
     phase1 = configuration.phase1 or None
     phase2 = configuration.phase2 or None
     return Quorums.weighted(dict.fromkeys(node_ids, 1), phase1=phase1, phase2=phase2)

@@ -168,7 +168,9 @@ class IncomingSnapshot:
             return self.wanted  # a repeated or reordered chunk
         if offset + len(data) > self.info.size:
             self.writer.abandon()
-            raise SnapshotRefusedError(f"received more than the announced {self.info.size} bytes")
+            raise SnapshotRefusedError(
+                f"received {offset + len(data)} bytes, more than the announced {self.info.size}"
+            )
         try:
             self.writer.add(data)
         except BaseException:
@@ -527,15 +529,19 @@ class LogStore:
 
     def _check_installable(self, incoming: IncomingSnapshot) -> None:
         info = incoming.info
-        if not incoming.is_whole or incoming.writer.digest() != info.digest:
+        if not incoming.is_whole:
             raise SnapshotRefusedError(
                 f"received {incoming.wanted} bytes, but the announced size of the snapshot is "
                 f"{info.size}"
             )
+        if incoming.writer.digest() != info.digest:
+            raise SnapshotRefusedError(
+                f"the {info.size} bytes of the snapshot do not match its announced digest"
+            )
         if self.snapshot is not None and info.chosen_below < self.snapshot.chosen_below:
             raise MisuseError(
                 f"this snapshot covers the slots below {info.chosen_below}, but the current one "
-                f"already covers those below {self.snapshot.chosen_below}"
+                f"already covers those below {self.snapshot.chosen_below}: keep that one"
             )
 
 
