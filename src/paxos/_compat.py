@@ -23,6 +23,7 @@ KEYWORDS: Final = {
     "new_secret": "draw_secret",
     "nonce": "draw",
     "pinned": "stays",
+    "problem": "trouble",
     "rng": "draw",
     "timeout": "within",
 }
@@ -30,11 +31,13 @@ KEYWORDS: Final = {
 
 ATTRIBUTES: Final = {
     "check_loop": "demand_loop",
+    "check_within": "demand_within",
     "compare_and_set": "replace",
     "contains": "has",
     "contenders": "line",
     "fencing_token": "token",
     "force_release": "free",
+    "handover": "succession",
     "heal": "mend",
     "initial_configuration": "founding",
     "not_ready_reason": "obstacle",

@@ -1,4 +1,4 @@
-"""Old module paths and old leader fields, for programs written against earlier releases."""
+"""Old module paths and old members of the core, for programs written against earlier releases."""
 
 from __future__ import annotations
 
@@ -7,9 +7,12 @@ from importlib import import_module
 from importlib.machinery import ModuleSpec
 from importlib.util import find_spec
 from types import CodeType, ModuleType
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING, Any, cast
 
-from paxos.messages import ProposalID
+from msgspec.structs import replace
+
+from paxos.messages import NO_PROPOSAL, NOTHING_CHOSEN, ProposalID
+from paxos.timing import NEVER
 
 if TYPE_CHECKING:
     from importlib.abc import InspectLoader
@@ -17,6 +20,7 @@ else:  # it would load tempfile, shutil and more, in each process
     InspectLoader = object
 
 MOVED: dict[str, str] = {
+    "paxos.cli.answer": "paxos.cli.output",
     "paxos.codec.archive": "paxos.store.archive",
     "paxos.codec.jobs": "paxos.store.jobs",
     "paxos.codec.log_anchor": "paxos.store.anchor",
@@ -60,8 +64,10 @@ MOVED: dict[str, str] = {
     "paxos.log.inputs": "paxos.log.events",
     "paxos.log.leases": "paxos.log.reads",
     "paxos.log.limits": "paxos.log.entries",
+    "paxos.log.promises": "paxos.log.slots",
     "paxos.log.removal": "paxos.log.log",
     "paxos.log.state": "paxos.log.slots",
+    "paxos.log.step": "paxos.log.slots",
     "paxos.log_anchor": "paxos.store.anchor",
     "paxos.log_codec": "paxos.codec.log",
     "paxos.log_recovery": "paxos.store.recovery",
@@ -81,6 +87,7 @@ MOVED: dict[str, str] = {
     "paxos.proof.scenario.opening": "paxos.proof.scenario.header",
     "paxos.proof.scenario.witness": "paxos.proof.scenario.log_checker",
     "paxos.proof.scenario.words": "paxos.proof.scenario.syntax",
+    "paxos.proof.sim.application": "paxos.proof.sim.decision.application",
     "paxos.proof.sim.decision.judge": "paxos.proof.sim.decision.checker",
     "paxos.proof.sim.finding": "paxos.proof.sim.failure_report",
     "paxos.proof.sim.judge": "paxos.proof.sim.checked_cluster",
@@ -111,6 +118,7 @@ MOVED: dict[str, str] = {
     "paxos.runtime.kind": "paxos.runtime._net.hooks",
     "paxos.runtime.links": "paxos.runtime._net.outbound",
     "paxos.runtime.listening": "paxos.runtime._net.listen",
+    "paxos.runtime.log_connections": "paxos.runtime._net.connection",
     "paxos.runtime.log_inspection": "paxos.runtime._data_dir.inspect",
     "paxos.runtime.log_protocol": "paxos.runtime._net.log_protocol",
     "paxos.runtime.metrics": "paxos.runtime._http.metrics",
@@ -123,6 +131,12 @@ MOVED: dict[str, str] = {
     "paxos.runtime.store": "paxos.runtime._data_dir.create",
     "paxos.runtime.world": "paxos.runtime._driver.loop",
     "paxos.scenario": "paxos.proof.scenario",
+    "paxos.scenario.breakage": "paxos.proof.rules.breakage",
+    "paxos.scenario.log_mutants": "paxos.proof.rules.mutants",
+    "paxos.scenario.macros": "paxos.proof.scenario.commands",
+    "paxos.scenario.mutants": "paxos.proof.rules.mutants",
+    "paxos.scenario.mutants_of_roles": "paxos.proof.rules.roles",
+    "paxos.scenario.rule": "paxos.proof.rules.rule",
     "paxos.scenario.rules": "paxos.proof.rules.table",
     "paxos.scenario.rules_page": "paxos.proof.rules.page",
     "paxos.schemas": "paxos.state_machine._typed.schemas",
@@ -130,6 +144,8 @@ MOVED: dict[str, str] = {
     "paxos.segments": "paxos.durable.segments",
     "paxos.sessions": "paxos.state_machine.sessions",
     "paxos.sim": "paxos.proof.sim",
+    "paxos.sim.log.leaders": "paxos.proof.sim.checkers",
+    "paxos.sim.log.ledger": "paxos.proof.sim.log.checker",
     "paxos.snapshot_files": "paxos.durable.snapshot_files",
     "paxos.snapshots": "paxos.state_machine.snapshots",
     "paxos.state_file": "paxos.durable.state_file",
@@ -156,6 +172,7 @@ MOVED: dict[str, str] = {
     "paxos.state_machine.versions": "paxos.state_machine._typed.schemas",
     "paxos.state_machine.watching": "paxos.engine.long_poll",
     "paxos.storage_errors": "paxos.durable.errors",
+    "paxos.testing.event_loop": "paxos.testing.transport_bench",
     "paxos.verify": "paxos.proof.verify",
     "paxos.write_ahead_log": "paxos.durable.write_ahead_log",
 }
@@ -180,6 +197,26 @@ class LeaderID(ProposalID):
         leader.since = since
         leader.until = until
         return leader
+
+
+def keep_old_members(heartbeats_class: Any, node_class: Any) -> None:
+    """Add the members of 0.1.0 to `Heartbeats` and `Node`, whose files should teach only Paxos."""
+
+    def challenge_at(self: Any) -> Any:
+        return NEVER if self.leads else self.waits_until
+
+    def challenge_with(self: Any, ballot: ProposalID) -> Any:
+        return replace(self, ballot=ballot)
+
+    def leader_until(self: Any) -> Any:
+        return -NEVER if self.followed.ballot == NO_PROPOSAL else self.followed.until
+
+    heartbeats_class.challenge_at = property(challenge_at)
+    heartbeats_class.challenge_with = challenge_with
+    heartbeats_class.heard_round = property(lambda self: self.heard.round)
+    heartbeats_class.leader_since = property(lambda self: self.followed.since)
+    heartbeats_class.leader_until = property(leader_until)
+    node_class.needs_a_leader = property(lambda self: self.chosen is NOTHING_CHOSEN)
 
 
 def keep_old_paths() -> None:

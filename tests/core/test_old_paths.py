@@ -8,8 +8,10 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from paxos import Heartbeats, ProposalID, Quorums, Timing
+from paxos import Heartbeat, Heartbeats, Identity, MisuseError, Node, ProposalID, Quorums, Timing
 from paxos._moved import MOVED
+from paxos.log import Change, Configuration, Configurations, Lease, Member
+from paxos.proof.verify import HistoryError
 
 LEADING = Heartbeats.begin("A", Quorums.majority("A"), Timing(), now=0.0).challenge(1.0).heartbeats
 LEADER = replace(LEADING, ballot=ProposalID(1, "A")).lead(2.0).heartbeats.leader
@@ -46,6 +48,41 @@ def test_the_leader_that_heartbeats_name_is_a_ballot():
 
 def test_the_leader_that_heartbeats_name_has_a_ballot_and_its_times():
     assert (LEADER.ballot, LEADER.since, LEADER.until) == (ProposalID(1, "A"), 2.0, float("inf"))
+
+
+def test_a_follower_has_the_fields_of_release_0_1():
+    started = Heartbeats.begin("A", Quorums.majority("AB"), Timing(window=0.5), now=0.0)
+    assert started.leader_until == float("-inf")
+    ballot = ProposalID(1, "B")
+    follower = started.receive_heartbeat(Heartbeat(ballot, 7.0), ballot, now=1.0).heartbeats
+    assert (follower.heard_round, follower.leader_since, follower.leader_until) == (7.0, 1.0, 1.5)
+    assert follower.challenge_at == follower.waits_until
+
+
+def test_a_leader_of_release_0_1_plans_no_challenge():
+    leader = LEADING.challenge_with(ProposalID(1, "A")).lead(2.0).heartbeats
+    assert (leader.ballot, leader.challenge_at) == (ProposalID(1, "A"), float("inf"))
+
+
+def test_an_undecided_node_needs_a_leader():
+    assert Node.recover(Identity("shop", "A", "1"), Quorums.majority("A")).needs_a_leader
+
+
+def test_members_from_a_slot_exclude_those_that_left_before_it():
+    old, new = Member("A", "1"), Member("B", "1")
+    configurations = Configurations.fixed(Configuration.of([old]))
+    configurations = configurations.having_chosen(0, Change(Configuration.of([new])), window=4)
+    assert configurations.members_from(3) == (old, new)
+    assert configurations.members_from(4) == (new,)
+
+
+def test_demand_within_checks_a_lease():
+    with pytest.raises(MisuseError, match="outlasts the election timeout"):
+        Lease(duration=1.0, drift=0.01).demand_within(Timing())
+
+
+def test_a_history_error_accepts_its_old_keyword():
+    assert str(HistoryError(line=1, trouble="no process")) == "line 1: no process"
 
 
 @pytest.mark.long

@@ -222,6 +222,10 @@ class Configurations(Immutable):
             members.update(configuration.members)
         return tuple(sorted(members, key=lambda member: (member.node_id, member.incarnation)))
 
+    def members_from(self, slot: int) -> tuple[Member, ...]:
+        """Return all members that decide in this slot or a later one, each once, sorted."""
+        return self.from_slot(slot).members
+
 
 def _first_slot_of(step: tuple[int, Configuration]) -> int:
     return step[0]

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Generic, Self, assert_never
 
 from msgspec.structs import replace
 
+from paxos._compat import compatible
 from paxos.errors import MisuseError
 from paxos.heartbeat import (
     NEVER,
@@ -84,6 +85,7 @@ WINDOWS_TO_CATCH_UP = 2
 """How many election timeouts a non-voting node gets to reach the slot that is current now."""
 
 
+@compatible
 class LogNode(Immutable, Generic[C]):
     """One node of a replicated log: an immutable value with a pure step, like `HeartbeatNode`."""
 
@@ -243,6 +245,11 @@ class LogNode(Immutable, Generic[C]):
 
     # Non-voting nodes.
 
+    @property
+    def silent_from(self) -> tuple[tuple[str, float], ...]:
+        """Each non-voting node, and when it is forgotten unless it makes progress before then."""
+        return tuple((node_id, deadline) for node_id, (deadline, _) in self.targets)
+
     def _has_no_vote(self, sender: Identity) -> bool:
         """Whether the sender is not a member in this node's log. If so, it gets no promise or vote.
 
@@ -281,7 +288,7 @@ class LogNode(Immutable, Generic[C]):
 
     def _without_silent_learners(self, now: float) -> Self:
         """Forget nodes that are silent or too slow, so that they cannot become members now."""
-        silent = [node_id for node_id, (deadline, _) in self.targets if deadline <= now]
+        silent = [node_id for node_id, deadline in self.silent_from if deadline <= now]
         if not silent:
             return self
         return replace(self, log=self.log.without_learners(silent))

@@ -42,6 +42,7 @@ from typing import NamedTuple, Self
 
 from msgspec.structs import replace
 
+from paxos._compat import compatible
 from paxos.errors import MisuseError
 from paxos.heartbeat import NEVER, Timing
 from paxos.immutable import Immutable
@@ -139,6 +140,7 @@ class Reads(Immutable):
         return type(self)(self.last_round), self.asked + self.waiting
 
 
+@compatible
 @dataclass(frozen=True, slots=True)
 class Lease:
     """The duration of read leases, and how far clocks may drift.

@@ -18,6 +18,7 @@ from typing import BinaryIO, Literal, TypeAlias, cast
 import msgspec
 from msgspec.structs import replace
 
+from paxos._compat import compatible
 from paxos.errors import FaultError
 from paxos.immutable import Immutable
 from paxos.proof.histories.foreign import read_objects
@@ -58,6 +59,7 @@ Json: TypeAlias = Scalar | tuple[Scalar | tuple[Scalar, ...], ...]
 class HistoryError(FaultError):
     """The history is invalid. The message gives the line and how to fix it."""
 
+    @compatible
     def __init__(self, line: int, problem: str) -> None:
         super().__init__(f"line {line}: {problem}")
         self.line = line
