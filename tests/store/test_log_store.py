@@ -364,10 +364,10 @@ def test_a_promise_outlives_a_snapshot_that_voids_the_log() -> None:
 def test_a_received_snapshot_that_is_not_whole_or_not_right_is_refused() -> None:
     disk = filled(3)
     store = opened(disk)
-    for chunk in (b"012", b"x123456789"):
+    for chunk, reason in ((b"012", "received 3 bytes"), (b"x123456789", "announced digest")):
         incoming = store.receive_snapshot(announced(b"0123456789"))
         incoming.add(0, chunk)
-        with pytest.raises(SnapshotRefusedError):
+        with pytest.raises(SnapshotRefusedError, match=reason):
             store.install(incoming)
     incoming = store.receive_snapshot(announced(b"0123456789"))
     with pytest.raises(SnapshotRefusedError, match="more than"):
