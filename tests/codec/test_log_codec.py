@@ -30,6 +30,7 @@ from paxos import (
     MisuseError,
     Proposal,
     ProposalID,
+    codec,
 )
 from paxos.codec import MAX_NAME_LENGTH, MAX_NUMBER, MalformedError
 from paxos.codec.log import (
@@ -84,6 +85,19 @@ def test_an_envelope_is_written_and_read_as_ever(name: str) -> None:
     data = bytes.fromhex(FROZEN[name])
     assert encoded(LOG_MESSAGES[name]) == data
     assert decode_envelope(data) == envelope(LOG_MESSAGES[name])
+
+
+@pytest.mark.parametrize("name", LOG_MESSAGES)
+def test_the_public_functions_use_the_same_format(name: str) -> None:
+    data = bytes.fromhex(FROZEN[name])
+    assert codec.encode_log_envelope(envelope(LOG_MESSAGES[name])) == data
+    assert codec.decode_log_envelope(data) == envelope(LOG_MESSAGES[name])
+
+
+def test_the_public_decoder_rejects_truncated_data() -> None:
+    data = codec.encode_log_envelope(envelope(Learn(1)))
+    with pytest.raises(MalformedError, match="cannot decode"):
+        codec.decode_log_envelope(data[:-1])
 
 
 @pytest.mark.parametrize("name", LOG_MESSAGES)

@@ -25,9 +25,10 @@ from paxos.codec.decision import (
 from paxos.codec.decision import UNREADABLE as UNREADABLE
 
 if TYPE_CHECKING:
+    from paxos.codec.log import decode_log_envelope, encode_log_envelope
     from paxos.codec.recovery import NodeMachine, recover_machine
 else:  # clients do not need these
-    __getattr__ = lazy_exports(__name__, "recovery")
+    __getattr__ = lazy_exports(__name__, "log", "recovery")
 
 __all__ = [
     "ENVELOPE_OVERHEAD",
@@ -43,8 +44,10 @@ __all__ = [
     "Value",
     "Wire",
     "decode_envelope",
+    "decode_log_envelope",
     "decode_state",
     "encode_envelope",
+    "encode_log_envelope",
     "encode_state",
     "envelope_from_json",
     "envelope_to_json",

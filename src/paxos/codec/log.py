@@ -54,7 +54,7 @@ class Encoder:
 
     def envelope(self, envelope: Envelope[LogMessage[bytes]]) -> bytes:
         """Encode an envelope. Raises `MisuseError` if it is invalid."""
-        return encoded(wire_envelope(envelope, envelope.message), decode_envelope)
+        return encode_log_envelope(envelope)
 
     def record(self, record: Record[bytes]) -> bytes:
         """Encode a record, with its header. Raises `MisuseError` for an invalid one."""
@@ -75,6 +75,24 @@ class Encoder:
         if not 0 <= number <= MAX_NUMBER:
             raise MisuseError(f"{number} is out of bounds: 0 to {MAX_NUMBER} are allowed")
         return _HEADER.pack(kind, len(body), number) + body
+
+
+def encode_log_envelope(envelope: Envelope[LogMessage[bytes]]) -> bytes:
+    """Encode an envelope of a log whose commands are bytes. The result has at most 4 MiB.
+
+    Raises:
+        MisuseError: The envelope is invalid or too large, or a command is not bytes.
+    """
+    return encoded(wire_envelope(envelope, envelope.message), decode_envelope)
+
+
+def decode_log_envelope(data: bytes) -> Envelope[LogMessage[bytes]]:
+    """Decode the result of `encode_log_envelope`.
+
+    Raises:
+        MalformedError: The data is invalid, or exceeds a size limit.
+    """
+    return decode_envelope(data)
 
 
 def encode_unchecked(envelope: Envelope[LogMessage[bytes]]) -> bytes:
