@@ -20,23 +20,27 @@ order of writes:
 """
 
 from collections.abc import Callable
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack, closing
 from dataclasses import dataclass, replace
 from pathlib import Path
-from struct import Struct
 from typing import Self
-from zlib import crc32
 
 from paxos._compat import compatible
 from paxos.durable import store as durable
 from paxos.durable.disk import Directory, Disk, File, Guard, real_disk
 from paxos.durable.errors import (
     CorruptError,
-    DiskError,
     ForeignError,
     FullError,
-    LostError,
     NoHandleError,
+)
+from paxos.durable.note_file import (
+    NOTE_BYTES,
+    NOTE_CAPACITY,
+    NOTE_FILE,
+    encode_note,
+    newest_note,
+    note_in,
 )
 from paxos.durable.segment_files import (
     PIECE_BYTES,
@@ -76,13 +80,6 @@ SEGMENT_BYTES = 16 << 20
 MAX_SEGMENT_BYTES = 1 << 30
 MANIFEST_BYTES = 32 << 10
 """The default slot size of the manifest, enough for a label of about 31,000 bytes."""
-
-NOTE_FILE = "peer-disks"
-NOTE_BYTES = 64 << 10
-"""The size of each of the two slots in the note file, which are written alternately."""
-
-_NOTE = Struct(">IQI")  # CRC-32 of all that follows, the number of the note, its length
-_NOTE_CHECKSUM_BYTES = 4
 
 _SPARE_BYTES_PER_BYTE = 2
 """How many bytes of the spare segment are written for each byte that is appended. At this rate, the
@@ -311,18 +308,19 @@ class WriteAheadLog:
         This takes only one sync, because a save may be waiting. The first note after opening takes
         two, because it goes to a new file: after a failed sync, the old file may not be durable.
         """
-        limit = NOTE_BYTES - _NOTE.size
-        if len(note) > limit:
-            raise MisuseError(f"a note of {len(note)} bytes exceeds the limit of {limit} bytes")
+        if len(note) > NOTE_CAPACITY:
+            raise MisuseError(
+                f"a note of {len(note)} bytes exceeds the limit of {NOTE_CAPACITY} bytes"
+            )
         with self._guard.turn():
             is_new = not self._has_note or NOTE_FILE not in self._directory.names()
             name = f"{NOTE_FILE}.new" if is_new else NOTE_FILE
             if is_new:
                 self._directory.create(name).close()
             with closing(self._directory.open(name, writable=True)) as file:
-                last_number, _ = _newest_note(file)
+                last_number, _ = newest_note(file)
                 slot = last_number % 2  # the one that does not hold the last note
-                file.write(slot * NOTE_BYTES, _encode_note(last_number + 1, note))
+                file.write(slot * NOTE_BYTES, encode_note(last_number + 1, note))
                 file.sync()
             if is_new:
                 self._directory.rename(name, NOTE_FILE)
@@ -332,7 +330,7 @@ class WriteAheadLog:
     def note(self) -> bytes:
         """Return the last note, or an empty one if it is missing or damaged."""
         with self._guard.turn():
-            return _note_in(self._directory)
+            return note_in(self._directory)
 
     def close(self) -> None:
         """Close the files and release the lock. Idempotent."""
@@ -548,36 +546,6 @@ def _read(directory: Directory, owner: Owner, manifest: Manifest, replay: Replay
     return read_segments(directory, owner, manifest, replay)
 
 
-def _note_in(directory: Directory) -> bytes:
-    with suppress(LostError), closing(directory.open(NOTE_FILE)) as file:
-        _, note = _newest_note(file)
-        return note
-    return b""
-
-
-def _encode_note(number: int, note: bytes) -> bytes:
-    """Return the bytes of a whole slot of the note file."""
-    header = _NOTE.pack(0, number, len(note))
-    checksum = crc32(header[_NOTE_CHECKSUM_BYTES:] + note)
-    image = _NOTE.pack(checksum, number, len(note)) + note
-    return image.ljust(NOTE_BYTES, b"\0")
-
-
-def _newest_note(file: File) -> tuple[int, bytes]:
-    """Return the number and the contents of the last complete note, or 0 and no bytes."""
-    try:
-        data = file.read(2 * NOTE_BYTES)
-    except DiskError:  # the next note repairs a sector that cannot be read
-        data = b""
-    notes = [(0, b"")]
-    for start in range(0, len(data) - _NOTE.size, NOTE_BYTES):
-        checksum, number, length = _NOTE.unpack_from(data, start)
-        end = start + _NOTE.size + length
-        if crc32(data[start + _NOTE_CHECKSUM_BYTES : end]) == checksum:
-            notes.append((number, data[start + _NOTE.size : end]))
-    return max(notes)
-
-
 def _report(owner: Owner, manifest: Manifest, content: Content, *, locked: bool) -> LogReport:
     return LogReport(
         answer=Answer.SOUND if manifest.last else Answer.FRESH,
@@ -618,7 +586,7 @@ def inspect(
             content = _read(opened, found.owner, manifest, replay)
             if manifest.snapshot.number:
                 SnapshotReader(opened, found.owner, manifest.snapshot).check()
-            note = _note_in(opened)
+            note = note_in(opened)
     except ForeignError as error:
         return LogReport(Answer.FOREIGN, str(error), found.locked, found.owner)
     except CorruptError as error:
