@@ -12,7 +12,7 @@ from paxos import blocking, objects
 NAMED_CLASSES = ["Counter", "Dict", "Election", "Queue", "ReadWriteLock", "Set"]
 
 
-@pytest.mark.parametrize("name", NAMED_CLASSES)
+@pytest.mark.parametrize("name", [*NAMED_CLASSES, "AcquiredLock", "ReceivedJob"])
 def test_every_public_method_has_a_blocking_version(name: str) -> None:
     of_asyncio, of_threads = getattr(objects, name), getattr(blocking, name)
     for method, found in inspect.getmembers(of_asyncio, inspect.isfunction):

@@ -1,7 +1,8 @@
-"""These tests fail if a release of Python changes the private attributes that the library reads."""
+"""These tests fail if a release of Python changes the private attributes that the library uses."""
 
 import asyncio
 import signal
+import socket
 import subprocess
 import sys
 from contextlib import suppress
@@ -10,6 +11,7 @@ from functools import partial
 import pytest
 
 from paxos.runtime._asyncio_internals import interrupt_count
+from paxos.runtime._net.dial import READ_BYTES
 
 COMPARE_LOOP_DESCRIPTORS = """
 import asyncio, os
@@ -57,3 +59,18 @@ def test_the_interrupts_of_asyncio_run_are_counted():
 @pytest.mark.parametrize("handler", [signal.SIG_DFL, signal.default_int_handler, partial(print)])
 def test_other_signal_handlers_have_no_interrupt_count(handler):
     assert interrupt_count(handler) is None
+
+
+def test_a_socket_transport_has_the_read_size_that_limit_reads_sets():
+    async def read_size():
+        one, other = socket.socketpair()
+        with other:
+            loop = asyncio.get_running_loop()
+            transport, _ = await loop.create_connection(asyncio.Protocol, sock=one)
+            size = transport.max_size
+            transport.abort()
+            await asyncio.sleep(0)  # let it close its socket
+        return size
+
+    with asyncio.Runner(loop_factory=asyncio.SelectorEventLoop) as runner:
+        assert runner.run(read_size()) > READ_BYTES
