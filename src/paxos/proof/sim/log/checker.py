@@ -314,6 +314,7 @@ class Ledger:
         if slot != applied.expected:
             sentence = f"{node_id} applies slot {slot}, and {applied.expected} is next"
             self._verdicts.report("in-order", sentence)
+            return
         if slot == self.applied_below:
             self.applied_below = slot + 1
             if isinstance(entry, Commands):

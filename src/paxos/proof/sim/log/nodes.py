@@ -355,9 +355,21 @@ class WatchedReplica(Replica[KeyValueMachine]):
 
     def apply(self, slot: int, entry: Entry[bytes]) -> list[Outcome]:
         expected = self.applied_below
-        outcomes = super().apply(slot, entry)
+        # The replica would raise an error for another slot. The checker names the invariant.
+        outcomes = super().apply(slot, entry) if slot == expected else []
         self._emit(Applied(self._node_id, slot, expected, entry, outcomes, self.digest))
         return outcomes
+
+    def apply_part(
+        self,
+        slot: int,
+        entry: Entry[bytes],
+        must_pause: Callable[[], bool],
+        finish: Callable[[], object],
+    ) -> bool:
+        if slot != self.applied_below:
+            return True  # `apply` reports it
+        return super().apply_part(slot, entry, must_pause, finish)
 
     def install(self, restored: Restored[KeyValueMachine]) -> None:
         super().install(restored)
