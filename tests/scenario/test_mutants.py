@@ -15,6 +15,7 @@ from pathlib import Path
 
 import pytest
 
+from paxos.engine.access import AccessPolicy
 from paxos.engine.bootstrap import Bootstrapper
 from paxos.engine.client import Caller
 from paxos.engine.log_service import LogService
@@ -55,6 +56,7 @@ from scenario import without_rule
 ROOT = Path(__file__).parents[2]
 REAL = (
     Acceptor,
+    AccessPolicy,
     Caller,
     Changes,
     DiskProxy,

@@ -21,6 +21,7 @@ from typing import Any, ClassVar
 import pytest
 
 from paxos.durable.disk import Directory
+from paxos.engine.access import AccessPolicy
 from paxos.engine.bootstrap import Bootstrapper
 from paxos.engine.client import Caller
 from paxos.engine.log_service import LogService
@@ -50,6 +51,7 @@ REAL: tuple[type[Any], ...] = (
     Acceptor, Proposer, Learner, Node, HeartbeatNode, Heartbeats, Timing, Machine, Quorums,
     Log, LogProposer, LogNode, LogMachine, Leases, Replica, KeyValueMachine, Changes,
     PeerDisks, Caller, LeaseClient, Ticker, Objects, Bootstrapper, Thrifty, LogService,
+    AccessPolicy,
 )  # fmt: skip
 
 

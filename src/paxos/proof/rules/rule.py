@@ -43,6 +43,7 @@ OUTCOMES = {
     "a key expires early": "keys-expire",
     "a watcher sees a state that never existed": "watches-follow",
     "a transaction is not serializable": "transfers-keep-their-sum",
+    "a client does more than its token allows": "access-is-enforced",
 }
 """Maps each failure, as worded in a rule's `Breaks` line, to its ID."""
 

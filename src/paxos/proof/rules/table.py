@@ -14,7 +14,7 @@ from paxos.proof.rules.rule import Rule
 FILES = (
     *("roles", "memory", "progress"),
     *("log", "bootstrap", "members", "reads", "replicas", "locks", "jobs"),
-    *("lease_client", "overload", "worlds"),
+    *("lease_client", "overload", "access", "worlds"),
 )
 """The Markdown files, in reading order."""
 
