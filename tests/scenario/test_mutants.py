@@ -11,6 +11,7 @@ import inspect
 import json
 import subprocess
 import sys
+from importlib import import_module
 from pathlib import Path
 
 import pytest
@@ -31,21 +32,9 @@ from paxos.node import Acceptor, Learner, Node, Proposer
 from paxos.objects.lease_client import LeaseClient
 from paxos.objects.machine import Objects
 from paxos.objects.ticking import Ticker
-from paxos.proof.rules import (
-    founding,
-    locks,
-    log,
-    members,
-    memory,
-    progress,
-    reads,
-    replicas,
-    roles,
-    worlds,
-)
-from paxos.proof.rules.breakage import UNBROKEN, DiskProxy, WorldProxy
+from paxos.proof.rules.breakage import UNBROKEN, DiskProxy, SendsEarly, WorldProxy
 from paxos.proof.rules.mutants import LOG_MUTANTS, MUTANTS
-from paxos.proof.rules.table import RULES
+from paxos.proof.rules.table import FILES, RULES
 from paxos.proof.scenario.cluster import ClusterModel, Kind
 from paxos.proof.sim.log.key_value import KeyValueMachine, RecordMachine
 from paxos.quorum import Quorums
@@ -89,7 +78,7 @@ CLASSES = sorted(
     {each for mutants in (MUTANTS, LOG_MUTANTS) for m in mutants.values() for each in m.classes},
     key=lambda each: each.__name__,
 )
-MODULES = [roles, memory, progress, log, members, founding, reads, replicas, locks, worlds]
+MODULES = [import_module(f"paxos.proof.rules.{name}") for name in FILES]
 
 
 def statements(of: ast.stmt) -> int:
@@ -103,6 +92,23 @@ def test_a_mutant_is_a_small_class_that_derives_from_one_real_class_and_says_wha
     written = [each for module in MODULES for each in ast.parse(inspect.getsource(module)).body]
     assert [each for each in written if statements(each) > 12] == []
     assert [m for m in CLASSES if not (m.__doc__ or "").endswith(".")] == []
+
+
+def test_every_rule_has_a_mutant() -> None:
+    assert MUTANTS.keys() | LOG_MUTANTS.keys() == {rule.id for rule in RULES}
+
+
+def test_every_mutant_overrides_a_member_of_its_real_class() -> None:
+    """Otherwise, a renamed method has silently turned the mutant into the real class."""
+    inert = []
+    for mutant in CLASSES:
+        if issubclass(mutant, DiskProxy | WorldProxy | SendsEarly):
+            continue  # these bases are not production classes
+        members = [name for name in vars(mutant) if not name.startswith("__")]
+        inherited = {name for base in mutant.__bases__ for name in dir(base)}
+        if members and inherited.isdisjoint(members):
+            inert.append(mutant)
+    assert inert == []
 
 
 def test_no_mutant_is_forgotten() -> None:
@@ -148,10 +154,9 @@ def test_a_node_without_a_storage_mutant_uses_its_disk_directly() -> None:
 
 @pytest.mark.long
 def test_the_test_that_a_rule_names_fails_without_it_and_only_then() -> None:
-    """By the rule's ID, it tells the exit code of pytest for its test; "" is with all rules."""
     command = [sys.executable, without_rule.__file__]
     run = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     assert run.returncode == 0, run.stdout + run.stderr
-    verdicts: dict[str, int] = json.loads(run.stdout.splitlines()[-1])
-    assert verdicts.pop("") == pytest.ExitCode.OK
-    assert verdicts == dict.fromkeys([rule.id for rule in RULES], pytest.ExitCode.TESTS_FAILED)
+    verdicts: dict[str, str] = json.loads(run.stdout.splitlines()[-1])
+    assert verdicts.pop("") == "passes"
+    assert verdicts == dict.fromkeys([rule.id for rule in RULES], "fails"), run.stderr

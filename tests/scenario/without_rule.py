@@ -1,7 +1,8 @@
 """Runs the test that each rule names against real code that lacks the rule.
 
-Run as a program, it prints one line of JSON: by the ID of the rule that is missing, pytest's exit
-code; under "", that of all these tests with no rule missing.
+Run as a program, it prints one line of JSON: the verdict of each test, by the ID of the rule that
+is missing; under "", that of all these tests with no rule missing. Given the ID of a rule, it
+prints only that verdict. A verdict is "passes", "fails" or "crashes".
 
 A mutant derives from a real class. While it is active, instantiating the real class gives an
 instance of the mutant. A mutant disk wraps every disk that a store is opened with. A rule that a
@@ -125,20 +126,34 @@ def replace_disks() -> None:
     Directory.__init__ = initialise  # type: ignore[method-assign] # that is the point
 
 
-def run(*tests: str) -> int:
-    """Pytest's exit code for these tests."""
+class CrashDetector:
+    """A pytest plugin that notices a mutant which no longer fits its real class."""
+
+    has_crashed = False
+
+    def pytest_exception_interact(self, call: pytest.CallInfo[Any]) -> None:
+        if call.excinfo and call.excinfo.errisinstance((AttributeError, NameError, TypeError)):
+            self.has_crashed = True
+
+
+def run(*tests: str) -> str:
+    """The verdict of these tests."""
     quiet = ("-q", "-x", "-p", "no:cacheprovider", "-p", "no:xdist", "-o", "addopts=")
     options = ("--import-mode=importlib", "--benchmark-disable", "-p", "no:asyncio")
-    said = io.StringIO()
-    with contextlib.redirect_stdout(said), contextlib.redirect_stderr(said):
-        code = pytest.main([*quiet, *options, *tests])
-    if code not in (pytest.ExitCode.OK, pytest.ExitCode.TESTS_FAILED):
-        sys.stderr.write(said.getvalue())
-    return int(code)
+    output = io.StringIO()
+    detector = CrashDetector()
+    with contextlib.redirect_stdout(output), contextlib.redirect_stderr(output):
+        code = pytest.main([*quiet, *options, *tests], plugins=[detector])
+    if code == pytest.ExitCode.OK:
+        return "passes"
+    if code == pytest.ExitCode.TESTS_FAILED and not detector.has_crashed:
+        return "fails"
+    sys.stderr.write(output.getvalue())
+    return "crashes"
 
 
-def run_without(rule: Rule) -> int:
-    """Pytest's exit code for the rule's test, without the rule."""
+def run_without(rule: Rule) -> str:
+    """The verdict of the rule's test, without the rule."""
     put_in_force(mutant_of(rule))
     return run(rule.test)
 
@@ -153,10 +168,11 @@ def is_made_on_import(rule: Rule) -> bool:
     return any(issubclass(each, Quorums | Timing) for each in mutant_of(rule).classes)
 
 
-def run_in_a_new_process(rule: Rule) -> int:
+def run_in_a_new_process(rule: Rule) -> str:
     """The same for a mutant that must be in force before the test is imported."""
     command = [sys.executable, __file__, rule.id]
-    return subprocess.run(command, stdout=subprocess.DEVNULL, check=False).returncode
+    verdict: str = json.loads(subprocess.run(command, stdout=subprocess.PIPE, check=True).stdout)
+    return verdict
 
 
 def main() -> None:
@@ -167,7 +183,9 @@ def main() -> None:
     replace_reads()
     replace_disks()
     if len(sys.argv) > 1:
-        sys.exit(run_without(rule_of(sys.argv[1])))
+        verdict = run_without(rule_of(sys.argv[1]))
+        sys.stdout.write(json.dumps(verdict) + "\n")
+        return
     verdicts = {"": run(*dict.fromkeys(rule.test for rule in RULES))}
     for rule in RULES:
         alone = is_made_on_import(rule)
