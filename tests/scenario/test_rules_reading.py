@@ -34,6 +34,7 @@ Without it: all is lost.
 
 - Breaks: two values are chosen
 - Found by: explorer
+- Reported as: `durable-first`
 - Bounds: `ballots=3, proposals=(("A", "a"),)`
 - Mutant: [IsRude](roles.py), [IsLoud](memory.py)
 - Test: `tests/core/test_node.py::test_nice`
@@ -49,6 +50,7 @@ def test_a_rule_has_what_its_text_says():
     assert rule.lesson.answers == ("No reason at all.", "Because.")
     assert (rule.lesson.right, rule.lesson.why) == (1, "It helps.")
     assert (rule.breaks, rule.found_by) == ("agreement", FoundBy.EXPLORER)
+    assert rule.reported_as == "durable-first"
     assert rule.bounds == {"ballots": 3, "proposals": (("A", "a"),)}
     assert rule.classes == ("roles.IsRude", "memory.IsLoud")
     assert rule.beliefs == (("M1", "Accepted means chosen."),)

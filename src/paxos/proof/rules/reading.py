@@ -30,6 +30,7 @@ CLASSES = r"\[\w+\]\(\w+\.py\)(, \[\w+\]\(\w+\.py\))*"
 FACTS = {
     "Breaks": "|".join(OUTCOMES),
     "Found by": "|".join(tool.value for tool in FoundBy),
+    "Reported as": r"`[a-z-]+`",
     "Bounds": r"`\w+=.+`",
     "Mutant": CLASSES,
     "Mutant of a log": CLASSES,
@@ -94,6 +95,7 @@ def _rule(rule_id: str, body: str, name: str, line: int) -> Rule:
         tuple((fact[12:], text) for fact, text in facts.items() if fact.startswith("Contradicts ")),
         facts.get("Note", ""),
         way and Way(tuple(way["steps"].splitlines()), way["broken"], way["sentence"]),
+        facts.get("Reported as", "").strip("`"),
     )
 
 

@@ -120,6 +120,11 @@ class Rule:
 
     note: str = ""
     way: Way | None = None
+    reported_as: str = ""
+    """The invariant that a simulated log violates before `breaks`, if any.
+
+    A run ends at its first violation, such as a broken promise, before two values are chosen.
+    """
 
     @property
     def is_of_a_log(self) -> bool:
