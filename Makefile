@@ -131,7 +131,7 @@ mutants: $(DEV) ## run mutation testing; ONLY='paxos.node*' selects a subset
 	@$(BIN)/python tools/mutants.py tests/survivors.toml
 
 .PHONY: verify
-verify: $(DEV) ## run the large explorations and simulations, and write docs/evidence.md (an hour or more)
+verify: $(DEV) ## run the large explorations and simulations, and write docs/evidence.md (hours; CHAPTER=rules runs one)
 	@$(BIN)/python tools/evidence.py $(CHAPTER)
 
 .PHONY: bench

@@ -1,10 +1,12 @@
 """Write docs/evidence.md: each claim, the command that checks it, and the command's result.
 
-    python tools/evidence.py            run everything (most of an hour on two cores)
-    python tools/evidence.py rules      run one chapter, and reuse the last results of the others
-    python tools/evidence.py render     run nothing, and rebuild the page from the last results
+    python tools/evidence.py            run all chapters (hours on two cores), and write the page
+    python tools/evidence.py rules      run one chapter, and write the page if all are complete
+    python tools/evidence.py render     run nothing, and write the page from the complete chapters
 
-Each row of the page is a `paxos` command, run with `--json`. Results are cached in .evidence/.
+Each result is saved in .evidence/ at once, so an interrupted chapter continues where it stopped.
+All results of a chapter are of one state of `src`: after a change there, the chapter starts over.
+The page shows only results of the current release.
 """
 
 from __future__ import annotations
@@ -15,33 +17,31 @@ import platform
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeAlias
+
+import msgspec
 
 import paxos
+from paxos.proof.rules.mutants import LOG_MUTANTS
 from paxos.proof.rules.rule import FoundBy, Rule
-from paxos.proof.rules.table import RULES
+from paxos.proof.rules.table import RULES, rule_of
 from paxos.proof.verify.rollback import RollbackBounds, explore_rollback
 
 ROOT = Path(__file__).resolve().parent.parent
 CACHE = ROOT / ".evidence"
 PAGE = ROOT / "docs" / "evidence.md"
 
+Result: TypeAlias = dict[str, Any]
+"""The JSON result of one command. Its field `ok` says whether the claim holds."""
+
+Results: TypeAlias = Mapping[str, Result]
+
+# The commands.
+
 MEMORY = "--memory 12"
 """In GiB: what is free on a host with 16 GiB."""
-
-
-class Run(NamedTuple):
-    """A command, its JSON result, and where it ran."""
-
-    command: str
-    result: dict[str, Any]
-    environment: str = (
-        f"Plain Paxos {paxos.__version__} on {os.cpu_count()} cores, {platform.system()}, "
-        f"Python {platform.python_version()}"
-    )
-
 
 SPECIFICATION = tuple(
     f"explore --spec lamport --acceptors {acceptors} --values {values} --ballots {ballots}"
@@ -96,15 +96,11 @@ EXPLORATIONS_OF_LOGS = (
     f"{_CHANGING} --window 1 --change A+B+C --taught none {MEMORY} --seconds 600",
 )
 
-SIMULATIONS_OF_LOGS = ("sim --seeds 10000 --nodes 3..5 --faults all --kind log",)
-
 PROOFS = (
     *(f"prove --nodes {nodes}" for nodes in range(1, 6)),
     "prove --nodes 4 --phase1 3 --phase2 2",
     "prove --weights 2,1,1,1",
 )
-
-REFINEMENT = "tests/log/test_refinement.py"
 
 ROLLBACKS = {
     f"copies={copies}, writes={writes}, restarts={restarts}": RollbackBounds(
@@ -119,286 +115,115 @@ SIMULATIONS = (
 )
 
 
-def _of_rule(rule: Rule) -> str | None:
-    """Return the command that detects a rule's mutant."""
-    match rule.found_by:
-        case FoundBy.EXPLORER | FoundBy.EXACT_COUNT:
-            return f"explore --break {rule.id}"
-        case FoundBy.SIMULATOR if rule.is_of_a_log:
-            return rule.shown_by
-        case FoundBy.SIMULATOR:
-            return f"sim --break {rule.id} --seeds 2000 --until-failure"
-        case _ if rule.is_of_a_log:
-            return None
-        case _:
-            return f"replay break-{rule.id}" if rule.scenario else None
+LOG_SEEDS = 10_000
+SLICE = 500
+"""The number of seeds per command, and so the most that an interruption loses."""
+
+_LOG_SIMULATION = "--nodes 3..5 --faults all --kind log"
+
+SIMULATIONS_OF_LOGS = tuple(
+    f"sim --first-seed {first} --seeds {SLICE} {_LOG_SIMULATION}"
+    for first in range(0, LOG_SEEDS, SLICE)
+)
 
 
-OF_ONE_DECISION = [rule for rule in RULES if not rule.is_of_a_log]
-OF_A_LOG = [rule for rule in RULES if rule.is_of_a_log]
+def _command_of(rule: Rule) -> str | None:
+    """Return the command that catches a rule's single-decree mutant, if there is one."""
+    if rule.is_of_a_log:
+        return None
+    if rule.found_by in (FoundBy.EXPLORER, FoundBy.EXACT_COUNT):
+        return f"explore --break {rule.id}"
+    if rule.found_by is FoundBy.SIMULATOR:
+        return f"sim --break {rule.id} --seeds 2000 --until-failure"
+    return rule.shown_by
 
 
-def _commands_of_logs() -> list[str]:
-    """Return the commands that detect log mutants, for the log's own and its inherited rules."""
-    inherited = [rule.shown_in_a_log_by for rule in OF_ONE_DECISION]
-    own = [_of_rule(rule) for rule in OF_A_LOG]
-    return [command for command in own + inherited if command is not None]
+RULES_BY_COMMAND = {command: rule for rule in RULES if (command := _command_of(rule))}
+
+_RULES_BY_BOUNDS = {str(rule.bounds): rule for rule in RULES if rule.found_by is FoundBy.EXPLORER}
+
+UNMUTATED = tuple(
+    f"explore --like {rule.id} {MEMORY} --seconds 60" for rule in _RULES_BY_BOUNDS.values()
+)
+
+RULES_OF_LOGS = tuple(name for name in LOG_MUTANTS if rule_of(name).found_by is not FoundBy.TEST)
+
+RULES_BY_TEST = tuple(
+    rule.id for rule in RULES if rule.found_by is FoundBy.TEST and _command_of(rule) is None
+)
+
+# Running them.
 
 
-def _commands_of_rules() -> list[str]:
-    commands = [command for rule in OF_ONE_DECISION if (command := _of_rule(rule)) is not None]
-    likes = {
-        str(rule.bounds): f"explore --like {rule.id} {MEMORY} --seconds 60"
-        for rule in RULES
-        if rule.found_by is FoundBy.EXPLORER
-    }
-    return [*commands, *likes.values()]
-
-
-CHAPTERS: dict[str, Callable[[], Sequence[str]]] = {
-    "proofs": lambda: PROOFS,
-    "specification": lambda: SPECIFICATION,
-    "explorations": lambda: EXPLORATIONS,
-    "rules": _commands_of_rules,
-    "simulations": lambda: SIMULATIONS,
-    "explorations-of-logs": lambda: EXPLORATIONS_OF_LOGS,
-    "rules-of-logs": _commands_of_logs,
-    "simulations-of-logs": lambda: SIMULATIONS_OF_LOGS,
-    "refinement": lambda: (REFINEMENT,),
-    "rollbacks": lambda: tuple(ROLLBACKS),
-}
-
-
-def _run(command: str) -> Run:
-    if command == REFINEMENT:
-        return _run_tests(command)
-    if command in ROLLBACKS:
-        found = explore_rollback(ROLLBACKS[command])
-        return Run(command, {"ok": not found.way, "states": found.states, "way": found.way})
-    print(f"paxos {command}", file=sys.stderr, flush=True)
-    done = subprocess.run(  # noqa: S603 - our own program, with the arguments above
-        [sys.executable, "-m", "paxos", *command.split(), "--json"],
-        capture_output=True,
-        text=True,
-        check=False,
+def _execute(*command: str) -> subprocess.CompletedProcess[str]:
+    return subprocess.run(  # noqa: S603 - only the commands in this file
+        command, cwd=ROOT, capture_output=True, text=True, check=False
     )
+
+
+def _json_of(*arguments: str) -> Any:
+    """Run Python with these arguments, and parse its output."""
+    done = _execute(sys.executable, *arguments)
     if not done.stdout:
-        raise SystemExit(f"paxos {command}\n{done.stderr}")
-    return Run(command, json.loads(done.stdout))
+        raise SystemExit(f"`python {' '.join(arguments)}` printed no result:\n{done.stderr}")
+    return json.loads(done.stdout)
 
 
-def _run_tests(file: str) -> Run:
-    print(f"pytest {file}", file=sys.stderr, flush=True)
+def _run_paxos(command: str) -> Result:
+    result: Result = _json_of("-m", "paxos", *command.split(), "--json")
+    if result.get("interrupted") or not result.keys() - {"ok", "error"}:
+        raise SystemExit(f"`paxos {command}` did not finish: {result.get('error')}")
+    return result
+
+
+def _run_tests(tests: str) -> Result:
     started = time.perf_counter()
-    done = subprocess.run(  # noqa: S603 - our own tests
-        [sys.executable, "-m", "pytest", "-q", file], capture_output=True, text=True, check=False
-    )
-    seconds = round(time.perf_counter() - started, 1)
-    verdict = (done.stdout.strip().splitlines() or ["nothing"])[-1]
-    return Run(file, {"ok": done.returncode == 0, "verdict": verdict, "seconds": seconds})
+    done = _execute(sys.executable, "-m", "pytest", "-q", tests)
+    seconds = time.perf_counter() - started
+    lines = done.stdout.strip().splitlines() or ["no output"]
+    return {"ok": done.returncode == 0, "verdict": lines[-1], "seconds": seconds}
 
 
-def _save_results(chapter: str, runs: Iterable[Run]) -> None:
-    CACHE.mkdir(exist_ok=True)
-    text = json.dumps([run._asdict() for run in runs], indent=1)
-    (CACHE / f"{chapter}.json").write_text(text + "\n")
+def _search_seeds(rule_id: str) -> Result:
+    found: Result | None = _json_of("tests/sim/mutant_search.py", rule_id)
+    return {"ok": False} if found is None else {"ok": True, **found}
 
 
-def _load_results(chapter: str) -> list[Run]:
-    try:
-        return [Run(*run.values()) for run in json.loads((CACHE / f"{chapter}.json").read_text())]
-    except FileNotFoundError:
-        return []
+def _run_test_of_rule(rule_id: str) -> Result:
+    with_rule = "passes" if _run_tests(rule_of(rule_id).test)["ok"] else "fails"
+    without_rule = _json_of("tests/scenario/without_rule.py", rule_id)
+    is_caught = with_rule == "passes" and without_rule == "fails"
+    return {"ok": is_caught, "with_rule": with_rule, "without_rule": without_rule}
 
 
-def main(arguments: Sequence[str]) -> int:
-    """Run the requested chapters, and write the page."""
-    wanted = [*CHAPTERS] if not arguments else [name for name in arguments if name != "render"]
-    for chapter in wanted:
-        if chapter not in CHAPTERS:
-            raise SystemExit(f"{chapter!r} is not one of {', '.join(CHAPTERS)}, render")
-        runs: list[Run] = []
-        for command in CHAPTERS[chapter]():
-            runs.append(_run(command))
-            _save_results(chapter, runs)
-    results = {chapter: _load_results(chapter) for chapter in CHAPTERS}
-    PAGE.write_text(_page(results, PAGE.read_text() if PAGE.exists() else ""))
-    return (
-        0
-        if all(run.result["ok"] or _is_bounded(run) for runs in results.values() for run in runs)
-        else 1
-    )
+def _run_rollback(bounds: str) -> Result:
+    found = explore_rollback(ROLLBACKS[bounds])
+    return {"ok": not found.way, "states": found.states, "way": found.way}
 
 
-def _is_bounded(run: Run) -> bool:
-    """Whether a run stopped at a limit, which is neither a failure nor a proof."""
-    return run.result.get("stopped") is not None
+def _has_failed(result: Result) -> bool:
+    """Whether a claim does not hold. A search that stops at a limit is no failure, and no proof."""
+    return not result["ok"] and result.get("stopped") is None
 
 
-TOP = """\
+# The sections of the page.
+
+INTRODUCTION = """\
 # Evidence
 
-This page records the results of model checking and simulation runs that are too long for the test
-suite. Each row is a command and its result, and each section names the release that it was measured
-with. `make verify` repeats the runs and rewrites this page. [Model checking](exploration.md)
-explains how to read the results."""
-
-COVERAGE_TEXT = """\
-## Rules without a measured run
-
-The library has {total} [rules](rules.md), and the tables above show a run for {measured} of them.
-The others are listed here. Every rule, including these, has a mutant and a test that fails with it.
-`make test-long` checks that, and `paxos rules RULE` names the test."""
-
-PROOFS_TEXT = """\
-## Proofs: the roles
-
-Each row is a [proof by induction](proof.md) for one set of quorums, and any number of ballots."""
-
-SPECIFICATION_TEXT = """\
-## Lamport's specification
-
-With separate proposers and acceptors, the library reaches exactly as many distinct states as TLC
-counts for Lamport's TLA+ specification: 81, 145, 1,681 and 3,921 in the first four rows."""
-
-EXPLORATIONS_TEXT = """\
-## Model checking: a single decision
-
-"Exhausted" means that every state was visited. Anything else is not a proof: the row shows how far
-the search got."""
-
-RULES_TEXT = """\
-## Mutants: a single decision
-
-A mutant is the real code with one rule removed. "Steps" counts the events up to the violation:
-on a shortest path (explorer), in a shrunk run (simulator), or in the rule's scenario."""
-
-UNMUTATED_TEXT = "The unmutated code, within the bounds in which the mutants are found:"
-
-SIMULATIONS_TEXT = "## Simulation: a single decision"
-
-LOGS_TEXT = """\
-## Model checking: the log
-
-As above, only "exhausted" is a proof."""
-
-RULES_OF_LOGS_TEXT = """\
-## Mutants: the log
-
-"Steps" counts the commands of the shrunk scenario or, for a failure that depends on timing, the
-faults that remain after shrinking. The last column has the length
-of the shortest path that the explorer found: `paxos rules RULE` prints it."""
-
-SEEDS_OF_LOGS_TEXT = "## Simulation: the log"
-
-REFINEMENT_TEXT = """\
-## Each slot is single-decree Paxos
-
-In random runs of a log, a checker that knows only single-decree Paxos verifies each slot."""
-
-ROLLBACKS_TEXT = """\
-## Stale data directories
-
-Each row is a call of `explore_rollback` for three nodes, with bounds on the total of all nodes.
-`make verify CHAPTER=rollbacks` runs them."""
-
-EXPLORED = ("command", "states", "transitions", "depth", "seconds", "verdict")
-
-
-def _page(results: dict[str, list[Run]], before: str) -> str:
-    """Render the page. A chapter without cached results keeps its previous text."""
-    sections = [
-        f"{text}\n\nMeasured with {results[chapter][0].environment}."
-        if results[chapter]
-        else _section(before, text.partition("\n")[0])
-        for chapter, text in _sections(results).items()
-    ]
-    parts = [TOP, _missing(results), *sections, _coverage("\n".join(sections))]
-    return "\n\n".join(part for part in parts if part) + "\n"
-
-
-def _coverage(tables: str) -> str:
-    """Render the section that lists the rules without a row in these tables."""
-    absent = [rule for rule in RULES if f"\n| {rule.id} |" not in tables]
-    reasons = {
-        "only a test catches the mutant": [r.id for r in absent if _of_rule(r) is None],
-        "`make verify` has not been run for it yet": [r.id for r in absent if _of_rule(r)],
-    }
-    rows = [(reason, ", ".join(ids)) for reason, ids in reasons.items() if ids]
-    text = COVERAGE_TEXT.format(total=len(RULES), measured=len(RULES) - len(absent))
-    return f"{text}\n\n{_table(('reason', 'rules'), rows)}"
-
-
-def _sections(results: dict[str, list[Run]]) -> dict[str, str]:
-    """Render each chapter, in page order."""
-    simulated = ("command", "runs", "effects", "effects per second", "seconds", "failures")
-    unmutated = [run for run in results["rules"] if "--like" in run.command]
-    tables = {
-        "proofs": (
-            PROOFS_TEXT,
-            _table(("command", "paths", "seconds", "verdict"), map(_proof, results["proofs"])),
-        ),
-        "specification": (
-            SPECIFICATION_TEXT,
-            _table(
-                ("command", "distinct", "depth", "stored states", "seconds"),
-                map(_specification, results["specification"]),
-            ),
-        ),
-        "explorations": (
-            EXPLORATIONS_TEXT,
-            _table(EXPLORED, map(_exploration, results["explorations"])),
-        ),
-        "rules": (
-            RULES_TEXT,
-            _table(
-                ("rule", "command", "violated", "steps", "states or seeds", "seconds"),
-                _rules(results["rules"]),
-            ),
-            UNMUTATED_TEXT,
-            _table(EXPLORED, map(_exploration, unmutated)),
-        ),
-        "simulations": (
-            SIMULATIONS_TEXT,
-            _table(simulated, map(_simulation, results["simulations"])),
-        ),
-        "explorations-of-logs": (
-            LOGS_TEXT,
-            _table(EXPLORED, map(_exploration, results["explorations-of-logs"])),
-        ),
-        "rules-of-logs": (
-            RULES_OF_LOGS_TEXT,
-            _table(
-                ("rule", "command", "violated", "steps", "seeds", "seconds", "explorer: steps"),
-                _rules_of_logs(results["rules-of-logs"]),
-            ),
-        ),
-        "simulations-of-logs": (
-            SEEDS_OF_LOGS_TEXT,
-            _table(simulated, map(_simulation, results["simulations-of-logs"])),
-        ),
-        "refinement": (
-            REFINEMENT_TEXT,
-            _table(("command", "verdict", "seconds"), map(_refinement, results["refinement"])),
-        ),
-        "rollbacks": (
-            ROLLBACKS_TEXT,
-            _table(("bounds", "states", "verdict"), map(_rollback, results["rollbacks"])),
-        ),
-    }
-    return {chapter: "\n\n".join(parts) for chapter, parts in tables.items()}
-
-
-def _section(page: str, heading: str) -> str:
-    """Return the section of a page with this heading, or an empty string."""
-    _, found, rest = page.partition(f"\n{heading}\n")
-    return f"{heading}\n{rest.partition(chr(10) + '## ')[0]}".strip() if found else ""
+This page records the proofs, model checking and simulations of Plain Paxos {release}. `make verify`
+repeats them and rewrites the page. [Model checking](exploration.md) explains how to read the
+results."""
 
 
 def _table(headers: Sequence[str], rows: Iterable[Sequence[object]]) -> str:
-    lines = ["| " + " | ".join(headers) + " |", "|" + " --- |" * len(headers)]
-    lines += ["| " + " | ".join(_cell(cell) for cell in row) + " |" for row in rows]
+    lines = [_row(headers), "|" + " --- |" * len(headers)]
+    lines += map(_row, rows)
     return "\n".join(lines)
+
+
+def _row(cells: Sequence[object]) -> str:
+    return "| " + " | ".join(map(_cell, cells)) + " |"
 
 
 def _cell(cell: object) -> str:
@@ -407,117 +232,332 @@ def _cell(cell: object) -> str:
     return f"{cell:,}" if isinstance(cell, int) else str(cell)
 
 
-def _command(run: Run) -> str:
-    return f"`paxos {run.command}`"
+def _arguments(command: str) -> str:
+    """Return a command without the words that the text above its table gives."""
+    _, _, arguments = command.partition(" ")
+    return f"`{arguments.replace(f' {MEMORY}', '')}`"
 
 
-def _proof(run: Run) -> Sequence[object]:
-    result = run.result
-    verdict = "proved" if result["proved"] else result["error"]
-    return _command(run), sum(result["paths"].values()), result["seconds"], verdict
+def _proofs(results: Results) -> str:
+    rows: list[Sequence[object]] = []
+    for command, result in results.items():
+        verdict = "proved" if result["proved"] else f"**{result['error']}**"
+        paths = sum(result["paths"].values())
+        rows.append((_arguments(command), paths, float(result["seconds"]), verdict))
+    return f"""\
+Each row is a [proof by induction](proof.md) for one set of quorums, and any number of ballots.
+
+{_table(("`paxos prove`", "paths", "seconds", "verdict"), rows)}"""
 
 
-def _specification(run: Run) -> Sequence[object]:
-    result = run.result
-    return (
-        _command(run),
-        result["distinct"],
-        result["depth"],
-        result["states"],
-        float(result["seconds"]),
-    )
+def _specification(results: Results) -> str:
+    rows: list[Sequence[object]] = []
+    for command, result in results.items():
+        arguments = _arguments(command.replace(" --spec lamport", ""))
+        counts = result["distinct"], result["depth"], result["states"]
+        rows.append((arguments, *counts, float(result["seconds"])))
+    headers = "`paxos explore --spec lamport`", "distinct", "depth", "stored states", "seconds"
+    return f"""\
+With separate proposers and acceptors, the library reaches exactly as many distinct states as TLC
+counts for Lamport's TLA+ specification: 81, 145, 1,681 and 3,921 in the first four rows.
+
+{_table(headers, rows)}"""
 
 
-def _exploration(run: Run) -> Sequence[object]:
-    result = run.result
-    if result.get("violated"):
-        verdict = f"**BROKEN: {result['violated']}**"
-    else:
-        verdict = "exhausted" if result["exhausted"] else f"not exhausted: {result['stopped']}"
-    return (
-        _command(run),
-        result["states"],
-        result["transitions"],
-        result["depth"],
-        float(result["seconds"]),
-        verdict,
-    )
+def _table_of_explorations(results: Results) -> str:
+    rows: list[Sequence[object]] = []
+    for command, result in results.items():
+        if result.get("violated"):
+            verdict = f"**BROKEN: {result['violated']}**"
+        elif result["exhausted"]:
+            verdict = "exhausted"
+        else:
+            verdict = f"not exhausted: {result['stopped']}"
+        counts = result["states"], result["transitions"], result["depth"]
+        rows.append((_arguments(command), *counts, float(result["seconds"]), verdict))
+    return _table(("`paxos explore`", "states", "transitions", "depth", "seconds", "verdict"), rows)
 
 
-def _rules(runs: list[Run]) -> Iterable[Sequence[object]]:
-    by_command = {run.command: run for run in runs}
-    for rule in OF_ONE_DECISION:
-        run = by_command.get(_of_rule(rule) or "")
-        if run is not None:
-            yield rule.id, _command(run), *_finding(rule, run)
+def _explorations(results: Results) -> str:
+    return f"""\
+"Exhausted" means that every state was visited. Anything else is not a proof: the row shows how far
+the search got. The large searches ran with `{MEMORY}`.
+
+{_table_of_explorations(results)}"""
 
 
-def _rules_of_logs(runs: list[Run]) -> Iterable[Sequence[object]]:
-    by_command = {run.command: run for run in runs}
-    for rule in OF_A_LOG:
-        run = by_command.get(_of_rule(rule) or "")
-        steps = "" if rule.way is None else len(rule.way.steps)
-        if run is not None:
-            yield rule.id, _command(run), *_seed_of(run), steps
-    for inherited in OF_ONE_DECISION:
-        run = by_command.get(inherited.shown_in_a_log_by or "")
-        if run is not None:
-            yield inherited.id, _command(run), *_seed_of(run), ""
+def _rules(results: Results) -> str:
+    rows = [(rule.id, *_catch(rule, results[run])) for run, rule in RULES_BY_COMMAND.items()]
+    unmutated = {command: results[command] for command in UNMUTATED}
+    return f"""\
+A mutant is the real code with one [rule](rules.md) removed. One of these commands catches it:
+
+| tool | command | "steps" counts the events of |
+| --- | --- | --- |
+| explore | `paxos explore --break RULE` | a shortest path to the violation |
+| sim | `paxos sim --break RULE --seeds 2000 --until-failure` | the shrunk run |
+| replay | `paxos replay break-RULE` | the rule's scenario |
+
+{_table(("rule", "tool", "violated", "steps", "states or seeds", "seconds"), rows)}
+
+The unmutated code, within the bounds in which the mutants are found:
+
+{_table_of_explorations(unmutated)}"""
 
 
-def _seed_of(run: Run) -> Sequence[object]:
-    failures, seconds = run.result["failures"], float(run.result["seconds"])
-    if not failures:
-        return "**nothing**", "", run.result["runs"], seconds
-    first = min(failures, key=lambda failure: int(failure["seed"]))
-    steps = [failure["steps"] for failure in failures if failure["steps"] is not None]
-    return first["invariant"], min(steps, default=""), f"seed {first['seed']}", seconds
-
-
-def _refinement(run: Run) -> Sequence[object]:
-    return f"`pytest {run.command}`", run.result["verdict"], float(run.result["seconds"])
-
-
-def _rollback(run: Run) -> Sequence[object]:
-    way = run.result["way"]
-    return (
-        f"`{run.command}`",
-        run.result["states"],
-        f"**BROKEN: {way[-1]}**" if way else "exhausted",
-    )
-
-
-def _missing(results: dict[str, list[Run]]) -> str:
-    """Return a note about the chapters whose results are incomplete."""
-    missing = [name for name in CHAPTERS if 0 < len(results[name]) < len(CHAPTERS[name]())]
-    return f"Not measured in full yet: {', '.join(missing)}." if missing else ""
-
-
-def _finding(rule: Rule, run: Run) -> Sequence[object]:
-    result = run.result
+def _catch(rule: Rule, result: Result) -> Sequence[object]:
+    """Return the cells that say how a single-decree mutant was caught."""
     match rule.found_by:
         case FoundBy.EXPLORER:
-            found = result.get("violated") or "**nothing**"
-            return found, result.get("steps") or "", result["states"], float(result["seconds"])
+            violated = result.get("violated") or "**nothing**"
+            steps = result.get("steps") or ""
+            return "explore", violated, steps, result["states"], float(result["seconds"])
         case FoundBy.EXACT_COUNT:
-            return result["sentence"], "", result["distinct"], ""
+            return "explore", result["sentence"], "", result["distinct"], ""
         case FoundBy.SIMULATOR:
-            seconds, failures = float(result["seconds"]), result["failures"]
-            if not failures:
-                return "**nothing**", "", result["runs"], seconds
-            steps = min(failure["steps"] for failure in failures if failure["steps"] is not None)
-            broken = ", ".join(sorted({failure["invariant"] for failure in failures}))
-            return broken, steps, f"found after {result['runs']:,} seeds", seconds
+            cost = result["runs"], float(result["seconds"])
+            if not result["failures"]:
+                return "sim", "**nothing**", "", *cost
+            failure = result["failures"][0]
+            return "sim", failure["invariant"], failure["steps"], *cost
         case _:
-            broken = ", ".join(sorted({entry["invariant"] for entry in result["broken"]}))
-            return broken or rule.breaks, result["steps"], "", ""
+            violations = sorted({entry["invariant"] for entry in result["broken"]})
+            return "replay", ", ".join(violations) or rule.breaks, result["steps"], "", ""
 
 
-def _simulation(run: Run) -> Sequence[object]:
-    result = run.result
-    seconds = float(result["seconds"])
-    rate = round(result["effects"] / seconds)
-    return _command(run), result["runs"], result["effects"], rate, seconds, len(result["failures"])
+def _simulations(results: Results) -> str:
+    rows: list[Sequence[object]] = []
+    for command, result in results.items():
+        seconds = float(result["seconds"])
+        rate = int(result["effects"] / seconds)
+        counts = result["runs"], result["effects"], rate
+        rows.append((_arguments(command), *counts, seconds, len(result["failures"])))
+    headers = "`paxos sim`", "runs", "effects", "effects per second", "seconds", "failures"
+    return _table(headers, rows)
+
+
+def _simulations_of_logs(slices: Results) -> str:
+    total: Result = {"runs": 0, "effects": 0, "seconds": 0.0, "failures": []}
+    for result in slices.values():
+        for field in total:
+            total[field] += result[field]
+    return _simulations({f"sim --seeds {LOG_SEEDS} {_LOG_SIMULATION}": total})
+
+
+def _rules_of_logs(results: Results) -> str:
+    rows: list[Sequence[object]] = []
+    for rule_id, result in results.items():
+        way = rule_of(rule_id).way
+        steps = "" if way is None else len(way.steps)
+        if result["ok"]:
+            rows.append((rule_id, result["invariant"], str(result["seed"]), steps))
+        else:
+            rows.append((rule_id, "**nothing**", "", steps))
+    return f"""\
+`paxos sim --kind log --break RULE --seed SEED` repeats a run, and shrinks it. The last column has
+the length of the explorer's shortest path to a violation, which `paxos rules RULE` prints.
+
+{_table(("rule", "violated", "seed", "explorer: steps"), rows)}"""
+
+
+def _rules_by_test(results: Results) -> str:
+    caught = [rule_id for rule_id, result in results.items() if result["ok"]]
+    text = f"""\
+For each of these {len(caught)} rules, the test that `paxos rules RULE` names passed with the real
+code, and failed with the mutant: {", ".join(caught)}."""
+    for rule_id, result in results.items():
+        if not result["ok"]:
+            verdicts = f"{result['with_rule']} with the rule, and {result['without_rule']} without"
+            text += f"\n\n**The test of {rule_id} {verdicts} it.**"
+    return text
+
+
+def _refinement(results: Results) -> str:
+    rows = [
+        (f"`pytest {tests}`", result["verdict"], result["seconds"])
+        for tests, result in results.items()
+    ]
+    return f"""\
+In random runs of a log, a checker that knows only single-decree Paxos verifies each slot.
+
+{_table(("command", "verdict", "seconds"), rows)}"""
+
+
+def _rollbacks(results: Results) -> str:
+    rows: list[Sequence[object]] = []
+    for bounds, result in results.items():
+        verdict = "exhausted" if result["ok"] else f"**BROKEN: {result['way'][-1]}**"
+        rows.append((f"`{bounds}`", result["states"], verdict))
+    return f"""\
+Each row is a call of `explore_rollback` for three nodes, with bounds on the total of all nodes.
+`make verify CHAPTER=rollbacks` runs them.
+
+{_table(("bounds", "states", "verdict"), rows)}"""
+
+
+class Chapter(NamedTuple):
+    """One section of the page, and how to measure it."""
+
+    title: str
+    commands: Sequence[str]
+    render: Callable[[Results], str]
+    run: Callable[[str], Result] = _run_paxos
+
+
+CHAPTERS = {
+    "proofs": Chapter("Proofs: the roles", PROOFS, _proofs),
+    "specification": Chapter("Lamport's specification", SPECIFICATION, _specification),
+    "explorations": Chapter("Model checking: a single decision", EXPLORATIONS, _explorations),
+    "rules": Chapter("Mutants: a single decision", (*RULES_BY_COMMAND, *UNMUTATED), _rules),
+    "simulations": Chapter("Simulation: a single decision", SIMULATIONS, _simulations),
+    "explorations-of-logs": Chapter(
+        "Model checking: the log", EXPLORATIONS_OF_LOGS, _table_of_explorations
+    ),
+    "rules-of-logs": Chapter("Mutants: the log", RULES_OF_LOGS, _rules_of_logs, _search_seeds),
+    "rules-by-test": Chapter(
+        "Mutants that only a test catches", RULES_BY_TEST, _rules_by_test, _run_test_of_rule
+    ),
+    "simulations-of-logs": Chapter(
+        "Simulation: the log", SIMULATIONS_OF_LOGS, _simulations_of_logs
+    ),
+    "refinement": Chapter(
+        "Each slot is single-decree Paxos",
+        ("tests/log/test_refinement.py",),
+        _refinement,
+        _run_tests,
+    ),
+    "rollbacks": Chapter("Stale data directories", tuple(ROLLBACKS), _rollbacks, _run_rollback),
+}
+
+# The cache.
+
+
+class Source(msgspec.Struct, frozen=True):
+    """The code that is measured, and the host that runs it."""
+
+    release: str
+    commit: str
+    """The last commit that changed `src`."""
+
+    host: str
+
+
+class Record(msgspec.Struct):
+    """The results so far of one chapter."""
+
+    source: Source
+    results: dict[str, Result]
+
+
+def current_source() -> Source:
+    """Describe the working tree. Exit if no commit has its `src`."""
+    changes = _execute("git", "status", "--porcelain", "--", "src").stdout
+    if changes:
+        raise SystemExit(f"results are recorded for a commit, so commit these first:\n{changes}")
+    commit = _execute("git", "log", "-1", "--format=%H", "--", "src").stdout.strip()
+    if not commit:
+        raise SystemExit(f"results are recorded for a commit, but {ROOT} is no Git repository")
+    host = f"{os.cpu_count()} cores, {platform.system()}, Python {platform.python_version()}"
+    return Source(paxos.__version__, commit, host)
+
+
+def _load(path: Path) -> Record | None:
+    try:
+        return msgspec.json.decode(path.read_bytes(), type=Record)
+    except (FileNotFoundError, msgspec.ValidationError):  # or of a format without a commit
+        return None
+
+
+def _save(path: Path, record: Record) -> None:
+    path.parent.mkdir(exist_ok=True)
+    unfinished = path.with_suffix(".tmp")
+    unfinished.write_bytes(msgspec.json.format(msgspec.json.encode(record)))
+    unfinished.replace(path)
+
+
+def measure(chapter: Chapter, path: Path, read_source: Callable[[], Source]) -> list[str]:
+    """Run the commands that `path` has no good result for. Return those that fail."""
+    source = read_source()
+    record = _load(path)
+    if record is None or record.source != source:
+        record = Record(source, {})
+    for number, command in enumerate(chapter.commands, 1):
+        if command in record.results and not _has_failed(record.results[command]):
+            continue
+        print(f"{path.stem} {number}/{len(chapter.commands)}: {command}", flush=True)
+        result = chapter.run(command)
+        if read_source() != source:
+            raise SystemExit(f"`src` has changed during `{command}`: run {path.stem} again")
+        record.results[command] = result
+        _save(path, record)
+    return [command for command in chapter.commands if _has_failed(record.results[command])]
+
+
+def complete_records(
+    chapters: Mapping[str, Chapter], cache: Path, release: str
+) -> dict[str, Record]:
+    """Load the chapters that were measured in full, with this release."""
+    records: dict[str, Record] = {}
+    for name, chapter in chapters.items():
+        record = _load(cache / f"{name}.json")
+        if record is None or record.source.release != release:
+            continue
+        if all(command in record.results for command in chapter.commands):
+            results = {command: record.results[command] for command in chapter.commands}
+            records[name] = Record(record.source, results)
+    return records
+
+
+# The page.
+
+
+def render(chapters: Mapping[str, Chapter], records: Mapping[str, Record], release: str) -> str:
+    """Render the page. If all chapters have the same source, it is named only once."""
+    sources = {record.source for record in records.values()}
+    parts = [INTRODUCTION.format(release=release)]
+    if len(sources) == 1:
+        parts.append(_provenance(*sources))
+    for name, chapter in chapters.items():
+        parts.append(f"## {chapter.title}")
+        if name not in records:
+            parts.append("Not measured with this release.")
+            continue
+        parts.append(chapter.render(records[name].results))
+        if len(sources) > 1:
+            parts.append(_provenance(records[name].source))
+    return "\n\n".join(parts) + "\n"
+
+
+def _provenance(source: Source) -> str:
+    return f"Measured at commit `{source.commit[:8]}` on {source.host}."
+
+
+def main(arguments: Sequence[str]) -> int:
+    """Run the requested chapters, and write the page."""
+    for name in arguments:
+        if name not in (*CHAPTERS, "render"):
+            raise SystemExit(f"{name!r} is not one of {', '.join(CHAPTERS)}, render")
+    failed: list[str] = []
+    for name in arguments or CHAPTERS:
+        if name != "render":
+            failed += measure(CHAPTERS[name], CACHE / f"{name}.json", current_source)
+
+    release = paxos.__version__
+    records = complete_records(CHAPTERS, CACHE, release)
+    missing = [name for name in CHAPTERS if name not in records]
+    if missing:
+        print(f"not measured in full with {release}: {', '.join(missing)}")
+    if "render" in arguments and not records:
+        raise SystemExit("there are no results to render: run `make verify`")
+    if "render" in arguments or not missing:
+        PAGE.write_text(render(CHAPTERS, records, release))
+        print(f"wrote {PAGE}")
+        failed = []
+        for record in records.values():
+            failed += [name for name, result in record.results.items() if _has_failed(result)]
+    for command in failed:
+        print(f"FAILED: {command}")
+    return 1 if failed else 0
 
 
 if __name__ == "__main__":
