@@ -167,11 +167,14 @@ class _Shrinking:
         near, far = self._split(core)
         weaker = [op for op in map(self._weakened, far) if op is not None]
         if far and self._has_no_order([*near, *rest, *weaker]):
-            core, rest = near, [*rest, *weaker]
+            core = near
+            rest = [*rest, *weaker]
         # If states depend on earlier ones, as with appends, dropping reads first is faster.
-        is_hard = any(self._model.makes(op) is Hint.VARIES for op in core)
-        reads = [op for op in core if is_hard and self._weakened(op) is None]
-        others = [op for op in core if not is_hard or self._weakened(op) is not None]
+        reads: list[Operation] = []
+        others = core
+        if any(self._model.makes(op) is Hint.VARIES for op in core):
+            reads = [op for op in core if self._weakened(op) is None]
+            others = [op for op in core if self._weakened(op) is not None]
         reads, _ = self._needed(reads, [*others, *rest])
         others, weaker = self._needed(others, [*reads, *rest])
         return [*reads, *others], [*rest, *weaker], not self._unsure

@@ -154,7 +154,8 @@ def read_history(file: BinaryIO | Path | str) -> History:
 def _read_events(file: BinaryIO, ignored: set[str]) -> Iterator[tuple[int, Event]]:
     """Yield each event with its line number. Add the names of unknown fields to `ignored`."""
     decode: Callable[[bytes], Event] = msgspec.json.Decoder(Event).decode
-    for number, read in enumerate(iter(partial(file.readline, MAX_LINE_BYTES + 1), b""), start=1):
+    lines = iter(partial(file.readline, MAX_LINE_BYTES + 1), b"")
+    for number, read in enumerate(lines, start=1):
         line = read.removeprefix(BOM_UTF8) if number == 1 else read
         if len(line) > MAX_LINE_BYTES and not line.lstrip().startswith(b"["):
             remedy = "record a hash of a long value"

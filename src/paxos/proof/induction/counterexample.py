@@ -91,8 +91,10 @@ def describe(
     solver.is_satisfiable()
     writer = _Writer(solver, members)
     writer.include([*ids, *_ballots_and_promises(transition.after)], variables)
-    rows = [it.has(*row) for it in before.relations for row in writer.possible_rows(it)]
-    _wish(solver, "row", [not_(row) for row in rows])
+    absences: list[str] = []
+    for relation in before.relations:
+        absences += [not_(relation.has(*row)) for row in writer.possible_rows(relation)]
+    _wish(solver, "row", absences)
 
     old = writer.state(before)
     new = writer.state(transition.after)
@@ -213,9 +215,8 @@ class _Writer:
         if self._evaluate(proposer.has_value):
             parts.append(f"value {self._value(proposer.value)}")
         for verb, flags in ("promised", proposer.promised_by), ("refused", proposer.refused_by):
-            listed = [
-                it for it, flag in zip(self._members, flags, strict=True) if self._evaluate(flag)
-            ]
+            pairs = zip(self._members, flags, strict=True)
+            listed = [member for member, flag in pairs if self._evaluate(flag)]
             if listed:
                 parts.append(f"{verb} by {'+'.join(listed)}")
         for name, maybe in ("adopted", proposer.adopted), ("proposal", proposer.proposal):

@@ -78,25 +78,37 @@ def _rule(rule_id: str, body: str, name: str, line: int) -> Rule:
             raise MisuseError(f"{place} needs a paragraph like this: {example}")
         fields |= found.groupdict()
     facts = _facts(fields["facts"], place)
-    way = WAY.search(body)
-    answers = tuple(answer[3:] for answer in fields["answers"].split("\n"))
-    return Rule(
-        rule_id,
-        fields["rule"],
-        fields["source"],
-        fields["story"],
-        Lesson(fields["question"], answers, int(fields["right"]) - 1, fields["why"]),
-        OUTCOMES[facts["Breaks"]],
-        FoundBy(facts["Found by"]),
-        facts["Test"].strip("`"),
-        _classes(facts.get("Mutant", "")),
-        _classes(facts.get("Mutant of a log", "")),
-        _arguments(facts.get("Bounds", "``")[1:-1], place),
-        tuple((fact[12:], text) for fact, text in facts.items() if fact.startswith("Contradicts ")),
-        facts.get("Note", ""),
-        way and Way(tuple(way["steps"].splitlines()), way["broken"], way["sentence"]),
-        facts.get("Reported as", "").strip("`"),
+    answers = tuple(answer.partition(" ")[2] for answer in fields["answers"].split("\n"))
+    beliefs = tuple(
+        (fact.removeprefix("Contradicts "), text)
+        for fact, text in facts.items()
+        if fact.startswith("Contradicts ")
     )
+    return Rule(
+        id=rule_id,
+        rule=fields["rule"],
+        source=fields["source"],
+        story=fields["story"],
+        lesson=Lesson(fields["question"], answers, int(fields["right"]) - 1, fields["why"]),
+        breaks=OUTCOMES[facts["Breaks"]],
+        found_by=FoundBy(facts["Found by"]),
+        test=facts["Test"].strip("`"),
+        classes=_classes(facts.get("Mutant", "")),
+        log_classes=_classes(facts.get("Mutant of a log", "")),
+        bounds=_arguments(facts.get("Bounds", "").strip("`"), place),
+        beliefs=beliefs,
+        note=facts.get("Note", ""),
+        way=_way(body),
+        reported_as=facts.get("Reported as", "").strip("`"),
+    )
+
+
+def _way(body: str) -> Way | None:
+    """Parse the explorer's path to a violation, if the rule has one."""
+    found = WAY.search(body)
+    if found is None:
+        return None
+    return Way(tuple(found["steps"].splitlines()), found["broken"], found["sentence"])
 
 
 def _join_lines(paragraph: str) -> str:

@@ -218,12 +218,15 @@ class Witness:
         reports: dict[str, ProposalID] = {}
         for voter, page in self._promises[proposal.id]:
             if page.slot <= slot < page.end and self._is_member(slot, voter):
-                votes = (vote.id for where, vote in page.accepted if where == slot)
-                reports[voter[0]] = next(votes, NO_PROPOSAL)
-        fitting = [id for id in reports.values() if id in proposed]
-        fitting = [id for id in fitting if proposed[id].value == proposal.value]
-        for bound in (NO_PROPOSAL, *fitting):
-            if quorums.has_phase1([name for name, id in reports.items() if id <= bound]):
+                node_id, _ = voter
+                votes = (vote.id for voted_slot, vote in page.accepted if voted_slot == slot)
+                reports[node_id] = next(votes, NO_PROPOSAL)
+        # Some quorum must report no vote at all, or none above a vote for the proposed value.
+        known = [id for id in reports.values() if id in proposed]
+        for_this_value = [id for id in known if proposed[id].value == proposal.value]
+        for bound in (NO_PROPOSAL, *for_this_value):
+            within_bound = [node_id for node_id, id in reports.items() if id <= bound]
+            if quorums.has_phase1(within_bound):
                 if slot > 0 and bound != NO_PROPOSAL:
                     self.reached.add("promises-allow-it")
                 return

@@ -145,11 +145,13 @@ class SimulatedFile(NamedTuple):
             return self
         sectors = list(self.sectors)
         end = offset + len(data)
-        sectors.extend([settled(_ZEROS)] * (-(-end // SECTOR_BYTES) - len(sectors)))
+        needed = (end + SECTOR_BYTES - 1) // SECTOR_BYTES
+        sectors.extend([settled(_ZEROS)] * (needed - len(sectors)))
         at = offset
         while at < end:
             number, partial = divmod(at, SECTOR_BYTES)
-            piece = data[at - offset : at - offset + SECTOR_BYTES - partial]
+            written = at - offset
+            piece = data[written : written + SECTOR_BYTES - partial]
             cell = sectors[number]
             at += len(piece)
             if len(piece) < SECTOR_BYTES:

@@ -45,7 +45,8 @@ def replay_line(seed: int, options: SimOptions) -> str:
     words = ["paxos", "sim", "--seed", str(seed), "--nodes", f"{options.fewest}..{options.most}"]
     words += ["--faults", format_faults(options.faults, options.kind)]
     for flag, value in ("--kind", options.kind), ("--with", options.own), ("--break", options.rule):
-        words += [] if value is None else [flag, value]
+        if value is not None:
+            words += [flag, value]
     if isinstance(options, LogSimOptions) and options.parts is not None:
         words += ["--parts", ",".join(map(str, options.parts)) or "none"]
     return shlex.join(words)
@@ -94,24 +95,28 @@ def find(seed: int, options: SimOptions, replays: int = MAX_REPLAYS) -> Finding:
 
 def _find_parts(options: LogSimOptions, failure: Failure, plan: LogPlan) -> Finding:
     """Shrink a timing-dependent failure of a log by removing faults from its plan."""
-    kept = tuple(range(1, len(plan.parts) + 1)) if options.parts is None else options.parts
-    was = len(kept)
+    kept = options.parts
+    if kept is None:
+        kept = tuple(range(1, len(plan.parts) + 1))
+    original_count = len(kept)
     size = len(kept)
-    runs = MAX_RUNS
-    while size:
+    runs_left = MAX_RUNS
+    while size:  # remove chunks of parts, working backward
         for first in range(len(kept) - size, -size, -size):
+            runs_left -= 1
+            if runs_left <= 0:
+                break
             fewer = kept[: max(first, 0)] + kept[first + size :]
-            runs -= 1
-            broken = runs > 0 and simulate(failure.seed, replace(options, parts=fewer)).broken
-            if broken and broken.invariant == failure.invariant:
+            broken = simulate(failure.seed, replace(options, parts=fewer)).broken
+            if broken is not None and broken.invariant == failure.invariant:
                 kept = fewer
         size //= 2
     options = replace(options, parts=kept)
     line = replay_line(failure.seed, options)
-    about = f"It depends on timing. Of {was} parts, {len(kept)} are enough: {line}"
+    about = f"It depends on timing. Of {original_count} parts, {len(kept)} are enough: {line}"
     parts = [str(part)[:WIDTH] for part in draw_log_plan(failure.seed, options).parts]
     text = _scenario(plan.cluster, (), failure, about, *parts)
-    return Finding(failure, line, len(kept), was, text)
+    return Finding(failure, line, len(kept), original_count, text)
 
 
 def _scenario(
@@ -183,7 +188,9 @@ def shrink(case: Case, replays: int = MAX_REPLAYS) -> Case:
             size //= 2
         for node_id in reversed(case.cluster.node_ids):
             rest = [command for command in case.commands if node_id not in command.about]
-            any(improves(cluster, rest) for cluster in _without(case.cluster, node_id))
+            for cluster in _without(case.cluster, node_id):
+                if improves(cluster, rest):
+                    break
         for place, command in enumerate(case.commands):
             if isinstance(command, Crash) and command.ending is not Ending.KILL_WRITTEN:
                 kill = replace(command, ending=Ending.KILL_WRITTEN, step=None)

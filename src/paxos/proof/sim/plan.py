@@ -399,12 +399,19 @@ def draw_transient_faults(
     `effects` is the range of effect counts that trigger them, as powers of ten.
     """
     transient = [fault for fault in faults if fault in TRANSIENT]
-    total = 1 + int(lasts / WINDOW * rng.choice((0.3, 1.0, 3.0))) if transient else 0
+    if not transient:
+        return
+    faults_per_window = rng.choice((0.3, 1.0, 3.0))
+    total = 1 + int(lasts / WINDOW * faults_per_window)
     for _ in range(total):
         fault = rng.choice(transient)
         node = rng.choice(nodes)
-        at = None if fault is Fault.TEAR or rng.random() < 0.6 else draw_time(rng, lasts)
-        effect = int(10.0 ** rng.uniform(*effects)) if at is None else 0
+        if fault is Fault.TEAR or rng.random() < 0.6:
+            at = None
+            effect = int(10.0 ** rng.uniform(*effects))
+        else:
+            at = draw_time(rng, lasts)
+            effect = 0
         duration = instant(WINDOW * rng.choice((0.0, 0.2, 1.0, 4.0)) * rng.uniform(0.5, 1.5))
         endings = POWER_CUTS if fault is Fault.POWER else KILLS
         ending = Ending.POWER_TORN if fault is Fault.TEAR else rng.choice(endings)
@@ -498,7 +505,8 @@ def _draw_requests(
     if not is_storm:
         nodes = tuple(rng.sample(nodes, rng.randint(1, len(nodes))))
     if cluster.kind is Kind.NODE:
-        total = 1 + int(lasts / (0.05 if is_storm else rng.choice((0.05, 0.1, 0.3))))
+        interval = 0.05 if is_storm else rng.choice((0.05, 0.1, 0.3))
+        total = 1 + int(lasts / interval)
     else:
         total = rng.randint(1, 2 * len(nodes))
         until = lasts * rng.choice((0.1, 0.5, 1.0))

@@ -287,7 +287,8 @@ class DecisionModel(NodeModel):
         for node_id, local in zip(bounds.node_ids, nodes, strict=True):
             if isinstance(local, Running):
                 highest = max(highest, self.ballot_of(local))
-                running += [local.snapshot.node] if local.snapshot.stopped is None else []
+                if local.snapshot.stopped is None:
+                    running.append(local.snapshot.node)
             elif local.durable.ballot:
                 highest = max(highest, ProposalID(local.durable.ballot, node_id))
         is_known = any(node.chosen is not NOTHING_CHOSEN for node in running)

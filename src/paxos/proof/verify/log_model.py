@@ -148,7 +148,9 @@ class LogModel(NodeModel):
         log = log_of(local)
         is_outside = node_id in bounds.newcomers and not log.is_member
         may_resend = bounds.again and log.phase is not Phase.IDLE
-        actions: list[Action] = [AskNode(node_id, Tick())] if is_outside or may_resend else []
+        actions: list[Action] = []
+        if is_outside or may_resend:
+            actions.append(AskNode(node_id, Tick()))
         has_had_its_ballot = bounds.once and log.ballot != NO_PROPOSAL
         if node_id in bounds.proposers and not has_had_its_ballot:
             actions.append(AskNode(node_id, BeginBallot()))
@@ -161,10 +163,10 @@ class LogModel(NodeModel):
         if commands and next_free < bounds.slots:
             actions.append(AskNode(node_id, Append((commands[next_free],))))
         if next_free + bounds.window <= bounds.slots:
-            present = log.configurations.newest
-            wanted = [configuration(members) for members in bounds.changes]
-            fresh = [new for new in wanted if new != present and new not in proposer.changes]
-            actions += [AskNode(node_id, ChangeMembers(change)) for change in fresh]
+            for members in bounds.changes:
+                wanted = configuration(members)
+                if wanted != log.configurations.newest and wanted not in proposer.changes:
+                    actions.append(AskNode(node_id, ChangeMembers(wanted)))
         return actions
 
     def duties(self, node_id: str, local: Running) -> list[Action]:
@@ -285,13 +287,10 @@ class LogModel(NodeModel):
         disk = step.after.disk
         events: list[LogEvent[str]] = step.events
         sent = list(step.sent)
-        known = _known(old)
-        new = {slot: p for slot, p in _known(log).items() if known.get(slot) != p}
-        new |= {event.slot: event.proposal for event in events if isinstance(event, EntryChosen)}
-        facts = tuple(LearnedIn(log.node_id, slot, new[slot]) for slot in sorted(new))
-        is_taught = any(fact.proposal.id.node_id != log.node_id for fact in facts)
+        facts = _learned(old, log, events)
         reached = [SHOWN_BY[type(event)] for event in events if type(event) in SHOWN_BY]
-        reached += ["taught"] if is_taught else []
+        if any(fact.proposal.id.node_id != log.node_id for fact in facts):
+            reached.append("taught")
         wrong = list[Violation]()
         reported = old.chosen_below
         for event in events:
@@ -335,14 +334,17 @@ class LogModel(NodeModel):
     def undecided(self, nodes: list[Local]) -> str | None:
         bounds = self.bounds
         up = [local for local in nodes if isinstance(local, Running)]
-        logs = [log_of(it) for it in up if it.writing is None and it.snapshot.stopped is None]
+        working = [
+            local for local in up if local.writing is None and local.snapshot.stopped is None
+        ]
+        logs = [log_of(local) for local in working]
         if DECIDES not in self.always or len(logs) < len(nodes):
             return None  # a node is down, has stopped, or waits for its disk forever
         owner = max(logs, key=lambda log: log.ballot)
         if owner.ballot == NO_PROPOSAL or owner.phase is Phase.IDLE:
             return None
-        known = max(max([log.chosen_below - 1, *_known(log)]) for log in logs if log.is_member)
-        if known >= owner.chosen_below and owner.node_id not in bounds.who_is_taught:
+        last_known = max(_last_known_slot(log) for log in logs if log.is_member)
+        if last_known >= owner.chosen_below and owner.node_id not in bounds.who_is_taught:
             return None  # a member would reply with the decision, which is not delivered
         for log in logs:
             room = log.slots.window_start + log.slots.limits.reach
@@ -361,6 +363,22 @@ def log_of(local: Running) -> Log[str]:
     """Return the log of a running node."""
     log: Log[str] = local.snapshot.node.log
     return log
+
+
+def _learned(
+    before: Log[str], after: Log[str], events: list[LogEvent[str]]
+) -> tuple[LearnedIn, ...]:
+    """Return the decisions that a step has learned or reported, by slot."""
+    known = _known(before)
+    new = {slot: chosen for slot, chosen in _known(after).items() if known.get(slot) != chosen}
+    for event in events:
+        if isinstance(event, EntryChosen):
+            new[event.slot] = event.proposal
+    return tuple(LearnedIn(after.node_id, slot, new[slot]) for slot in sorted(new))
+
+
+def _last_known_slot(log: Log[str]) -> int:
+    return max([log.chosen_below - 1, *_known(log)])
 
 
 def _known(log: Log[str]) -> dict[int, Proposal[Entry[str]]]:

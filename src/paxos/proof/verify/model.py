@@ -251,7 +251,8 @@ class NodeModel(ABC):
             effect = effect._replace(sent=sent)
         if isinstance(effect.local, Down) or effect.local is local:
             return effect
-        before, after = map(self.ballot_of, (local, effect.local))
+        before = self.ballot_of(local)
+        after = self.ballot_of(effect.local)
         if self.bounds.number is not None and after.number > self.bounds.number:
             return None
         return effect if after == before else effect._replace(ballots=1)

@@ -96,9 +96,11 @@ class RollbackModel:
         """Return the state in which each node has started in an empty directory."""
         bounds = self._bounds
         blank = Knowledge(b"", ((),) * len(bounds.nodes))
-        empty = [DataDir(it, at, 0, 0, (), blank, blank) for at, it in enumerate(bounds.nodes)]
-        started = tuple(self._start(it, 1 + it.node * self._runs, blank) for it in empty)
-        return RollbackState(started, bounds.writes, bounds.restarts)
+        started: list[int] = []
+        for node, name in enumerate(bounds.nodes):
+            empty = DataDir(name, node, 0, 0, (), blank, blank)
+            started.append(self._start(empty, 1 + node * self._runs, blank))
+        return RollbackState(tuple(started), bounds.writes, bounds.restarts)
 
     def steps(self, state: RollbackState) -> Iterator[tuple[str, RollbackState | str]]:
         """Yield each possible event, with the next state or the property that it violates."""
@@ -114,25 +116,31 @@ class RollbackModel:
 
     def _steps_of(self, state: RollbackState, at: int) -> Iterator[tuple[str, RollbackState]]:
         """Yield the writes, restarts and copies of one directory."""
-        found, writes, restarts, active = state
-        it = self._directories[found[at]]
+        indexes, writes, restarts, active = state
+        directory = self._directories[indexes[at]]
         nodes = len(self._bounds.nodes)
-        active = min(max(active, it.node + 2), nodes)
-        if writes and not it.memory.is_retired:
-            after = self._number(it._replace(batches=(*it.batches, it.run)))
-            left = RollbackState(found, writes - 1, restarts, active)
-            yield f"{it.name} writes", _with(left, at, after)
-        for saved in dict.fromkeys((it.saved, it.memory)):
-            who = it.name if saved == it.saved else f"{it.name} saves its records, and"
+        active = min(max(active, directory.node + 2), nodes)  # the next node may act from now on
+        if writes and not directory.memory.is_retired:
+            written = directory._replace(batches=(*directory.batches, directory.run))
+            counted = RollbackState(indexes, writes - 1, restarts, active)
+            yield f"{directory.name} writes", _with(counted, at, self._number(written))
+        # The records in memory may or may not have reached the disk.
+        for saved in dict.fromkeys((directory.saved, directory.memory)):
+            subject = directory.name
+            if saved != directory.saved:
+                subject += " saves its records, and"
             if restarts:
-                left = RollbackState(found, writes, restarts - 1, active)
-                yield f"{who} restarts", _with(left, at, self._start(it, it.run + 1, saved))
-            if len(found) < nodes + self._bounds.copies:
-                name = f"{it.name[0]}{len(found) - nodes + 1}"
-                copy = self._start(it._replace(name=name), 1 + len(found) * self._runs, saved)
-                grown = RollbackState((*found, copy), writes, restarts, active)
-                after = self._number(it._replace(saved=saved))
-                yield f"{who} is copied to {name}", _with(grown, at, after)
+                restarted = self._start(directory, directory.run + 1, saved)
+                counted = RollbackState(indexes, writes, restarts - 1, active)
+                yield f"{subject} restarts", _with(counted, at, restarted)
+            copies = len(indexes) - nodes
+            if copies < self._bounds.copies:
+                name = f"{directory.name[0]}{copies + 1}"
+                first_run = 1 + len(indexes) * self._runs
+                copy = self._start(directory._replace(name=name), first_run, saved)
+                grown = RollbackState((*indexes, copy), writes, restarts, active)
+                original = self._number(directory._replace(saved=saved))
+                yield f"{subject} is copied to {name}", _with(grown, at, original)
 
     def _load(self, directory: DataDir, knowledge: Knowledge) -> PeerDisks:
         return self._detector(knowledge.note, (directory.name[0], "disk"))
@@ -167,15 +175,20 @@ class RollbackModel:
         except MalformedError as error:
             reason = str(error)
         job = sending.refused(reason)
-        if violation := self._violation(sender, peer, bool(reason), job is not None):
+        violation = self._violation(sender, peer, bool(reason), job is not None)
+        if violation:
             return event, violation
         if job is not None:
             saved = Knowledge(job.note, sender.memory.recorded, is_retired=True)
             sender = sender._replace(memory=saved, saved=saved)
         recorded = [*peer.memory.recorded]
         if not reason:
+            # The peer records up to the last batch of a run that it has heard from.
             heard = {sender.run, *recorded[sender.node][-1:]}
-            end = max((n for n, run in enumerate(sender.batches, 1) if run in heard), default=0)
+            end = 0
+            for number, run in enumerate(sender.batches, 1):
+                if run in heard:
+                    end = number
             recorded[sender.node] = sender.batches[:end]
         memory = peer.memory._replace(note=receiving.note(), recorded=tuple(recorded))
         return event, (self._number(sender), self._number(peer._replace(memory=memory)))

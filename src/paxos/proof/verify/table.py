@@ -160,7 +160,7 @@ class Table:
             result = self.result((node, local, encoding.actions.number(action), True))
             if result is None:
                 raise MisuseError(f"the bounds do not allow {action}")
-            state += (result.local - local << encoding.shifts[node]) + result.counted
+            state += ((result.local - local) << encoding.shifts[node]) + result.counted
             state |= result.sent
         return state
 
@@ -214,7 +214,7 @@ class Table:
                 continue
             for _, move in group:
                 if move.what not in left_out:
-                    ends = self._ends_from(node, (key + move.delta | move.sent) & keymasks[node])
+                    ends = self._ends_from(node, ((key + move.delta) | move.sent) & keymasks[node])
                     left_out |= {
                         other.what for after, other in group if other is not move and after in ends
                     }
@@ -294,7 +294,7 @@ class Table:
             if is_deferred:
                 move = Move(0, 0, result.judgement, is_duty=False, actions=actions, is_reply=False)
             else:
-                delta = (result.local - local << encoding.shifts[node]) + result.counted
+                delta = ((result.local - local) << encoding.shifts[node]) + result.counted
                 is_duty = not any(isinstance(action, CHOICES) for action in actions)
                 is_reply = self._may_reply and not delta and self._are_hints(result)
                 move = Move(delta, result.sent, result.judgement, is_duty, actions, is_reply)
@@ -375,12 +375,17 @@ class Table:
         encoding = self.encoding
         model = self.model
         local = encoding.number_of(node, effect.local)
-        facts = (*effect.facts, *(Sent(e.sender.node_id, e.message) for e, _ in effect.sent))
+        facts = effect.facts
+        on_disk: list[Sent] = []
+        for envelope, disk in effect.sent:
+            facts += (Sent(envelope.sender.node_id, envelope.message),)
+            on_disk.append(Sent(envelope.sender.node_id, envelope.message, disk))
         bits = [encoding.bit_of(fact) if is_remembered(fact) else 0 for fact in facts]
-        sent = reduce(
-            int.__or__, [*bits, *(encoding.bit_of(Deliver(e)) for e, _ in effect.sent)], 0
-        )
-        on_disk = (Sent(e.sender.node_id, e.message, disk) for e, disk in effect.sent)
+        sent = 0
+        for bit in bits:
+            sent |= bit
+        for envelope, _ in effect.sent:
+            sent |= encoding.bit_of(Deliver(envelope))
         judgement = self.judge.judgement(effect.wrong, on_disk, facts, bits)
         counted = effect.ballots  # three counters, from the lowest bits: ballots, crashes, timeouts
         if isinstance(action, CRASHES):

@@ -56,7 +56,9 @@ def _messages(chart: Chart) -> Iterator[tuple[int, str]]:
 
 def _notes(chart: Chart) -> Iterator[tuple[int, str]]:
     """Yield the event index and the Mermaid line of each note."""
-    everywhere = ",".join(dict.fromkeys(_column(chart, chart.columns[end]) for end in (0, -1)))
+    first = _column(chart, chart.columns[0])
+    last = _column(chart, chart.columns[-1])
+    everywhere = first if first == last else f"{first},{last}"
     for bar in chart.bars:
         if bar.fate != DONE:
             text = _escaped(f"persist {bar.fate}: {bar.text}")

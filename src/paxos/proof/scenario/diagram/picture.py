@@ -205,30 +205,45 @@ class _Drawing:
                 inside = f'<path class="gap" {d}/><path class="dots" {d}/>'
                 yield self._group(f"outage-{name}-{crash}", "outage", crash, inside)
 
-    def _phases(self) -> Iterator[str]:
-        """Shade consecutive steps that belong to the same phase of the same ballot."""
-        picture = self.picture
-        size = self.picture.font
-        arrows = [arrow for arrow in picture.arrows if arrow.phase]
-        proposed = {ballot_of(a.message): a.sent for a in reversed(arrows) if a.phase == 2}
-        ballots = {a.end: ballot_of(a.message) for a in arrows if a.fate == "arrived"}
-        ballots |= {arrow.sent: ballot_of(arrow.message) for arrow in arrows}
+    def _phase_of_steps(self) -> dict[int, tuple[ProposalID, int]]:
+        """Return the ballot of each step that sends or delivers a message, and its phase then."""
+        arrows = [arrow for arrow in self.picture.arrows if arrow.phase]
+        ballots: dict[int, ProposalID] = {}
+        for arrow in arrows:
+            if arrow.fate == "arrived":
+                ballots[arrow.end] = ballot_of(arrow.message)
+        proposed_at: dict[ProposalID, int] = {}
+        for arrow in arrows:
+            ballot = ballot_of(arrow.message)
+            ballots[arrow.sent] = ballot  # what a step sends counts more than what it delivers
+            if arrow.phase == 2:
+                proposed_at.setdefault(ballot, arrow.sent)
         phases: dict[int, tuple[ProposalID, int]] = {}
         for step, ballot in ballots.items():
             if step:
-                has_proposed = ballot in proposed and proposed[ballot] <= step
+                has_proposed = ballot in proposed_at and proposed_at[ballot] <= step
                 phases[step] = (ballot, 2 if has_proposed else 1)
-        for (ballot, phase), group in groupby(sorted(phases), phases.__getitem__):
+        return phases
+
+    def _phases(self) -> Iterator[str]:
+        """Shade consecutive steps that belong to the same phase of the same ballot."""
+        picture = self.picture
+        phases = self._phase_of_steps()
+        top = HEAD - 5
+        height = picture.height - top - FOOT
+        for (ballot, phase), group in groupby(sorted(phases), key=lambda step: phases[step]):
             steps = list(group)
             left = self.x(steps[0] - 0.5) + 1
             right = self.x(steps[-1] + 0.5) - 1
+            width = right - left
             names = f"{ballot} \u00b7 phase {phase}", f"phase {phase}", f"P{phase}", f"{phase}"
-            label = next((name for name in names if width_of(name, size) <= right - left), "")
-            inside = (
-                f'{_tooltip(f"ballot {ballot}, phase {phase}")}<rect x="{left:.0f}" y="{HEAD - 5}"'
-                f' width="{max(0, right - left):.0f}" height="{picture.height - HEAD - FOOT + 5}"/>'
-                f'<path d="M{left:.0f} {HEAD - 5}H{right:.0f}"/>'
-            ) + _text(label, (left + right) / 2, HEAD - 12)
+            fitting = (name for name in names if width_of(name, picture.font) <= width)
+            inside = _tooltip(f"ballot {ballot}, phase {phase}")
+            inside += (
+                f'<rect x="{left:.0f}" y="{top}" width="{max(0, width):.0f}" height="{height}"/>'
+            )
+            inside += f'<path d="M{left:.0f} {top}H{right:.0f}"/>'
+            inside += _text(next(fitting, ""), (left + right) / 2, HEAD - 12)
             css = f"phase p{phase} {self._color(ballot)}"
             yield self._group(f"phase-{steps[0]}", css, steps[0], inside)
 
@@ -240,25 +255,26 @@ class _Drawing:
         top = picture.height - FOOT + 4
         needed = sum(width_of(milestone.label, size) + 20 for milestone in picture.milestones)
         is_crowded = needed > picture.width or len(picture.milestones) > 5
-        labels = [(m, m.short_label if is_crowded else m.label) for m in sorted(picture.milestones)]
+        numbered = list(enumerate(sorted(picture.milestones)))
         reserved = 0 if is_crowded else needed  # space for the labels further left
-        for i, (milestone, label) in reversed(list(enumerate(labels))):
+        for number, milestone in reversed(numbered):
+            label = milestone.short_label if is_crowded else milestone.label
             x = self.x(milestone.step)
             width = width_of(label, size) + 14
             right = min(limit, max(x + width / 2, width, reserved - 6))
             reserved -= width + 6
-            inside = f'{_tooltip(milestone.label)}<path d="M{x:.0f} {HEAD - 3}V{top - 5}'
+            line = f"M{x:.0f} {HEAD - 3}V{top - 5}"
+            badge = ""
             if right >= width and (not is_crowded or right > x - width):
-                limit = right - width - 6
-                foot = max(right - width + 12, min(x, right - 12))
-                inside += (
-                    f'L{foot:.0f} {top + 2}"/><rect x="{right - width:.0f}" y="{top}"'
-                    f' width="{width:.0f}" height="25" rx="12"/>'
-                ) + _text(label, right - width / 2, top + 12.5 + size * 0.36, size=size)
-            else:
-                inside += '"/>'
+                left = right - width
+                limit = left - 6
+                foot = max(left + 12, min(x, right - 12))
+                line += f"L{foot:.0f} {top + 2}"
+                badge = f'<rect x="{left:.0f}" y="{top}" width="{width:.0f}" height="25" rx="12"/>'
+                badge += _text(label, right - width / 2, top + 12.5 + size * 0.36, size=size)
+            inside = f'{_tooltip(milestone.label)}<path d="{line}"/>{badge}'
             css = "milestone bad" if milestone.is_bad else "milestone"
-            yield self._group(f"milestone-{i}", css, milestone.step, inside)
+            yield self._group(f"milestone-{number}", css, milestone.step, inside)
 
     def _arrow(self, arrow: PictureArrow) -> str:
         """Draw a whole arrow for a message that arrived, and a stub for any other."""
@@ -270,30 +286,33 @@ class _Drawing:
         gap = self.radius + 2
         if arrow.fate != "arrived":
             x2 = min(x1 + 3 + 11 * (rows - 1), self.picture.width - 6)
-            y2, gap = y1 + math.copysign(self.picture.row * 0.5, y2 - y1), 0
-        bend = min(self.pitch / 3, 26) * (
-            rows > 1.5 and arrow.fate == "arrived"
-        )  # avoid other dots
-        cx = (x1 + x2) / 2 + bend
-        cy = (y1 + y2) / 2
-        angle = math.atan2(y2 - cy, x2 - cx)
-        size = max(6, self.radius * 1.35)
+            y2 = y1 + math.copysign(self.picture.row * 0.5, y2 - y1)
+            gap = 0
+        control_x = (x1 + x2) / 2
+        control_y = (y1 + y2) / 2
+        if rows > 1.5 and arrow.fate == "arrived":
+            control_x += min(self.pitch / 3, 26)  # bend around the dots of other nodes
+
+        angle = math.atan2(y2 - control_y, x2 - control_x)
         dx = math.cos(angle)
         dy = math.sin(angle)
-        x = x2 - gap * dx
-        y = y2 - gap * dy
-        bx = x - size * dx
-        by = y - size * dy
-        wx = size * 0.42 * dy
-        wy = size * 0.42 * dx
-        tip = f"M{x:.1f} {y:.1f}L{bx - wx:.1f} {by + wy:.1f}L{bx + wx:.1f} {by - wy:.1f}Z"
+        size = max(6, self.radius * 1.35)
+        tip_x = x2 - gap * dx
+        tip_y = y2 - gap * dy
+        base_x = tip_x - size * dx
+        base_y = tip_y - size * dy
         if arrow.fate == "lost":
-            tip = f"M{x - 4:.0f} {y - 6:.0f}l8 8m0-8l-8 8"
-        inside = (
-            _tooltip(f"{arrow.sender} \u2192 {arrow.recipient}: {arrow.label} ({arrow.fate})")
-            + f'<path class="shaft" d="M{x1:.1f} {y1:.1f}Q{cx:.1f} {cy:.1f} {bx:.1f} {by:.1f}"/>'
-            + f'<path class="tip" d="{tip}"/>'
-        )
+            tip = f"M{tip_x - 4:.0f} {tip_y - 6:.0f}l8 8m0-8l-8 8"  # a cross
+        else:
+            wing_x = size * 0.42 * dy
+            wing_y = size * 0.42 * dx
+            one_wing = _point(base_x - wing_x, base_y + wing_y)
+            other_wing = _point(base_x + wing_x, base_y - wing_y)
+            tip = f"M{_point(tip_x, tip_y)}L{one_wing}L{other_wing}Z"
+        shaft = f"M{_point(x1, y1)}Q{_point(control_x, control_y)} {_point(base_x, base_y)}"
+
+        inside = _tooltip(f"{arrow.sender} \u2192 {arrow.recipient}: {arrow.label} ({arrow.fate})")
+        inside += f'<path class="shaft" d="{shaft}"/><path class="tip" d="{tip}"/>'
         color = self._color(ballot_of(arrow.message))
         density = " dense" if self.is_dense else ""
         return self._group(
@@ -307,24 +326,43 @@ class _Drawing:
             data_do=arrow.action,
         )
 
-    def _marks(self) -> Iterator[str]:
-        """Draw a dot for each event. The current step and important events are labeled first."""
+    def _ticks(self) -> Iterator[str]:
+        """Draw the steps before the first one: a tick for each pixel that has an event."""
+        picture = self.picture
+        ticks: dict[str, None] = {}  # an ordered set
+        for mark in picture.marks:
+            if mark.step < picture.first:
+                ticks[f"M{self.x(mark.step):.0f} {self.y[mark.node_id] - 5:g}v10"] = None
+        label = shortened(f"steps 1-{picture.first - 1}", self.compressed, picture.font)
+        yield f'<path class="ticks" d="{"".join(ticks)}"/>'
+        yield _text(label, self.left + self.compressed / 2, HEAD - 12)
+
+    def _labels(self, marks: list[PictureMark]) -> dict[PictureMark, str]:
+        """Place the labels. The current step and important events get the first choice."""
         picture = self.picture
         pull = defaultdict[tuple[str, int], float](float)  # > 0 if a dot's arrows are below it
         for arrow in picture.arrows:
             down = self.y[arrow.recipient] - self.y[arrow.sender]
             pull[arrow.sender, arrow.sent] += down
             pull[arrow.recipient, arrow.end] -= down
-        marks = [mark for mark in picture.marks if mark.step >= picture.first]
-        if picture.first > 1:  # one tick for each pixel that has an earlier event
-            earlier = (mark for mark in picture.marks if mark.step < picture.first)
-            ticks = {f"M{self.x(m.step):.0f} {self.y[m.node_id] - 5:g}v10": 0 for m in earlier}
-            label = shortened(f"steps 1-{picture.first - 1}", self.compressed, picture.font)
-            yield f'<path class="ticks" d="{"".join(ticks)}"/>'
-            yield _text(label, self.left + self.compressed / 2, HEAD - 12)
+
+        def rank(mark: PictureMark) -> tuple[bool, bool]:
+            return mark.step != picture.current, mark.kind not in IMPORTANT
+
         taken: list[tuple[float, ...]] = []  # the center and the half width of each label
-        ranked = sorted(marks, key=lambda m: (m.step != picture.current, m.kind not in IMPORTANT))
-        labels = {m: self._label(m, pull.get((m.node_id, m.step), 1) > 0, taken) for m in ranked}
+        labels: dict[PictureMark, str] = {}
+        for mark in sorted(marks, key=rank):
+            above = pull.get((mark.node_id, mark.step), 1) > 0
+            labels[mark] = self._label(mark, above, taken)
+        return labels
+
+    def _marks(self) -> Iterator[str]:
+        """Draw a dot for each event."""
+        picture = self.picture
+        if picture.first > 1:
+            yield from self._ticks()
+        marks = [mark for mark in picture.marks if mark.step >= picture.first]
+        labels = self._labels(marks)
         for mark in marks:
             inside = f'{_tooltip(mark.tooltip or mark.label)}<circle r="{self.radius:.1f}"/>'
             if mark.kind in GLYPHS and self.radius > 6:
@@ -348,14 +386,22 @@ class _Drawing:
         if self.is_dense and mark.step != self.picture.current and mark.kind not in FAULTS:
             return ""
         offsets = [-self.radius - 0.45 * size, self.radius + 1.1 * size]
-        for label in shortened(mark.label, 13 * size, size), mark.label.partition(" ")[0][:12]:
+        if not above:
+            offsets.reverse()
+        long_label = shortened(mark.label, 13 * size, size)
+        first_word = mark.label.partition(" ")[0][:12]
+        for label in (long_label, first_word):
+            if not label:
+                continue
             half = width_of(label, size) / 2 + 3
             center = max(self.left - 6 + half, min(x, self.picture.width - half))
-            for offset in offsets if above else offsets[::-1]:
-                if label and all(
-                    abs(center - cx) >= half + other or abs(y + offset - cy) >= 1.25 * size
-                    for cx, cy, other in taken
-                ):
+            for offset in offsets:
+                overlaps = (
+                    abs(center - other_x) < half + other_half
+                    and abs(y + offset - other_y) < 1.25 * size
+                    for other_x, other_y, other_half in taken
+                )
+                if not any(overlaps):
                     taken.append((center, y + offset, half))
                     return _text(label, center - x, offset)
         return ""
@@ -370,6 +416,10 @@ def _text(text: str, x: float, y: float, css: str = "", size: int = 0) -> str:
     if size:
         attributes += f' font-size="{size}"'
     return f"<text {attributes}>{_safe(text)}</text>"
+
+
+def _point(x: float, y: float) -> str:
+    return f"{x:.1f} {y:.1f}"
 
 
 def _tooltip(text: str) -> str:

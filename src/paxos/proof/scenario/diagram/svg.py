@@ -32,51 +32,79 @@ def svg(cluster: ClusterModel, happenings: Iterable[TraceEvent], title: str) -> 
         MisuseError: If the events are not a complete run.
     """
     chart = Chart(cluster, happenings)
-    step = [n for n, s in enumerate(chart.steps, 1) for _ in range(s.first, s.end)]
+    step_of: list[int] = []  # the number of each event's step
+    for number, step in enumerate(chart.steps, 1):
+        step_of += [number] * (step.end - step.first)
     sent = {ballot_of(arrow.envelope.message) for arrow in chart.arrows} - {NO_PROPOSAL}
     ballots = {ballot: place for place, ballot in enumerate(sorted(sent))}
     width = max(720, 120 + STEP_WIDTH * len(chart.steps))
     picture = Picture(chart.columns, ballots, len(chart.steps), width, row=104, font=13)
     picture.non_voters = cluster.proposers
-    saved = {(bar.node_id, step[bar.ended or 0]) for bar in chart.bars if bar.fate == DONE}
+
+    saved = {(bar.node_id, step_of[bar.ended or 0]) for bar in chart.bars if bar.fate == DONE}
+    _add_notes(picture, chart, step_of, saved)
+    _add_arrows(picture, chart, step_of, saved)
+    marked = {(mark.node_id, mark.step) for mark in picture.marks}
+    for node_id, at in sorted(saved - marked):
+        picture.marks.append(PictureMark(node_id, at, "saves", saves=True))
+
+    picture.milestones += _decisions(chart, step_of)
+    first = {breach.invariant: step_of[place] for place, breach in reversed(chart.breaches)}
+    for name, at in first.items():
+        picture.milestones.append(Milestone(at, f"breaks {name}", name, is_bad=True))
+
+    notes = [
+        f"Step {chart.step_at(place).label} breaks {breach.invariant}: {breach.sentence}."
+        for place, breach in chart.breaches
+    ]
+    steps = "; ".join(f"{step.label}. {step.text}".removeprefix(". ") for step in chart.steps)
+    about = f"A space-time diagram of the nodes {', '.join(chart.columns)}. The steps: {steps}."
+    return picture.document(title, notes, " ".join([about, *notes]))
+
+
+def _add_notes(
+    picture: Picture, chart: Chart, step_of: list[int], saved: set[tuple[str, int]]
+) -> None:
+    """Add a mark for each note, and an outage from each crash to the next restart."""
     down: dict[str, int] = {}  # the index of each outage that has not ended
     for note in chart.notes:
         node = note.node_id
-        at = step[note.place]
+        at = step_of[note.place]
         saves = (node, at) in saved
         picture.marks.append(PictureMark(node, at, note.text, note.kind, None, saves, note.full))
         if note.kind == "crash" and node not in down:
             down[node] = len(picture.outages)
             picture.outages.append((node, at, None))
-        elif note.kind == "restart" and (index := down.pop(node, None)) is not None:
-            picture.outages[index] = node, picture.outages[index][1], at
+        elif note.kind == "restart" and node in down:
+            index = down.pop(node)
+            _, crashed_at, _ = picture.outages[index]
+            picture.outages[index] = (node, crashed_at, at)
+
+
+def _add_arrows(
+    picture: Picture, chart: Chart, step_of: list[int], saved: set[tuple[str, int]]
+) -> None:
+    """Add an arrow for each message, and a mark where it arrives."""
     for number, arrow in enumerate(chart.arrows):
         message = arrow.envelope.message
-        to = arrow.envelope.recipient
+        sender = arrow.envelope.sender.node_id
+        recipient = arrow.envelope.recipient
         label = label_of(message)
         if arrow.again:
             label += ", again"
-        end = step[arrow.arrived or arrow.lost or arrow.left]
-        ends = arrow.envelope.sender.node_id, to, step[arrow.left], end
-        trip = PictureArrow(f"{number}", *ends, "lost" if arrow.lost else "waiting", message, label)
-        picture.arrows.append(trip._replace(fate="arrived") if arrow.arrived else trip)
+        start = step_of[arrow.left]
+        end = step_of[arrow.arrived or arrow.lost or arrow.left]
+        drawn = PictureArrow(f"{number}", sender, recipient, start, end, "waiting", message, label)
         if arrow.arrived:
-            kind = "promise" if trip.phase == 1 else ""
-            saves = (to, end) in saved
-            picture.marks.append(PictureMark(to, end, label, kind, ballot_of(message), saves))
-    marked = {(mark.node_id, mark.step) for mark in picture.marks}
-    picture.marks += [PictureMark(*where, "saves", saves=True) for where in sorted(saved - marked)]
-    picture.milestones += _decisions(chart, step)
-    first = {breach.invariant: step[place] for place, breach in reversed(chart.breaches)}
-    for name, at in first.items():
-        picture.milestones.append(Milestone(at, f"breaks {name}", name, is_bad=True))
-    notes = [
-        f"Step {chart.step_at(place).label} breaks {breach.invariant}: {breach.sentence}."
-        for place, breach in chart.breaches
-    ]
-    steps = "; ".join(f"{s.label}. {s.text}".removeprefix(". ") for s in chart.steps)
-    about = f"A space-time diagram of the nodes {', '.join(chart.columns)}. The steps: {steps}."
-    return picture.document(title, notes, " ".join([about, *notes]))
+            drawn = drawn._replace(fate="arrived")
+            kind = "promise" if drawn.phase == 1 else ""
+            saves = (recipient, end) in saved
+            picture.marks.append(
+                PictureMark(recipient, end, label, kind, ballot_of(message), saves)
+            )
+        elif arrow.lost:
+            drawn = drawn._replace(fate="lost")
+        picture.arrows.append(drawn)
 
 
 def _decisions(chart: Chart, step: list[int]) -> Iterator[Milestone]:

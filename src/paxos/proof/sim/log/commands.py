@@ -257,21 +257,26 @@ def _submit(request: sessions.Request) -> LogCall:
 
 
 def _parse_ask(words: Sequence[str]) -> LogCall:
-    of: Sequence[str] = ()
+    """Parse `OPERATION KEY [VALUE ...] [stale] [in SESSION SEQUENCE BELOW]`."""
+    session_words: Sequence[str] = ()
     if len(words) > 4 and words[-4] == "in":
-        words, of = words[:-4], words[-3:]
-    is_stale = words[0] in ("get", "look") and words[-1] == "stale"
-    f, key, *values = words[:-1] if is_stale else words
-    if f in ("look", "object"):
+        session_words = words[-3:]
+        words = words[:-4]
+    is_read = words[0] in ("get", "look")
+    is_stale = is_read and words[-1] == "stale"
+    if is_stale:
+        words = words[:-1]
+    operation, key, *values = words
+    if operation in ("look", "object"):
         ask = bytes.fromhex(values[0])
-    elif f == "fill":
+    elif operation == "fill":
         ask = encode_ask(KeyValueAsk("put", key, _dots(int(values[0]))))
     else:
         given = [None if value == NONE else parse_value(value) for value in values]
-        ask = encode_ask(KeyValueAsk(f, key, *given))
-    if f in ("get", "look") and not of:
+        ask = encode_ask(KeyValueAsk(operation, key, *given))
+    if is_read and not session_words:
         return calls.Ask(0, ask, is_stale)
-    session, sequence, below = of or (NONE, "0", "0")
+    session, sequence, below = session_words or (NONE, "0", "0")
     session_id = None if session == NONE else _session(session)
     return _submit(sessions.ClientRequest(session_id, int(sequence), int(below), ask))
 

@@ -117,9 +117,11 @@ class Administrator:
             version = KeyValueMachine.version + 1
             self._ask(node_id, calls.AskToActivate(0, version))
             self._ask(node_id, calls.Submit(0, encode_request(ActivateVersion(version, 0))))
+        elif what == "several":
+            for _ in range(rng.randint(2, 3)):
+                self._change(node_id, "shuffle")
         else:
-            for _ in range(rng.randint(2, 3) if what == "several" else 1):
-                self._change(node_id, "shuffle" if what == "several" else what)
+            self._change(node_id, what)
 
     def _change(self, node_id: str, what: str) -> None:
         """Request a membership change, unless the new members might never form a quorum."""

@@ -375,7 +375,9 @@ def _draw_faults(
     nodes = cluster.node_ids
     injections = cluster_plan.draw_drifts(rng, nodes, faults)
     for fault in (Fault.ROT, Fault.WIPE):
-        for _ in range(rng.randint(1, 2) if fault in faults else 0):
+        if fault not in faults:
+            continue
+        for _ in range(rng.randint(1, 2)):
             at = cluster_plan.draw_time(rng, lasts)
             injections.append(cluster_plan.Injection(fault, rng.choice(nodes), at))
     injections += cluster_plan.draw_transient_faults(rng, nodes, faults, lasts, (1.0, 3.5))
@@ -387,9 +389,10 @@ def _draw_faults(
             at_leader = planned.fault is Fault.PAUSE
             waits = planned.at is None and planned.fault in DURING_INSTALL and rng.random() < 0.5
             yield replace(planned, step=step, at_leader=at_leader, amid_a_job=waits)
-    rng = cluster_plan.rng_for(cluster.seed, "handles")
-    for _ in range(rng.randint(1, 4) if Fault.NO_HANDLES in faults else 0):
-        yield cluster_plan.draw_fault(rng, Fault.NO_HANDLES, nodes, lasts, (0.2, 1.0, 4.0))
+    if Fault.NO_HANDLES in faults:
+        rng = cluster_plan.rng_for(cluster.seed, "handles")
+        for _ in range(rng.randint(1, 4)):
+            yield cluster_plan.draw_fault(rng, Fault.NO_HANDLES, nodes, lasts, (0.2, 1.0, 4.0))
 
 
 def _draw_turns(
