@@ -80,8 +80,6 @@ def _prepare_standard_streams() -> None:
             stream.reconfigure(errors="backslashreplace")
     if logging.lastResort is not None:  # its warnings may quote what a peer has sent
         logging.lastResort.setFormatter(PrintableFormatter())
-        # `paxos lock` reports a lost lock itself, as its error.
-        logging.lastResort.addFilter(lambda it: "was lost: somebody else" not in str(it.msg))
     # Keep files and sockets off a closed descriptor 0, 1 or 2. libuv aborts if it gets one.
     descriptor = os.open(os.devnull, os.O_RDWR)
     while descriptor <= 2:

@@ -2,6 +2,7 @@
 
 import argparse
 import asyncio
+import logging
 import os
 import shutil
 import signal
@@ -91,6 +92,8 @@ def lock(options: argparse.Namespace, _: Output) -> Answer:
     if shutil.which(program) is None:  # before a typo uses up a period
         code = CANNOT_RUN if os.path.lexists(program) else NOT_FOUND
         return code, {"ran": False, "error": f"cannot run {program!r}: check its path and mode"}
+    if logging.lastResort is not None:  # the command's own error reports a lost lock
+        logging.lastResort.addFilter(_is_not_lost_lock)
     try:
         return asyncio.run(_run_until_signaled(options))
     except LockLostError as error:
@@ -101,6 +104,10 @@ def lock(options: argparse.Namespace, _: Output) -> Answer:
         return BUSY, {"ran": False, "error": f"{options.name!r} is busy: see `paxos locks`"}
     except OSError as error:
         return CANNOT_RUN, {"ran": False, "error": f"cannot run {program!r}: {error.strerror}"}
+
+
+def _is_not_lost_lock(record: logging.LogRecord) -> bool:
+    return getattr(record, "error_type", None) is not LockLostError
 
 
 async def _run_until_signaled(options: argparse.Namespace) -> Answer:
