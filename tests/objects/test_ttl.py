@@ -76,8 +76,8 @@ async def test_a_distant_deadline_costs_one_entry_in_ten_seconds(local: AsyncLoc
 @on_local_nodes
 async def test_ttl_counts_down_between_rare_ticks(local: AsyncLocalCluster) -> None:
     await asyncio.sleep(15)  # idle time before the write does not count
-    await local.dict[str, int]("seen").set("key", 1, ttl=DAY)
     deadline = local.now + DAY
+    await local.dict[str, int]("seen").set("key", 1, ttl=DAY)
     for _ in range(35):
         for node in local.nodes:
             left = await local.program(node).dict[str, int]("seen").ttl("key")
