@@ -31,6 +31,7 @@ from paxos.objects.records import Claim, LockInfo, ObjectInfo, semaphore_of
 from paxos.objects.serializers import Timeout, check_seconds, milliseconds
 from paxos.objects.signals import cancel_on_sigterm
 from paxos.objects.ticking import Ticker, ticking
+from paxos.objects.watch import ChangePoller
 from paxos.runtime._driver.disk_thread import run_to_completion
 from paxos.runtime._driver.forks import UWSGI_HOOKS, expects_unsafe_forks
 from paxos.runtime.cluster_file import Cluster, read_cluster_file
@@ -162,6 +163,14 @@ class ObjectCluster(ObjectClient):
     def queue(self) -> QueueMaker:
         """Provides queues, as in `cluster.queue[str]("jobs")`."""
         return QueueMaker(self)
+
+    @property
+    def news(self) -> ChangePoller:
+        """The earlier name of `poller`.
+
+        :meta private:
+        """
+        return self.poller
 
     def counter(self, name: str) -> Counter:
         """Return the counter with this name."""

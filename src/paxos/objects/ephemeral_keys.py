@@ -11,8 +11,10 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final, TypeAlias
+
+from msgspec.msgpack import decode
 
 from paxos.heartbeat import NEVER
 from paxos.objects._machine.store import fingerprint
@@ -59,6 +61,24 @@ class KeyWrite:
         return Objects.put_under.call(*place, self.value, lease, [])
 
 
+Put: TypeAlias = Callable[[int, list[int]], Call[bool | None]]
+"""Returns the command that sets a key, given the lease and the earlier leases."""
+
+
+class CustomWrite(KeyWrite):
+    """A write whose command comes from its caller, as in `LeaseClient.keep`."""
+
+    def __init__(self, name: str, key: bytes, put: Put) -> None:
+        """With earlier leases, `put` must return a `put_under`, which gives the type and value."""
+        _, _, kind, _, value, *_ = decode(put(1, [1]).payload)
+        super().__init__(name, kind, key, value)
+        self._put = put
+
+    def command(self, lease: int) -> Call[bool | None]:
+        """Return the caller's command for the first write."""
+        return self._put(lease, [])
+
+
 @dataclass(eq=False, slots=True)
 class Overwrite:
     """A write that removes ephemeral keys, or makes them permanent. Its caller sends it."""
@@ -98,6 +118,16 @@ class Ephemeral:
     def next_write(self) -> KeyWrite | Overwrite | None:
         """The write whose turn it is."""
         return self.writes[0] if self.writes and not self.is_restoring else None
+
+    @property
+    def place(self) -> tuple[str, bytes]:
+        """The name of the object, and the key."""
+        return self.name, self.key
+
+    @property
+    def is_there(self) -> bool:
+        """Whether the key has been set."""
+        return self.confirmed is not None
 
     def is_foreign(self, write: KeyWrite) -> bool:
         """Whether this is a swap that can succeed only if another write has displaced the key."""
@@ -143,13 +173,15 @@ class EphemeralKeys:
         """Whether no key needs a lease."""
         return not self._keys
 
-    def write(self, write: KeyWrite) -> None:
+    def write(self, write: KeyWrite) -> Ephemeral:
         """Queue a write. It is sent once there is a lease, and earlier writes have ended."""
         keys = self._keys.setdefault(write.name, {})
         if write.key not in keys:
             keys[write.key] = Ephemeral(write.name, write.kind, write.key)
-        keys[write.key].writes.append(write)
-        self._to_write[keys[write.key]] = None
+        ephemeral = keys[write.key]
+        ephemeral.writes.append(write)
+        self._to_write[ephemeral] = None
+        return ephemeral
 
     def withdraw(self, write: KeyWrite) -> bool:
         """Never send this write again. Return True if that ends it, without any effect."""
@@ -159,15 +191,30 @@ class EphemeralKeys:
         self._end(self._keys[write.name][write.key], write)
         return True
 
+    def find(self, name: str, key: bytes | None) -> list[Ephemeral]:
+        """Return this key if it is ephemeral, or all ephemeral keys of the object for None."""
+        keys = self._keys.get(name, {})
+        if key is None:
+            return list(keys.values())
+        return [keys[key]] if key in keys else []
+
+    def forget(self, ephemeral: Ephemeral) -> Ephemeral:
+        """Stop restoring a key. Return a copy of its state for `remember`."""
+        forgotten = replace(ephemeral, writes=[], is_restoring=False)
+        ephemeral.disown()
+        self._advance(ephemeral)
+        return forgotten
+
+    def remember(self, forgotten: Ephemeral) -> None:
+        """Restore a key again after `forget`, unless it has been set since."""
+        keys = self._keys.setdefault(forgotten.name, {})
+        self._advance(keys.setdefault(forgotten.key, forgotten))
+
     def begin_overwrite(self, places: Iterable[Place]) -> Overwrite | None:
         """Queue another kind of write. Return None if it affects no ephemeral key."""
         affected: dict[Ephemeral, None] = {}
         for name, key in places:
-            keys = self._keys.get(name, {})
-            if key is None:
-                affected.update(dict.fromkeys(keys.values()))
-            elif key in keys:
-                affected[keys[key]] = None
+            affected.update(dict.fromkeys(self.find(name, key)))
         if not affected:
             return None
         overwrite = Overwrite([*affected])

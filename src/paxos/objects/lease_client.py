@@ -25,8 +25,8 @@ from typing import Any, ClassVar, Final, TypeAlias
 from paxos.engine.operations import Priority
 from paxos.heartbeat import NEVER
 from paxos.objects.ephemeral_keys import MAX_PUTS as MAX_PUTS  # noqa: PLC0414 - as in 0.4.0
+from paxos.objects.ephemeral_keys import CustomWrite, EphemeralKeys, Put
 from paxos.objects.ephemeral_keys import Ephemeral as Ephemeral  # noqa: PLC0414 - as in 0.4.0
-from paxos.objects.ephemeral_keys import EphemeralKeys
 from paxos.objects.machine import Objects
 from paxos.objects.orders import RETRY_DELAY as RETRY_DELAY  # noqa: PLC0414 - as in 0.4.0
 from paxos.objects.orders import PendingCall as PendingCall  # noqa: PLC0414 - as in 0.4.0
@@ -268,6 +268,33 @@ class LeaseClient:
         if not is_polling and any(request.in_line for request in waiting):
             orders.append(self._poll())
         return orders + self.keys.orders(self.lease, now)
+
+    # Methods of 0.4.0. The library itself uses `acknowledge` and `keys`.
+
+    def finished(self, request: LockRequest) -> None:
+        """Forget a request whose item the caller has acknowledged."""
+        request.is_finishing = True
+        request.is_acknowledged = True
+        self._requests.pop(request.number, None)
+
+    def keep(self, name: str, key: bytes, put: Put) -> Ephemeral:
+        """Set an ephemeral key, and set it again under every new lease."""
+        return self.keys.write(CustomWrite(name, key, put))
+
+    def forget(self, name: str, key: bytes | None = None) -> list[Ephemeral]:
+        """Stop maintaining one key, or all keys of an object. Return them without removing them."""
+        return [self.keys.forget(ephemeral) for ephemeral in self.keys.find(name, key)]
+
+    def remember(self, ephemeral: Ephemeral) -> None:
+        """Resume maintaining a key after `forget`, unless it has been set again since."""
+        self.keys.remember(ephemeral)
+
+    def drop(self, ephemeral: Ephemeral) -> None:
+        """Stop maintaining a key that `keep` has returned, and withdraw its unsent writes."""
+        for write in list(ephemeral.writes):
+            if isinstance(write, CustomWrite):
+                self.keys.withdraw(write)
+        self.keys.forget(ephemeral)
 
     # The lease.
 
