@@ -12,7 +12,7 @@ import pytest
 from objects.test_job_machine import FOREVER, JOBS, elapse, ready, with_jobs
 from objects.test_scale import counting
 from paxos.blocking import CommandError, MisuseError, UnavailableError
-from paxos.objects._machine import grant_times
+from paxos.objects._machine import grant_times, queue_admin
 from paxos.objects._machine.queue_admin import WaitingItem, checksum_of
 from paxos.objects.machine import Objects
 from paxos.objects.records import Retry
@@ -31,6 +31,54 @@ def listed(objects: Objects) -> list[WaitingItem]:
 
 def cancel(objects: Objects, job: WaitingItem) -> bool:
     return objects.cancel(*JOBS, False, job.number, checksum_of(job.item))
+
+
+# Listing.
+
+
+@pytest.mark.parametrize("max_scanned", [4, 100])
+def test_pages_of_delayed_items_miss_none_that_stays(
+    max_scanned: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(Objects, "page_items", 3)
+    monkeypatch.setattr(queue_admin, "MAX_SCANNED", max_scanned)
+    objects = with_jobs()
+    items = [b"%d" % number for number in range(20)]
+    for number, item in enumerate(items):
+        objects.append_later(*JOBS, item, 1000)
+        for _ in range(number % 3 * 5):  # other timers leave gaps in the numbers
+            objects.renew(1, 0, [])
+    end, found = objects.delayed_page(*JOBS, None)
+    while end:
+        objects.cancel(*JOBS, True, found[-1].number, checksum_of(found[-1].item))
+        end, page = objects.delayed_page(*JOBS, end)
+        assert len(page) <= 3
+        found += page
+    assert [job.item for job in reversed(found)] == items
+
+
+@pytest.mark.parametrize("ended", [1, 2, 3, 4])
+@pytest.mark.parametrize("after_page", [1, 2, 3, 4])
+def test_pages_of_held_items_miss_none_that_stays(
+    ended: int, after_page: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(Objects, "page_items", 3)
+    objects = with_jobs(*[b"a"] * 15)
+    claims = [(lease, number) for lease in (2, 3, 4) for number in range(5)]
+    for lease in (2, 3, 4):
+        objects.open_lease(lease, FOREVER)
+    for claim in claims:
+        objects.take(*JOBS, *claim)
+    end, found = None, set()
+    for page_number in count(1):
+        end, page = objects.held_page(*JOBS, end)
+        assert len(page) <= 3
+        found |= {(held.lease, held.number) for held in page}
+        if page_number == after_page:
+            objects.end_lease(ended)
+        if end is None:
+            break
+    assert found >= {claim for claim in claims if claim[0] != ended}
 
 
 # Cancelling.

@@ -15,6 +15,7 @@ from paxos.state_machine.application import Call
 from paxos.state_machine.errors import shown
 
 T = TypeVar("T")
+Cursor = TypeVar("Cursor")
 V_co = TypeVar("V_co", covariant=True)
 JobState: TypeAlias = Literal["ready", "delayed", "in_progress"]
 Read: TypeAlias = Callable[[Call[Any]], Awaitable[Any]]
@@ -65,8 +66,7 @@ async def read_jobs(
     in_progress: list[JobInfo[bytes]] = []
     if state in {None, "delayed"}:
         items = await _read_pages(cluster.read, Objects.delayed_page.call, name, kind)
-        distinct = {item.number: item for item in items}.values()
-        in_order = sorted(distinct, key=lambda it: (it.delay, it.number))
+        in_order = sorted(items, key=lambda item: (item.delay, item.number))
         delayed = [_waiting_job(item, "delayed") async for item in paced(in_order)]
     if state in {None, "ready"}:
         items = await _read_pages(cluster.read, Objects.ready_page.call, name, kind)
@@ -109,7 +109,7 @@ async def read_claims(read: Read, name: str, kind: str) -> list[HeldItem]:
 
 async def _read_pages(
     read: Read,
-    page_of: Callable[[str, str, int | None], Call[tuple[int, list[T]]]],
+    page_of: Callable[[str, str, Any], Call[tuple[Cursor, list[T]]]],
     name: str,
     kind: str,
 ) -> list[T]:

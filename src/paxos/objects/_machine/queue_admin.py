@@ -13,6 +13,9 @@ from paxos.state_machine.application import Since, command
 
 CHECKSUM_BYTES: Final = 4
 
+MAX_SCANNED: Final = 10_000
+"""How many delayed items, or numbers that they may have, one page examines."""
+
 
 class WaitingItem(NamedTuple):
     """A ready or delayed item of a queue."""
@@ -35,6 +38,17 @@ class HeldItem(NamedTuple):
     """In milliseconds."""
 
     process: tuple[str, int] | None
+
+
+class HeldCursor(NamedTuple):
+    """Where the list of held items continues: at the first `leases` leases, backward."""
+
+    leases: int
+    lease: int
+    """The ID of the last of them, unless leases have ended since."""
+
+    items: int
+    """How many of its items are left."""
 
 
 class QueueAdminStore(JobStore, GrantTimeStore):
@@ -98,7 +112,7 @@ class QueueAdminStore(JobStore, GrantTimeStore):
             room -= len(item)
         return moved
 
-    # Each page comes with the cursor for the next call. Pages run backward, from None to 0.
+    # Each page comes with the cursor for the next call. Pages run backward, from None to 0 or None.
 
     @query_since_4
     def ready_page(self, name: str, kind: str, end: int | None) -> tuple[int, list[WaitingItem]]:
@@ -112,21 +126,49 @@ class QueueAdminStore(JobStore, GrantTimeStore):
 
     @query_since_4
     def delayed_page(self, name: str, kind: str, end: int | None) -> tuple[int, list[WaitingItem]]:
-        """Return a page of the first `end` delayed items."""
-        queue = self._lookup(name, kind) or Stored(kind)
-        end, keys = self._names_before(end, queue.delayed)
-        items = (self._delayed_item(queue, name, key) for key in keys)
-        page = self._page((size_of("", None, it.item), it) for it in items)
-        return end - len(page), page
+        """Return a page of the delayed items whose numbers are below `end`. It may be empty."""
+        queue = self._lookup(name, kind)
+        if queue is None or not queue.delayed:
+            return 0, []
+        if end is None:
+            end = int.from_bytes(next(reversed(queue.delayed))) + 1
+        searched_from, found = _delayed_numbers_below(queue, end)
+        numbers = list(islice(found, self.page_items))
+        items = (self._delayed_item(queue, name, item_key(number)) for number in numbers)
+        page = self._page((size_of("", None, waiting.item), waiting) for waiting in items)
+        is_full = len(page) == self.page_items or len(page) < len(numbers)
+        return page[-1].number if is_full else searched_from, page
 
     @query_since_4
-    def held_page(self, name: str, kind: str, end: int | None) -> tuple[int, list[HeldItem]]:
-        """Return the claims that hold items of a queue, for a page of the first `end` leases."""
+    def held_page(
+        self, name: str, kind: str, end: HeldCursor | None
+    ) -> tuple[HeldCursor | None, list[HeldItem]]:
+        """Return a page of the claims that hold items of a queue. It may be empty."""
         self._lookup(name, kind)
-        end, leases = self._names_before(end, self.leases)
-        by_lease = (self._held_items(name, lease) for lease in leases)
-        page = self._page((sum(map(_held_size, items)), items) for items in by_lease)
-        return end - len(page), [item for items in page for item in items]
+        page: list[HeldItem] = []
+        for examined, (cursor, number) in enumerate(self._claims_before(end)):
+            if examined == self.page_items:
+                return cursor, page
+            if number is not None and self.leases[cursor.lease].taken[number].queue == name:
+                page.append(self._held_item(cursor.lease, number))
+        return None, page
+
+    def _claims_before(self, end: HeldCursor | None) -> Iterator[tuple[HeldCursor, int | None]]:
+        """Yield the number of each claim that has an item, with the cursor that resumes at it.
+
+        Also yield None after each lease, so that leases without items count as work too.
+        """
+        position = len(self.leases) if end is None else min(end.leases, len(self.leases))
+        for lease in islice(reversed(self.leases), len(self.leases) - position, None):
+            taken = self.leases[lease].taken
+            left = len(taken)
+            if end is not None and lease == end.lease:
+                left = min(end.items, left)
+            for number in islice(reversed(taken), len(taken) - left, None):
+                yield HeldCursor(position, lease, left), number
+                left -= 1
+            yield HeldCursor(position, lease, 0), None
+            position -= 1
 
     def _numbers_below(self, queue: Stored, name: str, end: int) -> Iterator[int]:
         """Yield a queue's numbers in reverse. Gaps are skipped, unless `end` is inside one."""
@@ -141,13 +183,11 @@ class QueueAdminStore(JobStore, GrantTimeStore):
         delay = self._time_left((DELAYED, name, key)) or 0
         return WaitingItem(int.from_bytes(key), item, attempts, delay)
 
-    def _held_items(self, name: str, lease: int) -> list[HeldItem]:
+    def _held_item(self, lease: int, number: int) -> HeldItem:
         found = self.leases[lease]
-        return [
-            HeldItem(it.token, lease, number, it.attempts, self._held_for(it.token), found.process)
-            for number, it in found.taken.items()
-            if it.queue == name
-        ]
+        taken = found.taken[number]
+        held_for = self._held_for(taken.token)
+        return HeldItem(taken.token, lease, number, taken.attempts, held_for, found.process)
 
     def _pop(self, queue: Stored, name: str) -> tuple[bytes, int]:
         popped = super()._pop(queue, name)
@@ -195,5 +235,16 @@ def _ready_item(queue: Stored, number: int) -> WaitingItem | None:
     return None if item is None else WaitingItem(number, item, queue.attempts.get(key, 0), 0)
 
 
-def _held_size(item: HeldItem) -> int:
-    return size_of(item.process[0] if item.process else "", None, None)
+def _delayed_numbers_below(queue: Stored, end: int) -> tuple[int, Iterator[int]]:
+    """Search the delayed items below `end`, backward. Also return where the search stops.
+
+    The items are in the order of their numbers, but a dict cannot start in the middle. So the
+    numbers of a long queue are tried one by one.
+    """
+    if len(queue.delayed) <= MAX_SCANNED:
+        numbers = map(int.from_bytes, reversed(queue.delayed))
+        return 0, (number for number in numbers if number < end)
+    first = int.from_bytes(next(iter(queue.delayed)))
+    start = max(first, end - MAX_SCANNED)
+    found = (number for number in reversed(range(start, end)) if item_key(number) in queue.delayed)
+    return 0 if start == first else start, found
