@@ -57,20 +57,24 @@ class JobStore(TimerStore):
         """
         items = self._taken_by(lease)
         taken = items.get(number)
-        if taken is not None and taken.retry is None:
-            if is_spent(taken, retry):
-                items[number] = replace(taken, retry=retry)
-                self.release(lease, number)
-            else:
-                items[number] = replace(taken, attempts=taken.attempts + 1, retry=retry)
-        return items[number].attempts if number in items else None
+        if taken is None:
+            return None
+        if taken.retry is not None:  # it has been counted already
+            return taken.attempts
+        if is_spent(taken, retry):
+            items[number] = replace(taken, retry=retry)
+            self.release(lease, number)
+            return None
+        items[number] = replace(taken, attempts=taken.attempts + 1, retry=retry)
+        return taken.attempts + 1
 
     @command(since=3)
     def refund(self, lease: int, number: int) -> bool:
         """Return a taken item to the front of its queue, without counting the attempt."""
         items = self._taken_by(lease)
-        if number in items and items[number].retry is not None:
-            items[number] = replace(items[number], attempts=items[number].attempts - 1, retry=None)
+        taken = items.get(number)
+        if taken is not None and taken.retry is not None:
+            items[number] = replace(taken, attempts=taken.attempts - 1, retry=None)
         return self.release(lease, number)
 
     @command(since=4)
@@ -96,8 +100,14 @@ class JobStore(TimerStore):
         return QueueStats(len(queue.entries), len(queue.delayed), in_progress)
 
     def _drop(self, claims: dict[int, list[int]]) -> None:
-        held = [(self.leases[lease].taken, it) for lease, its in claims.items() for it in its]
-        failed = [items.pop(it) for items, it in held if it in items and items[it].retry]
+        failed: list[Taken] = []
+        for lease, numbers in claims.items():
+            items = self.leases[lease].taken
+            for number in numbers:
+                taken = items.get(number)
+                if taken is not None and taken.retry is not None:
+                    del items[number]
+                    failed.append(taken)
         super()._drop(claims)  # first, so that none of these claims is given an item
         for taken in failed:
             if taken.queue is not None and taken.retry is not None:
@@ -108,13 +118,15 @@ class JobStore(TimerStore):
 
         If the dead-letter queue now has another type, the item is retried instead.
         """
-        queue, dead = self.objects[name], retry.dead_letters
-        is_dead = is_spent(taken, retry)
-        if is_dead and dead is not None and self.objects.get(dead, queue).kind == queue.kind:
-            return self.append(dead, queue.kind, taken.item)
-        doubled = retry.delay << min(taken.attempts - 1, MAX_BACKOFF.bit_length())
-        delay = max(retry.delay, min(doubled, MAX_BACKOFF))
-        return self._enqueue(queue, name, taken.item, taken.attempts, delay)
+        queue = self.objects[name]
+        if is_spent(taken, retry) and retry.dead_letters is not None:
+            dead_letters = self.objects.get(retry.dead_letters)
+            if dead_letters is None or dead_letters.kind == queue.kind:
+                self.append(retry.dead_letters, queue.kind, taken.item)
+                return
+        doublings = min(taken.attempts - 1, MAX_BACKOFF.bit_length())
+        backoff = min(retry.delay << doublings, MAX_BACKOFF)
+        self._enqueue(queue, name, taken.item, taken.attempts, max(retry.delay, backoff))
 
     def _enqueue(self, queue: Stored, name: str, item: bytes, attempts: int, delay: int) -> None:
         if delay:
@@ -131,7 +143,8 @@ class JobStore(TimerStore):
         for kind, name, key in timers:
             queue = self.objects.get(name) if kind == DELAYED else None
             if queue is not None and key in queue.delayed:
-                self._enqueue(queue, name, *queue.delayed.pop(key), 0)
+                item, attempts = queue.delayed.pop(key)
+                self._enqueue(queue, name, item, attempts, 0)
 
 
 def is_spent(taken: Taken, retry: Retry) -> bool:

@@ -1,6 +1,7 @@
 """Leases and everything that depends on them: locks, taken queue items and ephemeral keys."""
 
 from bisect import bisect, bisect_left  # no future annotations: evaluating strings slows the import
+from collections.abc import Iterator
 from itertools import islice
 from operator import attrgetter
 from typing import Annotated, ClassVar, Final
@@ -21,6 +22,7 @@ QUEUE: Final = "\0queue "
 """The prefix of the pseudo-lock on which clients wait for the items of a queue."""
 
 _TICKET: Final = attrgetter("ticket")
+_TOKEN: Final = attrgetter("token")
 
 
 class LeaseStore(ObjectStore):
@@ -99,7 +101,8 @@ class LeaseStore(ObjectStore):
         if lease not in self.leases:
             return None
         stored = self._get_or_create(name, kind)
-        current, owner = stored.entries.get(key), stored.leased.get(key)
+        current = stored.entries.get(key)
+        owner = stored.leased.get(key)
         is_own = current == value and owner in {lease, *earlier}
         if earlier and current is not None and not is_own and owner not in self.ended:
             return False
@@ -162,7 +165,8 @@ class LeaseStore(ObjectStore):
             return None
         self._prolong(lease)
         kept = {*wanted}
-        self._drop({lease: [it for it in found.claims if it < next_claim and it not in kept]})
+        unwanted = [number for number in found.claims if number < next_claim and number not in kept]
+        self._drop({lease: unwanted})
         return [self.token_of(lease, number) for number in wanted]
 
     @command
@@ -182,11 +186,13 @@ class LeaseStore(ObjectStore):
         if found is None:
             return None
         if number not in found.claims:
-            line, ticket = self.locks.get(lock), 0
+            line = self.locks.get(lock)
             if line and line[0].kind != kind:
                 raise CommandError(f"{lock!r} is in use as a {line[0].kind}, not as a {kind}")
+            ticket = 0
             if self.active_version >= BOUNDED:
-                ticket = found.tickets[number] = line[-1].ticket + 1 if line else 1
+                ticket = line[-1].ticket + 1 if line else 1
+                found.tickets[number] = ticket
             found.claims[number] = lock
             self._touched.add(lease)
             claim = QueuedClaim(lease, number, note, 0, ticket, kind, limit)
@@ -215,13 +221,17 @@ class LeaseStore(ObjectStore):
     def token_of(self, lease: int, number: int) -> int | None:
         """Return the token of a claim, 0 while it waits, or None if it is gone."""
         found = self.leases.get(lease)
-        if found is not None and number in found.taken:
-            return found.taken[number].token
-        lock = None if found is None else found.claims.get(number)
-        if lock is None:
+        if found is None:
             return None
-        line = self.locks[lock]  # a plain lock has one holder, and its claims may have no tickets
-        claim = line[0 if line[0].kind == "lock" else self._place_of(line, lease, number) or 0]
+        if number in found.taken:
+            return found.taken[number].token
+        if number not in found.claims:
+            return None
+        line = self.locks[found.claims[number]]
+        if line[0].kind == "lock":  # it has one holder, and its claims may have no tickets
+            claim = line[0]
+        else:
+            claim = line[self._place_of(line, lease, number) or 0]
         return claim.token if (claim.lease, claim.number) == (lease, number) else 0
 
     @query
@@ -235,14 +245,14 @@ class LeaseStore(ObjectStore):
     @query
     def line(self, lock: str) -> list[Claim]:
         """Return the holders of a lock and then its waiters, as many as fit into one page."""
-        claims = (Claim(it.lease, it.number, it.note, it.token) for it in self.locks.get(lock, []))
-        return self._page((size_of(it.note, None, None), it) for it in claims)
+        claims = map(_plain_claim, self.locks.get(lock, []))
+        return self._page((size_of(claim.note, None, None), claim) for claim in claims)
 
     @query
     def first_in_line(self, lock: str) -> list[Claim]:
         """Return only the first claim of `line`, at a cost that does not depend on the others."""
-        first = islice(self.locks.get(lock, []), 1)
-        return [Claim(it.lease, it.number, it.note, it.token) for it in first]
+        line = self.locks.get(lock)
+        return [_plain_claim(line[0])] if line else []
 
     @query
     def item(self, lease: int, number: int) -> bytes | None:
@@ -276,13 +286,11 @@ class LeaseStore(ObjectStore):
         """End leases, with all claims and keys that depend on them."""
         if self.active_version >= BOUNDED:  # all at once, so that none of them is granted a lock
             self._drop({lease: [*self.leases[lease].claims] for lease in leases})
-        unindexed: dict[tuple[str, int], list[bytes]] = {}
-        for name in {name: None for lease in leases for name in self.leases[lease].objects}:
-            for key, owner in self.objects[name].leased.items() if name in self.objects else ():
-                unindexed.setdefault((name, owner), []).append(key)
+        unindexed = self._keys_of_version_2(leases)
         for lease in leases:
             self._drop({lease: [*self.leases[lease].claims]})
-            for name in self.leases.pop(lease).objects:
+            ended = self.leases.pop(lease)
+            for name in ended.objects:
                 for key in unindexed.get((name, lease), ()):
                     if key in self.objects[name].leased:
                         self._set(self.objects[name], name, key, None)
@@ -291,17 +299,34 @@ class LeaseStore(ObjectStore):
                 self.ended[lease] = None
         self._remove_keys(self.max_removed)
 
+    def _keys_of_version_2(self, leases: tuple[int, ...]) -> dict[tuple[str, int], list[bytes]]:
+        """Return the ephemeral keys that `owned` does not index, by object and lease."""
+        names: dict[str, None] = {}
+        for lease in leases:
+            names.update(self.leases[lease].objects)
+        keys: dict[tuple[str, int], list[bytes]] = {}
+        for name in names:
+            if name in self.objects:
+                for key, owner in self.objects[name].leased.items():
+                    keys.setdefault((name, owner), []).append(key)
+        return keys
+
+    def _keys_of(self, lease: int) -> Iterator[tuple[str, bytes]]:
+        for name, keys in self.owned[lease].items():
+            for key in keys:
+                yield name, key
+
     def _remove_keys(self, limit: int) -> None:
         """Remove up to this many keys of ended leases."""
-        for lease in [*islice(self.ended, limit)]:
-            keys = ((name, key) for name, keys in self.owned[lease].items() for key in keys)
-            batch = [*islice(keys, limit)]
+        for lease in list(islice(self.ended, limit)):
+            batch = list(islice(self._keys_of(lease), limit))
             for name, key in batch:
                 self._remove_key(name, key, lease)
             limit -= len(batch)
             if self.owned[lease]:
                 return
-            del self.owned[lease], self.ended[lease]
+            del self.owned[lease]
+            del self.ended[lease]
 
     def _remove_key(self, name: str, key: bytes, _lease: int, /) -> None:
         """Remove a key of an ended lease."""
@@ -311,6 +336,7 @@ class LeaseStore(ObjectStore):
         super()._delete(stored, name)
         if stored.end or line_of(name) in self.locks:
             self._forget_queue(name)
+        # Both include every owner of a key of this object. Visit the shorter one.
         owners = stored.leased.values() if len(stored.leased) < len(self.owned) else self.owned
         for lease in owners:
             if lease in self.owned:
@@ -326,12 +352,19 @@ class LeaseStore(ObjectStore):
 
     def _drop(self, claims: dict[int, list[int]]) -> None:
         """Drop these claims, listed by lease, and pass what they held to the next waiters."""
-        dropped = dict.fromkeys((lease, it) for lease, numbers in claims.items() for it in numbers)
-        locks = dict.fromkeys([self._dequeue(*claim) for claim in dropped])
-        taken = [self.leases[lease].taken.pop(it, None) for lease, it in dropped]
-        for item in sorted(filter(None, taken), key=lambda it: -it.token):  # keeps their order
-            self._put_back(item)
-        for lock in filter(self.locks.__contains__, locks):
+        locks: dict[str, None] = {}
+        items: list[Taken] = []
+        for lease, numbers in claims.items():
+            for number in dict.fromkeys(numbers):
+                locks[self._dequeue(lease, number)] = None
+                taken = self.leases[lease].taken.pop(number, None)
+                if taken is not None:
+                    items.append(taken)
+        for taken in sorted(items, key=_TOKEN, reverse=True):  # this keeps their order in the queue
+            self._put_back(taken)
+        for lock in locks:
+            if lock not in self.locks:
+                continue
             if self.locks[lock]:
                 self._grant(lock)
             else:
@@ -343,7 +376,8 @@ class LeaseStore(ObjectStore):
         found = self.leases[lease]
         lock = found.claims.pop(number)
         line = self.locks.get(lock, [])
-        if (place := self._place_of(line, lease, number)) is not None:  # None if it has an item
+        place = self._place_of(line, lease, number)
+        if place is not None:  # a claim that has an item has left the line
             del line[place]
         found.tickets.pop(number, None)
         self._touched.add(lease)
@@ -352,9 +386,12 @@ class LeaseStore(ObjectStore):
     def _place_of(self, line: list[QueuedClaim], lease: int, number: int) -> int | None:
         """Return the index of a claim, by binary search unless it predates version 3."""
         ticket = self.leases[lease].tickets.get(number, 0)
-        places = range(bisect_left(line, ticket, key=_TICKET), bisect(line, ticket, key=_TICKET))
-        found = (it for it in places if (line[it].lease, line[it].number) == (lease, number))
-        return next(found, None)
+        start = bisect_left(line, ticket, key=_TICKET)
+        end = bisect(line, ticket, key=_TICKET)
+        for place in range(start, end):
+            if line[place].lease == lease and line[place].number == number:
+                return place
+        return None
 
     def _has_room(self, line: list[QueuedClaim], holders: int) -> bool:
         """Whether the first waiter may join the holders. This is the rule for all kinds of locks.
@@ -382,9 +419,10 @@ class LeaseStore(ObjectStore):
         """Give the first items of a queue to its waiters."""
         queue = self.objects.get(name)
         while line and queue is not None and queue.first < queue.end:
-            claim, self.token = line.pop(0), self.token + 1
-            taken = Taken(self.token, name, *self._pop(queue, name))
-            self.leases[claim.lease].taken[claim.number] = taken
+            claim = line.pop(0)
+            self.token += 1
+            item, attempts = self._pop(queue, name)
+            self.leases[claim.lease].taken[claim.number] = Taken(self.token, name, item, attempts)
             self._takers.add(name, claim.lease)
             self._touched.add(claim.lease)
         if line:
@@ -425,9 +463,13 @@ def line_of(queue: str) -> str:
     return QUEUE + queue
 
 
+def _plain_claim(claim: QueuedClaim) -> Claim:
+    return Claim(claim.lease, claim.number, claim.note, claim.token)
+
+
 def _holders_below(line: list[QueuedClaim], token: int) -> int:
     """Count the holders with a lower token. Holders come first, sorted by token."""
-    return bisect_left(line, token, key=lambda it: it.token or LARGEST)
+    return bisect_left(line, token, key=lambda claim: claim.token or LARGEST)
 
 
 def item_key(number: int) -> bytes:

@@ -32,13 +32,19 @@ class ProcessStore(LeaseStore):
     def _described(self, name: str) -> tuple[int, LockInfo]:
         """Return the size and the description of a lock, with as many claims as fit into a page."""
         line = self.locks[name]
-        claims = self._page((_size(it), it) for it in map(self._contender, line))
-        holders, waiters = [it for it in claims if it.token], [it for it in claims if not it.token]
-        return len(name) + sum(map(_size, claims)), LockInfo(name, line[0].kind, holders, waiters)
+        contenders = map(self._contender, line)
+        claims = self._page((_size(claim), claim) for claim in contenders)
+        holders = [claim for claim in claims if claim.token]
+        waiters = [claim for claim in claims if not claim.token]
+        size = len(name) + sum(map(_size, claims))
+        return size, LockInfo(name, line[0].kind, holders, waiters)
 
-    def _contender(self, it: QueuedClaim) -> Contender:
-        host, pid = self.leases[it.lease].process or (None, None)
-        return Contender(it.lease, it.number, it.note, it.token, it.limit == 1, host, pid)
+    def _contender(self, claim: QueuedClaim) -> Contender:
+        host, pid = self.leases[claim.lease].process or (None, None)
+        is_exclusive = claim.limit == 1
+        return Contender(
+            claim.lease, claim.number, claim.note, claim.token, is_exclusive, host, pid
+        )
 
 
 def _size(claim: Contender) -> int:

@@ -78,7 +78,10 @@ class QueueAdminStore(JobStore, GrantTimeStore):
         """
         queue = self._lookup(name, kind) or Stored(kind)
         key = item_key(number)
-        item = queue.delayed.get(key, (None, 0))[0] if is_delayed else queue.entries.get(key)
+        if is_delayed:
+            item, _ = queue.delayed.get(key, (None, 0))
+        else:
+            item = queue.entries.get(key)
         if item is None or checksum_of(item) != checksum:
             return False
         if is_delayed:
@@ -87,11 +90,7 @@ class QueueAdminStore(JobStore, GrantTimeStore):
             return True
         self._set(queue, name, key, None)
         queue.attempts.pop(key, None)
-        gaps = self.gaps.setdefault(name, {})
-        low = gaps.pop(number - 1, number)
-        high = gaps.pop(number + 1, number)
-        gaps[low] = high
-        gaps[high] = low
+        self._add_gap(name, number)
         self._skip_gap(queue, name)
         return True
 
@@ -121,8 +120,9 @@ class QueueAdminStore(JobStore, GrantTimeStore):
         end = queue.end if end is None else min(end, queue.end)
         numbers = [*islice(self._numbers_below(queue, name, end), self.page_items)]
         items = (_ready_item(queue, number) for number in numbers)
-        page = self._page((size_of("", None, it and it.item), it) for it in items)
-        return numbers[len(page) - 1] if page else 0, [*filter(None, page)]
+        page = self._page((_size_of_item(waiting), waiting) for waiting in items)
+        cursor = numbers[len(page) - 1] if page else 0
+        return cursor, [waiting for waiting in page if waiting is not None]
 
     @query_since_4
     def delayed_page(self, name: str, kind: str, end: int | None) -> tuple[int, list[WaitingItem]]:
@@ -135,7 +135,7 @@ class QueueAdminStore(JobStore, GrantTimeStore):
         searched_from, found = _delayed_numbers_below(queue, end)
         numbers = list(islice(found, self.page_items))
         items = (self._delayed_item(queue, name, item_key(number)) for number in numbers)
-        page = self._page((size_of("", None, waiting.item), waiting) for waiting in items)
+        page = self._page((_size_of_item(waiting), waiting) for waiting in items)
         is_full = len(page) == self.page_items or len(page) < len(numbers)
         return page[-1].number if is_full else searched_from, page
 
@@ -194,6 +194,14 @@ class QueueAdminStore(JobStore, GrantTimeStore):
         self._skip_gap(queue, name)
         return popped
 
+    def _add_gap(self, name: str, number: int) -> None:
+        """Make a number a gap, and merge it with the gaps next to it."""
+        gaps = self.gaps.setdefault(name, {})
+        low = gaps.pop(number - 1, number)
+        high = gaps.pop(number + 1, number)
+        gaps[low] = high
+        gaps[high] = low
+
     def _skip_gap(self, queue: Stored, name: str) -> None:
         gaps = self.gaps.get(name)
         if gaps is not None and queue.first in gaps:
@@ -208,7 +216,9 @@ class QueueAdminStore(JobStore, GrantTimeStore):
         super()._delete(stored, name)
 
     def _drop(self, claims: dict[int, list[int]]) -> None:
-        locks = [self.leases[lease].claims[it] for lease, its in claims.items() for it in its]
+        locks: list[str] = []
+        for lease, numbers in claims.items():
+            locks += [self.leases[lease].claims[number] for number in numbers]
         super()._drop(claims)
         for lock in locks:
             if lock.startswith(QUEUE):
@@ -227,6 +237,10 @@ class QueueAdminStore(JobStore, GrantTimeStore):
 def checksum_of(item: bytes) -> bytes:
     """Return the short hash that `cancel` compares."""
     return digest_of(item)[:CHECKSUM_BYTES]
+
+
+def _size_of_item(waiting: WaitingItem | None) -> int:
+    return size_of("", None, None if waiting is None else waiting.item)
 
 
 def _ready_item(queue: Stored, number: int) -> WaitingItem | None:

@@ -189,8 +189,8 @@ class ObjectStore(TypedStateMachine):
         """Return the cursor for the next call, and one page of objects, backward as in `page`."""
         end, names = self._names_before(end, self.objects)
         found = ((name, self.objects[name]) for name in names)
-        infos = (ObjectInfo(name, it.kind, len(it.entries)) for name, it in found)
-        page = self._page((size_of(it.name + it.type, None, None), it) for it in infos)
+        infos = (ObjectInfo(name, stored.kind, len(stored.entries)) for name, stored in found)
+        page = self._page((size_of(info.name + info.type, None, None), info) for info in infos)
         return end - len(page), page
 
     @query
@@ -206,14 +206,16 @@ class ObjectStore(TypedStateMachine):
         if not start:
             if found is None:
                 return Page(self.last, 0, [])
-            number, (seen, page) = found.changed, self._scan(found.entries.items(), prefix)
+            number = found.changed
+            seen, page = self._scan(found.entries.items(), prefix)
             if seen == len(found.entries):
                 return Page(number, 0, page)
         is_current = found is not None and found.changed == number
         view = self._views.use(name, number, found.entries if found and is_current else None)
         if view is None:
             return None
-        view.readers += not start
+        if not start:
+            view.readers += 1
         part = slice(start, start + self.page_items)
         seen, page = self._scan(zip(view.keys[part], view.values[part], strict=True), prefix)
         if start + seen < len(view.keys):
@@ -296,7 +298,9 @@ class ObjectStore(TypedStateMachine):
 
     def _changes_of(self, watched: Watched) -> list[RawChange] | None:
         """Return the result of `since` for this object, or None if its type has changed."""
-        name, kind, number = watched.name, watched.kind, watched.number
+        name = watched.name
+        kind = watched.kind
+        number = watched.number
         found = self.objects.get(name)
         if found is not None:
             return self.since(name, kind, number, watched.prefix) if found.kind == kind else None
@@ -307,11 +311,9 @@ class ObjectStore(TypedStateMachine):
 
     def _scan(self, entries: Iterable[Entry], prefix: bytes) -> tuple[int, list[Entry]]:
         """Scan one page. Return the number of entries scanned, and those that match the prefix."""
-        page = self._page(
-            (size_of("", *it), it) if has_prefix(it[0], prefix) else (0, None)
-            for it in islice(entries, self.page_items)
-        )
-        return len(page), [*filter(None, page)]
+        scanned = islice(entries, self.page_items)
+        page = self._page(_sized_if_matching(entry, prefix) for entry in scanned)
+        return len(page), [entry for entry in page if entry is not None]
 
     def _names_before(self, end: int | None, named: dict[K, T]) -> tuple[int, Iterable[K]]:
         """Clamp the cursor `end`, and return it with the page of names before it, in reverse."""
@@ -430,6 +432,13 @@ def has_prefix(key: bytes | None, prefix: bytes) -> bool:
 
 def size_of(name: str, key: bytes | None, value: bytes | None) -> int:
     return ITEM_BYTES + len(name) + len(key or b"") + len(value or b"")
+
+
+def _sized_if_matching(entry: Entry, prefix: bytes) -> tuple[int, Entry | None]:
+    key, value = entry
+    if has_prefix(key, prefix):
+        return size_of("", key, value), entry
+    return 0, None
 
 
 def _change_size(change: RawChange) -> int:

@@ -7,7 +7,8 @@ for it, and that time counts.
 """
 
 from bisect import bisect_left, insort  # no future annotations: strings slow the import
-from itertools import islice, takewhile
+from collections.abc import Iterator
+from itertools import islice
 from typing import Annotated, Final, TypeAlias
 
 from paxos.objects._machine.leases import BOUNDED, LONGEST_TICK, LeaseStore
@@ -87,21 +88,15 @@ class TimerStore(LeaseStore):
         """
         if seen != self.now or passed <= 0:
             return False
-        for number, lease in () if self.last_tick else self.leases.items():
-            if (timer := _timer_of(number)) not in self.starting:  # it is from version 2
-                self._set_timer(timer, lease.ends - seen if lease.ends else lease.length)
-        self.now, self.last_tick = seen + passed, (seen, passed, timers_set)
+        if self.last_tick is None:
+            self._set_timers_of_old_leases()
+        self.now = seen + passed
+        self.last_tick = seen, passed, timers_set
         self.last_waits = ()
         self._free_timers()
-        resolution = RESOLUTION if self.active_version >= PRECISE else OLD_RESOLUTION
         for timer, (_, delay) in self._next_to_start(timers_set):
-            del self.starting[timer]
-            self.deadlines[timer] = self.now + delay
-            if (at := _bucket_of(self.now + delay, resolution)) not in self.buckets:
-                insort(self.schedule, at)
-            self.buckets.setdefault(at, {})[timer] = None
-        passed_by = takewhile(lambda at: at <= self.now, self.schedule)
-        due = [*islice((it for at in passed_by for it in self.buckets[at]), self.max_removed)]
+            self._start_countdown(timer, delay)
+        due = list(islice(self._due_timers(), self.max_removed))
         for timer in due:
             self._cancel_timer(timer)
         self._fire(due)
@@ -123,10 +118,38 @@ class TimerStore(LeaseStore):
         self.last_waits = tuple(waits)
         return True
 
+    def _set_timers_of_old_leases(self) -> None:
+        """Give a timer to each lease that was last renewed under version 2."""
+        for number, lease in self.leases.items():
+            timer = _timer_of(number)
+            if timer not in self.starting:
+                time_left = lease.ends - self.now if lease.ends else lease.length
+                self._set_timer(timer, time_left)
+
     def _next_to_start(self, timers_set: int) -> list[tuple[Timer, tuple[int, int]]]:
         """Return the entries of `starting` that the next tick handles."""
-        known = takewhile(lambda it: it[1][0] <= timers_set, self.starting.items())
-        return [*islice(known, self.max_removed)]
+        entries: list[tuple[Timer, tuple[int, int]]] = []
+        for timer, (number, delay) in islice(self.starting.items(), self.max_removed):
+            if number > timers_set:
+                break
+            entries.append((timer, (number, delay)))
+        return entries
+
+    def _start_countdown(self, timer: Timer, delay: int) -> None:
+        del self.starting[timer]
+        deadline = self.now + delay
+        self.deadlines[timer] = deadline
+        resolution = RESOLUTION if self.active_version >= PRECISE else OLD_RESOLUTION
+        fires_at = _bucket_of(deadline, resolution)
+        if fires_at not in self.buckets:
+            insort(self.schedule, fires_at)
+        self.buckets.setdefault(fires_at, {})[timer] = None
+
+    def _due_timers(self) -> Iterator[Timer]:
+        for fires_at in self.schedule:
+            if fires_at > self.now:
+                return
+            yield from self.buckets[fires_at]
 
     def _has_timer(self, timer: Timer) -> bool:
         return timer in self.starting or timer in self.deadlines
@@ -148,13 +171,7 @@ class TimerStore(LeaseStore):
         if timer in self.starting:
             del self.starting[timer]
         elif timer in self.deadlines:
-            deadline = self.deadlines.pop(timer)
-            at = _bucket_of(deadline, RESOLUTION)
-            if timer not in self.buckets.get(at, ()):
-                at = _bucket_of(deadline, OLD_RESOLUTION)
-            del self.buckets[at][timer]
-            if not self.buckets[at]:
-                del self.buckets[at], self.schedule[bisect_left(self.schedule, at)]
+            self._stop_countdown(timer)
         else:
             return
         kind, name, key = timer
@@ -163,6 +180,16 @@ class TimerStore(LeaseStore):
             timers.pop((kind, key), None)
             if not timers:
                 del self.timers_of[name]
+
+    def _stop_countdown(self, timer: Timer) -> None:
+        deadline = self.deadlines.pop(timer)
+        fires_at = _bucket_of(deadline, RESOLUTION)
+        if timer not in self.buckets.get(fires_at, ()):
+            fires_at = _bucket_of(deadline, OLD_RESOLUTION)
+        del self.buckets[fires_at][timer]
+        if not self.buckets[fires_at]:
+            del self.buckets[fires_at]
+            del self.schedule[bisect_left(self.schedule, fires_at)]
 
     def _delete(self, stored: Stored, name: str) -> None:
         super()._delete(stored, name)
@@ -201,7 +228,8 @@ class TimerStore(LeaseStore):
 
     def _fire(self, timers: list[Timer]) -> None:
         """Handle expired timers, earliest first. Each layer handles only its own kind."""
-        self._end(*(int(name) for kind, name, _ in timers if kind == LEASE))
+        expired = [int(name) for kind, name, _ in timers if kind == LEASE]
+        self._end(*expired)
 
     def _prolong(self, lease: int) -> None:
         super()._prolong(lease)

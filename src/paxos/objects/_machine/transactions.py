@@ -15,12 +15,13 @@ class TransactionStore(ObjectStore):
     @new_query
     def is_current(self, reads: Reads) -> bool:
         """Return whether all these keys still have the types and values that were read."""
-        return all(
-            (name not in self.objects or self.objects[name].kind == kind)
-            and fingerprint(self.get(name, kind, key)) == seen
-            for name, (kind, keys) in reads.items()
-            for key, seen in keys.items()
-        )
+        for name, (kind, keys) in reads.items():
+            for key, seen in keys.items():
+                if name in self.objects and self.objects[name].kind != kind:
+                    return False
+                if fingerprint(self.get(name, kind, key)) != seen:
+                    return False
+        return True
 
     @command(since=3)
     def transact(self, reads: Reads, writes: list[bytes]) -> bool:

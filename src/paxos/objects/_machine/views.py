@@ -42,7 +42,8 @@ class Views:
             total = len(entries) + sum(len(other.keys) for other in self._views.values())
             while self._views and (total > MAX_ENTRIES or len(self) >= MAX_VIEWS):
                 total -= len(self._views.pop(next(iter(self._views))).keys)
-        self._views[name, number], view.is_idle = view, False
+        self._views[name, number] = view
+        view.is_idle = False
         return view
 
     def leave(self, name: str, number: int) -> None:
