@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from typing import Any, Final, NoReturn, TypeVar, cast
+from typing import Final, NoReturn, TypeVar, cast
 
 from paxos.errors import MisuseError
 from paxos.objects.client import ObjectClient, OlderNodeError, Place
@@ -32,12 +32,15 @@ class Attempt:
     def __init__(
         self, cluster: ObjectClient, holding: HeldLock | None, deadline: float, backoff: float
     ) -> None:
-        self._cluster, self._holding = cluster, holding
-        self._deadline, self._backoff = deadline, backoff
+        self._cluster = cluster
+        self._holding = holding
+        self._deadline = deadline
+        self._backoff = backoff
         self._draft = TransactionBuffer()
         self.unknown_fields = UnknownFields()
         self._overwritten: list[Place] = []
-        self._has_read = self._has_ended = False
+        self._has_read = False
+        self._has_ended = False
 
     @classmethod
     async def first(
@@ -46,8 +49,9 @@ class Attempt:
         """Check the arguments of `transact`, and start its timeout."""
         if not callable(function):
             raise MisuseError(f"`transact` takes a function, not {function!r:.100}")
-        own = await cluster.with_timeout(check_seconds(timeout, is_strict=True))
-        return cls(own, holding, asyncio.get_running_loop().time() + own.timeout, FIRST_BACKOFF)
+        client = await cluster.with_timeout(check_seconds(timeout, is_strict=True))
+        deadline = asyncio.get_running_loop().time() + client.timeout
+        return cls(client, holding, deadline, FIRST_BACKOFF)
 
     async def end(self, error: Exception | None = None) -> bool:
         """Commit, or only validate if the function raised. On a conflict, wait and return False.
@@ -63,7 +67,9 @@ class Attempt:
                 if await self.end(refusal):
                     raise
                 return False
-        cluster, draft, self._has_ended = self._timed(), self._draft, True
+        cluster = self._timed()
+        draft = self._draft
+        self._has_ended = True
         if error is None and (draft.writes or self._holding is not None):
             is_valid = await cluster.overwrite(
                 draft.commit(), self._holding, self._overwritten, removes=True
@@ -100,33 +106,41 @@ class Attempt:
         """
         if holding is not None:
             raise MisuseError("pass `holding` to `transact`, not to a write of the transaction")
-        if not self._has_ended and (place := self._draft.missing(call)):
-            try:
-                value = await self._timed().read(Objects.get.call(*place), stale=self._has_read)
-            except (CommandError, OlderNodeError):  # the client may have moved to a lagging node
-                value = await self._timed().read(Objects.get.call(*place))
-            self._draft.load(*place, value)
-            self._has_read = True
+        place = None if self._has_ended else self._draft.missing(call)
+        if place is not None:
+            await self._load(*place)
         if self._has_ended:
             raise MisuseError("this transaction has ended: use its objects only in its function")
         return self._draft.run(call)
 
     read = change
 
+    async def _load(self, name: str, kind: str, key: bytes) -> None:
+        get = Objects.get.call(name, kind, key)
+        try:
+            value = await self._timed().read(get, stale=self._has_read)
+        except (CommandError, OlderNodeError):  # the client may have moved to a lagging node
+            value = await self._timed().read(get)
+        self._draft.load(name, kind, key, value)
+        self._has_read = True
+
     async def overwrite(
         self, call: Call[R], holding: HeldLock | None, places: Sequence[Place], **_: object
     ) -> R:
         """Run a write in the draft. After the commit, these keys are no longer ephemeral."""
         result = await self.change(call, holding)
-        self._overwritten += () if cast("object", result) is False else places
+        if cast("object", result) is not False:
+            self._overwritten += places
         return result
 
-    def fits(self, *_: Any) -> bool:
+    def fits(self, *_: object) -> bool:
         """Return False, so that `compare_and_set` sends a hash of the old value."""
         return False
 
     def __getattr__(self, name: str) -> NoReturn:
-        raise (AttributeError(name) if name.startswith("_") else MisuseError(UNSUPPORTED))
+        if name.startswith("_"):
+            raise AttributeError(name)
+        raise MisuseError(UNSUPPORTED)
 
 
 def unknown_fields_of(cluster: object) -> UnknownFields | None:

@@ -4,7 +4,7 @@ import asyncio
 import logging
 from collections.abc import AsyncGenerator, Callable, Iterable
 from contextlib import aclosing
-from typing import Any, ClassVar, Final, TypeVar, get_args
+from typing import Any, ClassVar, Final, TypeVar, cast, get_args
 
 from paxos.errors import FaultError, MisuseError
 from paxos.objects.cached import cached_property
@@ -144,15 +144,21 @@ class SharedObject:
 
     def _reader(self, prefix: Prefix) -> ObjectReader:
         """Return a reader for keys with this prefix. Raises `MisuseError` if the types differ."""
-        data = check_text("`prefix`", prefix).encode() if isinstance(prefix, str) else prefix
-        word = "str" if isinstance(prefix, str) else "bytes" if isinstance(prefix, bytes) else ""
-        if prefix is not None and word != self._coders[0].kind:
-            raise MisuseError(f"`prefix` and keys must both be str or both bytes: {prefix!r:.99}")
-        return ObjectReader(self.name, self.kind, data or b"")
+        if prefix is None:
+            return ObjectReader(self.name, self.kind)
+        key_kind = self._coders[0].kind
+        if isinstance(prefix, str):
+            data = check_text("`prefix`", prefix).encode()
+            if key_kind == "str":
+                return ObjectReader(self.name, self.kind, data)
+        elif isinstance(cast("object", prefix), bytes) and key_kind == "bytes":
+            return ObjectReader(self.name, self.kind, prefix)
+        raise MisuseError(f"`prefix` and keys must both be str or both bytes: {prefix!r:.99}")
 
     async def _read(self, prefix: Prefix = None, *, stale: bool = False) -> Entries:
         """Return a consistent copy of all entries, or of those whose keys have a prefix."""
-        steps, result = self._reader(prefix).copy(), None
+        steps = self._reader(prefix).copy()
+        result = None
         while True:
             try:
                 step = steps.send(result)

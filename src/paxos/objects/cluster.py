@@ -27,7 +27,7 @@ from paxos.objects.lock_handle import HeldLock
 from paxos.objects.locks import LEASE_DURATION, Election, OnLost, ReadWriteLock
 from paxos.objects.machine import Objects
 from paxos.objects.queues import QueueOptions, receive_from
-from paxos.objects.records import Claim, LockInfo, ObjectInfo, semaphore_of
+from paxos.objects.records import Claim, Contender, LockInfo, ObjectInfo, semaphore_of
 from paxos.objects.serializers import Timeout, check_seconds, milliseconds
 from paxos.objects.signals import cancel_on_sigterm
 from paxos.objects.ticking import Ticker, ticking
@@ -126,8 +126,10 @@ class Transaction:
     """
 
     def __init__(self, attempt: Attempt) -> None:
-        self._calls = calls = cast("ObjectClient", attempt)
-        self.dict, self.set, self.queue = DictMaker(calls), SetMaker(calls), QueueMaker(calls)
+        self._calls = cast("ObjectClient", attempt)
+        self.dict = DictMaker(self._calls)
+        self.set = SetMaker(self._calls)
+        self.queue = QueueMaker(self._calls)
 
     def counter(self, name: str) -> Counter:
         """Return the counter with this name."""
@@ -204,7 +206,8 @@ class ObjectCluster(ObjectClient):
         attempt = await Attempt.first(self, function, timeout, holding)
         while True:
             try:
-                if not isawaitable(running := function(Transaction(attempt))):
+                running = function(Transaction(attempt))
+                if not isawaitable(running):
                     raise MisuseError("`transact` takes an async function")
                 result = await running
             except Exception as error:
@@ -322,7 +325,8 @@ class ObjectCluster(ObjectClient):
         while end:
             end, page = await self.read(page_of(end))
             found += page
-        return sorted({info.name: info for info in found}.values(), key=lambda info: info.name)
+        by_name = {info.name: info for info in found}  # pages may overlap
+        return [by_name[name] for name in sorted(by_name)]
 
     async def list_locks(self) -> list[LockInfo]:
         """Return all locks that are held, sorted by name, with their holders and waiters.
@@ -338,7 +342,9 @@ class ObjectCluster(ObjectClient):
 
     async def _add_hold_times(self, locks: list[LockInfo]) -> None:
         """Set `held_for` of all holders. This does not wait for version 4 to be activated."""
-        places = [(lock.holders, index) for lock in locks for index in range(len(lock.holders))]
+        places: list[tuple[list[Contender], int]] = []
+        for lock in locks:
+            places += [(lock.holders, index) for index in range(len(lock.holders))]
         for start in range(0, len(places), TOKENS_PER_READ):
             batch = places[start : start + TOKENS_PER_READ]
             tokens = [holders[index].token for holders, index in batch]

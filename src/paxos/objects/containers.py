@@ -190,7 +190,8 @@ class Dict(SharedObject, Generic[K, V]):
                 unknown.forget(self.name, stored_key)
             return await self._replace(stored_key, found, after, holding, lifetime)
 
-        expected, written = before, after
+        expected = before
+        written = after
         while not await self._replace(stored_key, expected, written, holding, lifetime):
             if before is None or self._value.is_exact:
                 return False

@@ -47,7 +47,10 @@ class OpenBlocks(Generic[B]):
         If it has entered none, it is leaving for another task or thread: return the oldest block.
         After a lock is lost, two blocks may be open, and the newer one may still hold the lock.
         """
-        return (self.of(owner)[-1:] or [*self._blocks])[0]
+        own_blocks = self.of(owner)
+        if own_blocks:
+            return own_blocks[-1]
+        return list(self._blocks)[0]  # noqa: RUF015 - another thread may change the dict
 
     def remove(self, block: B) -> None:
         """Forget a block. This is idempotent."""

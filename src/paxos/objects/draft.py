@@ -45,7 +45,8 @@ class TransactionBuffer:
         self._known = set[tuple[str, bytes | None]]()
         """The keys that were read or written, so that `_copy` has their values."""
 
-        self._operations = self._read_bytes = 0
+        self._operations = 0
+        self._read_bytes = 0
         self._needs_version_4 = False
         self._copy = Objects()
         self._copy.active_version = Objects.version
@@ -53,26 +54,33 @@ class TransactionBuffer:
     def missing(self, call: Call[Any]) -> tuple[str, str, bytes] | None:
         """Return the name, type and key that must be fetched before this call, or None."""
         name, kind, key, is_blind = _target_of(call)
-        return None if key is None or is_blind or (name, key) in self._known else (name, kind, key)
+        if key is None or is_blind or (name, key) in self._known:
+            return None
+        return name, kind, key
 
     def load(self, name: str, kind: str, key: bytes, value: bytes | None) -> None:
         """Record the value of a key, unless a concurrent call has read or written it meanwhile."""
-        if (name, key) not in self._known:
-            if (size := self._read_bytes + len(value or b"")) > MAX_READ_BYTES:
-                raise MisuseError(f"a transaction reads at most {MAX_READ_BYTES >> 20} MiB")
-            self._read_bytes = size
-            self._admit(name, kind, key)[key] = fingerprint(value)
-            if value is not None:
-                self._copy.put(name, kind, key, value)
+        if (name, key) in self._known:
+            return
+        read_bytes = self._read_bytes + len(value or b"")
+        if read_bytes > MAX_READ_BYTES:
+            raise MisuseError(f"a transaction reads at most {MAX_READ_BYTES >> 20} MiB")
+        self._read_bytes = read_bytes
+        fingerprints = self._admit(name, kind, key)
+        fingerprints[key] = fingerprint(value)
+        if value is not None:
+            self._copy.put(name, kind, key, value)
 
     def run(self, call: Call[R]) -> R:
         """Return the result of a call, and buffer it if it is a write."""
         if call.kind == "query":
             return call.decode(self._copy.query(call.payload))
-        self._admit(*_target_of(call)[:3])
+        name, kind, key, _ = _target_of(call)
+        self._admit(name, kind, key)
         result = self._copy.apply(call.payload)
         self.writes.append(call.payload)
-        self._needs_version_4 |= getattr(Objects, call.name).since == 4
+        if getattr(Objects, call.name).since == 4:
+            self._needs_version_4 = True
         return call.decode(result)
 
     def validation(self) -> Call[bool]:
@@ -101,9 +109,13 @@ def _target_of(call: Call[Any]) -> tuple[str, str, bytes | None, bool]:
     if call.name not in _OF_A_KEY | _OF_A_COUNTER | _OF_A_QUEUE:
         raise MisuseError(UNSUPPORTED)
     _, name, kind, key, *rest = decode(call.payload)
-    if call.name in _OF_A_KEY:  # adding to a set returns whether the item is new
-        return name, kind, key, call.name.startswith("put") and bool(rest[0])
-    return name, kind, ONLY if call.name in _OF_A_COUNTER else None, False
+    if call.name in _OF_A_COUNTER:
+        return name, kind, ONLY, False
+    if call.name in _OF_A_QUEUE:
+        return name, kind, None, False
+    # An empty value adds to a set, and that returns whether the item is new.
+    is_blind = call.name.startswith("put") and bool(rest[0])
+    return name, kind, key, is_blind
 
 
 # Earlier releases used this name.

@@ -72,8 +72,9 @@ def priority_of(call: Call[Any]) -> Priority:
 
 def claim_of(lock: str, note: str, terms: Terms, lease: int, number: int) -> Call[int | None]:
     """Return the command that claims a lock. For a plain lock, it works in every version."""
-    claim = Objects.claim.call if terms == PLAIN else partial(Objects.claim_as.call, *terms)
-    return claim(lock, lease, number, note)
+    if terms == PLAIN:
+        return Objects.claim.call(lock, lease, number, note)
+    return Objects.claim_as.call(terms.kind, terms.limit, lock, lease, number, note)
 
 
 @dataclass(eq=False, slots=True)
@@ -255,19 +256,23 @@ class LeaseClient:
         if self._process and now >= self._identify_at and not self.is_identifying:
             orders.append(self._identify(*self._process))
         waiting = [request for request in self._requests.values() if not request.token]
-        has_room = len(self._releases) < MAX_RELEASES
-        for request in waiting:
-            if not (request.lease or has_room):
-                continue
-            # A claim is idempotent. Repeating it at the deadline distinguishes a busy lock from an
-            # outage.
-            is_known = request.is_busy or (request.in_line and now < request.deadline)
-            if not is_known and request.claimed_under != self.lease and now >= request.claim_at:
-                orders.append(self._claim(request, now))
+        to_claim = [request for request in waiting if self._should_claim(request, now)]
+        orders += [self._claim(request, now) for request in to_claim]
         is_polling = self._polled_under == self.lease or now < self._poll_at
         if not is_polling and any(request.in_line for request in waiting):
             orders.append(self._poll())
         return orders + self.keys.orders(self.lease, now)
+
+    def _should_claim(self, request: LockRequest, now: float) -> bool:
+        """Whether to send the claim of a waiting request, for the first time or again."""
+        is_new = not request.lease
+        if is_new and len(self._releases) >= MAX_RELEASES:
+            return False
+        is_in_flight = request.claimed_under == self.lease
+        if request.is_busy or is_in_flight or now < request.claim_at:
+            return False
+        # A claim is idempotent. Repeating it at the deadline tells a busy lock from an outage.
+        return not request.in_line or now >= request.deadline
 
     # Methods of 0.4.0. The library itself uses `acknowledge` and `keys`.
 
@@ -347,12 +352,8 @@ class LeaseClient:
                 self._end_lease()
                 return
             self._extend(now)
-            for (number, before), token in zip(known.items(), tokens, strict=True):
-                request = self._requests.get(number)
-                if request is not None and request.is_finishing:
-                    continue
-                if before not in {0, token}:  # it was force-released
-                    self._lose(number)
+            for (number, held_token), token in zip(known.items(), tokens, strict=True):
+                self._check_token(number, held_token, token)
 
         def failed(received_at: float) -> None:
             if lease == self.lease:
@@ -361,6 +362,14 @@ class LeaseClient:
 
         call = Objects.renew.call(lease, drop_below, [*known])
         return PendingCall(call, answered, failed)
+
+    def _check_token(self, number: int, held_token: int, token_in_log: int | None) -> None:
+        """Lose a claim that was held when a renewal was sent, but has been force-released."""
+        request = self._requests.get(number)
+        if request is not None and request.is_finishing:
+            return
+        if held_token and held_token != token_in_log:
+            self._lose(number)
 
     def _claims_to_renew(self) -> dict[int, int]:
         """Return the token of each claim of the lease, or 0 if it is not held."""

@@ -204,7 +204,8 @@ class LeaseDriver:
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
-        if (end := self._holder.end()) is not None:
+        end = self._holder.end()
+        if end is not None:
             with suppress(PaxosError):  # the lease will expire instead
                 payload = self._cluster.marked(end).payload
                 await self._cluster.client.submit(payload, RELEASE_TIMEOUT, priority_of(end))

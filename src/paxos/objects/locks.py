@@ -160,12 +160,8 @@ class Locks:
         check_on_lost(on_lost)
         self._check_usable()
         timeout = check_seconds(timeout, is_strict=terms != PLAIN)
-        caller = CALLING_THREAD.get() or asyncio.current_task()
-        may_nest = timeout is not None or 1 < terms.limit < READ.limit  # a semaphore
-        if not may_nest and any(
-            request.lock == lock and block.what == LOCK and (block.thread or block.task) is caller
-            for request, block in self._blocks.items()
-        ):
+        is_semaphore = 1 < terms.limit < READ.limit
+        if timeout is None and not is_semaphore and self._is_in_block_of(lock):
             log.warning(
                 "the lock %r is not reentrant, and the caller already holds it: "
                 "remove the nested block",
@@ -173,6 +169,15 @@ class Locks:
             )
         want = partial(self._holder.want, lock, note, terms)
         return self._holding(want, timeout, LOCK, on_lost)
+
+    def _is_in_block_of(self, lock: str) -> bool:
+        """Whether the calling task or thread is inside a block that holds this lock."""
+        caller = CALLING_THREAD.get() or asyncio.current_task()
+        for request, hold in self._blocks.items():
+            owner = hold.thread or hold.task
+            if request.lock == lock and hold.what == LOCK and owner is caller:
+                return True
+        return False
 
     @asynccontextmanager
     async def take(
@@ -395,7 +400,8 @@ class Locks:
     async def _wait_for_grant(self, request: LockRequest, timeout: float | None, what: str) -> None:
         """Wait for a lock or an item. A plain `TimeoutError` means the log confirmed it is busy."""
         loop = asyncio.get_running_loop()
-        granted = self._waiting[request] = loop.create_future()
+        granted: asyncio.Future[None] = loop.create_future()
+        self._waiting[request] = granted
         if timeout is not None:
             request.deadline = min(request.deadline, loop.time() + timeout)
         self.lease.step()
@@ -497,25 +503,33 @@ class Locks:
 
     def _running(self, closer: object) -> dict[LockRequest, Hold]:
         """Return the blocks that may still be running, except those of the closing task."""
-        return {
-            request: block
-            for request, block in self._blocks.items()
-            if block.task is not None and block.task is not closer and not block.task.done()
-        }
+        running: dict[LockRequest, Hold] = {}
+        for request, hold in self._blocks.items():
+            task = hold.task
+            if task is not None and task is not closer and not task.done():
+                running[request] = hold
+        return running
+
+    async def _cancel_holders(self, closer: object, *, interrupt_cleanup: bool) -> None:
+        """Cancel the tasks that run blocks, and wait for them. Threads cannot be cancelled."""
+        tasks: dict[asyncio.Task[Any], None] = {}
+        for hold in self._running(closer).values():
+            if hold.task is not None and hold.thread is None:
+                tasks[hold.task] = None
+        for task in tasks:
+            if interrupt_cleanup or not task.cancelling():
+                task.cancel()
+        if tasks:
+            await asyncio.wait(tasks, timeout=CANCEL_TIMEOUT)
 
     async def close(self, closer: object, *, cancel_holders: bool) -> None:
         """Cancel and await the tasks that hold locks, except `closer`, and then end the lease.
 
         The lock of a block that is still running afterward is not released. It expires.
         """
-        for is_second_try in (False, True) if cancel_holders else ():
-            blocks = self._running(closer).values()
-            tasks = dict.fromkeys(b.task for b in blocks if b.task and b.thread is None)
-            for task in tasks:
-                if is_second_try or not task.cancelling():  # do not interrupt its cleanup
-                    task.cancel()
-            if tasks:
-                await asyncio.wait(tasks, timeout=CANCEL_TIMEOUT)
+        if cancel_holders:
+            await self._cancel_holders(closer, interrupt_cleanup=False)
+            await self._cancel_holders(closer, interrupt_cleanup=True)
         for hold in reversed([*self._handles.values()]):  # each item returns to the front
             if not hold.request.is_finishing:
                 self._mark_lost(hold)
@@ -525,7 +539,8 @@ class Locks:
             if request not in running:
                 self._holder.give_back(request)
         self.lease.step()
-        if pending := [it for it in (*self.lease.calls, *self._callbacks) if it is not closer]:
+        pending = [task for task in (*self.lease.calls, *self._callbacks) if task is not closer]
+        if pending:
             await asyncio.wait(pending, timeout=RELEASE_TIMEOUT)
         await self.lease.close()
 
@@ -543,12 +558,12 @@ class Locks:
             is_granted = request.is_there and not self._holder.is_identifying
             if (is_granted or request.is_busy) and not granted.done():
                 granted.set_result(None)
-        for request, block in self._blocks.items():
+        for request, hold in self._blocks.items():
             if request.is_lost:
-                self._report_loss(block)
-            when = now if request.is_lost else self._holder.good_until
-            if when != block.guard.when() and not block.guard.expired():
-                block.guard.reschedule(when)
+                self._report_loss(hold)
+            cancel_at = now if request.is_lost else self._holder.good_until
+            if cancel_at != hold.guard.when() and not hold.guard.expired():
+                hold.guard.reschedule(cancel_at)
         self._update_handles()
 
     def _update_handles(self) -> None:
@@ -600,7 +615,8 @@ def check_on_lost(on_lost: Any) -> None:
 
 async def _call_back(on_lost: Callable[[], object]) -> None:
     try:
-        if isawaitable(result := on_lost()):
+        result = on_lost()
+        if isawaitable(result):
             await result
     except Exception:
         log.exception("the on_lost callback of a lock raised an exception")
@@ -685,6 +701,8 @@ class Election(_NamedLock):
         ask = partial(self._cluster.poll_first_in_line, self.name)
         async with aclosing(answers(ask, f"election {self.name!r}")) as lines:
             async for line in lines:
-                before, leader = leader, next(iter(call.decode(line)), None)
-                if leader != before:
+                previous = leader
+                claims = call.decode(line)
+                leader = claims[0] if claims else None
+                if leader != previous:
                     yield None if leader is None else leader.note

@@ -15,6 +15,7 @@ from paxos.objects._machine.processes import ProcessStore
 from paxos.objects._machine.queue_admin import QueueAdminStore
 from paxos.objects._machine.suspects import SuspectStore
 from paxos.objects._machine.transactions import TransactionStore
+from paxos.objects.records import Taken
 
 
 class Objects(
@@ -57,8 +58,10 @@ class Objects(
         Tokens and change numbers continue from `position`, so none from the old log is reused.
         """
         self.locks.clear()  # first, so that no waiter is granted a lock
-        taken = [item for lease in self.leases.values() for item in lease.taken.values()]
-        for item in sorted(taken, key=lambda it: it.token, reverse=True):
+        taken: list[Taken] = []
+        for lease in self.leases.values():
+            taken += lease.taken.values()
+        for item in sorted(taken, key=lambda item: item.token, reverse=True):
             self._put_back(item)
         for lease in self.leases.values():
             lease.taken.clear()
@@ -70,6 +73,8 @@ class Objects(
         self.changes.clear()
         self.change_bytes = 0
         self._touched.add_all()  # every watcher must read its object again, even a missing one
-        self.last, self.token = max(self.last, position), max(self.token, position)
+        self.last = max(self.last, position)
+        self.token = max(self.token, position)
         for stored in self.objects.values():
-            stored.changed = stored.dropped = self.last
+            stored.changed = self.last
+            stored.dropped = self.last

@@ -48,7 +48,9 @@ class ObjectReader:
     """Reads one object, for one copy or one watch."""
 
     def __init__(self, name: str, kind: str, prefix: bytes = b"") -> None:
-        self._name, self._kind, self._prefix = name, kind, prefix
+        self._name = name
+        self._kind = kind
+        self._prefix = prefix
         self._number: int = 0
         """The number of the latest change received."""
 
@@ -65,7 +67,8 @@ class ObjectReader:
 
     def watch(self) -> Steps[NoReturn]:
         """Yield every entry, and then every change. After a gap, yield the differences."""
-        known, attempts = Entries(), count()
+        known = Entries()
+        attempts = count()
         while True:
             entries = yield from self._read(next(attempts) % MAX_TRIES, follows=True)
             if entries is None:
@@ -76,13 +79,12 @@ class ObjectReader:
                     yield from self._follow()
                 else:
                     yield updates
-            known, attempts = entries, count()
+            known = entries
+            attempts = count()
             changes: list[RawChange] | None = self._backlog
             self._backlog = []
             while changes is not None:
-                for batch in batches(
-                    update for change in changes for update in applied(change, known)
-                ):
+                for batch in batches(_apply_all(changes, known)):
                     yield 0.0 if batch is None else batch
                 changes = yield Watched(self._name, self._kind, self._number, self._prefix)
                 self._number = changes[-1].number if changes else self._number
@@ -91,7 +93,8 @@ class ObjectReader:
         """Read from a view on the node. If `follows` is true, also collect later changes."""
         if attempt >= MAX_TRIES // 2 and not self._prefix:  # the node keeps evicting the view
             return (yield from self._read_live())
-        entries, page = Entries(), Page(0, 0, [])
+        entries = Entries()
+        page = Page(0, 0, [])
         while True:
             is_first = not page.start
             result = yield Objects.view.call(
@@ -103,7 +106,8 @@ class ObjectReader:
                 return None
             page = result
             if is_first:
-                self._number, self._backlog = page.number, []
+                self._number = page.number
+                self._backlog = []
             entries.update(page.entries)
             if not page.start:
                 return entries
@@ -115,12 +119,16 @@ class ObjectReader:
         """Read pages of the live object, and apply the changes made since the first page."""
         page: Page | None = yield Objects.page.call(self._name, self._kind, None, 0)
         pages: list[Page] = []
-        self._number, self._backlog = 0 if page is None else page.number, []
+        self._number = 0 if page is None else page.number
+        self._backlog = []
         while page is not None:
             pages.append(page)
-            while self._number < page.number and (changes := (yield from self._follow())) != []:
+            while self._number < page.number:
+                changes = yield from self._follow()
                 if changes is None:
                     return None
+                if not changes:
+                    break
             if not page.start:
                 return (yield from self._merge(pages))
             page = yield Objects.page.call(self._name, self._kind, page.start, self._number)
@@ -132,7 +140,7 @@ class ObjectReader:
             entries.update(reversed(pages.pop().entries))
             yield 0.0
         changes, self._backlog = self._backlog, []
-        for batch in batches(update for change in changes for update in applied(change, entries)):
+        for batch in batches(_apply_all(changes, entries)):
             if batch is None:
                 yield 0.0
         return entries
@@ -173,6 +181,12 @@ def applied(change: RawChange, entries: Entries) -> Iterable[Update]:
     elif entries.pop(change.key, None) is None:
         return ()  # a progress notification for a prefix watch
     return [(change.key, change.value)]
+
+
+def _apply_all(changes: list[RawChange], entries: Entries) -> Iterator[Update]:
+    """Apply each change as its updates are requested."""
+    for change in changes:
+        yield from applied(change, entries)
 
 
 def _differences(old: Entries, new: Entries) -> Iterator[list[Update] | None]:

@@ -229,7 +229,9 @@ class Terms(NamedTuple):
     """The maximum number of concurrent holders, including this one."""
 
 
-PLAIN, READ, WRITE = Terms(), Terms("rwlock", 1 << 62), Terms("rwlock", 1)
+PLAIN = Terms()
+READ = Terms("rwlock", 1 << 62)
+WRITE = Terms("rwlock", 1)
 
 
 def semaphore_of(limit: int) -> Terms:

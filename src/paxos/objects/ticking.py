@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
-from itertools import islice, takewhile
+from itertools import islice
 from math import floor
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
@@ -86,7 +86,9 @@ class Ticker:
     def poll(self, objects: Objects, now: float, *, leads: bool) -> Submit | None:
         """Return the request for a tick, if one is due and none is in flight."""
         self.elapsed(objects, now)
-        call = self.due(objects, now) if leads and now >= self._retry_at else None
+        if not leads or now < self._retry_at:
+            return None
+        call = self.due(objects, now)
         if call is None:
             return None
         self._retry_at = now + TIMEOUT
@@ -133,7 +135,8 @@ class Ticker:
         if elapsed < interval(objects) * 1000 and not has_reached_deadline:
             return None
         # A leader that was paused must not expire the leases that nobody could renew meanwhile.
-        passed = min(elapsed, int((_lull(objects) - TICK) * 1000) + LONGEST_TICK)
+        longest = int((_lull(objects) - TICK) * 1000) + LONGEST_TICK
+        passed = min(elapsed, longest)
         if objects.active_version < BOUNDED:
             return Objects.tick.call(self._seen, passed)
         tick = self._seen, passed, objects.timers_set
@@ -153,8 +156,12 @@ class Ticker:
     def _sample(self, objects: Objects, clock: int) -> None:
         """Record the time at which this node first sees new timers."""
         newest = islice(reversed(objects.starting.items()), objects.max_removed)
-        unseen = takewhile(lambda it: it[1][0] > self._sampled, newest)
-        delays = [delay for (kind, _, _), (_, delay) in unseen if kind != LEASE]
+        delays: list[int] = []
+        for (kind, _, _), (number, delay) in newest:
+            if number <= self._sampled:
+                break
+            if kind != LEASE:
+                delays.append(delay)
         self._sampled = objects.timers_set
         if not delays:
             return
@@ -264,7 +271,8 @@ class _Clock(LocalClock):
         if self._leads and is_outdated:
             version = version_of(Objects.version, 1)
             self._server.world.feed_soon(Called(self, AskToActivate(0, version)))
-        if tick := self._ticker.poll(machine.objects, self._loop.time(), leads=self._leads):
+        tick = self._ticker.poll(machine.objects, self._loop.time(), leads=self._leads)
+        if tick is not None:
             self._server.world.feed_soon(Called(self, tick))
         self._poll_sooner()
 

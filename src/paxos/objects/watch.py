@@ -59,9 +59,12 @@ class ChangePoller:
             poll, group = self._polls.popitem()
             poll.cancel()
             self._pending = group | self._pending
-        pending = {waiter: it for waiter, it in self._pending.items() if not waiter.done()}
+        pending = {
+            waiter: watched for waiter, watched in self._pending.items() if not waiter.done()
+        }
         while pending:
-            group, room = Group(), MAX_BYTES
+            group = Group()
+            room = MAX_BYTES
             while pending and room > 0:
                 waiter, watched = next(iter(pending.items()))
                 group[waiter] = pending.pop(waiter)
