@@ -76,7 +76,7 @@ class Page:
 
     def encode(self) -> bytes:
         """Return the bytes of this part."""
-        message_class = type(self.reply.message)
+        message_class = self.reply.message.__class__
         fields = {self.reply.field: self.records.key_values()}
         message = message_class(**fields)
         data: bytes = message.SerializeToString()
