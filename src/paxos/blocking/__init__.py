@@ -187,7 +187,7 @@ class ObjectClient(Blocking[client.ObjectClient]):
 
 
 @compatible
-class ObjectCluster(ObjectClient, Connected, _Namespace[async_cluster.ObjectCluster]):
+class ObjectCluster(ObjectClient, Connected, _Namespace[async_cluster.ObjectCluster]):  # pyright: ignore[reportGeneralTypeIssues] - it narrows `_inner`
     """An open cluster, as `join` and `connect` return it.
 
     It gives access to objects by name, and to your own state machine. Use it in a `with` block, or

@@ -110,6 +110,7 @@ class BlockingMaker(Blocking[M]):
     def __call__(self, name: Never) -> Never:
         """Raise `MisuseError`: type parameters are required."""
         self._inner(name)
+        raise AssertionError("the asynchronous maker always raises")
 
 
 class Connected(Blocking[ObjectCluster]):

@@ -3,6 +3,8 @@
 # Methods have only a summary line here. `Blocking` adds the rest from `paxos.objects`.
 # Subclasses narrow the type of `_inner`, which is set only once.
 # pyright: reportIncompatibleVariableOverride=false
+# A wrapper may use the private members of what it wraps.
+# pyright: reportPrivateUsage=false
 
 from __future__ import annotations
 
@@ -159,7 +161,7 @@ class DictMaker(BlockingMaker[async_cluster.DictMaker]):
         make_inner = self._inner[types]
 
         def make(name: str) -> Dict[K, V]:
-            return Dict.around(make_inner(name), self._portal)
+            return Dict[K, V].around(make_inner(name), self._portal)
 
         return make
 
@@ -317,7 +319,7 @@ class SetMaker(BlockingMaker[async_cluster.SetMaker]):
         make_inner = self._inner[item]
 
         def make(name: str) -> Set[V]:
-            return Set.around(make_inner(name), self._portal)
+            return Set[V].around(make_inner(name), self._portal)
 
         return make
 
@@ -388,7 +390,7 @@ class QueueMaker(BlockingMaker[async_cluster.QueueMaker]):
         make_inner = self._inner[item]
 
         def make(name: str, **options: Unpack[QueueOptions]) -> Queue[V]:
-            return Queue.around(make_inner(name, **options), self._portal)
+            return Queue[V].around(make_inner(name, **options), self._portal)
 
         return make
 
@@ -457,7 +459,7 @@ def unwrap_queues(queues: Iterable[Queue[V]]) -> list[containers.Queue[V]]:
     for queue in queues:
         if not isinstance(cast("object", queue), Queue):
             raise MisuseError(f"{usage}, but it contains {queue!r:.100}")
-        unwrapped.append(queue._inner)  # pyright: ignore[reportPrivateUsage] - same module
+        unwrapped.append(queue._inner)
     return unwrapped
 
 

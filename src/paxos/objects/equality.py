@@ -6,7 +6,7 @@ from dataclasses import fields, is_dataclass
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import MAX_EMAX, MAX_PREC, MIN_EMIN, Context, Decimal
 from enum import Enum
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, TypeAlias, cast
 
 from msgspec import Struct, msgpack
 
@@ -45,7 +45,7 @@ def is_preserved(given: Any, decoded: Any, *, converts: bool) -> bool:
         return _starts_with(given, decoded, converts=converts)
     if isinstance(given, _COLLECTIONS) and isinstance(decoded, _COLLECTIONS):
         return _has_items(given, decoded, converts=converts)
-    return _is_scalar_preserved(given, decoded)
+    return _is_scalar_preserved(cast("object", given), decoded)
 
 
 def _is_preserved_as_dict(given: object, given_fields: Fields, decoded: Fields) -> bool:
