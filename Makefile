@@ -130,6 +130,10 @@ mutants: $(DEV) ## run mutation testing; ONLY='paxos.node*' selects a subset
 	@$(BIN)/mutmut run $(if $(ONLY),'$(ONLY)')
 	@$(BIN)/python tools/mutants.py tests/survivors.toml
 
+.PHONY: sample-mutants
+sample-mutants: $(DEV) ## test 100 random mutants of the layers above the log; SEED=N repeats a sample
+	@$(BIN)/python tools/sample_mutants.py $(if $(SEED),--seed $(SEED))
+
 .PHONY: verify
 verify: $(DEV) ## run the large explorations and simulations, and write docs/evidence.md (hours; CHAPTER=rules runs one)
 	@$(BIN)/python tools/evidence.py $(CHAPTER)
@@ -176,7 +180,7 @@ clean: ## remove all generated files, including the virtual environment
 help: ## show this list
 	@awk 'BEGIN { FS = ":.*## " } \
 	    /^##@/ { printf "\n%s\n", substr($$0, 5) } \
-	    /^[$$()A-Za-z_-]+:.*## / { sub(/^\$$\(VENV\)/, "$(VENV)"); printf "  make %-9s %s\n", $$1, $$2 }' \
+	    /^[$$()A-Za-z_-]+:.*## / { sub(/^\$$\(VENV\)/, "$(VENV)"); printf "  make %-14s %s\n", $$1, $$2 }' \
 	    $(firstword $(MAKEFILE_LIST))
 
 $(RUNTIME): requirements/runtime.txt pyproject.toml
