@@ -121,7 +121,9 @@ class Command(argparse.ArgumentParser):
                 group.add_argument(name, help=self.subcommands[name].summary)
         return page.format_help()
 
-    def parse_known_args(self, args: Iterable[str] | None = None, namespace: Any = None) -> Any:
+    def parse_known_args(  # pyright: ignore[reportIncompatibleMethodOverride] - covers all overloads
+        self, args: Iterable[str] | None = None, namespace: Any = None
+    ) -> Any:
         """Load any lazy arguments, then parse. Unknown arguments are an error."""
         self._load_arguments()
         words = sys.argv[1:] if args is None else list(args)
