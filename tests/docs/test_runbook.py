@@ -64,9 +64,28 @@ def text_of(node: ast.expr | None) -> str:
             return "…"
 
 
+def noted_through_variables(function: ast.FunctionDef) -> Iterator[str]:
+    """The texts that this function assigns to a variable, and then passes to a `Note`."""
+    noted: set[str] = set()
+    assignments: list[tuple[str, ast.expr]] = []
+    for node in ast.walk(function):
+        match node:
+            case ast.Call(ast.Name("Note"), [ast.Name(variable), _, *_]):
+                noted.add(variable)
+            case ast.Assign([ast.Name(variable)], value):
+                assignments.append((variable, value))
+            case _:
+                pass
+    for variable, value in assignments:
+        if variable in noted:
+            yield text_of(value)
+
+
 def logged_in(node: ast.AST) -> Iterator[str]:
     """What this piece of code logs."""
     match node:
+        case ast.FunctionDef():
+            yield from noted_through_variables(node)
         case ast.Call(ast.Attribute(attr="_list_mistake"), [*_, text]):
             yield text_of(text)
         case ast.Assign([ast.Attribute(attr="_failure")], ast.Call(_, [text, *_])):
