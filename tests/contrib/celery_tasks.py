@@ -1,0 +1,49 @@
+"""The application that the workers of test_celery_workers.py run."""
+
+import os
+import time
+from pathlib import Path
+
+from celery import Celery
+
+import paxos.contrib.celery  # noqa: F401 - registers paxos://
+
+
+def make_app(url):
+    app = Celery("shop", broker=url, backend=url, set_as_current=False)
+    app.conf.update(task_acks_late=True, result_backend_always_retry=True)
+
+    @app.task(name="add", shared=False)
+    def add(x, y):
+        return x + y
+
+    @app.task(name="total", shared=False)
+    def total(numbers):
+        return sum(numbers)
+
+    @app.task(name="text", shared=False)
+    def text(size):
+        return "x" * size
+
+    @app.task(name="flaky", bind=True, shared=False)
+    def flaky(self):
+        if self.request.retries < 2:
+            raise self.retry(countdown=0.1)
+        return self.request.retries
+
+    @app.task(name="lateness", shared=False)
+    def lateness(due):
+        return time.time() - due
+
+    @app.task(name="hang_once", bind=True, shared=False)
+    def hang_once(self):
+        """Name the worker in a file and hang, unless that file exists."""
+        if not Path("hanging").exists():
+            Path("hanging").write_text(self.request.hostname)
+            time.sleep(3600)
+        return self.request.hostname
+
+    return app
+
+
+app = make_app(os.environ.get("PAXOS_CLUSTER"))
