@@ -19,7 +19,8 @@ def test_every_call_runs():
     with LocalCluster() as cluster:
         namespace |= namespace["open_objects"](cluster) | {"cluster": cluster}
         namespace["config"].set("flags/beta", "on")
-        namespace["jobs"].put("job")
+        for _ in range(2):
+            namespace["jobs"].put("job")
         for call in CALLS:
             exec(call.replace("...", "break") if call.startswith("for") else call, namespace)  # noqa: S102 - as above
         assert namespace["hits"].get() == 5
