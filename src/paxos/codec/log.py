@@ -14,7 +14,6 @@ import msgspec
 from msgspec import Meta
 
 from paxos.codec.decision import (
-    MAX_VALUE_BYTES,
     MalformedError,
     WireEnvelope,
     decoded,
@@ -23,19 +22,21 @@ from paxos.codec.decision import (
     require_real_ids,
     wire_envelope,
 )
+from paxos.codec.log_limits import MAX_ENTRY_BYTES, MAX_MESSAGE_BYTES
 from paxos.errors import MisuseError
 from paxos.log.entries import MAX_ADDRESS_LENGTH, MAX_COMMANDS, MAX_MEMBERS, Change, Commands, Entry
 from paxos.log.messages import MAX_PAGE, AcceptIn, Decisions, LogMessage, PromiseFrom
 from paxos.log.slots import ChosenRecord, PromiseRecord, Record
 from paxos.messages import MAX_NUMBER, Envelope, Proposal, ProposalID
 
-__all__ = ["MAX_ADDRESS_LENGTH", "MAX_COMMANDS", "MAX_MEMBERS", "MAX_PAGE"]
-
-MAX_ENTRY_BYTES: Final = MAX_VALUE_BYTES
-"""The maximum total size of an entry's commands. A vote is sent in one message."""
-
-MAX_MESSAGE_BYTES: Final = 4 << 20
-"""The maximum size of an encoded envelope: a page of small entries, or a few of the largest."""
+__all__ = [
+    "MAX_ADDRESS_LENGTH",
+    "MAX_COMMANDS",
+    "MAX_ENTRY_BYTES",
+    "MAX_MEMBERS",
+    "MAX_MESSAGE_BYTES",
+    "MAX_PAGE",
+]
 
 Command = Annotated[bytes, Meta(max_length=MAX_ENTRY_BYTES)]
 

@@ -10,7 +10,7 @@ from typing import Annotated, TypeAlias
 from msgspec import Meta
 
 from paxos.codec.decision import MAX_NAME_LENGTH, Name, Number, Value, Wire
-from paxos.codec.log import MAX_ADDRESS_LENGTH, MAX_MEMBERS
+from paxos.log.entries import MAX_ADDRESS_LENGTH, MAX_MEMBERS
 from paxos.state_machine.sessions import Outcome
 
 Address = Annotated[str, Meta(max_length=MAX_ADDRESS_LENGTH)]

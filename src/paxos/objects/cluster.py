@@ -32,7 +32,7 @@ from paxos.objects.serializers import Timeout, check_seconds, milliseconds
 from paxos.objects.signals import cancel_on_sigterm
 from paxos.objects.ticking import Ticker, ticking
 from paxos.objects.watch import ChangePoller
-from paxos.runtime._driver.disk_thread import run_to_completion
+from paxos.runtime._driver.cleanup import run_to_completion
 from paxos.runtime._driver.forks import UWSGI_HOOKS, expects_unsafe_forks
 from paxos.runtime.cluster_file import Cluster, read_cluster_file
 from paxos.runtime.cluster_url import find_cluster

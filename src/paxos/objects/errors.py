@@ -5,11 +5,11 @@ from paxos.objects.client import OlderNodeError
 from paxos.objects.decoding import DecodeError
 from paxos.objects.lock_handle import LockLostError, UnavailableError
 from paxos.runtime._data_dir.errors import StorageError
-from paxos.runtime._driver.disk_thread import SyncHungError
 from paxos.runtime.errors import (
     AccessDeniedError,
     AddressTakenError,
     RefusedError,
+    SyncHungError,
     UnreachableError,
 )
 from paxos.runtime.log_client import ClusterMismatchError, OverloadedError, UnknownOutcomeError

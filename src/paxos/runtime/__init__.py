@@ -19,6 +19,7 @@ from paxos.runtime.errors import (
     AccessDeniedError,
     AddressTakenError,
     RefusedError,
+    SyncHungError,
     UnreachableError,
 )
 from paxos.runtime.log_client import (
@@ -37,7 +38,6 @@ if TYPE_CHECKING:
     from paxos.runtime._backup.format import BackupError, LogBackup, read_backup
     from paxos.runtime._bootstrap.restore import restore
     from paxos.runtime._data_dir.create import create_store, inspect_store
-    from paxos.runtime._driver.disk_thread import SyncHungError
     from paxos.runtime.decision import client
     from paxos.runtime.decision.client import decide, status, watch
     from paxos.runtime.decision.server import NodeServer, StoppedError, serve
@@ -48,7 +48,6 @@ else:  # the client of a log does not need these
         __name__,
         "work_budget",
         "decision.client",
-        "_driver.disk_thread",
         "_backup.format",
         "_backup.create",
         "_data_dir.create",

@@ -27,7 +27,7 @@ from msgspec import Meta, Struct
 from paxos._compat import compatible
 from paxos._redaction import MISPLACED_TOKEN, contains_token
 from paxos.codec.decision import STATE_OVERHEAD
-from paxos.codec.log import MAX_ENTRY_BYTES
+from paxos.codec.log_limits import MAX_ENTRY_BYTES
 from paxos.durable.state_file import BLOCK_BYTES, MAX_SLOT_BYTES, capacity
 from paxos.engine import defaults
 from paxos.errors import MisuseError

@@ -17,3 +17,7 @@ class AccessDeniedError(RefusedError):
 
 class AddressTakenError(MisuseError):
     """Another process is already listening on this node's address."""
+
+
+class SyncHungError(FaultError):
+    """The node has stopped, but a save is still in progress because the disk hangs."""

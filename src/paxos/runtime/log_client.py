@@ -30,7 +30,7 @@ import msgspec
 
 from paxos._compat import compatible
 from paxos.codec.decision import MAX_NUMBER, UNREADABLE, MalformedError
-from paxos.codec.log import MAX_ENTRY_BYTES
+from paxos.codec.log_limits import MAX_ENTRY_BYTES
 from paxos.engine import defaults, rpc
 from paxos.engine.client import Caller, PendingOperation, Priority, Problem
 from paxos.engine.identity import NodeInfo, identify

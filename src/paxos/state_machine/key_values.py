@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 from itertools import islice
+from typing import ClassVar
 
 from paxos.state_machine.application import CommandError, TypedStateMachine, command, query
 
@@ -12,6 +13,8 @@ PAGE_BYTES = 500_000
 
 class KeyValues(TypedStateMachine):
     """A string-to-string map that counts its writes."""
+
+    _is_inspected_late: ClassVar[bool] = True
 
     values: dict[str, str]
     writes: int = 0

@@ -8,7 +8,7 @@ runs nothing but a node can avoid the thread switch too: see `InlineDisk`.
 import asyncio
 import queue
 import threading
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -18,6 +18,8 @@ from typing import Any, Generic, TypeAlias, TypeVar
 from paxos.durable.errors import NoHandleError
 from paxos.errors import FaultError
 from paxos.runtime._driver import watchdog
+from paxos.runtime._driver.cleanup import run_to_completion
+from paxos.runtime.errors import SyncHungError
 
 R = TypeVar("R")
 
@@ -38,10 +40,6 @@ Discard: TypeAlias = Callable[[R], None]
 
 WhenDone: TypeAlias = Callable[[Any, BaseException | None], object]
 """Receives the result or the error of a task."""
-
-
-class SyncHungError(FaultError):
-    """The node has stopped, but a save is still in progress because the disk hangs."""
 
 
 def _do_nothing() -> None:
@@ -278,18 +276,6 @@ class InlineDisk(DiskThread):
                 return super()._next()
             with suppress(queue.Empty):
                 return self._tasks.get(timeout=seconds_left)
-
-
-async def run_to_completion(cleanup: Awaitable[object]) -> None:
-    """Await cleanup code that takes a bounded time. A cancellation is raised only afterward."""
-    task = asyncio.ensure_future(cleanup)
-    try:
-        await asyncio.shield(task)
-    except asyncio.CancelledError:
-        while not task.done():
-            with suppress(asyncio.CancelledError):
-                await asyncio.wait([task])
-        raise
 
 
 async def off_the_loop(call: Callable[[], R], discard: Discard[R] = lambda _: None) -> R:

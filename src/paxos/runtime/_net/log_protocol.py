@@ -15,9 +15,10 @@ from typing import Final, Self, TypeAlias
 from msgspec.msgpack import Encoder
 
 from paxos.codec.decision import Name, Number, Wire
-from paxos.codec.log import MAX_MEMBERS, MAX_MESSAGE_BYTES
+from paxos.codec.log_limits import MAX_MESSAGE_BYTES
 from paxos.engine import link, rpc
 from paxos.engine.access import Grant
+from paxos.log.entries import MAX_MEMBERS
 from paxos.runtime import protocol
 from paxos.runtime.protocol import Refused, decoder, frame
 from paxos.state_machine.sessions import REQUEST_OVERHEAD, SessionLimits
