@@ -11,8 +11,10 @@ from paxos.objects import ObjectCluster
 
 LAZY_PACKAGES = ["codec", "durable", "engine", "objects", "runtime", "state_machine", "store"]
 SERVER_MODULES = {
+    "paxos.codec.log",
     "paxos.durable.write_ahead_log",
     "paxos.engine.log_service",
+    "paxos.runtime._driver.disk_thread",
     "paxos.runtime._driver.loop",
     "paxos.runtime.log_server",
     "paxos.state_machine.replica",

@@ -13,8 +13,6 @@ GONE_MODULES = {"paxos.demo", "paxos.histories.refusals"}
 """Parts of the command line in 0.1.0, which were rewritten before 0.2.0."""
 
 GONE_MEMBERS = {
-    # A protocol, which users implement. The library calls whichever name they define.
-    "Disk": "lock.folder make_folder open_folder sync_folder",
     # These fields of a state can still be read, but are no longer arguments of its constructor.
     "Heartbeats": ".challenge_at .heard_round .leader .leader_since .leader_until",
     "LogNode": ".silent_from .succession",

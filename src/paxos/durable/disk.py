@@ -35,6 +35,7 @@ from paxos.durable.errors import (
 from paxos.errors import MisuseError
 
 
+@compatible
 class Disk(Protocol):
     """A minimal file system: directories, files, positional reads and writes, and syncs.
 
