@@ -5,6 +5,7 @@
 messages in flight. Some replies are also lost.
 """
 
+import dataclasses
 import math
 import random
 from collections.abc import Callable, Sequence
@@ -167,6 +168,10 @@ class ClientTransport:
     def _end(self, operation: PendingOperation) -> None:
         if ended := self._callbacks.pop(operation, None):
             ended()
+
+    def end_faults(self) -> None:
+        """Stop breaking this client's connections, and losing its replies."""
+        self._profile = dataclasses.replace(self._profile, loss=0.0, unread=0.0)
 
     def close(self) -> None:
         """Close the connection without notice, as when the client process dies."""

@@ -227,6 +227,7 @@ class Program:
                 [],
                 True,
             )
+            self.line.end_faults()  # the time limit does not grow with the number of items
         for _ in range(len(self._blocks), items):
             self.want("", NEVER)
 
