@@ -288,7 +288,8 @@ class _Channel(virtual.Channel):
         self.store.queue(queue).put(text, delay=_delay_of(message))
 
     def _put_fanout(self, exchange: str, message: _Payload, routing_key: str, **_: Any) -> None:
-        for queue in self._lookup(exchange, routing_key):
+        queues = {binding.queue for binding in self.get_table(exchange)}
+        for queue in queues:
             self._put(queue, message)
 
     # Consuming.
