@@ -300,6 +300,28 @@ def test_only_the_fatal_job_is_dead_lettered(max_attempts: int, place: int) -> N
     assert objects.suspects == objects.running_suspects == {}
 
 
+@pytest.mark.parametrize(("neighbors", "failures"), [([], 1), ([b"b"], 2)])
+def test_a_crash_beside_other_jobs_does_not_cost_a_failing_job_its_retry(
+    neighbors: list[bytes], failures: int
+) -> None:
+    twice = Retry(0, 2, "dead")
+    objects = with_jobs(b"a", *neighbors)
+    objects.open_lease(2, FOREVER)
+    for number in range(1 + len(neighbors)):
+        objects.take_job(*JOBS, twice, 2, number)
+        objects.attempt(2, number, twice)
+    objects.end_lease(2)
+    failed = []
+    while objects.size(*JOBS):
+        objects.take_job(*JOBS, twice, 1, 1)
+        assert objects.attempt(1, 1, twice) == 2
+        failed.append(objects.item(1, 1))
+        objects.release(1, 1)
+    assert failed.count(b"a") == failures
+    assert ready(objects, "dead") == [b"a", *neighbors]
+    assert objects.suspects == objects.running_suspects == {}
+
+
 def test_jobs_that_only_raised_make_their_last_attempts_together() -> None:
     objects = with_jobs(b"a", b"b")
     for attempt in (1, 2, 3):
