@@ -76,10 +76,12 @@ def calls_of_version_4(objects: Any, rng: random.Random) -> list[Any]:
     items = [(False, key, item) for key, item in stored.entries.items()]
     items += [(True, key, item) for key, (item, _) in stored.delayed.items()]
     is_delayed, key, item = rng.choice(items or [(False, b"", b"")])
+    held = [(lease, number) for lease, found in objects.leases.items() for number in found.taken]
     return [
         calls.cancel.call(queue, "queue", is_delayed, int.from_bytes(key), checksum_of(item)),
         calls.move.call(queue, "queue", other, 2),
         calls.append_attempted.call(queue, "queue", b"1", 1, ttl),
+        calls.return_later.call(*rng.choice(held or [(1, 1)]), ttl),
         calls.create.call(*place[:2]),
         calls.put_keeping.call(*place, b"1", ttl),
         calls.swap_keeping.call(*place, None, b"1", ttl),

@@ -87,3 +87,21 @@ def test_the_options_must_be_applied(retry: Retry, attempts: int, problem: str) 
     for number in range(attempts):
         checked.attempt(number, "release", retry)
     assert checked.broken == {f"item tea is {problem}"}
+
+
+@pytest.mark.parametrize(("delay", "broken"), [(900, set()), (0, {"item tea is ready early"})])
+def test_a_returned_item_must_wait_for_its_delay(delay: int, broken: set[str]) -> None:
+    checked = Checked()
+    checked.run("take", *TASKS, 1, 1)
+    checked.objects.return_later(1, 1, delay)
+    outcome = Outcome(None, 0, Verdict.ANSWERED, msgpack.encode(True))
+    checked.checker.applied([AppliedCall("return_later", [1, 1, 900], outcome)], checked.objects)
+    assert checked.broken == broken
+
+
+def test_a_requeued_item_has_all_its_attempts_again() -> None:
+    checked = Checked()
+    for number in range(4):
+        checked.attempt(number, "release")
+        checked.run("move", DEAD, TASKS[1], TASKS[0], 1)
+    assert checked.broken == set()

@@ -189,6 +189,15 @@ _OF_SHARED_OBJECTS = (
         sometimes="A key expires.",
     ),
     Invariant(
+        "limits-hold",
+        always=(
+            "Increments of an expiring key admit exactly their limit, never change its TTL, and "
+            "are visible to later reads of several keys."
+        ),
+        source="paxos.objects._machine.expiry: increment",
+        sometimes="An increment is refused because of its limit.",
+    ),
+    Invariant(
         "watches-follow",
         always=(
             "A watcher sees the true states of its object, in order, and catches up after the "

@@ -5,7 +5,7 @@ while it holds a lock, until it is done or its clock says that the lease has exp
 pause and die without warning.
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -96,6 +96,9 @@ class Program:
         self._paused_until, self._is_draining = 0.0, False
         self.is_stopped = False
         """Whether the process has stopped requesting locks on its own."""
+
+        self.choose_return_delay: Callable[[str], int] = lambda _item: 0
+        """Returns the milliseconds after which an unfinished item is ready again, or 0."""
 
         self._start()
 
@@ -201,6 +204,8 @@ class Program:
         block.good_until = -NEVER
         if block in self._blocks:
             self._blocks.remove(block)
+            if block.item and block.fails:
+                block.wanted.return_delay = self.choose_return_delay(block.item)
             self.holder.give_back(block.wanted)
 
     def _write(self, block: LockedBlock) -> None:

@@ -13,14 +13,16 @@ from paxos.proof.sim.log.activity import Activity, AppliedCall
 from paxos.proof.sim.log.clients import SimulatedObjectClient
 from paxos.proof.sim.log.commands import Applied
 from paxos.proof.sim.log.ephemeral import EphemeralKeys
+from paxos.proof.sim.log.ephemeral_swaps import EphemeralSwaps
 from paxos.proof.sim.log.expiring import ExpiringKeys
 from paxos.proof.sim.log.idle_client import IdleClient
 from paxos.proof.sim.log.locks import LockChecker, SharedLocks
 from paxos.proof.sim.log.nodes import store_of
 from paxos.proof.sim.log.objects import Tickers
-from paxos.proof.sim.log.plan import Sharing
+from paxos.proof.sim.log.plan import LogPlan, Sharing
 from paxos.proof.sim.log.programs import Program
-from paxos.proof.sim.log.tasks import Tasks
+from paxos.proof.sim.log.rate_limits import RateLimits
+from paxos.proof.sim.log.tasks import JobHandles, Tasks
 from paxos.proof.sim.log.transfers import Transfers
 from paxos.proof.sim.log.watches import Watches
 from paxos.proof.sim.plan import rng_for
@@ -37,11 +39,22 @@ ACTIVITIES: tuple[type[Activity], ...] = (
     Watches,
 )
 
+EXTRA_ACTIVITIES: tuple[type[Activity], ...] = (EphemeralSwaps, JobHandles, RateLimits)
+"""These run together, and in fewer runs, so that most runs keep a light load."""
+
+SHARE_WITH_EXTRAS = 0.25
+
 WINDOWS_TO_LOCK = 80.0
 """The time limit for acquiring an uncontended lock, in election timeouts.
 
 A dead holder's lease may last 2 s, and the client may first try nodes that are down.
 """
+
+
+def has_extra_activities(plan: LogPlan) -> bool:
+    """Whether a run with objects includes `EXTRA_ACTIVITIES`. An overload is slow enough as is."""
+    is_drawn = rng_for(plan.seed, "has extra activities").random() < SHARE_WITH_EXTRAS
+    return is_drawn and plan.overload is None
 
 
 class SharedObjectsWorkload:
@@ -56,6 +69,10 @@ class SharedObjectsWorkload:
         self.activities = [
             kind(run.time, run.verdicts, rng) for kind, rng in rngs.items() if rng.random() < 0.5
         ]
+        if has_extra_activities(plan):
+            for kind in EXTRA_ACTIVITIES:
+                rng = rng_for(plan.seed, kind.__name__)
+                self.activities.append(kind(run.time, run.verdicts, rng))
         self.activities.append(Tasks(run.time, run.verdicts, rng_for(plan.seed, "tasks")))
         self._applied_below = 0
         self._objects = Objects()

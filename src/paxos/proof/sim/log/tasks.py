@@ -3,18 +3,21 @@
 from __future__ import annotations
 
 from collections import Counter
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeAlias
 
 from msgspec import msgpack
 
 from paxos.objects._machine.queue_admin import checksum_of
 from paxos.objects.machine import Objects
-from paxos.objects.records import Stored
+from paxos.objects.records import Stored, Taken
 from paxos.proof.sim.log.activity import Activity, AppliedCall, entries_of
 from paxos.proof.sim.log.clients import DEAD, MAX_ATTEMPTS, RETRY, TASKS, operation_of
 
 if TYPE_CHECKING:
     from paxos.proof.sim.log.programs import Program
+
+ClaimId: TypeAlias = tuple[int, int]
+"""A lease and the number of one of its claims."""
 
 
 class Tasks(Activity):
@@ -26,14 +29,23 @@ class Tasks(Activity):
         self._ready_at: dict[bytes, int] = {}
         """The earliest log time at which each unfinished item may be ready."""
 
-        self._attempts: dict[bytes, set[tuple[int, ...]]] = {}
-        """The attempts that count against each item, identified by lease and claim number."""
+        self._attempts: dict[bytes, set[ClaimId]] = {}
+        """The attempts that count against each item."""
 
-        self._held: dict[tuple[int, ...], bytes] = {}
-        """The item that each (lease, claim number) pair held after the previous slot."""
+        self._shared_crashes = Counter[bytes]()
+        """How many of an item's attempts it may get back: those in a crash beside other jobs."""
+
+        self._started: dict[int, set[bytes]] = {}
+        """The items whose attempts each lease has been running during the current slot."""
+
+        self._held: dict[ClaimId, Taken] = {}
+        """The item that each claim held after the previous slot."""
 
         self._waiting: list[tuple[bool, bytes, bytes]] = []
         """The items that were waiting after the previous slot: whether delayed, key and item."""
+
+        self._requeued = 0
+        """How many dead letters the current slot has moved back."""
 
         self._now = 0
 
@@ -45,60 +57,161 @@ class Tasks(Activity):
             cancel = Objects.cancel.call(*TASKS, is_delayed, int.from_bytes(key), checksum_of(item))
             program.line.begin(operation_of(cancel))
         elif draw < 0.07:
-            item, delay = msgpack.encode(self.rng.randbytes(6).hex()), self.rng.choice((0, 0, 900))
+            item = msgpack.encode(self.rng.randbytes(6).hex())
+            delay = self.rng.choice((0, 0, 900))
             program.line.begin(operation_of(Objects.append_later.call(*TASKS, item, delay)))
 
     def applied(self, calls: list[AppliedCall], objects: Objects) -> None:
         """Check that each unfinished item is in exactly one place, and is not ready early."""
         for call in calls:
             self._follow(call)
-        queue, self._now = objects.objects.get(TASKS[0]) or Stored(""), objects.now
-        taken = ((n, *it) for n, lease in objects.leases.items() for it in lease.taken.items())
-        self._held = {(lease, number): it.item for lease, number, it in taken}
-        self._waiting = [(False, key, item) for key, item in queue.entries.items()]
-        self._waiting += [(True, key, item) for key, (item, _) in queue.delayed.items()]
-        dead, ready = [*entries_of(objects, DEAD).values()], [*queue.entries.values()]
-        places = Counter([*ready, *self._held.values(), *dead])
-        places.update(item for item, _ in queue.delayed.values())
-        places.subtract([*self._ready_at])
-        ready += [item for key, item in self._held.items() if key not in self._attempts[item]]
-        for problem, items in {
-            "lost": [*-places],
-            "duplicated": [*+places],
-            "ready early": [it for it in ready if self._now < self._ready_at.get(it, 0)],
-            "dead-lettered early": [it for it in dead if len(self._attempts[it]) < MAX_ATTEMPTS],
-            "retried too often": [it for it in places if len(self._attempts[it]) > MAX_ATTEMPTS],
-        }.items():
-            if items:
-                self.verdicts.report(self.claim, f"item {msgpack.decode(items[0])} is {problem}")
+        queue = objects.objects.get(TASKS[0]) or Stored("")
+        self._remember_state(queue, objects)
+        self._count_shared_crashes(objects)
+        if self._requeued:
+            self._follow_requeued(queue)
+        dead = [*entries_of(objects, DEAD).values()]
+        self._check_places(dead)
+        self._check_attempts(dead)
+        self._check_delays()
         if dead:
             self.verdicts.reach(self.claim)
 
+    def _remember_state(self, queue: Stored, objects: Objects) -> None:
+        self._now = objects.now
+        self._held = {}
+        for lease_id, lease in objects.leases.items():
+            for number, taken in lease.taken.items():
+                self._held[lease_id, number] = taken
+        self._waiting = [(False, key, item) for key, item in queue.entries.items()]
+        self._waiting += [(True, key, item) for key, (item, _) in queue.delayed.items()]
+
+    def _count_shared_crashes(self, objects: Objects) -> None:
+        for lease, items in self._started.items():
+            if lease not in objects.leases and len(items) > 1:
+                self._shared_crashes.update(items)
+        self._started = {}
+        for (lease, _), taken in self._held.items():
+            if taken.retry is not None:
+                self._started.setdefault(lease, set()).add(taken.item)
+
+    def _follow_requeued(self, queue: Stored) -> None:
+        """Find the dead letters that are back in the queue, with no attempts."""
+        fresh = [item for key, item in queue.entries.items() if key not in queue.attempts]
+        fresh += [taken.item for taken in self._held.values() if not taken.attempts]
+        requeued = [item for item in fresh if len(self._attempts[item]) >= MAX_ATTEMPTS]
+        if len(requeued) != self._requeued:
+            sentence = f"{self._requeued} dead letters were moved, but {len(requeued)} start again"
+            self.verdicts.report(self.claim, sentence)
+        for item in requeued:
+            self._attempts[item] = set()
+            self._ready_at[item] = 0
+            del self._shared_crashes[item]
+        self._requeued = 0
+
+    def _check_places(self, dead: list[bytes]) -> None:
+        places = Counter(dead)
+        places.update(item for _, _, item in self._waiting)
+        places.update(taken.item for taken in self._held.values())
+        places.subtract([*self._ready_at])
+        self._report("lost", [item for item, surplus in places.items() if surplus < 0])
+        self._report("duplicated", [item for item, surplus in places.items() if surplus > 0])
+
+    def _check_attempts(self, dead: list[bytes]) -> None:
+        too_early = [item for item in dead if len(self._attempts[item]) < MAX_ATTEMPTS]
+        self._report("dead-lettered early", too_early)
+        too_often = [item for item in self._attempts if self._fewest_attempts(item) > MAX_ATTEMPTS]
+        self._report("retried too often", too_often)
+
+    def _fewest_attempts(self, item: bytes) -> int:
+        """Return how many attempts count against an item, if it got back all that it may."""
+        return len(self._attempts[item]) - self._shared_crashes[item]
+
+    def _check_delays(self) -> None:
+        ready = [item for is_delayed, _, item in self._waiting if not is_delayed]
+        for claim, taken in self._held.items():
+            if claim not in self._attempts[taken.item]:
+                ready.append(taken.item)
+        too_early = [item for item in ready if self._now < self._ready_at.get(item, 0)]
+        self._report("ready early", too_early)
+
+    def _report(self, problem: str, items: list[bytes]) -> None:
+        if items:
+            self.verdicts.report(self.claim, f"item {msgpack.decode(items[0])} is {problem}")
+
     def _follow(self, call: AppliedCall) -> None:
-        """Update the model. These commands return None or False if they have no effect."""
+        """Update the model. These commands return None, False or 0 if they have no effect."""
         name, arguments, outcome = call
         if name == Objects.append_later.name:
             _, _, item, delay = arguments
-            self._ready_at[item], self._attempts[item] = self._now + delay, set()
+            self._ready_at[item] = self._now + delay
+            self._attempts[item] = set()
+        elif name == Objects.append.name and arguments[0] == DEAD:
+            item = arguments[2]
+            self._ready_at[item] = 0
+            self._attempts[item] = {(0, number) for number in range(MAX_ATTEMPTS)}
         elif name == Objects.cancel.name and msgpack.decode(outcome.answer):
             checksum = arguments[-1]
             self._ready_at = {
                 item: at for item, at in self._ready_at.items() if checksum_of(item) != checksum
             }
-        elif name in {"attempt", "refund", "finish"} and msgpack.decode(outcome.answer):
-            claim = tuple(arguments[:2])
-            attempts = self._attempts.get(item := self._held.get(claim, b""), set())
-            if name == "finish":
-                self._ready_at.pop(item, None)
-            elif name == "attempt":
-                attempts.add(claim)
-                self._ready_at[item] = self._now + (RETRY.delay << len(attempts) - 1)
-            elif claim in attempts:
-                attempts.remove(claim)
-                self._ready_at[item] = 0
+        elif name == Objects.move.name:
+            self._requeued += msgpack.decode(outcome.answer)
+        elif name in {"attempt", "refund", "return_later", "finish"}:
+            claim = arguments[0], arguments[1]
+            if claim in self._held and msgpack.decode(outcome.answer):
+                self._follow_claim(call, claim, self._held[claim].item)
+
+    def _follow_claim(self, call: AppliedCall, claim: ClaimId, item: bytes) -> None:
+        attempts = self._attempts[item]
+        if call.name == Objects.finish.name:
+            self._ready_at.pop(item, None)
+        elif call.name == Objects.attempt.name:
+            attempts.add(claim)
+            self._started.setdefault(claim[0], set()).add(item)
+            doublings = max(self._fewest_attempts(item) - 1, 0)
+            self._ready_at[item] = self._now + (RETRY.delay << doublings)
+        elif call.name == Objects.return_later.name:
+            attempts.discard(claim)
+            self._ready_at[item] = self._now + call.arguments[2]
+        elif claim in attempts:
+            attempts.remove(claim)
+            self._ready_at[item] = 0
 
     def unmet(self, program: Program, objects: Objects) -> str | None:
         """Let a process work until each item is finished or dead-lettered."""
         left = len(self._ready_at) - len(entries_of(objects, DEAD))
         program.drain(left)
         return f"{left} items are neither finished nor dead-lettered" if left else None
+
+
+class JobHandles(Activity):
+    """Returns jobs with a delay, as their handles do, and requeues dead letters.
+
+    `Tasks` checks the results.
+    """
+
+    claim = Tasks.claim
+
+    def set_up(self) -> None:
+        self._returned = set[str]()
+
+    def _choose_delay(self, item: str) -> int:
+        """Delay each item at most once, so that the queue can be drained in time."""
+        if item in self._returned:
+            return 0
+        self._returned.add(item)
+        return self.rng.choice((0, 1, 300, 900))
+
+    def act(self, program: Program) -> None:
+        """Put an item, or add or requeue a dead letter."""
+        name, kind = TASKS
+        program.choose_return_delay = self._choose_delay
+        draw = self.rng.random()
+        item = msgpack.encode(self.rng.randbytes(6).hex())
+        if draw < 0.05:
+            program.line.begin(operation_of(Objects.append_later.call(name, kind, item, 0)))
+        elif draw < 0.1:  # few runs are long enough for a job to use up its attempts
+            program.line.begin(operation_of(Objects.append.call(DEAD, kind, item)))
+        elif draw < 0.2:
+            program.line.begin(operation_of(Objects.move.call(DEAD, kind, name, 1)))
