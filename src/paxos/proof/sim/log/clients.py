@@ -47,7 +47,9 @@ class SimulatedClient:
 
         self.answers = 0
         self.line = ClientTransport(calls, rng)
-        self._rng, self._time, self._profile = rng, calls.time, calls.plan.profile
+        self._rng = rng
+        self._time = calls.time
+        self._profile = calls.plan.profile
         self._histories = histories
         self._lanes = [f"{self.prefix}{number}.{lane}.0" for lane in range(self._profile.pipeline)]
         """The client's process names in the history that have no operation in flight."""
@@ -76,15 +78,19 @@ class SimulatedClient:
         def ended() -> None:
             process = event.process
             if isinstance(operation.reply, Answered):
-                how, value = read(operation.reply.outcome)
-                self.answers += how == "ok"
-                self._time.changes += how == "ok"
+                status, value = read(operation.reply.outcome)
             else:
-                how, value = "info" if operation.problem is Problem.UNKNOWN else "fail", UNSET
-            self._histories.events[model].append(Event(process, how, value=value))
-            # An operation with an unknown outcome may still take effect, so use a new process name.
-            lane, _, generation = str(process).rpartition(".")
-            self._lanes.append(f"{lane}.{int(generation) + (how == 'info')}")
+                status = "info" if operation.problem is Problem.UNKNOWN else "fail"
+                value = UNSET
+            if status == "ok":
+                self.answers += 1
+                self._time.changes += 1
+            self._histories.events[model].append(Event(process, status, value=value))
+            next_process = str(process)
+            if status == "info":  # the operation may still take effect, so use a new process name
+                lane, _, generation = next_process.rpartition(".")
+                next_process = f"{lane}.{int(generation) + 1}"
+            self._lanes.append(next_process)
 
         self._histories.invoke(model, event, operation)
         self.line.begin(operation, ended)
@@ -94,8 +100,10 @@ class KeyValueClient(SimulatedClient):
     """A client of the log's own key-value state machine."""
 
     def _draw(self, process: str) -> None:
-        rng, profile = self._rng, self._profile
-        key, f = f"k{rng.randrange(profile.keys)}", rng.choice(ASKS)
+        rng = self._rng
+        profile = self._profile
+        key = f"k{rng.randrange(profile.keys)}"
+        f = rng.choice(ASKS)
         if profile.bad_commands and rng.random() < profile.bad_commands:
             f = "fail"
         padding = "" if f == "append" else "." * profile.padding
@@ -114,20 +122,22 @@ class KeyValueClient(SimulatedClient):
                 self._seen[key] = value
             return "ok", answer if f == "get" or answer is False else UNSET
 
-        given = (expected, value) if f == "cas" else value or UNSET
+        given = (expected, value) if f == "cas" else (value or UNSET)
         event = Event(process, "invoke", "put" if f == "fail" else f, key, given)
-        self._invoke(
-            "kv", event, _operation(ask, f == "get" and rng.random() < profile.reads), read
-        )
+        is_query = f == "get" and rng.random() < profile.reads
+        self._invoke("kv", event, _operation(ask, is_query), read)
 
 
-DICT, COUNTER, QUEUE = ("stock", "dict[str, str]"), ("hits", "counter"), ("jobs", "queue[str]")
-"""The shared objects: the name and the type of each."""
+# The shared objects: the name and the type of each.
+DICT = "stock", "dict[str, str]"
+COUNTER = "hits", "counter"
+QUEUE = "jobs", "queue[str]"
 
 TASKS = "tasks", "queue[str]"
 """The name and the type of the job queue."""
 
-MAX_ATTEMPTS, DEAD = 2, "dead tasks"
+MAX_ATTEMPTS = 2
+DEAD = "dead tasks"
 RETRY = Retry(300, MAX_ATTEMPTS, DEAD)
 
 _encode = msgpack.Encoder().encode
@@ -152,21 +162,25 @@ class SimulatedObjectClient(SimulatedClient):
 
     def _draw(self, process: str) -> None:
         draws = (self._of_the_dict, self._of_the_dict, self._of_the_counter, self._of_the_queue)
-        model, f, key, value, call, read = self._rng.choice(draws)()
-        event = Event(process, "invoke", f, key, value)
-        self._invoke(
-            model, event, operation_of(call), lambda it: ("ok", read(call.decode(it.value())))
-        )
+        task = self._rng.choice(draws)()
+        event = Event(process, "invoke", task.f, task.key, task.value)
+
+        def read(outcome: Outcome) -> Seen:
+            return "ok", task.read(task.call.decode(outcome.value()))
+
+        self._invoke(task.model, event, operation_of(task.call), read)
 
     def _of_the_dict(self) -> Task:
         key = f"k{self._rng.randrange(2)}"
-        place, raw, before = f"{DICT[0]}/{key}", _encode(key), self._seen.get(key)
+        place = f"{DICT[0]}/{key}"
+        raw = _encode(key)
+        before = self._seen.get(key)
         match self._rng.choice(("get", "get", "put", "cas", "delete")):
             case "get":
 
                 def read(answer: bytes | None) -> Json:
-                    self._seen[key] = found = _text(answer)
-                    return found
+                    self._seen[key] = _text(answer)
+                    return self._seen[key]
 
                 return Task("kv", "get", place, UNSET, Objects.get.call(*DICT, raw), read)
             case "put":

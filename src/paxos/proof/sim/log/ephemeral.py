@@ -61,9 +61,11 @@ class EphemeralKeys(Activity):
         """Set or update the process's ephemeral key, or displace another process's key."""
         self._programs[program.number] = program
         holder = program.holder
-        if pending := self._pending.get(holder):
-            self._wait(holder, *pending)
-            if pending[0].result and self.rng.random() < 0.6:  # runs are too short to wait for it
+        pending = self._pending.get(holder)
+        if pending is not None:
+            write, deadline = pending
+            self._wait(holder, write, deadline)
+            if write.result and self.rng.random() < 0.6:  # runs are too short to wait for it
                 program.outlast_lease()
         elif holder not in self._pending or self.rng.random() < self._update_rate:
             self._write(program)
@@ -116,7 +118,7 @@ class EphemeralKeys(Activity):
         found = {key: value for key, value in entries_of(objects, DICT[0]).items() if key in KEYS}
         if found != expected:
             self.verdicts.report(self.claim, f"the leases imply {expected}, not {found}")
-        elif any(it.lease and it.lease not in objects.leases for it in self._written.values()):
+        elif any(lease and lease not in objects.leases for _, lease in self._written.values()):
             self.verdicts.reach(self.claim)
 
     def _follow(self, call: AppliedCall) -> None:

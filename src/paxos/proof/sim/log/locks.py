@@ -49,15 +49,18 @@ class ClockObserver:
     """The highest rate that any node's clock has had. A jump counts as infinite."""
 
     def on_commanded(self, commanded: Commanded) -> None:
-        if isinstance(command := commanded.command, SetClock):
-            self._fastest = max(self._fastest, command.rate if command.ahead is None else math.inf)
+        command = commanded.command
+        if isinstance(command, SetClock):
+            rate = command.rate if command.ahead is None else math.inf
+            self._fastest = max(self._fastest, rate)
 
 
 class LockChecker(ClockObserver):
     """Checks all locks of one run."""
 
     def __init__(self, time: Timeline, verdicts: Verdicts) -> None:
-        self._time, self._verdicts = time, verdicts
+        self._time = time
+        self._verdicts = verdicts
         self._inside = defaultdict[str, list[Holding]](list)
         """The processes that acquired each lock, and may still believe that they hold it."""
 
@@ -71,7 +74,8 @@ class LockChecker(ClockObserver):
     def enters(self, holding: Holding) -> None:
         """Check a process that has just acquired a lock."""
         self._time.changes += 1
-        lock, token = holding.lock, holding.token
+        lock = holding.lock
+        token = holding.token
         first = self._tokens.setdefault(token, holding)
         if first is not holding:
             sentence = f"token {token} was granted twice, for {first.lock!r} and {lock!r}"
@@ -79,9 +83,10 @@ class LockChecker(ClockObserver):
         others = [other for other in self._inside[lock] if other.is_held()]
         # With a slow clock, it may enter after its lease has expired and others have succeeded it.
         below = math.inf if self._may_rely_on(holding) else token
-        together = [holding, *(it for it in others if self._may_rely_on(it) and it.token < below)]
-        if len(together) > min(it.limit for it in together):
-            tokens = " and ".join(f"token {it.token}" for it in together)
+        together = [holding]
+        together += [other for other in others if self._may_rely_on(other) and other.token < below]
+        if len(together) > min(holder.limit for holder in together):
+            tokens = " and ".join(f"token {holder.token}" for holder in together)
             self._verdicts.report("locks-exclude", f"{lock!r} is held with {tokens}")
         if len(self._tokens) > 1 and not others:
             self._verdicts.reach("locks-exclude")
@@ -92,7 +97,8 @@ class LockChecker(ClockObserver):
 
         The token of a shared holder is checked too, but does not make other tokens stale.
         """
-        lock, token = holding.lock, holding.token
+        lock = holding.lock
+        token = holding.token
         if token >= self._accepted[lock]:
             if holding.limit == 1:
                 self._accepted[lock] = token
@@ -129,12 +135,14 @@ class SharedLocks(Activity):
 
     def act(self, program: Program) -> None:
         """Request permits and locks for several tasks at once, because runs are short."""
-        for terms in self.rng.choices(SHARED, k=3 if self.rng.random() < 0.25 else 0):
-            program.want(terms.kind, self.rng.uniform(0.5, 2.0), terms)
+        if self.rng.random() < 0.25:
+            for terms in self.rng.choices(SHARED, k=3):
+                program.want(terms.kind, self.rng.uniform(0.5, 2.0), terms)
 
     def unmet(self, program: Program, objects: Objects) -> str | None:
         """Request each lock once more after the last fault, and check that all are released."""
         if self._last_round_ends == math.inf:
-            self._last_round_ends = max(program.want(it.kind, 1.5, it).leave_at for it in SHARED)
-        is_held = any(it.kind in objects.locks for it in SHARED)
+            blocks = [program.want(terms.kind, 1.5, terms) for terms in SHARED]
+            self._last_round_ends = max(block.leave_at for block in blocks)
+        is_held = any(terms.kind in objects.locks for terms in SHARED)
         return "a shared lock is held" if is_held or self.time.now < self._last_round_ends else None

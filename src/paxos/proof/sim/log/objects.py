@@ -35,5 +35,6 @@ class Tickers:
         ticker = self._tickers[node_id, run.time.schedules[node_id].starts]
         machine: Any = service.replica.machine
         now = run.stage.servers[node_id].now
-        if tick := ticker.poll(machine.objects, now(), leads=service.leads):
+        tick = ticker.poll(machine.objects, now(), leads=service.leads)
+        if tick is not None:
             self._calls.ask(node_id, tick, lambda _: ticker.answered(machine.objects, now()))

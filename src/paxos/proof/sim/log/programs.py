@@ -35,7 +35,8 @@ MAX_PAUSE = 4.0
 
 DRAIN_LEASE = 60.0
 
-KEY, VALUE = map(msgpack.encode, ("owner", "me"))
+KEY = msgpack.encode("owner")
+VALUE = msgpack.encode("me")
 
 
 @dataclass(eq=False)
@@ -88,12 +89,14 @@ class Program:
     """The process's behavior as a client, and the nodes that it knows: see `ClientTransport`."""
 
     def __post_init__(self) -> None:
-        self._plan, self._time = self._calls.plan, self._calls.time
+        self._plan = self._calls.plan
+        self._time = self._calls.time
         self._rng = rng_for(self._plan.seed, f"program {self.number}")
         self._clock = Clock()
         rate = self._sharing.rates[self.number]
         self._clock.set(0.0, rate=rate, reading=self._rng.uniform(0.0, 1e4))
-        self._paused_until, self._is_draining = 0.0, False
+        self._paused_until = 0.0
+        self._is_draining = False
         self.is_stopped = False
         """Whether the process has stopped requesting locks on its own."""
 
@@ -104,7 +107,8 @@ class Program:
 
     def _start(self) -> None:
         """Start a process that holds no locks. Each process has its own `holder`."""
-        self.holder = self._plan.cluster.breakage.part(LeaseClient)(self._sharing.length, self._rng)
+        client_class = self._plan.cluster.breakage.part(LeaseClient)
+        self.holder = client_class(self._sharing.length, self._rng)
         self.line = ClientTransport(self._calls, self._rng, self._profile, self._members)
         self._blocks: list[LockedBlock] = []
         self._tokens = b""
@@ -112,7 +116,9 @@ class Program:
 
     def act(self) -> None:
         """Take one step, unless the process pauses, and schedule the next step."""
-        sharing, rng, time = self._sharing, self._rng, self._time
+        sharing = self._sharing
+        rng = self._rng
+        time = self._time
         if not self.is_stopped and rng.random() < sharing.pauses:
             self._paused_until = round(time.now + rng.uniform(0.0, MAX_PAUSE), 6)
         if not self.is_stopped and rng.random() < sharing.deaths:
@@ -121,21 +127,32 @@ class Program:
         if time.now < self._paused_until:
             return
         if not self.is_stopped:
-            plain = [it for it in self._blocks if not it.lock.startswith(("rwlock", "semaphore"))]
-            if len(plain) < 2 and rng.random() < 0.3:
-                lock = "" if rng.random() < 0.5 else f"lock {rng.randrange(sharing.locks)}"
-                self.want(lock, rng.uniform(0.0, 2.0))
+            self._want_at_random()
             for activity in self._activities:
                 activity.act(self)
         self._turn()
 
+    def _want_at_random(self) -> None:
+        """Sometimes request a plain lock or a queue item, unless the process has two."""
+        rng = self._rng
+        shared = "rwlock", "semaphore"
+        plain = [block for block in self._blocks if not block.lock.startswith(shared)]
+        if len(plain) < 2 and rng.random() < 0.3:
+            lock = "" if rng.random() < 0.5 else f"lock {rng.randrange(self._sharing.locks)}"
+            self.want(lock, rng.uniform(0.0, 2.0))
+
     def want(self, lock: str, lengths: float, terms: Terms = PLAIN) -> LockedBlock:
         """Request a lock, or a queue item if `lock` is empty, for up to `lengths` lease TTLs."""
         leave_at = self._time.now + lengths * self._sharing.length
-        retry = None if lock or self._rng.random() < 0.25 else RETRY
-        wanted = self.holder.want(lock, "", terms) if lock else self.holder.take(*TASKS, retry)
+        if lock:
+            retry = None
+            wanted = self.holder.want(lock, "", terms)
+        else:
+            retry = None if self._rng.random() < 0.25 else RETRY
+            wanted = self.holder.take(*TASKS, retry)
         block = LockedBlock(lock, wanted, self._clock, self._clock.rate, self._time, leave_at)
-        block.limit, block.retry = terms.limit, retry
+        block.limit = terms.limit
+        block.retry = retry
         self._blocks.append(block)
         return block
 
@@ -145,7 +162,8 @@ class Program:
 
     def stop(self) -> None:
         """Release all locks, and stop requesting new ones."""
-        self.is_stopped, self._paused_until = True, 0.0
+        self.is_stopped = True
+        self._paused_until = 0.0
         for block in self._blocks:
             block.leave_at = -NEVER
 
@@ -162,11 +180,13 @@ class Program:
         for block in tuple(self._blocks):
             self._update(block, now)
         for order in orders:
-            self.send(order, self._tokens if order.call.name == Objects.tokens.name else None)
+            is_long_poll = order.call.name == Objects.tokens.name
+            self.send(order, self._tokens if is_long_poll else None)
 
     def send(self, order: PendingCall, unless: bytes | None = None) -> None:
         """Send a call. If `unless` is given, long-poll until the result differs from it."""
-        holder, operation = self.holder, operation_of(order.call)
+        holder = self.holder
+        operation = operation_of(order.call)
         if unless is not None:
             query = when_changed(MARK + order.call.payload, unless or None)
             operation = PendingOperation(Ask(0, query, False), changes=False)
@@ -180,7 +200,8 @@ class Program:
 
     def _update(self, block: LockedBlock, now: float) -> None:
         """Enter a block once it has its lock. Leave it when it is done or has lost the lock."""
-        wanted, good_until = block.wanted, self.holder.good_until
+        wanted = block.wanted
+        good_until = self.holder.good_until
         has_entered = block.token > 0
         is_lost = now >= (block.good_until if has_entered else good_until)
         has_work = has_entered and block.item is not None and not block.fails
@@ -195,7 +216,8 @@ class Program:
         elif wanted.token and not block.lock and not block.is_asking:
             self._ask_for_item(block)
         elif wanted.token and block.lock:
-            block.token, block.good_until = wanted.token, good_until
+            block.token = wanted.token
+            block.good_until = good_until
             self._checker.enters(block)
             self._write(block)
 
@@ -227,11 +249,9 @@ class Program:
         The process switches to a long lease, because its network may stay unreliable.
         """
         if not self._is_draining:
-            self.holder, self._blocks, self._is_draining = (
-                LeaseClient(DRAIN_LEASE, self._rng),
-                [],
-                True,
-            )
+            self.holder = LeaseClient(DRAIN_LEASE, self._rng)
+            self._blocks = []
+            self._is_draining = True
             self.line.end_faults()  # the time limit does not grow with the number of items
         for _ in range(len(self._blocks), items):
             self.want("", NEVER)
@@ -239,7 +259,8 @@ class Program:
     def _ask_for_item(self, block: LockedBlock) -> None:
         """Fetch the taken item and record an attempt in the log, before the block starts."""
         wanted = block.wanted
-        is_attempt = wanted.is_refundable = bool(block.item and block.retry)
+        is_attempt = bool(block.item and block.retry)
+        wanted.is_refundable = is_attempt
 
         def answered(result: Any, now: float) -> None:
             block.is_asking = False
@@ -251,9 +272,11 @@ class Program:
             if is_attempt or not block.retry:
                 block.fails = self._rng.random() < 0.6 and (is_attempt or not self.is_stopped)
                 block.lock = f"item {block.item}"
-                wanted.is_refundable &= self._rng.random() < 0.2  # as in a graceful shutdown
+                is_graceful_shutdown = self._rng.random() < 0.2
+                wanted.is_refundable = wanted.is_refundable and is_graceful_shutdown
 
-        claim, block.is_asking = (self.holder.lease, wanted.number), True
+        block.is_asking = True
+        claim = self.holder.lease, wanted.number
         call = Objects.attempt.call(*claim, RETRY) if is_attempt else Objects.item.call(*claim)
         self.send(PendingCall(call, answered, block.stop_asking))
 
@@ -272,7 +295,8 @@ class Program:
         reply = operation.reply
         if isinstance(reply, Answered) and reply.outcome.verdict is Verdict.ANSWERED:
             is_new = unless is None or reply.outcome.sequence == CHANGED
-            answer = reply.outcome.answer if is_new else unless or b""
+            known = unless or b""
+            answer = reply.outcome.answer if is_new else known
             if order.call.name == Objects.tokens.name:
                 self._tokens = answer
             order.answered(order.call.decode(answer), now)

@@ -61,14 +61,18 @@ class SharedObjectsWorkload:
     """The clients of a log's shared objects. `LogWorkload` drives them."""
 
     def __init__(self, driver: LogWorkload, sharing: Sharing) -> None:
-        run, plan, calls = driver.run, driver.plan, driver.calls
-        self._run, self._sharing = run, sharing
+        run = driver.run
+        plan = driver.plan
+        calls = driver.calls
+        self._run = run
+        self._sharing = sharing
         self._time = Tickers(run, calls)
         self.checker = LockChecker(run.time, run.verdicts)
-        rngs = {kind: rng_for(plan.seed, kind.__name__) for kind in ACTIVITIES}
-        self.activities = [
-            kind(run.time, run.verdicts, rng) for kind, rng in rngs.items() if rng.random() < 0.5
-        ]
+        self.activities: list[Activity] = []
+        for kind in ACTIVITIES:
+            rng = rng_for(plan.seed, kind.__name__)
+            if rng.random() < 0.5:
+                self.activities.append(kind(run.time, run.verdicts, rng))
         if has_extra_activities(plan):
             for kind in EXTRA_ACTIVITIES:
                 rng = rng_for(plan.seed, kind.__name__)
@@ -146,7 +150,8 @@ class SharedObjectsWorkload:
         self._applied_below = applied.slot + 1
         self._run.time.changes += 1
         machine: Any = store_of(self._run.stage.servers[applied.node_id]).replica.machine
-        self._objects, calls = machine.objects, list[AppliedCall]()
+        self._objects = machine.objects
+        calls: list[AppliedCall] = []
         commands = applied.entry.commands if isinstance(applied.entry, Commands) else ()
         for request, outcome in zip(map(decode_request, commands), applied.outcomes, strict=False):
             if outcome.repeated or outcome.verdict not in (Verdict.ANSWERED, Verdict.REJECTED):

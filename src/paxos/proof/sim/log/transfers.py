@@ -28,16 +28,16 @@ class Transfers(Activity):
 
     def act(self, program: Program) -> None:
         """Start a transaction, unless the process is in one. A conflict or a failure ends it."""
-        holder, steps = program.holder, self._transact(is_audit=self.rng.random() < 0.3)
+        holder = program.holder
+        steps = self._transact(is_audit=self.rng.random() < 0.3)
 
         def resume(answer: object = None, _: float = 0.0) -> None:
             try:
-                order = PendingCall(
-                    steps.send(answer), resume, lambda _: self._busy.discard(holder)
-                )
+                call = steps.send(answer)
             except StopIteration:
                 self._busy.discard(holder)
             else:
+                order = PendingCall(call, resume, lambda _: self._busy.discard(holder))
                 self.time.put_in(self.rng.uniform(0.0, 0.1), program.send, order)
 
         if holder not in self._busy:
@@ -46,15 +46,19 @@ class Transfers(Activity):
 
     def _transact(self, *, is_audit: bool) -> Generator[Call[Any], Any, None]:
         """Yield the calls of one transaction, and receive their results."""
-        draft, balances = TransactionBuffer(), dict[bytes, int]()
+        draft = TransactionBuffer()
+        balances = dict[bytes, int]()
         for account in self.rng.sample(ACCOUNTS, 3 if is_audit else 2):
             get = Objects.get.call(*BANK, account)
-            draft.load(*BANK, account, (yield get))
+            stored = yield get
+            draft.load(*BANK, account, stored)
             balances[account] = msgpack.decode(draft.run(get) or b"\0")
         if not is_audit:
             for (account, balance), amount in zip(balances.items(), (-1, 1), strict=True):
                 draft.run(Objects.put.call(*BANK, account, msgpack.encode(balance + amount)))
-        if not (yield draft.validation() if is_audit else draft.commit()):
+        last_call = draft.validation() if is_audit else draft.commit()
+        is_valid = yield last_call
+        if not is_valid:
             self.verdicts.reach(self.claim)
         elif is_audit and sum(balances.values()) != 0:
             self.verdicts.report(self.claim, f"an audit reads the balances {[*balances.values()]}")

@@ -35,14 +35,20 @@ class Watches(Activity):
         """Start a watch, at most once per process."""
         if program.number >= WATCHERS or program.holder in self._copies or self.rng.random() > 0.2:
             return
-        holder, steps = program.holder, ObjectReader(*DICT).watch()
-        copy = self._copies[holder] = Entries()
+        holder = program.holder
+        steps = ObjectReader(*DICT).watch()
+        copy = Entries()
+        self._copies[holder] = copy
 
         def resume(answer: object = None) -> None:
-            while isinstance(step := steps.send(answer), list):
-                answer = None
+            step = steps.send(answer)
+            while isinstance(step, list):
                 for key, value in step:
-                    copy.pop(key, None) if value is None else copy.update({key: value})
+                    if value is None:
+                        copy.pop(key, None)
+                    else:
+                        copy[key] = value
+                step = steps.send(None)
             if isinstance(step, Watched) and self._states.get(step.number, copy) != copy:
                 true = f"{self._states[step.number]} after change {step.number}"
                 self.verdicts.report(self.claim, f"a watcher has {copy}, but the dict was {true}")
