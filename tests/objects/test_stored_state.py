@@ -35,13 +35,23 @@ def test_nodes_of_both_versions_have_equal_results_and_snapshots() -> None:
     assert [*objects.snapshot()] == SNAPSHOT
 
 
-@pytest.mark.parametrize("version", [2, 3])
+@pytest.mark.parametrize("version", [2, 3, 4])
 def test_commands_of_each_version_replay_to_the_same_snapshot(version: int) -> None:
     written, objects = json.loads((FIXTURES / f"state-{version}.json").read_text()), Objects()
     objects.active_version = version
     for command, answered in written["commands"]:
         assert answer(objects, bytes.fromhex(command)) == answered
     assert [chunk.hex() for chunk in objects.snapshot()] == written["snapshot"]
+
+
+def test_a_snapshot_of_version_4_loads_with_its_running_suspects() -> None:
+    written = json.loads((FIXTURES / "state-4.json").read_text())
+    snapshot = [bytes.fromhex(chunk) for chunk in written["snapshot"]]
+    objects = Objects()
+    objects.active_version = 4
+    objects.restore(snapshot)
+    assert [*objects.snapshot()] == snapshot
+    assert objects.running_suspects[13][1].is_last
 
 
 def test_a_snapshot_of_version_3_loads_and_continues_under_version_4() -> None:
