@@ -15,7 +15,7 @@ from cli.test_cli import Capture
 from paxos import Quorums
 from paxos.cli import main
 from paxos.cli import status as command
-from paxos.runtime import Address, Cluster, UnreachableError, write_cluster_file
+from paxos.runtime import Address, Cluster, RefusedError, UnreachableError, write_cluster_file
 from paxos.runtime._net.log_protocol import LogStatus
 from runtime.event_loop import in_event_loop, until
 from runtime.log_loopback import Ledger, log_loopback
@@ -99,6 +99,19 @@ def test_a_bootstrapping_node_is_not_reported_as_unreachable() -> None:
         "no answer from B",
         "no status from A: see the reply for the reason",
     ]
+
+
+@pytest.mark.parametrize(
+    ("fault", "line"),
+    [
+        (UnreachableError("any text", detail="refused"), "A (h:1) does not answer: refused"),
+        (UnreachableError("any text"), "A (h:1) does not answer"),
+        (RefusedError("B does not answer"), "A (h:1): B does not answer"),
+    ],
+)
+def test_a_failure_is_described_by_its_type_and_detail(fault: Exception, line: str) -> None:
+    cluster = Cluster("shop", {"A": Address("h", 1)}, Quorums.majority("A"))
+    assert command.unreachable(cluster, "A", fault) == line
 
 
 def test_an_unreachable_member_outside_the_cluster_file_is_reported(

@@ -307,6 +307,7 @@ def test_the_error_names_the_nodes_that_do_not_answer_and_why():
         "nothing was done: B does not answer: Connection refused; "
         "C does not answer: Too many open files"
     )
+    assert operation.detail == "Connection refused; Too many open files"
 
 
 def test_an_unanswered_request_that_is_then_declined_has_an_unknown_outcome():

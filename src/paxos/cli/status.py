@@ -297,8 +297,9 @@ def unreachable(cluster: Cluster, node_id: str, fault: Exception) -> str:
     where = f"{node_id} ({cluster.addresses[node_id]})"
     if not isinstance(fault, UnreachableError):
         return f"{where}: {fault}"
-    _, repeated, rest = str(fault).partition(" does not answer")  # only to avoid saying it twice
-    return f"{where} does not answer{rest}" if repeated else f"{where} does not answer: {fault}"
+    if fault.detail:
+        return f"{where} does not answer: {fault.detail}"
+    return f"{where} does not answer"
 
 
 def newest_of(statuses: Mapping[str, Described]) -> LogStatus | None:

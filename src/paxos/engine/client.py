@@ -254,7 +254,7 @@ class Caller:
         self._is_connected = False
         self._is_connecting = False
         if not was_connected:
-            self._addresses.unreachable[self.target] = f": {reason}" if reason else ""
+            self._addresses.unreachable[self.target] = reason
         for lane in self._lanes:
             lane.interrupted()
         self._retry_in_flight(is_unclear=True)
@@ -543,8 +543,12 @@ class Caller:
             self._explain_wait(operation)
         reasons = [operation.reason] if operation.reason else []
         if operation.problem is Problem.UNREACHABLE:
-            for address, detail in self._addresses.unreachable.items():
-                reasons.append(f"{address} does not answer{detail}")
+            unreachable = self._addresses.unreachable
+            details = {detail for detail in unreachable.values() if detail}
+            operation.detail = "; ".join(sorted(details)) or operation.reason
+            for address, detail in unreachable.items():
+                suffix = f": {detail}" if detail else ""
+                reasons.append(f"{address} does not answer{suffix}")
             if not reasons:
                 reasons.append(f"{self.target} does not answer")
         operation.reason = f"nothing was done: {'; '.join(reasons)}"

@@ -104,6 +104,9 @@ class PendingOperation:
 
     reason: str = ""
 
+    detail: str = field(default="", kw_only=True)
+    """If it ended as unreachable, why the attempts failed, without the addresses."""
+
     priority: Priority = field(default=Priority.NORMAL, kw_only=True)
 
     deadline: float = field(default=NEVER, kw_only=True)

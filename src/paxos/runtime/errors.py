@@ -6,6 +6,11 @@ from paxos.errors import FaultError, MisuseError
 class UnreachableError(FaultError):
     """No node could be reached. The operation had no effect."""
 
+    def __init__(self, *args: object, detail: str = "") -> None:
+        super().__init__(*args)
+        self.detail = detail
+        """Why the attempts failed, such as "Connection refused". Empty if that is unknown."""
+
 
 class RefusedError(MisuseError):
     """The node refused the request. It had no effect."""

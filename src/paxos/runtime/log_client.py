@@ -527,7 +527,7 @@ class LogClient:
                 caller.give_up(operation)
                 self._perform_soon()
         if operation.reply is None:
-            raise ERRORS[operation.problem](operation.reason)
+            raise _error_of(operation)
         return operation.reply
 
     def _wake(self, operation: PendingOperation) -> None:
@@ -714,6 +714,13 @@ async def log_status(
     """
     async with LogClient(cluster, node_id=node_id, pinned=True, tls=tls) as client:
         return await client.status(timeout=timeout)
+
+
+def _error_of(operation: PendingOperation) -> Exception:
+    """Return the error for an operation that has ended without a reply."""
+    if operation.problem is Problem.UNREACHABLE:
+        return UnreachableError(operation.reason, detail=operation.detail)
+    return ERRORS[operation.problem](operation.reason)
 
 
 def _why_not_connected(error: OSError | MisuseError, tls: ssl.SSLContext | None) -> str:

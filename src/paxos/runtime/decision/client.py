@@ -69,9 +69,9 @@ async def _call(
     try:
         reader, writer = await open_streams(address, tls)
     except OSError as error:
-        raise UnreachableError(
-            f"{node_id} at {address} does not answer: {reason_of(error)}"
-        ) from error
+        detail = reason_of(error)
+        message = f"{node_id} at {address} does not answer: {detail}"
+        raise UnreachableError(message, detail=detail) from error
     try:
         handshake = protocol.encode(protocol.ClientHandshake(cluster.name))
         writer.write(handshake + protocol.encode(call))
