@@ -2,8 +2,6 @@
 
 import asyncio
 import gc
-import socket
-import ssl
 from contextlib import AsyncExitStack
 
 import pytest
@@ -12,7 +10,7 @@ from paxos import Timing
 from paxos.log.events import ReadReady
 from paxos.runtime import LogClient, read_cluster_file, serve_log
 from paxos.state_machine import RequestError
-from paxos_etcd import cli, errors
+from paxos_etcd import errors
 from paxos_etcd.commands import Renew
 from paxos_etcd.errors import EtcdError
 from paxos_etcd.leases import LeaseClock
@@ -86,32 +84,6 @@ def test_a_barrier_that_fails_after_its_reader_left_logs_nothing(cluster, tmp_pa
     asyncio.run(read())
     gc.collect()
     assert [record for record in caplog.records if record.name == "asyncio"] == []
-
-
-@pytest.mark.parametrize("iterations", range(1, 5))
-def test_a_tls_connection_that_fails_while_it_is_canceled_logs_nothing(iterations, caplog):
-    async def connect():
-        near, far = socket.socketpair()
-        with near, far:
-            far.shutdown(socket.SHUT_WR)
-            options = {"ssl": ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), "server_hostname": "peer"}
-            connecting = asyncio.create_task(asyncio.open_connection(sock=near, **options))
-            for _ in range(iterations):
-                await asyncio.sleep(0)
-            connecting.cancel()
-            await asyncio.gather(connecting, return_exceptions=True)
-
-    with asyncio.Runner(loop_factory=cli._event_loop) as runner:
-        runner.run(connect())
-    gc.collect()
-    assert caplog.messages == []
-
-
-def test_a_task_that_fails_unnoticed_is_logged(caplog):
-    with asyncio.Runner(loop_factory=cli._event_loop) as runner:
-        runner.run(asyncio.wait([runner.get_loop().create_task(failing(ConnectionError)())]))
-    gc.collect()
-    assert "Task exception was never retrieved" in caplog.text
 
 
 def test_has_leader_becomes_false_without_a_quorum(tmp_path):

@@ -6,7 +6,6 @@ import logging
 from contextlib import AsyncExitStack, suppress
 from functools import partial
 from pathlib import Path
-from typing import Any
 
 from paxos import durable
 from paxos.cli.key_values import KeyValues
@@ -41,6 +40,7 @@ from paxos.runtime._data_dir.inspect import LogInspection, inspect_log
 from paxos.runtime._data_dir.recover import OtherMachineError
 from paxos.runtime._driver.disk_thread import InlineDisk
 from paxos.runtime._net.log_protocol import LogStatus
+from paxos.runtime.event_loop import new_event_loop
 from paxos.runtime.protocol import text
 
 DESCRIPTOR_DIRS = Path("/dev"), Path("/dev/fd"), Path("/proc/self/fd")
@@ -111,7 +111,7 @@ def run_node(options: argparse.Namespace, out: Output) -> Answer:
             f"start, name the node, as in: {start}"
         )
     try:
-        with asyncio.Runner(loop_factory=_new_loop) as runner:
+        with asyncio.Runner(loop_factory=new_event_loop) as runner:
             status = runner.run(_serve_until_signal(cluster, node_id, data_dir, out))
     except LostError as error:
         if cluster.is_log or not is_unused(data_dir):
@@ -122,29 +122,6 @@ def run_node(options: argparse.Namespace, out: Output) -> Answer:
             f'log instead of a single decision, first add mode = "log" to {options.cluster}'
         ) from error
     return OK, {"node": status.node_id, **status_as_json(status)}
-
-
-def _new_loop() -> asyncio.AbstractEventLoop:
-    """Create an event loop. Prefer uvloop if it is installed, because it uses less CPU time."""
-    try:
-        import uvloop  # noqa: PLC0415 - not on every platform
-    except ImportError:
-        return asyncio.new_event_loop()
-    loop = uvloop.new_event_loop()
-    loop.set_exception_handler(_log_unhandled)
-    return loop
-
-
-def _log_unhandled(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
-    """Log an error, unless it is from a TLS handshake that nobody waits for anymore.
-
-    If a connect is canceled just as the peer hangs up, uvloop abandons the handshake's future.
-    """
-    future = context.get("future")
-    is_plain_future = future is not None and not isinstance(future, asyncio.Task)
-    if is_plain_future and isinstance(context.get("exception"), ConnectionError):
-        return
-    loop.default_exception_handler(context)
 
 
 async def _serve_until_signal(

@@ -41,11 +41,13 @@ if TYPE_CHECKING:
     from paxos.runtime.decision import client
     from paxos.runtime.decision.client import decide, status, watch
     from paxos.runtime.decision.server import NodeServer, StoppedError, serve
+    from paxos.runtime.event_loop import new_event_loop
     from paxos.runtime.log_server import LogServer, serve_log
     from paxos.runtime.work_budget import WorkBudget
 else:  # the client of a log does not need these
     _find = lazy_exports(
         __name__,
+        "event_loop",
         "work_budget",
         "decision.client",
         "_backup.format",
@@ -95,6 +97,7 @@ __all__ = [
     "find_cluster",
     "inspect_store",
     "log_status",
+    "new_event_loop",
     "protocol",
     "read_backup",
     "read_cluster_file",

@@ -11,9 +11,9 @@ import sys
 import textwrap
 from contextlib import closing, suppress
 from pathlib import Path
-from typing import Any
 
 from paxos import FaultError, MisuseError, PaxosError
+from paxos.runtime import new_event_loop
 from paxos_etcd.flags import SUPPORTED, Flag, Flags, read_flags
 from paxos_etcd.importer import Gateway, import_store
 from paxos_etcd.limits import Limits
@@ -129,7 +129,7 @@ def _run_node(arguments: list[str]) -> None:
     settings = settings_from(options, flags)
     _set_log_level(flags)  # only now, so that it hides no warning about the flags
     _collect_less_often()
-    with asyncio.Runner(loop_factory=_event_loop) as runner:
+    with asyncio.Runner(loop_factory=new_event_loop) as runner:
         runner.run(_run_until_signal(settings))
 
 
@@ -154,24 +154,6 @@ def _collect_less_often() -> None:
     """By default, a few concurrent calls start the garbage collector, which finds them in use."""
     gc.freeze()  # the modules, which would lengthen each full collection
     gc.set_threshold(GC_THRESHOLD)
-
-
-def _event_loop() -> asyncio.AbstractEventLoop:
-    try:
-        import uvloop  # noqa: PLC0415 - plain-paxos installs it only where it exists
-    except ImportError:
-        return asyncio.new_event_loop()
-    loop = uvloop.new_event_loop()
-    loop.set_exception_handler(_report)
-    return loop
-
-
-def _report(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
-    """Skip the future that uvloop abandons if a TLS connection fails while it is being canceled."""
-    future = context.get("future")
-    is_bare_future = future is not None and not isinstance(future, asyncio.Task)
-    if not (is_bare_future and isinstance(context.get("exception"), ConnectionError)):
-        loop.default_exception_handler(context)
 
 
 async def _run_until_signal(settings: Settings) -> None:

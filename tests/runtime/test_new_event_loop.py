@@ -1,4 +1,4 @@
-"""The event loop of `paxos node`: which unhandled errors reach its log."""
+"""The event loop for a node: which unhandled errors reach its log."""
 
 import asyncio
 import gc
@@ -7,7 +7,7 @@ import ssl
 
 import pytest
 
-from paxos.cli.node import _new_loop
+from paxos.runtime import new_event_loop
 
 
 async def cancel_tls_connect(iterations: int) -> None:
@@ -31,7 +31,7 @@ async def cancel_tls_connect(iterations: int) -> None:
 def test_a_canceled_tls_connect_logs_nothing(caplog: pytest.LogCaptureFixture) -> None:
     gc.collect()
     caplog.clear()  # of what earlier tests have left behind
-    with asyncio.Runner(loop_factory=_new_loop) as runner:
+    with asyncio.Runner(loop_factory=new_event_loop) as runner:
         for iterations in range(1, 6):
             runner.run(cancel_tls_connect(iterations))
         gc.collect()
@@ -42,7 +42,7 @@ def test_a_forgotten_task_that_fails_is_logged(caplog: pytest.LogCaptureFixture)
     async def fail() -> None:
         raise ConnectionResetError
 
-    loop = _new_loop()
+    loop = new_event_loop()
     loop.run_until_complete(asyncio.wait([loop.create_task(fail())]))
     loop.close()
     assert "Task exception was never retrieved" in caplog.text
