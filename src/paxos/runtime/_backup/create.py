@@ -31,11 +31,12 @@ from paxos.runtime._backup.format import (
     write_stream,
 )
 from paxos.runtime._backup.scratch import scratch_dir
+from paxos.runtime._data_dir.machine import machine_for
 from paxos.runtime.cluster_file import Cluster
 from paxos.runtime.errors import UnreachableError
 from paxos.runtime.log_client import DEFAULT_TIMEOUT, LogClient
 from paxos.state_machine.application import StateMachine, UnknownCommandError, name_of
-from paxos.state_machine.replica import Make, Replica, adapted
+from paxos.state_machine.replica import Make, Replica
 from paxos.state_machine.sessions import DEFAULT_LIMITS, SessionLimits
 from paxos.state_machine.snapshots import APPLIED_BELOW, CHUNK_BYTES, Digest, decode_description
 from paxos.store import LogStore, open_log_store
@@ -201,7 +202,7 @@ def create_backup_from_dir(
             terminal or an existing file that is not a backup.
     """
     with _copied(Path(data_dir), regular_path(file)) as store:
-        make = adapted(make, store.machine)
+        make = machine_for(store, Path(data_dir), make)
         limits = _limits_of(store) or sessions
         replica = Replica(make, limits=limits, window=store.window)
         machine = name_of(replica.machine)

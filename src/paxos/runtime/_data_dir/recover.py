@@ -14,10 +14,11 @@ from paxos.errors import MisuseError
 from paxos.log.entries import Commands
 from paxos.messages import Proposal
 from paxos.runtime._data_dir.create import open_node_log
+from paxos.runtime._data_dir.machine import machine_for
 from paxos.runtime.cluster_file import Cluster
 from paxos.state_machine._typed.lint import warnings_of
 from paxos.state_machine.application import StateMachine, TypedStateMachine, name_of
-from paxos.state_machine.replica import Make, Replica, adapted
+from paxos.state_machine.replica import Make, Replica
 from paxos.state_machine.sessions import SessionLimits
 from paxos.state_machine.snapshots import CHUNK_BYTES
 from paxos.store.archive import Archive
@@ -61,7 +62,7 @@ def recover(
     archive = Archive(store)
     try:
         if _has_commands(store):
-            make = adapted(make, store.machine)
+            make = machine_for(store, data_dir, make)
         replica: Replica[StateMachine] = Replica(
             make, limits=sessions, window=store.window, clock=time.monotonic
         )

@@ -1,0 +1,79 @@
+"""Chooses the state machine for an existing log."""
+
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import TypeVar
+
+from paxos.codec.decision import MalformedError
+from paxos.engine.catch_up import REPLAY_BYTES
+from paxos.errors import MisuseError
+from paxos.log.entries import Commands, Entry
+from paxos.messages import Proposal
+from paxos.state_machine.application import StateMachine
+from paxos.state_machine.errors import CommandError, MalformedCommandError, UnknownCommandError
+from paxos.state_machine.key_values import KeyValues
+from paxos.state_machine.replica import Make, adapted
+from paxos.state_machine.sessions import ClientRequest, decode_request
+from paxos.store.log_store import LogStore
+
+M = TypeVar("M", bound=StateMachine)
+
+OBJECTS_MARK = b"\xc1"
+
+
+def machine_for(store: LogStore, data_dir: Path, make: Make[M]) -> Make[M]:
+    """Adapt a machine factory to this log. Raises `MisuseError` if that would lose commands.
+
+    A node without a machine of its own runs the built-in `KeyValues` for a log of that name. But a
+    user's class can have the same name, and the next snapshot would discard its state.
+    """
+    adapted_make = adapted(make, store.machine)
+    is_substituted = adapted_make is not make and store.machine == KeyValues.__name__
+    if is_substituted and _has_foreign_command(store):
+        raise MisuseError(
+            f"{data_dir} holds the state of KeyValues, with commands that the store of "
+            "`paxos node` does not know: start the node with your own class of that name"
+        )
+    return adapted_make
+
+
+def _has_foreign_command(store: LogStore) -> bool:
+    """Whether the log has a command that neither the objects nor the built-in store know."""
+    machine = KeyValues()
+    for entry in _entries(store):
+        for command in _client_commands(entry):
+            if command.startswith(OBJECTS_MARK):
+                continue
+            try:
+                machine.apply(command)
+            except (UnknownCommandError, MalformedCommandError):
+                return True
+            except CommandError:  # such as removing a missing key
+                continue
+    return False
+
+
+def _entries(store: LogStore) -> Iterator[Entry[bytes]]:
+    """Yield the chosen entries that the log still has, and then the accepted ones."""
+    slot = store.first_kept
+    while slot < store.chosen_below:
+        page = store.entries(slot, REPLAY_BYTES)
+        yield from (proposal.value for proposal in page)
+        slot += len(page)
+    for vote in store.state.votes:
+        if isinstance(vote, Proposal):
+            yield vote.value
+
+
+def _client_commands(entry: Entry[bytes]) -> list[bytes]:
+    """Return the commands of an entry that are meant for the state machine."""
+    if not isinstance(entry, Commands):
+        return []
+    commands: list[bytes] = []
+    for data in entry.commands:
+        with suppress(MalformedError):
+            request = decode_request(data)
+            if isinstance(request, ClientRequest):
+                commands.append(request.command)
+    return commands
