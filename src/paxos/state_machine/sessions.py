@@ -184,9 +184,9 @@ class Verdict(Enum):
     MALFORMED = 2
     UNKNOWN_COMMAND = 3
     TOO_LARGE = 4  # the command was applied, but its result is too large to cache or send
-    SESSION_EXPIRED = 5
-    FORGOTTEN = 6  # already acknowledged or given up on
-    TOO_FAR_AHEAD = 7
+    SESSION_EXPIRED = 5  # not applied now, but an earlier copy may have been
+    FORGOTTEN = 6  # not applied now: the client has acknowledged its result, or given up
+    TOO_FAR_AHEAD = 7  # not applied: retry after the result of the oldest request
     OPENED = 8
     CLOSED = 9
     ACTIVATED = 10
