@@ -20,6 +20,7 @@ from paxos.store.log_store import LogStore
 M = TypeVar("M", bound=StateMachine)
 
 OBJECTS_MARK = b"\xc1"
+"""The first byte of the commands of shared objects."""
 
 
 def machine_for(store: LogStore, data_dir: Path, make: Make[M]) -> Make[M]:
