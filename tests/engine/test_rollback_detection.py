@@ -272,3 +272,16 @@ def test_a_node_that_is_refused_as_stale_saves_that() -> None:
     assert disks.refused(refusal(others, 2, 50, 50)) is None
     assert PeerDisks(saved.note, own).is_outdated
     assert not PeerDisks(saved.note, ("C", "another")).is_outdated
+
+
+@pytest.mark.parametrize("is_member", [True, False])
+def test_only_a_member_accuses_the_original_after_meeting_a_copy(is_member):
+    original = Node("A").write(5)
+    copy = original.restarted().write(2)
+    original.write(5)
+    peer = Node("Y")
+    peer.disks.is_member = is_member
+    assert not copy.report_to(peer)
+    reason = original.report_to(peer)
+    assert reason
+    assert (ACCUSATION in reason) == is_member

@@ -10,8 +10,8 @@ their lengths.
    run merely inherited, because a copy may have written those anywhere.
 3. A crash loses no synced batch. So a run that lacks recorded batches has lost promises or votes,
    and the peer refuses it. The record stays, so the original directory is still accepted.
-4. The refusal is an *accusation*, unless there is evidence that the peer is stale itself. An
-   accused node saves that it is stale, and never votes or leads from that directory again.
+4. A member's refusal is an *accusation*, unless there is evidence that the member is stale itself.
+   An accused node saves that it is stale, and never votes or leads from that directory again.
 
 `paxos.proof.verify.rollback` explores this protocol exhaustively.
 """
@@ -118,6 +118,9 @@ class PeerDisks:
         self._position = DiskPosition(ANONYMOUS, 0, 0)
         self.next_note = 0.0
         """When `due_note` returns a job again. Call it then, even if no other report arrives."""
+
+        self.is_member = True
+        """Whether this node is a member of the cluster. Update it before `receive`."""
 
         self.is_outdated = self._known.pop(own, None) is not None
         """Whether this node was accused of running from a stale data directory."""
@@ -239,8 +242,13 @@ class PeerDisks:
         return runs - {ANONYMOUS}
 
     def _may_accuse(self, recorded: DiskPosition | None, synced: int) -> bool:
-        """Return whether this directory is consistent with what the peer has recorded for it."""
-        return not (self.is_outdated or self._lacks(self._lineage_at(synced), recorded))
+        """Return whether this is a member, with all that the peer has recorded for it.
+
+        A node that waits to join may have met a copy first, and would accuse the original.
+        """
+        if self.is_outdated or not self.is_member:
+            return False
+        return not self._lacks(self._lineage_at(synced), recorded)
 
 
 def is_report(piece: Piece) -> bool:

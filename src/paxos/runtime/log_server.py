@@ -482,6 +482,7 @@ class LogServer(Embedding[M_co]):
 
     def _compare_disks(self, peer: PeerHandshake, report: rpc.Piece) -> None:
         """Record a peer's report. Raises `MalformedError` if its data directory is stale."""
+        self._peer_disks.is_member = self.node.log.is_member
         self._peer_disks.receive(peer.node_id, peer.incarnation, report, self._store.synced)
         if self._note_timer is None:
             self._save_note_when_due()

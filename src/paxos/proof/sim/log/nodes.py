@@ -210,6 +210,8 @@ class LogNodes(Nodes):
         sender = envelope.sender
         if disks is None:
             return None
+        service = service_of(server)
+        disks.is_member = service is not None and service.node.log.is_member
         copy, _ = self._of_copies.get(id(envelope), (0, envelope))
         position = self._positions[sender, copy]
         own_synced = store_of(server).archive.store.synced
