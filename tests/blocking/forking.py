@@ -180,12 +180,46 @@ def a_child_cannot_finish_a_transaction_of_its_parent(cluster):
 
     try:
         cluster.transact(add)
-    except blocking.MisuseError:
+    except blocking.MisuseError as error:
         assert children == [0]
-        sys.exit()
+        names_the_cause = "forked inside the function of a transaction" in str(error)
+        sys.exit(0 if names_the_cause else str(error))
     assert children != [0]
     wait_for(*children)
     assert cluster.counter("hits").get() == 1
+
+
+def a_child_can_read_in_a_transaction_of_its_parent(cluster):
+    stock = cluster.dict[str, int]("stock")
+    stock.set("bolt", 1)
+    stock.set("nut", 2)
+    children = []
+
+    def count(tx):
+        before_fork = tx.dict[str, int]("stock").get("bolt")
+        children.append(fork())
+        return before_fork + tx.dict[str, int]("stock").get("nut")
+
+    assert cluster.transact(count) == 3
+    if children == [0]:
+        sys.exit()
+    wait_for(*children)
+
+
+def a_child_gets_its_own_error_from_a_transaction_of_its_parent(cluster):
+    children = []
+
+    def fail(tx):
+        tx.dict[str, int]("stock").get("bolt")
+        tx.counter("hits").add()
+        children.append(fork())
+        raise KeyError("bolt")
+
+    with raises(KeyError):
+        cluster.transact(fail)
+    if children == [0]:
+        sys.exit()
+    wait_for(*children)
 
 
 def a_grandchild_reconnects_too(cluster):

@@ -105,8 +105,16 @@ def test_a_watch_of_a_state_machine_continues_in_the_child(file):
 
 
 @pytest.mark.long
-def test_a_child_cannot_finish_a_transaction_of_its_parent(file):
-    run(file, "connect", "a_child_cannot_finish_a_transaction_of_its_parent")
+@pytest.mark.parametrize(
+    "scenario",
+    [
+        "a_child_cannot_finish_a_transaction_of_its_parent",
+        "a_child_can_read_in_a_transaction_of_its_parent",
+        "a_child_gets_its_own_error_from_a_transaction_of_its_parent",
+    ],
+)
+def test_a_fork_inside_a_transaction(file, scenario):
+    run(file, "connect", scenario)
 
 
 def test_a_child_does_not_wait_for_a_dns_lookup_of_its_parent(monkeypatch):

@@ -30,9 +30,16 @@ class Attempt:
     """One run of a transaction's function. Its objects call this instead of the cluster."""
 
     def __init__(
-        self, cluster: ObjectClient, holding: HeldLock | None, deadline: float, backoff: float
+        self,
+        cluster: ObjectClient,
+        holding: HeldLock | None,
+        deadline: float,
+        backoff: float,
+        original: ObjectClient | None = None,
     ) -> None:
+        """`cluster` is the transaction's own copy of the `original`, whose timeout it changes."""
         self._cluster = cluster
+        self._original = cluster if original is None else original
         self._holding = holding
         self._deadline = deadline
         self._backoff = backoff
@@ -51,14 +58,15 @@ class Attempt:
             raise MisuseError(f"`transact` takes a function, not {function!r:.100}")
         client = await cluster.with_timeout(check_seconds(timeout, is_strict=True))
         deadline = asyncio.get_running_loop().time() + client.timeout
-        return cls(client, holding, deadline, FIRST_BACKOFF)
+        return cls(client, holding, deadline, FIRST_BACKOFF, original=cluster)
 
     async def end(self, error: Exception | None = None) -> bool:
         """Commit, or only validate if the function raised. On a conflict, wait and return False.
 
         Raises:
             TimeoutError: There was a conflict, and no time is left.
-            MisuseError: The writes would lose fields that this code does not know.
+            MisuseError: The writes would lose fields that this code does not know, or belong to
+                the parent of this forked process.
         """
         if error is None:
             try:
@@ -67,9 +75,14 @@ class Attempt:
                 if await self.end(refusal):
                     raise
                 return False
-        cluster = self._timed()
+        cluster = await self._timed()
         draft = self._draft
         self._has_ended = True
+        if error is None and draft.writes and self._is_inherited:
+            raise MisuseError(
+                "this process was forked inside the function of a transaction, whose writes only "
+                "the parent may commit: fork before or after `transact`"
+            )
         if error is None and (draft.writes or self._holding is not None):
             is_valid = await cluster.overwrite(
                 draft.commit(), self._holding, self._overwritten, removes=True
@@ -88,11 +101,19 @@ class Attempt:
     def next(self) -> Attempt:
         """Return the next attempt, after a conflict."""
         backoff = min(2 * self._backoff, MAX_BACKOFF)
-        return Attempt(self._cluster, self._holding, self._deadline, backoff)
+        return Attempt(self._cluster, self._holding, self._deadline, backoff, self._original)
 
-    def _timed(self) -> ObjectClient:
+    @property
+    def _is_inherited(self) -> bool:
+        """Whether this is a forked child, which has reconnected since the transaction began."""
+        return self._original.client is not self._cluster.client
+
+    async def _timed(self) -> ObjectClient:
         """Return the cluster, with the remaining time as its timeout."""
-        self._cluster.timeout = max(GRACE, self._deadline - asyncio.get_running_loop().time())
+        timeout = max(GRACE, self._deadline - asyncio.get_running_loop().time())
+        if self._is_inherited:
+            return await self._original.with_timeout(timeout)
+        self._cluster.timeout = timeout
         return self._cluster
 
     # The methods of `ObjectClient` that objects use.
@@ -118,9 +139,11 @@ class Attempt:
     async def _load(self, name: str, kind: str, key: bytes) -> None:
         get = Objects.get.call(name, kind, key)
         try:
-            value = await self._timed().read(get, stale=self._has_read)
+            cluster = await self._timed()
+            value = await cluster.read(get, stale=self._has_read)
         except (CommandError, OlderNodeError):  # the client may have moved to a lagging node
-            value = await self._timed().read(get)
+            cluster = await self._timed()
+            value = await cluster.read(get)
         self._draft.load(name, kind, key, value)
         self._has_read = True
 
