@@ -133,6 +133,27 @@ def test_closing_returns_the_handles_of_a_running_thread(local) -> None:
         assert (jobs_of(local).copy(), local.contenders("invoices")) == ([7], [])
 
 
+def test_handles_report_a_close_that_waits_for_the_block_of_another_thread(local) -> None:
+    jobs_of(local).put(7)
+    with local.connect("worker") as worker, ThreadPoolExecutor(1) as thread:
+        job = jobs_of(worker).receive()
+        held = worker.acquire("invoices")
+        with worker.lock("reports"):
+            thread.submit(worker.close).result()
+            assert (job.is_lost, held.is_lost) == (True, True)
+            job.ack()
+            held.release()
+    assert jobs_of(local).copy() == []
+
+
+def test_acquiring_a_lock_inside_its_own_block_logs_a_warning(local, caplog, monkeypatch) -> None:
+    with local.connect("worker") as worker, worker.lock("invoices"):
+        when_a_call_waits(monkeypatch, worker._inner.locks.begin_closing)
+        with pytest.raises(MisuseError):
+            worker.acquire("invoices")
+    assert "the lock 'invoices' is not reentrant" in caplog.text
+
+
 WAITS = {
     "acquire": lambda cluster: cluster.acquire("invoices"),
     "receive": lambda cluster: jobs_of(cluster).receive(),

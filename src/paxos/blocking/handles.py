@@ -7,6 +7,7 @@ remains its parent's.
 from __future__ import annotations
 
 import os
+import threading
 from collections.abc import Callable, Coroutine
 from dataclasses import dataclass, field
 from datetime import timedelta
@@ -17,6 +18,7 @@ from paxos.blocking.loop_thread import ClosedError
 from paxos.blocking.portal import Portal
 from paxos.objects import handles
 from paxos.objects.lock_handle import HeldLock, LockLostError
+from paxos.objects.locks import CALLING_THREAD
 
 V = TypeVar("V")
 V_co = TypeVar("V_co", covariant=True)
@@ -177,9 +179,11 @@ def wait_for_job(portal: Portal, request: Request[handles.ReceivedJob[V]]) -> Re
 
 def _wait_for_handle(portal: Portal, request: Request[H], wrap: Callable[[H], W]) -> W:
     """Run a request. If an interrupt comes too late to cancel it, release the handle instead."""
+    caller = threading.current_thread()
     arrived: list[H] = []
 
     async def wait() -> H:
+        CALLING_THREAD.set(caller)
         handle = await request()
         arrived.append(handle)
         return handle
