@@ -97,7 +97,7 @@ def compatible(target: T) -> T:
 
     for new, old in HOOKS.items():
         if new in members:
-            setattr(target, old, _OldHook(new))
+            setattr(target, old, _forwarder(new, vars(target)[new]))
 
     fields = members.get("__match_args__")
     if fields:
@@ -112,7 +112,7 @@ def get_hook(owner: object, name: str) -> Any:
     classes = owner.__mro__ if isinstance(owner, type) else type(owner).__mro__
     for scope in (owner, *classes):
         members = getattr(scope, "__dict__", {})
-        if old_name in members and not isinstance(members[old_name], _OldHook):
+        if old_name in members and not _only_forwards(members[old_name]):
             return getattr(owner, old_name)
         if name in members:
             return getattr(owner, name)
@@ -120,8 +120,31 @@ def get_hook(owner: object, name: str) -> Any:
     return getattr(owner, old_name if hasattr(owner, old_name) else name)
 
 
+_old_methods: set[object] = set()
+
+
+def _forwarder(name: str, hook: object) -> object:
+    """Return the member for a hook's old name. A method stays a function, which `mock` can copy."""
+    if not isfunction(hook):
+        return _OldHook(name)
+
+    @wraps(hook)
+    def forward(self: object, *args: Any, **keywords: Any) -> Any:
+        return getattr(self, name)(*args, **keywords)
+
+    _old_methods.add(forward)
+    return forward
+
+
+def _only_forwards(member: object) -> bool:
+    """Whether the member under an old name is the library's, and not an override."""
+    if isfunction(member):
+        return member in _old_methods
+    return isinstance(member, _OldHook)
+
+
 class _OldHook:
-    """Forwards the old name of a hook to the new one. A subclass or instance may replace it."""
+    """Forwards the old name of a setting to the new one. A subclass or instance may replace it."""
 
     def __init__(self, name: str) -> None:
         self._name = name

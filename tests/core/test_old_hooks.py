@@ -1,9 +1,14 @@
 """Members that users override are called under their old and their new name."""
 
+from inspect import unwrap
+from unittest import mock
+
 import pytest
 
 from paxos._compat import HOOKS, get_hook
 from paxos.durable.disk import Directory, PosixDisk
+from paxos.errors import MisuseError
+from paxos.log.entries import NO_OP
 from paxos.state_machine import Replica, StateMachine, TypedStateMachine
 from paxos.testing.transport_bench import TransportBench
 
@@ -20,7 +25,9 @@ OWNERS = {
 
 @pytest.mark.parametrize("name", HOOKS)
 def test_the_old_name_reads_the_new_member(name):
-    assert getattr(OWNERS[name], HOOKS[name]) == getattr(OWNERS[name], name)
+    old = getattr(OWNERS[name], HOOKS[name])
+    new = getattr(OWNERS[name], name)
+    assert unwrap(old) == unwrap(new)
 
 
 @pytest.mark.parametrize("name", HOOKS)
@@ -67,3 +74,31 @@ def test_an_old_name_can_be_replaced_on_an_instance(tmp_path):
     with Directory(disk, tmp_path) as directory:
         directory.sync()
     assert len(synced) == 1
+
+
+@pytest.mark.parametrize("name", ["install", "make_dir", "on_new_cluster", "open_dir", "sync_dir"])
+def test_an_old_method_can_be_patched_with_autospec(name):
+    owner = StateMachine if name == "on_new_cluster" else OWNERS[name]
+    with mock.patch.object(owner, HOOKS[name], autospec=True) as patched:
+        get_hook(owner, name)("self", "argument")
+    patched.assert_called_once_with("self", "argument")
+    assert get_hook(owner, name) is vars(owner)[name]
+
+
+def test_calling_an_old_method_runs_an_override_of_the_new_one():
+    class NewDisk(PosixDisk):
+        def open_dir(self, path):
+            return 7
+
+    assert NewDisk().open_folder("anywhere") == 7
+
+
+def test_a_machine_can_withdraw_the_stability_of_its_snapshots(monkeypatch):
+    class Tally(TypedStateMachine):
+        total: int = 0
+
+    replica = Replica(Tally)
+    monkeypatch.setattr(Tally, "snapshot_stays", False)
+    replica.snapshot()
+    with pytest.raises(MisuseError, match="a snapshot is being taken"):
+        replica.apply(0, NO_OP)

@@ -75,7 +75,7 @@ class SnapshotTaking:
         replica.finish_entry()  # here, so that a failing command is not taken for a failed snapshot
         self.count_from(replica.applied_below)
         turn = (self._size() // TURN_BYTES) * TURN
-        if turn and replica.snapshot_is_stable:
+        if turn and replica.applies_during_snapshots:
             members = replica.configurations.newest.members
             earlier = [member for member in members if member.node_id < node_id]
             if earlier:
@@ -112,7 +112,7 @@ class SnapshotTaking:
             with self._keep_log_on_error():
                 stream = replica.snapshot()
             chunks = self._chunks(stream)
-            if not replica.snapshot_is_stable:
+            if not replica.applies_during_snapshots:
                 gathered = yield from self._gather(chunks)
                 chunks = iter(gathered)
             if self.resume_at < NEVER:

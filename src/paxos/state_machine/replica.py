@@ -173,8 +173,7 @@ class Replica(Generic[M]):
         """
         self._make = make
         self.machine = make()
-        self.snapshot_is_stable: bool = get_hook(self.machine, "snapshot_is_stable")
-        if self.snapshot_is_stable and isgeneratorfunction(self.machine.snapshot):
+        if self.applies_during_snapshots and isgeneratorfunction(self.machine.snapshot):
             raise MisuseError(
                 "with snapshot_is_stable, `snapshot` must copy the state before it yields"
             )
@@ -213,6 +212,14 @@ class Replica(Generic[M]):
         """The newest snapshot, as this code would write it."""
 
         self._savepoint = None if self.machine.undoes_failures else Savepoint(make)
+
+    @property
+    def applies_during_snapshots(self) -> bool:
+        """Whether the machine sets `snapshot_is_stable`.
+
+        :meta private:
+        """
+        return bool(get_hook(self.machine, "snapshot_is_stable"))
 
     @property
     def sessions(self) -> int:
@@ -667,7 +674,7 @@ class Replica(Generic[M]):
 
     def _check_ready_to_apply(self, slot: int) -> None:
         self._check_alive()
-        if not self.snapshot_is_stable:
+        if self._snapshot is not None and not self.applies_during_snapshots:
             self._check_no_snapshot()
         if slot != self.applied_below:
             raise MisuseError(
