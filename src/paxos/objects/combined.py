@@ -15,7 +15,13 @@ from paxos._compat import get_hook
 from paxos.engine.long_poll import Topic, Topics
 from paxos.errors import MisuseError
 from paxos.objects.machine import Objects
-from paxos.state_machine._typed.versions import added_as, added_of, parts_of, version_of
+from paxos.state_machine._typed.versions import (
+    OBJECTS_MARK,
+    added_as,
+    added_of,
+    parts_of,
+    version_of,
+)
 from paxos.state_machine.application import (
     StateMachine,
     TypedStateMachine,
@@ -24,8 +30,7 @@ from paxos.state_machine.application import (
 )
 from paxos.state_machine.key_values import KeyValues
 
-MARK: Final = b"\xc1"
-"""The only byte that msgpack never uses."""
+MARK: Final = OBJECTS_MARK
 
 
 class MachineWithObjects(StateMachine, Topics):

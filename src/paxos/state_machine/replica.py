@@ -27,7 +27,14 @@ from paxos._compat import compatible, get_hook
 from paxos.codec.decision import MAX_VALUE_BYTES, UNREADABLE, MalformedError
 from paxos.errors import FaultError, MisuseError
 from paxos.log.entries import NO_CONFIGURATIONS, Change, Commands, Configurations, Entry
-from paxos.state_machine._typed.versions import BOOTSTRAP, joined, knows, parts_of, version_text
+from paxos.state_machine._typed.versions import (
+    BOOTSTRAP,
+    OBJECTS_MARK,
+    joined,
+    knows,
+    parts_of,
+    version_text,
+)
 from paxos.state_machine.application import CommandError, MachineError, StateMachine
 from paxos.state_machine.errors import (
     Reach,
@@ -103,9 +110,6 @@ CACHES_ALL: Final = 3
 
 RESTORED_FROM: Final = 1 << 40
 """Only a cluster that was restored from a backup reaches this slot."""
-
-_OBJECTS_MARK: Final = b"\xc1"
-"""The first byte of the commands and queries of shared objects."""
 
 _encode = msgspec.msgpack.Encoder().encode
 
@@ -481,7 +485,7 @@ class Replica(Generic[M]):
     def _is_cached(self, command: bytes) -> bool:
         """Whether a large result is cached anyway. Otherwise, a lost reply loses a popped value."""
         objects_version, _ = parts_of(self.machine.active_version)
-        return command.startswith(_OBJECTS_MARK) and objects_version >= CACHES_ALL
+        return command.startswith(OBJECTS_MARK) and objects_version >= CACHES_ALL
 
     def _run(self, command: bytes, *, is_retry: bool = False) -> bytes:
         """Apply a command to the machine. Errors that occur on all nodes become results."""
@@ -553,7 +557,7 @@ class Replica(Generic[M]):
     def _report_slow(self, where: str, kind: str, call: bytes, seconds: float) -> None:
         name = repr(call[:40])
         with suppress(*UNREADABLE):
-            match msgspec.msgpack.decode(call.removeprefix(_OBJECTS_MARK)):
+            match msgspec.msgpack.decode(call.removeprefix(OBJECTS_MARK)):
                 case [str(typed), *_]:
                     name = typed
                 case _:

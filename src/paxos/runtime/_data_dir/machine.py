@@ -10,6 +10,7 @@ from paxos.engine.catch_up import REPLAY_BYTES
 from paxos.errors import MisuseError
 from paxos.log.entries import Commands, Entry
 from paxos.messages import Proposal
+from paxos.state_machine._typed.versions import OBJECTS_MARK
 from paxos.state_machine.application import StateMachine
 from paxos.state_machine.errors import CommandError, MalformedCommandError, UnknownCommandError
 from paxos.state_machine.key_values import KeyValues
@@ -18,9 +19,6 @@ from paxos.state_machine.sessions import ClientRequest, decode_request
 from paxos.store.log_store import LogStore
 
 M = TypeVar("M", bound=StateMachine)
-
-OBJECTS_MARK = b"\xc1"
-"""The first byte of the commands of shared objects."""
 
 
 def machine_for(store: LogStore, data_dir: Path, make: Make[M]) -> Make[M]:

@@ -98,6 +98,9 @@ class VersionedCodec(Generic[T]):
         return self._decoders[key]
 
 
+OBJECTS_MARK: Final = b"\xc1"
+"""The first byte of the objects' commands, queries and chunks. msgpack never uses it."""
+
 WITH_OBJECTS: Final = 1 << 62
 """Versions from here on combine an application's version with that of the shared objects. An
 application's own version is always lower, even if it counts nanoseconds.
