@@ -48,7 +48,7 @@ def test_the_page_has_a_place_for_each_table(tmp_path: Path, group: str) -> None
     )
 
 
-def test_what_was_not_measured_stays_as_it_was(tmp_path: Path) -> None:
+def test_unmeasured_tables_are_left_unchanged(tmp_path: Path) -> None:
     _, page = reported(tmp_path)
     assert page.partition("## Commits")[2] == PAGE.read_text().partition("## Commits")[2]
 

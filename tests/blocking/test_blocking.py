@@ -54,12 +54,12 @@ def test_each_kind_of_object_works(paxos_cluster: LocalCluster) -> None:
     assert repr(stock) == "<dict[str, int] 'stock'>"
 
 
-def test_a_forgotten_type_is_named(paxos_cluster: LocalCluster) -> None:
+def test_a_missing_type_argument_raises_a_helpful_error(paxos_cluster: LocalCluster) -> None:
     with pytest.raises(MisuseError, match=r"cluster\.set\[str\]\('seen'\)"):
         paxos_cluster.set("seen")  # type: ignore[arg-type]  # that is the mistake
 
 
-def test_the_longer_form_takes_any_type(paxos_cluster: LocalCluster) -> None:
+def test_the_explicit_constructor_accepts_any_type(paxos_cluster: LocalCluster) -> None:
     notes = Dict[str, int | None](paxos_cluster, "notes")
     notes.set("bolt", None)
     assert notes.copy() == {"bolt": None}
@@ -83,7 +83,7 @@ def test_threads_share_one_cluster(paxos_cluster: LocalCluster) -> None:
     assert sorted(answers) == [*range(1, 41)]
 
 
-def test_one_thread_at_a_time_holds_a_lock(paxos_cluster: LocalCluster) -> None:
+def test_only_one_thread_holds_a_lock_at_a_time(paxos_cluster: LocalCluster) -> None:
     inside = threading.Lock()
     tokens = []
 

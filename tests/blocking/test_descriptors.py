@@ -40,7 +40,7 @@ def test_forks_change_only_the_descriptors_of_the_library(tmp_path, way, setting
     assert "Exception ignored" not in ran.stderr
 
 
-def test_no_cached_property_of_a_client_has_a_lock_that_a_fork_could_leave_held():
+def test_client_cached_properties_have_no_lock_that_a_fork_could_leave_held():
     kinds = set()
     for package in (paxos.objects, blocking):
         for found in pkgutil.walk_packages(package.__path__, f"{package.__name__}."):

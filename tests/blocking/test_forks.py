@@ -140,19 +140,19 @@ def test_a_child_stays_with_the_cluster_id_of_its_parent(file):
 @pytest.mark.long
 @pytest.mark.parametrize("how", ["connect", "join"])
 @pytest.mark.parametrize("scenario", SCENARIOS)
-def test_with_threads(file, how, scenario):
+def test_fork_scenarios_pass_with_threads(file, how, scenario):
     run(file, how, scenario)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("scenario", SCENARIOS)
-def test_with_greenlets(file, scenario):
+def test_fork_scenarios_pass_with_greenlets(file, scenario):
     run(file, "connect", scenario, "gevent-first")
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("scenario", SCENARIOS[:2])
-def test_with_greenlets_in_the_child(file, scenario):
+def test_fork_scenarios_pass_with_greenlets_in_the_child(file, scenario):
     run(file, "join", scenario, "gevent-in-child")
 
 

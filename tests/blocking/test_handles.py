@@ -86,7 +86,7 @@ def test_an_acquired_lock_fences_writes_until_any_thread_releases_it(local) -> N
         local.counter("numbers").add(holding=held)
 
 
-def test_on_lost_of_an_acquired_lock_can_use_the_cluster(local) -> None:
+def test_an_on_lost_callback_can_use_the_cluster(local) -> None:
     reported = threading.Event()
 
     def on_lost() -> None:
@@ -124,7 +124,7 @@ def test_the_handles_of_a_closed_cluster_are_lost(local, owns_thread: bool) -> N
         does_nothing()
 
 
-def test_closing_returns_the_handles_of_a_running_thread(local) -> None:
+def test_closing_releases_the_handles_of_a_running_thread(local) -> None:
     jobs_of(local).put(7)
     with local.connect("worker") as worker, ThreadPoolExecutor(1) as thread:
         thread.submit(jobs_of(worker).receive).result()
@@ -133,7 +133,7 @@ def test_closing_returns_the_handles_of_a_running_thread(local) -> None:
         assert (jobs_of(local).copy(), local.contenders("invoices")) == ([7], [])
 
 
-def test_handles_report_a_close_that_waits_for_the_block_of_another_thread(local) -> None:
+def test_handles_report_a_close_that_is_waiting_for_another_thread(local) -> None:
     jobs_of(local).put(7)
     with local.connect("worker") as worker, ThreadPoolExecutor(1) as thread:
         job = jobs_of(worker).receive()
@@ -207,7 +207,7 @@ def check_nothing_is_held(local: LocalCluster) -> None:
 
 
 @pytest.mark.parametrize("wait", WAITS.values(), ids=WAITS)
-def test_ctrl_c_ends_a_wait_for_good(local, wait, ctrl_c, monkeypatch) -> None:
+def test_ctrl_c_cancels_a_wait_permanently(local, wait, ctrl_c, monkeypatch) -> None:
     held = local.acquire("invoices")
     with local.connect("worker") as worker:
         when_a_call_waits(monkeypatch, ctrl_c)

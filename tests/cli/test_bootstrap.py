@@ -66,13 +66,13 @@ def read_until(node: subprocess.Popen[str], pattern: str) -> str:
 
 
 @pytest.mark.long
-def test_the_first_of_three_nodes_says_for_whom_it_waits(folder: Path) -> None:
+def test_the_first_of_three_nodes_reports_which_peers_it_is_waiting_for(folder: Path) -> None:
     with running(folder, "A") as node:
         assert "WARNING" in read_until(node, "A is waiting for B and C: bootstrap needs all")
 
 
 @pytest.mark.parametrize("state", ["", "ab" * 32])
-def test_inspect_tells_that_no_log_has_begun(
+def test_inspect_reports_a_node_that_has_not_bootstrapped(
     folder: Path, state: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     prepare(read_cluster_file(folder / "cluster.toml"), "A", folder / "a", state=state)
@@ -82,7 +82,7 @@ def test_inspect_tells_that_no_log_has_begun(
     assert ("will start from a backup" in said) == bool(state)
 
 
-def test_init_does_not_replace_what_a_founder_has_joined(
+def test_init_does_not_overwrite_a_node_that_joined_a_bootstrap_plan(
     folder: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     file = folder / "cluster.toml"
@@ -96,7 +96,7 @@ def test_init_does_not_replace_what_a_founder_has_joined(
     assert not (folder / "a" / "state").exists()
 
 
-def test_init_replaces_a_disk_that_has_joined_nothing(folder: Path) -> None:
+def test_init_replaces_a_node_that_has_not_joined_a_bootstrap_plan(folder: Path) -> None:
     file = folder / "cluster.toml"
     prepare(read_cluster_file(file), "A", folder / "a")
     assert main(["init", "--node", "A", str(folder / "a"), "--cluster", str(file)]) == 0
@@ -104,7 +104,7 @@ def test_init_replaces_a_disk_that_has_joined_nothing(folder: Path) -> None:
 
 
 @pytest.mark.long
-def test_a_node_that_was_refused_as_a_founder_joins_once_its_file_says_so(folder: Path) -> None:
+def test_a_rejected_initial_member_can_join_once_its_file_marks_it_as_joining(folder: Path) -> None:
     file = folder / "cluster.toml"
     three = read_cluster_file(file)
     two = replace(
@@ -128,7 +128,7 @@ def test_a_node_that_was_refused_as_a_founder_joins_once_its_file_says_so(folder
 
 @pytest.mark.long
 @in_event_loop
-async def test_paxos_node_serves_the_folder_of_a_program_that_joined(folder: Path) -> None:
+async def test_paxos_node_serves_a_data_directory_created_by_join(folder: Path) -> None:
     file = folder / "cluster.toml"
     three = read_cluster_file(file)
     addresses = {"A": three.addresses["A"]}
@@ -140,14 +140,14 @@ async def test_paxos_node_serves_the_folder_of_a_program_that_joined(folder: Pat
             assert await client.dict[str, int]("stock").get("bolt") == 3
 
 
-def test_an_empty_folder_needs_the_name_of_its_node(
+def test_an_empty_data_directory_requires_a_node_id(
     folder: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert main(["node", str(folder / "a"), "--cluster", str(folder / "cluster.toml")]) == 1
     assert "For its first start, name the node" in capsys.readouterr().err
 
 
-def test_a_node_id_in_place_of_a_folder_is_understood(
+def test_a_node_id_passed_as_the_directory_gets_a_hint(
     folder: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert main(["node", "A", "--cluster", str(folder / "cluster.toml")]) == 1
@@ -155,7 +155,9 @@ def test_a_node_id_in_place_of_a_folder_is_understood(
 
 
 @pytest.mark.long
-def test_nothing_begins_anew_when_two_folders_of_three_are_lost(folder: Path) -> None:
+def test_losing_two_of_three_data_directories_does_not_bootstrap_a_new_cluster(
+    folder: Path,
+) -> None:
     with ExitStack() as stack:
         for node in [stack.enter_context(running(folder, name)) for name in "ABC"]:
             read_until(node, "bootstrapping a new cluster with the initial members A, B, C")

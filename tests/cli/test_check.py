@@ -129,7 +129,7 @@ def test_a_history_without_results_is_a_usage_error(
     assert "nothing to check" in capsys.readouterr().err
 
 
-def test_a_missing_file_is_named(file: Path, capsys: Capture) -> None:
+def test_a_missing_file_is_reported(file: Path, capsys: Capture) -> None:
     assert main(["check", str(file), "--model", "register"]) == 2
     assert f"{file}: cannot be read" in capsys.readouterr().err
 
@@ -142,7 +142,7 @@ def test_a_history_may_come_from_standard_input(
     assert told(capsys)["operations"] == 3
 
 
-def test_the_failing_key_is_named(file: Path, capsys: Capture) -> None:
+def test_the_failing_key_is_reported(file: Path, capsys: Capture) -> None:
     file.write_text(
         '{"process": 1, "type": "invoke", "f": "get", "key": "k"}\n'
         '{"process": 1, "type": "ok", "value": "ghost"}\n'

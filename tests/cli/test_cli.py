@@ -64,7 +64,9 @@ async def serving(cluster: Path, names: str) -> AsyncGenerator[Run]:
 
 
 @in_event_loop
-async def test_a_node_started_by_hand_decides_with_others(cluster: Path, capsys: Capture) -> None:
+async def test_a_manually_started_node_reaches_a_decision_with_its_peers(
+    cluster: Path, capsys: Capture
+) -> None:
     folder = str(cluster.parent / "A")
     command = [sys.executable, "-m", "paxos", "node", folder, "--cluster", str(cluster), "--json"]
     async with serving(cluster, "B") as paxos:
@@ -100,7 +102,9 @@ async def test_without_a_quorum_the_outcome_is_unknown(cluster: Path, capsys: Ca
     assert "are enough nodes running?" in said
 
 
-def test_when_no_node_runs_nothing_was_proposed(cluster: Path, capsys: Capture) -> None:
+def test_propose_reports_that_nothing_was_proposed_if_all_nodes_are_down(
+    cluster: Path, capsys: Capture
+) -> None:
     assert main(["decide", "tea", "--cluster", str(cluster), "--json"]) == 1
     assert "nothing was proposed" in told_error(capsys)
 
@@ -189,7 +193,7 @@ def test_a_node_keeps_running_when_its_output_fails(
 
 
 @in_event_loop
-async def test_a_node_of_another_cluster_says_why_it_refuses(
+async def test_a_node_of_another_cluster_reports_why_it_refuses(
     cluster: Path, capsys: Capture
 ) -> None:
     other = cluster.read_text().replace('"test"', '"other"')  # noqa: ASYNC240 - nothing else runs yet
@@ -227,7 +231,7 @@ def test_inspect_reports_a_missing_directory(tmp_path: Path, capsys: Capture) ->
     assert json.loads(capsys.readouterr().out)["answer"] == "lost"
 
 
-def test_a_missing_cluster_file_is_named(tmp_path: Path, capsys: Capture) -> None:
+def test_a_missing_cluster_file_is_reported(tmp_path: Path, capsys: Capture) -> None:
     assert main(["status", "--cluster", str(tmp_path / "none.toml")]) == 1
     assert "none.toml" in capsys.readouterr().err
 

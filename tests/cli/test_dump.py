@@ -71,7 +71,7 @@ def test_loading_a_dump_gives_equal_contents(cluster, paxos, tmp_path):
 
 
 @pytest.mark.long
-def test_what_belongs_to_a_process_is_left_out_or_becomes_ready(cluster, paxos, tmp_path):
+def test_a_dump_omits_ephemeral_keys_and_saves_running_jobs_as_ready(cluster, paxos, tmp_path):
     cluster.dict[str, int]("alive").set("worker", 1, ephemeral=True)
     jobs = cluster.queue[str]("jobs")
     jobs.put("running")
@@ -124,7 +124,7 @@ def test_a_dump_keeps_the_mode_of_its_file_and_follows_a_link(cluster, paxos, tm
     ("kind", "written", "key"),
     [(float, 1, 1.0), (UUID, "AB" * 16, UUID("ab" * 16))],
 )
-def test_a_program_finds_a_key_that_was_written_by_hand(
+def test_a_manually_added_key_in_a_dump_is_readable_after_loading(
     cluster, paxos, tmp_path, kind, written, key
 ):
     seen = cluster.set[kind]("seen")
@@ -157,7 +157,7 @@ INVALID = {
 
 
 @pytest.mark.parametrize("line", INVALID, ids=range(len(INVALID)))
-def test_an_invalid_line_is_named_and_nothing_is_loaded(cluster, paxos, tmp_path, line):
+def test_load_reports_an_invalid_line_and_loads_nothing(cluster, paxos, tmp_path, line):
     (tmp_path / "dump").write_text(f"{json.dumps(STOCK)}\n{line}\n")
     error = paxos("load", str(tmp_path / "dump"), code=1)
     assert ("line 2" in error, INVALID[line] in error) == (True, True), error

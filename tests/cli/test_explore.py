@@ -91,7 +91,7 @@ def test_symmetric_states_are_visited_once_by_default(
     assert "each represents up to 6 symmetric states" in capsys.readouterr().out
 
 
-def test_lamports_specification_has_as_many_states_as_tlc_counts(capsys: Capture) -> None:
+def test_the_state_count_matches_tlc_for_lamports_specification(capsys: Capture) -> None:
     assert main(["explore", "--spec", "lamport", "--acceptors", "2", "--json"]) == 0
     answer = told(capsys)
     assert (answer["distinct"], answer["depth"], answer["exhausted"]) == (145, 12, True)
@@ -106,7 +106,7 @@ def test_a_count_that_reaches_a_limit_is_incomplete(capsys: Capture) -> None:
     assert "not exhausted" in said.err
 
 
-def test_without_a_rule_the_count_is_compared_with_that_of_the_specification(
+def test_a_mutants_state_count_is_compared_with_the_specification(
     capsys: Capture,
 ) -> None:
     spec = ["explore", "--spec", "lamport", *SMALL[3:]]
@@ -140,9 +140,7 @@ def test_an_invalid_limit_is_explained(limit: str, explanation: str, capsys: Cap
 # A rule that is left out.
 
 
-def test_a_broken_rule_is_shown_by_a_scenario_that_can_be_played(
-    tmp_path: Path, capsys: Capture
-) -> None:
+def test_a_broken_rule_yields_a_replayable_scenario(tmp_path: Path, capsys: Capture) -> None:
     saved, picture, text = (tmp_path / name for name in ("x.scenario", "x.svg", "x.mmd"))
     also = ["--save", str(saved), "--svg", str(picture), "--mermaid", str(text)]
     assert main(["explore", "--break", "ids-name-their-node", "--json", *also]) == 0
@@ -157,7 +155,7 @@ def test_a_broken_rule_is_shown_by_a_scenario_that_can_be_played(
     assert text.read_text().startswith("sequenceDiagram")
 
 
-def test_a_counterexample_ends_with_the_sentence_of_its_last_step(capsys: Capture) -> None:
+def test_a_counterexample_ends_with_a_description_of_its_last_step(capsys: Capture) -> None:
     assert main(["explore", "--break", "quorums-meet"]) == 0
     said = capsys.readouterr().out
     assert "\n# The rule: " in said
@@ -165,7 +163,7 @@ def test_a_counterexample_ends_with_the_sentence_of_its_last_step(capsys: Captur
     assert "breaks learns-what-is-chosen: " in said.splitlines()[-1]
 
 
-def test_a_rule_may_be_left_out_within_other_bounds(capsys: Capture) -> None:
+def test_a_rule_can_be_disabled_with_custom_bounds(capsys: Capture) -> None:
     assert main(["explore", "--break", "quorums-meet", "--ballots", "1", "--json"]) == 0
     assert told(capsys)["violated"] == "learns-what-is-chosen"
 
@@ -176,7 +174,7 @@ def test_a_surviving_mutant_exits_with_one(capsys: Capture) -> None:
     assert "nothing goes wrong within these bounds" in capsys.readouterr().err
 
 
-def test_a_mutant_that_no_invariant_shows_is_found_by_the_count(capsys: Capture) -> None:
+def test_a_mutant_that_violates_no_invariant_is_caught_by_the_state_count(capsys: Capture) -> None:
     size = ["--acceptors", "2", "--values", "1"]
     assert main(["explore", "--break", "equal-prepare-equal-answer", *size, "--json"]) == 0
     answer = told(capsys)
@@ -184,7 +182,7 @@ def test_a_mutant_that_no_invariant_shows_is_found_by_the_count(capsys: Capture)
     assert answer["distinct"] != answer["specification"] == 81
 
 
-def test_a_rule_that_cannot_be_explored_names_the_alternative(capsys: Capture) -> None:
+def test_a_rule_that_cannot_be_explored_suggests_an_alternative(capsys: Capture) -> None:
     assert main(["explore", "--break", "failed-sync-is-final"]) == 1
     assert "cannot detect a violation of failed-sync-is-final" in capsys.readouterr().err
 
@@ -194,7 +192,7 @@ def test_an_unknown_rule_is_refused(capsys: Capture) -> None:
     assert "`paxos rules` lists them" in capsys.readouterr().err
 
 
-def test_the_unbroken_code_survives_the_bounds_of_a_rule(capsys: Capture) -> None:
+def test_the_correct_code_passes_within_the_bounds_of_a_rule(capsys: Capture) -> None:
     assert main(["explore", "--like", "quorums-meet", "--json"]) == 0
     answer = told(capsys)
     assert (answer["exhausted"], answer["violated"]) == (True, None)
@@ -211,7 +209,7 @@ def test_a_violation_that_only_the_explorer_detects_ends_the_transcript() -> Non
     assert found.title == f"decides-when-quiet breaks in {wrong.steps} steps"
 
 
-def test_break_and_like_are_mutually_exclusive(capsys: Capture) -> None:
+def test_the_break_and_like_options_are_mutually_exclusive(capsys: Capture) -> None:
     with pytest.raises(SystemExit) as ended:
         main(["explore", "--like", "quorums-meet", "--break", "quorums-meet"])
     assert ended.value.code == 2
@@ -259,7 +257,7 @@ def test_with_separate_roles_each_ballot_has_a_proposer_of_any_value() -> None:
     assert (bounds.ballots, bounds.number, bounds.hints) == (3, 1, True)
 
 
-def test_quorums_of_each_phase_have_their_size() -> None:
+def test_each_phase_has_its_own_quorum_size() -> None:
     quorums = bounds_of("--phase1", "3", "--phase2", "1").cluster.quorums
     assert quorums.has_phase2(["A"])
     assert not quorums.has_phase1(["A", "B"])
@@ -313,7 +311,7 @@ def test_conflicting_options_are_explained(arguments: str, advice: str) -> None:
         ("--svg x.svg", "counting states produces none"),
     ],
 )
-def test_the_specification_knows_only_acceptors_values_and_ballots(
+def test_specification_mode_refuses_unsupported_options(
     arguments: str, advice: str, capsys: Capture
 ) -> None:
     assert main(["explore", "--spec", "lamport", *arguments.split()]) == 1
@@ -329,7 +327,7 @@ def test_an_invalid_count_is_a_usage_error(option: str, number: str, capsys: Cap
     assert "not an integer >= 1" in capsys.readouterr().err
 
 
-def test_an_interrupted_exploration_says_so(
+def test_an_interrupted_exploration_is_reported(
     capsys: Capture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def interrupted(*_: object) -> None:
@@ -360,7 +358,7 @@ def watching(*arguments: str, after: float = 0.0) -> str | None:
     return watch_search(options, line)(Progress(states=1000, bytes=2 * GIB))
 
 
-def test_each_limit_is_named_when_it_is_reached() -> None:
+def test_each_limit_is_reported_when_it_is_reached() -> None:
     enough = ["--memory", "3"]
     assert watching(*enough, "--max-states", "1001", "--seconds", "60", after=59) is None
     assert "limit of 1,000 states" in str(watching(*enough, "--max-states", "1000"))

@@ -24,7 +24,7 @@ def test_a_small_log_is_exhausted(capsys: pytest.CaptureFixture[str]) -> None:
     assert (answer["exhausted"], answer["states"]) == (True, 118)
 
 
-def test_nodes_have_all_roles_in_one() -> None:
+def test_nodes_combine_all_roles() -> None:
     bounds = bounds_of("--nodes", "3", "--proposers", "2", "--slots", "2", "--crashes", "1")
     assert (bounds.members, bounds.proposers) == (("A", "B", "C"), ("A", "B"))
     assert (bounds.slots, bounds.crashes, bounds.number) == (2, 1, None)
@@ -40,7 +40,7 @@ def test_each_proposer_may_be_held_to_one_ballot() -> None:
     assert [bounds_of(*given).once for given in ([], ["--once"])] == [False, True]
 
 
-def test_an_incomplete_search_proves_nothing() -> None:
+def test_an_incomplete_search_is_not_reported_as_a_proof() -> None:
     assert main([*SMALL, "--max-states", "1"]) == 3
 
 

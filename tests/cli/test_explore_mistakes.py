@@ -84,7 +84,7 @@ def test_a_custom_class_replaces_the_built_in_one(
         ("MyAcceptor", "write it as my.py:MyAcceptor"),
     ],
 )
-def test_a_class_that_replaces_none_is_refused(
+def test_an_invalid_custom_class_is_refused_with_advice(
     named: str, advice: str, my_file: Path, capsys: Capture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(my_file.parent)
@@ -93,7 +93,7 @@ def test_a_class_that_replaces_none_is_refused(
 
 
 @pytest.mark.parametrize("text", ["import missing_module", "1 +", "import sys; sys.exit()"])
-def test_a_file_that_cannot_be_imported_is_named_with_its_line(
+def test_an_import_error_is_reported_with_its_line(
     text: str, tmp_path: Path, capsys: Capture
 ) -> None:
     file = tmp_path / "my.py"
@@ -137,7 +137,7 @@ def test_a_bug_in_a_custom_class_is_simulated_and_replayed_to_its_line(
         ("receive_prepare", "this method must return the next state"),
     ],
 )
-def test_a_method_that_nothing_calls_or_that_returns_nothing_is_explained(
+def test_an_unused_method_or_a_missing_return_value_is_explained(
     method: str, error: str, tmp_path: Path, capsys: Capture
 ) -> None:
     file = tmp_path / "my.py"
@@ -197,7 +197,7 @@ def test_custom_quorums_pass_if_and_only_if_they_intersect(
     assert (code, is_refuted) == ((0, False) if meet else (1, True))
 
 
-def test_a_grid_whose_rows_are_both_kinds_of_quorum_is_refuted_by_a_run(
+def test_a_grid_with_rows_as_both_quorum_types_yields_a_counterexample(
     tmp_path: Path, capsys: Capture
 ) -> None:
     own = quorums_file(tmp_path, "ABC DEF GHI", "ABC DEF GHI")
@@ -207,7 +207,7 @@ def test_a_grid_whose_rows_are_both_kinds_of_quorum_is_refuted_by_a_run(
     assert "BROKEN agreement" in said
 
 
-def test_disjoint_quorums_do_not_pass_within_bounds_too_small_for_a_run(
+def test_disjoint_quorums_fail_even_if_the_bounds_hide_the_counterexample(
     tmp_path: Path, capsys: Capture
 ) -> None:
     own = quorums_file(tmp_path, "A", "B")
@@ -215,12 +215,12 @@ def test_disjoint_quorums_do_not_pass_within_bounds_too_small_for_a_run(
     assert "do not intersect" in capsys.readouterr().err
 
 
-def test_quorums_of_other_nodes_are_refused(tmp_path: Path, capsys: Capture) -> None:
+def test_quorums_over_unknown_nodes_are_refused(tmp_path: Path, capsys: Capture) -> None:
     assert main(["explore", "--with", quorums_file(tmp_path, "CD", "CD"), "--nodes", "2"]) == 1
     assert "Listed has no quorums among A, B" in capsys.readouterr().err
 
 
-def test_sizes_that_do_not_intersect_are_refuted_by_a_scenario(
+def test_nonintersecting_quorum_sizes_yield_a_counterexample(
     tmp_path: Path, capsys: Capture
 ) -> None:
     file = str(tmp_path / "my.scenario")

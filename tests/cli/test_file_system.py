@@ -20,7 +20,9 @@ MOUNTS = """\
     ("folder", "kind"),
     [("/", "ext4"), ("/database/a", "ext4"), ("/data/a", "btrfs"), ("/data/my logs/a", "xfs")],
 )
-def test_the_innermost_and_newest_mount_counts(tmp_path: Path, folder: str, kind: str) -> None:
+def test_the_innermost_and_newest_mount_takes_precedence(
+    tmp_path: Path, folder: str, kind: str
+) -> None:
     (tmp_path / "mounts").write_text(MOUNTS)
     assert file_system_of(Path(folder), tmp_path / "mounts") == kind
 

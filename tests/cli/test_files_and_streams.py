@@ -223,7 +223,7 @@ def run(words: list[str], cwd: Path, stdin: Path | str = os.devnull) -> int:
         process.kill()
 
 
-def test_the_sweeps_know_every_command() -> None:
+def test_the_parametrized_tests_cover_every_command() -> None:
     assert COMMANDS.keys() == parsers().keys()
 
 

@@ -44,7 +44,7 @@ def damage(path: Path, at: int) -> None:
     path.write_bytes(image)
 
 
-def test_a_sound_log_is_described(folder: Path, capsys: Capture) -> None:
+def test_inspect_describes_a_healthy_log(folder: Path, capsys: Capture) -> None:
     assert main(["inspect", str(folder), "--json"]) == 0
     found = told(capsys)
     assert found["answer"] == "sound"
@@ -69,7 +69,7 @@ def test_a_data_directory_that_peers_refuse_is_reported(folder: Path, capsys: Ca
     assert "its node runs from a stale data directory" in found["error"]
 
 
-def test_the_text_output_describes_a_sound_log(folder: Path, capsys: Capture) -> None:
+def test_the_text_output_describes_a_healthy_log(folder: Path, capsys: Capture) -> None:
     assert main(["inspect", str(folder)]) == 0
     said = capsys.readouterr().out
     for part in (
@@ -139,7 +139,7 @@ def test_a_torn_write_is_reported_and_harmless(tmp_path: Path, capsys: Capture) 
     assert found["chosen_below"] == 2
 
 
-def test_nothing_is_changed(folder: Path) -> None:
+def test_inspect_does_not_modify_the_log(folder: Path) -> None:
     damage(segments(folder)[-1], SEGMENT_BYTES - 1)
     before = contents(folder)
     main(["inspect", str(folder)])

@@ -130,7 +130,7 @@ def unusual_settings():
     [(lambda: None, {}), (unusual_settings, {"LC_CTYPE": "C", "ODD": "a=\udcff"})],
     ids=["usual", "unusual"],
 )
-def test_the_command_starts_as_under_flock(tmp_path, url, caller, prepare, locale):
+def test_the_command_starts_in_the_same_way_as_under_flock(tmp_path, url, caller, prepare, locale):
     """The script has no `#!`, so it also needs the fallback to a shell."""
     script = tmp_path / "describe"
     script.write_text(DESCRIBE)
@@ -198,7 +198,7 @@ def test_the_lock_is_held_until_the_last_process_has_cleaned_up(url, caller, how
 
 
 @pytest.mark.parametrize("caller", ["cron", "terminal"])
-def test_an_orphan_does_not_outlive_a_holder_that_is_killed_during_the_cleanup(caller):
+def test_no_orphan_survives_a_holder_killed_during_cleanup(caller):
     with script_with_a_worker(caller) as (call, _):
         call.process.terminate()
         assert call.line() == "cleaning up"

@@ -41,7 +41,7 @@ def test_every_line_that_a_node_writes_is_json(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-def test_the_reason_why_a_node_does_not_start_is_json_too(tmp_path: Path) -> None:
+def test_a_startup_failure_is_logged_as_json(tmp_path: Path) -> None:
     cluster = tmp_path / "cluster.toml"
     cluster.write_text('cluster = "test"\n[nodes.A]\naddress = "127.0.0.1:7000"\n')
     done = subprocess.run(node(cluster, "lost"), capture_output=True, text=True, check=False)
@@ -51,7 +51,7 @@ def test_the_reason_why_a_node_does_not_start_is_json_too(tmp_path: Path) -> Non
 
 
 @pytest.mark.long
-def test_the_traceback_of_a_bug_stays_in_its_line() -> None:
+def test_a_traceback_stays_within_one_json_line() -> None:
     program = "from paxos.cli.logs import begin_log; begin_log('json'); 1 / 0"
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, check=False)
     (line,) = done.stderr.splitlines()

@@ -30,14 +30,14 @@ COMMANDS = (
 WORLDS = ("paxos.runtime", "paxos.proof.sim", "paxos.proof.verify", "paxos.cli.demo", "asyncio")
 
 
-def test_it_prints_its_version(capsys: Capture) -> None:
+def test_the_cli_prints_its_version(capsys: Capture) -> None:
     with pytest.raises(SystemExit) as ended:
         main(["--version"])
     assert (ended.value.code, capsys.readouterr().out) == (0, f"paxos {paxos.__version__}\n")
 
 
 @pytest.mark.parametrize("json", [(), ("--json",)])
-def test_output_that_a_full_disk_refuses_is_an_error_in_one_line(
+def test_a_full_disk_on_stdout_gives_a_one_line_error(
     json: tuple[str, ...], monkeypatch: pytest.MonkeyPatch, capsys: Capture
 ) -> None:
     with Path("/dev/full").open("w") as full:
@@ -101,7 +101,7 @@ def test_help_lists_each_command_in_exactly_one_group() -> None:
     assert sorted(listed) == sorted(parser.subcommands)
 
 
-def test_missing_cryptography_is_named_with_its_extra(
+def test_a_missing_cryptography_package_is_reported_with_its_extra(
     monkeypatch: pytest.MonkeyPatch, capsys: Capture
 ) -> None:
     monkeypatch.delitem(sys.modules, "paxos.cli.certs", raising=False)
@@ -124,7 +124,7 @@ def test_import_and_help_load_no_heavy_modules() -> None:
     assert (said[0], said[-1]) == ("[]", "[]")
 
 
-def test_windows_can_import_all_but_the_disk_of_macos() -> None:
+def test_all_modules_but_the_macos_disk_can_be_imported_on_windows() -> None:
     """No node runs there, but clients do, and everything that only computes."""
     of_unix = re.compile(r"^(import|from) (fcntl|grp|posix|pwd|resource|termios)\b", re.MULTILINE)
     source = Path(paxos.__file__).parent
@@ -138,7 +138,7 @@ def test_help_states_the_limits_of_the_demo(capsys: Capture) -> None:
     assert f"{decision.MIN_NODES} to {decision.MAX_NODES} (default: 5)" in capsys.readouterr().out
 
 
-def test_without_a_command_it_lists_them_and_exits_with_two(capsys: Capture) -> None:
+def test_running_without_a_command_lists_the_commands_and_exits_with_two(capsys: Capture) -> None:
     with pytest.raises(SystemExit) as ended:
         main([])
     assert ended.value.code == 2
@@ -180,7 +180,7 @@ def test_usage_errors_are_printed_as_json_on_request(capsys: Capture) -> None:
     assert "required: VALUE" in answer["error"]
 
 
-def test_known_options_are_not_taken_for_text(capsys: Capture) -> None:
+def test_known_options_are_not_mistaken_for_text_arguments(capsys: Capture) -> None:
     with pytest.raises(SystemExit):
         main(["put", "tea", "--timeout=5", "--cluster", "shop.toml"])
     assert "required: VALUE. See `paxos put --help`" in capsys.readouterr().err

@@ -49,7 +49,7 @@ def wanted(
     return wanted_members(PRESENT, CLUSTER, add, remove, move)
 
 
-def test_without_a_change_the_members_stay() -> None:
+def test_members_stay_the_same_if_no_change_is_given() -> None:
     assert wanted() == PRESENT
 
 
@@ -115,7 +115,9 @@ async def test_a_change_is_retried_if_its_reply_is_lost() -> None:
     assert [each.node_id for each in members] == ["D", "new 0"]
 
 
-def test_one_decision_has_no_members_to_change(tmp_path: Path, capsys: Capture) -> None:
+def test_a_single_decision_cluster_refuses_membership_changes(
+    tmp_path: Path, capsys: Capture
+) -> None:
     path = tmp_path / "cluster.toml"
     write_cluster_file(path, Cluster("one", {"A": Address("h", 1)}, Quorums.majority("A")))
     assert main(["members", "--cluster", str(path), "--json"]) == 1
@@ -220,7 +222,7 @@ async def test_a_completed_change_is_idempotent(tmp_path: Path) -> None:
 
 
 @in_event_loop
-async def test_a_member_with_another_disk_has_not_joined() -> None:
+async def test_adding_a_member_again_with_a_new_disk_requires_a_new_node_id() -> None:
     async with node_that(lambda _: None, Address("h", 2)) as address:
         with pytest.raises(MisuseError, match="a new disk needs a new node ID"):
             await change_members(cluster_at(address), 1, add=["new 0=h:2"], remove=[])

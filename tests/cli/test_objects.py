@@ -107,7 +107,7 @@ def test_get_shows_every_kind_of_object_without_its_types(cluster, paxos, capsys
         (datetime, "2030-01-02T03:04:05Z", datetime(2030, 1, 2, 3, 4, 5, tzinfo=UTC)),
     ],
 )
-def test_set_writes_what_a_program_would(cluster, paxos, kind, text, value):
+def test_set_writes_the_same_value_as_the_python_api(cluster, paxos, kind, text, value):
     config = cluster.dict[str, kind]("config")
     config.set("other", value)
     paxos("set", "config", "flags/beta", text)
@@ -135,7 +135,7 @@ def test_keys_are_parsed_as_their_declared_type(cluster, paxos):
     assert weights.copy() == {}
 
 
-def test_a_float_that_json_lacks_is_shown_as_a_string(cluster, paxos):
+def test_a_nonfinite_float_is_shown_as_a_json_string(cluster, paxos):
     for text in ("inf", "-inf"):
         cluster.dict[float, list[float]]("limits").set(float(text), [float(text), 1.5])
     assert paxos("get", "limits")["value"] == {"inf": ["inf", 1.5], "-inf": ["-inf", 1.5]}

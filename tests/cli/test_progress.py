@@ -20,7 +20,7 @@ def shown(*, terminal: bool, quiet: bool = False) -> str:
     return out.getvalue()
 
 
-def test_a_line_is_printed_when_the_last_one_is_old() -> None:
+def test_progress_is_printed_once_the_previous_line_is_old_enough() -> None:
     assert shown(terminal=False) == "10 s: line 2\n20 s: line 4\n"
 
 
@@ -30,5 +30,5 @@ def test_a_terminal_shows_the_newest_line_and_clears_it_at_the_end() -> None:
     assert said.endswith("\x1b[2K")
 
 
-def test_under_json_nothing_is_shown() -> None:
+def test_json_mode_shows_no_progress() -> None:
     assert not shown(terminal=True, quiet=True)

@@ -50,7 +50,7 @@ def test_weights_and_quorum_sizes_reach_the_proof(capsys):
 
 
 @pytest.mark.long
-def test_a_failure_shows_the_lemma_the_method_a_state_and_what_to_do_next(tmp_path, capsys):
+def test_a_failure_shows_the_lemma_method_state_and_next_step(tmp_path, capsys):
     file = tmp_path / "my.py"
     file.write_text(CARELESS)
     assert main(["prove", "--nodes", "1", "--with", f"{file}:Careless"]) == 1
@@ -65,7 +65,7 @@ def test_a_failure_shows_the_lemma_the_method_a_state_and_what_to_do_next(tmp_pa
 
 
 @pytest.mark.long
-def test_break_succeeds_if_a_lemma_breaks_among_the_members_of_the_rule(capsys):
+def test_the_break_option_succeeds_if_the_mutant_violates_a_lemma(capsys):
     code, answer = run_json(capsys, "--break", "quorums-meet")
     assert (code, answer["proved"], list(answer["weights"])) == (0, False, ["A", "B"])
     assert answer["failure"]["cause"] == "violation"
@@ -73,7 +73,7 @@ def test_break_succeeds_if_a_lemma_breaks_among_the_members_of_the_rule(capsys):
 
 
 @pytest.mark.long
-def test_break_fails_if_the_roles_stay_safe(capsys):
+def test_the_break_option_fails_if_the_mutant_is_safe(capsys):
     code, answer = run_json(capsys, "--break", "sends-again", "--nodes", "1")
     assert (code, answer["proved"]) == (1, True)
     assert "still safe" in answer["error"]

@@ -77,7 +77,9 @@ def test_output_that_differs_from_the_file_exits_with_one(file: Path) -> None:
     assert "the output differs from the file" in ran.stderr
 
 
-def test_a_file_without_outputs_is_only_played(file: Path, capsys: Capture) -> None:
+def test_a_file_without_expected_output_is_played_without_comparison(
+    file: Path, capsys: Capture
+) -> None:
     assert main(["replay", str(file)]) == 0
     assert OUTPUT in capsys.readouterr().out
     assert file.read_text() == STORY
@@ -129,7 +131,7 @@ def test_a_violation_that_the_file_expects_passes(tmp_path: Path, capsys: Captur
     assert "the output matches the file" in capsys.readouterr().out
 
 
-def test_the_run_is_drawn(file: Path, capsys: Capture) -> None:
+def test_replay_draws_a_diagram_of_the_run(file: Path, capsys: Capture) -> None:
     picture, text = file.with_suffix(".svg"), file.with_suffix(".mmd")
     assert main(["replay", str(file), "--svg", str(picture), "--mermaid", str(text)]) == 0
     assert f"Wrote {picture}" in capsys.readouterr().out
@@ -151,7 +153,7 @@ def test_an_invalid_line_shows_the_run_so_far_and_the_possible_steps(
     assert "line 5" in err
 
 
-def test_without_arguments_it_lists_the_bundled_scenarios(capsys: Capture) -> None:
+def test_replay_without_arguments_lists_the_bundled_scenarios(capsys: Capture) -> None:
     assert main(["replay"]) == 0
     lines = capsys.readouterr().out.splitlines()
     assert [line.split()[0] for line in lines if line[0] != " "] == list(shipped())

@@ -33,7 +33,7 @@ def listed(capture: Capture) -> dict[str, str]:
     return {rule_id: " ".join(text.split()) for rule_id, text in entries}
 
 
-def test_all_rules_are_listed_with_what_they_say(capsys: Capture) -> None:
+def test_all_rules_are_listed_with_their_statements(capsys: Capture) -> None:
     assert main(["rules"]) == 0
     assert listed(capsys) == {rule.id: rule.rule for rule in RULES}
 
@@ -84,7 +84,7 @@ def test_one_rule_is_explained_and_its_question_comes_first(capsys: Capture) -> 
         ),
     ],
 )
-def test_on_a_terminal_it_waits_for_an_answer(typed: str, verdict: str) -> None:
+def test_the_quiz_waits_for_an_answer_on_a_terminal(typed: str, verdict: str) -> None:
     ours, theirs = pty.openpty()
     command = [sys.executable, "-m", "paxos", "rules", RULE.id]
     with subprocess.Popen(command, stdin=theirs, stdout=theirs, stderr=theirs) as rules:
@@ -116,7 +116,7 @@ def test_a_log_rule_comes_with_its_command_and_shortest_counterexample(capsys: C
     assert "5. P is asked for p1 Broken: P proposes in slot 1, and slot 0 is not chosen" in said
 
 
-def test_a_rule_that_a_log_inherits_comes_with_the_command_for_a_log(capsys: Capture) -> None:
+def test_an_inherited_log_rule_shows_the_log_command(capsys: Capture) -> None:
     assert main(["rules", "disk-before-vote"]) == 0
     said = " ".join(capsys.readouterr().out.split())
     assert "paxos replay break-disk-before-vote" in said
@@ -129,7 +129,7 @@ def test_an_unknown_rule_suggests_the_closest(capsys: Capture) -> None:
         assert f"Did you mean {RULE.id}?" in capsys.readouterr().err
 
 
-def test_part_of_several_names_suggests_them_all(capsys: Capture) -> None:
+def test_an_ambiguous_partial_name_suggests_all_matches(capsys: Capture) -> None:
     assert main(["rules", "adopts"]) == 1
     suggested = re.findall(r"adopts-[a-z-]+", capsys.readouterr().err)
     assert suggested == [rule.id for rule in RULES if "adopts" in rule.id]

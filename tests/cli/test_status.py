@@ -74,7 +74,7 @@ def test_a_node_whose_peers_are_down_is_not_reported_as_refused(ask: Ask, capsys
     assert "no answer from B, C; there is no leader at the moment: start the missing nodes" in error
 
 
-def test_between_two_leaders_no_node_is_missing(ask: Ask, capsys: Capture) -> None:
+def test_no_node_is_reported_missing_during_a_leader_change(ask: Ask, capsys: Capture) -> None:
     assert ask(*map(without_leader, "ABC")) == 1
     assert (
         "there is no leader at the moment: if this persists, check the nodes' logs"
@@ -82,7 +82,7 @@ def test_between_two_leaders_no_node_is_missing(ask: Ask, capsys: Capture) -> No
     )
 
 
-def test_only_a_node_that_the_leader_ignores_is_reported_without_a_vote(
+def test_only_a_node_that_the_leader_ignores_is_reported_as_nonvoting(
     ask: Ask, capsys: Capture
 ) -> None:
     leader = msgspec.structs.replace(status("A"), leads=True)
@@ -127,7 +127,7 @@ def test_a_removed_node_is_not_reported_as_missing(ask: Ask, capsys: Capture) ->
     assert "C  is not a member, and does not answer" in capsys.readouterr().out
 
 
-def test_replicas_that_differ_after_the_same_slots_are_named(ask: Ask, capsys: Capture) -> None:
+def test_status_reports_replicas_that_diverge_at_the_same_slot(ask: Ask, capsys: Capture) -> None:
     assert ask(status("A"), status("B"), status("C", digest=b"other")) == 1
     assert "the replicas on A and C, B and C have diverged: " in capsys.readouterr().err
 
@@ -167,7 +167,7 @@ async def test_each_node_reports_its_load(tmp_path: Path, capsys: Capture) -> No
 
 
 @in_event_loop
-async def test_diverged_states_are_named_even_if_all_results_matched(
+async def test_diverged_states_are_reported_even_if_all_results_matched(
     tmp_path: Path, capsys: Capture
 ) -> None:
     with log_loopback(tmp_path, "AB") as log:

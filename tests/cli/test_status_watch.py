@@ -47,7 +47,7 @@ def test_the_write_rate_covers_the_time_since_the_last_sample() -> None:
     assert compare(sample(12, commands=150), sample(10, commands=100)).writes_per_second == 25
 
 
-def test_a_clock_that_is_set_back_does_not_change_the_writes() -> None:
+def test_a_backward_clock_jump_does_not_affect_the_write_rate() -> None:
     seen = compare(sample(12, commands=150, day=1), sample(10, commands=100, day=2))
     assert seen.writes_per_second == 25
 
@@ -87,14 +87,14 @@ def test_the_load_is_null_for_a_release_that_does_not_report_it() -> None:
     assert {name: nodes["B"][name] for name in expected} == dict.fromkeys(expected)
 
 
-def test_a_node_that_lags_and_one_that_is_silent_are_shown() -> None:
+def test_lagging_and_unresponsive_nodes_are_shown() -> None:
     text = shown(compare(sample(10), None))
     assert "3 slots" in text
     assert "does not answer" in text
     assert "no answer from C" in text
 
 
-def test_a_node_that_has_left_may_be_silent() -> None:
+def test_a_removed_node_may_be_unresponsive() -> None:
     seen = Sample(10, {"A": status("A", "AB"), "C": SILENT}, {"A": {}, "C": {}}, 10)
     assert "not a member" in shown(compare(seen, None))
 
@@ -133,7 +133,7 @@ async def test_each_sample_is_one_line_until_interrupted(
         assert each["nodes"]["A"]["save_seconds"] is None or each["nodes"]["A"]["save_seconds"] > 0
 
 
-def test_one_decision_is_not_watched(tmp_path: Path, capsys: Capture) -> None:
+def test_a_single_decision_cluster_cannot_be_watched(tmp_path: Path, capsys: Capture) -> None:
     path = tmp_path / "cluster.toml"
     path.write_text('cluster = "shop"\n[nodes.A]\naddress = "127.0.0.1:7000"\n')
     assert main(["status", "--watch", "--cluster", str(path)]) == 1
@@ -143,7 +143,7 @@ def test_one_decision_is_not_watched(tmp_path: Path, capsys: Capture) -> None:
 @pytest.mark.long
 @pytest.mark.skipif(sys.platform == "win32", reason="it has no terminals of this kind")
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-def test_the_cursor_is_back_after_a_signal(tmp_path: Path, number: signal.Signals) -> None:
+def test_the_cursor_is_restored_after_a_signal(tmp_path: Path, number: signal.Signals) -> None:
     (address,) = free_addresses(1)
     path = tmp_path / "cluster.toml"
     path.write_text(f'cluster = "shop"\nmode = "log"\n[nodes.A]\naddress = "{address}"\n')

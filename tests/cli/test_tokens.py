@@ -65,7 +65,9 @@ def test_the_cluster_file_round_trips(secured: Secured) -> None:
     ("old", "new", "error"),
     [("[tls]", "[unused]", "builds on mutual TLS"), ('mode = "log"', "", "requires log mode")],
 )
-def test_access_needs_tls_and_a_log(secured: Secured, old: str, new: str, error: str) -> None:
+def test_access_control_requires_tls_and_a_log(
+    secured: Secured, old: str, new: str, error: str
+) -> None:
     sections = secured.file.read_text().replace(old, new).split("\n\n")
     secured.file.write_text("\n\n".join(it for it in sections if not it.startswith("[unused]")))
     with pytest.raises(MisuseError, match=error):
@@ -114,13 +116,13 @@ def test_an_invalid_name_is_refused(shared: Secured, name: str) -> None:
     assert "not a valid name" in shared.run("tokens", "create", name, "--role", "reader")["error"]
 
 
-def test_a_lost_list_is_not_replaced_by_an_empty_one(secured: Secured) -> None:
+def test_a_missing_revocation_list_is_not_replaced_by_an_empty_one(secured: Secured) -> None:
     secured.access.revoked.unlink()
     assert "copy it from a node" in secured.run("certs")["error"]
 
 
 @pytest.mark.long
-def test_a_node_does_not_start_without_the_list(secured: Secured) -> None:
+def test_a_node_does_not_start_without_the_revocation_list(secured: Secured) -> None:
     secured.access.revoked.unlink()
     with pytest.raises(MisuseError, match="cannot read the revoked tokens"):
         blocking.join(secured.file, "A")
@@ -139,7 +141,9 @@ def test_tokens_work_without_the_key_of_the_clusters_ca(secured: Secured) -> Non
     assert secured.token("reader").secret
 
 
-def test_which_credential_a_client_uses(secured: Secured, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_client_credentials_follow_their_order_of_precedence(
+    secured: Secured, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv("PAXOS_TOKEN", secured.token("reader").secret)
     with_files = f"{URL}?cacert=a&cert=b&key=c"
     assert find_cluster(URL).token_context is not None
@@ -178,7 +182,7 @@ DAMAGE: dict[str, Callable[[str], str]] = {
 
 
 @pytest.mark.parametrize("damage", DAMAGE)
-def test_the_error_for_a_damaged_token_does_not_quote_it(secret: str, damage: str) -> None:
+def test_the_error_for_a_damaged_token_does_not_reveal_it(secret: str, damage: str) -> None:
     with pytest.raises(MisuseError, match=r"`token` is (not a token|damaged)") as raised:
         find_cluster(URL, token=DAMAGE[damage](secret))
     assert raised.value.__context__ is None
@@ -189,7 +193,7 @@ def test_the_error_for_a_damaged_token_does_not_quote_it(secret: str, damage: st
     "place", ["{}", "paxos://:{}@127.0.0.1:1/shop", "paxos://127.0.0.1:1/shop?token={}"]
 )
 @pytest.mark.parametrize("is_in_environment", [False, True])
-def test_a_token_in_place_of_a_url_is_not_quoted(
+def test_a_token_passed_as_a_url_is_not_echoed(
     secret: str, monkeypatch: pytest.MonkeyPatch, place: str, is_in_environment: bool
 ) -> None:
     monkeypatch.setenv("PAXOS_CLUSTER", place.format(secret))
@@ -210,7 +214,7 @@ def test_a_token_in_place_of_a_url_is_not_quoted(
         "inspect {}",
     ],
 )
-def test_a_token_on_the_command_line_is_not_quoted(
+def test_a_token_on_the_command_line_is_not_echoed(
     shared: Secured, secret: str, monkeypatch: pytest.MonkeyPatch, capfd: Capture, command: str
 ) -> None:
     monkeypatch.chdir(shared.file.parent)
@@ -240,7 +244,7 @@ def test_a_reader_can_use_every_kind_of_read_of_the_blocking_api(
 
 
 @pytest.mark.long
-def test_every_kind_of_write_of_a_reader_raises(
+def test_every_write_with_a_read_only_token_raises(
     secured: Secured, url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("PAXOS_TOKEN", secured.token("reader").secret)
@@ -291,7 +295,7 @@ CLOSED = AccessStatus(False, 0, 0, (), 0, "")
         (NodeInfo(access=CLOSED), "closed", "Access is closed"),
     ],
 )
-def test_the_status_says_closed_only_if_all_members_are(
+def test_status_reports_access_as_closed_only_if_all_members_enforce_it(
     other: NodeInfo | None, state: str, text: str
 ) -> None:
     infos = {"A": NodeInfo(access=CLOSED)}

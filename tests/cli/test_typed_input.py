@@ -54,7 +54,7 @@ ODD = [
 ]
 
 
-def test_all_durations_have_the_same_spellings():
+def test_all_duration_options_accept_the_same_formats():
     assert len(DURATIONS) > 15
     for option in DURATIONS:
         for text in ("90", "90.0", "9e1", "90s", "1.5m", "1m30s", "90000ms", ".025h"):
@@ -66,7 +66,7 @@ def test_all_durations_have_the_same_spellings():
             option.type("-1")
 
 
-def test_every_option_either_takes_odd_text_or_refuses_it_as_a_usage_error():
+def test_every_option_accepts_unusual_text_or_gives_a_usage_error():
     for option in OPTIONS:
         for text in ODD if option.type else ():
             try:
@@ -77,7 +77,7 @@ def test_every_option_either_takes_odd_text_or_refuses_it_as_a_usage_error():
                 assert value == float(text), (option.dest, text)
 
 
-def test_a_size_needs_a_unit_with_one_meaning():
+def test_a_size_needs_an_unambiguous_unit():
     assert [gibibytes(text) for text in ("0.5", "512MiB", "0.5 GiB")] == [0.5] * 3
     assert gibibytes("1GB") == 10**9 / 2**30
     for text in ("2G", "512m", "2gb", "1,5", "0", "0MiB", "-1", "inf", ""):
@@ -103,7 +103,7 @@ MISTYPED = [
 
 
 @pytest.mark.parametrize("text", MISTYPED)
-def test_mistyped_json_is_a_string_only_where_nothing_else_could_be_meant(text):
+def test_invalid_json_is_treated_as_a_string_only_if_unambiguous(text):
     with pytest.raises(MisuseError, match=r"looks like .* double quotes"):
         parse_json("VALUE", text, Any, "Any")
     assert parse_json("VALUE", text, str, "str") == text

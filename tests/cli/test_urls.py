@@ -60,7 +60,7 @@ async def test_a_url_can_name_tls_files(paxos, tmp_path):
 
 @pytest.mark.long
 @in_event_loop
-async def test_a_url_can_name_a_cluster_for_one_decision(paxos, tmp_path):
+async def test_a_url_can_point_to_a_single_decision_cluster(paxos, tmp_path):
     with loopback(tmp_path, "A") as made:
         address = str(made.cluster.addresses["A"])
         url = f"paxos://{address}/{made.cluster.name}"
@@ -71,7 +71,7 @@ async def test_a_url_can_name_a_cluster_for_one_decision(paxos, tmp_path):
 
 @pytest.mark.long
 @in_event_loop
-async def test_a_wrong_name_is_reported_with_the_right_one(tmp_path, capsys):
+async def test_a_wrong_cluster_name_is_reported_with_the_right_one(tmp_path, capsys):
     with log_loopback(tmp_path, "A") as shop:
         url = f"paxos://{shop.cluster.addresses['A']}/shoe"
         async with shop.serving("A"):
@@ -80,7 +80,7 @@ async def test_a_wrong_name_is_reported_with_the_right_one(tmp_path, capsys):
     assert "this is cluster shop, not shoe" in told_error(capsys)
 
 
-def test_a_node_needs_a_file(capsys):
+def test_a_node_needs_a_cluster_file(capsys):
     assert main(["node", "--node", "A", "--cluster", "paxos://127.0.0.1:7000/shop", "--json"]) == 1
     assert "only clients can use a URL" in told_error(capsys)
 

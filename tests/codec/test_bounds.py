@@ -73,7 +73,7 @@ VALUED: dict[str, Callable[[bytes], AnyMessage]] = {
 
 
 @pytest.mark.parametrize("kind", VALUED)
-def test_a_value_may_have_the_greatest_size(kind: str) -> None:
+def test_a_value_of_the_maximum_size_is_accepted(kind: str) -> None:
     sent = envelope(VALUED[kind](bytes(MAX_VALUE_BYTES)))
     assert decode_envelope(encode_envelope(sent)) == sent
 
@@ -92,14 +92,14 @@ def test_a_value_larger_than_the_cluster_allows_is_not_decoded(kind: str) -> Non
         decode_envelope(data, value_bytes=4)
 
 
-def test_a_value_larger_than_any_may_be_is_not_decoded() -> None:
+def test_a_value_above_the_absolute_limit_is_not_decoded() -> None:
     parts = parts_of(Request(b""))
     parts[-1][-1] = TOO_LARGE
     with pytest.raises(MalformedError):
         decode_parts(parts)
 
 
-def test_a_state_with_too_large_a_value_is_not_encoded() -> None:
+def test_a_state_with_an_oversized_value_is_not_encoded() -> None:
     with pytest.raises(MisuseError, match=str(MAX_VALUE_BYTES)):
         encode_state(DurableState(1, A1, Proposal(A1, TOO_LARGE)))
 
@@ -128,7 +128,7 @@ NOT_ENCODED: dict[str, AnyMessage] = {
 
 
 @pytest.mark.parametrize("what", NOT_ENCODED)
-def test_a_message_that_no_node_would_take_is_not_encoded(what: str) -> None:
+def test_encoding_rejects_an_invalid_message(what: str) -> None:
     with pytest.raises(MisuseError):
         encode_envelope(envelope(NOT_ENCODED[what]))
 
@@ -146,7 +146,7 @@ STATES_NOT_ENCODED: dict[str, DurableState[bytes]] = {
 
 
 @pytest.mark.parametrize("what", STATES_NOT_ENCODED)
-def test_a_state_that_no_node_could_start_from_is_not_encoded(what: str) -> None:
+def test_encoding_rejects_an_invalid_state(what: str) -> None:
     with pytest.raises(MisuseError):
         encode_state(STATES_NOT_ENCODED[what])
 
@@ -160,7 +160,7 @@ SENDERS: dict[str, Identity] = {
 
 
 @pytest.mark.parametrize("field", SENDERS)
-def test_a_sender_that_no_node_would_know_is_not_encoded(field: str) -> None:
+def test_encoding_rejects_an_invalid_sender(field: str) -> None:
     with pytest.raises(MisuseError):
         encode_envelope(Envelope(SENDERS[field], "B", Prepare(A1)))
 
@@ -200,7 +200,7 @@ NOT_DECODED: dict[str, tuple[AnyMessage, tuple[int, ...], Any]] = {
 
 
 @pytest.mark.parametrize("what", NOT_DECODED)
-def test_an_envelope_with_one_thing_wrong_is_not_decoded(what: str) -> None:
+def test_decoding_rejects_an_envelope_with_one_invalid_field(what: str) -> None:
     message, (*way, last), wrong = NOT_DECODED[what]
     parts = parts_of(message)
     assert decode_parts(parts) == envelope(message)
@@ -223,31 +223,31 @@ def test_an_unknown_field_is_not_ignored(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", MESSAGES)
-def test_a_missing_field_is_noticed(name: str) -> None:
+def test_a_missing_field_is_detected(name: str) -> None:
     parts = parts_of(MESSAGES[name])
     parts[-1].pop()
     with pytest.raises(MalformedError):
         decode_parts(parts)
 
 
-def test_text_that_is_no_unicode_is_not_decoded() -> None:
+def test_decoding_rejects_invalid_unicode() -> None:
     data = encode_envelope(envelope(Prepare(A1)))
     with pytest.raises(MalformedError):
         decode_envelope(data.replace(b"\xa4shop", b"\xa4sho\xff"))
 
 
-def test_a_state_with_text_that_is_no_unicode_is_not_decoded() -> None:
+def test_decoding_rejects_a_state_with_invalid_unicode() -> None:
     with pytest.raises(MalformedError):
         decode_state(encode_state(DurableState(1, A1)).replace(b"\xa1A", b"\xa1\xff"))
 
 
-def test_an_envelope_of_another_version_is_decoded_for_the_node_to_refuse() -> None:
+def test_an_envelope_of_another_version_is_decoded_so_the_node_can_refuse_it() -> None:
     sent = replace(envelope(Prepare(A1)), version=2)
     assert decode_envelope(encode_envelope(sent)).version == 2
 
 
 @pytest.mark.parametrize("version", [0, STATE_VERSION + 1, MAX_NUMBER])
-def test_a_state_of_another_version_says_which_versions(version: int) -> None:
+def test_a_state_version_mismatch_reports_both_versions(version: int) -> None:
     parts = msgspec.msgpack.decode(encode_state(STATES["state, all of it"]))
     parts[0] = version
     with pytest.raises(MalformedError, match=f"version {version}: this library reads"):
@@ -269,7 +269,7 @@ def test_a_state_with_an_unknown_field_is_not_decoded() -> None:
         decode_state(msgspec.msgpack.encode([*parts, 0]))
 
 
-def test_an_envelope_is_no_state_and_a_state_no_envelope() -> None:
+def test_envelopes_and_states_cannot_be_decoded_as_each_other() -> None:
     with pytest.raises(MalformedError):
         decode_state(encode_envelope(envelope(Prepare(A1))))
     with pytest.raises(MalformedError):

@@ -13,7 +13,7 @@ from paxos.codec.compatibility import OlderPeers
 SOURCE = Path(paxos.__file__).parent
 
 
-def test_no_other_module_of_a_node_spells_out_a_query():
+def test_no_other_node_module_hardcodes_a_query():
     paths = []
     for package in ("engine", "runtime", "state_machine"):
         paths += (SOURCE / package).rglob("*.py")
@@ -35,7 +35,7 @@ def test_each_refusal_is_recognized_only_as_itself():
 @pytest.mark.parametrize(
     ("command_bytes", "too_old"), [(10, set()), (11, {"A"}), (20, {"A"}), (21, set())]
 )
-def test_an_older_member_is_blamed_only_between_the_two_limits(command_bytes, too_old):
+def test_an_older_member_is_blamed_only_for_sizes_between_the_two_limits(command_bytes, too_old):
     peers = OlderPeers(their_limit=10, own_limit=20)
     for node_id in ("A", "B", "not a member"):
         peers.connected(node_id)

@@ -139,13 +139,15 @@ def damaged(draw: st.DrawFn, whole: list[bytes]) -> bytes:
 @first_format
 @thorough
 @given(data=st.data())
-def test_any_bytes_are_malformed_or_well_formed(form: Format, data: st.DataObject) -> None:
+def test_arbitrary_bytes_either_decode_or_raise_malformed(
+    form: Format, data: st.DataObject
+) -> None:
     whole = [form.encode(thing) for thing in form.samples]
     decodes_safely(form, data.draw(st.binary(max_size=300) | damaged(whole)))
 
 
 @each_format
-def test_each_single_byte_may_be_anything(form: Format) -> None:
+def test_any_single_byte_change_either_decodes_or_raises_malformed(form: Format) -> None:
     for whole in map(form.encode, form.samples):
         for at in range(len(whole)):
             for byte in (0x00, 0x7F, 0x90, 0xA0, 0xC0, 0xC1, 0xC4, 0xCB, 0xDC, 0xFF):
@@ -153,7 +155,7 @@ def test_each_single_byte_may_be_anything(form: Format) -> None:
 
 
 @each_format
-def test_no_beginning_of_something_whole_is_whole_and_nothing_may_follow(form: Format) -> None:
+def test_truncated_data_and_trailing_bytes_are_rejected(form: Format) -> None:
     for whole in map(form.encode, form.samples):
         for data in (*(whole[:end] for end in range(len(whole))), whole + b"\0"):
             with pytest.raises(MalformedError):
@@ -161,13 +163,13 @@ def test_no_beginning_of_something_whole_is_whole_and_nothing_may_follow(form: F
 
 
 @each_format
-def test_nesting_without_end_is_malformed(form: Format) -> None:
+def test_unbounded_nesting_is_malformed(form: Format) -> None:
     for opening in (b"[", b"\x91", b"\x97", b"\x94", b"\x81\xa1a", b"\xdd\xff\xff\xff\xff"):
         decodes_safely(form, opening * 100_000)
 
 
 @each_format
-def test_claimed_lengths_are_not_believed(form: Format) -> None:
+def test_declared_lengths_are_not_trusted(form: Format) -> None:
     for whole in map(form.encode, form.samples):
         for claim in (b"\xc6\xff\xff\xff\xff", b"\xc5\xff\xff", b"\xdb\xff\xff\xff\xff"):
             decodes_safely(form, whole[: len(whole) // 2] + claim + whole[len(whole) // 2 :])

@@ -23,20 +23,20 @@ def test_the_fixture_has_one_of_each_kind() -> None:
 
 
 @pytest.mark.parametrize("name", ENVELOPES)
-def test_an_envelope_is_written_as_ever(name: str) -> None:
+def test_envelope_encoding_matches_the_fixture(name: str) -> None:
     assert encode_envelope(ENVELOPES[name]).hex() == FROZEN[name]
 
 
 @pytest.mark.parametrize("name", ENVELOPES)
-def test_an_envelope_is_read_as_ever(name: str) -> None:
+def test_envelope_decoding_matches_the_fixture(name: str) -> None:
     assert decode_envelope(bytes.fromhex(FROZEN[name])) == ENVELOPES[name]
 
 
 @pytest.mark.parametrize("name", STATES)
-def test_a_state_is_written_as_ever(name: str) -> None:
+def test_state_encoding_matches_the_fixture(name: str) -> None:
     assert encode_state(STATES[name]).hex() == FROZEN[name]
 
 
 @pytest.mark.parametrize("name", STATES)
-def test_a_state_is_read_as_ever(name: str) -> None:
+def test_state_decoding_matches_the_fixture(name: str) -> None:
     assert decode_state(bytes.fromhex(FROZEN[name])) == STATES[name]

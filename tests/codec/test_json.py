@@ -18,7 +18,7 @@ FORMAT_1 = {
 
 
 @pytest.mark.parametrize("name", FORMAT_1)
-def test_an_envelope_is_written_as_ever(name: str) -> None:
+def test_the_json_envelope_format_is_stable(name: str) -> None:
     frozen = [1, "shop", "A", "a1b2c3d4", 0, "B", FORMAT_1[name]]
     assert json.loads(envelope_to_json(ENVELOPES[name])) == frozen
 

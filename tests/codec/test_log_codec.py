@@ -81,7 +81,7 @@ def test_every_released_format_has_a_sample() -> None:
 
 
 @pytest.mark.parametrize("name", sorted(set(FROZEN) - set(RECORDS)))
-def test_an_envelope_is_written_and_read_as_ever(name: str) -> None:
+def test_the_envelope_format_is_stable(name: str) -> None:
     data = bytes.fromhex(FROZEN[name])
     assert encoded(LOG_MESSAGES[name]) == data
     assert decode_envelope(data) == envelope(LOG_MESSAGES[name])
@@ -108,13 +108,13 @@ def test_a_decoded_message_passes_the_check_that_its_envelope_skips(name: str) -
 
 
 @pytest.mark.parametrize("name", RECORDS)
-def test_a_record_is_written_and_read_as_ever(name: str) -> None:
+def test_the_record_format_is_stable(name: str) -> None:
     data = bytes.fromhex(FROZEN[name])
     assert Encoder().record(RECORDS[name]) == data
     assert one_record(data) == RECORDS[name]
 
 
-def test_a_change_is_recognized_without_decoding_it() -> None:
+def test_a_membership_change_is_recognized_without_decoding_it() -> None:
     kinds = [next(record_headers(Encoder().record(VoteRecord(1, p))))[0] for p in (BATCH, CHANGE)]
     assert [kind == VOTE_OF_CHANGE for kind in kinds] == [False, True]
 
@@ -126,7 +126,7 @@ def test_records_are_concatenated() -> None:
     assert [one_record(piece) for piece in pieces] == list(RECORDS.values())
 
 
-def test_a_proposal_is_the_same_bytes_on_every_way() -> None:
+def test_a_proposal_has_the_same_encoding_in_messages_and_records() -> None:
     encoder = Encoder()
     data = encoder.proposal(BATCH)
     page = PromiseFrom(A7, 5, 6, 5, ((5, BATCH),))
@@ -180,7 +180,7 @@ NOT_ENCODED: dict[str, LogMessage[bytes]] = {
 
 
 @pytest.mark.parametrize("what", NOT_ENCODED)
-def test_a_message_that_no_node_would_take_is_not_encoded(what: str) -> None:
+def test_encoding_rejects_an_invalid_message(what: str) -> None:
     with pytest.raises(MisuseError):
         encoded(NOT_ENCODED[what])
 
@@ -190,13 +190,13 @@ def test_a_message_that_no_node_would_take_is_not_encoded(what: str) -> None:
     [{"cluster": ""}, {"node_id": ""}, {"incarnation": "x" * (MAX_NAME_LENGTH + 1)}, {"epoch": -1}],
     ids=str,
 )
-def test_a_sender_that_no_node_would_know_is_not_encoded(changed: dict[str, Any]) -> None:
+def test_encoding_rejects_an_invalid_sender(changed: dict[str, Any]) -> None:
     with pytest.raises(MisuseError):
         Encoder().envelope(Envelope(replace(SENDER, **changed), "B", Learn(1)))
 
 
 @pytest.mark.parametrize("recipient", ["", "x" * (MAX_NAME_LENGTH + 1)])
-def test_an_envelope_to_nobody_is_not_encoded(recipient: str) -> None:
+def test_encoding_rejects_an_envelope_without_a_recipient(recipient: str) -> None:
     with pytest.raises(MisuseError):
         Encoder().envelope(Envelope(SENDER, recipient, Learn(1)))
 
@@ -206,7 +206,7 @@ def test_an_envelope_to_nobody_is_not_encoded(recipient: str) -> None:
     [ChosenRecord(-1), PromiseRecord(-1, A7), PromiseRecord(1, ProposalID(0, "A"))],
     ids=str,
 )
-def test_a_record_that_no_node_could_start_from_is_not_encoded(record: Record[bytes]) -> None:
+def test_encoding_rejects_an_invalid_record(record: Record[bytes]) -> None:
     with pytest.raises(MisuseError):
         Encoder().record(record)
 
@@ -220,11 +220,11 @@ def test_a_record_that_no_node_could_start_from_is_not_encoded(record: Record[by
     ],
     ids=["a large command", "many commands", "many members"],
 )  # fmt: skip
-def test_the_largest_entries_go(entry: Entry[bytes]) -> None:
+def test_the_largest_entries_round_trip(entry: Entry[bytes]) -> None:
     assert decode_envelope(encoded(accept(entry))) == envelope(accept(entry))
 
 
-def test_a_message_that_is_too_large_is_not_looked_at() -> None:
+def test_an_oversized_message_is_rejected_before_parsing() -> None:
     with pytest.raises(MalformedError, match="at most"):
         decode_envelope(bytes(MAX_MESSAGE_BYTES + 1))
 
@@ -258,7 +258,7 @@ NOT_DECODED: dict[str, tuple[str, tuple[int, ...], Any]] = {
 
 
 @pytest.mark.parametrize("what", NOT_DECODED)
-def test_an_envelope_with_one_thing_wrong_is_not_decoded(what: str) -> None:
+def test_decoding_rejects_an_envelope_with_one_invalid_field(what: str) -> None:
     name, (*way, last), wrong = NOT_DECODED[what]
     parts: Any = msgspec.msgpack.decode(encoded(LOG_MESSAGES[name]))
     assert decode_envelope(msgspec.msgpack.encode(parts)) == envelope(LOG_MESSAGES[name])
@@ -271,7 +271,7 @@ def test_an_envelope_with_one_thing_wrong_is_not_decoded(what: str) -> None:
 
 
 @pytest.mark.parametrize("name", LOG_MESSAGES)
-def test_neither_an_unknown_field_nor_a_missing_one_goes(name: str) -> None:
+def test_unknown_and_missing_fields_are_rejected(name: str) -> None:
     parts: Any = msgspec.msgpack.decode(encoded(LOG_MESSAGES[name]))
     required = len(parts[-1]) - len(type(LOG_MESSAGES[name]).__struct_defaults__)
     for changed in (
@@ -287,6 +287,6 @@ def test_neither_an_unknown_field_nor_a_missing_one_goes(name: str) -> None:
 @pytest.mark.parametrize(
     "batch", [b"\x01", b"\x05" + bytes(12), bytes(13), b"\x02\0\0\0\x09" + bytes(10)], ids=repr
 )
-def test_a_batch_that_holds_something_else_is_malformed(batch: bytes) -> None:
+def test_a_batch_with_invalid_contents_is_malformed(batch: bytes) -> None:
     with pytest.raises(MalformedError):
         list(record_headers(batch))

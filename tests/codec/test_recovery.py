@@ -23,25 +23,25 @@ def folder(tmp_path: Path) -> Path:
     return tmp_path / "A"
 
 
-def test_a_machine_has_what_its_node_promised_and_accepted(folder: Path) -> None:
+def test_recovery_restores_the_promise_and_the_accepted_proposal(folder: Path) -> None:
     with durable.open(folder) as store:
         assert recover_machine(store, MEMBERS, now=0.0).node.durable == STATE
 
 
-def test_a_machine_speaks_for_the_owner_of_the_store(folder: Path) -> None:
+def test_a_recovered_machine_has_the_identity_stored_on_disk(folder: Path) -> None:
     with durable.open(folder) as store:
         machine = recover_machine(store, MEMBERS, now=0.0)
     assert machine.node.node.identity == Identity("shop", "A", "a1b2c3d4")
 
 
-def test_a_machine_starts_now_with_this_timing(folder: Path) -> None:
+def test_a_recovered_machine_uses_the_given_time_and_timing(folder: Path) -> None:
     timing = Timing(interval=1.0, window=10.0, backoff=1.0)
     with durable.open(folder) as store:
         machine = recover_machine(store, MEMBERS, timing=timing, now=100.0)
     assert machine.deadline == 110.0 + timing.delay("A", 0)
 
 
-def test_a_store_that_holds_no_state_of_a_node_is_refused(tmp_path: Path) -> None:
+def test_a_store_without_node_state_is_refused(tmp_path: Path) -> None:
     durable.init(tmp_path / "A", OWNER, initial=b"something else")
     with (
         durable.open(tmp_path / "A") as store,

@@ -264,7 +264,7 @@ def test_an_oversized_task_is_refused_at_the_sender(paxos_cluster, app):
 
 @pytest.mark.long
 @pytest.mark.parametrize(("expires", "state"), [(60, "PENDING"), (0, "SUCCESS"), (None, "SUCCESS")])
-def test_a_result_lasts_for_result_expires(paxos_cluster, app, expires, state):
+def test_a_result_expires_after_the_configured_time(paxos_cluster, app, expires, state):
     app.conf.result_expires = expires
     app.backend.mark_as_done("id", 7)
     paxos_cluster.advance(58)

@@ -147,7 +147,7 @@ def test_a_chord_calls_its_body_with_all_results(healthy):
     assert chord(header, healthy.task("total"), app=healthy.app).delay().get(TIMEOUT) == 380
 
 
-def test_a_chord_fails_with_a_task_of_its_header(healthy):
+def test_a_chord_fails_if_a_header_task_fails(healthy):
     header = [healthy.task("add", 1, 1), healthy.task("add", 1, "one")]
     result = chord(header, healthy.task("total"), app=healthy.app).delay()
     assert isinstance(result.get(TIMEOUT, propagate=False), ChordError)
@@ -185,7 +185,7 @@ def write_guide(directory, url):
     (directory / "test_tasks.py").write_text(test)
 
 
-def test_the_application_of_the_guide_runs(tmp_path, running):
+def test_the_example_application_in_the_guide_runs(tmp_path, running):
     deployment = Deployment(tmp_path, running, "A")
     write_guide(tmp_path, deployment.shop.url)
     deployment.shop.start(["celery", "-A", "tasks", "worker", "--concurrency=1"], {})
@@ -195,7 +195,7 @@ def test_the_application_of_the_guide_runs(tmp_path, running):
     assert deployment.run("python", "-c", call) == "5\n"
 
 
-def test_the_test_of_the_guide_passes(tmp_path, running):
+def test_the_example_test_in_the_guide_passes(tmp_path, running):
     deployment = Deployment(tmp_path, running, "A")
     write_guide(tmp_path, deployment.shop.url)
     options = ["-p", "pytest_paxos", "--disable-plugin-autoload"]

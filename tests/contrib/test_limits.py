@@ -105,7 +105,7 @@ def test_five_per_second_admits_about_60_requests_in_12_seconds(
 
 
 @pytest.mark.long
-def test_a_large_moving_window_stays_small_and_errs_only_toward_refusing(
+def test_a_large_moving_window_uses_little_space_and_never_overadmits(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     rng, clock = random.Random(0), SimpleNamespace(now=0.0)

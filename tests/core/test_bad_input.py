@@ -111,7 +111,7 @@ def test_a_log_refuses_a_flawed_message(what: str) -> None:
 
 @pytest.mark.parametrize("new", [one_decision, with_heartbeats, a_log])
 @pytest.mark.parametrize("input", [Prepare(ID), BallotLost(ID, ID), "tea", None])
-def test_what_is_no_input_is_a_misuse(new: Any, input: Any) -> None:
+def test_an_invalid_input_type_raises_misuse_error(new: Any, input: Any) -> None:
     machine = new()
     before = machine.node
     with pytest.raises(MisuseError, match=re.escape(f"{input!r} is not an input")):
@@ -120,11 +120,11 @@ def test_what_is_no_input_is_a_misuse(new: Any, input: Any) -> None:
 
 
 @pytest.mark.parametrize("command", ["tea", b"tea"])
-def test_a_lone_command_is_a_misuse(command: Any) -> None:
+def test_a_bare_command_raises_misuse_error(command: Any) -> None:
     with pytest.raises(MisuseError, match="is not a tuple"):
         a_log().receive(Append(command), now=0.0)
 
 
-def test_a_command_without_a_hash_is_a_misuse() -> None:
+def test_an_unhashable_command_raises_misuse_error() -> None:
     with pytest.raises(MisuseError, match="hash"):
         a_log().receive(Append(COMMANDS.commands), now=0.0)  # type: ignore[arg-type] - that is the mistake

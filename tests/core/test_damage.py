@@ -56,7 +56,7 @@ def test_two_values_under_one_id_stop_a_learner(second: str) -> None:
         learner.receive_accepted(second, Accepted(Proposal(A1, "another")))
 
 
-def test_a_vote_against_what_is_chosen_stops_a_learner() -> None:
+def test_a_vote_that_contradicts_the_chosen_value_stops_a_learner() -> None:
     """Ignoring votes once something is chosen: at or above its ID they have to agree (P2a)."""
     chosen: Proposal[Value] = Proposal(B1, "chosen")
     learner = learner_with_votes(("A", chosen), ("B", chosen))
@@ -79,7 +79,7 @@ def test_two_learners_that_contradict_each_other_stop() -> None:
             learner.receive_chosen(Chosen(Proposal(id, "another")))
 
 
-def test_a_machine_that_sees_such_a_proof_stops_for_good() -> None:
+def test_a_machine_stops_permanently_on_evidence_of_corruption() -> None:
     """Logging it and going on: what leaves afterwards may be built on damage."""
     cluster = Cluster()
     cluster.forge(envelope("A", "B", Accept(Proposal(A1, "one"))))
@@ -107,26 +107,26 @@ def test_two_values_under_one_id_stop_a_proposer() -> None:
 
 
 @pytest.mark.parametrize("vote", [ANOTHER, Proposal(C2, "another")], ids=["same-ID", "higher-ID"])
-def test_a_choice_against_a_vote_that_was_heard_stops_a_learner(vote: Proposal[Value]) -> None:
+def test_a_decision_that_contradicts_a_received_vote_stops_a_learner(vote: Proposal[Value]) -> None:
     learner = learner_with_votes(("A", vote))
     with pytest.raises(ConflictError):
         learner.receive_chosen(Chosen(ONE))
 
 
-def test_a_choice_below_a_vote_for_another_value_stops_a_learner() -> None:
+def test_a_decision_contradicted_by_a_higher_vote_stops_a_learner() -> None:
     """P2a, the other way round: the higher vote came first."""
     learner = learner_with_votes(("A", Proposal(C2, "another")), ("B", ONE))
     with pytest.raises(ConflictError):
         learner.receive_accepted("C", Accepted(ONE))
 
 
-def test_a_choice_against_what_this_node_accepted_stops_it() -> None:
+def test_a_decision_that_contradicts_its_own_vote_stops_a_node() -> None:
     node = new_node("A").receive(envelope("B", "A", Accept(ANOTHER))).node
     with pytest.raises(ConflictError):
         node.receive(envelope("B", "A", Chosen(ONE)))
 
 
-def test_two_values_under_one_id_stop_an_acceptor_that_has_promised_more() -> None:
+def test_two_values_under_one_id_stop_an_acceptor_with_a_higher_promise() -> None:
     acceptor, _ = accepted_acceptor(ONE).receive_prepare(Prepare(C2))
     with pytest.raises(ConflictError):
         acceptor.receive_accept(Accept(ANOTHER))
@@ -173,6 +173,6 @@ def test_an_outsider_that_lost_its_disk_cannot_get_a_second_value_chosen() -> No
     assert len(set(chosen)) <= 1, chosen
 
 
-def test_a_stranger_cannot_stop_a_learner_that_knows_the_choice() -> None:
+def test_a_nonmember_cannot_stop_a_learner_that_knows_the_decision() -> None:
     learner = learner_with_votes(("A", ONE), ("B", ONE))
     assert learner.receive_accepted("X", Accepted(ANOTHER)) == (learner, None)

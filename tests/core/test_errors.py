@@ -27,7 +27,7 @@ ERRORS = [kind for kind in kinds(PaxosError) if kind.__module__.startswith("paxo
 
 
 @pytest.mark.parametrize("kind", ERRORS)
-def test_an_error_arrives_as_it_was(kind) -> None:
+def test_an_error_survives_copying(kind) -> None:
     error = kind.__new__(kind, "the text", 7)
     error.path = "store"
     arrived = copy.copy(error)  # this asks the error for the same as pickle does

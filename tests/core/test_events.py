@@ -41,15 +41,15 @@ A1, B2 = ProposalID(1, "A"), ProposalID(2, "B")
         (Stopped(FaultError("the disk is full")), "has stopped: the disk is full"),
     ],
 )
-def test_an_event_says_what_happened(event: Any, sentence: str) -> None:
+def test_each_event_has_a_readable_description(event: Any, sentence: str) -> None:
     assert str(event) == sentence
 
 
-def test_stops_for_the_same_reason_are_equal() -> None:
+def test_stopped_events_with_the_same_reason_are_equal() -> None:
     assert Stopped(FaultError("full")) == Stopped(FaultError("full"))
     assert hash(Stopped(FaultError("full"))) == hash(Stopped(FaultError("full")))
 
 
-def test_stops_for_other_reasons_differ() -> None:
+def test_stopped_events_with_different_reasons_differ() -> None:
     assert Stopped(FaultError("full")) != Stopped(FaultError("empty"))
     assert Stopped(FaultError("full")) != Stopped(ConflictError("full"))

@@ -246,7 +246,7 @@ def walk_answers(
 
 @each_quorums
 @pytest.mark.parametrize("own", [NO_VALUE, "", False])
-def test_a_proposer_proposes_what_the_paper_lets_it_whatever_the_order_of_answers(
+def test_a_proposer_follows_the_paper_for_any_order_of_replies(
     quorums: Quorums, own: Value
 ) -> None:
     values: set[str] = set()
@@ -266,13 +266,13 @@ def test_a_proposer_proposes_what_the_paper_lets_it_whatever_the_order_of_answer
 
 
 @each_quorums
-def test_a_ballot_is_given_up_only_if_it_cannot_win(quorums: Quorums) -> None:
+def test_a_ballot_is_abandoned_only_if_it_cannot_win(quorums: Quorums) -> None:
     for _, after, proposer, _ in walk_answers(in_second_ballot(quorums, "b"), Ballot(), "b", 4):
         assert proposer.phase is not Phase.IDLE or not after.can_win(quorums), after
 
 
 @each_quorums
-def test_a_ballot_is_given_up_when_its_phase_cannot_end(quorums: Quorums) -> None:
+def test_a_ballot_is_abandoned_when_its_phase_cannot_complete(quorums: Quorums) -> None:
     for before, after, proposer, _ in walk_answers(
         in_second_ballot(quorums, "b"), Ballot(), "b", 4
     ):
@@ -281,7 +281,7 @@ def test_a_ballot_is_given_up_when_its_phase_cannot_end(quorums: Quorums) -> Non
 
 
 @each_quorums
-def test_a_leader_without_a_value_proposes_the_first_it_is_given(quorums: Quorums) -> None:
+def test_a_leader_without_a_value_proposes_the_first_one_it_receives(quorums: Quorums) -> None:
     proposer = in_second_ballot(quorums, NO_VALUE)
     for member in quorums.members:
         proposer, accept = proposer.receive_promise(member, Promise(B2, NOTHING_ACCEPTED))
@@ -375,7 +375,7 @@ def test_a_learner_learns_as_soon_as_the_newest_votes_of_a_quorum_agree(quorums:
         assert (learner.chosen is not NOTHING_CHOSEN) == could_learn, history
 
 
-def test_what_was_learned_stays_whatever_comes_later() -> None:
+def test_a_learned_value_never_changes() -> None:
     first: dict[Votes, Proposal[Value]] = {}
     for history, learner in every_history(MAJORITY_OF_3):
         if learner.chosen is not NOTHING_CHOSEN:

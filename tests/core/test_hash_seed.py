@@ -34,7 +34,7 @@ def test_every_hash_seed_gives_the_same_outputs_in_the_same_order() -> None:
     assert len(set(outputs.values())) == 1, outputs
 
 
-def test_on_these_walks_something_happens() -> None:
+def test_the_random_walks_cover_every_action() -> None:
     walks = [random_walk.Walk(seed) for seed in SEEDS]
     for walk in walks:
         walk.go(STEPS)

@@ -82,19 +82,19 @@ def followed_in_each_round(state: Heartbeats, now: float, until: float) -> Heart
 # At the start.
 
 
-def test_a_node_that_starts_follows_nobody() -> None:
+def test_a_new_node_has_no_leader() -> None:
     assert begun().follows(START) == NO_PROPOSAL
 
 
-def test_a_node_that_starts_gives_a_leader_one_window_and_a_bit_to_be_heard() -> None:
+def test_a_new_node_waits_one_window_plus_jitter_for_a_leader() -> None:
     assert begun().deadline == START + WINDOW + TIMING.delay("A", 0)
 
 
-def test_before_the_deadline_a_tick_does_nothing() -> None:
+def test_a_tick_before_the_deadline_does_nothing() -> None:
     assert begun().tick(begun().deadline - 0.01) == Reaction(begun())
 
 
-def test_a_node_that_heard_no_leader_asks_everybody_before_it_challenges() -> None:
+def test_a_node_without_a_leader_sends_a_prevote_before_campaigning() -> None:
     idle = begun()
     beat = idle.tick(idle.deadline)
     assert beat.to_members == Heartbeat(NO_PROPOSAL, idle.deadline)
@@ -104,14 +104,14 @@ def test_a_node_that_heard_no_leader_asks_everybody_before_it_challenges() -> No
 # Asking.
 
 
-def test_an_asker_asks_again_after_each_interval() -> None:
+def test_a_prevote_is_repeated_after_each_interval() -> None:
     state, now = asking()
     assert state.deadline == now + INTERVAL
     beat = state.tick(now + INTERVAL)
     assert (beat.to_members, beat.send_again) == (Heartbeat(NO_PROPOSAL, now + INTERVAL), False)
 
 
-def test_an_asker_challenges_once_a_phase_1_quorum_hears_no_leader() -> None:
+def test_a_node_campaigns_once_a_phase_1_quorum_grants_its_prevote() -> None:
     state, now = asking()
     first = says(state, "B", NO_PROPOSAL, now)
     second = says(first.heartbeats, "C", NO_PROPOSAL, now)
@@ -119,36 +119,36 @@ def test_an_asker_challenges_once_a_phase_1_quorum_hears_no_leader() -> None:
     assert second.heartbeats.stance is Stance.CHALLENGING
 
 
-def test_it_challenges_once_only() -> None:
+def test_a_successful_prevote_starts_only_one_campaign() -> None:
     state, now = challenging()
     assert says(state, "C", NO_PROPOSAL, now) == Reaction(state)
 
 
-def test_the_same_member_twice_is_no_quorum() -> None:
+def test_duplicate_prevotes_do_not_form_a_quorum() -> None:
     state, now = asking()
     state = says(state, "B", NO_PROPOSAL, now).heartbeats
     assert not says(state, "B", NO_PROPOSAL, now).challenge
 
 
-def test_who_is_no_member_does_not_count_for_an_asker() -> None:
+def test_a_prevote_from_a_nonmember_does_not_count() -> None:
     state, now = asking()
     assert says(state, "X", NO_PROPOSAL, now) == Reaction(state)
 
 
-def test_a_member_that_hears_a_leader_does_not_count_for_an_asker() -> None:
+def test_a_member_with_a_live_leader_does_not_grant_a_prevote() -> None:
     state, now = asking()
     state = says(state, "B", NO_PROPOSAL, now).heartbeats
     assert not says(state, "C", B1, now).challenge
 
 
-def test_a_member_that_has_come_to_hear_a_leader_takes_its_leave_back() -> None:
+def test_a_member_withdraws_its_prevote_when_it_finds_a_leader() -> None:
     state, now = asking()
     state = says(state, "B", NO_PROPOSAL, now).heartbeats
     state = says(state, "B", C1, now).heartbeats
     assert not says(state, "A", NO_PROPOSAL, now).challenge
 
 
-def test_leave_counts_for_one_window_from_the_beginning_of_its_round() -> None:
+def test_a_prevote_expires_one_window_after_its_round_began() -> None:
     state, now = asking()
     state = says(state, "B", NO_PROPOSAL, now, now + WINDOW - 0.1).heartbeats
     just_now = now + WINDOW
@@ -157,17 +157,17 @@ def test_leave_counts_for_one_window_from_the_beginning_of_its_round() -> None:
 
 
 @pytest.mark.parametrize("began", [-WINDOW, 0.01, float("nan"), NEVER, -NEVER])
-def test_an_answer_to_a_round_too_long_ago_or_yet_to_come_does_not_count(began: float) -> None:
+def test_a_reply_to_an_expired_or_future_round_is_ignored(began: float) -> None:
     state, now = asking()
     assert says(state, "B", NO_PROPOSAL, now + began, now) == Reaction(state)
 
 
-def test_a_phase_1_quorum_is_what_the_quorums_say() -> None:
+def test_a_prevote_uses_the_configured_phase_1_quorum() -> None:
     state, now = asking(Quorums.weighted({"A": 1, "B": 3, "C": 1}))
     assert says(state, "B", NO_PROPOSAL, now).challenge
 
 
-def test_leave_of_a_phase_2_quorum_is_not_enough_where_phase_1_needs_more() -> None:
+def test_a_phase_2_quorum_of_prevotes_is_not_enough_if_phase_1_needs_more() -> None:
     state, now = asking(Quorums.flexible("ABC", phase1=3, phase2=1))
     for member in "AB":
         state = says(state, member, NO_PROPOSAL, now).heartbeats
@@ -175,20 +175,20 @@ def test_leave_of_a_phase_2_quorum_is_not_enough_where_phase_1_needs_more() -> N
     assert says(state, "C", NO_PROPOSAL, now).challenge
 
 
-def test_an_asker_that_comes_to_hear_a_leader_follows_it() -> None:
+def test_a_node_in_prevote_follows_a_leader_that_appears() -> None:
     state, now = asking()
     state = hears(state, B1, now).heartbeats
     assert (state.stance, state.follows(now)) == (Stance.FOLLOWING, B1)
 
 
-def test_an_asker_holds_back_when_another_begins_a_ballot() -> None:
+def test_a_node_in_prevote_backs_off_when_another_starts_a_ballot() -> None:
     state, now = asking()
     state = state.receive_prepare(B1, now)
     assert state.stance is Stance.FOLLOWING
     assert state.deadline == now + WINDOW + TIMING.delay("A", 0)
 
 
-def test_a_node_with_a_proposal_need_not_wait_before_it_asks() -> None:
+def test_a_node_with_a_proposal_starts_a_prevote_immediately() -> None:
     beat = begun().ask(START)
     assert (beat.heartbeats.stance, beat.to_members) == (
         Stance.ASKING,
@@ -196,17 +196,17 @@ def test_a_node_with_a_proposal_need_not_wait_before_it_asks() -> None:
     )
 
 
-def test_a_node_that_hears_a_leader_does_not_ask() -> None:
+def test_a_node_with_a_live_leader_starts_no_prevote() -> None:
     state, now = following()
     assert state.ask(now + WINDOW - 0.1) == Reaction(state)
 
 
-def test_a_node_that_asks_challenges_or_leads_does_not_ask_anew() -> None:
+def test_no_second_prevote_starts_during_a_prevote_campaign_or_leadership() -> None:
     for state, now in (asking(), challenging(), leading()):
         assert state.ask(now) == Reaction(state)
 
 
-def test_leave_to_challenge_is_used_once() -> None:
+def test_a_prevote_quorum_is_used_only_once() -> None:
     """Neither by the ballot after the one that it was given for, nor after another leader."""
     state, now = asking()
     state = says(state, "B", NO_PROPOSAL, now).heartbeats
@@ -214,7 +214,7 @@ def test_leave_to_challenge_is_used_once() -> None:
     assert says(state, "A", NO_PROPOSAL, now).heartbeats.answers == ()
 
 
-def test_a_node_whose_disk_hangs_does_not_ask() -> None:
+def test_a_node_with_a_hung_disk_starts_no_prevote() -> None:
     hung = begun().persist_began(START)
     beat = hung.ask(START + WINDOW)
     assert (beat.heartbeats.stance, beat.to_members) == (Stance.FOLLOWING, None)
@@ -230,20 +230,20 @@ def test_a_node_whose_disk_hangs_tries_again_a_window_later() -> None:
 # Challenging.
 
 
-def test_a_challenger_sends_again_after_each_interval_and_asks_no_more() -> None:
+def test_a_candidate_retransmits_each_interval_without_a_new_prevote() -> None:
     state, now = challenging()
     assert state.deadline == now + INTERVAL
     beat = state.tick(now + INTERVAL)
     assert (beat.send_again, beat.to_members) == (True, None)
 
 
-def test_a_challenge_ends_if_no_quorum_promises_within_a_window() -> None:
+def test_a_campaign_ends_if_no_quorum_promises_within_a_window() -> None:
     state, now = challenging()
     assert state.tick(now + WINDOW - 0.1).ended is None
     assert state.tick(now + WINDOW).ended == "no quorum promises"
 
 
-def test_after_a_failed_challenge_a_node_holds_back_longer_each_time() -> None:
+def test_the_backoff_grows_after_each_failed_campaign() -> None:
     state, now = challenging()
     for attempt in (1, 2, 3):
         state = state.end_ballot("for a test", now).heartbeats
@@ -251,37 +251,37 @@ def test_after_a_failed_challenge_a_node_holds_back_longer_each_time() -> None:
         assert state.deadline == now + TIMING.delay("A", attempt)
 
 
-def test_whoever_follows_a_leader_has_a_clean_slate() -> None:
+def test_following_a_leader_resets_the_backoff() -> None:
     state, now = challenging()
     state = hears(state.end_ballot("for a test", now).heartbeats, B1, now).heartbeats
     assert state.attempt == 0
 
 
-def test_whoever_leads_has_a_clean_slate() -> None:
+def test_becoming_leader_resets_the_backoff() -> None:
     state, now = challenging()
     state = state.end_ballot("for a test", now).heartbeats
     assert replace(state, ballot=A2).lead(now).heartbeats.attempt == 0
 
 
-def test_a_challenger_is_not_put_off_when_another_begins_a_ballot() -> None:
+def test_a_candidate_does_not_back_off_when_another_starts_a_ballot() -> None:
     """One of the two will win; if both held back, none would."""
     state, now = challenging()
     assert state.receive_prepare(B1, now) == state
 
 
-def test_a_challenger_gives_way_to_a_leader_of_a_higher_id() -> None:
+def test_a_candidate_yields_to_a_leader_with_a_higher_ballot() -> None:
     state, now = challenging()
     beat = hears(state, B1, now, promised=B1)
     assert beat.ended == "another node leads under a higher ID"
     assert (beat.heartbeats.follows(now), beat.heartbeats.ballot) == (B1, NO_PROPOSAL)
 
 
-def test_a_challenger_does_not_follow_a_leader_below_its_own_promise() -> None:
+def test_a_candidate_does_not_follow_a_leader_below_its_own_promise() -> None:
     state, now = challenging()
     assert hears(state, A1, now, promised=B2).heartbeats == state
 
 
-def test_a_challenger_does_not_follow_a_leader_below_its_own_ballot() -> None:
+def test_a_candidate_does_not_follow_a_leader_below_its_own_ballot() -> None:
     """Else its Prepare, once on disk, ends the leader's ballot as well, and neither is left."""
     state, now = challenging()
     state = replace(state, ballot=A2)  # and its acceptor has not heard of that yet
@@ -291,45 +291,45 @@ def test_a_challenger_does_not_follow_a_leader_below_its_own_ballot() -> None:
 # Leading.
 
 
-def test_whoever_comes_to_lead_says_so_at_once() -> None:
+def test_a_new_leader_sends_a_heartbeat_immediately() -> None:
     state, now = challenging()
     beat = state.lead(now)
     assert (beat.to_members, beat.send_again) == (Heartbeat(A1, now), False)
     assert (beat.heartbeats.stance, beat.heartbeats.follows(now)) == (Stance.LEADING, A1)
 
 
-def test_only_a_leader_leads() -> None:
+def test_only_the_leader_state_reports_leadership() -> None:
     assert leading()[0].leads
     assert not any(state.leads for state, _ in (asking(), challenging(), following()))
 
 
-def test_a_leader_asks_for_loyalty_and_sends_again_in_each_round() -> None:
+def test_a_leader_sends_heartbeats_and_retransmits_in_each_round() -> None:
     state, now = leading()
     assert state.deadline == now + INTERVAL
     beat = state.tick(now + INTERVAL)
     assert (beat.to_members, beat.send_again) == (Heartbeat(A1, now + INTERVAL), True)
 
 
-def test_a_leader_that_a_quorum_follows_goes_on() -> None:
+def test_a_leader_with_a_quorum_of_followers_keeps_leading() -> None:
     state, now = leading()
     state = followed_in_each_round(state, now, now + 50 * WINDOW)
     assert (state.stance, state.follows(now + 50 * WINDOW)) == (Stance.LEADING, A1)
 
 
-def test_a_leader_that_nobody_follows_ends_after_a_window() -> None:
+def test_a_leader_without_followers_steps_down_after_a_window() -> None:
     state, now = leading()
     assert state.tick(now + WINDOW - 0.1).ended is None
     beat = state.tick(now + WINDOW)
     assert (beat.ended, beat.heartbeats.stance) == ("no quorum follows it", Stance.FOLLOWING)
 
 
-def test_a_leader_wants_a_tick_when_it_loses_its_quorum() -> None:
+def test_a_leaders_deadline_is_when_its_quorum_expires() -> None:
     state, now = leading()
     late_round = state.tick(now + WINDOW - 0.1).heartbeats
     assert late_round.deadline == now + WINDOW
 
 
-def test_a_leader_ends_a_window_after_the_last_round_that_a_quorum_answered() -> None:
+def test_a_leader_steps_down_one_window_after_its_last_quorum_round() -> None:
     state, now = leading()
     last = now + 10 * INTERVAL
     state = followed_in_each_round(state, now, last)
@@ -337,14 +337,14 @@ def test_a_leader_ends_a_window_after_the_last_round_that_a_quorum_answered() ->
     assert state.tick(last + WINDOW).ended == "no quorum follows it"
 
 
-def test_an_answer_come_late_proves_no_more_than_one_in_time() -> None:
+def test_a_late_reply_does_not_extend_leadership_further() -> None:
     state, now = leading()
     for member in "AB":
         state = says(state, member, A1, now + 1, now + WINDOW).heartbeats
     assert state.tick(now + 1 + WINDOW).ended == "no quorum follows it"
 
 
-def test_an_answer_come_twice_proves_no_more_than_once() -> None:
+def test_a_duplicate_reply_counts_once() -> None:
     state, now = leading()
     for arrival in (1.0, 2.0, 3.0, WINDOW, WINDOW + 0.9):
         for member in "AB":
@@ -352,7 +352,7 @@ def test_an_answer_come_twice_proves_no_more_than_once() -> None:
     assert state.tick(now + 1 + WINDOW).ended == "no quorum follows it"
 
 
-def test_an_older_answer_come_last_takes_nothing_back() -> None:
+def test_a_reordered_older_reply_does_not_undo_a_newer_one() -> None:
     state, now = leading()
     for began in (3.0, 1.0):
         for member in "AB":
@@ -361,14 +361,14 @@ def test_an_older_answer_come_last_takes_nothing_back() -> None:
 
 
 @pytest.mark.parametrize("follows", [NO_PROPOSAL, B1, A2])
-def test_who_follows_another_ballot_does_not_count_for_a_leader(follows: ProposalID) -> None:
+def test_a_follower_of_another_ballot_does_not_count_for_a_leader(follows: ProposalID) -> None:
     state, now = leading()
     for member in "ABC":
         state = says(state, member, follows, now + 3).heartbeats
     assert state.tick(now + WINDOW).ended == "no quorum follows it"
 
 
-def test_who_follows_no_longer_counts_until_its_last_answer_lapses() -> None:
+def test_a_former_follower_counts_until_its_last_reply_expires() -> None:
     state, now = leading()
     for member in "AB":
         state = says(state, member, A1, now + 1).heartbeats
@@ -377,7 +377,7 @@ def test_who_follows_no_longer_counts_until_its_last_answer_lapses() -> None:
     assert state.tick(now + 1 + WINDOW).ended == "no quorum follows it"
 
 
-def test_who_is_no_member_does_not_count_for_a_leader() -> None:
+def test_a_nonmember_does_not_count_toward_a_leaders_quorum() -> None:
     state, now = leading()
     state = says(says(state, "A", A1, now + 3).heartbeats, "X", A1, now + 3).heartbeats
     assert state.tick(now + WINDOW).ended == "no quorum follows it"
@@ -391,28 +391,28 @@ def test_a_leader_needs_a_phase_2_quorum() -> None:
     assert state.tick(START + 3 + WINDOW).ended == "no quorum follows it"
 
 
-def test_a_leader_that_cannot_persist_within_a_window_ends() -> None:
+def test_a_leader_that_cannot_persist_within_a_window_steps_down() -> None:
     state, now = leading()
     state = followed_in_each_round(state.persist_began(now), now, now + WINDOW - 0.1)
     assert (state.stance, state.deadline) == (Stance.LEADING, now + WINDOW)
     assert state.tick(now + WINDOW).ended == "its disk takes too long"
 
 
-def test_a_persist_that_ends_in_time_costs_no_leadership() -> None:
+def test_a_timely_persist_does_not_end_leadership() -> None:
     state, now = leading()
     state = followed_in_each_round(state.persist_began(now), now, now + WINDOW - 0.1)
     state = followed_in_each_round(state.persist_ended(), now + WINDOW - 0.1, now + 3 * WINDOW)
     assert state.stance is Stance.LEADING
 
 
-def test_a_leader_gives_way_to_a_leader_of_a_higher_id() -> None:
+def test_a_leader_yields_to_a_leader_with_a_higher_ballot() -> None:
     state, now = leading()
     beat = hears(state, B1, now, promised=B1)
     assert beat.ended == "another node leads under a higher ID"
     assert beat.answer == HeartbeatAnswer(B1, 7.0)
 
 
-def test_a_leader_does_not_give_way_to_a_leader_of_a_lower_id() -> None:
+def test_a_leader_does_not_yield_to_a_leader_with_a_lower_ballot() -> None:
     state, now = leading()
     older = hears(state, ProposalID(1, "0"), now, promised=A1)
     assert older == Reaction(state, answer=HeartbeatAnswer(A1, 7.0))
@@ -423,17 +423,17 @@ def test_a_leader_follows_itself() -> None:
     assert hears(state, A1, now, promised=A1) == Reaction(state, answer=HeartbeatAnswer(A1, 7.0))
 
 
-def test_a_leader_whose_own_acceptor_promised_more_does_not_count_itself() -> None:
+def test_a_leader_with_a_higher_local_promise_does_not_count_itself() -> None:
     state, now = leading()
     assert hears(state, A1, now, promised=C2).answer == HeartbeatAnswer(NO_PROPOSAL, 7.0)
 
 
-def test_a_leader_is_not_put_off_when_another_begins_a_ballot() -> None:
+def test_a_leader_does_not_back_off_when_another_starts_a_ballot() -> None:
     state, now = leading()
     assert state.receive_prepare(B2, now) == state
 
 
-def test_a_leader_tells_whoever_asks_that_it_leads() -> None:
+def test_a_leader_answers_a_prevote_with_its_own_ballot() -> None:
     state, now = leading()
     assert hears(state, NO_PROPOSAL, now) == Reaction(state, answer=HeartbeatAnswer(A1, 7.0))
 
@@ -441,20 +441,20 @@ def test_a_leader_tells_whoever_asks_that_it_leads() -> None:
 # Following.
 
 
-def test_a_leader_is_followed_for_one_window_after_it_was_heard() -> None:
+def test_a_leader_is_followed_for_one_window_after_its_last_heartbeat() -> None:
     state, now = following()
     assert state.follows(now + WINDOW - 0.1) == B1
     assert state.follows(now + WINDOW) == NO_PROPOSAL
 
 
-def test_a_follower_wants_a_tick_when_it_stops_hearing_its_leader() -> None:
+def test_a_followers_deadline_is_when_its_leader_times_out() -> None:
     state, now = following()
     assert state.deadline == now + WINDOW
     assert state.tick(now + WINDOW - 0.1) == Reaction(state)
     assert state.tick(now + WINDOW).heartbeats.followed == NOBODY
 
 
-def test_a_follower_asks_a_bit_after_it_stopped_hearing_its_leader() -> None:
+def test_a_follower_starts_a_prevote_shortly_after_its_leader_times_out() -> None:
     state, now = following()
     state = state.tick(now + WINDOW).heartbeats
     assert state.stance is Stance.FOLLOWING
@@ -462,60 +462,60 @@ def test_a_follower_asks_a_bit_after_it_stopped_hearing_its_leader() -> None:
     assert state.tick(state.deadline).heartbeats.stance is Stance.ASKING
 
 
-def test_a_follower_woken_late_asks_at_once() -> None:
+def test_a_follower_that_wakes_late_starts_a_prevote_immediately() -> None:
     state, now = following()
     assert state.tick(now + 9 * WINDOW).heartbeats.stance is Stance.ASKING
 
 
-def test_each_round_renews_the_following() -> None:
+def test_each_heartbeat_round_resets_the_follower_timeout() -> None:
     state, now = following()
     state = state.receive_heartbeat(Heartbeat(B1, 8.0), NO_PROPOSAL, now + 5).heartbeats
     assert state.follows(now + 5 + WINDOW - 0.1) == B1
 
 
-def test_a_round_that_comes_twice_renews_nothing() -> None:
+def test_a_duplicate_heartbeat_does_not_reset_the_timeout() -> None:
     """A network may repeat the heartbeats of a dead leader for ever."""
     state, now = following()
     again = state.heard
     assert state.receive_heartbeat(again, NO_PROPOSAL, now + 5).heartbeats == state
 
 
-def test_a_follower_changes_to_a_leader_of_a_higher_id() -> None:
+def test_a_follower_switches_to_a_leader_with_a_higher_ballot() -> None:
     state, now = following()
     beat = hears(state, C1, now)
     assert (beat.heartbeats.follows(now), beat.ended) == (C1, None)
 
 
-def test_a_follower_names_the_leader_of_the_higher_id_to_one_of_a_lower() -> None:
+def test_a_follower_tells_a_stale_leader_about_the_higher_ballot() -> None:
     state, now = following()
     assert hears(state, A1, now) == Reaction(state, answer=HeartbeatAnswer(B1, 7.0))
 
 
-def test_a_leader_below_what_was_promised_is_not_followed() -> None:
+def test_a_leader_below_the_promised_ballot_is_not_followed() -> None:
     assert hears(begun(), B1, START, promised=C1) == Reaction(
         begun(), answer=HeartbeatAnswer(NO_PROPOSAL, 7.0)
     )
 
 
-def test_a_leader_below_what_was_promised_since_is_followed_no_longer() -> None:
+def test_a_follower_drops_its_leader_after_promising_a_higher_ballot() -> None:
     state, now = following()
     beat = hears(state, B1, now + 5, promised=C1)
     assert beat.answer == HeartbeatAnswer(NO_PROPOSAL, 7.0)
     assert beat.heartbeats.follows(now + WINDOW) == NO_PROPOSAL
 
 
-def test_whoever_asks_is_told_of_the_leader_that_is_heard() -> None:
+def test_a_prevote_reply_names_the_current_leader() -> None:
     state, now = following()
     assert hears(state, NO_PROPOSAL, now + WINDOW - 0.1).answer == HeartbeatAnswer(B1, 7.0)
 
 
-def test_whoever_asks_is_told_if_no_leader_is_heard_any_more() -> None:
+def test_a_prevote_reply_names_no_leader_after_the_leader_times_out() -> None:
     state, now = following()
     assert hears(state, NO_PROPOSAL, now + WINDOW).answer == HeartbeatAnswer(NO_PROPOSAL, 7.0)
 
 
 @pytest.mark.parametrize("leader", [NO_PROPOSAL, B1], ids=["asker", "leader"])
-def test_a_node_whose_disk_hangs_answers_nobody(leader: ProposalID) -> None:
+def test_a_node_with_a_hung_disk_does_not_reply(leader: ProposalID) -> None:
     hung = begun().persist_began(START)
     assert hears(hung, leader, START + WINDOW - 0.1).answer is not None
     assert hears(hung, leader, START + WINDOW) == Reaction(hung)
@@ -526,24 +526,24 @@ def test_a_node_answers_again_once_its_disk_has_caught_up() -> None:
     assert hears(caught_up, B1, START + 2 * WINDOW).answer == HeartbeatAnswer(B1, 7.0)
 
 
-def test_a_node_gives_whoever_begins_a_ballot_a_window_and_a_bit() -> None:
+def test_a_node_backs_off_one_window_plus_jitter_for_another_nodes_ballot() -> None:
     now = begun().deadline - 0.1
     held = begun().receive_prepare(B1, now)
     assert held.deadline == now + WINDOW + TIMING.delay("A", 0)
 
 
-def test_a_ballot_of_another_never_shortens_the_wait() -> None:
+def test_another_nodes_ballot_never_shortens_the_backoff() -> None:
     state = begun()
     for _ in range(20):
         state = state.end_ballot("for a test", START).heartbeats
         assert state.receive_prepare(B1, START).deadline >= state.deadline
 
 
-def test_the_ballot_of_a_node_itself_does_not_hold_it_back() -> None:
+def test_a_node_does_not_back_off_for_its_own_ballot() -> None:
     assert begun().receive_prepare(A1, START + 1) == begun()
 
 
-def test_only_askers_and_leaders_count_answers() -> None:
+def test_replies_count_only_during_a_prevote_or_leadership() -> None:
     for state, now in ((begun(), START), following(), challenging()):
         assert says(state, "B", NO_PROPOSAL, now) == Reaction(state)
 
@@ -555,7 +555,7 @@ def test_a_node_does_not_follow_a_ballot_that_it_has_ended_itself() -> None:
     assert hears(ended, A1, now + 1, promised=A1).heartbeats.follows(now + 1) == NO_PROPOSAL
 
 
-def test_a_follower_to_whom_the_leader_hands_over_begins_a_ballot_without_asking() -> None:
+def test_a_leadership_transfer_skips_the_prevote() -> None:
     state, now = following()
     assert state.leader == B1
     reaction = state.take_over(now)
@@ -565,12 +565,12 @@ def test_a_follower_to_whom_the_leader_hands_over_begins_a_ballot_without_asking
     assert reaction.heartbeats.leader == NO_PROPOSAL
 
 
-def test_a_leader_takes_nothing_over() -> None:
+def test_a_leader_ignores_a_takeover_request() -> None:
     state, now = leading()
     assert state.take_over(now) == Reaction(state)
 
 
-def test_who_cannot_persist_takes_nothing_over() -> None:
+def test_a_node_that_cannot_persist_ignores_a_takeover_request() -> None:
     state, now = following()
     state = state.persist_began(now - WINDOW)
     assert state.take_over(now) == Reaction(state)

@@ -50,53 +50,53 @@ def challenging() -> Heartbeats:
     return replace(state, ballot=A1)
 
 
-def test_its_own_ballot_is_not_too_late_while_it_lasts() -> None:
+def test_a_node_does_not_ignore_its_own_active_ballot() -> None:
     assert not challenging().ignores(A1, NOW)
 
 
-def test_a_prepare_of_a_ballot_that_it_has_ended_is_too_late() -> None:
+def test_a_node_ignores_a_prepare_for_a_ballot_that_it_has_ended() -> None:
     assert challenging().ignores(ProposalID(0, "A"), NOW)
     assert challenging().end_ballot("lost", NOW).heartbeats.ignores(A1, NOW)
 
 
-def test_while_a_leader_is_new_a_higher_ballot_belongs_to_a_duel() -> None:
+def test_a_higher_ballot_is_allowed_while_the_leader_is_new() -> None:
     assert not following().ignores(C2, NOW + WINDOW - 0.1)
 
 
-def test_once_a_leader_is_settled_another_ballot_is_too_late() -> None:
+def test_other_ballots_are_ignored_once_the_leader_is_established() -> None:
     state = following().receive_heartbeat(Heartbeat(B1, 2.0), NO_PROPOSAL, NOW + 3).heartbeats
     assert state.ignores(C2, NOW + WINDOW)
 
 
-def test_a_settled_leaders_own_prepare_is_not_too_late() -> None:
+def test_an_established_leaders_own_prepare_is_not_ignored() -> None:
     state = following().receive_heartbeat(Heartbeat(B1, 2.0), NO_PROPOSAL, NOW + 3).heartbeats
     assert not state.ignores(B1, NOW + WINDOW)
 
 
-def test_without_a_leader_no_foreign_ballot_is_too_late() -> None:
+def test_no_ballot_is_ignored_without_a_leader() -> None:
     assert not following().ignores(C2, NOW + WINDOW)  # nothing heard for a window
     assert not Heartbeats.begin("A", QUORUMS, TIMING, NOW).ignores(C2, NOW)
 
 
-def test_another_leader_is_new_again() -> None:
+def test_a_leader_change_restarts_the_grace_period_for_other_ballots() -> None:
     state = following().receive_heartbeat(Heartbeat(C2, 9.0), NO_PROPOSAL, NOW + 5).heartbeats
     assert not state.ignores(ProposalID(3, "B"), NOW + WINDOW)
     assert state.ignores(ProposalID(3, "B"), NOW + 5 + WINDOW) is False  # silent since
 
 
-def test_a_leader_is_settled_a_window_after_it_began() -> None:
+def test_a_leader_is_established_after_one_window() -> None:
     state = challenging().lead(NOW).heartbeats
     assert not state.ignores(C2, NOW + WINDOW - 0.1)
     assert state.ignores(C2, NOW + WINDOW)
 
 
-def test_a_leaders_older_round_prolongs_nothing() -> None:
+def test_an_older_heartbeat_round_does_not_extend_the_timeout() -> None:
     state = following().receive_heartbeat(Heartbeat(B1, 5.0), NO_PROPOSAL, NOW + 1).heartbeats
     assert state.followed.until == NOW + 1 + WINDOW
     assert state.receive_heartbeat(Heartbeat(B1, 4.0), NO_PROPOSAL, NOW + 5).heartbeats == state
 
 
-def test_a_round_of_a_leader_that_was_given_up_does_not_bring_it_back() -> None:
+def test_an_old_round_does_not_revive_a_timed_out_leader() -> None:
     """A network may hold back, or repeat, the heartbeats of a node that died long ago."""
     given_up = following().tick(NOW + WINDOW).heartbeats
     assert given_up.followed == NOBODY
@@ -104,14 +104,14 @@ def test_a_round_of_a_leader_that_was_given_up_does_not_bring_it_back() -> None:
     assert late == given_up
 
 
-def test_a_new_round_of_a_leader_that_was_given_up_brings_it_back() -> None:
+def test_a_new_round_revives_a_timed_out_leader() -> None:
     given_up = following().tick(NOW + WINDOW).heartbeats
     back = given_up.receive_heartbeat(Heartbeat(B1, 2.0), NO_PROPOSAL, NOW + WINDOW).heartbeats
     assert back.follows(NOW + WINDOW) == B1
 
 
 @pytest.mark.parametrize("attempt", [0, 1, 3, MAX_CHALLENGE_WINDOWS, MAX_CHALLENGE_WINDOWS + 5])
-def test_each_challenge_is_given_a_window_more_than_the_last(attempt: int) -> None:
+def test_each_campaign_lasts_one_window_longer_than_the_last(attempt: int) -> None:
     state = Heartbeats.begin("A", QUORUMS, TIMING, NOW)
     for _ in range(attempt):
         state = state.end_ballot("lost", NOW).heartbeats
@@ -123,7 +123,7 @@ def test_each_challenge_is_given_a_window_more_than_the_last(attempt: int) -> No
     assert state.round_at == NOW + TIMING.interval
 
 
-def test_whoever_leads_waits_for_followers_and_no_longer_for_promises() -> None:
+def test_winning_an_election_restarts_the_quorum_deadline() -> None:
     later = NOW + WINDOW / 2
     assert challenging().lead(later).heartbeats.waits_until == later + WINDOW
 
@@ -132,13 +132,13 @@ def test_a_ballot_that_has_ended_is_forgotten() -> None:
     assert challenging().end_ballot("lost", NOW).heartbeats.ballot == NO_PROPOSAL
 
 
-def test_a_leader_below_the_one_that_is_heard_is_not_followed() -> None:
+def test_a_leader_below_the_current_leader_is_not_followed() -> None:
     state = following().receive_heartbeat(Heartbeat(C2, 2.0), NO_PROPOSAL, NOW).heartbeats
     beat = state.receive_heartbeat(Heartbeat(B1, 3.0), NO_PROPOSAL, NOW + 1)
     assert (beat.heartbeats, beat.answer) == (state, HeartbeatAnswer(C2, 3.0))
 
 
-def test_an_asker_whose_disk_hangs_does_not_challenge() -> None:
+def test_a_node_whose_disk_hangs_during_a_prevote_does_not_campaign() -> None:
     state = Heartbeats.begin("A", QUORUMS, TIMING, NOW).ask(NOW).heartbeats
     state = state.persist_began(NOW - WINDOW)
     for member in "BC":
@@ -166,21 +166,23 @@ def asking() -> HeartbeatNode[Any]:
     return node.step(Propose("value"), NOW).node
 
 
-def test_who_is_told_of_a_leader_hands_its_value_to_who_told_it(asking: HeartbeatNode[Any]) -> None:
+def test_a_node_forwards_its_value_to_the_peer_that_reports_a_leader(
+    asking: HeartbeatNode[Any],
+) -> None:
     assert requests(hear(asking, "C", HeartbeatAnswer(B1, NOW))) == ["C"]
 
 
-def test_who_is_told_of_none_keeps_its_value(asking: HeartbeatNode[Any]) -> None:
+def test_a_node_keeps_its_value_if_no_leader_is_reported(asking: HeartbeatNode[Any]) -> None:
     assert requests(hear(asking, "C", HeartbeatAnswer(NO_PROPOSAL, NOW))) == []
 
 
-def test_who_does_not_ask_any_more_hands_nothing_on(asking: HeartbeatNode[Any]) -> None:
+def test_a_node_forwards_no_value_after_its_prevote_ends(asking: HeartbeatNode[Any]) -> None:
     for member in "BC":
         asking = hear(asking, member, HeartbeatAnswer(NO_PROPOSAL, NOW)).node
     assert requests(hear(asking, "B", HeartbeatAnswer(B1, NOW))) == []
 
 
-def test_a_value_is_handed_on_with_each_new_round_and_not_with_a_repeated_one(
+def test_a_value_is_forwarded_on_each_new_round_but_not_on_a_duplicate(
     asking: HeartbeatNode[Any],
 ) -> None:
     """A value may be large, and a network may repeat a heartbeat."""
@@ -190,14 +192,14 @@ def test_a_value_is_handed_on_with_each_new_round_and_not_with_a_repeated_one(
     assert [requests(step) for step in (first, again, newer)] == [["B", "C"], [], ["B", "C"]]
 
 
-def test_a_value_is_not_handed_on_for_a_heartbeat_that_is_not_followed(
+def test_a_value_is_not_forwarded_for_a_rejected_heartbeat(
     asking: HeartbeatNode[Any],
 ) -> None:
     following_c = hear(asking, "C", Heartbeat(C2, 1.0)).node
     assert requests(hear(following_c, "B", Heartbeat(B1, 5.0))) == []
 
 
-def test_a_late_prepare_is_not_promised_where_a_leader_is_settled(
+def test_a_late_prepare_gets_no_promise_under_an_established_leader(
     asking: HeartbeatNode[Any],
 ) -> None:
     followed = hear(asking, "B", Heartbeat(B1, 1.0)).node
@@ -217,7 +219,7 @@ def test_a_node_that_never_ran_has_no_ballot() -> None:
     assert node.proposer.ballot == NO_PROPOSAL
 
 
-def test_a_promise_that_comes_twice_is_kept_once() -> None:
+def test_a_duplicate_promise_is_stored_once() -> None:
     node: Node[str] = Node.recover(Identity("c", "A", "first"), QUORUMS).propose("value").node
     promise: Envelope[Any] = Envelope(
         Identity("c", "B", "first"), "A", Promise(A1, NOTHING_ACCEPTED)
@@ -225,13 +227,13 @@ def test_a_promise_that_comes_twice_is_kept_once() -> None:
     assert node.receive(promise).node.receive(promise).node.proposer.promised_by == ("B",)
 
 
-def test_no_instant_lies_in_infinity() -> None:
+def test_an_infinite_time_is_rejected() -> None:
     machine: Machine[Node[str], Any, str] = Machine(Node.recover(Identity("c", "A", "1"), QUORUMS))
     with pytest.raises(MisuseError, match="monotonic"):
         machine.receive(Tick(), float("inf"))
 
 
-def test_a_prepare_that_was_accepted_here_gets_silence() -> None:
+def test_a_prepare_for_an_already_accepted_ballot_gets_no_reply() -> None:
     from paxos import Accept, Proposal
 
     node: Node[str] = Node.recover(Identity("c", "A", "first"), QUORUMS)

@@ -108,33 +108,33 @@ def to_all(message: Any) -> list[tuple[str, Any]]:
 # Becoming the leader.
 
 
-def test_a_node_asks_everybody_itself_among_them() -> None:
+def test_a_prevote_goes_to_all_nodes_including_the_sender() -> None:
     node = new_node()
     assert node.deadline is not None
     step = node.step(Tick(), node.deadline)
     assert said(step, Heartbeat) == to_all(Heartbeat(NO_PROPOSAL, node.deadline))
 
 
-def test_with_leave_of_a_quorum_it_begins_a_ballot() -> None:
+def test_a_prevote_quorum_starts_a_ballot() -> None:
     node = hear(asking(new_node()), "B", HeartbeatAnswer(NO_PROPOSAL, NOW)).node
     step = hear(node, "C", HeartbeatAnswer(NO_PROPOSAL, NOW))
     assert said(step, Prepare) == to_all(Prepare(A1))
     assert step.node.node.proposer.phase is Phase.PREPARING
 
 
-def test_a_proposal_makes_it_ask_at_once() -> None:
+def test_a_proposal_starts_a_prevote_immediately() -> None:
     step = new_node().step(Propose("value"), NOW)
     assert said(step, Heartbeat) == to_all(Heartbeat(NO_PROPOSAL, NOW))
 
 
-def test_a_ballot_begins_above_the_leader_that_an_answer_named() -> None:
+def test_a_new_ballot_is_higher_than_any_leader_named_in_a_reply() -> None:
     node = hear(asking(new_node()), "B", HeartbeatAnswer(ProposalID(7, "C"), NOW)).node
     node = hear(node, "B", HeartbeatAnswer(NO_PROPOSAL, NOW)).node
     step = hear(node, "C", HeartbeatAnswer(NO_PROPOSAL, NOW))
     assert said(step, Prepare) == to_all(Prepare(ProposalID(8, "A")))
 
 
-def test_a_ballot_begins_above_a_leader_that_was_heard() -> None:
+def test_a_new_ballot_is_higher_than_the_last_known_leader() -> None:
     late = NOW + 9 * WINDOW
     node = following(ProposalID(7, "C")).step(Tick(), late).node
     node = hear(node, "B", HeartbeatAnswer(NO_PROPOSAL, late), late).node
@@ -142,26 +142,26 @@ def test_a_ballot_begins_above_a_leader_that_was_heard() -> None:
     assert said(step, Prepare) == to_all(Prepare(ProposalID(8, "A")))
 
 
-def test_it_repeats_its_prepare_while_it_challenges() -> None:
+def test_a_candidate_retransmits_its_prepare() -> None:
     step = challenging().step(Tick(), NOW + TIMING.interval)
     assert [(e.recipient, e.message) for e in step.messages] == to_all(Prepare(A1))
 
 
-def test_with_a_quorum_of_promises_it_leads_and_says_so() -> None:
+def test_a_quorum_of_promises_makes_a_node_announce_its_leadership() -> None:
     node = hear(challenging(), "B", Promise(A1, NOTHING_ACCEPTED)).node
     step = hear(node, "C", Promise(A1, NOTHING_ACCEPTED))
     assert said(step, Heartbeat) == to_all(Heartbeat(A1, NOW))
     assert step.events == (LeadershipAcquired(A1), LeaderChanged(A1))
 
 
-def test_it_proposes_its_value_once_as_it_comes_to_lead() -> None:
+def test_a_new_leader_proposes_its_value_once() -> None:
     node = challenging().step(Propose("value"), NOW).node
     node = hear(node, "B", Promise(A1, NOTHING_ACCEPTED)).node
     step = hear(node, "C", Promise(A1, NOTHING_ACCEPTED))
     assert said(step, Accept) == to_all(Accept(Proposal(A1, "value")))
 
 
-def test_a_third_promise_makes_it_lead_no_second_time() -> None:
+def test_an_extra_promise_does_not_announce_leadership_again() -> None:
     step = hear(leading(), "A", Promise(A1, NOTHING_ACCEPTED))
     assert (step.messages, step.events) == ((), ())
 
@@ -181,7 +181,7 @@ def lost(step: AnyStep) -> tuple[Event[Any], ...]:
     return step.events
 
 
-def test_a_leader_that_hears_a_higher_one_reports_lost_then_changed() -> None:
+def test_a_deposed_leader_reports_leadership_lost_then_leader_changed() -> None:
     step = hear(leading(), "B", Heartbeat(B1, 7.0))
     assert lost(step) == (
         LeadershipLost(A1, "another node leads under a higher ID"),
@@ -189,7 +189,7 @@ def test_a_leader_that_hears_a_higher_one_reports_lost_then_changed() -> None:
     )
 
 
-def test_a_leader_that_a_quorum_refuses_reports_its_ballot_then_leadership_lost() -> None:
+def test_a_rejected_leader_reports_ballot_lost_then_leadership_lost() -> None:
     node = hear(leading(), "B", Nack(A1, C1)).node
     assert node.heartbeats.stance is Stance.LEADING
     assert lost(hear(node, "C", Nack(A1, C1))) == (
@@ -199,7 +199,7 @@ def test_a_leader_that_a_quorum_refuses_reports_its_ballot_then_leadership_lost(
     )
 
 
-def test_a_leader_with_a_persist_overdue_reports_lost() -> None:
+def test_a_leader_with_an_overdue_persist_reports_leadership_lost() -> None:
     node = leading().step(PersistBegan(), NOW).node
     assert lost(node.step(Tick(), NOW + WINDOW)) == (
         LeadershipLost(A1, "its disk takes too long"),
@@ -207,21 +207,21 @@ def test_a_leader_with_a_persist_overdue_reports_lost() -> None:
     )
 
 
-def test_a_leader_whose_persist_failed_reports_lost() -> None:
+def test_a_leader_whose_persist_failed_reports_leadership_lost() -> None:
     assert lost(leading().step(PersistFailed(), NOW)) == (
         LeadershipLost(A1, "its disk failed"),
         LeaderChanged(NO_PROPOSAL),
     )
 
 
-def test_a_leader_that_no_quorum_follows_reports_lost() -> None:
+def test_a_leader_without_a_quorum_reports_leadership_lost() -> None:
     assert lost(leading().step(Tick(), NOW + WINDOW)) == (
         LeadershipLost(A1, "no quorum follows it"),
         LeaderChanged(NO_PROPOSAL),
     )
 
 
-def test_a_machine_whose_disk_fails_reports_lost_before_it_stops() -> None:
+def test_a_disk_failure_reports_leadership_lost_before_stopping() -> None:
     machine: AnyMachine = Machine(leading(), NOW)
     machine.failed(FaultError("no space left"))
     told = [type(event) for event in machine.ready().events]
@@ -234,16 +234,16 @@ def test_leadership_is_lost_once() -> None:
     assert step.node.step(Tick(), NOW + WINDOW).events == ()
 
 
-def test_a_challenger_that_a_quorum_refuses_reports_its_ballot_lost_and_no_leadership() -> None:
+def test_a_rejected_candidate_reports_only_ballot_lost() -> None:
     node = hear(challenging(), "B", Nack(A1, C1)).node
     assert lost(hear(node, "C", Nack(A1, C1))) == (BallotLost(A1, C1),)
 
 
-def test_a_challenger_that_nobody_answers_ends_its_ballot() -> None:
+def test_a_candidate_without_replies_ends_its_ballot() -> None:
     assert lost(challenging().step(Tick(), NOW + WINDOW)) == ()
 
 
-def test_promises_that_come_after_a_challenge_ended_do_not_make_a_leader() -> None:
+def test_promises_after_a_campaign_ends_do_not_make_a_leader() -> None:
     node = challenging().step(Tick(), NOW + WINDOW).node
     for sender in "ABC":
         node = hear(node, sender, Promise(A1, NOTHING_ACCEPTED), NOW + WINDOW).node
@@ -259,12 +259,12 @@ def test_a_follower_reports_its_leader_once() -> None:
     assert hear(step.node, "B", Heartbeat(B1, 8.0)).events == ()
 
 
-def test_a_follower_reports_that_it_hears_its_leader_no_more() -> None:
+def test_a_follower_reports_a_leader_timeout() -> None:
     step = following().step(Tick(), NOW + WINDOW)
     assert step.events == (LeaderChanged(NO_PROPOSAL),)
 
 
-def test_a_follower_with_a_proposal_that_hears_its_leader_no_more_reports_it_as_it_asks() -> None:
+def test_a_follower_with_a_proposal_reports_a_leader_timeout_with_its_prevote() -> None:
     step = following().step(Propose("value"), NOW + WINDOW)
     assert step.events == (LeaderChanged(NO_PROPOSAL),)
     assert kinds(step.messages) == {Heartbeat}
@@ -275,18 +275,18 @@ def test_a_follower_answers_its_leader_only() -> None:
     assert [(e.recipient, e.message) for e in step.messages] == [("B", HeartbeatAnswer(B1, 7.0))]
 
 
-def test_a_node_holds_back_when_its_acceptor_promises_another_ballot() -> None:
+def test_a_node_backs_off_when_its_acceptor_promises_another_ballot() -> None:
     node = new_node()
     late = NOW + WINDOW
     assert hear(node, "B", Prepare(B1), late).node.deadline == late + WINDOW + TIMING.delay("A", 0)
 
 
-def test_a_node_does_not_hold_back_for_a_ballot_that_it_refuses() -> None:
+def test_a_node_does_not_back_off_for_a_ballot_that_it_rejects() -> None:
     node = new_node(DurableState(promised=B2))
     assert hear(node, "B", Prepare(B1), NOW + WINDOW).node.deadline == node.deadline
 
 
-def test_a_node_whose_persist_is_overdue_answers_no_heartbeat_until_it_ends() -> None:
+def test_a_node_answers_no_heartbeat_while_a_persist_is_overdue() -> None:
     hung = new_node().step(PersistBegan(), NOW).node
     late = NOW + WINDOW
     assert hear(hung, "B", Heartbeat(B1, 7.0), late).messages == ()
@@ -297,23 +297,23 @@ def test_a_node_whose_persist_is_overdue_answers_no_heartbeat_until_it_ends() ->
 # Values for the leader.
 
 
-def test_a_follower_hands_its_value_to_the_leader_at_once() -> None:
+def test_a_follower_forwards_its_value_to_the_leader_immediately() -> None:
     step = following().step(Propose("value"), NOW)
     assert ("B", Request("value")) in said(step, Request)
 
 
-def test_a_follower_hands_its_value_over_again_in_each_round() -> None:
+def test_a_follower_forwards_its_value_again_in_each_round() -> None:
     node = following().step(Propose("value"), NOW).node
     for began in (8.0, 9.0):
         assert ("B", Request("value")) in said(hear(node, "B", Heartbeat(B1, began)), Request)
 
 
-def test_a_follower_hands_its_value_to_the_next_leader_too() -> None:
+def test_a_follower_forwards_its_value_to_the_next_leader_too() -> None:
     node = following().step(Propose("value"), NOW).node
     assert ("C", Request("value")) in said(hear(node, "C", Heartbeat(C1, 8.0)), Request)
 
 
-def test_a_follower_hands_its_value_to_a_leader_that_is_no_member() -> None:
+def test_a_follower_forwards_its_value_to_a_nonmember_leader() -> None:
     outside = ProposalID(1, "outside")
     step = following(outside).step(Propose("value"), NOW)
     assert ("outside", Request("value")) in said(step, Request)
@@ -321,18 +321,18 @@ def test_a_follower_hands_its_value_to_a_leader_that_is_no_member() -> None:
     assert ("outside", Request("value")) in said(again, Request)
 
 
-def test_a_follower_hands_its_value_to_all_others_in_case_its_leader_does_not_hear_it() -> None:
+def test_a_follower_forwards_its_value_to_all_peers_in_case_the_leader_is_unreachable() -> None:
     step = following().step(Propose("value"), NOW)
     to_all = [("B", Request("value")), ("C", Request("value"))]
     assert said(step, Request) == to_all
     assert said(hear(step.node, "B", Heartbeat(B1, 8.0)), Request) == to_all
 
 
-def test_a_follower_without_a_value_hands_nothing_over() -> None:
+def test_a_follower_without_a_value_forwards_nothing() -> None:
     assert said(hear(following(), "B", Heartbeat(B1, 8.0)), Request) == []
 
 
-def test_a_leader_with_no_value_proposes_one_handed_to_it() -> None:
+def test_a_leader_without_a_value_proposes_a_forwarded_one() -> None:
     step = hear(leading(), "B", Request("of B"))
     assert said(step, Accept) == to_all(Accept(Proposal(A1, "of B")))
 
@@ -344,14 +344,14 @@ def test_a_leader_with_a_value_of_its_own_keeps_it() -> None:
     assert step.node.node.proposer.value == "of A"
 
 
-def test_a_leader_hands_its_value_to_nobody_not_even_to_itself() -> None:
+def test_a_leader_does_not_forward_its_value() -> None:
     step = leading().step(Propose("of A"), NOW)
     assert said(step, Request) == []
     assert said(hear(step.node, "A", Heartbeat(A1, NOW)), Request) == []
 
 
 @pytest.mark.parametrize("value", [0, "", b"", None, False, ()], ids=repr)
-def test_a_value_that_looks_like_nothing_is_handed_over_like_any_other(value: Any) -> None:
+def test_a_falsy_value_is_forwarded_like_any_other(value: Any) -> None:
     assert ("B", Request(value)) in said(following().step(Propose(value), NOW), Request)
 
 
@@ -378,7 +378,7 @@ def test_a_decided_node_does_nothing_at_a_tick() -> None:
     ],
     ids=lambda message: type(message).__name__,
 )
-def test_a_decided_node_tells_whoever_asks(message: Any) -> None:
+def test_a_decided_node_answers_requests_with_the_decision(message: Any) -> None:
     step = hear(decided(), "C", message)
     told = [(e.recipient, e.message) for e in step.messages]
     assert told == [("C", Chosen(Proposal(B1, "value")))]
@@ -395,12 +395,12 @@ def test_a_decided_node_tells_whoever_asks(message: Any) -> None:
     ],
     ids=lambda message: type(message).__name__,
 )
-def test_a_decided_node_is_silent_to_answers(message: Any) -> None:
+def test_a_decided_node_ignores_replies(message: Any) -> None:
     step = hear(decided(), "C", message)
     assert (step.messages, step.events) == ((), ())
 
 
-def test_a_decided_node_is_silent_to_itself() -> None:
+def test_a_decided_node_does_not_reply_to_itself() -> None:
     assert hear(decided(), "A", Heartbeat(NO_PROPOSAL, 7.0)).messages == ()
 
 
@@ -408,12 +408,12 @@ def test_a_decided_node_proposes_nothing() -> None:
     assert decided().step(Propose("late"), NOW) == Step(decided())
 
 
-def test_a_decided_node_whose_disk_hangs_tells_all_the_same() -> None:
+def test_a_decided_node_shares_the_decision_even_if_its_disk_hangs() -> None:
     hung = decided().step(PersistBegan(), NOW).node
     assert kinds(hear(hung, "C", Heartbeat(NO_PROPOSAL, 7.0), NOW + 99).messages) == {Chosen}
 
 
-def test_a_leader_that_counts_a_quorum_of_votes_reports_the_choice_and_no_loss() -> None:
+def test_a_leader_with_a_quorum_of_votes_reports_the_decision_and_no_loss() -> None:
     node = leading().step(Propose("value"), NOW).node
     node = hear(node, "B", Accepted(Proposal(A1, "value"))).node
     step = hear(node, "C", Accepted(Proposal(A1, "value")))
@@ -424,7 +424,7 @@ def test_a_leader_that_counts_a_quorum_of_votes_reports_the_choice_and_no_loss()
 # Restarts.
 
 
-def test_a_restarted_node_follows_nobody_and_leads_nothing() -> None:
+def test_a_restarted_node_is_neither_follower_nor_leader() -> None:
     node = new_node(leading().durable)
     assert node.heartbeats.stance is Stance.FOLLOWING
     assert node.node.proposer.phase is Phase.IDLE
@@ -438,7 +438,7 @@ def test_a_restarted_node_never_resumes_an_old_ballot() -> None:
         node = step.node
 
 
-def test_a_restarted_node_takes_no_answer_to_an_earlier_run_for_leave() -> None:
+def test_a_restarted_node_ignores_prevotes_from_before_the_restart() -> None:
     node = new_node()
     for sender in "ABC":
         node = hear(node, sender, HeartbeatAnswer(NO_PROPOSAL, NOW)).node
@@ -449,7 +449,7 @@ def test_a_restarted_node_begins_above_its_old_ballots() -> None:
     assert challenging(challenging().durable).node.proposer.ballot == A2
 
 
-def test_of_the_heartbeats_nothing_is_durable() -> None:
+def test_heartbeat_state_is_not_persisted() -> None:
     assert leading().durable == DurableState(ballot=1)
 
 
@@ -489,7 +489,7 @@ def test_a_node_knows_its_id() -> None:
     assert new_node().node_id == "A"
 
 
-def test_a_member_alone_elects_itself() -> None:
+def test_a_single_member_elects_itself() -> None:
     alone = Quorums.majority(["A"])
     node = HeartbeatNode[Any].recover(identity("A"), alone, timing=TIMING, now=NOW)
     step = node.step(Propose("value"), NOW)
@@ -512,7 +512,7 @@ def test_a_persist_younger_than_a_window_is_not_overdue() -> None:
     assert kinds(machine.ready().send) == {HeartbeatAnswer}
 
 
-def test_a_leader_that_knows_the_decision_tells_it_to_who_prepares() -> None:
+def test_a_leader_answers_a_prepare_with_the_known_decision() -> None:
     node = leading().step(Propose("value"), NOW).node
     node = hear(node, "B", Accepted(Proposal(A1, "value"))).node
     node = hear(node, "C", Accepted(Proposal(A1, "value"))).node

@@ -96,7 +96,9 @@ def agree_once_healed(world: World) -> bool:
 
 
 @WHEN
-def test_with_any_links_among_three_the_hubs_decide_within_3_windows(*, led_before: bool) -> None:
+def test_well_connected_nodes_decide_within_3_windows_in_any_3_node_topology(
+    *, led_before: bool
+) -> None:
     for seed, links in itertools.product(SEEDS, ALL_LINK_SETS):
         world = partitioned(seed, links, led_before=led_before)
         world.propose(*"ABC")
@@ -106,7 +108,7 @@ def test_with_any_links_among_three_the_hubs_decide_within_3_windows(*, led_befo
 
 @pytest.mark.long
 @WHEN
-def test_with_no_links_both_ways_nobody_decides_and_all_do_once_healed(*, led_before: bool) -> None:
+def test_nodes_without_two_way_links_decide_only_after_healing(*, led_before: bool) -> None:
     """27 link sets: a question gets nowhere, or its answer does not."""
     hubless = 0
     for links in ALL_LINK_SETS:
@@ -123,9 +125,7 @@ def test_with_no_links_both_ways_nobody_decides_and_all_do_once_healed(*, led_be
 
 @pytest.mark.long
 @WHEN
-def test_with_any_links_among_three_there_is_one_leader_in_the_end_and_no_churn(
-    *, led_before: bool
-) -> None:
+def test_any_3_node_topology_converges_on_one_stable_leader(*, led_before: bool) -> None:
     for links in ALL_LINK_SETS:
         world = partitioned(0, links, led_before=led_before)
         world.run(4)
@@ -136,13 +136,13 @@ def test_with_any_links_among_three_there_is_one_leader_in_the_end_and_no_churn(
         assert world.leaders == leaders, (world, sorted(links))
 
 
-def test_with_any_links_among_three_a_lone_proposal_of_a_hub_is_decided_within_3_windows() -> None:
+def test_a_well_connected_nodes_proposal_is_decided_within_3_windows() -> None:
     """From the start: whoever has the value is also the first to ask."""
     assert_lone_proposals_are_decided(led_before=False)
 
 
 @pytest.mark.long
-def test_so_it_is_if_another_leads_that_has_nothing_to_propose() -> None:
+def test_a_proposal_is_also_decided_under_an_idle_leader() -> None:
     assert_lone_proposals_are_decided(led_before=True)
 
 
@@ -174,7 +174,7 @@ def test_a_value_at_the_far_end_of_a_chain_is_decided() -> None:
     demand_decision(world, leader, bridge, end)
 
 
-def test_a_value_is_decided_though_its_node_is_not_heard_by_the_leader_that_it_hears() -> None:
+def test_a_value_is_decided_although_its_proposer_cannot_reach_the_leader() -> None:
     """All links work but one, from that node to the leader."""
     world, leader, one, other = led()
     world.cut_links = {(other, leader)}
@@ -182,7 +182,7 @@ def test_a_value_is_decided_though_its_node_is_not_heard_by_the_leader_that_it_h
     demand_decision(world, leader, one, other)
 
 
-def test_a_value_is_decided_though_its_node_promised_more_than_the_working_leader_has() -> None:
+def test_a_value_is_decided_although_its_proposer_promised_a_higher_ballot() -> None:
     """All links work, and did always: that node has heard a ballot that nobody else heard of."""
     world, leader, one, other = led()
     world.hear(other, one, Prepare(ProposalID(9, one)))
@@ -249,7 +249,7 @@ def test_with_any_single_one_way_link_all_decide_within_2_windows(
         assert all_decide(world, nodes, timeout=2), (world, link)
 
 
-def test_a_node_that_hears_nobody_does_not_disturb_the_leader() -> None:
+def test_a_node_that_receives_nothing_does_not_disturb_the_leader() -> None:
     """It asks for ever, and nobody's answer reaches it: no number of its own goes up either."""
     world = World("ABC")
     world.cut_links = {("A", "C"), ("B", "C")}
@@ -313,7 +313,7 @@ def test_the_five_servers_of_howard_and_abraham_have_a_stable_leader_within_3_wi
 
 
 @WHEN
-def test_quorum_loss(*, led_before: bool) -> None:
+def test_the_quorum_loss_topology_still_decides(*, led_before: bool) -> None:
     """All are linked to one hub only, and the leader is not the hub: it must go."""
     for seed in MORE_SEEDS:
         world = World("ABCDE", seed=seed)
@@ -324,7 +324,7 @@ def test_quorum_loss(*, led_before: bool) -> None:
         assert_hubs_decide(world, timeout=3)
 
 
-def test_constrained_election() -> None:
+def test_the_constrained_election_topology_still_decides() -> None:
     """All but the leader are linked to one hub only, and the hub has missed what they accepted."""
     for seed in MORE_SEEDS:
         world = World("ABCDE", seed=seed)
@@ -344,7 +344,7 @@ def test_constrained_election() -> None:
 
 
 @pytest.mark.long
-def test_chained() -> None:
+def test_the_chained_topology_causes_no_leader_churn() -> None:
     """A - B - C, where A led and C loses it: C must not unseat A, and A not C, and so on."""
     for seed, end in itertools.product(MORE_SEEDS, [0, 1]):
         world = World("ABC", seed=seed)
@@ -375,7 +375,7 @@ def star(hub: str, nodes: Iterable[str]) -> list[str]:
 @pytest.mark.parametrize("share", [0.2, 0.4, 0.6])
 @pytest.mark.parametrize("directed", [False, True], ids=["both-ways", "one-way"])
 @WHEN
-def test_with_random_links_among_five_the_hubs_decide_within_4_windows(
+def test_well_connected_nodes_decide_within_4_windows_in_random_5_node_topologies(
     share: float, *, directed: bool, led_before: bool
 ) -> None:
     for seed in MORE_SEEDS:
@@ -415,7 +415,7 @@ def test_flexible_quorums_decide_within_3_windows(quorums: Quorums) -> None:
 
 
 @pytest.mark.parametrize("quorums", MANY_TO_ACCEPT)
-def test_flexible_quorums_that_ask_more_of_phase_2_decide_within_3_windows(
+def test_flexible_quorums_with_a_larger_phase_2_decide_within_3_windows(
     quorums: Quorums,
 ) -> None:
     """Else a node that can win an election, but no vote, unseats the others again and again."""

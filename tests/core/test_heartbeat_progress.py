@@ -97,7 +97,7 @@ def test_a_lone_proposal_is_decided_within_half_a_window(nodes: str) -> None:
 
 
 @NODES
-def test_duelling_proposers_end_within_half_a_window(nodes: str) -> None:
+def test_dueling_proposers_decide_within_half_a_window(nodes: str) -> None:
     for seed in SEEDS:
         world = World(nodes, seed=seed)
         world.propose(*nodes)
@@ -118,7 +118,7 @@ def test_duels_over_slow_links_end_within_3_windows(
 
 
 @NODES
-def test_decided_nodes_fall_silent(nodes: str) -> None:
+def test_decided_nodes_stop_sending(nodes: str) -> None:
     for seed in FEW_SEEDS:
         world = World(nodes, seed=seed)
         world.propose(*nodes)
@@ -153,7 +153,7 @@ def test_when_the_leader_crashes_another_leads_within_2_windows(nodes: str) -> N
 
 
 @NODES
-def test_wherever_a_proposer_crashes_the_rest_decide_within_2_windows(nodes: str) -> None:
+def test_the_rest_decide_within_2_windows_wherever_a_proposer_crashes(nodes: str) -> None:
     """After each message that it sends to another node, one after the other."""
     for seed in FEW_SEEDS:
         for position in itertools.count():
@@ -255,7 +255,7 @@ def test_nodes_that_come_back_do_not_unseat_a_working_leader(nodes: str) -> None
 
 
 @NODES
-def test_a_disk_that_hung_during_a_challenge_unseats_no_leader_once_it_is_free(nodes: str) -> None:
+def test_a_disk_that_recovers_from_a_hang_mid_campaign_unseats_no_leader(nodes: str) -> None:
     """The challenge is long over then, and nobody will use the ballot."""
     for seed in FEW_SEEDS:
         world = World(nodes, seed=seed)
@@ -305,7 +305,7 @@ def test_a_node_that_restarts_with_a_proposal_learns_the_decision_at_once(nodes:
 
 
 @NODES
-def test_after_all_have_crashed_at_once_the_decision_is_learned_anew(nodes: str) -> None:
+def test_the_decision_is_relearned_after_all_nodes_crash(nodes: str) -> None:
     """Learners forget, acceptors do not; the witness sees that the value is the same."""
     for seed in SEEDS:
         world = World(nodes, seed=seed)
@@ -355,7 +355,7 @@ KINDS = {Prepare, Promise, Nack, Accept, Accepted, Chosen, Request, Heartbeat, H
 
 @pytest.mark.long
 @NODES
-def test_whichever_single_message_is_lost_all_decide_within_2_windows(nodes: str) -> None:
+def test_all_decide_within_2_windows_after_any_single_message_loss(nodes: str) -> None:
     """One proposes, or all; before there is a leader, or after."""
     lost: set[type] = set()
     for seed, proposers, idle in itertools.product(range(2), ["A", nodes], [0.0, 2.0]):
@@ -387,7 +387,7 @@ def lose_one(world: World, position: int) -> list[Envelope[Any]]:
 
 @pytest.mark.long
 @NODES
-def test_with_a_fifth_of_messages_lost_and_a_fifth_repeated_all_decide_within_4_windows(
+def test_all_decide_within_4_windows_with_20_percent_loss_and_duplication(
     nodes: str,
 ) -> None:
     for seed in MANY_SEEDS:
@@ -397,7 +397,7 @@ def test_with_a_fifth_of_messages_lost_and_a_fifth_repeated_all_decide_within_4_
 
 
 @NODES
-def test_with_such_a_network_all_learn_of_a_lone_proposal_within_4_windows(
+def test_a_single_proposal_is_learned_within_4_windows_on_a_lossy_network(
     nodes: str,
 ) -> None:
     for seed in MANY_SEEDS:
@@ -439,7 +439,7 @@ def test_with_disks_that_take_two_thirds_of_a_window_all_decide_in_the_end(nodes
 
 @pytest.mark.long
 @NODES
-def test_after_any_chaos_all_decide_within_2_windows(nodes: str) -> None:
+def test_all_decide_within_2_windows_after_any_random_faults(nodes: str) -> None:
     for seed in MANY_SEEDS:
         world = World(nodes, seed=seed, loss=0.1, repeats=0.1)
         chaos(world, rounds=40)
@@ -491,7 +491,7 @@ def calm_down(world: World) -> None:
         world.propose(node_id)
 
 
-def test_the_chaos_is_one() -> None:
+def test_the_chaos_runs_cover_leader_changes_and_undecided_states() -> None:
     """Beside the "always" above, the "sometimes"."""
     worlds = [World(seed=seed) for seed in range(30)]
     for world in worlds:

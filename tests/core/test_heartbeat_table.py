@@ -56,6 +56,6 @@ def turns_of(seed: int) -> set[tuple[str, str]]:
     return world.turns
 
 
-def test_nodes_change_their_stance_as_the_table_says() -> None:
+def test_role_transitions_match_the_table() -> None:
     seen = OF_LOGS.union(*map(turns_of, range(14)))
     assert seen == table()

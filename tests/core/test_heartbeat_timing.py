@@ -45,7 +45,7 @@ def test_a_delay_lies_around_the_backoff_doubled_with_each_attempt(attempt: int)
         assert 0.5 * doubled <= delay < 1.5 * doubled, f"seed {seed}"
 
 
-def test_delays_double_in_the_middle_until_they_are_long_enough() -> None:
+def test_the_median_delay_doubles_up_to_a_cap() -> None:
     middle = [sum(Timing(seed=s).delay("A", n) for s in SEEDS) / len(SEEDS) for n in ATTEMPTS]
     grown = [later / earlier for earlier, later in pairwise(middle)]
     assert grown[:MAX_DOUBLINGS] == pytest.approx([2.0] * MAX_DOUBLINGS, rel=0.2)
@@ -62,7 +62,7 @@ def test_delays_differ_between_nodes(attempt: int) -> None:
     assert len({TIMING.delay(node, attempt) for node in nodes}) == len(nodes)
 
 
-def test_delays_differ_between_attempts_of_one_node_beyond_their_growth() -> None:
+def test_jitter_differs_between_attempts_of_one_node() -> None:
     fractions = {TIMING.delay("A", n) / 2.0 ** min(n, MAX_DOUBLINGS) for n in ATTEMPTS}
     assert len(fractions) == len(ATTEMPTS)
 
@@ -78,7 +78,7 @@ def test_delays_are_spread_evenly() -> None:
 
 
 @pytest.mark.parametrize("attempt", [0, MAX_DOUBLINGS, 10**9])
-def test_no_attempt_overflows(attempt: int) -> None:
+def test_a_large_attempt_number_does_not_overflow(attempt: int) -> None:
     assert TIMING.delay("A", attempt) < 1.5 * 2**MAX_DOUBLINGS
 
 
@@ -103,7 +103,7 @@ INFINITY, NAN = float("inf"), float("nan")
     ],
     ids=str,
 )
-def test_a_bad_timing_is_refused_and_told_what_is_good(bad: dict[str, Any]) -> None:
+def test_invalid_timing_is_refused_with_the_valid_range(bad: dict[str, Any]) -> None:
     with pytest.raises(MisuseError, match="0 < interval < window and 0 < backoff"):
         Timing(**bad)
 

@@ -21,22 +21,22 @@ ACCEPT = Accept(Proposal(ProposalID(1, "A"), "value"))
 MEMBERS = Configuration((Member("A", "first"),))
 
 
-def test_dataclasses_list_the_fields_with_their_defaults() -> None:
+def test_dataclasses_fields_lists_the_fields_with_their_defaults() -> None:
     fields = {field.name: field.default for field in dataclasses.fields(Identity)}
     missing = dataclasses.MISSING
     assert fields == {"cluster": missing, "node_id": missing, "incarnation": missing, "epoch": 0}
 
 
-def test_dataclasses_replace_a_field() -> None:
+def test_dataclasses_replace_changes_a_field() -> None:
     assert dataclasses.replace(NODE.identity, epoch=3) == Identity("test", "A", "first", 3)
 
 
-def test_dataclasses_refuse_a_field_that_is_none() -> None:
+def test_dataclasses_replace_rejects_an_unknown_field() -> None:
     with pytest.raises(TypeError, match="promise"):
         dataclasses.replace(NODE.acceptor, promise=ProposalID(3, "B"))
 
 
-def test_dataclasses_make_a_dict() -> None:
+def test_dataclasses_asdict_works() -> None:
     id = ProposalID(1, "A")
     assert dataclasses.asdict(ACCEPT) == {"proposal": {"id": id, "value": "value"}}
 
@@ -89,7 +89,7 @@ def test_a_step_of_a_log_can_be_unpacked() -> None:
     assert (node, messages, events) == ("a node", (), ("an event",))
 
 
-def test_a_deep_copy_shares_what_cannot_change_and_copies_what_may() -> None:
+def test_a_deep_copy_shares_immutable_parts_and_copies_mutable_ones() -> None:
     effects = Ready[Any, Any](None, (ACCEPT,), (), ([],))
     copied = copy.deepcopy(effects)
     assert copied == effects

@@ -73,7 +73,7 @@ def test_promised_id_is_not_reported_as_accepted_id() -> None:
     assert reply == Promise(C3, Proposal(A1, "value"))
 
 
-def test_promised_and_accepted_are_two_facts() -> None:
+def test_promised_and_accepted_ids_are_tracked_separately() -> None:
     """One variable for both, as in published EPaxos (Sutra, arXiv 1906.10917)."""
     acceptor = accepted_acceptor(Proposal(A1, "value"))
     acceptor, _ = acceptor.receive_prepare(Prepare(C2))
@@ -96,7 +96,7 @@ def test_accept_raises_the_promise() -> None:
     assert acceptor.receive_prepare(Prepare(A2)) == (acceptor, Nack(A2, B2))
 
 
-def test_what_is_saved_with_a_new_accepted_proposal_is_its_own_promise() -> None:
+def test_an_accepted_proposal_is_saved_with_a_matching_promise() -> None:
     """Saving the accepted proposal beside the promise that was saved last.
 
     After a restart a lower proposal replaces it (cocagne/multi-paxos-example).
@@ -109,7 +109,7 @@ def test_what_is_saved_with_a_new_accepted_proposal_is_its_own_promise() -> None
     assert ready.persist == DurableState(0, C2, Proposal(C2, "newer"))
 
 
-def test_nothing_promised_can_be_compared_with_everything() -> None:
+def test_the_empty_promise_is_comparable_with_every_id() -> None:
     """`None` for "no ballot" (composable-paxos): `None < (1, "A")` raises in Python 3."""
     acceptor: Acceptor[Value] = Acceptor()
     assert acceptor.receive_prepare(Prepare(A1))[1] == promise(A1)
@@ -139,7 +139,7 @@ def test_a_duplicate_is_not_answered_before_the_first_is_saved(
     assert len(cluster.network) == 2, "the answer to each, and both are safe now"
 
 
-def test_a_crash_before_the_disk_has_it_takes_the_answer_along() -> None:
+def test_a_crash_before_the_persist_discards_the_reply() -> None:
     """Acknowledging first and writing later (PySyncObj wrote neither term nor vote at all)."""
     cluster = Cluster()
     cluster.deliver(envelope("A", "B", Accept(Proposal(A1, "value"))))
@@ -151,7 +151,7 @@ def test_a_crash_before_the_disk_has_it_takes_the_answer_along() -> None:
     assert cluster.machines["B"].node.acceptor == Acceptor()
 
 
-def test_after_a_failed_persist_nothing_leaves() -> None:
+def test_nothing_is_sent_after_a_failed_persist() -> None:
     """Going on after a failed fsync (PostgreSQL and others, 2018)."""
     cluster = Cluster()
     cluster.deliver(envelope("A", "B", Prepare(A1)))
@@ -176,7 +176,7 @@ def test_ballot_is_not_reused_after_a_restart() -> None:
         cluster.start("A")
 
 
-def test_a_wiped_member_with_a_new_incarnation_is_not_listened_to() -> None:
+def test_a_wiped_member_with_a_new_incarnation_is_ignored() -> None:
     """Taking a replica that lost its disk for one that restarted: its promises are gone.
 
     dragonboat 256; Michael et al., *Recovering Shared Objects Without Stable Storage* (2017).
@@ -200,7 +200,7 @@ def test_a_wiped_member_with_a_new_incarnation_is_not_listened_to() -> None:
 
 
 @pytest.mark.parametrize("reported", FALSY_VALUES, ids=repr)
-def test_adoption_does_not_look_at_the_value(reported: Value) -> None:
+def test_adoption_does_not_depend_on_the_value(reported: Value) -> None:
     """Adopting a value only if it is truthy (cocagne/paxos, practical.py): 0, "" and None lose."""
     proposer, _ = new_proposer("B", "own").observe(A1).prepare()
     proposer, _ = proposer.receive_promise("A", promise(B2, Proposal(A1, reported)))
@@ -209,7 +209,7 @@ def test_adoption_does_not_look_at_the_value(reported: Value) -> None:
     assert repr(accept.proposal.value) == repr(reported)
 
 
-def test_the_highest_accepted_wins_not_the_first_or_the_most_common() -> None:
+def test_the_highest_accepted_proposal_wins_over_the_first_or_most_common() -> None:
     """Adopting any reported value, or what most report."""
     quorums = Quorums.majority("ABCDE")
     common: Proposal[Value] = Proposal(A1, "common")
@@ -281,7 +281,7 @@ def test_there_is_no_leader_without_prepare() -> None:
                     assert promised.get(issued.proposal.id) == {"A", "B"}, events
 
 
-def test_accepts_go_to_all_and_not_only_to_those_that_promised() -> None:
+def test_accepts_go_to_all_acceptors_including_those_that_did_not_promise() -> None:
     """Sending the Accept to the promisers alone: one that is down then stops the ballot."""
     cluster = Cluster()
     cluster.propose("A", "value")
@@ -303,7 +303,7 @@ def test_a_vote_is_not_counted_twice() -> None:
     assert learner.votes == (("A", Proposal(A1, "value")),)
 
 
-def test_who_is_no_member_has_no_vote() -> None:
+def test_a_nonmember_has_no_vote() -> None:
     """Counting the votes of whoever answers (jgroups-raft 24)."""
     votes: Votes = [(voter, Proposal(A1, "value")) for voter in "AXYZ"]
     assert learner_with_votes(*votes).chosen is NOTHING_CHOSEN
@@ -315,7 +315,7 @@ def test_who_is_no_member_has_no_vote() -> None:
     assert proposer.unanswered == prepare
 
 
-def test_votes_of_different_ballots_are_not_added_up() -> None:
+def test_votes_from_different_ballots_are_not_combined() -> None:
     """Taking a majority that holds the same value for a choice (PySyncObj 169, of older terms)."""
     votes: Votes = [(id.node_id, Proposal(id, "same")) for id in (A1, B1, C1)]
     for order in permutations(votes):
@@ -328,7 +328,7 @@ def test_a_late_vote_does_not_replace_a_newer_one() -> None:
     assert learner.votes == (("A", Proposal(B2, "new")),)
 
 
-def test_a_quorum_of_one_phase_is_not_one_of_the_other() -> None:
+def test_phase_1_and_phase_2_quorums_are_not_interchangeable() -> None:
     """Counting promises or votes against "the majority" where the phases differ."""
     quorums = Quorums.flexible("ABCD", phase1=3, phase2=2)
     votes: Votes = [(voter, Proposal(A1, "value")) for voter in "AB"]
@@ -385,7 +385,7 @@ class Opaque:
         raise AssertionError("somebody asked how long a value is")
 
 
-def test_nothing_looks_inside_a_value() -> None:
+def test_values_are_opaque_to_the_protocol() -> None:
     """Comparing pairs of ID and value as a whole: where IDs are equal, values get compared."""
     cluster = Cluster()
     for restarting in "ABC":
@@ -418,7 +418,7 @@ def test_nothing_looks_inside_a_value() -> None:
     ],
     ids=["version", "recipient", "cluster", "epoch", "own-ID"],
 )
-def test_a_stray_envelope_is_dropped_and_named(stray: Envelope[Prepare], reason: str) -> None:
+def test_a_stray_envelope_is_dropped_and_reported(stray: Envelope[Prepare], reason: str) -> None:
     """Taking part in another cluster, configuration or format: addresses get reused."""
     node = new_node("B")
     step = node.receive(stray)
@@ -427,7 +427,7 @@ def test_a_stray_envelope_is_dropped_and_named(stray: Envelope[Prepare], reason:
     assert step.events == (EnvelopeRefused(stray.sender, reason),)
 
 
-def test_a_stranger_may_ask_and_is_answered_but_is_not_remembered() -> None:
+def test_a_nonmember_gets_a_reply_but_is_not_remembered() -> None:
     """A proposer that is not a member is legal. Who knows how many there are: nothing grows."""
     node = new_node("B")
     step = node.receive(envelope("X", "B", Prepare(ProposalID(1, "X"))))
@@ -436,7 +436,7 @@ def test_a_stranger_may_ask_and_is_answered_but_is_not_remembered() -> None:
 
 
 @pytest.mark.parametrize("word", [Request("value"), Heartbeat(A1, 1.0)], ids=repr)
-def test_a_bare_node_drops_the_words_of_heartbeats(word: Message[Value]) -> None:
+def test_a_node_without_heartbeats_drops_heartbeat_messages(word: Message[Value]) -> None:
     """Failing on a message that another kind of node understands: they may share a network."""
     node = new_node("B")
     step = node.receive(envelope("A", "B", word))

@@ -14,7 +14,7 @@ IDENTITY = Identity("shop", "A", "of A")
 STARTED = Heartbeats.begin("A", QUORUMS, TIMING, 0.0)
 
 
-def test_both_kinds_of_node_take_the_input():
+def test_both_node_types_accept_a_link_lag_input():
     members = Configurations.fixed(Configuration.of([Member("A", "of A")]))
     state = LogState(configurations=members)
     log = LogNode.recover(IDENTITY, state, limits=Limits(), timing=TIMING, now=0.0)
@@ -32,7 +32,7 @@ def test_a_late_reply_counts_within_the_extended_timeout(lag, stance):
 
 
 @pytest.mark.parametrize(("before", "after"), [(0.0, 2.0), (2.0, 0.0)])
-def test_a_follower_waits_for_its_leader_as_if_the_lag_had_always_been_the_same(before, after):
+def test_a_follower_applies_a_new_link_lag_to_its_current_timeout(before, after):
     def following(lag):
         heartbeat = Heartbeat(ProposalID(1, "B"), 0.0)
         return STARTED.with_link_lag(lag).receive_heartbeat(heartbeat, NO_PROPOSAL, 0.0).heartbeats

@@ -128,7 +128,7 @@ def test_at_most_one_persist_is_in_flight(machine: ScriptedMachine) -> None:
     assert machine.ready().persist is None
 
 
-def test_the_next_persist_covers_all_that_came_meanwhile(machine: ScriptedMachine) -> None:
+def test_the_next_persist_covers_all_changes_made_in_the_meantime(machine: ScriptedMachine) -> None:
     tell(machine, 1)
     machine.ready()
     tell(machine, 2, promise(2))
@@ -138,7 +138,7 @@ def test_the_next_persist_covers_all_that_came_meanwhile(machine: ScriptedMachin
     assert (ready.persist, ready.send_after_persist) == (3, (promise(2), promise(3)))
 
 
-def test_what_needs_the_disk_leaves_with_the_persist_that_covers_it(
+def test_a_reply_is_sent_with_the_persist_that_covers_it(
     machine: ScriptedMachine,
 ) -> None:
     tell(machine, 1, promise(1))
@@ -146,14 +146,16 @@ def test_what_needs_the_disk_leaves_with_the_persist_that_covers_it(
     assert (ready.persist, ready.send, ready.send_after_persist) == (1, (), (promise(1),))
 
 
-def test_what_needs_the_disk_waits_while_a_persist_is_in_flight(machine: ScriptedMachine) -> None:
+def test_a_reply_waits_while_a_persist_is_in_flight(machine: ScriptedMachine) -> None:
     tell(machine, 1)
     machine.ready()
     tell(machine, 2, promise(2))
     assert machine.ready().send_after_persist == ()
 
 
-def test_it_waits_even_if_the_state_did_not_change_for_it(machine: ScriptedMachine) -> None:
+def test_a_reply_waits_for_the_persist_even_if_it_changed_no_state(
+    machine: ScriptedMachine,
+) -> None:
     """It may stand on what is on its way to the disk just now."""
     tell(machine, 1)
     machine.ready()
@@ -161,7 +163,7 @@ def test_it_waits_even_if_the_state_did_not_change_for_it(machine: ScriptedMachi
     assert machine.ready().is_empty
 
 
-def test_after_the_persist_it_may_leave_at_once_if_nothing_changed(
+def test_a_reply_after_the_persist_is_sent_immediately_if_nothing_changed(
     machine: ScriptedMachine,
 ) -> None:
     tell(machine, 1)
@@ -172,7 +174,7 @@ def test_after_the_persist_it_may_leave_at_once_if_nothing_changed(
     assert (ready.persist, ready.send_after_persist) == (None, (promise(1),))
 
 
-def test_with_nothing_in_flight_and_nothing_changed_it_may_leave_at_once(
+def test_a_reply_is_sent_immediately_if_there_is_nothing_to_persist(
     machine: ScriptedMachine,
 ) -> None:
     tell(machine, None, promise(1))
@@ -180,7 +182,7 @@ def test_with_nothing_in_flight_and_nothing_changed_it_may_leave_at_once(
     assert (ready.persist, ready.send_after_persist) == (None, (promise(1),))
 
 
-def test_state_that_fell_back_to_what_is_in_flight_needs_no_second_persist(
+def test_reverting_to_the_in_flight_state_needs_no_second_persist(
     machine: ScriptedMachine,
 ) -> None:
     tell(machine, 1)
@@ -191,7 +193,7 @@ def test_state_that_fell_back_to_what_is_in_flight_needs_no_second_persist(
     assert machine.ready().is_empty
 
 
-def test_hints_and_events_still_leave_while_a_persist_is_in_flight(
+def test_hints_and_events_are_emitted_while_a_persist_is_in_flight(
     machine: ScriptedMachine,
 ) -> None:
     tell(machine, 1)
@@ -208,7 +210,7 @@ def test_inputs_are_handled_while_a_persist_is_in_flight(machine: ScriptedMachin
     assert machine.node.durable == 2
 
 
-def test_a_duplicate_is_not_answered_before_its_original_is_safe() -> None:
+def test_a_duplicate_is_not_answered_before_the_original_is_persisted() -> None:
     acceptor: PaxosMachine = Machine(new_node("B"))
     prepare = envelope("A", "B", Prepare(A1))
     acceptor.receive(prepare, 0.0)
@@ -221,13 +223,13 @@ def test_a_duplicate_is_not_answered_before_its_original_is_safe() -> None:
     ]
 
 
-def test_an_answer_that_waits_already_does_not_wait_twice(machine: ScriptedMachine) -> None:
+def test_a_waiting_reply_is_not_queued_twice(machine: ScriptedMachine) -> None:
     tell(machine, 1, promise(1), promise(1))
     tell(machine, 1, promise(1))
     assert machine.ready().send_after_persist == (promise(1),)
 
 
-def test_a_second_ready_has_nothing_to_do(machine: ScriptedMachine) -> None:
+def test_a_second_call_to_ready_returns_nothing(machine: ScriptedMachine) -> None:
     tell(machine, 1, HINT, promise(1), event=FACT)
     assert not machine.ready().is_empty
     assert machine.ready().is_empty
@@ -262,14 +264,16 @@ FREE = [
 
 
 @pytest.mark.parametrize("message", WAITING, ids=lambda message: type(message).__name__)
-def test_this_leaves_only_after_a_persist(machine: ScriptedMachine, message: Any) -> None:
+def test_binding_messages_are_sent_only_after_a_persist(
+    machine: ScriptedMachine, message: Any
+) -> None:
     tell(machine, 1, envelope("A", "B", message))
     ready = machine.ready()
     assert (len(ready.send), len(ready.send_after_persist)) == (0, 1)
 
 
 @pytest.mark.parametrize("message", FREE, ids=lambda message: type(message).__name__)
-def test_this_may_leave_at_once(machine: ScriptedMachine, message: Any) -> None:
+def test_nonbinding_messages_are_sent_immediately(machine: ScriptedMachine, message: Any) -> None:
     tell(machine, 1, envelope("A", "B", message))
     ready = machine.ready()
     assert (len(ready.send), len(ready.send_after_persist)) == (1, 0)
@@ -278,13 +282,13 @@ def test_this_may_leave_at_once(machine: ScriptedMachine, message: Any) -> None:
 # A node talks to itself as to others.
 
 
-def test_what_a_node_says_to_itself_is_in_the_lists_like_everything_else() -> None:
+def test_messages_to_self_appear_in_the_outputs_like_any_other() -> None:
     leader: PaxosMachine = Machine(new_node("A"))
     leader.receive(Propose("value"), 0.0)
     assert [e.recipient for e in leader.ready().send_after_persist] == ["A", "B", "C"]
 
 
-def test_in_a_cluster_of_one_the_own_vote_counts_only_when_it_is_durable() -> None:
+def test_a_single_node_counts_its_own_vote_only_once_it_is_durable() -> None:
     """Counting it at once acknowledged writes that a crash then lost: etcd issue 14370."""
     alone: PaxosMachine = Machine(new_node("A", Quorums.majority(["A"])))
     alone.receive(Propose("value"), 0.0)
@@ -314,7 +318,7 @@ def hear_itself(alone: PaxosMachine) -> None:
 # Bounds.
 
 
-def test_at_most_so_many_answers_wait_for_a_hung_disk(machine: ScriptedMachine) -> None:
+def test_the_number_of_replies_waiting_for_a_hung_disk_is_bounded(machine: ScriptedMachine) -> None:
     tell(machine, 1)
     machine.ready()
     for number in range(3 * MAX_QUEUED):
@@ -332,7 +336,7 @@ def test_a_full_queue_drops_the_oldest_answers(machine: ScriptedMachine) -> None
     assert left == tuple(promise(n) for n in range(MAX_QUEUED // 2, MAX_QUEUED + 1))
 
 
-def test_a_full_queue_drops_nothing_that_the_node_says_to_itself(
+def test_a_full_queue_never_drops_messages_to_self(
     machine: ScriptedMachine,
 ) -> None:
     tell(machine, 1)
@@ -344,7 +348,7 @@ def test_a_full_queue_drops_nothing_that_the_node_says_to_itself(
     assert machine.ready().send_after_persist[0] == promise(1, recipient="A")
 
 
-def test_a_flood_of_ballots_under_a_hung_disk_takes_no_memory() -> None:
+def test_memory_is_bounded_under_a_flood_of_ballots_and_a_hung_disk() -> None:
     acceptor: PaxosMachine = Machine(new_node("B"))
     acceptor.receive(envelope("A", "B", Prepare(A1)), 0.0)
     acceptor.ready()
@@ -355,7 +359,7 @@ def test_a_flood_of_ballots_under_a_hung_disk_takes_no_memory() -> None:
 
 
 @pytest.mark.parametrize("what", [{"event": FACT}, {"hint": HINT}], ids=["events", "messages"])
-def test_outputs_that_nobody_takes_raise(machine: ScriptedMachine, what: dict[str, Any]) -> None:
+def test_too_many_unconsumed_outputs_raise(machine: ScriptedMachine, what: dict[str, Any]) -> None:
     hints = [what["hint"]] if "hint" in what else []
     for _ in range(MAX_QUEUED):
         tell(machine, None, *hints, event=what.get("event"))
@@ -370,7 +374,7 @@ def test_outputs_that_nobody_takes_raise(machine: ScriptedMachine, what: dict[st
 
 
 @pytest.mark.parametrize("earlier", [0.999, float("-inf"), float("nan")])
-def test_time_that_runs_back_raises_and_changes_nothing(
+def test_time_going_backward_raises_and_changes_nothing(
     machine: ScriptedMachine, earlier: float
 ) -> None:
     tell(machine, 1, now=1.0)
@@ -380,7 +384,7 @@ def test_time_that_runs_back_raises_and_changes_nothing(
     assert machine.snapshot() == before
 
 
-def test_time_may_not_run_back_behind_the_start() -> None:
+def test_a_time_before_the_start_is_rejected() -> None:
     with pytest.raises(MisuseError, match="monotonic"):
         tell(Machine(Scripted(), now=1.0), 1, now=0.5)
 
@@ -391,26 +395,26 @@ def test_time_may_stand_still(machine: ScriptedMachine) -> None:
     assert machine.node.durable == 2
 
 
-def test_the_deadline_is_the_nodes() -> None:
+def test_the_machine_exposes_the_deadline_of_its_node() -> None:
     assert Machine(Scripted(deadline=7.0)).deadline == 7.0
 
 
 # Persists, as the node hears of them.
 
 
-def test_the_node_hears_when_a_persist_begins_and_ends(machine: ScriptedMachine) -> None:
+def test_the_node_is_notified_when_a_persist_begins_and_ends(machine: ScriptedMachine) -> None:
     tell(machine, 1, now=2.0)
     machine.ready()
     machine.persisted()
     assert machine.node.heard == ((PersistBegan(), 2.0), (PersistEnded(), 2.0))
 
 
-def test_persisted_without_a_persist_raises(machine: ScriptedMachine) -> None:
+def test_calling_persisted_without_a_pending_persist_raises(machine: ScriptedMachine) -> None:
     with pytest.raises(MisuseError, match="nothing is being persisted"):
         machine.persisted()
 
 
-def test_persisted_twice_raises(machine: ScriptedMachine) -> None:
+def test_calling_persisted_twice_raises(machine: ScriptedMachine) -> None:
     tell(machine, 1)
     machine.ready()
     machine.persisted()
@@ -432,16 +436,16 @@ def failed() -> ScriptedMachine:
     return machine
 
 
-def test_after_a_failure_nothing_leaves(failed: ScriptedMachine) -> None:
+def test_nothing_is_sent_after_a_failure(failed: ScriptedMachine) -> None:
     ready = failed.ready()
     assert (ready.persist, ready.send, ready.send_after_persist) == (None, (), ())
 
 
-def test_a_failure_is_told_after_all_earlier_events(failed: ScriptedMachine) -> None:
+def test_a_failure_is_reported_after_all_earlier_events(failed: ScriptedMachine) -> None:
     assert failed.ready().events == (FACT, Stopped(DISK_FULL))
 
 
-def test_a_failure_is_told_once(failed: ScriptedMachine) -> None:
+def test_a_failure_is_reported_once(failed: ScriptedMachine) -> None:
     failed.failed(FaultError("again"))
     failed.ready()
     assert failed.ready().is_empty
@@ -463,7 +467,7 @@ def test_a_persist_that_ends_after_a_failure_changes_nothing(failed: ScriptedMac
     assert failed.ready().is_empty
 
 
-def test_the_node_hears_of_a_failure_last(failed: ScriptedMachine) -> None:
+def test_a_failure_is_the_last_input_that_the_node_receives(failed: ScriptedMachine) -> None:
     assert failed.node.heard[-1] == (PersistFailed(), 0.0)
 
 
@@ -489,7 +493,7 @@ def test_two_values_under_one_id_stop_the_machine_with_an_event() -> None:
     assert isinstance(event.error, ConflictError)
 
 
-def test_after_proof_of_damage_nothing_leaves() -> None:
+def test_nothing_is_sent_after_corruption_is_detected() -> None:
     machine: PaxosMachine = Machine(new_node("B"))
     damage(machine)
     ready = machine.ready()
@@ -497,7 +501,7 @@ def test_after_proof_of_damage_nothing_leaves() -> None:
     assert machine.deadline is None
 
 
-def test_a_persist_that_ends_after_proof_of_damage_changes_nothing() -> None:
+def test_a_persist_that_ends_after_corruption_is_detected_changes_nothing() -> None:
     machine: PaxosMachine = Machine(new_node("B"))
     machine.receive(envelope("A", "B", Prepare(A1)), 0.0)
     machine.ready()
@@ -507,7 +511,7 @@ def test_a_persist_that_ends_after_proof_of_damage_changes_nothing() -> None:
     assert machine.ready().is_empty
 
 
-def test_an_error_that_is_no_fault_is_raised_and_changes_nothing(
+def test_an_error_other_than_a_fault_propagates_and_changes_nothing(
     machine: ScriptedMachine,
 ) -> None:
     with pytest.raises(ZeroDivisionError):
@@ -570,13 +574,13 @@ def test_a_second_thread_cannot_enter(call: str) -> None:
 # Recovery, as far as the shell goes, and what newcomers write.
 
 
-def test_what_a_node_read_from_its_disk_needs_no_persist() -> None:
+def test_recovered_state_needs_no_persist() -> None:
     node = Node[Any].recover(identity("A"), Quorums.majority("ABC"), DurableState(1, B2))
     machine: PaxosMachine = Machine(node)
     assert machine.ready().is_empty
 
 
-def test_a_propose_may_be_written_with_its_type() -> None:
+def test_propose_accepts_a_type_parameter() -> None:
     assert Propose[str]("value") == Propose("value")
 
 
@@ -586,7 +590,7 @@ def test_the_effects_unpack_in_the_order_of_their_fields(machine: ScriptedMachin
     assert (persist, *send, *waiting, *events, *replies, *parts, *jobs, *notes) == (1,)
 
 
-def test_time_goes_on_while_the_disk_works() -> None:
+def test_completing_a_persist_advances_the_machines_clock() -> None:
     machine = Machine(new_node("A"))
     machine.receive(Propose("tea"), 1.0)
     assert machine.ready().persist is not None

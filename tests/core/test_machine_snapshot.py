@@ -33,7 +33,7 @@ def restore_all(cluster: Cluster) -> None:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_restored_machines_go_on_as_those_that_they_were_taken_of(seed: int) -> None:
+def test_a_restored_machine_behaves_like_the_original(seed: int) -> None:
     walk, restored = Walk(seed), Walk(seed)
     walk.go(600)
     restored.go(600, after_each=restore_all)
@@ -51,14 +51,14 @@ def test_snapshots_of_different_machines_differ() -> None:
     assert one.snapshot() != other.snapshot()
 
 
-def test_a_snapshot_stays_as_it_was() -> None:
+def test_a_snapshot_is_unaffected_by_later_inputs() -> None:
     machine = new_machine()
     before = machine.snapshot()
     machine.receive(Propose("of A"), 1.0)
     assert before == new_machine().snapshot()
 
 
-def test_a_restored_machine_is_free_of_the_one_that_it_was_taken_of() -> None:
+def test_a_restored_machine_is_independent_of_the_original() -> None:
     machine = new_machine()
     restored: AnyMachine = Machine.restore(machine.snapshot())
     machine.receive(envelope("B", "A", Prepare(B1)), 0.0)

@@ -60,7 +60,7 @@ def classes_of(union: Any) -> set[type]:
 
 
 @pytest.mark.parametrize("message", WAITING, ids=lambda message: type(message).__name__)
-def test_what_binds_its_sender_waits_for_the_disk(message: Any) -> None:
+def test_binding_messages_wait_for_the_disk(message: Any) -> None:
     assert waits_for_persist(message)
 
 
@@ -69,16 +69,16 @@ def test_facts_and_hints_do_not_wait(message: Any) -> None:
     assert not waits_for_persist(message)
 
 
-def test_the_types_say_the_same() -> None:
+def test_the_message_union_types_match_the_waiting_rules() -> None:
     assert classes_of(Waiting) == {type(message) for message in WAITING}
     assert classes_of(Free) == {type(message) for message in FREE}
 
 
-def test_no_message_is_both() -> None:
+def test_no_message_is_both_waiting_and_free() -> None:
     assert classes_of(Waiting).isdisjoint(classes_of(Free))
 
 
-def test_every_message_is_one_of_them() -> None:
+def test_every_message_is_either_waiting_or_free() -> None:
     not_messages = {Proposal, Identity, Envelope, messages.CheckedEnvelope, messages.Binding}
     defined = {
         defined
@@ -114,7 +114,7 @@ def test_no_message_equals_a_bare_tuple_of_its_fields(message: Any) -> None:
 
 
 @pytest.mark.parametrize("message", WAITING + FREE, ids=lambda message: type(message).__name__)
-def test_equal_messages_are_equal_as_keys(message: Any) -> None:
+def test_equal_messages_have_equal_hashes(message: Any) -> None:
     copy = dataclasses.replace(message)
     assert copy is not message
     assert copy == message
@@ -125,7 +125,7 @@ def test_equal_messages_are_equal_as_keys(message: Any) -> None:
 @pytest.mark.parametrize(
     "value", [*WAITING, *FREE, Proposal(A1, 0), identity("A"), envelope("A", "B", Prepare(A1))]
 )
-def test_nothing_that_is_sent_can_be_changed(value: Any) -> None:
+def test_messages_are_immutable(value: Any) -> None:
     for field in dataclasses.fields(value):
         with pytest.raises(AttributeError):
             setattr(value, field.name, None)
@@ -140,11 +140,11 @@ def test_a_generic_class_can_be_called_with_its_type() -> None:
     assert Acceptor[str]() == Acceptor()
 
 
-def test_an_envelope_bears_the_format_version() -> None:
+def test_an_envelope_carries_the_format_version() -> None:
     assert envelope("A", "B", Prepare(A1)).version == FORMAT_VERSION == 1
 
 
-def test_a_node_that_lost_its_disk_is_somebody_else() -> None:
+def test_a_node_that_lost_its_disk_has_a_different_identity() -> None:
     assert identity("A", "first") != identity("A", "second")
 
 
@@ -152,22 +152,22 @@ def test_a_node_that_lost_its_disk_is_somebody_else() -> None:
 
 
 @pytest.mark.parametrize("sentinel", SENTINELS, ids=repr)
-def test_nothing_is_neither_none_nor_falsy(sentinel: Any) -> None:
+def test_a_sentinel_is_neither_none_nor_falsy(sentinel: Any) -> None:
     assert sentinel is not None
     assert sentinel
 
 
 @pytest.mark.parametrize("sentinel", SENTINELS, ids=repr)
 @pytest.mark.parametrize("value", [None, 0, False, "", b"", (), "no value", "nothing accepted"])
-def test_nothing_equals_no_value(sentinel: Any, value: Any) -> None:
+def test_a_sentinel_equals_no_ordinary_value(sentinel: Any, value: Any) -> None:
     assert sentinel != value
 
 
-def test_the_ways_of_being_absent_differ() -> None:
+def test_the_sentinels_are_distinct() -> None:
     assert len(set(SENTINELS)) == len(Absent) == 3
 
 
-def test_nothing_prints_as_its_name() -> None:
+def test_a_sentinel_prints_as_its_name() -> None:
     assert [repr(sentinel) for sentinel in SENTINELS] == [
         "NO_VALUE",
         "NOTHING_ACCEPTED",

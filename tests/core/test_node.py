@@ -72,7 +72,7 @@ def deciding_node() -> Node[Value]:
 
 
 @pytest.mark.parametrize("first", FALSY_VALUES, ids=repr)
-def test_the_first_value_that_a_proposer_is_given_stays(first: Value) -> None:
+def test_a_proposer_keeps_the_first_value_it_is_given(first: Value) -> None:
     proposer, accept = new_proposer("A", first).propose("second")
     assert accept is None
     assert repr(proposer.value) == repr(first)
@@ -100,18 +100,18 @@ def test_a_leader_without_a_value_proposes_the_first_it_is_given() -> None:
     assert [e.recipient for e in step.messages] == ["A", "B", "C"]
 
 
-def test_proposing_begins_one_ballot_and_not_two() -> None:
+def test_proposing_starts_exactly_one_ballot() -> None:
     step = new_node("A").propose("value").node.propose("another")
     assert step.messages == ()
     assert step.node.proposer.ballot == A1
 
 
-def test_who_leads_already_needs_no_other_ballot() -> None:
+def test_a_leader_needs_no_new_ballot_to_propose() -> None:
     step = leading_node().propose("another")
     assert step == (leading_node(), (), ())
 
 
-def test_once_a_choice_is_known_proposing_does_nothing() -> None:
+def test_proposing_does_nothing_once_the_decision_is_known() -> None:
     """The application has been told, or asks `chosen`."""
     node = deciding_node()
     assert node.propose("late") == (node, (), ())
@@ -125,7 +125,7 @@ def test_a_request_sets_a_value_and_begins_no_ballot() -> None:
     assert step.node.proposer.phase is Phase.IDLE
 
 
-def test_a_new_ballot_begins_above_the_newest_one_even_if_nothing_else_was_seen() -> None:
+def test_a_new_ballot_is_higher_than_the_nodes_previous_ballot() -> None:
     assert Proposer("A", MAJORITY_OF_3, ballot=A2).prepare()[1] == Prepare(A3)
 
 
@@ -153,7 +153,7 @@ def test_an_abandoned_ballot_leaves_nothing_behind() -> None:
         assert after.unanswered is None
 
 
-def test_a_new_ballot_begins_with_nothing_of_the_last_one() -> None:
+def test_a_new_ballot_inherits_no_state_from_the_previous_one() -> None:
     fresh, _ = Proposer("A", MAJORITY_OF_3, value="own", ballot=A1, highest_seen=A1).prepare()
     proposer, _ = new_proposer("A").prepare()
     proposer, _ = proposer.receive_promise("B", promise(A1, Proposal(NO_PROPOSAL, "reported")))
@@ -164,7 +164,7 @@ def test_a_new_ballot_begins_with_nothing_of_the_last_one() -> None:
     assert proposer.prepare() == (fresh, Prepare(A2))
 
 
-def test_a_leader_keeps_nothing_of_phase_1_but_its_proposal() -> None:
+def test_a_leader_keeps_only_its_proposal_from_phase_1() -> None:
     proposer: Proposer[Value] = leading_node().proposer
     assert (proposer.promised_by, proposer.adopted) == ((), NOTHING_ACCEPTED)
     assert proposer.proposal == Proposal(A1, "own")
@@ -175,7 +175,7 @@ def test_a_leader_keeps_nothing_of_phase_1_but_its_proposal() -> None:
     assert proposer.proposal == Proposal(B2, "adopted")
 
 
-def test_a_refusal_of_a_ballot_that_has_ended_is_news_and_no_more() -> None:
+def test_a_nack_for_an_ended_ballot_is_only_informational() -> None:
     proposer, _ = new_proposer("A").prepare()
     ended = proposer.abandon()
     assert ended.receive_nack("B", Nack(A1, C2)) == ended.observe(C2)
@@ -191,7 +191,7 @@ def test_a_refusal_of_an_older_ballot_is_only_a_hint() -> None:
 
 
 @pytest.mark.parametrize(("phase1", "phase2", "lost_after"), [(3, 1, 1), (2, 2, 2)])
-def test_a_prepare_is_lost_when_no_phase_1_quorum_is_left(
+def test_a_prepare_fails_when_no_phase_1_quorum_is_possible(
     phase1: int, phase2: int, lost_after: int
 ) -> None:
     quorums = Quorums.flexible("ABC", phase1=phase1, phase2=phase2)
@@ -205,7 +205,7 @@ def test_a_prepare_is_lost_when_no_phase_1_quorum_is_left(
 
 
 @pytest.mark.parametrize(("phase1", "phase2", "lost_after"), [(3, 1, 3), (1, 3, 1), (2, 2, 2)])
-def test_an_accept_is_lost_when_no_phase_2_quorum_is_left(
+def test_an_accept_fails_when_no_phase_2_quorum_is_possible(
     phase1: int, phase2: int, lost_after: int
 ) -> None:
     quorums = Quorums.flexible("ABC", phase1=phase1, phase2=phase2)
@@ -220,7 +220,7 @@ def test_an_accept_is_lost_when_no_phase_2_quorum_is_left(
     assert phases.index(Phase.IDLE) + 1 == lost_after
 
 
-def test_a_promise_stands_even_if_its_sender_refuses_the_same_prepare_later() -> None:
+def test_a_promise_counts_even_if_its_sender_later_rejects_the_same_prepare() -> None:
     """All must promise, one vote chooses. B promises, then promises more, then is asked again."""
     proposer: Proposer[Value] = Proposer("A", Quorums.flexible("ABC", phase1=3, phase2=1))
     proposer, _ = proposer.propose("own")[0].prepare()
@@ -232,7 +232,7 @@ def test_a_promise_stands_even_if_its_sender_refuses_the_same_prepare_later() ->
     assert accept == Accept(Proposal(A1, "own"))
 
 
-def test_a_lost_ballot_is_reported_once_and_not_begun_again() -> None:
+def test_a_lost_ballot_is_reported_once_and_not_retried() -> None:
     """Whoever retries at once duels: when to try again is for others to say."""
     node = new_node("A").propose("value").node
     events: list[Any] = []
@@ -245,7 +245,7 @@ def test_a_lost_ballot_is_reported_once_and_not_begun_again() -> None:
     assert node.propose("again").messages[0].message == Prepare(A3)
 
 
-def test_a_tick_sends_again_what_has_no_answer() -> None:
+def test_a_tick_retransmits_unanswered_messages() -> None:
     preparing, leading = new_node("A").propose("own").node, leading_node()
     for node, message in [(preparing, Prepare(A1)), (leading, Accept(Proposal(A1, "own")))]:
         again = node.step(Tick(), 0.0)
@@ -271,7 +271,7 @@ def test_a_value_that_does_not_equal_itself_is_refused_when_it_is_proposed() -> 
         Cluster().propose("A", float("nan"))
 
 
-def test_asked_again_a_node_goes_on_with_its_ballot_unless_somebody_has_refused_it() -> None:
+def test_proposing_again_keeps_the_current_ballot_unless_it_was_rejected() -> None:
     going_on = new_node("A").propose("own").node
     assert going_on.propose("own").messages == ()
     refused = going_on.receive(envelope("C", "A", Nack(A1, C2))).node
@@ -282,7 +282,7 @@ def test_asked_again_a_node_goes_on_with_its_ballot_unless_somebody_has_refused_
 # Learning. ----------------------------------------------------------------------------------
 
 
-def test_who_counts_the_quorum_tells_all_others_once() -> None:
+def test_the_node_that_counts_the_quorum_broadcasts_the_decision_once() -> None:
     node = leading_node()
     node, early, _ = node.receive(envelope("A", "A", Accepted(Proposal(A1, "own"))))
     assert early == ()
@@ -295,14 +295,14 @@ def test_who_counts_the_quorum_tells_all_others_once() -> None:
     assert (late.messages, late.events) == ((), ())
 
 
-def test_who_is_told_does_not_tell_others() -> None:
+def test_a_received_decision_is_not_rebroadcast() -> None:
     step = new_node("A").receive(envelope("B", "A", Chosen(CHOSEN)))
     assert step.messages == ()
     assert step.events == (ValueChosen(CHOSEN),)
     assert step.node.receive(envelope("C", "A", Chosen(CHOSEN))).events == ()
 
 
-def test_a_choice_ends_this_nodes_ballot() -> None:
+def test_a_decision_ends_the_current_ballot() -> None:
     for node in (new_node("A").propose("own").node, leading_node()):
         after = node.receive(envelope("B", "A", Chosen(Proposal(B1, "own")))).node
         assert after.proposer.phase is Phase.IDLE
@@ -310,7 +310,7 @@ def test_a_choice_ends_this_nodes_ballot() -> None:
 
 
 @pytest.mark.parametrize("question", [Prepare(C2), Accept(Proposal(C2, "chosen"))], ids=repr)
-def test_after_a_choice_who_asks_is_told_of_it(question: Any) -> None:
+def test_requests_after_a_decision_are_answered_with_the_decision(question: Any) -> None:
     node = deciding_node()
     step = node.receive(envelope("C", "A", question))
     assert [(e.recipient, e.message) for e in step.messages] == [("C", Chosen(CHOSEN))]
@@ -318,7 +318,7 @@ def test_after_a_choice_who_asks_is_told_of_it(question: Any) -> None:
 
 
 @pytest.mark.parametrize("question", [Prepare(A2), Accept(Proposal(A2, "chosen"))], ids=repr)
-def test_a_node_does_not_tell_itself_of_a_choice(question: Any) -> None:
+def test_a_node_does_not_send_the_decision_to_itself(question: Any) -> None:
     assert deciding_node().receive(envelope("A", "A", question)).messages == ()
 
 
@@ -328,7 +328,7 @@ def test_votes_are_forgotten_once_something_is_chosen() -> None:
     assert learner_with_votes(("A", CHOSEN), ("B", CHOSEN)).votes == ()
 
 
-def test_votes_of_strangers_are_not_kept() -> None:
+def test_votes_of_nonmembers_are_not_stored() -> None:
     """What is kept has a bound: one vote of each member."""
     votes: list[tuple[str, Proposal[Value]]] = [
         (f"stranger {n}", Proposal(A1, "own")) for n in range(9)
@@ -336,7 +336,7 @@ def test_votes_of_strangers_are_not_kept() -> None:
     assert learner_with_votes(*votes) == Learner(MAJORITY_OF_3)
 
 
-def test_what_is_kept_has_a_bound() -> None:
+def test_node_state_is_bounded() -> None:
     node = new_node("A")
     for number in range(1, 30):
         for member in "BC":
@@ -354,7 +354,7 @@ def test_what_is_kept_has_a_bound() -> None:
 # Being one of many. -------------------------------------------------------------------------
 
 
-def test_who_is_no_member_proposes_and_learns_and_has_no_vote() -> None:
+def test_a_nonmember_can_propose_and_learn_but_not_vote() -> None:
     cluster = Cluster(others=["X"])
     cluster.propose("X", "value")
     cluster.settle()
@@ -382,12 +382,12 @@ def test_a_cluster_of_one_chooses_once_its_own_vote_is_on_disk() -> None:
     assert cluster.on_disk["A"].accepted == Proposal(A1, "value")
 
 
-def test_an_envelope_of_this_node_that_is_meant_for_another_is_refused() -> None:
+def test_an_envelope_for_another_recipient_is_refused() -> None:
     stray = Envelope(identity("A"), "C", Prepare(A1))
     assert new_node("A").receive(stray).events == (EnvelopeRefused(identity("A"), "meant for C"),)
 
 
-def test_the_first_incarnation_of_a_member_is_the_one_that_counts() -> None:
+def test_a_node_pins_the_first_incarnation_it_sees_of_each_member() -> None:
     node = new_node("A").receive(envelope("B", "A", Nack(A1, C1))).node
     assert node.incarnations == (("B", "first"),)
     assert node.receive(envelope("B", "A", Nack(A1, C1))).events == ()
@@ -411,7 +411,7 @@ def test_a_step_is_pure() -> None:
     assert before == new_node("A")
 
 
-def test_after_a_failure_not_even_hints_leave() -> None:
+def test_not_even_hints_are_sent_after_a_failure() -> None:
     cluster = Cluster()
     cluster.deliver(envelope("C", "B", Prepare(C2)))
     cluster.perform("B")
@@ -430,7 +430,7 @@ def test_after_a_failure_not_even_hints_leave() -> None:
     ],
     ids=["majority", "all-must-vote"],
 )
-def test_a_ballot_that_cannot_win_any_more_is_given_up(
+def test_a_ballot_that_can_no_longer_win_is_abandoned(
     quorums: Quorums, promised: str, refused: str
 ) -> None:
     """Who has refused this ballot will refuse its Accept: then phase 1 is not worth finishing."""

@@ -93,7 +93,7 @@ def test_calling_an_old_method_runs_an_override_of_the_new_one():
     assert NewDisk().open_folder("anywhere") == 7
 
 
-def test_a_machine_can_withdraw_the_stability_of_its_snapshots(monkeypatch):
+def test_a_machine_can_declare_its_snapshots_unstable(monkeypatch):
     class Tally(TypedStateMachine):
         total: int = 0
 

@@ -18,7 +18,7 @@ LEADER = replace(LEADING, ballot=ProposalID(1, "A")).lead(2.0).heartbeats.leader
 
 
 @pytest.mark.parametrize("old", MOVED)
-def test_an_old_path_gives_the_very_module_of_the_new_one(old):
+def test_an_old_import_path_gives_the_same_module_as_the_new_one(old):
     assert import_module(old) is import_module(MOVED[old])
 
 
@@ -26,12 +26,12 @@ def test_a_module_inside_a_moved_package_is_found_by_its_old_path():
     assert import_module("paxos.sim.disk_state") is import_module("paxos.proof.sim.disk_state")
 
 
-def test_an_old_path_leaves_a_function_that_shares_its_name_with_a_module():
+def test_an_old_path_does_not_shadow_a_function_named_like_a_module():
     import_module("paxos.verify.explore")
     assert callable(import_module("paxos.verify").explore)
 
 
-def test_an_unknown_module_below_an_old_path_is_named():
+def test_an_unknown_module_under_an_old_path_is_reported():
     with pytest.raises(ModuleNotFoundError, match="nothing"):
         import_module("paxos.verify.nothing")
 
@@ -41,12 +41,12 @@ def test_a_moved_module_runs_by_its_old_path():
     assert subprocess.run(command, capture_output=True, check=True).stdout.startswith(b"# ")
 
 
-def test_the_leader_that_heartbeats_name_is_a_ballot():
+def test_the_heartbeats_leader_attribute_is_a_ballot():
     assert isinstance(LEADER, ProposalID)
     assert (LEADER, LEADER.node_id) == (ProposalID(1, "A"), "A")
 
 
-def test_the_leader_that_heartbeats_name_has_a_ballot_and_its_times():
+def test_the_heartbeats_leader_attribute_exposes_its_ballot_and_times():
     assert (LEADER.ballot, LEADER.since, LEADER.until) == (ProposalID(1, "A"), 2.0, float("inf"))
 
 
@@ -68,7 +68,7 @@ def test_an_undecided_node_needs_a_leader():
     assert Node.recover(Identity("shop", "A", "1"), Quorums.majority("A")).needs_a_leader
 
 
-def test_members_from_a_slot_exclude_those_that_left_before_it():
+def test_members_from_a_slot_exclude_previously_removed_members():
     old, new = Member("A", "1"), Member("B", "1")
     configurations = Configurations.fixed(Configuration.of([old]))
     configurations = configurations.having_chosen(0, Change(Configuration.of([new])), window=4)
@@ -76,7 +76,7 @@ def test_members_from_a_slot_exclude_those_that_left_before_it():
     assert configurations.members_from(4) == (new,)
 
 
-def test_demand_within_checks_a_lease():
+def test_the_demand_within_method_still_checks_a_lease():
     with pytest.raises(MisuseError, match="outlasts the election timeout"):
         Lease(duration=1.0, drift=0.01).demand_within(Timing())
 

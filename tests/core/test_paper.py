@@ -63,7 +63,7 @@ def test_only_a_single_value_is_chosen() -> None:
     assert len(set(cluster.chosen())) == 1
 
 
-def test_nobody_learns_of_a_choice_that_was_not_made() -> None:
+def test_no_node_learns_a_value_that_was_not_chosen() -> None:
     """2.1: one acceptor's vote is no choice, and no learner takes it for one."""
     learner: Learner[Value] = Learner(MAJORITY_OF_3)
     learner, tell = learner.receive_accepted("A", Accepted(Proposal(A1, "value")))
@@ -143,7 +143,7 @@ def test_an_acceptor_may_accept_more_than_one_proposal() -> None:
     assert acceptor.accepted == Proposal(B1, "another")
 
 
-def test_proposals_are_told_apart_by_their_numbers() -> None:
+def test_proposals_are_distinguished_by_their_numbers() -> None:
     """2.2: a proposal is a number and a value, and different proposals have different numbers."""
     ids = {new_proposer(node_id).prepare()[1].id for node_id in "ABC"}
     assert ids == {A1, B1, C1}
@@ -157,7 +157,7 @@ def test_a_value_is_chosen_by_one_proposal_and_not_by_several_together() -> None
     assert learner.chosen is NOTHING_CHOSEN
 
 
-def test_once_a_value_is_chosen_every_higher_proposal_that_is_chosen_has_it() -> None:
+def test_every_higher_chosen_proposal_has_the_chosen_value() -> None:
     """2.2, P2: several proposals may be chosen, all of one value."""
     cluster = Cluster()
     cluster.propose("A", "first")
@@ -171,7 +171,7 @@ def test_once_a_value_is_chosen_every_higher_proposal_that_is_chosen_has_it() ->
     assert set(cluster.chosen()) == {"first"}
 
 
-def test_once_a_value_is_chosen_every_higher_proposal_that_is_accepted_has_it() -> None:
+def test_every_higher_accepted_proposal_has_the_chosen_value() -> None:
     """2.2, P2a: also by an acceptor that has never heard of the choice."""
     cluster = Cluster()
     cluster.propose("A", "first")
@@ -183,7 +183,7 @@ def test_once_a_value_is_chosen_every_higher_proposal_that_is_accepted_has_it() 
     assert cluster.on_disk["C"].accepted == Proposal(C1, "first")
 
 
-def test_once_a_value_is_chosen_every_higher_proposal_that_is_issued_has_it() -> None:
+def test_every_higher_issued_proposal_has_the_chosen_value() -> None:
     """2.2, P2b: it is the proposers that must see to P2a, since acceptors must accept."""
     chosen: Proposal[Value] = Proposal(A1, "chosen")
     acceptors = {"A": accepted_acceptor(chosen), "B": accepted_acceptor(chosen), "C": Acceptor()}
@@ -198,7 +198,7 @@ def test_once_a_value_is_chosen_every_higher_proposal_that_is_issued_has_it() ->
         assert accept == Accept(Proposal(C2, "chosen"))
 
 
-def test_where_no_acceptor_of_a_majority_has_accepted_the_value_is_free() -> None:
+def test_any_value_may_be_proposed_if_a_majority_has_accepted_nothing() -> None:
     """2.2, P2c (a): then no lower proposal has been chosen, nor will be."""
     proposer, prepare = new_proposer(value="own").prepare()
     proposer, _ = proposer.receive_promise("A", promise(prepare.id))
@@ -206,7 +206,7 @@ def test_where_no_acceptor_of_a_majority_has_accepted_the_value_is_free() -> Non
     assert accept == Accept(Proposal(A1, "own"))
 
 
-def test_where_acceptors_of_a_majority_have_accepted_the_highest_gives_the_value() -> None:
+def test_the_highest_accepted_proposal_in_a_majority_determines_the_value() -> None:
     """2.2, P2c (b): the highest number decides, neither the order nor the count of answers."""
     low: Proposal[Value] = Proposal(A1, "low")
     high: Proposal[Value] = Proposal(B1, "high")
@@ -253,13 +253,13 @@ def test_an_acceptor_promises_and_names_the_highest_proposal_that_it_accepted() 
     assert acceptor.promised == C2
 
 
-def test_an_acceptor_that_accepted_nothing_says_so() -> None:
+def test_an_acceptor_without_a_vote_reports_none_in_its_promise() -> None:
     """2.2, phase 1 (b): the highest proposal that it accepted, *if any*."""
     acceptor: Acceptor[Value] = Acceptor()
     assert acceptor.receive_prepare(Prepare(A1))[1] == Promise(A1, NOTHING_ACCEPTED)
 
 
-def test_a_promise_changes_nothing_of_what_was_accepted() -> None:
+def test_a_promise_does_not_change_the_accepted_proposal() -> None:
     """2.2: two things are remembered, a promise and a proposal; a prepare request sets one."""
     acceptor, _ = accepted_acceptor(Proposal(A1, "kept")).receive_prepare(Prepare(C2))
     assert acceptor == Acceptor(promised=C2, accepted=Proposal(A1, "kept"))
@@ -295,7 +295,7 @@ def test_a_proposer_proposes_one_value_in_one_ballot() -> None:
     assert after == proposer
 
 
-def test_an_accept_request_goes_to_acceptors_that_promised_or_not() -> None:
+def test_an_accept_request_goes_to_acceptors_whether_or_not_they_promised() -> None:
     """2.2: they need not be those that answered the prepare request; we ask all."""
     node = new_node("A").propose("value").node
     node = node.receive(envelope("B", "A", promise(A1))).node
@@ -307,7 +307,7 @@ def test_an_accept_request_goes_to_acceptors_that_promised_or_not() -> None:
 # 2.2, phase 2 (b): the acceptor accepts.
 
 
-def test_an_acceptor_accepts_what_it_has_not_promised_to_refuse() -> None:
+def test_an_acceptor_accepts_unless_it_has_promised_a_higher_ballot() -> None:
     """2.2, P1a and phase 2 (b): unless it answered a prepare request of a *greater* number."""
     for id, accepts in [(A1, False), (B1, False), (A2, False), (B2, True), (C2, True)]:
         acceptor, reply = promised_acceptor(B2).receive_accept(Accept(Proposal(id, "value")))
@@ -335,7 +335,7 @@ def test_an_acceptor_may_ignore_any_request() -> None:
     assert cluster.on_disk["C"].accepted is NOTHING_ACCEPTED
 
 
-def test_a_majority_that_ignores_everything_only_delays() -> None:
+def test_an_unresponsive_majority_only_delays_the_decision() -> None:
     """2.2: with too few answers nothing is chosen, and nothing goes wrong."""
     cluster = Cluster()
     cluster.kill("B")
@@ -349,7 +349,7 @@ def test_a_majority_that_ignores_everything_only_delays() -> None:
     assert set(cluster.chosen()) == {"value"}
 
 
-def test_a_prepare_request_below_the_promise_is_not_worth_a_promise() -> None:
+def test_a_prepare_request_below_the_promise_gets_no_promise() -> None:
     """2.2: the acceptor would not accept that proposal anyway."""
     acceptor = promised_acceptor(B2)
     after, reply = acceptor.receive_prepare(Prepare(A2))
@@ -357,20 +357,20 @@ def test_a_prepare_request_below_the_promise_is_not_worth_a_promise() -> None:
     assert not isinstance(reply, Promise)
 
 
-def test_a_prepare_request_for_what_was_already_accepted_is_ignored() -> None:
+def test_a_prepare_request_for_an_accepted_ballot_is_ignored() -> None:
     """2.2: its proposer has its majority of promises already."""
     acceptor = accepted_acceptor(Proposal(B2, "value"))
     assert acceptor.receive_prepare(Prepare(B2)) == (acceptor, None)
 
 
-def test_an_acceptor_remembers_two_things_and_no_more() -> None:
+def test_an_acceptor_stores_only_its_promise_and_its_accepted_proposal() -> None:
     """2.2: the highest proposal that it accepted and the highest number that it promised."""
     long = accepted_acceptor(Proposal(A1, "x"), Proposal(B1, "y"), Proposal(A2, "z"))
     long, _ = long.receive_prepare(Prepare(C2))
     assert long == Acceptor(promised=C2, accepted=Proposal(A2, "z"))
 
 
-def test_an_acceptor_remembers_them_when_it_has_failed_and_restarts() -> None:
+def test_an_acceptor_keeps_its_promise_and_vote_across_a_restart() -> None:
     """2.2: P2c must hold whatever fails."""
     cluster = Cluster()
     cluster.propose("A", "value")
@@ -401,7 +401,7 @@ def test_answers_to_an_abandoned_proposal_may_come_at_any_time() -> None:
     assert accept == Accept(Proposal(second.id, "own"))
 
 
-def test_an_abandoned_proposal_may_be_chosen_all_the_same() -> None:
+def test_an_abandoned_proposal_may_still_be_chosen() -> None:
     """2.2: abandoning recalls nothing; the next ballot finds what it left."""
     proposer, prepare = new_proposer("B", "other").observe(A1).prepare()
     _, reply = accepted_acceptor(Proposal(A1, "abandoned")).receive_prepare(prepare)
@@ -418,7 +418,7 @@ def test_an_acceptor_that_refuses_tells_the_proposer_why() -> None:
     assert acceptor.receive_accept(Accept(Proposal(B1, "x")))[1] == Nack(B1, promised=C2)
 
 
-def test_a_proposer_that_is_told_abandons_its_proposal() -> None:
+def test_a_proposer_abandons_a_rejected_proposal() -> None:
     """2.2: once a majority cannot be had any more. One refusal is not yet a reason."""
     proposer, prepare = new_proposer().prepare()
     proposer = proposer.receive_nack("B", Nack(prepare.id, promised=C2))
@@ -427,7 +427,7 @@ def test_a_proposer_that_is_told_abandons_its_proposal() -> None:
     assert proposer.phase is Phase.IDLE
 
 
-def test_being_told_is_for_speed_only() -> None:
+def test_nacks_are_only_an_optimization() -> None:
     """2.2: correctness does not need it. Here every refusal is lost."""
     cluster = Cluster()
     cluster.propose("C", "of C")

@@ -85,7 +85,7 @@ def test_a_value_may_be_chosen_without_any_learner_knowing() -> None:
     assert cluster.chosen() == []
 
 
-def test_who_needs_to_know_has_a_proposal_issued() -> None:
+def test_a_learner_can_find_the_chosen_value_by_issuing_a_proposal() -> None:
     """2.3: a new ballot, by the algorithm, finds out whether and what was chosen."""
     cluster = Cluster()
     cluster.propose("A", "value")
@@ -99,7 +99,7 @@ def test_who_needs_to_know_has_a_proposal_issued() -> None:
     assert set(cluster.chosen()) == {"value"}
 
 
-def test_who_asks_after_the_choice_is_told_of_it() -> None:
+def test_a_request_after_the_decision_is_answered_with_the_decision() -> None:
     """2.3: a learner that missed it can ask those that know."""
     cluster = Cluster()
     cluster.kill("C")
@@ -115,7 +115,7 @@ def test_who_asks_after_the_choice_is_told_of_it() -> None:
 # 2.4  Progress. -----------------------------------------------------------------------------
 
 
-def test_two_proposers_can_keep_each_other_from_succeeding() -> None:
+def test_two_dueling_proposers_can_livelock() -> None:
     """2.4: each prepares a higher number before the other's proposal is accepted."""
     proposers = {"A": new_proposer("A", "a"), "B": new_proposer("B", "b")}
     acceptors: dict[str, Acceptor[Value]] = {member: Acceptor() for member in "ABC"}
@@ -137,7 +137,7 @@ def test_two_proposers_can_keep_each_other_from_succeeding() -> None:
     assert all(acceptor.accepted is NOTHING_ACCEPTED for acceptor in acceptors.values())
 
 
-def test_a_proposer_that_is_left_alone_succeeds() -> None:
+def test_a_proposer_without_competition_succeeds() -> None:
     """2.4: if it can speak with a majority, and takes a number higher than those in use."""
     cluster = Cluster()
     cluster.propose("C", "of C")
@@ -176,7 +176,7 @@ def test_a_proposer_whose_number_is_too_low_tries_a_higher_one() -> None:
     assert sorted(cluster.witness.chosen) == [ProposalID(3, "A")]
 
 
-def test_whoever_hears_of_a_higher_number_begins_above_it() -> None:
+def test_a_proposer_that_sees_a_higher_number_starts_above_it() -> None:
     """2.4: then the first try may succeed. What is heard is a hint, and old news is no news."""
     node = new_node("A").observe(C2)
     assert node.prepare().messages[0].message == Prepare(ProposalID(3, "A"))
@@ -264,7 +264,7 @@ def test_a_proposer_remembers_the_highest_number_that_it_tried() -> None:
     assert cluster.sent(Prepare)[-1].message == Prepare(A2)
 
 
-def test_everybody_is_told_once_of_the_choice() -> None:
+def test_every_node_is_notified_of_the_decision_once() -> None:
     """The end of it all: every node reports the one value, once."""
     cluster = Cluster()
     cluster.propose("B", "value")

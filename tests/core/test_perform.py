@@ -75,7 +75,7 @@ class Alone(World[Any]):
         return done
 
 
-def test_a_promise_leaves_only_when_it_is_saved() -> None:
+def test_a_promise_is_sent_only_after_it_is_saved() -> None:
     node = Alone()
     node.hear("B", Prepare(B1))
     assert node.saves[-1].state == DurableState(0, B1)
@@ -84,7 +84,7 @@ def test_a_promise_leaves_only_when_it_is_saved() -> None:
     assert node.take() == [("B", Promise(B1, NOTHING_ACCEPTED))]
 
 
-def test_what_comes_during_a_save_waits_for_the_next_one() -> None:
+def test_changes_during_a_save_wait_for_the_next_save() -> None:
     node = Alone()
     node.hear("B", Prepare(B1))
     node.hear("C", Prepare(C2))
@@ -97,7 +97,7 @@ def test_what_comes_during_a_save_waits_for_the_next_one() -> None:
     assert len(node.saves) == 2
 
 
-def test_what_waited_for_a_save_leaves_before_the_node_hears_of_it(
+def test_waiting_messages_are_sent_before_the_node_is_notified_of_the_save(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     node = Alone()
@@ -108,7 +108,7 @@ def test_what_waited_for_a_save_leaves_before_the_node_hears_of_it(
 
 
 @pytest.mark.parametrize("is_quick", [False, True])
-def test_a_node_alone_talks_to_itself_and_counts_only_what_is_saved(is_quick: bool) -> None:
+def test_a_single_node_counts_its_own_messages_only_once_saved(is_quick: bool) -> None:
     node = Alone(Node[str].recover(A, Quorums.majority("A")), is_quick=is_quick)
     node.give(Propose("tea"))
     ended = 0
@@ -122,7 +122,7 @@ def test_a_node_alone_talks_to_itself_and_counts_only_what_is_saved(is_quick: bo
 
 
 @pytest.mark.parametrize("is_late", [False, True])
-def test_nothing_leaves_after_a_save_that_failed(is_late: bool) -> None:
+def test_nothing_is_sent_after_a_failed_save(is_late: bool) -> None:
     node = Alone()
 
     def fail(_: object) -> bool:
@@ -153,7 +153,7 @@ class Chatty:
         return Step(self, (to_itself,) * 100 * is_first + (to_b,) * self.count)
 
 
-def test_its_own_messages_do_not_drown_a_node_in_its_outputs() -> None:
+def test_messages_to_self_do_not_overflow_the_outputs() -> None:
     node = Alone(Chatty())
     node.give(Tick())
     assert len(node.take()) == 101 * Chatty.count
@@ -206,7 +206,7 @@ class Willing(Alone):
         self.done.append(note)
 
 
-def test_what_other_nodes_wait_for_leaves_first_and_lines_for_people_come_last() -> None:
+def test_peer_messages_are_sent_first_and_log_lines_last() -> None:
     node, service = Willing(), Busy()
     perform(service, node)  # type: ignore[arg-type] # it has no inputs
     sent = [("B", Nack(B1, C2)), ("C", Promise(C2, NOTHING_ACCEPTED))]

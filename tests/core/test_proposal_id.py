@@ -11,7 +11,7 @@ from paxos import NO_PROPOSAL, CompactIDs, MisuseError, ProposalID
 NODE_IDS = ("A", "B", "C", "D", "E")
 
 
-def test_the_number_decides_before_the_node_does() -> None:
+def test_ids_are_ordered_by_number_then_by_node() -> None:
     assert ProposalID(2, "A") > ProposalID(1, "B") > ProposalID(1, "A")
 
 
@@ -20,11 +20,11 @@ def test_ids_of_different_nodes_are_never_equal() -> None:
     assert len(set(ids)) == len(ids)
 
 
-def test_no_proposal_is_below_every_real_id() -> None:
+def test_the_no_proposal_sentinel_is_below_every_real_id() -> None:
     assert all(ProposalID(1, node_id) > NO_PROPOSAL for node_id in ("", " ", "A", "\0"))
 
 
-def test_the_next_id_is_above_whatever_the_order_of_the_nodes() -> None:
+def test_the_next_id_is_higher_regardless_of_node_order() -> None:
     for number, node_id, other in product(range(4), NODE_IDS, NODE_IDS):
         given = ProposalID(number, node_id)
         following = given.next_for(other)
@@ -60,7 +60,7 @@ def all_ids(compact: CompactIDs, node_ids: tuple[str, ...]) -> list[ProposalID]:
 
 @pytest.mark.parametrize("bits", range(1, 8))
 @pytest.mark.parametrize("members", range(1, 6))
-def test_every_id_that_fits_comes_back_and_keeps_its_place(members: int, bits: int) -> None:
+def test_packing_an_id_round_trips_and_preserves_order(members: int, bits: int) -> None:
     node_ids = NODE_IDS[:members]
     if bits <= (members - 1).bit_length():
         with pytest.raises(MisuseError, match="no room for the ballot number"):
@@ -76,7 +76,7 @@ def test_every_id_that_fits_comes_back_and_keeps_its_place(members: int, bits: i
 
 @pytest.mark.parametrize("bits", range(3, 7))
 @pytest.mark.parametrize("members", range(1, 6))
-def test_every_other_integer_is_refused(members: int, bits: int) -> None:
+def test_an_integer_that_encodes_no_id_is_refused(members: int, bits: int) -> None:
     if bits <= (members - 1).bit_length():
         return
     compact = CompactIDs(NODE_IDS[:members], bits)
@@ -96,7 +96,7 @@ def test_the_order_in_which_nodes_are_given_does_not_matter() -> None:
     assert forth.pack(ProposalID(9, "D")) == back.pack(ProposalID(9, "D"))
 
 
-def test_with_64_bits_and_5_nodes_numbers_may_have_61() -> None:
+def test_a_64_bit_id_with_5_nodes_leaves_61_bits_for_the_number() -> None:
     compact = CompactIDs(NODE_IDS)
     highest = ProposalID((1 << 61) - 1, "E")
     assert compact.max_number == highest.number
@@ -117,6 +117,6 @@ def test_an_unknown_node_is_refused() -> None:
 
 
 @pytest.mark.parametrize("node_ids", [[], ["A", "A"], ["A", "B", "A"]])
-def test_each_node_is_given_once_and_there_is_at_least_one(node_ids: list[str]) -> None:
+def test_the_node_list_must_be_nonempty_and_unique(node_ids: list[str]) -> None:
     with pytest.raises(MisuseError, match="node IDs must be unique"):
         CompactIDs(node_ids)

@@ -27,7 +27,7 @@ def assert_phases_meet(quorums: Quorums) -> None:
 
 
 @pytest.mark.parametrize("members", [MEMBERS[:size] for size in range(1, 6)])
-def test_any_two_majorities_meet(members: tuple[str, ...]) -> None:
+def test_any_two_majorities_intersect(members: tuple[str, ...]) -> None:
     assert_phases_meet(Quorums.majority(members))
 
 
@@ -42,7 +42,7 @@ def test_a_majority_is_more_than_half(size: int, needed: int) -> None:
 
 
 @pytest.mark.parametrize("members", [MEMBERS[:size] for size in range(1, 6)])
-def test_flexible_quorums_are_built_exactly_when_the_phases_must_meet(
+def test_flexible_quorums_are_valid_exactly_when_the_phases_intersect(
     members: tuple[str, ...],
 ) -> None:
     for phase1, phase2 in product(range(-1, len(members) + 2), repeat=2):
@@ -56,7 +56,7 @@ def test_flexible_quorums_are_built_exactly_when_the_phases_must_meet(
                 Quorums.flexible(members, phase1=phase1, phase2=phase2)
 
 
-def test_two_quorums_of_one_phase_need_not_meet() -> None:
+def test_two_quorums_of_one_phase_need_not_intersect() -> None:
     """Flexible Paxos: what would be forbidden to majorities."""
     quorums = Quorums.flexible("ABCD", phase1=3, phase2=2)
     assert quorums.has_phase2("AB")
@@ -64,7 +64,7 @@ def test_two_quorums_of_one_phase_need_not_meet() -> None:
 
 
 @pytest.mark.parametrize("weights", list(product((1, 2, 3), repeat=3)))
-def test_weighted_majorities_meet(weights: tuple[int, ...]) -> None:
+def test_weighted_majorities_intersect(weights: tuple[int, ...]) -> None:
     assert_phases_meet(Quorums.weighted(dict(zip(MEMBERS, weights, strict=False))))
 
 
@@ -81,7 +81,7 @@ def test_weights_and_phases_may_be_given_together() -> None:
     assert quorums.has_phase2("C")
 
 
-def test_one_phase_may_be_given_and_the_other_is_a_majority() -> None:
+def test_an_unspecified_phase_defaults_to_a_majority() -> None:
     assert Quorums.weighted({"A": 1, "B": 1, "C": 1}, phase1=3) == Quorums.flexible(
         "ABC", phase1=3, phase2=2
     )
@@ -98,14 +98,14 @@ def test_one_phase_may_be_given_and_the_other_is_a_majority() -> None:
         Quorums.weighted({"A": 3, "B": 1, "C": 1}),
     ],
 )
-def test_refusers_block_a_quorum_exactly_when_the_others_are_none(quorums: Quorums) -> None:
+def test_rejections_block_a_quorum_exactly_when_the_rest_cannot_form_one(quorums: Quorums) -> None:
     for refusers in subsets(quorums.members):
         others = [member for member in quorums.members if member not in refusers]
         assert quorums.blocks_phase1(refusers) == (not quorums.has_phase1(others))
         assert quorums.blocks_phase2(refusers) == (not quorums.has_phase2(others))
 
 
-def test_who_is_no_member_weighs_nothing() -> None:
+def test_a_nonmember_has_zero_weight() -> None:
     quorums = Quorums.majority("ABC")
     assert quorums.weight(["A", "X", "Y"]) == 1
     assert not quorums.has_phase2(["A", "X", "Y"])
@@ -121,11 +121,11 @@ def test_members_are_sorted_however_they_were_given() -> None:
     assert Quorums.weighted({"B": 1, "A": 2}).weights == (("A", 2), ("B", 1))
 
 
-def test_equal_quorums_are_equal_as_keys_too() -> None:
+def test_equal_quorums_have_equal_hashes() -> None:
     assert {Quorums.majority("AB"): "found"}[Quorums.majority("BA")] == "found"
 
 
-def test_quorums_print_as_what_builds_them() -> None:
+def test_quorums_print_as_their_constructor_call() -> None:
     quorums = Quorums.flexible("AB", phase1=2, phase2=1)
     assert repr(quorums) == "Quorums(weights=(('A', 1), ('B', 1)), phase1=2, phase2=1)"
 

@@ -104,7 +104,7 @@ TABLE = [
 
 @pytest.mark.parametrize("value", FALSY_VALUES, ids=repr)
 @pytest.mark.parametrize("case", TABLE, ids=str)
-def test_what_a_node_knows_after_a_restart(case: Case, value: Value) -> None:
+def test_a_restart_recovers_the_expected_state(case: Case, value: Value) -> None:
     accepted: Accepting = NOTHING
     if case.accepted != NONE:
         accepted = Proposal(case.accepted, value)
@@ -136,7 +136,7 @@ def all_states(values: tuple[Value, ...] = ("v",)) -> list[DurableState[Value]]:
     return [DurableState(*fields) for fields in product((0, 1, 2), ids, accepted)]
 
 
-def test_every_combination_recovers_into_a_state_that_recovers_into_itself() -> None:
+def test_recovery_is_idempotent_for_every_state() -> None:
     for durable in all_states(FALSY_VALUES):
         node = recover(durable)
         assert node.acceptor.promised == max(durable.promised, id_of(durable.accepted))
@@ -201,7 +201,7 @@ def all_mixtures() -> Iterator[tuple[DurableState[Value], Node[Value]]]:
             yield older, recovered[mixture]
 
 
-def test_every_mixture_keeps_what_the_older_state_promised() -> None:
+def test_every_torn_state_keeps_the_older_promise() -> None:
     """What left before the crash was covered by the older state, and must still be true."""
     pairs = 0
     for older, node in all_mixtures():
@@ -213,7 +213,7 @@ def test_every_mixture_keeps_what_the_older_state_promised() -> None:
     assert pairs == 1_386
 
 
-def test_after_every_mixture_what_was_refused_is_refused_again() -> None:
+def test_every_torn_state_still_rejects_previously_rejected_ballots() -> None:
     ids = (A1, B1, A2, B2, C2)
     for older, node in all_mixtures():
         before = Acceptor(older.promised, older.accepted)
@@ -224,7 +224,7 @@ def test_after_every_mixture_what_was_refused_is_refused_again() -> None:
                 assert isinstance(node.acceptor.receive_accept(Accept(Proposal(id, "v")))[1], Nack)
 
 
-def test_after_every_mixture_a_vote_is_still_reported() -> None:
+def test_every_torn_state_still_reports_the_vote() -> None:
     for older, node in all_mixtures():
         _, promise = node.acceptor.receive_prepare(Prepare(A3))
         assert isinstance(promise, Promise)
@@ -279,7 +279,7 @@ def nodes_in_every_phase() -> list[Node[Value]]:
     return [idle, preparing, leading, proposing, lost, decided]
 
 
-def test_the_phases_above_are_all_there_are() -> None:
+def test_the_fixtures_cover_every_phase() -> None:
     assert {node.proposer.phase for node in nodes_in_every_phase()} == set(Phase)
 
 
@@ -292,7 +292,7 @@ def test_a_restart_ends_every_ballot(node: Node[Value]) -> None:
 
 @pytest.mark.parametrize("node", nodes_in_every_phase(), ids=range(6))
 @pytest.mark.parametrize("reported", [NOTHING, Proposal(A1, 0)], ids=repr)
-def test_promises_for_a_ballot_of_an_earlier_run_count_for_nothing(
+def test_promises_for_a_ballot_from_before_a_restart_are_ignored(
     node: Node[Value], reported: Accepting
 ) -> None:
     after = recover(node.durable)
@@ -324,7 +324,7 @@ def test_no_ballot_id_is_ever_used_twice() -> None:
         assert all(earlier < later for earlier, later in pairwise(used)), events
 
 
-def test_a_ballot_that_nobody_heard_of_may_be_forgotten_and_only_that() -> None:
+def test_only_a_ballot_that_was_never_sent_may_be_reused_after_a_crash() -> None:
     """Killed before its number was on disk, the Prepare cannot have left."""
     cluster = Cluster()
     cluster.propose("B", "b")

@@ -43,15 +43,15 @@ def change(machine: AlarmMachine) -> None:
     machine.receive(step, 0.0)
 
 
-def test_it_waits_until_the_deadline(machine: AlarmMachine) -> None:
+def test_the_wait_lasts_until_the_deadline(machine: AlarmMachine) -> None:
     assert machine.timeout(4.0) == 3.0
 
 
-def test_it_does_not_wait_after_the_deadline(machine: AlarmMachine) -> None:
+def test_there_is_no_wait_after_the_deadline(machine: AlarmMachine) -> None:
     assert machine.timeout(8.0) == 0.0
 
 
-def test_without_a_deadline_it_waits_as_long_as_it_takes() -> None:
+def test_the_wait_is_unlimited_without_a_deadline() -> None:
     assert Machine(Alarm(None)).timeout(4.0) is None
 
 
@@ -65,14 +65,14 @@ def test_without_a_deadline_it_waits_as_long_as_it_takes() -> None:
     ],
     ids=["persist", "send", "send after persist", "event"],
 )
-def test_it_does_not_wait_while_something_is_ready(machine: AlarmMachine, step: Any) -> None:
+def test_there_is_no_wait_while_outputs_are_ready(machine: AlarmMachine, step: Any) -> None:
     machine.receive(Propose(step), 0.0)
     assert machine.timeout(4.0) == 0.0
     machine.ready()
     assert machine.timeout(4.0) == 3.0
 
 
-def test_it_waits_while_all_that_is_left_needs_the_disk(machine: AlarmMachine) -> None:
+def test_the_wait_continues_while_all_outputs_need_the_disk(machine: AlarmMachine) -> None:
     change(machine)
     machine.ready()
     change(machine)
@@ -81,7 +81,9 @@ def test_it_waits_while_all_that_is_left_needs_the_disk(machine: AlarmMachine) -
     assert machine.timeout(4.0) == 0.0
 
 
-def test_the_last_event_of_a_stopped_machine_does_not_wait(machine: AlarmMachine) -> None:
+def test_the_last_event_of_a_stopped_machine_is_delivered_immediately(
+    machine: AlarmMachine,
+) -> None:
     change(machine)
     machine.failed(FaultError("no space left"))
     assert machine.timeout(4.0) == 0.0

@@ -62,7 +62,7 @@ def test_two_values_break_agreement(story: DecisionDemo) -> None:
     assert "agreement" in broken(story)
 
 
-def test_a_node_that_does_not_know_breaks_agreement(story: DecisionDemo) -> None:
+def test_an_undecided_node_breaks_agreement(story: DecisionDemo) -> None:
     say(story, "C", None)
     assert "agreement" in broken(story)
 
@@ -89,7 +89,7 @@ def test_a_lost_vote_breaks_recovery(story: DecisionDemo) -> None:
     assert broken(story) == ["recovery"]
 
 
-def test_a_ballot_number_forgotten_breaks_recovery(story: DecisionDemo) -> None:
+def test_a_forgotten_ballot_number_breaks_recovery(story: DecisionDemo) -> None:
     story.recoveries = [replace(story.recoveries[0], disk=replace(ACCEPTED, ballot=2))]
     assert broken(story) == ["recovery"]
 
@@ -99,7 +99,7 @@ def test_another_incarnation_breaks_recovery(story: DecisionDemo) -> None:
     assert broken(story) == ["recovery"]
 
 
-def test_a_run_without_a_restart_breaks_recovery(story: DecisionDemo) -> None:
+def test_a_run_without_a_restart_fails_the_recovery_check(story: DecisionDemo) -> None:
     story.recoveries = []
     assert broken(story) == ["recovery"]
 

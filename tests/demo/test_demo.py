@@ -65,7 +65,7 @@ def test_the_demo_takes_less_than_fifteen_seconds_of_cpu_time(told: dict[str, An
 
 
 @pytest.mark.long
-def test_without_a_terminal_it_prints_plain_lines_and_the_seed() -> None:
+def test_the_demo_prints_plain_lines_and_the_seed_without_a_terminal() -> None:
     ran = run_demo("--nodes", "3", "--seed", "4", "--value", "red", "--value", "blue")
     assert ran.returncode == 0, ran.stdout + ran.stderr
     assert "\x1b" not in ran.stdout
@@ -74,7 +74,7 @@ def test_without_a_terminal_it_prints_plain_lines_and_the_seed() -> None:
 
 
 @pytest.mark.long
-def test_on_a_terminal_it_prints_in_color() -> None:
+def test_the_demo_prints_in_color_on_a_terminal() -> None:
     ours, theirs = pty.openpty()
     command = [sys.executable, "-m", "paxos", "demo", "--nodes", "3", "--seed", "5"]
     environment = os.environ | {"TERM": "xterm-256color", "COLUMNS": "120", "LINES": "50"}
@@ -116,7 +116,7 @@ def test_keep_refuses_an_existing_directory(tmp_path: Path) -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("nodes", first_quick(["2", "10"]))
-def test_it_says_how_many_nodes_it_takes(nodes: str) -> None:
+def test_an_invalid_node_count_is_refused_with_the_valid_range(nodes: str) -> None:
     ran = run_demo("--nodes", nodes, "--json")
     assert ran.returncode == 1
     assert "3 to 9" in json.loads(ran.stdout)["error"]

@@ -45,7 +45,7 @@ def test_nothing_is_lost_although_the_leader_dies_and_a_member_is_replaced(
     }
 
 
-def test_it_says_what_was_measured(told: dict[str, Any]) -> None:
+def test_the_demo_reports_its_measurements(told: dict[str, Any]) -> None:
     assert told["acknowledged"] > 200
     assert told["commits_per_second"] > 0
     assert 0 < told["longest_gap"] < told["seconds"]
@@ -59,7 +59,7 @@ def test_the_timeline_has_the_main_events(told: dict[str, Any]) -> None:
         assert part in said
 
 
-def test_it_chooses_its_nodes_and_values_itself() -> None:
+def test_the_log_demo_chooses_its_own_nodes_and_values() -> None:
     ran = paxos("demo", "--log", "--nodes", "5")
     assert ran.returncode == 1
     assert "--log has three nodes" in ran.stderr
@@ -96,7 +96,7 @@ def test_get_returns_the_value_of_put(node: Path) -> None:
     assert status["applied_below"] == status["chosen_below"] > 0
 
 
-def test_a_log_makes_no_single_decision(node: Path) -> None:
+def test_a_log_refuses_single_decision_commands(node: Path) -> None:
     ran = paxos("decide", "tea", "--cluster", str(node))
     assert ran.returncode == 1
     assert "use `paxos objects`" in ran.stderr

@@ -178,7 +178,7 @@ def test_three_nodes_start_from_the_files(tmp_path: Path, read: Callable[[], Dep
 
 
 @pytest.mark.long
-def test_pods_restore_a_backup_with_the_script_of_the_page(tmp_path: Path) -> None:
+def test_pods_restore_a_backup_with_the_documented_script(tmp_path: Path) -> None:
     page = (ROOT / "docs" / "deploy-kubernetes.md").read_text()
     (script,) = re.findall(r"sh -c '([^']*)' < shop.backup", page)
     deployment, backup = of_kubernetes(), tmp_path / "shop.backup"

@@ -178,7 +178,7 @@ def a_day(machines: Machines, addresses: dict[str, Address], writer: Writer) -> 
 @pytest.mark.long
 @pytest.mark.parametrize("old_source", [RELEASE], indirect=True)
 @in_event_loop
-async def test_a_day_of_an_operator(tmp_path: Path, old_source: Path) -> None:
+async def test_the_operator_workflow_runs_end_to_end(tmp_path: Path, old_source: Path) -> None:
     with free_addresses(7) as places, ExitStack() as stack:
         addresses = dict(zip("ABCD", places, strict=False))
         machines = Machines(tmp_path / "here", old_source)

@@ -42,7 +42,7 @@ def test_an_acceptor_that_hides_its_vote_lets_two_values_be_chosen(
 
 @pytest.mark.long
 @pytest.mark.parametrize("more", ["--no-hints", ""])
-def test_one_that_keeps_it_is_right(
+def test_a_correct_acceptor_passes(
     more: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)

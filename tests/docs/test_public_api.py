@@ -87,7 +87,7 @@ def test_a_method_with_an_old_argument_is_still_a_coroutine_function():
     assert inspect.iscoroutinefunction(runtime.LogClient.call)
 
 
-def test_an_old_function_is_the_new_one():
+def test_an_old_function_name_is_an_alias_of_the_new_one():
     assert runtime.back_up is runtime.create_backup
 
 

@@ -85,7 +85,7 @@ def test_the_documented_value_limits_are_the_defaults() -> None:
     assert sentence in (ROOT / "docs/cluster-file.md").read_text()
 
 
-def test_every_field_of_a_logs_status_is_listed() -> None:
+def test_every_log_status_field_is_listed() -> None:
     rows = tables("log-server-and-client.md")["`LogStatus`"]
     listed = {name for row in rows for name in code_in(row[0])}
     assert listed == set(LogStatus.__struct_fields__)

@@ -55,7 +55,7 @@ def moments_of_opening(state: DiskState) -> tuple[list[DiskState], bytes]:
 
 
 @pytest.mark.long
-def test_a_second_crash_during_or_after_opening_costs_nothing_more() -> None:
+def test_a_second_crash_during_or_after_opening_loses_no_more_data() -> None:
     before = BEFORE_A_SAVE["a store whose last write was torn"]
     checked: set[tuple[DiskState, frozenset[bytes]]] = set()
     for crashed, acceptable in states_of_a_save(before):
@@ -91,7 +91,7 @@ def test_a_save_touches_only_the_slot_without_the_newest_state(before: DiskState
 
 @pytest.mark.parametrize("sectors", [0, 3, 7])
 @pytest.mark.parametrize("stale_slot", [0, 1])
-def test_a_power_cut_while_rot_is_mended_does_not_make_the_store_corrupt(
+def test_a_power_cut_during_bit_rot_repair_does_not_corrupt_the_store(
     sectors: int, stale_slot: int
 ) -> None:
     saves = [OTHER, OLD] if stale_slot == 0 else [OTHER, OTHER, OLD]
@@ -103,7 +103,7 @@ def test_a_power_cut_while_rot_is_mended_does_not_make_the_store_corrupt(
         assert reopened(state).state == OLD
 
 
-def test_an_init_cut_off_leaves_a_whole_store_or_none_and_can_be_called_again() -> None:
+def test_an_interrupted_init_is_atomic_and_can_be_retried() -> None:
     disk = SimulatedDisk()
     moments = disk.moments_of(lambda: durable.init(FOLDER, OWNER, initial=OLD, disk=disk))
     answers: set[durable.Answer] = set()
@@ -121,7 +121,7 @@ def test_an_init_cut_off_leaves_a_whole_store_or_none_and_can_be_called_again() 
     assert answers == {durable.Answer.LOST, durable.Answer.FRESH}
 
 
-def test_init_reads_nothing_of_an_unfinished_one() -> None:
+def test_init_ignores_the_data_of_an_unfinished_init() -> None:
     disk = SimulatedDisk()
     moments = disk.moments_of(lambda: durable.init(FOLDER, OWNER, initial=OLD, disk=disk))
     unfinished = next(

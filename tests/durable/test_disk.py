@@ -68,7 +68,7 @@ def test_a_file_cannot_be_opened_as_a_directory(tmp_path: Path) -> None:
     ("first", "second", "is_granted"),
     [(True, True, True), (True, False, False), (False, True, False), (False, False, False)],
 )
-def test_only_shared_locks_go_together(
+def test_only_shared_locks_can_be_held_together(
     tmp_path: Path, *, first: bool, second: bool, is_granted: bool
 ) -> None:
     disk = PosixDisk()
@@ -90,7 +90,7 @@ def test_an_exclusive_lock_can_become_a_shared_one(tmp_path: Path) -> None:
     disk.close(two)
 
 
-def test_a_lock_is_released_although_its_file_fails_to_close(
+def test_a_lock_is_released_even_if_closing_its_file_fails(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     disk, close = PosixDisk(), os.close
@@ -109,7 +109,7 @@ def test_a_lock_is_released_although_its_file_fails_to_close(
     disk.close(two)
 
 
-def test_a_sync_is_asked_of_the_system(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_sync_issues_the_system_call(monkeypatch: pytest.MonkeyPatch) -> None:
     calls: list[tuple[str, int]] = []
     for name in ("fsync", "fdatasync"):
         monkeypatch.setattr(os, name, lambda handle, name=name: calls.append((name, handle)))
@@ -123,12 +123,12 @@ def test_linux_has_a_real_disk() -> None:
     assert type(real_disk("linux")) is PosixDisk
 
 
-def test_windows_has_none_and_says_why() -> None:
+def test_the_real_disk_is_refused_on_windows_with_a_reason() -> None:
     with pytest.raises(MisuseError, match="Windows cannot sync a directory"):
         real_disk("win32")
 
 
-def test_macos_empties_the_cache_of_the_drive(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_sync_flushes_the_drive_cache_on_macos(monkeypatch: pytest.MonkeyPatch) -> None:
     calls: list[tuple[int, int]] = []
     monkeypatch.setattr(fcntl, "fcntl", lambda handle, command: calls.append((handle, command)))
     disk = real_disk("darwin")
@@ -138,7 +138,7 @@ def test_macos_empties_the_cache_of_the_drive(monkeypatch: pytest.MonkeyPatch) -
     assert calls == [(3, 51), (4, 51)]
 
 
-def test_a_new_file_is_for_its_owner_alone(tmp_path: Path) -> None:
+def test_a_new_file_is_accessible_only_to_its_owner(tmp_path: Path) -> None:
     disk = PosixDisk()
     disk.close(disk.create_file(tmp_path / "file"))
     assert stat.S_IMODE((tmp_path / "file").stat().st_mode) == 0o600

@@ -90,7 +90,7 @@ def test_a_removal_that_is_not_synced_may_be_undone() -> None:
         assert disk.names(Path("/log")) == names
 
 
-def test_a_log_lives_on_the_real_disk(tmp_path: Path) -> None:
+def test_a_log_works_on_the_real_disk(tmp_path: Path) -> None:
     folder = tmp_path / "log"
     write_ahead_log.init(folder, OWNER, secret=SECRET, label=b"label", segment_bytes=16 * 512)
     for life in range(3):

@@ -40,7 +40,7 @@ def folder(tmp_path: Path) -> Path:
         "snapshot-20261221", "snapshot-2026-12-21", "snapshot-1", "snapshot-", "notes",
     ],
 )  # fmt: skip
-def test_files_of_others_are_left_alone(folder: Path, name: str) -> None:
+def test_unrelated_files_are_left_alone(folder: Path, name: str) -> None:
     (folder / name).write_text("mine")
     write_ahead_log.open(folder).close()
     assert (folder / name).read_text() == "mine"
@@ -196,7 +196,7 @@ def test_a_log_survives_running_out_of_file_descriptors() -> None:
     assert found == [b"first", *[b"more"] * 29, b"last"]
 
 
-def test_a_sync_that_fails_is_final_for_whatever_reason() -> None:
+def test_a_failed_sync_is_fatal_whatever_its_cause() -> None:
     disk = SimulatedDisk(store_with(b"old"))
     store = durable.open("/store", disk=disk)
     disk.fault = lambda method: errno.EMFILE if method == "sync" else None
@@ -207,7 +207,7 @@ def test_a_sync_that_fails_is_final_for_whatever_reason() -> None:
         store.save(b"new")
 
 
-def test_a_note_survives_a_power_cut_and_a_damaged_one_is_none() -> None:
+def test_a_note_survives_a_power_cut_and_a_damaged_note_reads_as_none() -> None:
     disk = SimulatedDisk()
     init_log(disk, sectors=16)
     with write_ahead_log.open("/log", disk=disk) as log:
@@ -256,7 +256,7 @@ def test_a_note_that_fails_leaves_no_file_open() -> None:
         assert disk.open_handles == before
 
 
-def test_a_note_that_cannot_be_read_is_none() -> None:
+def test_an_unreadable_note_reads_as_none() -> None:
     disk = SimulatedDisk()
     init_log(disk, sectors=16)
     with write_ahead_log.open("/log", disk=disk) as log:

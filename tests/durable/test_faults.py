@@ -68,7 +68,7 @@ def every_call_fails(
 
 
 @pytest.mark.parametrize("error", [errno.EIO, errno.ENOSPC, errno.EINTR])
-def test_init_names_whatever_fails_and_can_be_called_again(error: int) -> None:
+def test_init_reports_any_failure_and_can_be_retried(error: int) -> None:
     for disk in every_call_fails(DiskState(), init, error):
         again = SimulatedDisk(disk.state)
         if durable.inspect(FOLDER, disk=again).answer is durable.Answer.LOST:
@@ -77,7 +77,7 @@ def test_init_names_whatever_fails_and_can_be_called_again(error: int) -> None:
 
 
 @pytest.mark.parametrize("error", [errno.EIO, errno.ENOSPC, errno.EINTR, errno.EACCES])
-def test_open_names_whatever_fails_and_loses_nothing(error: int) -> None:
+def test_open_reports_any_failure_and_loses_nothing(error: int) -> None:
     store = torn_store(OLD, torn=TORN).damage(STATE, SLOTS[1] + 600, b"rot")
     for disk in every_call_fails(store, open_and_close, error):
         assert reopened(disk.state).state == OLD
@@ -85,7 +85,7 @@ def test_open_names_whatever_fails_and_loses_nothing(error: int) -> None:
 
 @pytest.mark.parametrize("method", ["write_at", "sync"])
 @pytest.mark.parametrize("error", NAMES)
-def test_save_names_whatever_fails(method: str, error: int) -> None:
+def test_save_reports_any_failure(method: str, error: int) -> None:
     disk = SimulatedDisk(store_with(OLD))
     store = durable.open(FOLDER, disk=disk)
     disk.fault = lambda called: error if called == method else None
@@ -96,7 +96,7 @@ def test_save_names_whatever_fails(method: str, error: int) -> None:
 
 
 @pytest.mark.parametrize("error", [errno.EIO, errno.ENOSPC])
-def test_inspect_raises_only_what_keeps_it_from_an_answer(error: int) -> None:
+def test_inspect_raises_only_if_it_cannot_produce_a_report(error: int) -> None:
     state = store_with(OLD)
     disks = every_call_fails(state, lambda disk: durable.inspect(FOLDER, disk=disk), error)
     assert {disk.state for disk in disks} == {state}
@@ -121,7 +121,7 @@ def test_sync_failure_is_final() -> None:
     assert disk.open_handles == 0
 
 
-def test_an_interrupted_save_breaks_the_store_too() -> None:
+def test_an_interrupted_save_also_makes_the_store_unusable() -> None:
     def interrupt(method: str) -> None:
         if method == "sync":
             raise KeyboardInterrupt
@@ -135,7 +135,7 @@ def test_an_interrupted_save_breaks_the_store_too() -> None:
         store.save(NEW)
 
 
-def test_a_write_that_takes_less_than_all_is_a_failure() -> None:
+def test_a_short_write_is_a_failure() -> None:
     disk = SimulatedDisk(store_with(OLD))
     store = durable.open(FOLDER, disk=disk)
     disk.taken_by_a_write = 1024
@@ -146,7 +146,7 @@ def test_a_write_that_takes_less_than_all_is_a_failure() -> None:
     assert reopened(disk.state).state == OLD
 
 
-def test_init_does_not_show_a_store_that_was_written_in_part() -> None:
+def test_init_never_exposes_a_partially_written_store() -> None:
     disk = SimulatedDisk()
     disk.taken_by_a_write = 4096
     with pytest.raises(durable.DiskError):
@@ -154,7 +154,7 @@ def test_init_does_not_show_a_store_that_was_written_in_part() -> None:
     assert durable.inspect(FOLDER, disk=disk).answer is durable.Answer.LOST
 
 
-def test_a_read_that_gives_less_than_the_file_has_is_a_failure() -> None:
+def test_a_short_read_is_a_failure() -> None:
     class ShortReads(SimulatedDisk):
         def read_at(self, file: int, offset: int, length: int) -> bytes:
             return super().read_at(file, offset, length - 1)
@@ -163,7 +163,7 @@ def test_a_read_that_gives_less_than_the_file_has_is_a_failure() -> None:
         durable.open(FOLDER, disk=ShortReads(store_with(OLD)))
 
 
-def test_a_failure_says_what_failed_where_why_and_what_to_do() -> None:
+def test_a_failure_reports_the_operation_path_cause_and_remedy() -> None:
     disk = SimulatedDisk(store_with(OLD))
     store = durable.open(FOLDER, disk=disk)
     disk.fault = lambda method: errno.ENOSPC
@@ -176,7 +176,7 @@ def test_a_failure_says_what_failed_where_why_and_what_to_do() -> None:
     assert isinstance(caught.value.__cause__, OSError)
 
 
-def test_a_failure_without_words_is_named_all_the_same() -> None:
+def test_an_os_error_without_a_message_is_still_described() -> None:
     class Wordless(SimulatedDisk):
         def sync(self, file: int) -> None:
             raise OSError

@@ -78,7 +78,7 @@ def test_a_sector_is_laid_out_as_documented() -> None:
     )
 
 
-def test_the_whole_of_a_store_is_what_it_was_in_the_first_release() -> None:
+def test_the_store_format_is_unchanged_since_the_first_release() -> None:
     store = content(store_with(b"first", b"second"))
     assert hashlib.sha256(store).hexdigest() == (
         "d371adfb818fb83d3025648b21a288ce118ea1e85c14f067eac059fd3356ff49"
@@ -110,7 +110,7 @@ def test_a_file_with_another_magic_is_foreign() -> None:
         (4095, b"x"),
     ],
 )
-def test_a_header_that_init_never_writes_is_damage(offset: int, data: bytes) -> None:
+def test_an_impossible_header_is_reported_as_corrupt(offset: int, data: bytes) -> None:
     report = inspected(patched(offset, data))
     assert report.answer is Answer.CORRUPT
     assert "damaged at byte 0" in report.what
@@ -131,7 +131,7 @@ def test_a_header_that_init_never_writes_is_damage(offset: int, data: bytes) -> 
     ],
 )
 @pytest.mark.parametrize("sector", [1536, 7 * 512])
-def test_a_misplaced_sector_is_damage_though_its_checksum_fits(
+def test_a_misplaced_sector_is_corrupt_despite_a_valid_checksum(
     offset: int, data: bytes, sector: int
 ) -> None:
     report = inspected(patched(NEWEST + sector + offset, data))
@@ -140,7 +140,7 @@ def test_a_misplaced_sector_is_damage_though_its_checksum_fits(
 
 
 @pytest.mark.parametrize("fields", [b"\2", b"\1" + bytes(4) + (8 * 488 + 1).to_bytes(4, "big")])
-def test_an_impossible_slot_is_damage_though_all_its_sectors_agree(fields: bytes) -> None:
+def test_an_impossible_slot_is_corrupt_even_if_its_sectors_agree(fields: bytes) -> None:
     state = STORE
     for number in range(8):
         data = fields[:1] + number.to_bytes(4, "big") + fields[5:]
@@ -150,7 +150,7 @@ def test_an_impossible_slot_is_damage_though_all_its_sectors_agree(fields: bytes
     assert report.bad == tuple(range(NEWEST, FILE_BYTES, 512))
 
 
-def test_one_serial_in_both_slots_is_explained_by_nothing() -> None:
+def test_the_same_serial_in_both_slots_is_corrupt() -> None:
     state = STORE
     for number in range(8):
         state = patched(SLOTS[0] + 512 * number + 16, (4).to_bytes(8, "big"), state)
@@ -161,27 +161,27 @@ def test_one_serial_in_both_slots_is_explained_by_nothing() -> None:
 
 
 @pytest.mark.parametrize("size", [0, 3, 4, 8, 11, 12, 512, 4095])
-def test_a_file_cut_short_in_its_header_is_damage(size: int) -> None:
+def test_a_file_truncated_in_its_header_is_corrupt(size: int) -> None:
     report = inspected(with_file(content(STORE)[:size]))
     assert report.answer is Answer.CORRUPT
     assert "damaged at byte 0" in report.what
 
 
 @pytest.mark.parametrize("size", [4096, 5000, FILE_BYTES - 1])
-def test_a_file_cut_short_in_its_slots_is_damage_at_its_end(size: int) -> None:
+def test_a_file_truncated_in_its_slots_is_reported_corrupt_at_its_end(size: int) -> None:
     report = inspected(with_file(content(STORE)[:size]))
     assert report.answer is Answer.CORRUPT
     assert f"damaged at byte {size}: the file should end at byte {FILE_BYTES}" in report.what
 
 
 @pytest.mark.parametrize("more", [1, 4096, 3 << 20])
-def test_a_file_that_is_too_long_is_damage_where_it_should_end(more: int) -> None:
+def test_an_overlong_file_is_reported_corrupt_at_its_expected_end(more: int) -> None:
     report = inspected(with_file(content(STORE) + bytes(more)))
     assert report.answer is Answer.CORRUPT
     assert f"damaged at byte {FILE_BYTES}" in report.what
 
 
-def test_zeros_are_no_store() -> None:
+def test_a_file_of_zeros_is_not_a_store() -> None:
     assert inspected(with_file(bytes(FILE_BYTES))).answer is Answer.FOREIGN
 
 

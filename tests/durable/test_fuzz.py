@@ -46,17 +46,17 @@ def summed(body: bytes) -> bytes:
 
 
 @given(st.binary(max_size=2 * SECTOR_BYTES))
-def test_any_bytes(data: bytes) -> None:
+def test_arbitrary_bytes_are_handled_safely(data: bytes) -> None:
     open_or_fault(data)
 
 
 @given(st.integers(0, FILE_BYTES), st.binary(max_size=2 * BLOCK_BYTES))
-def test_any_bytes_within_a_store(offset: int, data: bytes) -> None:
+def test_arbitrary_bytes_inside_a_store_are_handled_safely(offset: int, data: bytes) -> None:
     open_or_fault(GOOD[:offset] + data + GOOD[offset + len(data) :])
 
 
 @given(st.binary(max_size=BLOCK_BYTES - 4))
-def test_any_header_with_a_good_checksum(header: bytes) -> None:
+def test_any_header_with_a_valid_checksum_is_handled_safely(header: bytes) -> None:
     body = header + GOOD[4 + len(header) : BLOCK_BYTES]
     open_or_fault(summed(body) + GOOD[BLOCK_BYTES:])
 
@@ -75,7 +75,7 @@ def test_any_header_with_a_good_checksum(header: bytes) -> None:
     )
 )
 @example({8: (0, 0, 0, 0, 0, 0), 11: (1, 0, 0, 3, 0, 1 << 63)})  # once: saved, and not whole
-def test_any_sectors_with_good_checksums(
+def test_any_sectors_with_valid_checksums_are_handled_safely(
     changed: dict[int, tuple[int, int, int, int, int, int]],
 ) -> None:
     sectors = [GOOD[at : at + SECTOR_BYTES] for at in range(0, FILE_BYTES, SECTOR_BYTES)]
@@ -89,5 +89,5 @@ def test_any_sectors_with_good_checksums(
 
 
 @given(st.permutations(range(24)))
-def test_any_order_of_the_sectors(order: list[int]) -> None:
+def test_any_permutation_of_sectors_is_handled_safely(order: list[int]) -> None:
     open_or_fault(b"".join(GOOD[n * SECTOR_BYTES : (n + 1) * SECTOR_BYTES] for n in order))

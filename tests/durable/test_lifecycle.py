@@ -101,7 +101,7 @@ def test_init_leaves_a_store_alone(folder: Path) -> None:
     assert bytes_in(folder) == before
 
 
-def test_init_overwrites_what_an_unfinished_one_has_left(tmp_path: Path) -> None:
+def test_init_overwrites_the_leftovers_of_an_unfinished_init(tmp_path: Path) -> None:
     (tmp_path / "state.new").write_bytes(b"half done" * 5000)
     with pytest.raises(durable.LostError):
         durable.open(tmp_path)
@@ -133,7 +133,7 @@ def test_a_name_must_fit_and_be_utf_8(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", ["n", "n" * 64, "é" * 32, "\0", "n\0"])
-def test_the_longest_and_the_strangest_names_come_back(tmp_path: Path, name: str) -> None:
+def test_long_and_unusual_names_round_trip(tmp_path: Path, name: str) -> None:
     owner = durable.Owner(name, name, name)
     durable.init(tmp_path / "store", owner, initial=b"")
     with durable.open(tmp_path / "store") as store:
@@ -199,7 +199,7 @@ def test_the_store_of_another_node_is_foreign_and_left_alone(
     assert bytes_in(folder) == before
 
 
-def test_the_store_of_the_node_that_was_asked_for_is_opened(folder: Path) -> None:
+def test_the_store_of_the_expected_node_opens(folder: Path) -> None:
     durable.open(folder, cluster="cluster", node_id="a").close()
 
 
@@ -213,7 +213,7 @@ def test_inspect_reports_everything_and_changes_nothing(folder: Path) -> None:
     assert bytes_in(folder) == before
 
 
-def test_inspecting_does_not_get_in_the_way_of_inspecting() -> None:
+def test_concurrent_inspections_do_not_block_each_other() -> None:
     disk = SimulatedDisk(store_with(b"saved"))
     assert disk.lock(disk.open_dir(FOLDER), shared=True)
     assert not durable.inspect(FOLDER, disk=disk).locked
@@ -237,7 +237,7 @@ def test_a_second_process_fails_immediately_to_open_the_store(folder: Path) -> N
     assert not durable.inspect(folder).locked
 
 
-def test_the_store_is_free_again_when_it_is_closed_or_could_not_be_opened(folder: Path) -> None:
+def test_the_lock_is_released_after_close_or_a_failed_open(folder: Path) -> None:
     store = durable.open(folder)
     with pytest.raises(durable.LockedError):
         durable.open(folder)
@@ -247,7 +247,7 @@ def test_the_store_is_free_again_when_it_is_closed_or_could_not_be_opened(folder
     durable.open(folder).close()
 
 
-def test_a_closed_store_says_so(folder: Path) -> None:
+def test_using_a_closed_store_raises(folder: Path) -> None:
     store = durable.open(folder)
     store.close()
     store.close()

@@ -74,7 +74,7 @@ def test_a_failure_in_open_names_the_operation_and_path() -> None:
     ]
 
 
-def test_a_write_or_read_in_part_is_named_with_its_path() -> None:
+def test_a_short_write_or_read_is_reported_with_its_path() -> None:
     disk = SimulatedDisk(store_with(OLD))
     store = durable.open(FOLDER, disk=disk)
     disk.taken_by_a_write = 512
@@ -103,7 +103,7 @@ def test_a_broken_store_names_its_file() -> None:
     assert caught.value.path == STATE
 
 
-def test_another_owner_is_named_with_the_file() -> None:
+def test_an_owner_mismatch_is_reported_with_the_file() -> None:
     with pytest.raises(durable.ForeignError) as caught:
         durable.open(FOLDER, node_id="Z", disk=SimulatedDisk(store_with(OLD)))
     assert caught.value.path == STATE
@@ -136,7 +136,7 @@ def header(data: bytes) -> DiskState:
     ids=["lost", "corrupt", "foreign"],
 )
 @pytest.mark.parametrize("locked", [False, True], ids=["free", "in-use"])
-def test_a_report_says_what_is_there_and_whether_it_is_in_use(
+def test_a_report_describes_the_store_and_whether_it_is_in_use(
     state: DiskState, answer: Answer, what: str, locked: bool
 ) -> None:
     disk = SimulatedDisk(state)
@@ -155,7 +155,7 @@ def test_a_corrupt_slot_in_use_is_reported_as_in_use() -> None:
     assert (report.answer, report.locked) == (Answer.CORRUPT, True)
 
 
-def test_slots_that_contradict_each_other_without_rot_are_placed_at_the_first() -> None:
+def test_contradictory_slots_are_reported_at_the_offset_of_the_first() -> None:
     """Both slots hold the serial 2: no crash explains it."""
     store = store_with(OLD)
     from paxos.durable.state_file import encode_slot
@@ -185,7 +185,7 @@ def test_an_open_store_is_not_reported_as_in_use_by_another() -> None:
     ],
     ids=["closed", "windows", "init-twice"],
 )
-def test_a_misuse_says_what_to_do_instead(misuse: object, words: str) -> None:
+def test_a_misuse_error_suggests_the_fix(misuse: object, words: str) -> None:
     assert callable(misuse)
     with pytest.raises(MisuseError, match="^" + re.escape(words)):
         misuse()

@@ -48,7 +48,7 @@ def test_a_slot_is_recovered_if_and_only_if_every_history_allows_it(
     assert met >= findings.keys()
 
 
-def test_the_newest_of_the_whole_slots_is_recovered() -> None:
+def test_the_newest_intact_slot_is_recovered() -> None:
     assert decide((1, 1, 1), (2, 2, 2)).newest == 1
     assert decide((3, 3, 3), (2, 2, 2)).newest == 0
     assert decide((2, 3, 3), (2, 2, 2)).newest == 1
@@ -56,7 +56,7 @@ def test_the_newest_of_the_whole_slots_is_recovered() -> None:
     assert decide((1, 1, 2), (0, 1, 2)).newest is None
 
 
-def test_only_a_write_later_than_the_newest_state_was_torn() -> None:
+def test_only_a_write_newer_than_the_recovered_state_counts_as_torn() -> None:
     assert decide((2, 2, 2), (1, 1, 3)).torn
     assert decide((2, 2, 2), (1, 0, 3)).torn
     assert not decide((2, 2, 2), (1, 0, 1)).torn
@@ -72,6 +72,6 @@ def test_exactly_one_row_holds_in_each_case() -> None:
             assert sum(row.when(evidence) for row in TABLE) == 1, evidence
 
 
-def test_every_row_is_met() -> None:
+def test_every_row_is_reached() -> None:
     rows = {decide(first, second).row for first, second in all_pairs_of_slots(3)}
     assert rows >= set(TABLE)

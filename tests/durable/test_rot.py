@@ -60,7 +60,7 @@ def test_damage_to_the_header_is_not_mistaken_for_another_store(bits: int) -> No
 
 @pytest.mark.long
 @pytest.mark.parametrize("bits", [0xFF, 0x01])
-def test_damage_beside_the_newest_state_is_noticed_and_costs_nothing(bits: int) -> None:
+def test_damage_outside_the_newest_state_is_detected_and_loses_nothing(bits: int) -> None:
     for offset in STALE:
         report = inspected(flip(STORE, offset, bits))
         assert report.answer is Answer.SOUND
@@ -69,7 +69,7 @@ def test_damage_beside_the_newest_state_is_noticed_and_costs_nothing(bits: int) 
 
 
 @pytest.mark.parametrize("offset", range(BLOCK_BYTES, BLOCK_BYTES + SLOT_BYTES, 100))
-def test_damage_beside_the_newest_state_is_mended_by_opening(offset: int) -> None:
+def test_damage_outside_the_newest_state_is_repaired_on_open(offset: int) -> None:
     disk = SimulatedDisk(flip(STORE, offset, 0xFF))
     with durable.open(FOLDER, disk=disk) as store:
         assert store.state == NEW
@@ -91,7 +91,7 @@ def test_opening_a_corrupt_store_names_the_place_and_changes_nothing(offset: int
 
 
 @pytest.mark.long
-def test_damage_after_a_torn_write_is_judged_by_what_was_acknowledged() -> None:
+def test_bit_rot_after_a_torn_write_is_fatal_only_in_the_acknowledged_state() -> None:
     torn = torn_store(OLD, NEW, torn=TORN)
     for offset in range(BLOCK_BYTES, FILE_BYTES):
         report = inspected(flip(torn, offset, 0xFF))
@@ -102,13 +102,13 @@ def test_damage_after_a_torn_write_is_judged_by_what_was_acknowledged() -> None:
             assert (report.answer, report.state, report.torn) == (Answer.SOUND, NEW, True)
 
 
-def test_a_torn_write_whose_last_old_sector_rots_could_have_been_acknowledged() -> None:
+def test_a_torn_write_with_bit_rot_in_its_last_old_sector_is_corrupt() -> None:
     almost_done = torn_store(OLD, NEW, torn=TORN, sectors=7)
     assert inspected(almost_done).answer is Answer.SOUND
     assert inspected(flip(almost_done, STALE.stop - 1, 0xFF)).answer is Answer.CORRUPT
 
 
-def test_a_torn_write_whose_new_sectors_rot_is_sound_and_they_are_reported() -> None:
+def test_bit_rot_in_the_new_sectors_of_a_torn_write_is_reported_but_harmless() -> None:
     begun = torn_store(OLD, NEW, torn=TORN, sectors=1)
     report = inspected(flip(begun, STALE.start, 0xFF))
     assert (report.answer, report.state) == (Answer.SOUND, NEW)
@@ -116,28 +116,28 @@ def test_a_torn_write_whose_new_sectors_rot_is_sound_and_they_are_reported() -> 
     assert not report.torn  # nothing is left to tell it by
 
 
-def test_every_place_of_rot_is_reported_and_the_first_is_named() -> None:
+def test_all_bit_rot_is_reported_and_the_first_offset_is_named() -> None:
     damaged = flip(flip(STORE, NEWEST.start + 1000, 0xFF), STALE.start, 0xFF)
     report = inspected(damaged)
     assert report.bad == (STALE.start, NEWEST.start + 512)
     assert f"damaged at byte {STALE.start}: neither slot is whole" in report.what
 
 
-def test_a_store_that_was_healed_still_knows_that_it_was_never_saved_to() -> None:
+def test_a_repaired_fresh_store_is_still_fresh() -> None:
     healed = SimulatedDisk(flip(store_with(initial=OLD), BLOCK_BYTES, 0xFF))
     durable.open(FOLDER, disk=healed).close()
     assert max(serials(healed.state)) == 3
     assert inspected(healed.state).answer is Answer.FRESH
 
 
-def test_the_report_of_a_corrupt_store_still_says_whose_it_is() -> None:
+def test_the_report_of_a_corrupt_store_still_names_its_owner() -> None:
     report = inspected(flip(STORE, NEWEST.start, 0xFF))
     assert report.owner is not None
     assert report.owner.node_id == "a"
     assert report.state is None
 
 
-def test_rot_while_a_store_is_open_is_found_by_the_next_opening() -> None:
+def test_bit_rot_in_an_open_store_is_detected_on_the_next_open() -> None:
     disk = SimulatedDisk(STORE)
     store = durable.open(FOLDER, disk=disk)
     disk.state = flip(disk.state, NEWEST.start, 0xFF)  # under the newest state

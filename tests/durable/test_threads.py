@@ -44,7 +44,7 @@ def _without_collector() -> Iterator[None]:
 
 
 @pytest.mark.usefixtures("_without_collector")
-def test_a_store_can_be_closed_wherever_an_interrupt_has_ended_a_save() -> None:
+def test_a_store_can_be_closed_after_an_interrupt_at_any_point_of_a_save() -> None:
     """Python handles signals when it enters a function, among others."""
 
     def interrupt(_frame: object, event: str, _arg: object) -> None:

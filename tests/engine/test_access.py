@@ -40,7 +40,7 @@ LACKING = "run B with [access] in cluster.toml"
         ([True, False], LACKING, LACKING),
     ],
 )
-def test_a_node_waits_for_members_that_may_enforce_no_roles(
+def test_a_node_waits_for_members_that_might_not_enforce_roles(
     connections: list[bool], at_start: str, later: str
 ) -> None:
     policy = AccessPolicy("A", now=0.0)
@@ -85,7 +85,7 @@ def test_the_digest_depends_only_on_which_tokens_are_revoked() -> None:
     assert len(set().union(*digests.values())) == len(digests)
 
 
-def test_the_frames_keep_their_format() -> None:
+def test_the_frame_format_is_stable() -> None:
     relay = wire.encode(wire.LogRelayHandshake("shop", WEB))
     assert relay[FRAME.size :] == b"\x93\xa9log relay\xa4shop\x92\xacweb-00000000\xa5admin"
     assert wire.encode(rpc.Denied(1, "no"))[FRAME.size :] == b"\x93\xa6denied\x01\xa2no"

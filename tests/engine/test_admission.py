@@ -150,7 +150,7 @@ def test_an_entry_that_is_applied_in_parts_gives_the_same_state(read):
     assert slow.replies == fast.replies
 
 
-def test_a_fatal_command_is_not_taken_for_a_failed_snapshot():
+def test_a_fatal_command_is_not_mistaken_for_a_failed_snapshot():
     class Exhausted(Ledger):
         @command
         def exhaust(self) -> None:

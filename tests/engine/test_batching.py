@@ -30,7 +30,7 @@ def test_a_batch_of_the_expected_size_is_sent_immediately() -> None:
     assert waiting.next_batch(0.0, in_flight=False) == [b"a", b"b"]
 
 
-def test_fewer_commands_wait_half_as_long_as_an_entry_takes() -> None:
+def test_a_partial_batch_waits_half_the_commit_latency() -> None:
     waiting = batching(answered=2, took=0.002)
     waiting.waiting.append(b"a")
     assert waiting.next_batch(1.0, in_flight=False) == []
@@ -47,7 +47,7 @@ def test_another_command_renews_the_wait() -> None:
     assert waiting.due == pytest.approx(1.0015)
 
 
-def test_the_first_command_waits_for_others_no_longer_than_an_entry_takes() -> None:
+def test_batching_delays_the_first_command_by_at_most_one_commit_latency() -> None:
     waiting = batching(answered=9, took=0.002)
     for milliseconds in (0.0, 0.9, 1.8):
         waiting.waiting.append(b"a")
@@ -55,7 +55,7 @@ def test_the_first_command_waits_for_others_no_longer_than_an_entry_takes() -> N
     assert waiting.due == 1.002
 
 
-def test_commands_that_wait_already_join_those_of_the_answered_clients() -> None:
+def test_queued_commands_are_batched_with_those_of_just_answered_clients() -> None:
     waiting = batching(answered=1, took=0.002)
     waiting.waiting.append(b"a")
     waiting.answered(1, now=1.0)

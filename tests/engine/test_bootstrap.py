@@ -45,15 +45,15 @@ def test_other_members_join_the_plan_that_lists_their_disk() -> None:
     assert B_JOINED.plan == LISTED.plan
 
 
-def test_a_disk_that_alone_has_joined_does_not_vote() -> None:
+def test_a_node_does_not_vote_while_only_it_has_joined() -> None:
     assert not having_heard(LISTED, B, C).may_vote
 
 
-def test_a_disk_votes_once_all_have_joined() -> None:
+def test_a_node_votes_once_all_members_have_joined() -> None:
     assert having_heard(LISTED, B_JOINED, C_JOINED).may_vote
 
 
-def test_a_disk_that_has_joined_votes_once_another_one_does() -> None:
+def test_a_joined_node_votes_once_another_member_does() -> None:
     runs = Voter("A", (("A", "disk-A"), ("B", "disk-B"), ("C", "disk-C")))
     assert having_heard(B_JOINED, runs).may_vote
 
@@ -77,12 +77,12 @@ def test_a_single_initial_member_reports_no_missing_peers() -> None:
     assert Bootstrapper(record, file).not_ready_reason == "A is bootstrapping a single-node cluster"
 
 
-def test_a_new_disk_does_not_bootstrap_again_with_one_that_has_joined() -> None:
+def test_a_wiped_node_does_not_bootstrap_again_with_a_joined_node() -> None:
     new = replace(A, disk="new")
     assert having_heard(new, replace(B, disk="new"), C_JOINED).record.plan is None
 
 
-def test_with_one_new_disk_the_others_give_up_the_list_and_join_another() -> None:
+def test_one_replaced_disk_makes_the_others_switch_to_a_new_plan() -> None:
     new = replace(C, disk="new")
     a = having_heard(LISTED, B_JOINED, new)
     b = having_heard(B_JOINED, a.record, new)
@@ -92,7 +92,7 @@ def test_with_one_new_disk_the_others_give_up_the_list_and_join_another() -> Non
     assert joined.disk_of("C") == new.incarnation(joined.round)
 
 
-def test_a_disk_keeps_its_list_if_the_lost_ones_may_have_decided_something() -> None:
+def test_a_node_keeps_its_plan_if_the_lost_disks_may_have_decided_something() -> None:
     assert having_heard(LISTED, replace(B, disk="new"), replace(C, disk="new")).record == LISTED
 
 
@@ -107,7 +107,7 @@ def test_no_plan_is_proposed_while_the_cluster_files_differ() -> None:
     assert having_heard(A, replace(B, initial_members=("B", "C")), C).record.plan is None
 
 
-def test_the_highest_proposed_slot_is_the_first() -> None:
+def test_the_log_starts_at_the_highest_proposed_slot() -> None:
     founding = having_heard(
         replace(A, first_slot=5), replace(B, first_slot=9), replace(C, first_slot=7)
     ).record.plan

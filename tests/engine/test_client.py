@@ -93,12 +93,12 @@ def test_a_command_waits_for_a_session():
     assert isinstance(decode_request(opening.request), OpenSession)
 
 
-def test_a_command_has_its_number_in_the_session():
+def test_a_command_carries_its_session_sequence_number():
     sent = in_session(caller(), command(), command())
     assert [decode_request(call.request).sequence for call in sent] == [0, 1]
 
 
-def test_an_answer_ends_its_operation():
+def test_a_reply_completes_its_operation():
     made, operation = caller(), command()
     (sent,) = in_session(made, operation)
     made.heard(answer_to(sent), 1.0)
@@ -114,7 +114,7 @@ def test_a_redirected_client_connects_to_the_leader_immediately():
     assert (ready.hang_up, ready.connect) == (True, "C")
 
 
-def test_the_leader_is_sought_where_the_client_has_it_and_then_where_the_node_has_it():
+def test_a_client_tries_its_own_address_for_the_leader_before_the_advertised_one():
     """A client outside the nodes' network cannot reach the addresses inside; a file may be old."""
     made = caller()
     made.begin(query())
@@ -129,14 +129,14 @@ def test_the_leader_is_sought_where_the_client_has_it_and_then_where_the_node_ha
     assert [each for each in sought if each != "C"] == ["B", "inside"] * 5
 
 
-def test_a_client_goes_on_when_all_members_that_it_knew_were_replaced():
+def test_a_client_continues_after_all_known_members_are_replaced():
     made = caller()
     made.heard(members_are(D="d", E="e", F="f"), 0.0)
     made.lost(1.0)
     assert [next_sought(made) for _ in range(7)] == ["d", "e", "f", "B", "C", "A", "d"]
 
 
-def test_a_new_member_that_still_learns_the_log_does_not_make_a_client_forget_the_members():
+def test_a_lagging_new_member_does_not_erase_the_clients_member_list():
     made = caller()
     made.heard(members_are(chosen_below=15, D="d", E="e"), 0.0)
     made.heard(members_are(chosen_below=6, A="A", B="B", C="C"), 0.5)
@@ -144,7 +144,7 @@ def test_a_new_member_that_still_learns_the_log_does_not_make_a_client_forget_th
     assert [next_sought(made) for _ in range(2)] == ["d", "e"]
 
 
-def test_each_member_is_asked_in_turn_although_each_says_who_the_members_are():
+def test_a_client_rotates_through_members_despite_member_list_updates():
     """No node knows the leader's address, so only the leader itself helps."""
     made = caller()
     made.begin(query())
@@ -160,7 +160,7 @@ def test_each_member_is_asked_in_turn_although_each_says_who_the_members_are():
     assert asked == ["A", "B", "C"]
 
 
-def test_a_member_that_has_moved_is_sought_at_its_old_address_first():
+def test_a_moved_member_is_tried_at_its_old_address_first():
     """The old one is the client's own, and may be the only one that it can reach."""
     made = caller()
     made.heard(members_are(B="b", D="d"), 0.0)
@@ -168,7 +168,7 @@ def test_a_member_that_has_moved_is_sought_at_its_old_address_first():
     assert [next_sought(made) for _ in range(5)] == ["B", "b", "d", "C", "A"]
 
 
-def test_a_client_asks_who_the_members_are_after_each_connect_and_once_a_minute():
+def test_a_client_refreshes_the_members_on_connect_and_once_a_minute():
     made = caller()
     assert made.ready(0.0).send == [AskLogStatus(0)]
     assert made.deadline == 60.0
@@ -179,7 +179,7 @@ def test_a_client_asks_who_the_members_are_after_each_connect_and_once_a_minute(
     assert made.ready(62.0).send == [AskLogStatus(0)]
 
 
-def test_a_node_that_hangs_up_on_a_redirected_client_does_not_lead_it_astray():
+def test_a_disconnect_after_a_redirect_does_not_misdirect_the_client():
     made = caller()
     made.begin(query())
     (sent,) = sent_by(made, 0.0)
@@ -199,7 +199,7 @@ def test_many_refusals_of_one_node_redirect_a_client_once(count):
     assert made.ready(1.0).connect == "C"
 
 
-def test_commands_that_were_refused_together_were_not_done():
+def test_commands_refused_together_are_reported_as_not_applied():
     made, operations = caller(), [command(), command()]
     for sent in in_session(made, *operations):
         made.heard(NotLeader(sent.number, "", ""), 1.0)
@@ -209,7 +209,7 @@ def test_commands_that_were_refused_together_were_not_done():
     assert [operation.problem for operation in operations] == [Problem.UNREACHABLE] * 2
 
 
-def test_a_client_that_stays_is_not_redirected():
+def test_a_pinned_client_is_not_redirected():
     made = caller(pinned=True)
     made.begin(query())
     (sent,) = sent_by(made, 0.0)
@@ -228,7 +228,7 @@ def test_a_command_keeps_its_number_on_the_next_connection():
     assert again.request == sent.request
 
 
-def test_a_node_without_room_is_asked_again_after_a_pause():
+def test_an_overloaded_node_is_retried_after_a_pause():
     made = caller()
     made.begin(query())
     (sent,) = sent_by(made, 0.0)
@@ -255,7 +255,7 @@ def test_a_large_query_waits_longer_for_an_overloaded_node():
     assert made.deadline == pytest.approx(0.17)
 
 
-def test_a_silent_node_is_left():
+def test_a_client_abandons_an_unresponsive_node():
     made = caller()
     made.begin(query())
     made.ready(0.0)
@@ -265,7 +265,7 @@ def test_a_silent_node_is_left():
     assert made.ready(made.deadline).connect == "B"
 
 
-def test_a_slow_cluster_gets_more_time_each_time():
+def test_the_timeout_grows_with_each_retry_on_a_slow_cluster():
     made = caller()
     made.begin(query())
     made.ready(0.0)
@@ -276,7 +276,7 @@ def test_a_slow_cluster_gets_more_time_each_time():
     assert made.deadline == 4.0 + 2 * 3.0
 
 
-def test_a_node_that_owes_nothing_may_be_silent():
+def test_a_node_without_pending_requests_may_be_silent():
     made = caller()
     assert made.ready(1000.0).hang_up is False
 
@@ -341,7 +341,7 @@ def test_a_command_in_flight_when_its_session_expired_is_not_retried():
     assert operation.problem is Problem.UNKNOWN
 
 
-def test_a_session_that_is_declined_ends_what_waits_for_it():
+def test_a_declined_session_fails_its_waiting_commands():
     made = caller()
     first, second = command(), command()
     made.begin(first)

@@ -60,7 +60,7 @@ def test_a_release_waits_until_its_clients_earlier_write_is_answered(fate):
     assert commands_in(sent_by(client, 1.0)) == [b"release"]
 
 
-def test_a_release_rules_out_an_earlier_write_that_was_given_up_on_another_connection():
+def test_a_release_fences_a_write_abandoned_on_another_connection():
     client = caller()
     earlier = write()
     renewal, _ = in_session(client, write(b"renew", priority=Priority.RENEWAL), earlier)
@@ -111,7 +111,7 @@ def test_a_release_does_not_wait_for_later_writes():
     assert commands_in(sent) == [b"release", b"write"]
 
 
-def test_giving_up_does_not_free_the_window():
+def test_abandoning_a_call_does_not_free_the_window():
     client = caller()
     writes = backlog("large")
     sent = in_session(client, *writes)
@@ -168,7 +168,7 @@ def test_later_writes_wait_for_a_refused_one():
     assert commands_in(sent_by(client, client.deadline)) == [b"first", b"second"]
 
 
-def test_only_a_node_that_is_known_to_accept_them_gets_timed_submits():
+def test_timed_submits_go_only_to_nodes_known_to_support_them():
     client = caller()
     in_session(client, write())
     client.sends_timed_submits = True
@@ -197,7 +197,7 @@ def test_a_client_waits_longer_for_a_leader_that_answers_probes(leads, seconds):
     assert time_until_hang_up(client, replace(members_are(), leads=leads)) == seconds
 
 
-def test_a_part_of_a_reply_shows_that_the_node_is_alive():
+def test_a_partial_reply_shows_that_the_node_is_alive():
     client = caller()
     client.begin(query())
     client.ready(0.0)

@@ -110,14 +110,14 @@ def test_a_watcher_receives_the_status_and_then_all_events() -> None:
     assert node.heard[-1][1].chosen == TEA
 
 
-def test_a_status_names_no_leader_that_was_silent_for_a_while() -> None:
+def test_the_status_omits_a_leader_that_has_timed_out() -> None:
     service = Alone(members="AB").service
     leading = Heartbeat(ProposalID(1, "B"), 0.0)
     service.receive(Envelope(Identity("shop", "B", "first"), "A", leading), 0.0)
     assert (service.status(0.0).leader, service.status(2.0).leader) == ("1.B", "none")
 
 
-def test_a_disk_that_fails_stops_it_and_later_inputs_are_ignored() -> None:
+def test_a_disk_failure_stops_the_service_and_later_inputs_are_ignored() -> None:
     node, events = Alone(is_quick=False), list[Any]()
     node.tell = events.append
     node.call("one", Decide(b"tea"))

@@ -48,7 +48,7 @@ def test_each_item_leaves_once_and_in_the_order_of_its_client(seed):
     assert sorted(served, key=lambda item: item[0]) == sorted(served)
 
 
-def test_an_expired_item_takes_the_later_items_of_its_client_along():
+def test_an_expired_item_also_expires_the_later_items_of_its_client():
     queue = FairQueue()
     add(queue, "a", "old", 1, 0.0)
     add(queue, "b", "other", 1, 1.0)
@@ -65,7 +65,7 @@ def test_only_a_client_whose_items_have_waited_has_a_standing_queue():
     assert standing == [True, False, False]
 
 
-def test_the_handle_of_a_client_need_not_be_hashable():
+def test_a_client_handle_need_not_be_hashable():
     queue = FairQueue()
     client = []
     add(queue, client, "large", 1000, 0.0)
@@ -73,7 +73,7 @@ def test_the_handle_of_a_client_need_not_be_hashable():
     assert drain(queue) == ["large", "small"]
 
 
-def test_a_large_item_gets_its_turn_although_it_keeps_expiring():
+def test_a_large_item_that_keeps_expiring_is_not_starved():
     queue = FairQueue()
     served = []
     for now in range(2000):
@@ -86,7 +86,7 @@ def test_a_large_item_gets_its_turn_although_it_keeps_expiring():
     assert served.count("large") == 3
 
 
-def test_a_small_item_need_not_wait_for_a_large_one_of_each_other_client():
+def test_a_small_item_does_not_wait_behind_every_other_clients_large_item():
     queue = FairQueue()
     for client in range(8):
         add(queue, client, "large", 250_000)

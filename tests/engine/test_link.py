@@ -100,7 +100,7 @@ def test_only_the_newest_report_follows_the_entries_that_it_covers():
     assert queue.take(0.0) == [b"heartbeat", b"entry", b"new report"]
 
 
-def test_catch_up_goes_last_and_little_of_it_is_queued():
+def test_catch_up_traffic_has_the_lowest_priority_and_a_small_queue():
     queue = paced()
     for offset in range(3):
         queue.put_catch_up(Piece(1, offset, b""), lambda it=offset: b"piece %d" % it, 0.0)

@@ -209,7 +209,7 @@ def test_a_lone_command_does_not_wait_because_queries_were_answered_together():
     assert isinstance(node.add(), Answered)
 
 
-def test_a_query_that_is_held_back_for_a_leader_asks_for_no_ticks():
+def test_a_query_waiting_for_a_leader_schedules_no_ticks():
     node = Node()
     ask = Ledger.count.call("tea").payload
     node.give(*[Called("a client", Ask(number, ask, False)) for number in (1, 2)])
@@ -222,7 +222,7 @@ def test_a_query_that_is_held_back_for_a_leader_asks_for_no_ticks():
     assert node.service.deadline > node.now
 
 
-def test_a_node_that_stops_takes_on_no_commands():
+def test_a_stopping_node_accepts_no_commands():
     node = Node()
     node.give(Stop())
     assert isinstance(node.add(), NotLeader)
@@ -234,7 +234,7 @@ def test_a_leader_without_successors_may_stop_immediately():
     assert node.service.may_stop
 
 
-def test_a_leader_that_is_deposed_right_after_a_transfer_was_asked_for_goes_on():
+def test_a_leader_deposed_right_after_a_transfer_request_keeps_running():
     """Both may come in one turn of an event loop."""
     node = Node()
     log = node.service.node.log
@@ -262,7 +262,7 @@ def test_opening_a_session_twice_gives_the_same_one():
     assert one.outcome.session == other.outcome.session
 
 
-def test_old_entries_leave_apart_from_the_log():
+def test_catch_up_entries_are_sent_separately_from_live_traffic():
     """Whoever lacks them asks again and again: on a slow link, the log would wait behind them."""
     node = Node()
     node.add()
@@ -301,7 +301,7 @@ def test_commands_are_applied_while_the_disk_takes_a_snapshot(make):
     assert node.archive.store.snapshot.chosen_below == below
 
 
-def test_a_machine_that_must_not_change_waits_only_until_its_chunks_are_in_memory():
+def test_a_machine_without_stable_snapshots_pauses_only_until_chunks_are_buffered():
     node = filled(StillLedger, every=3)
     below = node.service.replica.applied_below
     assert node.add() is None
@@ -313,7 +313,7 @@ def test_a_machine_that_must_not_change_waits_only_until_its_chunks_are_in_memor
 
 
 @pytest.mark.long
-def test_a_node_that_is_thrown_away_while_it_takes_a_snapshot_applies_nothing_more():
+def test_a_node_discarded_during_a_snapshot_applies_nothing_more():
     node = filled(StillLedger, every=3)
     node.add()
     replica = node.service.replica
@@ -344,7 +344,7 @@ def test_a_stale_query_changes_no_snapshot_that_is_being_taken():
     assert node.archive.store.snapshot.digest == node.service.replica.state_digest()
 
 
-def test_a_snapshot_that_had_no_room_is_tried_again_only_when_the_next_is_due():
+def test_a_snapshot_that_ran_out_of_space_is_retried_only_at_the_next_interval():
     """Each try fills the disk to the last byte, and the log needs room, too."""
     node = filled(Ledger, every=5)
     (job,), node.jobs = node.jobs, []
@@ -357,7 +357,7 @@ def test_a_snapshot_that_had_no_room_is_tried_again_only_when_the_next_is_due():
     assert BeginSnapshot() in node.jobs
 
 
-def test_a_snapshot_is_due_when_the_log_takes_more_room_than_it(monkeypatch):
+def test_a_snapshot_is_due_when_the_log_outgrows_the_last_one(monkeypatch):
     monkeypatch.setattr(snapshot_info, "MIN_LOG_BYTES", 2000)
     node = Node()
     for size in (0, 3000):
@@ -384,7 +384,7 @@ class StillRateLedger(RateLedger, StillLedger):
 
 
 @pytest.mark.parametrize("make", [RateLedger, StillRateLedger])
-def test_a_node_goes_on_without_a_snapshot_that_its_machine_cannot_give(make):
+def test_a_node_continues_if_its_machine_fails_to_produce_a_snapshot(make):
     """All nodes would end, and again after each start. So the log is kept until that is mended."""
     node = Node(make, every=3)
     rate = node.service.replica.machine.rate
@@ -423,7 +423,7 @@ def test_a_snapshot_is_installed_after_its_last_chunk():
     assert node.archive.store.snapshot is not None
 
 
-def test_a_snapshot_is_installed_with_the_newest_state_on_its_way_to_the_disk():
+def test_a_snapshot_is_installed_together_with_the_newest_unsaved_state():
     """With an older one, the store would write older votes behind newer ones."""
     node = filled(Ledger, every=3)
     finishing = []
@@ -476,7 +476,7 @@ class Fetcher:
                 self.catching_up.job_done(JobDone(job, end), 0, now)
 
 
-def test_an_offer_that_cannot_be_read_is_refused_and_ends_no_node():
+def test_an_unreadable_snapshot_offer_is_refused_without_stopping_the_node():
     """Its sender may run later code."""
     node = Node()
     node.give(PartReceived("B", Offer(1 << 20, 5, b"words of a later version")))

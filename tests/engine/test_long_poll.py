@@ -40,7 +40,7 @@ def test_a_changed_result_is_returned_immediately() -> None:
     assert news(node, watch(node, 1)) == 0
 
 
-def test_a_known_answer_comes_when_it_changes() -> None:
+def test_a_long_poll_returns_when_its_result_changes() -> None:
     node = Node()
     asked = watch(node, 0)
     node.add("milk")
@@ -60,7 +60,7 @@ def test_a_long_poll_times_out_as_unchanged() -> None:
     assert node.now - began == pytest.approx(1.5 * Timing().window)
 
 
-def test_an_answer_that_its_client_would_write_differently_is_no_change() -> None:
+def test_a_differently_encoded_equal_result_is_not_a_change() -> None:
     """The query returns an int where it declares a float."""
 
     class Shop(Ledger):
@@ -105,7 +105,7 @@ def test_an_exception_in_a_watched_query_is_reported() -> None:
     assert isinstance(node.replies[asked], Declined)
 
 
-def test_a_node_that_stops_sends_watchers_elsewhere() -> None:
+def test_a_stopping_node_redirects_its_watchers() -> None:
     node = Node()
     asked = watch(node, 0)
     node.service.give_up()
@@ -113,7 +113,7 @@ def test_a_node_that_stops_sends_watchers_elsewhere() -> None:
     assert isinstance(node.replies[asked], NotLeader)
 
 
-def test_too_many_watchers_are_pushed_back(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_excess_watchers_are_refused_as_overloaded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(long_poll, "MAX_WAITING", 1)
     node = Node()
     watch(node, 0)

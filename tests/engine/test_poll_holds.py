@@ -104,7 +104,7 @@ def node_with(queries, hold=0.0, cost=0.0):
     return node
 
 
-def test_a_node_with_few_polls_offers_no_hold():
+def test_a_node_with_few_polls_offers_no_long_poll():
     node = node_with([b"tea"] * 40)
     assert {offered_hold(reply) for _, reply in node.next_replies()} == {0}
 
@@ -128,7 +128,7 @@ def test_urgent_polls_stay_short_beside_many_others():
     assert node.idle(queries, 20 * SHORT)[0] >= 19
 
 
-def test_a_hold_ends_when_its_poll_becomes_urgent():
+def test_a_long_poll_ends_when_it_becomes_urgent():
     node = node_with([b"tea"], hold=MAX_HOLD)
     node.step()
     node.urgent.add(b"tea")
@@ -138,7 +138,7 @@ def test_a_hold_ends_when_its_poll_becomes_urgent():
 
 
 @pytest.mark.parametrize("hold", [1.0, 3.3, MAX_HOLD, 60.0])
-def test_a_poll_ends_shortly_before_its_hold_does(hold):
+def test_a_poll_is_answered_shortly_before_its_hold_time_expires(hold):
     node = node_with([b"tea"], hold)
     node.next_replies()
     assert min(hold, MAX_HOLD) - SHORT <= node.now <= min(hold, MAX_HOLD)
@@ -153,14 +153,14 @@ def test_a_held_poll_reports_a_change_immediately():
 
 
 @pytest.mark.parametrize("read_point", [None, 2], ids=["unconfirmed", "not applied"])
-def test_all_holds_end_when_the_shared_read_fails(read_point):
+def test_all_long_polls_end_when_the_shared_read_fails(read_point):
     node = node_with([b"tea"] * 100, MAX_HOLD)
     node.read_point = read_point
     assert len(node.next_replies()) == 100
     assert node.now == pytest.approx(2 * SHORT)
 
 
-def test_holds_end_while_the_replica_cannot_be_queried():
+def test_long_polls_end_while_the_replica_cannot_be_queried():
     node = node_with([b"tea"], MAX_HOLD)
     node.step()
     node.write(b"1")
@@ -178,7 +178,7 @@ def test_a_node_reads_only_while_it_holds_polls():
     assert node.reads == reads > 0
 
 
-def test_one_client_gets_a_limited_number_of_holds():
+def test_one_client_gets_a_limited_number_of_long_polls():
     node = Node()
     for _ in range(MAX_HELD_PER_CLIENT + 10):
         node.begin("a client", hold=MAX_HOLD)
@@ -240,23 +240,23 @@ def client_with_offer(offer):
     return client
 
 
-def test_a_node_of_an_earlier_release_is_never_asked_for_a_hold():
+def test_a_node_of_an_earlier_release_is_never_asked_for_a_long_poll():
     assert poll_of(client_with_offer(b""), 0.0).query == POLL
 
 
 @pytest.mark.parametrize(("timeout", "hold"), [(2.0, 1.7), (10.0, 5.0), (NEVER, 5.0)])
-def test_a_client_asks_for_the_offered_hold_within_its_timeout(timeout, hold):
+def test_a_client_requests_the_offered_hold_time_within_its_timeout(timeout, hold):
     client = client_with_offer(encode_hold(5.0))
     assert poll_of(client, 0.0, timeout).query == with_hold(POLL, hold)
 
 
-def test_a_client_tolerates_silence_during_a_hold():
+def test_a_client_tolerates_silence_during_a_long_poll():
     client = client_with_offer(encode_hold(5.0))
     poll_of(client, 0.0)
     assert client.deadline >= 5.0
 
 
-def test_a_status_reply_does_not_cut_a_hold_short():
+def test_a_status_reply_does_not_cut_a_long_poll_short():
     client = client_with_offer(encode_hold(5.0))
     poll_of(client, 0.0)
     client.receiving(0.1)
@@ -264,7 +264,7 @@ def test_a_status_reply_does_not_cut_a_hold_short():
     assert client.deadline >= 5.0
 
 
-def test_a_hold_does_not_delay_the_timeout_of_another_call():
+def test_a_long_poll_does_not_delay_the_timeout_of_another_call():
     client = client_with_offer(encode_hold(5.0))
     poll_of(client, 0.0)
     client.begin(PendingOperation(Ask(0, b"tea", False), changes=False))
@@ -281,7 +281,7 @@ def test_a_poll_that_is_retried_on_another_node_is_short():
     assert [call.query for call in sent_by(client, 1.0)] == [POLL]
 
 
-def test_a_client_remembers_a_limited_number_of_offers(monkeypatch):
+def test_a_client_remembers_a_limited_number_of_long_poll_offers(monkeypatch):
     monkeypatch.setattr(poll_holds, "MAX_OFFERS", 2)
     offers = HoldOffers()
     for poll in (b"a", b"b", b"c"):
@@ -289,7 +289,7 @@ def test_a_client_remembers_a_limited_number_of_offers(monkeypatch):
     assert [offers.take(poll, NEVER) for poll in (b"a", b"b", b"c")] == [0, 1, 1]
 
 
-def test_a_change_by_a_part_of_an_entry_is_not_hidden_by_a_shared_result():
+def test_a_shared_result_does_not_hide_a_partially_applied_entry():
     node = Node()
     node.begin("watcher")
     node.value = b"1"  # the next entry has begun, so `applied_below` is unchanged
@@ -297,7 +297,7 @@ def test_a_change_by_a_part_of_an_entry_is_not_hidden_by_a_shared_result():
     assert not node.polls.withdraw()
 
 
-def test_a_node_whose_shared_read_has_failed_offers_no_hold():
+def test_a_node_whose_shared_read_has_failed_offers_no_long_poll():
     node = Node()
     for client in range(100):
         node.begin(client, hold=MAX_HOLD)

@@ -17,7 +17,7 @@ def told(*reports: tuple[float, int]) -> LeaderReports:
     return made
 
 
-def test_nothing_is_known_before_a_window_has_passed() -> None:
+def test_readiness_is_unknown_during_the_first_window() -> None:
     reports = told((0.0, 5), (0.5, 6))
     assert not reports.is_settled(0.9)
     assert reports.is_settled(1.0)
@@ -37,7 +37,7 @@ def test_reports_of_a_silent_leader_expire() -> None:
     assert not reports.is_settled(1.5)
 
 
-def test_after_a_silence_older_reports_prove_nothing() -> None:
+def test_reports_from_before_a_silence_do_not_count() -> None:
     reports = told((0.0, 5), (9.0, 700))
     assert not reports.is_settled(9.9)
 
@@ -45,7 +45,7 @@ def test_after_a_silence_older_reports_prove_nothing() -> None:
 # Durations.
 
 
-def test_a_duration_counts_up_to_its_bound() -> None:
+def test_a_duration_histogram_bucket_includes_its_upper_bound() -> None:
     durations = Durations()
     for seconds in (0.1, 0.1001, 100.0):
         durations.add(seconds)
@@ -59,7 +59,7 @@ def test_a_duration_counts_up_to_its_bound() -> None:
     )
 
 
-def test_a_commit_lasts_from_its_proposal_until_it_is_chosen() -> None:
+def test_commit_latency_runs_from_proposal_to_decision() -> None:
     stats = Stats(1.0)
     stats.proposed([b"one", b"two"], now=0.0)
     stats.proposed([b"three"], now=1.0)

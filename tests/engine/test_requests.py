@@ -47,7 +47,7 @@ def replies(node):
 
 
 @pytest.mark.long
-def test_a_command_that_was_proposed_by_a_deposed_leader_has_an_unclear_outcome():
+def test_a_command_proposed_by_a_deposed_leader_has_an_unknown_outcome():
     node = Node()
     ask(node, OPEN)
     assert replies(node) == []
@@ -55,7 +55,7 @@ def test_a_command_that_was_proposed_by_a_deposed_leader_has_an_unclear_outcome(
     assert replies(node) == [Unclear(1)]
 
 
-def test_a_command_that_comes_while_nobody_leads_waits_for_the_next_leader():
+def test_a_command_waits_for_the_next_leader_if_there_is_none():
     node = Node()
     node.service.receive(deposed(node), node.now)
     ask(node, OPEN)
@@ -66,7 +66,7 @@ def test_a_command_that_comes_while_nobody_leads_waits_for_the_next_leader():
     assert isinstance(node.replies[1], Answered)
 
 
-def test_a_command_that_waited_for_a_leader_is_sent_to_it():
+def test_a_waiting_command_is_redirected_to_the_new_leader():
     node = Node()
     node.service.receive(deposed(node), node.now)
     ask(node, OPEN)
@@ -75,7 +75,7 @@ def test_a_command_that_waited_for_a_leader_is_sent_to_it():
     assert node.replies[1] == NotLeader(1, "B", "")
 
 
-def test_a_command_waits_also_if_the_leader_was_lost_a_moment_ago_and_led_for_long():
+def test_a_command_waits_if_a_long_standing_leader_was_just_lost():
     node = Node()
     node.service.receive(deposed(node), node.now)
     ballot, b = ProposalID(9, "B"), Identity("shop", "B", "of B")
@@ -89,7 +89,7 @@ def test_a_command_waits_also_if_the_leader_was_lost_a_moment_ago_and_led_for_lo
     assert not node.replies
 
 
-def test_a_command_that_was_never_proposed_may_be_asked_for_elsewhere():
+def test_a_command_that_was_never_proposed_can_be_retried_elsewhere():
     node = Node()
     node.service.receive(deposed(node), node.now)
     ask(node, OPEN)
@@ -125,7 +125,7 @@ def test_a_stopping_node_replies_to_all_waiting_clients():
 @pytest.mark.parametrize(
     "call", [AskForMembers(0, MOVED), AskForTransfer(0, "A"), AskToActivate(0, 1)]
 )
-def test_only_a_leader_changes_members_leaders_and_versions(call):
+def test_only_a_leader_handles_member_leader_and_version_changes(call):
     node = Node()
     node.give(deposed(node))
     assert isinstance(node.call(call), NotLeader)
@@ -163,7 +163,7 @@ def test_large_queries_count_toward_the_pending_limit_by_their_size():
     assert [it.number for it in replies(node) if isinstance(it, Overloaded)] == [128, 129]
 
 
-def test_two_runs_of_a_node_number_their_reads_apart():
+def test_read_ids_differ_across_restarts():
     """A late answer to a read of the last run would be taken for one to a read of this run."""
     one, other = next(read_numbers(0.25)), next(read_numbers(0.5))
     assert other - one > 1 << 50
@@ -172,7 +172,7 @@ def test_two_runs_of_a_node_number_their_reads_apart():
 # Changes of the members.
 
 
-def test_a_change_that_was_made_from_an_old_list_is_declined():
+def test_a_change_based_on_an_outdated_member_list_is_declined():
     node = Node()
     node.give(
         Called("one", AskForMembers(1, MOVED, ALONE)),
@@ -182,18 +182,18 @@ def test_a_change_that_was_made_from_an_old_list_is_declined():
     assert node.replies[2].reason.startswith("the members were changed concurrently")
 
 
-def test_a_change_that_is_made_already_is_done():
+def test_an_already_applied_change_succeeds():
     node = Node()
     assert [node.call(AskForMembers(0, MOVED, ALONE)) for _ in range(2)] == [Done(1), Done(2)]
 
 
-def test_a_newcomer_must_be_connected():
+def test_a_new_member_must_be_connected():
     """It may have ended since it caught up, and a quorum might need it."""
     reason = "start the new members first: B is not connected"
     assert Node().call(AskForMembers(0, WITH_B)) == Declined(1, reason)
 
 
-def test_a_change_that_waits_when_its_leader_is_deposed_may_be_asked_for_elsewhere():
+def test_a_change_queued_on_a_deposed_leader_can_be_retried_elsewhere():
     node = Node()
     ask(node, AskForMembers(0, MOVED))
     ask(node, AskForMembers(0, ALONE), 2)

@@ -35,7 +35,7 @@ def is_sound(disks: PeerDisks, run: int, began: int, synced: int, node_id: str =
 
 
 @pytest.mark.parametrize("seed", range(100))
-def test_a_healthy_disk_is_sound_in_whatever_order_its_reports_come(seed: int) -> None:
+def test_a_healthy_disk_is_accepted_for_any_order_of_reports(seed: int) -> None:
     random, disks, synced = Random(seed), PeerDisks(), 1
     reports: list[tuple[int, int, int]] = []
     for run in range(1, 6):
@@ -58,7 +58,7 @@ class Run:
 
 
 @pytest.mark.parametrize("seed", range(100))
-def test_a_run_that_lacks_a_batch_of_another_is_refused(seed: int) -> None:
+def test_a_run_that_lacks_a_batch_from_another_run_is_refused(seed: int) -> None:
     """Copies are started at any time, from any older state, beside the original or after it."""
     random, disks, heard = Random(seed), PeerDisks(), (0,)
     runs, copies = [Run(1000, heard)], [heard]
@@ -86,7 +86,7 @@ def test_a_run_that_lacks_a_batch_of_another_is_refused(seed: int) -> None:
                 disks = PeerDisks(disks.note())
 
 
-def test_a_copy_that_is_started_elsewhere_does_not_shut_out_the_original() -> None:
+def test_a_copy_started_elsewhere_does_not_lock_out_the_original() -> None:
     disks = PeerDisks()
     assert is_sound(disks, 1, 10, 100)
     assert not is_sound(disks, 2, 50, 50)
@@ -95,7 +95,7 @@ def test_a_copy_that_is_started_elsewhere_does_not_shut_out_the_original() -> No
     assert is_sound(disks, 3, 101, 101)
 
 
-def test_a_copy_of_an_idle_node_gives_way_to_whichever_run_writes_first() -> None:
+def test_an_idle_node_and_its_copy_are_resolved_by_which_writes_first() -> None:
     disks = PeerDisks()
     assert is_sound(disks, 1, 10, 100)
     assert is_sound(disks, 2, 100, 100)
@@ -223,18 +223,18 @@ def test_the_note_of_each_release_is_read(note: bytes) -> None:
     assert is_sound(PeerDisks(note), 2, 20, 20)
 
 
-def test_a_disk_that_an_earlier_version_shut_out_stays_refused() -> None:
+def test_a_disk_rejected_by_an_earlier_version_stays_refused() -> None:
     gone = b"\x81\x92\xa1C\xa4of C\x93\x00" + 2 * b"\xcf\x7f\xff\xff\xff\xff\xff\xff\xff"
     assert not is_sound(PeerDisks(gone), 1, 10, 100)
 
 
-def test_a_virtual_machine_that_went_back_while_it_ran_is_refused() -> None:
+def test_a_virtual_machine_rolled_back_while_running_is_refused() -> None:
     disks = PeerDisks()
     assert is_sound(disks, 1, 10, 100)
     assert not is_sound(disks, 1, 10, 99)
 
 
-def test_another_incarnation_is_another_disk() -> None:
+def test_a_new_incarnation_is_tracked_as_a_separate_disk() -> None:
     disks = PeerDisks()
     assert is_sound(disks, 1, 10, 100)
     disks.check("C", "another", encode_position(2, 1, 1))
@@ -262,7 +262,7 @@ def test_positions_are_saved_with_the_first_report_and_then_once_in_a_while() ->
     assert due == [KeepNote(disks.note()), None, KeepNote(disks.note()), None]
 
 
-def test_a_node_that_is_refused_as_stale_saves_that() -> None:
+def test_a_node_persists_that_it_was_refused_as_stale() -> None:
     others, own = PeerDisks(), ("C", "of C")
     assert is_sound(others, 1, 10, 100)
     disks = PeerDisks(own=own)

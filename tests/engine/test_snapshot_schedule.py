@@ -41,7 +41,7 @@ def waiting(monkeypatch):
     return node
 
 
-def test_a_member_writes_the_common_slot_when_it_is_its_turn(waiting):
+def test_members_take_turns_snapshotting_the_same_slot(waiting):
     due = waiting.now + snapshot_taking.TURN
     assert not waiting.jobs
     while not waiting.jobs:
@@ -56,7 +56,7 @@ def test_a_backup_does_not_wait_for_the_turn(waiting):
     assert isinstance(asked(waiting, 20), SnapshotPart)
 
 
-def test_digests_agree_after_restoring_a_snapshot_that_was_cut_differently(monkeypatch):
+def test_digests_agree_after_restoring_a_differently_chunked_snapshot(monkeypatch):
     one = Replica(Ledger)
     apply_next(one, plain(*(Ledger.add.call(f"{n:0999}").payload for n in range(20))))
     as_released = {one.applied_below: one.state_digest()}

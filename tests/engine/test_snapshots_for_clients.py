@@ -14,7 +14,7 @@ def asked(node, below, reader=1):
     return node.replies[node.number]
 
 
-def test_a_node_takes_a_snapshot_if_the_newest_one_lacks_something():
+def test_a_node_takes_a_snapshot_if_the_newest_one_is_too_old():
     node = Node()
     for _ in range(2):
         node.add()
@@ -43,7 +43,7 @@ def test_a_client_is_declined_if_the_node_cannot_take_a_snapshot():
     assert answers == [Overloaded, Declined, Overloaded, Declined]  # it tries again when asked anew
 
 
-def test_a_node_that_stops_sends_the_client_elsewhere():
+def test_a_stopping_node_redirects_the_client():
     node = Node()
     node.service._leader_transfer.is_stopping = True
     assert "NotLeader" in repr(asked(node, 0))

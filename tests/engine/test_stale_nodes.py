@@ -13,7 +13,7 @@ COUNT = Ledger.count.call("tea").payload
 OUTDATED = RefusedByNode("B", f"the folder of A {ACCUSATION}")
 
 
-def test_an_outdated_node_answers_its_status_and_stale_queries_alone() -> None:
+def test_an_outdated_node_answers_only_status_and_stale_queries() -> None:
     node = Node()
     node.add()
     node.give(OUTDATED)
@@ -37,7 +37,7 @@ def test_calls_that_wait_are_answered_when_a_node_turns_out_to_be_outdated() -> 
     assert isinstance(node.replies[4], NotLeader)
 
 
-def test_an_outdated_node_needs_no_time_and_goes_on_until_it_is_stopped() -> None:
+def test_an_outdated_node_sets_no_timers_and_runs_until_stopped() -> None:
     node, events = Node(), list[LogEvent[bytes]]()
     node.give(*[Called("a client", Ask(number, COUNT, False)) for number in (1, 2)])
     node.give(Called("a client", Ask(3, COUNT, False)))

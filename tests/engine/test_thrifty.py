@@ -118,7 +118,7 @@ def test_a_follower_that_serves_reads_learns_each_commit_immediately(follower):
 
 
 @pytest.mark.parametrize("follower", "BC")
-def test_the_first_read_on_a_follower_waits_for_no_delay(follower):
+def test_the_first_read_on_a_follower_is_not_delayed(follower):
     cluster = Cluster()
     cluster.write(3)
     cluster.do(f"ask {follower} get tea", "run")
@@ -138,7 +138,7 @@ def test_a_follower_never_falls_more_than_a_window_behind():
     assert not [kind for kind in sent if "Learn" in kind]
 
 
-def test_a_membership_change_waits_for_no_delay():
+def test_a_membership_change_is_not_delayed():
     cluster = Cluster()
     cluster.do("ask A members A C", "run")
     applied = cluster.applied("A")
@@ -203,7 +203,7 @@ def test_only_chosen_accepts_become_decisions():
         [accept(4), ChosenBelow(NO_PROPOSAL, 5)],
     ],
 )
-def test_an_accept_without_a_report_of_its_own_ballot_stays_an_accept(messages):
+def test_an_accept_is_not_converted_without_a_commit_report_from_its_ballot(messages):
     assert delayed(*messages) == messages
 
 

@@ -68,7 +68,7 @@ def http(tmp_path_factory: pytest.TempPathFactory):
         yield cluster
 
 
-def test_a_client_gets_the_decision_whatever_it_orders(http) -> None:
+def test_a_client_gets_the_decision_whatever_it_proposes(http) -> None:
     answer = http.post(http.names[0], "/order", '{"drink": "coffee"}').getresponse()
     assert (answer.status, json.load(answer)) == (200, "tea")
 

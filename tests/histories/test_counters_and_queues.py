@@ -31,14 +31,14 @@ QUEUE_CALLS = st.one_of(
 
 @settings(max_examples=60, deadline=None, derandomize=True)
 @given(histories(COUNTER_CALLS))
-def test_a_counter_is_judged_as_by_trying_all_permutations(history: History) -> None:
+def test_counter_check_matches_brute_force(history: History) -> None:
     found = check_history(history, CounterModel()).linearizable
     assert found == brute_force(history.operations, 0)
 
 
 @settings(max_examples=60, deadline=None, derandomize=True)
 @given(histories(QUEUE_CALLS))
-def test_a_queue_is_judged_as_by_trying_all_permutations(history: History) -> None:
+def test_queue_check_matches_brute_force(history: History) -> None:
     found = check_history(history, QueueModel()).linearizable
     assert found == brute_force(history.operations, ())
 
@@ -59,13 +59,13 @@ ITEM_GIVEN_TWICE = lines(
 )  # fmt: skip
 
 
-def test_the_command_finds_an_item_that_two_programs_got(tmp_path: Path) -> None:
+def test_the_command_detects_an_item_delivered_twice(tmp_path: Path) -> None:
     path = tmp_path / "history.jsonl"
     path.write_bytes(ITEM_GIVEN_TWICE)
     assert main(["check", str(path), "--model", "queue"]) == 1
 
 
-def test_an_add_may_be_silent_about_the_new_number() -> None:
+def test_an_add_may_omit_its_result() -> None:
     silent = lines(("invoke", "add", 2), ("ok", "add", NOTHING))
     told = lines(("invoke", "read", NOTHING), ("ok", "read", 2))
     history = read_history(BytesIO(silent + b"\n" + told))
@@ -86,7 +86,7 @@ def test_an_add_may_be_silent_about_the_new_number() -> None:
         (QueueModel, "get", NOTHING, "a", "one of put, pop"),
     ],
 )
-def test_what_these_objects_do_not_know_is_named(
+def test_an_unknown_operation_is_reported(
     model: type[CounterModel | QueueModel], f: str, value: Hashable, answer: Hashable, what: str
 ) -> None:
     history = read_history(BytesIO(lines(("invoke", f, value), ("ok", f, answer))))

@@ -36,7 +36,7 @@ def event(process: int | str, kind: str, **members: Any) -> dict[str, Any]:
 CALL = event(1, "invoke", f="write", value=5)
 
 
-def test_an_answer_belongs_to_its_process() -> None:
+def test_a_response_is_matched_to_its_process() -> None:
     history = read(
         CALL, event("b", "invoke", f="read", key="k"), event(1, "ok"), event("b", "ok", value=5)
     )
@@ -46,14 +46,14 @@ def test_an_answer_belongs_to_its_process() -> None:
     )
 
 
-def test_what_failed_surely_never_happened() -> None:
+def test_a_failed_operation_is_dropped() -> None:
     history = read(CALL, event(1, "fail"), CALL)
     assert history.failed == 1
     assert [each.invoked for each in history.operations] == [3]
 
 
 @pytest.mark.parametrize("lines", [[CALL], [CALL, event(1, "info", error=["timeout"])]])
-def test_what_was_never_answered_is_unknown(lines: list[dict[str, Any]]) -> None:
+def test_an_unanswered_operation_has_an_unknown_outcome(lines: list[dict[str, Any]]) -> None:
     (operation,) = read(*lines).operations
     assert not operation.known
     assert operation.output is Missing.NO_ANSWER
@@ -68,13 +68,13 @@ def test_the_first_line_may_name_the_format_and_blank_lines_are_skipped() -> Non
     assert read(HEADER, CALL) == read_history(BytesIO(b"\n" + json.dumps(CALL).encode()))
 
 
-def test_a_path_will_do_and_a_byte_order_mark_is_no_part_of_the_history(tmp_path: Path) -> None:
+def test_a_path_is_accepted_and_a_byte_order_mark_is_skipped(tmp_path: Path) -> None:
     path = tmp_path / "history.jsonl"
     path.write_text(json.dumps(CALL), encoding="utf-8-sig")
     assert read_history(path) == read_history(str(path)) == read(CALL)
 
 
-def test_members_for_people_are_allowed() -> None:
+def test_annotation_fields_are_allowed() -> None:
     assert read(CALL | {"time": 1.5, "index": 0, "error": {"any": "thing"}}).operations
 
 
@@ -100,14 +100,14 @@ IN_EDN = """; from Clojure
     ],
     ids=["array", "indented array", "indented objects", "EDN", "EDN vector"],
 )
-def test_other_forms_are_read_with_their_lines(content: str, calls: list[int]) -> None:
+def test_other_formats_are_read_with_line_numbers(content: str, calls: list[int]) -> None:
     history = read_history(BytesIO(content.encode()))
     assert [each.invoked for each in history.operations] == calls
     assert [each.output for each in history.operations] == [Missing.NO_VALUE, 5]
 
 
 @pytest.mark.long
-def test_an_array_may_be_longer_than_a_line() -> None:
+def test_an_array_may_span_several_lines() -> None:
     calls = [event(i, "invoke", f="read") for i in range(30_000)]
     assert len(read(calls).operations) == len(calls)
 
@@ -118,7 +118,7 @@ def test_unknown_fields_are_ignored_and_named() -> None:
     assert history.operations == read(CALL, event(1, "ok")).operations
 
 
-def test_notes_on_injected_faults_are_no_operations() -> None:
+def test_fault_injection_events_are_not_operations() -> None:
     fault = event("nemesis", "info", f="kill", value={"n1": "killed"})
     assert read(fault, CALL, fault, event(1, "info", value={"any": "thing"})).operations
 
@@ -143,7 +143,7 @@ def test_notes_on_injected_faults_are_no_operations() -> None:
         ([CALL, event(1, "info"), event(1, "ok")], 3, "no pending operation"),
     ],
 )
-def test_what_makes_no_sense_is_told_with_its_line(
+def test_invalid_input_is_reported_with_its_line(
     lines: list[Any], line: int, complaint: str
 ) -> None:
     with pytest.raises(HistoryError, match=complaint) as caught:
@@ -155,25 +155,25 @@ def test_what_makes_no_sense_is_told_with_its_line(
 @pytest.mark.parametrize(
     "content", [b"\xff\n", b'{"process": 1, "type": "invoke", "f": "\xff"}', b'{"a":' * 100_000]
 )
-def test_what_is_no_text_is_told(content: bytes) -> None:
+def test_binary_input_is_reported(content: bytes) -> None:
     with pytest.raises(HistoryError, match="line 1"):
         read_history(BytesIO(content))
 
 
-def test_a_line_without_end_is_not_read_to_its_end() -> None:
+def test_an_endless_line_is_not_read_in_full() -> None:
     file = BytesIO(b"x" * (3 * MAX_LINE_BYTES))
     with pytest.raises(HistoryError, match="more than"):
         read_history(file)
     assert file.tell() == MAX_LINE_BYTES + 1
 
 
-def test_a_history_without_end_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_endless_history_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "MAX_OPERATIONS", 2)
     with pytest.raises(HistoryError, match="line 3: more than 2 operations"):
         read(*(event(i, "invoke", f="read") for i in range(3)))
 
 
-def test_what_is_written_is_read_again() -> None:
+def test_a_history_round_trips() -> None:
     events = [
         Event(1, "invoke", "cas", "k", (None, "ü")),
         Event("p", "invoke", "get", 7, time=1.5),
@@ -210,7 +210,7 @@ LINE = st.one_of(
 @pytest.mark.long
 @settings(deadline=None)
 @given(st.lists(LINE, max_size=8))
-def test_no_content_raises_anything_else(lines: list[bytes]) -> None:
+def test_arbitrary_input_raises_only_history_error(lines: list[bytes]) -> None:
     content, caught = b"\n".join(lines), None
     try:
         hash(read_history(BytesIO(content)))
@@ -219,7 +219,7 @@ def test_no_content_raises_anything_else(lines: list[bytes]) -> None:
     assert caught is None or 1 <= caught.line <= 1 + content.count(b"\n")
 
 
-def test_a_time_before_the_last_one_is_noticed() -> None:
+def test_a_decreasing_timestamp_is_detected() -> None:
     files = [CALL | {"time": 2}, event(1, "ok", time=4), event(2, "invoke", f="read", time=1)]
     assert read(*files[:2]).back_in_time is None
     assert read(*files).back_in_time == 3

@@ -73,14 +73,14 @@ def histories(draw: st.DrawFn, calls: st.SearchStrategy[tuple[str, Hashable, Has
 @pytest.mark.long
 @settings(max_examples=600, deadline=None)
 @given(histories(REGISTER_CALLS))
-def test_a_register_is_judged_as_by_trying_all_permutations(history: History) -> None:
+def test_register_check_matches_brute_force(history: History) -> None:
     assert check_history(history, Register()).linearizable == brute_force(history.operations)
 
 
 @pytest.mark.long
 @settings(max_examples=600, deadline=None)
 @given(histories(STORE_CALLS))
-def test_a_store_is_judged_as_by_trying_all_permutations(history: History) -> None:
+def test_key_value_check_matches_brute_force(history: History) -> None:
     assert check_history(history, KeyValue()).linearizable == brute_force(history.operations)
 
 
@@ -106,7 +106,7 @@ class StoreWithoutHints(RegisterWithoutHints, KeyValue):
 @pytest.mark.long
 @pytest.mark.parametrize("seed", range(120))
 @pytest.mark.parametrize("model", ["register", "kv"])
-def test_with_hints_the_search_ends_as_without_them(model: str, seed: int) -> None:
+def test_hints_do_not_change_the_verdict(model: str, seed: int) -> None:
     chance = random.Random(seed)
     history = clients(
         chance, model, operations=14, processes=chance.randint(2, 4),
@@ -120,9 +120,7 @@ def test_with_hints_the_search_ends_as_without_them(model: str, seed: int) -> No
 
 @pytest.mark.parametrize("seed", range(40))
 @pytest.mark.parametrize("model", ["register", "kv"])
-def test_what_a_real_object_answered_is_linearizable_and_the_order_found_is_one(
-    model: str, seed: int
-) -> None:
+def test_a_real_history_is_linearizable_with_a_valid_witness_order(model: str, seed: int) -> None:
     chance = random.Random(seed)
     history = clients(
         chance,
@@ -168,56 +166,56 @@ def blamed(*operations: Operation) -> tuple[Operation, ...]:
     return conflict.operations
 
 
-def test_nothing_is_linearizable() -> None:
+def test_an_empty_history_is_linearizable() -> None:
     assert check() is True
 
 
-def test_a_read_may_see_a_write_that_is_under_way() -> None:
+def test_a_read_may_see_a_concurrent_write() -> None:
     assert check(written(1, "x", 1, 4), was_read(2, "x", 2, 3)) is True
     assert check(written(1, "x", 1, 4), was_read(2, None, 2, 3)) is True
 
 
-def test_a_stale_read_is_blamed_with_both_writes() -> None:
+def test_a_stale_read_is_reported_with_both_writes() -> None:
     old, new, stale = written(1, "x", 1, 2), written(1, "y", 3, 4), was_read(2, "x", 5, 6)
     assert blamed(old, new, stale) == (old, new, stale)
 
 
-def test_two_reads_must_not_see_an_overlapping_write_and_then_not() -> None:
+def test_a_later_read_cannot_miss_a_write_that_an_earlier_read_saw() -> None:
     write = written(1, "x", 1, 6)
     seen, gone = was_read(2, "x", 2, 3), was_read(2, None, 4, 5)
     assert blamed(write, seen, gone) == (seen, gone)
     assert check(write, replace(seen, output=None), replace(gone, output="x")) is True
 
 
-def test_of_two_that_compare_and_set_the_same_one_update_is_lost() -> None:
+def test_a_lost_compare_and_set_update_is_detected() -> None:
     first, second = swapped(1, None, "x", 1, 3), swapped(2, None, "y", 2, 4)
     assert blamed(first, second) == (first, second)
 
 
-def test_two_sides_of_a_split_brain_read_their_own_writes() -> None:
+def test_a_split_brain_is_detected() -> None:
     operations = [
         written(1, "x", 1, 2), written(2, "y", 3, 4), was_read(1, "x", 5, 6), was_read(2, "y", 7, 8)
     ]  # fmt: skip
     assert set(blamed(*operations)) == set(operations[:3])
 
 
-def test_what_nobody_wrote_is_blamed_alone() -> None:
+def test_a_read_of_a_never_written_value_is_reported_alone() -> None:
     ghost = was_read(2, "z", 3, 4)
     assert blamed(written(1, "x", 1, 2), ghost, was_read(2, "x", 5, 6)) == (ghost,)
 
 
-def test_an_unknown_write_may_be_seen_late() -> None:
+def test_an_indeterminate_write_may_be_seen_late() -> None:
     assert check(
         written(1, "x", 1, None), written(2, "y", 2, 3), was_read(2, "y", 4, 5),
         was_read(3, "x", 6, 7),
     ) is True  # fmt: skip
 
 
-def test_an_unknown_write_may_never_be_seen() -> None:
+def test_an_indeterminate_write_may_never_be_seen() -> None:
     assert check(written(1, "x", 1, None), was_read(2, None, 2, 3)) is True
 
 
-def test_an_unknown_write_takes_effect_once() -> None:
+def test_an_indeterminate_write_takes_effect_only_once() -> None:
     reads = was_read(2, "x", 4, 5), was_read(2, "y", 6, 7), was_read(2, "x", 8, 9)
     unknown = written(1, "x", 1, None)
     other = written(3, "y", 2, None)
@@ -225,12 +223,12 @@ def test_an_unknown_write_takes_effect_once() -> None:
     assert check(unknown, other, *reads[:2]) is True
 
 
-def test_an_unknown_write_is_not_seen_before_it_is_invoked() -> None:
+def test_an_indeterminate_write_is_not_seen_before_it_is_invoked() -> None:
     early = was_read(2, "x", 1, 2)
     assert blamed(early, written(1, "x", 3, None)) == (early,)
 
 
-def test_an_unknown_compare_and_set_needs_what_it_expects() -> None:
+def test_an_indeterminate_compare_and_set_needs_its_expected_value() -> None:
     unknown = Operation(1, "cas", ("w", "x"), Missing.NO_ANSWER, 1, None)
     assert check(unknown, was_read(2, "x", 2, 3)) is False
     assert check(unknown, written(3, "w", 2, None), was_read(2, "x", 4, 5)) is True
@@ -242,7 +240,7 @@ def test_a_compare_and_set_that_found_another_value_is_checked() -> None:
     assert check(written(1, "z", 1, 2), refused) is True
 
 
-def test_values_are_equal_only_in_type_too() -> None:
+def test_values_of_different_types_are_unequal() -> None:
     assert check(written(1, 1, 1, 2), was_read(1, "1", 3, 4)) is False
 
 
@@ -259,7 +257,7 @@ def test_appends_are_seen_in_one_order(values: tuple[str, str], linearizable: bo
     assert check_history(History(tuple(operations)), KeyValue()).linearizable is linearizable
 
 
-def test_keys_are_checked_apart_and_the_failing_ones_are_named() -> None:
+def test_keys_are_checked_separately_and_failing_ones_are_reported() -> None:
     history = History(
         tuple(
             replace(each, key=key)
@@ -273,14 +271,14 @@ def test_keys_are_checked_apart_and_the_failing_ones_are_named() -> None:
     assert result.conflict.partition == "b"
 
 
-def test_a_hard_partition_does_not_hide_that_another_one_fails() -> None:
+def test_a_hard_key_does_not_hide_a_violation_on_another_key() -> None:
     failing = replace(was_read(99, "z", 300, 301), key="easy")
     result = check_history(History((*hard(30).operations, failing)), RegisterWithoutHints())
     assert (result.failing, result.unknown) == (("easy",), (None,))
     assert result.states < 2_000
 
 
-def test_a_value_may_begin_with_its_key() -> None:
+def test_jepsen_style_key_value_pairs_are_accepted() -> None:
     events = [
         Event(1, "invoke", "write", value=("x", 1)), Event(1, "ok", "write", value=("x", 1)),
         Event(1, "invoke", "write", value=("y", 2)), Event(1, "ok"),
@@ -297,7 +295,7 @@ def test_a_value_may_begin_with_its_key() -> None:
 @pytest.mark.long
 @settings(max_examples=300, deadline=None)
 @given(histories(REGISTER_CALLS))
-def test_a_conflict_has_no_order_and_each_of_its_operations_matters(history: History) -> None:
+def test_a_reported_conflict_is_nonlinearizable_and_minimal(history: History) -> None:
     result = check_history(history, Register())
     assume(result.conflict is not None)
     conflict = result.conflict
@@ -321,7 +319,7 @@ def weakened(operations: Iterable[Operation]) -> list[Operation]:
     ]
 
 
-def test_how_far_an_order_goes_is_told_with_the_state_there() -> None:
+def test_the_longest_valid_order_is_reported_with_its_final_state() -> None:
     operations = [
         written(1, "x", 1, 2),
         was_read(1, "x", 3, 4),
@@ -338,7 +336,7 @@ def test_how_far_an_order_goes_is_told_with_the_state_there() -> None:
 @pytest.mark.long
 @pytest.mark.parametrize("patience", [0, 1_000])
 @pytest.mark.parametrize("near", [1, 200])
-def test_an_order_goes_as_far_as_the_longest_prefix_that_has_one(
+def test_the_reported_order_covers_the_longest_linearizable_prefix(
     near: int, patience: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("paxos.proof.histories.conflict.NEAR", near)
@@ -387,18 +385,18 @@ def hard(size: int = 14) -> History:
     return History((first, *writes, was_read(99, 7, 200, 201), written(98, 7, 202, 203)))
 
 
-def test_a_search_that_is_cut_short_claims_nothing() -> None:
+def test_an_aborted_search_gives_no_verdict() -> None:
     result = check_history(hard(), RegisterWithoutHints(), max_states=50)
     assert (result.linearizable, result.unknown) == (None, (None,))
     assert result.stopped == "50 states seen"
 
 
-def test_a_watcher_ends_the_search() -> None:
+def test_a_watch_callback_can_stop_the_search() -> None:
     result = check_history(hard(), RegisterWithoutHints(), watch=lambda states: "enough")
     assert (result.linearizable, result.stopped) == (None, "enough")
 
 
-def test_a_bound_of_none_is_refused() -> None:
+def test_a_state_limit_of_zero_is_refused() -> None:
     with pytest.raises(MisuseError, match="at least 1"):
         check_history(History(()), Register(), max_states=0)
 
@@ -420,7 +418,7 @@ def test_a_bound_of_none_is_refused() -> None:
         (KeyValue(), Operation(1, "append", 1, NOTHING, 7, 8, "k"), "append needs a string"),
     ],
 )
-def test_an_operation_that_the_model_does_not_know_is_told_with_its_line(
+def test_an_unknown_operation_is_reported_with_its_line(
     model: Model, operation: Operation, complaint: str
 ) -> None:
     with pytest.raises(HistoryError, match=f"line 7: .*{complaint}"):
@@ -443,7 +441,7 @@ class Counter(Model):
         return state if operation.output in (state, Missing.NO_ANSWER) else Hint.IMPOSSIBLE
 
 
-def test_a_model_of_ones_own_needs_no_hints() -> None:
+def test_a_custom_model_needs_no_hints() -> None:
     added = [Operation(i, "add", 1, NOTHING, i, 10 + i) for i in range(3)]
     told = Operation(9, "value", NOTHING, 2, 5, 6)
     late = Operation(9, "value", NOTHING, 1, 20, 21)

@@ -26,7 +26,7 @@ CALLS = {
 @pytest.mark.long
 @pytest.mark.parametrize("patience", [0, 1_000])
 @pytest.mark.parametrize("model", CALLS)
-def test_thousands_of_small_histories_are_judged_as_by_trying_all_permutations(
+def test_thousands_of_small_histories_match_brute_force(
     model: str, patience: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("paxos.proof.histories.ordering.MAX_FRUITLESS_STEPS", patience)
@@ -74,7 +74,7 @@ class CounterWithHints(Counter):
 
 
 @pytest.mark.long
-def test_what_is_always_possible_and_builds_on_the_state_is_judged_as_without_hints() -> None:
+def test_hints_do_not_change_the_verdict_for_blind_updates() -> None:
     verdicts = {True: 0, False: 0}
     for seed in range(3_000):
         chance = random.Random(seed)
@@ -91,7 +91,7 @@ def test_what_is_always_possible_and_builds_on_the_state_is_judged_as_without_hi
 
 
 @pytest.mark.parametrize("seed", first_quick(range(5)))
-def test_unanswered_operations_of_many_clients_lead_the_search_nowhere(seed: int) -> None:
+def test_many_unanswered_operations_do_not_blow_up_the_search(seed: int) -> None:
     history = clients(
         random.Random(seed), "register", 5_000, processes=64, values=10**9, unknown=0.05
     )
@@ -126,13 +126,13 @@ def test_a_stale_read_among_90_calls_is_found_and_explained_in_few_steps(
     assert len(looks) < 300
 
 
-def test_a_refusal_is_put_where_the_state_is_another() -> None:
+def test_a_failed_cas_is_ordered_where_the_state_differs() -> None:
     first, second = written("x", 1, 2), written("y", 4, 5)
     refused = Operation(2, "cas", ("x", "z"), False, 3, 6)
     assert put_refusals_in(Register(), (first, second), [refused]) == (first, second, refused)
 
 
-def test_a_refusal_has_no_room_where_the_state_is_what_it_expects() -> None:
+def test_a_failed_cas_cannot_be_ordered_where_the_state_matches() -> None:
     first, second = written("x", 1, 2), written("y", 5, 6)
     refused = Operation(2, "cas", ("x", "z"), False, 3, 4)
     assert put_refusals_in(Register(), (first, second), [refused]) is None
@@ -142,7 +142,7 @@ def written(value: str, invoked: int, returned: int) -> Operation:
     return Operation(1, "write", value, Missing.NO_VALUE, invoked, returned)
 
 
-def test_of_two_minimal_conflicts_the_one_with_the_later_operations_is_named() -> None:
+def test_the_later_of_two_minimal_conflicts_is_reported() -> None:
     old, new = written("old", 1, 2), written("new", 3, 4)
     fresh, stale = Operation(2, "read", None, "new", 5, 6), Operation(3, "read", None, "old", 7, 8)
     found = check_history(History((old, new, fresh, stale)), Register())

@@ -339,7 +339,7 @@ def audit(*classes):
 
 
 @pytest.mark.parametrize("name", HELPERS)
-def test_code_that_a_symbol_cannot_observe_is_refused(name):
+def test_code_that_symbolic_execution_cannot_observe_is_refused(name):
     with pytest.raises(NotModeledError):
         audit(type("Mine", (Acceptor,), {"_helper": HELPERS[name]}))
 
@@ -390,7 +390,7 @@ def test_a_set_is_allowed_where_its_order_has_no_effect(name):
 
 
 @pytest.mark.parametrize("name", ["__eq__", "__ne__", "__lt__", "__le__", "__gt__", "__ge__"])
-def test_another_order_of_ids_is_not_modeled(name, monkeypatch):
+def test_a_custom_id_ordering_is_not_modeled(name, monkeypatch):
     monkeypatch.setattr(ProposalID, name, lambda one, other: one.number < other.number)
     with pytest.raises(NotModeledError, match=rf"ProposalID\.{name} is not modeled"):
         Audit(UNBROKEN)

@@ -62,7 +62,7 @@ def test_quorums_that_do_not_intersect_are_not_proved():
     assert prove(quorums, settings=NO_EXAMPLE).failure.cause is Cause.VIOLATION
 
 
-def test_every_claim_has_a_sentence_and_a_place_in_the_paper():
+def test_every_claim_has_a_description_and_a_paper_reference():
     for claim in (*THEOREMS, *LEMMAS):
         assert claim.sentence.endswith(".")
         assert "PMS 2." in claim.source

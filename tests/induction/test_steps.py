@@ -157,7 +157,7 @@ class ForgetsItsBallotAfterAVote(Node):
     ],
     ids=name_of,
 )
-def test_a_bug_breaks_its_claim_in_its_step(kind, step, claim):
+def test_each_seeded_bug_breaks_the_expected_claim_in_the_expected_step(kind, step, claim):
     failure = failure_of(kind, "AB")
     assert (failure.cause, failure.step, failure.claim.name) == (Cause.VIOLATION, step, claim)
 

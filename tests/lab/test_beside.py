@@ -17,7 +17,7 @@ OF_RULES = [name for name in shipped() if name.startswith("break-")]
 IMPOSSIBLE = "That is impossible here: "
 
 
-def test_without_a_rule_two_drinks_are_chosen_and_with_it_one() -> None:
+def test_two_values_are_chosen_without_a_rule_and_one_with_it() -> None:
     reader = Reader().do("start break-disk-before-vote").do("go", "99").click("Compare with the")
     assert "cocoa: it is chosen, although tea is chosen, too!" in reader.headline
     assert "Chosen above: tea and cocoa. Chosen below: cocoa." in reader.html
@@ -57,7 +57,7 @@ def test_a_violation_in_a_log_is_described_without_raw_bytes() -> None:
         for place, name in enumerate(OF_RULES)
     ],
 )
-def test_the_right_run_breaks_nothing_and_its_captions_are_true(name: str) -> None:
+def test_the_correct_run_has_no_violation_and_accurate_captions(name: str) -> None:
     run = played(shipped()[name])
     right = run.with_all_rules()
     assert right.last == run.last

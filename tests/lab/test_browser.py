@@ -131,7 +131,7 @@ def write_a_log(page: Page) -> None:
     headline(page, "A and B have voted.")
 
 
-def test_a_decision_by_mouse_and_the_way_back(page: Page) -> None:
+def test_a_decision_can_be_made_and_rewound_by_mouse(page: Page) -> None:
     choose_tea(page)
     page.get_by_role("button", name="Let C ask for cocoa").click()
     deliver(page, "May I begin ballot 1.C", "Yes. In 1.A")
@@ -142,7 +142,7 @@ def test_a_decision_by_mouse_and_the_way_back(page: Page) -> None:
     headline(page, "C must propose it, not cocoa.")
 
 
-def test_no_message_is_cut(page: Page) -> None:
+def test_no_message_label_is_clipped(page: Page) -> None:
     page.get_by_role("button", name="Coffee, please!").click()
     deliver(page, "May I begin", "Yes.", "Please vote")
     page.get_by_role("button", name="Let C ask for cocoa").click()
@@ -152,7 +152,7 @@ def test_no_message_is_cut(page: Page) -> None:
     assert not any(page.locator(".letter .open").evaluate_all(widths))
 
 
-def test_a_decision_by_keyboard_alone(page: Page) -> None:
+def test_a_decision_can_be_made_by_keyboard_alone(page: Page) -> None:
     page.locator("body").press("Tab")
     while "Tea" not in page.evaluate("document.activeElement.textContent"):
         page.keyboard.press("Tab")
@@ -200,7 +200,7 @@ def test_a_link_leads_to_its_step_and_a_damaged_one_to_a_new_run(page: Page) -> 
     expect(other.locator(".hint")).to_contain_text("That link is damaged")
 
 
-def test_a_story_plays_by_itself_until_somebody_stops_it(page: Page) -> None:
+def test_a_story_autoplays_until_stopped(page: Page) -> None:
     page.get_by_role("button", name="Watch a story").click()
     headline(page, "A wants tea")
     page.locator(".play").click()
@@ -287,7 +287,7 @@ def test_axe_finds_no_accessibility_violations(page: Page, scheme: str) -> None:
     ("name", "width", "height"),
     [("lab", 1280, 720), ("lab-phone", 390, 844), ("lab-beamer", 1920, 1080)],
 )
-def test_everything_fits_and_a_picture_is_made(
+def test_the_layout_fits_and_a_screenshot_is_saved(
     browser: Browser, lab: LabServer, tmp_path: Path, name: str, width: int, height: int
 ) -> None:
     context = browser.new_context(
@@ -312,7 +312,7 @@ def test_everything_fits_and_a_picture_is_made(
     context.close()
 
 
-def test_a_picture_of_a_log_is_made(page: Page, tmp_path: Path) -> None:
+def test_a_screenshot_of_a_log_is_saved(page: Page, tmp_path: Path) -> None:
     page.get_by_role("button", name="Stories", exact=True).click()
     page.get_by_role("button", name="A new leader fills a hole in the log").click()
     page.locator(".play").click()
@@ -324,7 +324,7 @@ def test_a_picture_of_a_log_is_made(page: Page, tmp_path: Path) -> None:
     page.screenshot(path=pictures(tmp_path) / "lab-log.png")
 
 
-def test_a_picture_of_two_runs_is_made(page: Page, tmp_path: Path) -> None:
+def test_a_screenshot_of_two_runs_is_saved(page: Page, tmp_path: Path) -> None:
     page.evaluate("location.hash = 'break-disk-before-vote.14'")
     headline(page, "although tea is chosen, too!")
     page.get_by_role("button", name="Compare with the rule").click()
@@ -416,7 +416,7 @@ def test_solved_lessons_and_paper_terms_survive_a_reload(page: Page) -> None:
     expect(page.locator(".lessons .solved")).to_have_text("1. What is a decision?")
 
 
-def test_a_message_travels_unless_motion_is_reduced(page: Page) -> None:
+def test_messages_are_animated_unless_motion_is_reduced(page: Page) -> None:
     page.get_by_role("button", name="Tea, please!").click()
     deliver(page, "May I begin")
     assert page.evaluate("document.getAnimations().length") == 0
@@ -427,7 +427,7 @@ def test_a_message_travels_unless_motion_is_reduced(page: Page) -> None:
     expect(page.locator("head.travel.write")).to_have_count(1)
 
 
-def test_the_first_screen_plays_by_itself_and_makes_the_animation(
+def test_the_first_screen_autoplays_and_is_recorded_as_an_animation(
     browser: Browser, lab: LabServer, tmp_path: Path
 ) -> None:
     context = browser.new_context(viewport={"width": 1280, "height": 720})

@@ -59,7 +59,9 @@ def test_a_bad_argument_gets_a_clear_error(
     assert told in capsys.readouterr().err
 
 
-def test_an_impossible_line_is_named(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_an_impossible_scenario_line_is_reported(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     file = tmp_path / "bad.scenario"
     file.write_text("cluster node A B\n\nrestart A\n")
     assert main(["lab", "--no-browser", str(file)]) == 1
@@ -67,7 +69,7 @@ def test_an_impossible_line_is_named(tmp_path: Path, capsys: pytest.CaptureFixtu
 
 
 @pytest.mark.long
-def test_a_run_that_breaks_own_code_is_explored_replayed_and_opened(
+def test_a_failure_in_custom_code_is_explored_replayed_and_opened(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     own = tmp_path / "my.py"

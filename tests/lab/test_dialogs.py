@@ -21,14 +21,14 @@ def offered(reader: Reader, verb: str) -> list[str]:
     return re.findall(f'data-do="{verb} ([^"]*)"', dialog)
 
 
-def test_each_story_is_offered_once_and_the_first_ones_first() -> None:
+def test_each_story_is_listed_once_with_the_introductory_ones_first() -> None:
     stories = offered(Reader().do("open stories"), "start")
     there = [name for name in shipped() if not name.startswith(("break-", "bug-"))]
     assert sorted(stories) == there
     assert stories[0] == "01-three-nodes-agree"
 
 
-def test_each_rule_whose_failure_a_run_can_show_is_offered_once() -> None:
+def test_each_rule_with_a_demonstrable_failure_is_listed_once() -> None:
     rules = offered(Reader().do("open rules"), "rule")
     shown = [rule for rule in RULES if rule.scenario or (rule.is_of_a_log and rule.shown_by)]
     assert sorted(rules) == sorted(rule.id for rule in shown)
@@ -64,7 +64,7 @@ def test_a_question_explains_its_terms() -> None:
         (["start log", "act ask A put tea hot", "act arrive A>B AcceptIn"], "_receive_accept"),
     ],
 )
-def test_the_code_behind_a_step_is_that_of_the_library(clicks: list[str], function: str) -> None:
+def test_a_step_shows_the_real_library_code(clicks: list[str], function: str) -> None:
     reader = Reader()
     for click in clicks:
         reader.do(click)

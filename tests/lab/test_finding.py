@@ -20,7 +20,7 @@ def found(reader: Reader) -> Reader:
 @pytest.mark.parametrize(
     "steps", first_quick([["act propose A tea", "act deliver A>B prepare 1.A"], []])
 )
-def test_without_a_rule_two_drinks_are_chosen_from_here(steps: list[str]) -> None:
+def test_the_search_finds_two_chosen_values_without_a_rule(steps: list[str]) -> None:
     reader = Reader().do("without adopts-a-vote")
     for step in steps:
         reader.do(step)
@@ -47,6 +47,6 @@ def test_any_other_click_ends_the_search() -> None:
     assert 'data-after="0"' not in reader.do("act propose A tea").html
 
 
-def test_a_search_says_where_it_cannot_begin() -> None:
+def test_the_search_reports_when_it_cannot_start() -> None:
     reader = Reader().do("act propose A tea").do("act hang B").do("seek")
     assert "the search cannot start after \u201chang B\u201d: go back first" in reader.hint

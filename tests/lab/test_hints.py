@@ -36,7 +36,7 @@ def advice_in(run: Recording) -> str:
 
 
 @pytest.mark.parametrize("name", STORIES)
-def test_a_hint_counts_what_a_ballot_has_and_what_is_on_its_way(name: str) -> None:
+def test_a_hint_counts_received_and_in_flight_replies(name: str) -> None:
     run, told = played(shipped()[name]), 0
     for at, facts in enumerate(facts_of(shipped()[name], run)):
         if at and (said := advice_in(run.until(at))):
@@ -46,7 +46,7 @@ def test_a_hint_counts_what_a_ballot_has_and_what_is_on_its_way(name: str) -> No
 
 
 @pytest.mark.parametrize("seed", first_quick(range(40), 2))
-def test_a_hint_is_true_whatever_people_click(seed: int) -> None:
+def test_hints_stay_accurate_under_random_clicks(seed: int) -> None:
     run = random_run(Random(seed), "ABCDE" if seed % 3 == 0 else "ABC")
     text = run.text_until(run.last)
     for at, facts in enumerate(facts_of(text, run)):
@@ -54,7 +54,7 @@ def test_a_hint_is_true_whatever_people_click(seed: int) -> None:
             assert is_so(said, facts), (seed, at, said)
 
 
-def test_a_hint_leaves_a_ballot_that_cannot_win() -> None:
+def test_a_hint_moves_on_from_a_ballot_that_cannot_win() -> None:
     reader = Reader().click("Coffee, please!").click("May I begin").click("Yes.")
     reader.do("act propose C cocoa").do("act deliver C>A prepare 1.C")
     reader.do("act deliver B>A accept 1.B=coffee")
@@ -71,7 +71,7 @@ def test_a_hint_leaves_a_ballot_that_cannot_win() -> None:
     assert reader.headline == "B wants coffee. So it asks: may I begin ballot 2.B?"
 
 
-def test_a_second_promise_and_a_no_to_a_chosen_drink_are_explained() -> None:
+def test_a_second_promise_and_a_nack_after_the_decision_are_explained() -> None:
     reader = Reader().click("Tea, please!").click("May I").click("Yes.").click("Please vote")
     reader.click("Let C ask").do("act deliver C>B prepare 1.C")
     assert reader.hint.startswith("1.C is higher, so B may promise it, too. C can go on: B's yes")
@@ -81,7 +81,7 @@ def test_a_second_promise_and_a_no_to_a_chosen_drink_are_explained() -> None:
     assert reader.hint.endswith(" C does not know it yet, and goes on with its ballot.")
 
 
-def test_a_late_report_of_a_vote_does_no_harm_and_the_page_says_why() -> None:
+def test_a_late_vote_report_is_explained_as_harmless() -> None:
     reader = Reader().click("Tea, please!").click("May I").click("Yes.").do("act propose C cocoa")
     reader.do("act deliver C>B prepare 1.C").do("act deliver C>A prepare 1.C")
     reader.do("act deliver B>C promise 1.C nothing").do("act deliver A>C promise 1.C 1.A=tea")
@@ -89,7 +89,7 @@ def test_a_late_report_of_a_vote_does_no_harm_and_the_page_says_why() -> None:
 
 
 @pytest.mark.parametrize("name", STORIES)
-def test_a_node_whose_message_to_itself_is_late_has_not_voted_yet(name: str) -> None:
+def test_a_node_has_not_voted_until_its_message_to_itself_arrives(name: str) -> None:
     run = played(shipped()[name])
     for at, f in enumerate(facts_of(shipped()[name], run)):
         if found := re.match(r"(\w+) has not voted yet: its message to itself", new_word(run, at)):
@@ -102,7 +102,7 @@ def test_a_proposer_does_not_vote_at_once() -> None:
     assert reader.hint.startswith("A has not voted yet: its message to itself is on the way, too.")
 
 
-def test_a_reported_vote_is_the_reason_also_if_its_drink_was_asked_for() -> None:
+def test_a_reported_vote_is_cited_even_if_it_matches_the_requested_value() -> None:
     reader = Reader().do("lesson 3").do("act propose C VALUE", "coffee")
     reader.do("act deliver C>A prepare 2.C").do("act deliver A>C promise 2.C 1.A=tea")
     assert reader.headline.endswith("in 1.C is from the highest ballot. So C must propose coffee.")
@@ -121,7 +121,7 @@ def test_a_vote_without_a_promise_is_explained(name: str) -> None:
 
 
 @pytest.mark.parametrize("seed", first_quick(range(20), 2))
-def test_a_promise_and_a_no_are_explained_as_they_were_meant(seed: int) -> None:
+def test_promises_and_nacks_are_explained_as_of_when_they_were_sent(seed: int) -> None:
     run = random_run(Random(seed), "ABC")
     for at, f in enumerate(facts_of(run.text_until(run.last), run)):
         told = new_word(run, at)
@@ -140,13 +140,13 @@ def test_a_promise_and_a_no_are_explained_as_they_were_meant(seed: int) -> None:
             assert votes[-1].proposal.value == found[1], (seed, at)
 
 
-def test_a_leader_that_asks_for_votes_at_once_has_old_promises() -> None:
+def test_skipping_phase_1_is_explained_by_earlier_promises() -> None:
     reader = Reader().click("Write a log").do("act ask A put KEY", "tea hot")
     assert reader.hint.startswith("B and C promised 1.A before, once for all slots.")
 
 
 @pytest.mark.parametrize(("phase1", "phase2"), [(3, 1), (2, 2), (1, 3)])
-def test_one_vote_is_said_to_decide_nothing_only_if_it_is_no_quorum(
+def test_a_single_vote_is_called_insufficient_only_if_it_is_not_a_quorum(
     phase1: int, phase2: int
 ) -> None:
     lines = [f"cluster node A B C phase1={phase1} phase2={phase2}", "propose A tea"]

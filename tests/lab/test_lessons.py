@@ -43,7 +43,7 @@ def test_a_lesson_can_be_solved(number: int) -> None:
 
 @pytest.mark.long
 @each_lesson
-def test_show_me_plays_a_solution_that_does_not_count_as_solved(number: int) -> None:
+def test_showing_the_solution_does_not_count_as_solving_the_lesson(number: int) -> None:
     reader = Reader().do(f"lesson {number}").click("Show me").do("go", "9999")
     assert reader.hint.startswith(("That is one solution.", "Which rule is missing?"))
     assert "data-solved" not in reader.html
@@ -79,7 +79,7 @@ def test_the_course_leads_through_every_lesson_to_an_ending() -> None:
     assert "You have reached the end" in reader.html
 
 
-def test_a_lesson_meets_each_misconception() -> None:
+def test_every_misconception_is_refuted_by_a_lesson() -> None:
     assert {belief for lesson in LESSONS for belief in lesson.refutes} == BELIEFS.keys()
 
 

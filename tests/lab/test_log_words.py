@@ -26,11 +26,11 @@ from paxos.log.messages import LOG_MESSAGES
         ("object put c1a3 in 2.0 4 4", "put (no. 4)"),
     ],
 )
-def test_a_command_is_said_plainly(command: str, said: str) -> None:
+def test_a_command_is_described_in_plain_language(command: str, said: str) -> None:
     assert say(command.split()) == said
 
 
-def test_every_message_of_a_log_has_a_plain_sentence() -> None:
+def test_every_log_message_has_a_plain_description() -> None:
     parts = Offer(3, 9, b""), Want(3, 0), Piece(3, 0, b"x"), Piece(0, 0, b"")
     said = {message: says(message) for message in (*SAMPLES.values(), *parts)}
     assert {*map(type, said)} == {*LOG_MESSAGES, *get_args(Part)}

@@ -30,7 +30,7 @@ def begin(folder: Path, name: str) -> Reader:
     return Reader().do("link", f"#0.{pack(with_own_code(FRESH, f'{file}:{name}'))}")
 
 
-def test_an_own_class_can_get_two_drinks_chosen_and_ours_cannot(tmp_path: Path) -> None:
+def test_a_custom_class_can_break_agreement_but_the_built_in_one_cannot(tmp_path: Path) -> None:
     reader = begin(tmp_path, "Forgetful")
     assert "All nodes run your Forgetful." in reader.html
     for action in (

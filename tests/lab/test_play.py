@@ -50,7 +50,7 @@ def test_two_clicks_lead_to_a_decision() -> None:
     assert reader.html.count("tea is chosen</p>") == 3
 
 
-def test_a_chosen_drink_cannot_be_changed() -> None:
+def test_a_chosen_value_cannot_be_changed() -> None:
     reader = with_tea_chosen()
     assert reader.headline == (
         "A and B have voted for tea: it is chosen, and no node knows it yet."
@@ -76,7 +76,7 @@ def test_going_back_changes_nothing() -> None:
     assert reader.link == f"#2.{link}"
 
 
-def test_a_run_that_is_ended_here_is_an_exercise() -> None:
+def test_a_run_can_be_exported_as_an_exercise() -> None:
     reader = with_tea_chosen().do("go", "2").do("cut")
     assert reader.place == (2, 2)
     assert Reader().do("link", reader.link).place == (2, 2)
@@ -109,12 +109,12 @@ def test_stories_lessons_and_missing_rules_have_short_links(action: str, link: s
     assert reader.do("act cut A-B").link.count(".") == 1 + ("lesson" in link)
 
 
-def test_a_link_to_nothing_says_so() -> None:
+def test_an_invalid_link_shows_an_error() -> None:
     assert "there is no lesson 99" in Reader().do("link", "#lesson-99").hint
     assert "there is no story 'nowhere'" in Reader().do("link", "#nowhere").hint
 
 
-def test_a_lecture_leads_from_story_to_story_by_page_down_alone() -> None:
+def test_a_lecture_can_be_navigated_with_page_down_alone() -> None:
     reader, titles = Reader().do("link", "#lecture"), []
     for _ in range(200):
         found = re.search(r'data-do="([^"]*)" data-keys="ArrowRight PageDown"[^>]*>', reader.html)
@@ -133,7 +133,7 @@ def test_a_message_may_arrive_twice() -> None:
     assert reader.do("act deliver A>B prepare 1.A").headline == "B says yes to ballot 1.A again."
 
 
-def test_equal_messages_show_as_one_with_their_number() -> None:
+def test_identical_messages_are_shown_once_with_a_count() -> None:
     reader = Reader().click("Tea, please!").do("act tick A")
     assert reader.html.count("2 \u00d7 May I begin ballot 1.A?</button>") == 2
     reader.do("act deliver A>B prepare 1.A")
@@ -149,7 +149,7 @@ def test_a_click_shows_its_first_step_and_then_plays_the_others() -> None:
     assert reader.do("on").headline == "A sent its promise before saving it."
 
 
-def test_messages_behind_a_cut_cable_wait() -> None:
+def test_messages_on_a_cut_link_wait() -> None:
     reader = Reader().do("act cut A-B").do("act propose A tea").do("play")
     while reader.state.get("plays"):
         reader.do("on")
@@ -210,7 +210,7 @@ def test_a_story_plays_automatically_to_its_end() -> None:
     "name",
     first_quick(["03-a-dead-proposers-value-lives", "26-the-old-leader-on-the-minority-side"]),
 )
-def test_a_run_that_ends_earlier_shows_the_same_until_then(name: str) -> None:
+def test_a_truncated_run_matches_the_prefix_of_the_full_run(name: str) -> None:
     run = played(shipped()[name])
     for at in range(0, run.last, 5):
         shorter = played(run.text_until(at))
@@ -221,7 +221,7 @@ def test_a_run_that_ends_earlier_shows_the_same_until_then(name: str) -> None:
 @pytest.mark.parametrize(
     "opening", first_quick(["cluster heartbeat A B C", "cluster log A B C seed=1"])
 )
-def test_one_may_act_in_the_past_of_a_long_run(opening: str) -> None:
+def test_a_long_run_can_be_branched_at_an_earlier_step(opening: str) -> None:
     ask = "propose A tea" if "heartbeat" in opening else "ask A put tea hot"
     text = f"{opening}\nrun 1\n# Later.\n\ncut A>B\n{ask}\nrun 1\ncrash A\nrun 2\n"
     run = played(text)
@@ -239,7 +239,7 @@ def test_one_may_act_in_the_past_of_a_long_run(opening: str) -> None:
 
 
 @pytest.mark.long
-def test_few_steps_are_played_again_to_act_in_the_past(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_branching_replays_only_a_few_steps(monkeypatch: pytest.MonkeyPatch) -> None:
     run = played("cluster node A B C\n" + "crash A\nrestart A\n" * 300)
     again: list[str] = []
     perform = Recording.perform
@@ -253,7 +253,7 @@ def test_few_steps_are_played_again_to_act_in_the_past(monkeypatch: pytest.Monke
 
 
 @pytest.mark.long
-def test_a_page_is_the_same_whatever_was_asked_before() -> None:
+def test_a_page_does_not_depend_on_earlier_requests() -> None:
     question = json.dumps({"do": "start 02-accepted-is-not-chosen"})
     first = answer(question)
     for name in OF_ONE_DECISION[:6]:
@@ -262,7 +262,7 @@ def test_a_page_is_the_same_whatever_was_asked_before() -> None:
 
 
 @pytest.mark.long
-def test_the_web_site_knows_the_answers_to_the_first_clicks() -> None:
+def test_the_web_site_precomputes_the_first_clicks() -> None:
     known = json.loads(first_answers())
     for width in known["widths"]:
         reader = Reader(width)
@@ -273,13 +273,13 @@ def test_the_web_site_knows_the_answers_to_the_first_clicks() -> None:
             assert json.loads(known["pages"][place])["html"] == reader.html
 
 
-def test_a_site_does_not_overwrite_what_is_there(tmp_path: Path) -> None:
+def test_building_the_site_does_not_overwrite_existing_files(tmp_path: Path) -> None:
     (tmp_path / "thesis.md").touch()
     with pytest.raises(MisuseError, match="is not empty: choose a new directory"):
         write_site(tmp_path, print)
 
 
-def test_a_client_writes_and_each_node_knows_it() -> None:
+def test_a_client_write_reaches_every_node() -> None:
     reader = Reader().click("Write a log").do("act ask A put KEY", "tea very hot")
     assert reader.headline == (
         'A client asks A: write tea = "very hot". So A asks for votes for slot 0.'
@@ -292,7 +292,7 @@ def test_a_client_writes_and_each_node_knows_it() -> None:
     assert reader.html.count("tea = very hot</p>") == 2  # A has the field of its client there
 
 
-def test_single_messages_of_a_log_can_be_lost_also_in_the_past() -> None:
+def test_a_log_message_can_be_dropped_at_an_earlier_step() -> None:
     reader = Reader().click("Write a log").do("act ask A put KEY", "tea hot")
     reader.do("act ask A put KEY", "milk cold").do("go -1")
     losing = re.findall(r'data-do="(act lose A&gt;B AcceptIn \d+)"', reader.html)
@@ -319,7 +319,7 @@ def test_a_client_whose_leader_dies_asks_again() -> None:
     assert reader.headline == "A client orders one tea, and pays for two."
 
 
-def test_a_client_pays_twice_without_a_number_and_once_with_it() -> None:
+def test_a_retry_is_applied_twice_without_a_sequence_number_and_once_with_it() -> None:
     reader = Reader().do("start log-one-tea-is-paid-twice").do("go", "9999")
     assert "data: bill = teatea" in reader.html
     reader.click("Next story").do("go", "9999")
@@ -344,7 +344,7 @@ def test_a_caption_explains_why_a_request_gets_no_slot() -> None:
     assert told.endswith("It waits: 4 slots are open, and the pipeline is full.")
 
 
-def test_without_its_leader_a_log_gets_another_one() -> None:
+def test_a_log_elects_a_new_leader_after_losing_one() -> None:
     reader = Reader().click("Write a log").do("act crash A").do("play").do("play").do("play")
     reader.do("go", "9999")
     assert re.search(r"leads with 2\.[BC]", reader.html)
@@ -363,13 +363,13 @@ def test_hints_lead_from_the_first_click_to_the_next_lesson() -> None:
     assert LESSONS[1].task in reader.html
 
 
-def test_a_hint_speaks_of_the_computer_in_the_headline() -> None:
+def test_a_hint_refers_to_the_node_in_the_headline() -> None:
     reader = Reader().click("Coffee, please!").do("act propose A tea")
     assert reader.headline.startswith("A wants tea.")
     assert reader.hint.endswith("Besides its own yes, A still needs one more: 2 of 3 are enough.")
 
 
-def test_after_a_crash_the_hint_lets_somebody_else_go_on() -> None:
+def test_after_a_crash_the_hint_moves_to_another_node() -> None:
     reader = Reader().click("Tea, please!").do("act crash A")
     assert reader.hint.strip() == (
         "A has left ballot 1.A, but others can start one. Let C ask for cocoa"
@@ -389,7 +389,7 @@ def test_hints_in_a_log_lead_from_a_leader_to_its_crash() -> None:
     assert 'value="tea = cold"' in reader.html
 
 
-def test_the_picture_of_a_run_is_a_file_with_its_values_as_text() -> None:
+def test_the_exported_picture_contains_its_values_as_text() -> None:
     reader = (
         Reader().do("act propose A VALUE", "<b>tea</b>").do("play").do("go 99").do("open picture")
     )
@@ -403,7 +403,7 @@ def test_the_picture_of_a_run_is_a_file_with_its_values_as_text() -> None:
     assert on_screen[1] in drawn.replace("\n", "")
 
 
-def test_a_ballot_whose_messages_are_lost_can_ask_again() -> None:
+def test_a_ballot_with_lost_messages_can_be_retried() -> None:
     reader = Reader().click("Tea, please!").click("✕").click("✕")
     assert reader.headline == "2 messages are lost."
     assert reader.hint.strip() == (
@@ -417,7 +417,7 @@ def test_a_ballot_whose_messages_are_lost_can_ask_again() -> None:
     assert "it is chosen" in reader.headline
 
 
-def test_a_lesson_goes_on_after_a_lost_answer() -> None:
+def test_a_lesson_continues_after_a_lost_reply() -> None:
     reader = Reader().do("lesson 1").do("act propose C cocoa").do("act deliver C>B prepare 1.C")
     reader.do("act lose B>C promise 1.C 1.A=tea")
     assert reader.hint.endswith("but none is coming. Let C retry")
@@ -426,7 +426,7 @@ def test_a_lesson_goes_on_after_a_lost_answer() -> None:
     assert reader.headline.endswith("C must propose it, not cocoa.")
 
 
-def test_after_a_no_a_node_asks_again_with_a_higher_ballot() -> None:
+def test_a_node_retries_with_a_higher_ballot_after_a_nack() -> None:
     reader = Reader().do("act crash C").do("act propose A tea").do("act propose B coffee")
     reader.do("act deliver A>B prepare 1.A").do("act deliver B>A nack 1.A promised 1.B")
     assert reader.click("Retry").headline == "A wants tea. So it asks: may I begin ballot 2.A?"

@@ -109,7 +109,7 @@ def is_so(said: str, f: Facts, message: Message[str]) -> bool:
 
 
 @pytest.mark.parametrize("seed", first_quick(range(40), 2))
-def test_a_wrong_answer_gets_a_true_reason(seed: int) -> None:
+def test_a_wrong_answer_gets_an_accurate_explanation(seed: int) -> None:
     random = Random(seed)
     run = random_run(random, "ABCDE" if seed % 4 == 0 else "ABC")
     for at in random.sample(range(1, run.last), 4):

@@ -20,7 +20,7 @@ def asked_for_cocoa() -> Reader:
     return reader.click("Let C ask for cocoa").do("quiz")
 
 
-def test_a_question_comes_before_an_answer_that_one_could_get_wrong() -> None:
+def test_the_quiz_asks_before_revealing_a_nontrivial_reply() -> None:
     reader = asked_for_cocoa().click("May I begin ballot 1.C")
     assert reader.headline == "A receives: “May I begin ballot 1.C?” What will it say?"
     assert "Yes. In 1.A, I voted for tea." in reader.hint
@@ -38,7 +38,7 @@ def test_the_first_message_brings_the_first_question() -> None:
     assert reader.click("Continue").headline == "B says yes to ballot 1.A. It has not voted yet."
 
 
-def test_in_a_log_the_quiz_says_where_it_asks() -> None:
+def test_the_quiz_in_a_log_offers_to_switch_to_a_single_decision() -> None:
     reader = Reader().click("Write a log")
     assert "Quiz me" in reader.html
     assert reader.do("quiz").hint.startswith("The quiz is about one decision with all rules.")
@@ -60,7 +60,7 @@ def test_a_wrong_proposal_is_answered_with_the_vote_that_forbids_it() -> None:
     assert reader.click("Continue").headline == why
 
 
-def test_a_promise_is_not_taken_for_a_vote() -> None:
+def test_a_promise_is_not_mistaken_for_a_vote() -> None:
     reader = Reader().click("Tea, please!").click("May I begin").do("quiz").click("Yes.")
     assert reader.headline.startswith("A receives in ballot 1.A: “Yes. I have not voted yet.”")
     reader.click("tea is chosen!")
@@ -74,7 +74,7 @@ def test_a_right_guess_lets_the_message_arrive() -> None:
     assert reader.hint.startswith("Right. C can go on: A's yes is on the way.")
 
 
-def test_a_wrong_guess_is_corrected_and_leads_to_two_drinks_without_it() -> None:
+def test_a_wrong_guess_is_corrected_and_shown_to_break_agreement() -> None:
     reader = asked_for_cocoa().click("May I begin ballot 1.C").click("I have not voted yet")
     rule = rule_of("promise-tells-of-the-vote").rule
     assert reader.headline == "No. A voted for tea in 1.A, and its yes must report that."
@@ -87,7 +87,7 @@ def test_a_wrong_guess_is_corrected_and_leads_to_two_drinks_without_it() -> None
     assert "You did it." in reader.hint
 
 
-def test_a_late_report_of_a_vote_is_no_danger_once_its_ballot_is_lost() -> None:
+def test_a_late_vote_report_is_harmless_once_its_ballot_is_lost() -> None:
     reader = Reader().click("Coffee, please!").click("May I begin").click("Yes.")
     reader.do("act propose C cocoa").do("act deliver C>A prepare 1.C").click("A→C Yes.")
     reader.do("act deliver C>B prepare 1.C").do("quiz").click("Yes. In 1.B").click("for coffee")

@@ -68,7 +68,7 @@ def check_table(run: Recording) -> None:
 
 
 @pytest.mark.parametrize("name", first_quick(CORRECT, 4))
-def test_the_table_shows_as_chosen_whatever_a_node_knows(name: str) -> None:
+def test_the_table_marks_every_value_that_a_node_knows_as_chosen(name: str) -> None:
     run = played(RUNS[name])
     if not run.is_log:
         check_table(run)
@@ -84,12 +84,12 @@ def test_the_table_shows_as_chosen_whatever_a_node_knows(name: str) -> None:
 @pytest.mark.parametrize(
     "quorums", ["", "phase1=4 phase2=1", "phase1=1 phase2=4", "phase1=3 phase2=2"]
 )
-def test_the_table_is_true_with_any_quorum_sizes(quorums: str, seed: int) -> None:
+def test_the_table_is_accurate_with_any_quorum_sizes(quorums: str, seed: int) -> None:
     check_table(random_run(f"cluster node A B C D {quorums}", seed))
 
 
 @pytest.mark.parametrize("seed", first_quick(range(8), 1))
-def test_the_table_is_true_with_a_grid_of_quorums(seed: int, tmp_path: Path) -> None:
+def test_the_table_is_accurate_with_grid_quorums(seed: int, tmp_path: Path) -> None:
     (tmp_path / "grid.py").write_text(GRID)
     run = random_run(with_own_code("cluster node A B C D\n", f"{tmp_path}/grid.py:Grid"), seed)
     check_table(run)
@@ -135,7 +135,7 @@ def test_a_story_without_progress_ends_with_a_verdict(name: str, verdict: str) -
     assert Reader().do("link", f"#{name}.99").headline == verdict
 
 
-def test_a_long_run_stays_whole_in_a_picture_of_bounded_size() -> None:
+def test_a_long_run_fits_in_a_picture_of_bounded_size() -> None:
     run = played("cluster node A B C\npropose A tea\nrun\n" + "crash A\nrestart A\n" * 100)
     picture = picture_of(run, run.last, 900, 100, 14).inline()
     assert "tea is chosen" in picture

@@ -28,7 +28,7 @@ run_of = cache(lambda name: played(shipped()[name]))
 
 @pytest.mark.long
 @one_in(4)
-def test_the_facts_of_a_step_are_behind_its_caption(name: str) -> None:
+def test_every_caption_matches_the_facts_of_its_step(name: str) -> None:
     run: Recording = run_of(name)
     facts = facts_of(shipped()[name], run)  # from another player, which knows nothing of the lab
     is_so = is_true_of_a_log if run.is_log else is_true
@@ -41,7 +41,7 @@ def test_the_facts_of_a_step_are_behind_its_caption(name: str) -> None:
 
 
 @one_in(8)
-def test_the_text_of_a_run_plays_to_the_same_run(name: str) -> None:
+def test_a_run_round_trips_through_its_text(name: str) -> None:
     run = run_of(name)
     again = played(run.text_until(run.last))
     assert [beat.caption for beat in again.beats] == [beat.caption for beat in run.beats]
@@ -85,7 +85,7 @@ deliver A>E promise 1.E nothing
 """
 
 
-def test_a_vote_binds_a_proposer_though_its_voter_has_voted_again() -> None:
+def test_a_reported_vote_binds_a_proposer_even_if_the_voter_has_voted_again() -> None:
     run = played(VOTES_AGAIN)
     told = run.beats[-1].caption.text
     assert told == "E has learned of a vote for tea. So E must propose tea, not cocoa."
@@ -96,7 +96,7 @@ def test_a_vote_binds_a_proposer_though_its_voter_has_voted_again() -> None:
     "name",
     [each if each < "04" else pytest.param(each, marks=pytest.mark.long) for each in shipped()],
 )
-def test_a_story_is_walked_to_its_end_and_back(name: str) -> None:
+def test_a_story_can_be_stepped_to_its_end_and_back(name: str) -> None:
     reader = Reader().do(f"start {name}")
     places = range(reader.place[1] + 1)
     pages = [reader.do("go", f"{place}").html for place in places]

@@ -17,7 +17,7 @@ from paxos.machine import MAX_QUEUED
 B1 = ProposalID(1, "B")
 
 
-def test_a_follower_whose_disk_hangs_remembers_no_more_slots() -> None:
+def test_a_follower_with_a_hung_disk_keeps_a_bounded_number_of_slots() -> None:
     """Its leader goes on without it. What does not fit is learned when the disk is back."""
     log = new_log().persist_began()
     for slot in range(100):
@@ -28,14 +28,14 @@ def test_a_follower_whose_disk_hangs_remembers_no_more_slots() -> None:
     assert log.slots.first == log.chosen_below > 0
 
 
-def test_a_learner_whose_disk_hangs_remembers_no_more_slots() -> None:
+def test_a_learner_with_a_hung_disk_keeps_a_bounded_number_of_slots() -> None:
     log = new_log().persist_began()
     for slot in range(100):
         log = after(log, "B", Decisions(slot, (Proposal(B1, NO_OP),), 100))
     assert log.slots.end <= 2 * SMALL.reach
 
 
-def test_a_leader_whose_disk_hangs_remembers_no_more_slots() -> None:
+def test_a_leader_with_a_hung_disk_keeps_a_bounded_number_of_slots() -> None:
     """The others are a quorum without it, until its disk is overdue."""
     log = leading().persist_began()
     for n in range(100):
@@ -47,7 +47,7 @@ def test_a_leader_whose_disk_hangs_remembers_no_more_slots() -> None:
     assert saved.proposer.next_slot > log.proposer.next_slot
 
 
-def test_a_node_that_recovered_more_than_it_may_remember_goes_on() -> None:
+def test_a_node_continues_after_recovering_more_slots_than_its_limit() -> None:
     """A crash may leave its votes, and lose the mark of what was chosen.
 
     All of it is saved, so no persist will end that could let it forget.
@@ -62,7 +62,7 @@ def test_a_node_that_recovered_more_than_it_may_remember_goes_on() -> None:
 
 
 @pytest.mark.no_cover
-def test_a_node_goes_on_after_its_disk_hung() -> None:
+def test_a_node_recovers_after_a_disk_hang() -> None:
     world = LogWorld("ABC")
     leader = world.elect()
     hung = next(node_id for node_id in "ABC" if node_id != leader)
@@ -74,7 +74,7 @@ def test_a_node_goes_on_after_its_disk_hung() -> None:
     assert world.commands(hung) == world.commands(leader)
 
 
-def test_a_leader_without_a_quorum_queues_so_much_and_refuses_the_rest() -> None:
+def test_a_leader_without_a_quorum_refuses_commands_beyond_its_queue_limit() -> None:
     world = LogWorld("ABC")
     leader = world.elect()
     for node_id in sorted(set("ABC") - {leader}):
@@ -116,7 +116,7 @@ def test_a_log_of_a_thousand_slots_keeps_a_few_in_memory() -> None:
     assert len(world.log("A").slots.nodes) <= SMALL.window
 
 
-def test_so_many_learners_are_remembered_as_a_window_has_slots() -> None:
+def test_the_number_of_tracked_learners_is_bounded_by_the_window() -> None:
     log = leading()
     for n in range(50):
         log = log.handle(identity(f"learner {n}"), Learn(n)).node
@@ -124,7 +124,7 @@ def test_so_many_learners_are_remembered_as_a_window_has_slots() -> None:
     assert log.proposer.learners[-1] == (identity("learner 49"), 49)
 
 
-def test_the_newest_word_of_a_learner_counts() -> None:
+def test_the_latest_report_of_a_learner_wins() -> None:
     log = after(leading(), "D", Learn(1), Learn(2))
     assert log.proposer.learners == ((identity("D"), 2),)
 
@@ -134,6 +134,6 @@ def test_members_are_not_remembered_as_learners() -> None:
 
 
 @pytest.mark.parametrize("slot", [SMALL.reach, 1 << 40, 1 << 70])
-def test_no_vote_is_given_far_ahead(slot: int) -> None:
+def test_an_acceptor_does_not_vote_far_beyond_its_window(slot: int) -> None:
     log = after(new_log(), "B", AcceptIn(slot, Proposal(B1, commands("tea"))))
     assert log.slots.nodes == ()

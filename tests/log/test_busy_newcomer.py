@@ -10,7 +10,7 @@ W = SMALL.window
 
 @pytest.mark.long
 @pytest.mark.parametrize("tenths", range(10))
-def test_a_newcomer_that_keeps_up_with_a_busy_log_can_be_added_at_any_time(tenths) -> None:
+def test_a_new_member_that_keeps_up_with_a_busy_log_can_be_added_at_any_time(tenths) -> None:
     """It asks for entries once per election timeout, in which many windows of slots pass."""
     world = LogWorld("ABC", newcomers="D")
     leader = world.elect()
@@ -23,7 +23,7 @@ def test_a_newcomer_that_keeps_up_with_a_busy_log_can_be_added_at_any_time(tenth
     assert world.run(4, until=lambda: world.members == tuple("ABCD"))
 
 
-def test_a_newcomer_that_returns_far_behind_must_catch_up_again() -> None:
+def test_a_new_member_that_falls_far_behind_must_catch_up_again() -> None:
     world = LogWorld("ABC", newcomers="D")
     leader = world.elect()
     world.run(3)

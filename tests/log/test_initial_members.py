@@ -34,7 +34,7 @@ def apart(*commands: str, made: Made = as_it_is) -> LogWorld:
 
 
 @pytest.mark.parametrize("known", [[], ["tea", "milk", "salt"]], ids=["nothing", "some slots"])
-def test_a_node_that_was_set_up_with_other_first_members_finds_no_votes(known: list[str]) -> None:
+def test_a_node_with_different_initial_members_gets_no_votes(known: list[str]) -> None:
     """Also not where others know more to be chosen than it does: then it would lead for ever."""
     world = apart(*known)
     assert world.leader == ""
@@ -43,13 +43,13 @@ def test_a_node_that_was_set_up_with_other_first_members_finds_no_votes(known: l
     assert world.run(20, until=lambda: world.has_applied("rice", "AB"))
 
 
-def test_without_the_rule_it_decides_with_a_majority_of_its_own() -> None:
+def test_without_the_initial_member_check_a_node_forms_its_own_majority() -> None:
     breakage = LOG_MUTANTS["strangers-get-no-votes"]
     with pytest.raises(AssertionError):
         assert apart("tea", made=partial(log_node_without, breakage)).leader == ""
 
 
-def test_a_ballot_ends_that_counts_the_promise_of_a_founder_without_its_disk() -> None:
+def test_a_ballot_ends_if_it_counted_a_promise_from_a_wiped_initial_member() -> None:
     """C hears the empty B before it learns which disk B had, and A has missed what came after.
 
     Led by the promises of these two, C would overwrite what B and itself have chosen.
@@ -67,7 +67,7 @@ def test_a_ballot_ends_that_counts_the_promise_of_a_founder_without_its_disk() -
     assert proposed(step) == {}
 
 
-def test_a_leader_names_no_disks_while_a_change_may_be_hidden_from_it() -> None:
+def test_a_leader_logs_no_incarnations_while_it_may_have_missed_a_change() -> None:
     """It would be made from the old members, and undo the change that comes to light."""
     founders = Configuration((Member("A", ""), Member("B", ""), Member("C", "")))
     state = LogState[str](configurations=Configurations.fixed(founders))
@@ -93,25 +93,25 @@ def test_a_leader_logs_the_incarnations_of_the_initial_members() -> None:
     assert proposed(log.name_disks())[0] == Change(Configuration(named, 1, 3))
 
 
-def test_a_leader_writes_nothing_while_the_only_unnamed_member_is_unseen() -> None:
+def test_a_leader_logs_nothing_until_it_sees_the_member_with_an_unknown_incarnation() -> None:
     founders = Configuration((Member("A", "first"), Member("B", "first"), Member("C", "")))
     log = leading(new_log(state=LogState[str](configurations=Configurations.fixed(founders))))
     assert log.may_change_members
     assert log.name_disks() == LogStep(log)
 
 
-def test_who_knows_all_disks_of_the_members_writes_nothing() -> None:
+def test_a_leader_logs_nothing_if_all_incarnations_are_known() -> None:
     log = leading()
     assert log.name_disks() == LogStep(log)
 
 
-def test_quorums_that_are_no_majorities_outlive_a_change_of_an_address() -> None:
+def test_custom_quorums_survive_an_address_change() -> None:
     cautious = Configuration(configuration(*"ABC").members, 1, 3)
     moved = cautious.with_members([Member("A", "first", "a:1"), *cautious.members[1:]])
     assert (moved.quorums.phase1, moved.quorums.phase2) == (1, 3)
 
 
-def test_of_more_members_it_must_be_said_how_many_are_a_quorum() -> None:
+def test_adding_members_to_custom_quorums_requires_new_quorum_sizes() -> None:
     cautious = Configuration(configuration(*"ABC").members, 1, 3)
     with pytest.raises(MisuseError, match="give phase1 and phase2 for 4 members"):
         cautious.with_members(configuration(*"ABCD").members)
@@ -124,12 +124,12 @@ def test_majorities_stay_majorities() -> None:
     assert founders.with_members(configuration(*"ABCDE").members) == configuration(*"ABCDE")
 
 
-def test_who_stays_keeps_the_disk_that_is_known() -> None:
+def test_a_remaining_member_keeps_its_known_incarnation() -> None:
     unnamed = [Member(each.node_id, "") for each in configuration(*"ABC").members]
     assert configuration(*"ABC").with_members(unnamed) == configuration(*"ABC")
 
 
-def test_members_are_the_same_as_far_as_their_disks_are_known() -> None:
+def test_member_comparison_ignores_unknown_incarnations() -> None:
     members = configuration(*"ABC")
     unnamed = [Member(each.node_id, "") for each in members.members]
     assert members.names_same_as(unnamed)
@@ -138,7 +138,7 @@ def test_members_are_the_same_as_far_as_their_disks_are_known() -> None:
     assert not members.names_same_as([Member("A", "", "a:1"), *unnamed[1:]])
 
 
-def test_a_newcomer_that_missed_its_own_admission_learns_of_it_from_who_would_lead() -> None:
+def test_a_new_member_that_missed_its_admission_learns_of_it_from_a_candidate() -> None:
     """It asks all members that it knows. These are gone, and who replaced them needs its vote."""
     world = LogWorld("ABC", newcomers="DEF")
     leader = world.elect()
@@ -155,7 +155,7 @@ def test_a_newcomer_that_missed_its_own_admission_learns_of_it_from_who_would_le
     assert world.run(20, until=lambda: world.has_applied("tea", "DF"))
 
 
-def test_a_member_without_a_known_disk_keeps_the_one_that_it_was_first_heard_with() -> None:
+def test_a_member_with_an_unknown_incarnation_keeps_the_first_one_seen() -> None:
     members = Configuration.of([Member("A", "first"), Member("B", "")])
     log = new_log(state=LogState(configurations=Configurations.fixed(members)))
     log = log.admit(envelope("B", "A", Learn(0))).node
@@ -165,7 +165,7 @@ def test_a_member_without_a_known_disk_keeps_the_one_that_it_was_first_heard_wit
     assert (step.node, step.messages) == (log, ())
 
 
-def test_a_node_remembers_with_which_disk_a_member_was_first_heard() -> None:
+def test_a_node_remembers_the_first_incarnation_seen_of_each_member() -> None:
     members = Configuration.of([Member("A", "first"), Member("B", "")])
     state = LogState[str](configurations=Configurations.fixed(members))
     node = LogNode[str].recover(identity("A"), state, limits=SMALL, timing=Timing(), now=0.0)

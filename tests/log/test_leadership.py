@@ -126,7 +126,7 @@ def world_with_a_lost_ballot(seed: int) -> LogWorld:
 
 @pytest.mark.long
 @pytest.mark.parametrize("is_idle", [True, False])
-def test_a_member_that_has_promised_more_than_its_leader_has_is_led_again(is_idle: bool) -> None:
+def test_a_member_that_promised_a_higher_ballot_rejoins_the_leader(is_idle: bool) -> None:
     """Else it has no vote, and the next failure stops a cluster of three. Nobody would notice."""
     cured = 0
     for seed in range(20):
@@ -155,7 +155,7 @@ def test_a_member_that_has_promised_more_than_its_leader_has_is_led_again(is_idl
 
 @pytest.mark.parametrize("nodes", first_quick(["ABC", "ABCDE"]))
 @each_seed
-def test_a_transfer_takes_less_than_a_window_and_so_does_the_gap_between_commits(
+def test_a_leadership_transfer_pauses_commits_for_less_than_a_window(
     nodes: str,
     seed: int,
 ) -> None:
@@ -181,7 +181,7 @@ def test_an_idle_leader_hands_over_as_well(seed: int) -> None:
     assert world.run(1, until=partial(is_led_by, world, heir)), world
 
 
-def test_leadership_is_handed_over_by_leaders_to_members_only() -> None:
+def test_only_a_leader_can_transfer_leadership_and_only_to_a_member() -> None:
     world = LogWorld("ABC", newcomers="D")
     leader = world.elect()
     follower = next(node_id for node_id in "ABC" if node_id != leader)
@@ -194,7 +194,7 @@ def test_leadership_is_handed_over_by_leaders_to_members_only() -> None:
     assert world.leader == leader
 
 
-def test_nobody_takes_over_from_a_leader_that_it_does_not_follow() -> None:
+def test_a_node_ignores_a_takeover_request_from_a_leader_it_does_not_follow() -> None:
     machine = new_machine("A")
     machine.receive(envelope("B", "A", Heartbeat(B1, 1.0)), 0.01)
     machine.ready()
@@ -204,13 +204,13 @@ def test_nobody_takes_over_from_a_leader_that_it_does_not_follow() -> None:
     assert machine.node.log.ballot == ProposalID(2, "A")
 
 
-def test_a_leader_that_is_told_of_its_own_wish_takes_nothing_over() -> None:
+def test_a_leader_ignores_a_takeover_request_for_its_own_ballot() -> None:
     node = ByHand().leader()
     node.hear("B", TakeOver(A1, 0))
     assert (node.machine.node.log.leads, node.machine.node.log.ballot) == (True, A1)
 
 
-def test_followers_defend_a_settled_leader_unless_it_has_asked_for_another_one() -> None:
+def test_followers_protect_an_established_leader_except_during_a_transfer() -> None:
     machine = new_machine("A")
     for n in range(1, 9):
         machine.receive(envelope("B", "A", Heartbeat(B1, n * 0.1)), n * 0.1)
@@ -223,7 +223,7 @@ def test_followers_defend_a_settled_leader_unless_it_has_asked_for_another_one()
     assert machine.node.log.promised == challenge.id
 
 
-def test_a_node_that_was_asked_to_take_over_and_could_not_does_not_say_later_that_it_was() -> None:
+def test_a_failed_takeover_does_not_mark_a_later_ballot_as_a_transfer() -> None:
     machine = new_machine("A")
     machine.receive(envelope("B", "A", Heartbeat(B1, 1.0)), 0.01)
     machine.receive(envelope("B", "A", PrepareFrom(B1, 0)), 0.02)
@@ -245,7 +245,7 @@ def laggard(world: LogWorld, leader: str) -> str:
 
 
 @each_seed
-def test_a_laggard_learns_before_it_takes_over_and_the_leader_goes_on_meanwhile(seed: int) -> None:
+def test_a_lagging_successor_catches_up_while_the_leader_keeps_serving(seed: int) -> None:
     world = LogWorld("ABC", seed=seed)
     leader = world.elect()
     heir = laggard(world, leader)
@@ -261,7 +261,7 @@ def test_a_laggard_learns_before_it_takes_over_and_the_leader_goes_on_meanwhile(
 
 @pytest.mark.no_cover
 @each_seed
-def test_a_laggard_that_cannot_learn_does_not_take_over_and_the_leader_stays(seed: int) -> None:
+def test_a_successor_that_cannot_catch_up_does_not_take_over(seed: int) -> None:
     world = LogWorld("ABC", seed=seed)
     leader = world.elect()
     heir = laggard(world, leader)
@@ -276,7 +276,7 @@ def test_a_laggard_that_cannot_learn_does_not_take_over_and_the_leader_stays(see
     assert longest_gap(world, since) < 0.5, world
 
 
-def test_a_laggard_asks_its_leader_once_and_takes_over_when_it_knows() -> None:
+def test_a_lagging_successor_sends_one_catch_up_request_then_takes_over() -> None:
     machine = new_machine("A")
     machine.receive(envelope("B", "A", Heartbeat(B1, 1.0)), 0.01)
     machine.ready()
@@ -288,7 +288,7 @@ def test_a_laggard_asks_its_leader_once_and_takes_over_when_it_knows() -> None:
     assert machine.node.handover is None
 
 
-def test_a_leader_that_an_asker_cannot_follow_hears_what_was_promised_instead() -> None:
+def test_a_node_in_prevote_nacks_a_leader_below_its_promise() -> None:
     node, higher = ByHand(), ProposalID(2, "C")
     node.hear("C", PrepareFrom(higher, 0))
     node.tick()
@@ -296,7 +296,7 @@ def test_a_leader_that_an_asker_cannot_follow_hears_what_was_promised_instead() 
     assert node.said(Nack) == [Nack(B1, higher)]
 
 
-def test_who_was_to_take_over_forgets_it_when_another_one_leads() -> None:
+def test_a_pending_takeover_is_dropped_when_another_node_leads() -> None:
     machine = new_machine("A")
     machine.receive(envelope("B", "A", Heartbeat(B1, 1.0)), 0.01)
     machine.receive(envelope("B", "A", TakeOver(B1, 5)), 0.02)
@@ -309,7 +309,7 @@ def test_who_was_to_take_over_forgets_it_when_another_one_leads() -> None:
 
 
 @each_seed
-def test_a_leader_whose_disk_hangs_gives_way_within_2_windows(seed: int) -> None:
+def test_a_leader_with_a_hung_disk_steps_down_within_2_windows(seed: int) -> None:
     world = LogWorld("ABC", seed=seed)
     leader = world.elect()
     world.hang(leader)
@@ -319,7 +319,7 @@ def test_a_leader_whose_disk_hangs_gives_way_within_2_windows(seed: int) -> None
     assert world.run(3, until=partial(has_leader, world)), world
 
 
-def test_a_leader_whose_disk_fails_refuses_what_waited() -> None:
+def test_a_leader_whose_disk_fails_rejects_its_queued_commands() -> None:
     world = LogWorld("ABC")
     leader = world.elect()
     for n in range(20):
@@ -334,7 +334,7 @@ def test_a_leader_whose_disk_fails_refuses_what_waited() -> None:
 
 
 @each_seed
-def test_a_leader_whose_disk_is_full_leads_no_more_and_another_one_does_within_3_windows(
+def test_a_leader_with_a_full_disk_is_replaced_within_3_windows(
     seed: int,
 ) -> None:
     world = LogWorld("ABC", seed=seed)
@@ -363,7 +363,7 @@ KINDS = [
 @pytest.mark.no_cover
 @pytest.mark.parametrize("kind", KINDS)
 @each_seed
-def test_no_message_matters_so_much_that_it_must_not_be_lost_once(kind: str, seed: int) -> None:
+def test_the_loss_of_any_single_message_is_tolerated(kind: str, seed: int) -> None:
     """Of that kind, the first one from each node to each other is lost; then all goes on."""
     world = LogWorld("ABC", seed=seed)
     lost: set[tuple[str, str]] = set()
@@ -390,7 +390,7 @@ def test_no_message_matters_so_much_that_it_must_not_be_lost_once(kind: str, see
 
 @pytest.mark.no_cover
 @each_seed
-def test_every_second_message_lost_means_slow_and_not_stuck(seed: int) -> None:
+def test_the_log_makes_progress_with_half_of_the_messages_lost(seed: int) -> None:
     world = LogWorld("ABC", seed=seed, loss=0.5)
     append_often(world, 30)
     assert len(world.slot_of) > 10, world
@@ -399,7 +399,7 @@ def test_every_second_message_lost_means_slow_and_not_stuck(seed: int) -> None:
 # Who has promised, or was refused.
 
 
-def test_who_has_promised_lets_that_one_try_before_it_asks_itself() -> None:
+def test_a_node_backs_off_after_promising_another_candidate() -> None:
     machine = new_machine("A")
     deadline = machine.deadline
     assert deadline is not None
@@ -408,7 +408,7 @@ def test_who_has_promised_lets_that_one_try_before_it_asks_itself() -> None:
     assert machine.deadline > deadline
 
 
-def test_two_windows_after_a_member_followed_last_its_leader_begins_a_ballot_above() -> None:
+def test_a_leader_starts_a_higher_ballot_after_two_windows_of_nacks_from_a_member() -> None:
     node = ByHand().leader()
     since, refusal = node.now, Nack(A1, ProposalID(9, "C"))
     while node.now < since + 2 * WINDOW:
@@ -426,7 +426,7 @@ def test_two_windows_after_a_member_followed_last_its_leader_begins_a_ballot_abo
     assert beats.followed.until == node.now + beats.timing.interval
 
 
-def test_members_that_stay_get_no_new_window_to_follow_when_another_leaves() -> None:
+def test_removing_a_member_does_not_reset_the_timeouts_of_the_others() -> None:
     node = ByHand().leader()
     answers = node.machine.node.heartbeats.answers
     node.now += WINDOW / 10
@@ -435,7 +435,7 @@ def test_members_that_stay_get_no_new_window_to_follow_when_another_leaves() -> 
     assert node.machine.node.heartbeats.answers == answers[:2]
 
 
-def test_what_a_node_refuses_when_it_leads_no_more_is_not_proposed_by_its_next_ballot() -> None:
+def test_commands_rejected_on_stepdown_are_not_proposed_by_the_next_ballot() -> None:
     node = ByHand().leader()
     state = node.machine.node.step(Append(("first",)), node.now).node
     state = state.step(PersistBegan(), node.now).node
@@ -445,13 +445,13 @@ def test_what_a_node_refuses_when_it_leads_no_more_is_not_proposed_by_its_next_b
     assert step.node.log.proposer.queue == ()
 
 
-def test_a_leader_does_not_mind_who_refuses_it_without_a_vote() -> None:
+def test_a_leader_ignores_nacks_from_nonvoters() -> None:
     node = ByHand().leader()
     node.hear("X", Nack(A1, ProposalID(9, "B")))
     assert (node.machine.node.log.leads, node.machine.node.log.ballot) == (True, A1)
 
 
-def test_a_candidate_that_a_quorum_refuses_is_none_any_more() -> None:
+def test_a_candidate_rejected_by_a_quorum_stops_campaigning() -> None:
     node = ByHand().candidate()
     node.hear("B", Nack(A1, ProposalID(9, "B")))
     assert node.machine.node.heartbeats.stance is Stance.CHALLENGING
@@ -462,7 +462,7 @@ def test_a_candidate_that_a_quorum_refuses_is_none_any_more() -> None:
 # Who has no vote.
 
 
-def test_who_has_no_vote_never_asks_to_lead() -> None:
+def test_a_nonvoter_never_campaigns() -> None:
     world = LogWorld("ABC", newcomers="D")
     world.cut_links = {(node_id, "D") for node_id in "ABC"}
     world.run(20)
@@ -470,7 +470,7 @@ def test_who_has_no_vote_never_asks_to_lead() -> None:
     assert world.leader != "D"
 
 
-def test_who_has_no_vote_asks_all_who_have_one_in_each_window() -> None:
+def test_a_nonvoter_polls_all_voters_once_per_window() -> None:
     machine = new_machine("D")
     deadline = machine.deadline
     assert deadline is not None
@@ -483,7 +483,7 @@ def test_who_has_no_vote_asks_all_who_have_one_in_each_window() -> None:
     assert machine.node.log.learning == 0  # so it asks nobody again before it is answered
 
 
-def test_an_accept_of_a_leader_that_is_not_followed_yet_is_voted_for() -> None:
+def test_an_accept_from_a_not_yet_followed_leader_gets_a_vote() -> None:
     machine = new_machine("A")
     machine.receive(envelope("B", "A", AcceptIn(0, Proposal(B1, commands("tea")))), 0.0)
     assert machine.ready().persist is not None
@@ -505,7 +505,7 @@ def test_a_candidate_that_learns_that_it_was_removed_ends_its_ballot() -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("sync", first_quick([(0.5, 0.5), (0.2, 0.6)]))
-def test_disks_slower_than_the_window_depose_one_leader_and_no_other(sync: Any) -> None:
+def test_disks_slower_than_the_window_depose_only_one_leader(sync: Any) -> None:
     world = LogWorld()
     world.append(world.elect(), "tea")
     world.slow_disks(sync)
@@ -519,7 +519,7 @@ def test_disks_slower_than_the_window_depose_one_leader_and_no_other(sync: Any) 
     assert world.told(LeadershipLost, since=began) == []
 
 
-def test_a_disk_that_was_slow_and_hangs_deposes_its_leader() -> None:
+def test_a_slow_disk_that_then_hangs_deposes_its_leader() -> None:
     world = LogWorld()
     leader = world.elect()
     world.slow_disks((0.5, 0.5))

@@ -39,19 +39,19 @@ def knowing(count: int) -> Log[str]:
 # On the leader's word.
 
 
-def test_who_voted_under_the_leaders_ballot_takes_its_word() -> None:
+def test_a_follower_that_voted_in_the_leaders_ballot_trusts_its_commit_index() -> None:
     step = hear(after(new_log(), "B", AcceptIn(0, TEA)), "B", ChosenBelow(B1, 1))
     assert step.events == (EntryChosen(0, TEA),)
     assert step.messages == ()
 
 
-def test_who_voted_under_another_ballot_asks_for_the_entry_itself() -> None:
+def test_a_follower_that_voted_in_another_ballot_fetches_the_entry() -> None:
     step = hear(after(new_log(), "B", AcceptIn(0, TEA)), "C", ChosenBelow(C1, 1))
     assert step.events == ()
     assert said(step, Learn, to="C") == [Learn(0)]
 
 
-def test_the_leaders_word_reaches_to_the_first_vote_that_is_missing() -> None:
+def test_a_commit_index_applies_only_up_to_the_first_missing_vote() -> None:
     log = after(new_log(), "B", AcceptIn(0, TEA), AcceptIn(2, TEA))
     step = hear(log, "B", ChosenBelow(B1, 3))
     assert step.events == (EntryChosen(0, TEA),)
@@ -59,7 +59,7 @@ def test_the_leaders_word_reaches_to_the_first_vote_that_is_missing() -> None:
     assert len(hear(step.node, "B", Decisions(1, (TEA,), 3)).events) == 2
 
 
-def test_a_leader_tells_the_others_at_once_what_is_chosen() -> None:
+def test_a_leader_announces_chosen_slots_immediately() -> None:
     log = vote(leading().append(("tea",)).node, "A", 0).node
     step = vote(log, "B", 0)
     assert said(step, ChosenBelow, to="B") == said(step, ChosenBelow, to="C")
@@ -67,18 +67,18 @@ def test_a_leader_tells_the_others_at_once_what_is_chosen() -> None:
     assert said(step, ChosenBelow, to="A") == []
 
 
-def test_a_leader_says_so_again_with_each_round() -> None:
+def test_a_leader_repeats_its_commit_index_in_each_round() -> None:
     assert said(knowing(2).send_again(), ChosenBelow, to="C") == [ChosenBelow(A1, 2)]
 
 
-def test_a_leader_that_learns_from_a_higher_ballot_says_nothing_under_its_own() -> None:
+def test_a_leader_that_learns_a_higher_ballots_decision_steps_down_silently() -> None:
     log = leading().append(("own",)).node
     step = hear(log, "B", Decisions(0, (Proposal(B2, commands("tea")),), 1))
     assert not step.node.leads
     assert said(step, ChosenBelow) == []
 
 
-def test_a_leader_that_learns_from_a_lower_ballot_goes_on() -> None:
+def test_a_leader_keeps_leading_after_learning_a_lower_ballots_decision() -> None:
     """What was chosen there is what it proposes itself (P2b)."""
     log = leading().append(("own",)).node
     lower = Proposal(A1._replace(number=0), commands("own"))
@@ -87,7 +87,7 @@ def test_a_leader_that_learns_from_a_lower_ballot_goes_on() -> None:
     assert said(step, ChosenBelow, to="C") == [ChosenBelow(A1, 1)]
 
 
-def test_what_a_leader_learns_beyond_its_own_proposals_is_not_open() -> None:
+def test_a_leader_treats_slots_learned_beyond_its_proposals_as_closed() -> None:
     log = after(leading(), "B", Decisions(0, (Proposal(A1._replace(number=0), NO_OP),), 1))
     assert (log.leads, log.proposer.next_slot, log.proposer.open_weights) == (True, 1, ())
 
@@ -95,7 +95,7 @@ def test_what_a_leader_learns_beyond_its_own_proposals_is_not_open() -> None:
 # By asking.
 
 
-def test_decisions_are_taken_whoever_tells_them() -> None:
+def test_decisions_are_accepted_from_any_sender() -> None:
     step = hear(new_log(), "C", Decisions(0, (TEA, MILK), 2))
     assert [event for event in step.events if isinstance(event, EntryChosen)] == [
         EntryChosen(0, TEA),
@@ -104,28 +104,28 @@ def test_decisions_are_taken_whoever_tells_them() -> None:
     assert step.messages == ()
 
 
-def test_who_was_told_a_part_asks_for_the_rest() -> None:
+def test_a_partial_catch_up_reply_triggers_a_request_for_the_rest() -> None:
     assert said(hear(new_log(), "C", Decisions(0, (TEA,), 9)), Learn, to="C") == [Learn(1)]
 
 
-def test_decisions_known_already_change_nothing() -> None:
+def test_duplicate_decisions_change_nothing() -> None:
     log = after(new_log(), "C", Decisions(0, (TEA, MILK), 2))
     assert hear(log, "B", Decisions(0, (TEA, MILK), 2)).events == ()
 
 
-def test_two_decisions_in_one_slot_are_damage() -> None:
+def test_two_decisions_in_one_slot_are_reported_as_corruption() -> None:
     log = after(new_log(), "C", Decisions(1, (TEA,), 0))
     with pytest.raises(ConflictError):
         hear(log, "C", Decisions(1, (MILK,), 0))
 
 
-def test_a_vote_at_or_above_a_decision_with_another_value_is_damage() -> None:
+def test_a_conflicting_vote_at_or_above_a_decision_is_reported_as_corruption() -> None:
     log = after(new_log(), "C", AcceptIn(0, MILK))
     with pytest.raises(ConflictError):
         hear(log, "B", Decisions(0, (TEA,), 1))
 
 
-def test_one_question_is_under_way_until_an_answer_came() -> None:
+def test_only_one_catch_up_request_is_in_flight() -> None:
     log = new_log()
     first = hear(log, "B", ChosenBelow(B1, 3))
     assert len(said(first, Learn)) == 1
@@ -135,28 +135,28 @@ def test_one_question_is_under_way_until_an_answer_came() -> None:
     assert len(said(third, Learn)) == 1
 
 
-def test_with_each_round_it_asks_again() -> None:
+def test_a_catch_up_request_is_repeated_each_round() -> None:
     log = after(new_log(), "B", ChosenBelow(B1, 3)).send_again().node
     assert said(hear(log, "B", ChosenBelow(B1, 3)), Learn, to="B") == [Learn(0)]
 
 
-def test_who_is_told_of_nothing_new_does_not_ask() -> None:
+def test_an_up_to_date_node_sends_no_catch_up_request() -> None:
     assert hear(new_log(), "B", ChosenBelow(B1, 0)).messages == ()
 
 
-def test_who_asks_is_told_as_much_as_one_message_holds() -> None:
+def test_a_catch_up_reply_is_limited_to_one_message() -> None:
     step = hear(knowing(5), "C", Learn(1))
     (decisions,) = said(step, Decisions, to="C")
     assert (decisions.slot, decisions.chosen_below) == (1, 5)
     assert len(decisions.proposals) == SMALL.page
 
 
-def test_who_asks_for_what_is_forgotten_is_answered_from_the_disk() -> None:
+def test_a_request_for_evicted_slots_is_served_from_disk() -> None:
     log = knowing(5).persist_began().persist_ended().node
     assert hear(log, "C", Learn(1)).events == (EntriesWanted("C", 1),)
 
 
-def test_who_asks_for_what_is_not_known_here_is_asked_in_turn() -> None:
+def test_a_node_that_receives_a_request_beyond_its_log_catches_up_from_the_sender() -> None:
     """It knows all before. Perhaps nobody else does any more: the old members may be gone."""
     step = hear(knowing(5), "C", Learn(9))
     assert said(step, Learn, to="C") == [Learn(5)]
@@ -165,12 +165,12 @@ def test_who_asks_for_what_is_not_known_here_is_asked_in_turn() -> None:
 
 
 @pytest.mark.parametrize("slot", [5, -1])
-def test_who_asks_for_what_nobody_knows_gets_no_answer(slot: int) -> None:
+def test_a_request_for_undecided_slots_gets_no_reply(slot: int) -> None:
     step = hear(knowing(5), "C", Learn(slot))
     assert (step.messages, step.events) == ((), ())
 
 
-def test_only_so_much_is_learned_at_once_as_is_remembered() -> None:
+def test_catch_up_is_limited_to_the_slots_that_fit_in_memory() -> None:
     many = tuple(TEA for _ in range(100))
     step = hear(new_log(), "C", Decisions(0, many, 100))
     assert step.node.chosen_below == SMALL.reach
@@ -197,7 +197,7 @@ def test_a_node_that_is_hundreds_of_slots_behind_catches_up_within_4_windows() -
     assert world.run(4, until=lambda: world.commands(away) == world.commands(leader))
 
 
-def test_lost_answers_are_asked_for_again() -> None:
+def test_lost_catch_up_replies_are_requested_again() -> None:
     world = LogWorld("ABC")
     leader = world.elect()
     away = next(node_id for node_id in "ABC" if node_id != leader)
@@ -210,7 +210,7 @@ def test_lost_answers_are_asked_for_again() -> None:
     assert world.run(60, until=lambda: world.commands(away) == world.commands(leader))
 
 
-def test_a_decision_in_a_hole_is_told_by_whoever_was_asked_to_vote() -> None:
+def test_an_accept_for_a_chosen_slot_after_a_gap_is_answered_with_the_decision() -> None:
     log = after(new_log(), "B", Decisions(1, (TEA,), 0))
     step = hear(log, "C", AcceptIn(1, Proposal(C1, NO_OP)))
     assert said(step, Decisions, to="C") == [Decisions(1, (TEA,), 0)]

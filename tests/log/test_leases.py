@@ -59,7 +59,7 @@ def with_lease(lease: Lease | None = LEASE, seconds: float = 0.25) -> ByHand:
     return node
 
 
-def test_under_a_lease_a_read_is_answered_at_once_and_nobody_is_asked() -> None:
+def test_a_lease_read_is_answered_immediately_without_messages() -> None:
     node = with_lease()
     node.give(Read(2))
     assert node.told(ReadReady) == [ReadReady(2, 0)]
@@ -79,7 +79,7 @@ def test_a_follower_is_answered_under_the_lease_of_its_leader() -> None:
     assert node.said(ReadFrom) == [ReadFrom((7, 8), 0)]
 
 
-def test_also_under_a_lease_a_read_waits_for_all_that_was_proposed_before() -> None:
+def test_a_lease_read_still_waits_for_earlier_proposals() -> None:
     node = with_lease()
     node.give(Append(("tea",)))
     node.give(Read(2))
@@ -87,7 +87,7 @@ def test_also_under_a_lease_a_read_waits_for_all_that_was_proposed_before() -> N
 
 
 @pytest.mark.parametrize(("passed", "asks"), [(HELD - 1e-6, False), (HELD, True)])
-def test_a_lease_ends_before_any_clock_within_the_bound_shows_that_it_may(
+def test_a_lease_expires_early_enough_for_any_clock_within_the_drift_bound(
     passed: float, asks: bool
 ) -> None:
     node = with_lease()
@@ -97,7 +97,7 @@ def test_a_lease_ends_before_any_clock_within_the_bound_shows_that_it_may(
     assert bool(node.told(ReadReady)) != asks
 
 
-def test_a_lease_counts_from_the_question_and_not_from_the_answer() -> None:
+def test_a_lease_starts_at_the_request_and_not_at_the_reply() -> None:
     node = leader()
     node.give(Read(1))
     node.now += HELD / 2
@@ -116,7 +116,7 @@ def test_an_answer_that_comes_late_counts_for_the_lease_of_its_round() -> None:
     assert [member for member, _ in node.machine.node.leases.grantors] == ["A", "B", "C"]
 
 
-def test_an_answer_to_an_older_round_gives_no_lease() -> None:
+def test_a_reply_to_an_older_round_grants_no_lease() -> None:
     node = with_lease()
     node.now += HELD
     node.give(Read(2))
@@ -126,27 +126,27 @@ def test_an_answer_to_an_older_round_gives_no_lease() -> None:
     assert node.told(ReadReady) == []
 
 
-def test_who_grants_less_than_was_asked_for_is_believed() -> None:
+def test_a_shorter_grant_shortens_the_lease() -> None:
     node = with_lease(seconds=0.03)
     node.now += 0.03 * 0.8 / 1.2
     node.give(Read(2))
     assert node.said(Confirm) != []
 
 
-def test_who_grants_more_is_not() -> None:
+def test_a_longer_grant_does_not_extend_the_lease() -> None:
     node = with_lease(seconds=1e9)
     node.now += HELD
     node.give(Read(2))
     assert node.said(Confirm) != []
 
 
-def test_a_confirmation_without_a_lease_gives_none() -> None:
+def test_a_confirmation_without_a_grant_gives_no_lease() -> None:
     node = with_lease(seconds=0.0)
     node.give(Read(2))
     assert node.said(Confirm) != []
 
 
-def test_without_asking_there_is_no_lease() -> None:
+def test_there_is_no_lease_unless_it_is_requested() -> None:
     """B grants one all the same: this leader never asked for it."""
     node = with_lease(None)
     node.give(Read(2))
@@ -155,7 +155,7 @@ def test_without_asking_there_is_no_lease() -> None:
     assert node.machine.node.leases == Leases()
 
 
-def test_a_leader_that_hands_over_has_no_lease_any_more_and_gets_none() -> None:
+def test_a_leader_gives_up_its_lease_during_a_transfer() -> None:
     node = with_lease()
     node.give(Transfer("B"))
     assert node.said(TakeOver) == [TakeOver(A1, 0)]
@@ -167,7 +167,7 @@ def test_a_leader_that_hands_over_has_no_lease_any_more_and_gets_none() -> None:
     assert node.told(ReadReady) == [ReadReady(2, 0), ReadReady(3, 0)]
 
 
-def test_commands_are_taken_while_reads_wait_for_a_lease() -> None:
+def test_commands_are_accepted_while_reads_wait_for_a_lease() -> None:
     node = leader()
     for input in (Read(1), Read(2), Append(("tea",))):
         node.give(input)
@@ -181,7 +181,7 @@ def test_a_lease_ends_with_the_ballot() -> None:
     assert node.told(ReadReady) == []
 
 
-def test_a_lease_needs_somebody_in_each_quorum_of_the_new_members_too() -> None:
+def test_a_lease_must_also_intersect_every_quorum_of_the_new_members() -> None:
     """A and B are bound; among A, D and E a quorum could promise to another."""
     node = leader()
     node.hear("D", Learn(0))
@@ -199,7 +199,7 @@ def test_a_lease_needs_somebody_in_each_quorum_of_the_new_members_too() -> None:
     assert node.said(Confirm) != []
 
 
-def test_who_left_is_no_grantor_any_more() -> None:
+def test_the_grant_of_a_removed_member_does_not_count() -> None:
     leases = Leases(LEASE, grantors=(("A", 1.0), ("B", 1.0)))
     assert leases.of_members(("A", "C")).grantors == (("A", 1.0),)
     assert leases.of_members(("A", "B")) is leases
@@ -213,7 +213,7 @@ def test_a_leader_forgets_the_grant_of_a_member_that_left() -> None:
     assert [member for member, _ in node.machine.node.leases.grantors] == ["A", "B"]
 
 
-def test_who_is_no_member_grants_nothing() -> None:
+def test_a_nonmember_cannot_grant_a_lease() -> None:
     node = with_lease()
     node.hear("X", Confirmed(A1, 1, 0.25))
     assert "X" not in dict(node.machine.node.leases.grantors)
@@ -223,13 +223,13 @@ BOUND = Leases(LEASE, ballot=A1, asked_at=1.0, grantors=(("A", 1.1), ("B", 1.1))
 """Of a leader that may count on A and B until 1.1."""
 
 
-def test_a_lease_holds_in_its_ballot_and_in_no_other() -> None:
+def test_a_lease_is_valid_only_in_its_ballot() -> None:
     members = [configuration(*"ABC")]
     assert BOUND.holds(A1, members, 1.0)
     assert not BOUND.holds(ProposalID(2, "A"), members, 1.0)
 
 
-def test_a_lease_goes_on_while_the_next_round_is_under_way() -> None:
+def test_a_lease_stays_valid_while_the_next_round_is_in_flight() -> None:
     assert BOUND.ask(A1, 1.05).grantors == BOUND.grantors
 
 
@@ -237,11 +237,11 @@ def test_another_ballot_begins_without_a_lease() -> None:
     assert BOUND.ask(ProposalID(2, "A"), 1.05).grantors == ()
 
 
-def test_who_gives_its_lease_up_has_none_and_remembers_in_which_ballot() -> None:
+def test_giving_up_a_lease_clears_its_grants_and_records_the_ballot() -> None:
     assert BOUND.give_up(A1) == Leases(LEASE, asked_at=1.0, given_up=A1)
 
 
-def test_an_answer_that_grants_nothing_takes_nothing_away() -> None:
+def test_a_reply_without_a_grant_does_not_revoke_the_lease() -> None:
     assert BOUND.granted("B", A1, 0.0) is BOUND
 
 
@@ -273,41 +273,39 @@ def answers(machine: LogMachine[str], prepare: PrepareFrom, now: float) -> bool:
 
 
 @pytest.mark.parametrize(("now", "promises"), [(1.0, False), (1.25 - 1e-6, False), (1.25, True)])
-def test_who_has_granted_a_lease_promises_nothing_to_another_node_while_it_lasts(
-    now: float, promises: bool
-) -> None:
+def test_a_grantor_promises_no_other_node_while_the_lease_lasts(now: float, promises: bool) -> None:
     assert answers(acceptor(), PrepareFrom(C2, 0), now) == promises
 
 
-def test_not_to_itself_either() -> None:
+def test_a_grantor_does_not_promise_its_own_ballot_during_the_lease() -> None:
     assert not answers(acceptor(), PrepareFrom(B2, 0), 1.2)
 
 
-def test_without_leases_it_promises_at_once() -> None:
+def test_an_acceptor_promises_immediately_without_leases() -> None:
     assert answers(acceptor(None), PrepareFrom(C2, 0), 1.0)
     assert answers(new_machine("B"), PrepareFrom(C2, 0), 0.0)
 
 
-def test_it_promises_to_the_holder_of_the_lease() -> None:
+def test_a_grantor_promises_the_lease_holder() -> None:
     assert answers(acceptor(), PrepareFrom(ProposalID(2, "A"), 0), 1.1)
 
 
-def test_it_promises_to_a_successor_that_the_holder_wants() -> None:
+def test_a_grantor_promises_the_successor_chosen_by_the_holder() -> None:
     assert answers(acceptor(), PrepareFrom(C2, 0, A1), 1.1)
 
 
-def test_it_does_not_if_another_ballot_wanted_that_successor() -> None:
+def test_a_grantor_ignores_a_successor_chosen_by_another_ballot() -> None:
     assert not answers(acceptor(), PrepareFrom(C2, 0, ProposalID(0, "A")), 1.1)
 
 
-def test_a_new_process_promises_nothing_to_anybody_for_one_duration() -> None:
+def test_a_restarted_node_makes_no_promise_for_one_lease_duration() -> None:
     machine = new_machine("B", lease=LEASE)
     for prepare in (PrepareFrom(A1, 0), PrepareFrom(B2, 0), PrepareFrom(C2, 0, A1)):
         assert not answers(machine, prepare, 0.2499)
     assert answers(machine, PrepareFrom(C2, 0), 0.25)
 
 
-def test_a_lease_of_one_node_is_not_forgotten_for_another_one() -> None:
+def test_an_active_grant_is_not_replaced_by_a_grant_to_another_node() -> None:
     """C leads where the members are others. B confirms its rounds, and is bound to A alone."""
     machine = acceptor()
     machine.receive(envelope("C", "B", Confirm(C2, 1)), 1.1)
@@ -321,7 +319,7 @@ def test_a_ballot_that_has_ended_renews_nothing() -> None:
     assert leases.grant(A1, 9.0) == (leases, 0.0)
 
 
-def test_a_lease_that_has_passed_makes_way_for_another_one() -> None:
+def test_an_expired_lease_allows_a_new_one() -> None:
     leases, seconds = Leases(LEASE).grant(A1, 1.0)[0].grant(C2, 1.25)
     assert (leases.holder, leases.granted_until, seconds) == (C2, 1.5, 0.25)
 
@@ -329,7 +327,7 @@ def test_a_lease_that_has_passed_makes_way_for_another_one() -> None:
 # What may be asked for.
 
 
-def test_clocks_may_be_said_to_be_perfect() -> None:
+def test_zero_clock_drift_is_allowed() -> None:
     assert Lease(0.25, 0.0).held_of(0.25) == 0.25
 
 
@@ -345,9 +343,7 @@ def test_clocks_may_be_said_to_be_perfect() -> None:
         (0.2, float("nan"), "the lease drift"),
     ],
 )
-def test_a_lease_that_makes_no_sense_is_refused(
-    duration: float, drift: float, message: str
-) -> None:
+def test_invalid_lease_settings_are_refused(duration: float, drift: float, message: str) -> None:
     with pytest.raises(MisuseError, match=message):
         Lease(duration, drift)
 
@@ -358,12 +354,12 @@ def test_a_lease_that_outlasts_the_liveness_window_is_refused() -> None:
     new_machine(lease=Lease(WINDOW, 0.01))
 
 
-def test_a_lease_of_which_the_drift_leaves_nothing_is_refused() -> None:
+def test_a_lease_entirely_consumed_by_drift_is_refused() -> None:
     with pytest.raises(MisuseError, match="leaves no usable lease time"):
         new_machine(lease=Lease(5e-324, 0.9))
 
 
-def test_a_change_found_in_a_promise_stops_a_lease_too() -> None:
+def test_a_change_found_in_a_promise_also_suspends_the_lease() -> None:
     node = ByHand(new_machine(lease=LEASE)).candidate()
     found: Proposal[Entry[str]] = Proposal(ProposalID(0, "C"), change(*"DEF"))
     node.hear("B", PromiseFrom(A1, 0, EVERY_LATER_SLOT, 0, ((0, found),)))

@@ -133,7 +133,7 @@ SCENES: list[Any] = [
 
 
 @pytest.mark.parametrize(("mutant", "scene"), SCENES)
-def test_without_this_rule_of_leases_a_read_is_stale(
+def test_each_lease_mutant_causes_a_stale_read(
     mutant: type[Leases], scene: Callable[[Made], None]
 ) -> None:
     with pytest.raises(AssertionError, match="misses"):
@@ -141,11 +141,13 @@ def test_without_this_rule_of_leases_a_read_is_stale(
 
 
 @pytest.mark.parametrize("scene", [case.values[1] for case in SCENES])
-def test_with_leases_as_they_are_no_read_is_stale_there(scene: Callable[[Made], None]) -> None:
+def test_the_correct_leases_cause_no_stale_read_in_the_same_scenarios(
+    scene: Callable[[Made], None],
+) -> None:
     scene(as_it_is)
 
 
-def test_clocks_that_differ_by_more_than_was_said_make_reads_stale() -> None:
+def test_clocks_that_exceed_the_drift_bound_cause_stale_reads() -> None:
     """That is what is risked, and nothing notices it but the clients."""
     with pytest.raises(AssertionError, match="misses"):
         clocks_differ(as_it_is, Lease(WINDOW, 0.01))
@@ -154,7 +156,7 @@ def test_clocks_that_differ_by_more_than_was_said_make_reads_stale() -> None:
 # Worlds without a fault of their clocks.
 
 
-def test_a_leader_with_a_lease_asks_once_in_a_while_and_answers_all_its_reads() -> None:
+def test_a_leader_renews_its_lease_periodically_and_answers_all_reads() -> None:
     world = LogWorld("ABC", lease=LEASE)
     leader = world.elect()
     asked: list[Confirm] = []
@@ -187,5 +189,5 @@ def test_leases_do_not_delay_the_next_leader() -> None:
 @pytest.mark.no_cover
 @pytest.mark.parametrize(("nodes", "newcomers"), [("ABC", ""), ("ABC", "DE"), ("ABCDE", "")])
 @pytest.mark.parametrize("seed", first_quick(range(4)))
-def test_under_leases_storms_break_nothing(nodes: str, newcomers: str, seed: int) -> None:
+def test_leases_stay_safe_under_random_faults(nodes: str, newcomers: str, seed: int) -> None:
     weather(nodes, newcomers, seed, lease=LEASE)

@@ -57,32 +57,32 @@ def deciders(log: Log[str], slot: int) -> tuple[str, ...]:
 # When a change governs.
 
 
-def test_a_change_chosen_in_a_slot_governs_one_window_later() -> None:
+def test_a_membership_change_takes_effect_one_window_later() -> None:
     log = changed(leading(), *"ABD")
     assert log.chosen_below == 1
     assert deciders(log, W - 1) == ("A", "B", "C")
     assert deciders(log, W) == ("A", "B", "D")
 
 
-def test_the_application_is_told_from_which_slot_on_a_change_governs() -> None:
+def test_the_application_is_told_at_which_slot_a_change_takes_effect() -> None:
     log = caught_up(leading(), "D").change_members(configuration(*"ABD")).node
     step = vote(vote(log, "A", 0).node, "B", 0)
     assert MembersChanged(configuration(*"ABD"), W) in step.events
 
 
-def test_while_a_change_waits_to_take_effect_an_idle_leader_fills_the_slots_before_it() -> None:
+def test_an_idle_leader_fills_the_slots_before_a_pending_change() -> None:
     log = caught_up(leading(), "D").change_members(configuration(*"ABD")).node
     step = vote(vote(log, "A", 0).node, "B", 0)
     assert proposed(step) == dict.fromkeys(range(1, W), NO_OP)
 
 
-def test_commands_that_wait_go_before_no_ops() -> None:
+def test_queued_commands_take_priority_over_no_ops() -> None:
     log = caught_up(leading(), "D").change_members(configuration(*"ABD")).node
     log = log.persist_began().append(("tea",)).node
     assert proposed(vote(vote(log, "A", 0).node, "B", 0))[1] == commands("tea")
 
 
-def test_nobody_proposes_under_a_change_before_those_who_decide_there_have_promised() -> None:
+def test_a_leader_needs_promises_from_the_new_members_before_proposing_to_them() -> None:
     log = changed(leading(), *"ADE")
     log = chosen(log, *range(1, W))
     assert log.chosen_below == log.proposer.next_slot == W
@@ -97,14 +97,14 @@ def test_new_members_are_asked_for_the_same_ballot_as_soon_as_the_change_is_chos
     assert said(step, PrepareFrom, to="D") == [PrepareFrom(log.ballot, 1)]
 
 
-def test_each_slot_that_is_remembered_is_prepared_by_those_who_decide_there() -> None:
+def test_each_slot_in_memory_is_prepared_by_its_own_configuration() -> None:
     log = after(new_log(), "B", AcceptIn(W, Proposal(B1, NO_OP)))
     log = after(log, "B", Decisions(0, (Proposal(B1, change(*"ADE")),), 1))
     assert deciders(log, W) == ("A", "D", "E")
     assert leading(log, promised_by="ABC").proposer.next_slot == W
 
 
-def test_what_new_members_accepted_is_adopted() -> None:
+def test_values_accepted_by_new_members_are_adopted() -> None:
     """A leader of the new members may have come before, under a lower ballot."""
     log = changed(leading(), *"ADE")
     log = chosen(log, *range(1, W))
@@ -134,7 +134,7 @@ def test_a_promise_of_new_members_does_not_count_for_slots_of_older_ones() -> No
     assert proposed(hear(log.append(("tea",)).node, "B", page(log, W))) != {}
 
 
-def test_slots_remembered_beyond_the_window_are_prepared_anew_when_their_members_change() -> None:
+def test_slots_beyond_the_window_are_prepared_again_when_their_members_change() -> None:
     """A laggard voted far ahead; then A and B promise under its old members, {A, B, C}."""
     far = W + 1
     log = after(new_log(), "A", AcceptIn(far, Proposal(A1._replace(number=0), NO_OP)))
@@ -152,7 +152,7 @@ def test_slots_remembered_beyond_the_window_are_prepared_anew_when_their_members
     assert node.proposer.promised_by == ("B", "C")
 
 
-def test_who_left_may_come_back_with_another_disk() -> None:
+def test_a_removed_member_may_rejoin_with_a_new_incarnation() -> None:
     log = changed(leading(promised_by="ABC"), *"AB")
     again = Envelope(identity("C", "second"), "A", Learn(0))
     assert isinstance(log.admit(again).events[0], EnvelopeRefused)
@@ -171,7 +171,7 @@ def test_the_promise_of_a_member_that_left_is_forgotten() -> None:
     assert [member for member, _, _ in log.slots.promises.ranges] == ["A", "B"]
 
 
-def test_the_promise_of_a_lost_disk_is_forgotten_though_its_node_never_seemed_to_leave() -> None:
+def test_a_promise_from_an_old_incarnation_is_dropped_even_if_the_id_stays() -> None:
     """B prepares. A removes D, whose disk is lost, and adds it again; B learns both at once."""
     log = new_log("B", "ABCDE")
     log = log.observe(ProposalID(4, "A")).prepare().node
@@ -188,7 +188,7 @@ def test_the_promise_of_a_lost_disk_is_forgotten_though_its_node_never_seemed_to
     assert after(log, "E", page(log, 2 * W)).leads
 
 
-def test_a_second_change_waits_until_the_first_one_governs() -> None:
+def test_a_second_change_waits_until_the_first_takes_effect() -> None:
     log = leading(promised_by="ABC")
     for members in ("ABD", "ABE"):
         log = caught_up(log, *members).change_members(configuration(*members)).node
@@ -205,7 +205,7 @@ def test_changes_of_an_earlier_release_may_take_effect_in_one_window() -> None:
     assert [deciders(log, slot)[-1] for slot in (W - 1, W, W + 1)] == ["C", "D", "E"]
 
 
-def test_a_change_that_names_disks_or_addresses_holds_at_once() -> None:
+def test_a_change_of_only_incarnations_or_addresses_takes_effect_immediately() -> None:
     """The same nodes decide, so nobody needs to wait, and no slot is filled with a no-op."""
     moved = Configuration((Member("A", "first", "a:1"), *configuration(*"BC").members))
     log = leading(promised_by="ABC").change_members(moved).node
@@ -230,11 +230,11 @@ def test_only_a_leader_changes_the_members() -> None:
     assert refusal(new_log(), configuration(*"AB")) == "this node does not lead"
 
 
-def test_a_newcomer_that_nobody_has_heard_of_cannot_become_a_member() -> None:
+def test_an_unknown_node_cannot_become_a_member() -> None:
     assert refusal(leading(), configuration(*"ABD")).startswith("D has not caught up")
 
 
-def test_a_newcomer_that_is_more_than_a_window_behind_cannot_become_a_member() -> None:
+def test_a_node_more_than_a_window_behind_cannot_become_a_member() -> None:
     log = after(leading(), "D", Learn(0))
     for slot in range(W):
         log = chosen(log.append((f"c{slot}",)).node, slot)
@@ -244,7 +244,7 @@ def test_a_newcomer_that_is_more_than_a_window_behind_cannot_become_a_member() -
     assert caught_up(log, "D").change_members(configuration(*"ABD")).events == ()
 
 
-def test_a_newcomer_that_has_ended_since_it_caught_up_cannot_become_a_member() -> None:
+def test_a_node_that_died_after_catching_up_cannot_become_a_member() -> None:
     """Once four are to decide, three must run. If it does not, none of the others may stop."""
     world = LogWorld("ABC", newcomers="D")
     leader = world.elect()
@@ -265,7 +265,7 @@ def test_a_member_that_lost_its_disk_cannot_come_back_under_its_id() -> None:
     assert refusal(leading(), wiped).startswith("B lost its disk")
 
 
-def test_who_is_leaving_cannot_be_called_back_before_it_has_left() -> None:
+def test_a_departing_member_cannot_be_added_back_before_its_removal_takes_effect() -> None:
     """By then it may have been told that it is free, and have been switched off for good."""
     back = configuration(*"ABC")
     log = leading(promised_by="ABC").change_members(configuration(*"AB")).node
@@ -275,32 +275,32 @@ def test_who_is_leaving_cannot_be_called_back_before_it_has_left() -> None:
     assert proposed(caught_up(step.node, "C").change_members(back)) == {W: Change(back)}
 
 
-def test_a_newcomer_counts_with_the_disk_that_it_was_heard_with() -> None:
+def test_a_new_member_is_added_with_its_observed_incarnation() -> None:
     log = leading().handle(identity("D", "second"), Learn(0)).node
     assert refusal(log, configuration(*"ABD")).startswith("D has not caught up")
     second = Configuration.of([Member("A", "first"), Member("D", "second")])
     assert log.change_members(second).events == ()
 
 
-def test_a_change_that_names_no_disk_means_the_one_that_is_known() -> None:
+def test_a_change_without_an_incarnation_uses_the_known_one() -> None:
     members = Configuration.of([Member("A", "first"), Member("B", ""), Member("D", "")])
     assert caught_up(leading(), "D").change_members(members).events == ()
 
 
-def test_a_change_may_name_the_disk_of_a_member_that_was_never_heard() -> None:
+def test_a_change_may_give_the_incarnation_of_an_unseen_member() -> None:
     members = Configuration.of([*configuration(*"AB").members, Member("C", "")])
     log = new_log(state=LogState(configurations=Configurations.fixed(members)))
     assert leading(log).change_members(configuration(*"ABC")).events == ()
 
 
-def test_no_more_changes_wait_than_a_window_has_slots() -> None:
+def test_the_number_of_queued_changes_is_bounded_by_the_window() -> None:
     log = leading()
     for _ in range(W + 1):
         log = log.change_members(configuration(*"AB")).node
     assert refusal(log, configuration(*"AB")) == "too many changes are waiting"
 
 
-def test_changes_that_wait_are_refused_when_leadership_ends() -> None:
+def test_queued_changes_are_refused_when_leadership_ends() -> None:
     log = leading()
     for _ in range(2):
         log = log.change_members(configuration(*"AB")).node
@@ -315,7 +315,7 @@ def test_a_replaced_disk_is_known_by_the_incarnation_in_the_configuration() -> N
     assert configuration("A").incarnation_of("B") is None
 
 
-def test_members_are_given_once_and_sorted() -> None:
+def test_members_are_unique_and_sorted() -> None:
     with pytest.raises(MisuseError, match=r"^members must be unique and sorted by node ID"):
         Configuration((Member("B", "first"), Member("A", "first")))
 
@@ -325,7 +325,7 @@ def test_quorums_of_a_configuration_may_have_sizes_of_their_own() -> None:
     assert (flexible.quorums.phase1, flexible.quorums.phase2) == (4, 1)
 
 
-def test_configurations_that_govern_no_later_slot_are_dropped() -> None:
+def test_superseded_configurations_are_dropped() -> None:
     configurations = fixed("AB").having_chosen(3, change("B"), W).having_chosen(4, change("C"), W)
     assert [at for at, _ in configurations.from_slot(3 + W).steps] == [3 + W, 4 + W]
     assert configurations.newest == configuration("C")
@@ -351,7 +351,7 @@ def left(*members: str) -> Log[str]:
     return log
 
 
-def test_who_left_is_free_once_no_quorum_is_without_one_that_can_do_without_it() -> None:
+def test_a_removed_node_is_released_once_every_quorum_has_saved_its_removal() -> None:
     log = after(left(*"ABDE"), "A", SavedBelow(W), SavedBelow(W))
     assert log.removal_saved_by == ("A",)
     step = hear(log, "D", SavedBelow(W))
@@ -360,13 +360,15 @@ def test_who_left_is_free_once_no_quorum_is_without_one_that_can_do_without_it()
 
 
 @pytest.mark.parametrize(("sender", "slot"), [("A", W - 1), ("F", W), ("C", W)])
-def test_only_members_free_a_node_and_only_from_all_that_it_decided(sender: str, slot: int) -> None:
+def test_only_members_that_saved_all_its_slots_can_release_a_removed_node(
+    sender: str, slot: int
+) -> None:
     log = left(*"AB")
     assert hear(log, sender, SavedBelow(slot)).node is log
     assert hear(log, "A", SavedBelow(W)).events == (Removed(),)
 
 
-def test_after_one_more_change_others_must_free_it() -> None:
+def test_after_another_change_the_newest_members_must_release_a_removed_node() -> None:
     log = after(left(*"ABDE"), "A", SavedBelow(W))
     log = after(log, "B", entries(log, change(*"DEF")))
     assert (log.chosen_below, log.removal_saved_by) == (2 * W, ())
@@ -374,7 +376,7 @@ def test_after_one_more_change_others_must_free_it() -> None:
     assert hear(after(log, "D", SavedBelow(2 * W)), "E", SavedBelow(2 * W)).events == (Removed(),)
 
 
-def test_who_is_to_be_a_member_again_is_not_free() -> None:
+def test_a_node_that_is_being_added_back_is_not_released() -> None:
     log = left(*"AB")
     log = after(log, "B", Decisions(W, (Proposal(B1, change(*"ABC")),), W + 1))
     assert hear(log, "A", SavedBelow(W)).events == ()
@@ -382,38 +384,38 @@ def test_who_is_to_be_a_member_again_is_not_free() -> None:
     assert (log.chosen_below, log.removal_saved_by) == (2 * W, None)
 
 
-def test_who_was_no_member_is_not_told_that_it_is_none() -> None:
+def test_a_node_that_was_never_a_member_gets_no_removal_event() -> None:
     log = new_log("D")
     log = after(log, "B", entries(log, change(*"AB")))
     assert log.removal_saved_by is None
     assert hear(log, "A", SavedBelow(W)).events == ()
 
 
-def test_a_member_tells_who_left_as_soon_as_it_knows_that_others_decide() -> None:
+def test_a_member_notifies_a_removed_node_once_the_change_takes_effect() -> None:
     log = changed(leading(promised_by="ABC"), *"AB")
     log = chosen(log, *range(1, W - 1))
     step = vote(vote(log, "A", W - 1).node, "B", W - 1)
     assert said(step, SavedBelow, to="C") == said(step, SavedBelow) == [SavedBelow(W)]
 
 
-def test_a_leader_tells_who_left_that_it_did_also_where_a_change_governs_at_once() -> None:
+def test_a_leader_notifies_a_removed_node_even_if_the_change_is_immediate() -> None:
     log = leading(new_log(limits=replace(SMALL, window=1)), promised_by="ABC")
     log = log.change_members(configuration(*"AB")).node
     step = vote(vote(log, "A", 0).node, "B", 0)
     assert said(step, ChosenBelow, to="C") == [ChosenBelow(A1, 1)]
 
 
-def test_who_has_no_vote_and_asks_is_told_again() -> None:
+def test_a_removed_node_that_asks_is_notified_again() -> None:
     log = chosen(changed(leading(promised_by="ABC"), *"AB"), *range(1, W))
     assert said(hear(log, "C", Learn(W)), SavedBelow, to="C") == [SavedBelow(W)]
     assert said(hear(log, "B", Learn(W)), SavedBelow) == []
 
 
-def test_before_the_first_change_there_is_nobody_to_be_told() -> None:
+def test_no_removal_is_announced_before_the_first_change() -> None:
     assert said(hear(chosen(leading().append(("tea",)).node, 0), "D", Learn(0)), SavedBelow) == []
 
 
-def test_who_finds_in_a_snapshot_that_others_decide_waits_to_be_freed() -> None:
+def test_a_node_that_learns_of_its_removal_from_a_snapshot_waits_for_release() -> None:
     members = fixed().having_chosen(0, change(*"AB"), W).from_slot(W)
     log = new_log("C").install(W, members).node
     assert hear(log, "A", SavedBelow(W)).events == (Removed(),)
@@ -422,7 +424,7 @@ def test_who_finds_in_a_snapshot_that_others_decide_waits_to_be_freed() -> None:
 # In a world.
 
 
-def test_a_newcomer_learns_by_asking_and_then_votes() -> None:
+def test_a_new_member_catches_up_and_then_votes() -> None:
     world = LogWorld("ABC", newcomers="D")
     world.append(world.elect(), "tea")
     assert world.run(5, until=lambda: "tea" in world.commands("D"))
@@ -465,7 +467,7 @@ def test_a_removed_leader_leads_until_its_last_slot_is_chosen_and_then_stops() -
     assert world.run(5, until=lambda: world.leader in others)
 
 
-def test_a_removed_follower_is_told_at_once() -> None:
+def test_a_removed_follower_is_notified_immediately() -> None:
     world = LogWorld("ABC")
     leader = world.elect()
     removed = next(node_id for node_id in "ABC" if node_id != leader)
@@ -475,7 +477,7 @@ def test_a_removed_follower_is_told_at_once() -> None:
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_who_was_told_that_it_is_free_is_no_member_again_by_a_change_under_way(seed: int) -> None:
+def test_a_released_node_is_not_added_back_by_a_pending_change(seed: int) -> None:
     world = LogWorld("ABC", seed=seed)
     leader = world.elect()
     removed = next(node_id for node_id in "ABC" if node_id != leader)
@@ -513,7 +515,7 @@ def switch_off_who_is_free(world: LogWorld, *gone: str) -> None:
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_nothing_is_lost_when_all_old_members_are_off_and_the_new_ones_lose_power(
+def test_nothing_is_lost_if_the_old_members_stop_and_the_new_ones_lose_power(
     seed: int,
 ) -> None:
     """Below the slot from which the new ones decide, only the old ones could prepare."""
@@ -552,7 +554,7 @@ def test_a_member_may_be_lost_right_after_another_was_replaced(seed: int) -> Non
     assert world.commands("D") == ["tea", "milk"]
 
 
-def test_a_removed_node_goes_on_learning() -> None:
+def test_a_removed_node_keeps_learning() -> None:
     world = LogWorld("ABC")
     leader = world.elect()
     removed = next(node_id for node_id in "ABC" if node_id != leader)
@@ -562,7 +564,7 @@ def test_a_removed_node_goes_on_learning() -> None:
 
 
 @pytest.mark.no_cover
-def test_commands_are_chosen_all_the_while_members_change() -> None:
+def test_commands_are_chosen_throughout_a_membership_change() -> None:
     world = LogWorld("ABC", newcomers="DE", seed=3)
     world.elect()
     count = itertools.count()
@@ -575,7 +577,7 @@ def test_commands_are_chosen_all_the_while_members_change() -> None:
     assert len(world.slot_of) > 60
 
 
-def test_a_follower_takes_a_decision_for_a_member_that_left_from_its_leader() -> None:
+def test_a_follower_learns_its_own_removal_from_its_leader() -> None:
     log = after(new_log("C"), "A", AcceptIn(0, Proposal(A1, change(*"AB"))))
     votes = [AcceptIn(slot, Proposal(A1, NO_OP)) for slot in range(1, W)]
     log = after(log, "A", *votes, ChosenBelow(A1, W))
@@ -583,7 +585,7 @@ def test_a_follower_takes_a_decision_for_a_member_that_left_from_its_leader() ->
     assert not log.is_member
 
 
-def test_who_learns_a_change_from_another_counts_by_it() -> None:
+def test_a_change_learned_from_a_peer_determines_the_quorums() -> None:
     log = after(new_log(), "B", Decisions(0, (Proposal(B1, change(*"ABDE")),), 1))
     assert deciders(log, W - 1) == ("A", "B", "C")
     assert deciders(log, W) == ("A", "B", "D", "E")

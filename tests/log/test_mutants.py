@@ -65,7 +65,7 @@ def twelve_storms(nodes: str, newcomers: str, made: Made = as_it_is) -> None:
     ("rule", "nodes", "newcomers"),
     [pytest.param(*case, id=case[0]) for case in FOUND_BY_STORMS],
 )
-def test_one_of_twelve_storms_finds_a_log_without_this_rule(
+def test_one_of_twelve_fault_runs_catches_each_mutant(
     rule: str, nodes: str, newcomers: str
 ) -> None:
     with pytest.raises(AssertionError):
@@ -73,7 +73,7 @@ def test_one_of_twelve_storms_finds_a_log_without_this_rule(
 
 
 @pytest.mark.long
-def test_the_same_storms_find_nothing_wrong_with_the_log_as_it_is() -> None:
+def test_the_correct_log_passes_the_same_fault_runs() -> None:
     for nodes, newcomers in sorted({case[1:] for case in FOUND_BY_STORMS}):
         twelve_storms(nodes, newcomers)
 
@@ -156,13 +156,13 @@ every_scene = pytest.mark.parametrize(("rule", "scene"), SCENES, ids=[rule for r
 
 
 @every_scene
-def test_a_leader_deposed_without_this_rule_goes_wrong(rule: str, scene: Any) -> None:
+def test_deposing_a_mutant_leader_causes_a_violation(rule: str, scene: Any) -> None:
     with pytest.raises(AssertionError, match=r"misses|learned"):
         scene(without(rule))
 
 
 @every_scene
-def test_a_deposed_leader_as_it_is_does_no_harm(rule: str, scene: Any) -> None:
+def test_deposing_a_correct_leader_causes_no_violation(rule: str, scene: Any) -> None:
     del rule
     scene(as_it_is)
 

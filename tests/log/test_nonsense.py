@@ -118,16 +118,16 @@ def storm_of_nonsense(machine: LogMachine[str], seed: int, count: int) -> bool:
 
 
 @pytest.mark.parametrize("seed", range(40))
-def test_nonsense_raises_nothing_and_grows_nothing(seed: int) -> None:
+def test_garbage_messages_raise_nothing_and_use_bounded_memory(seed: int) -> None:
     storm_of_nonsense(new_machine(), seed, 150)
 
 
-def test_most_nonsense_does_not_even_stop_a_node_at_once() -> None:
+def test_most_garbage_messages_do_not_stop_a_node() -> None:
     survived = sum(storm_of_nonsense(new_machine(), seed, 10) for seed in range(50))
     assert survived > 25
 
 
-def test_nonsense_does_not_break_a_leader_or_a_candidate_either() -> None:
+def test_garbage_messages_do_not_break_a_leader_or_a_candidate() -> None:
     for seed in range(40):
         draw = random.Random(seed)
         for begin in (leading(), new_log().prepare().node):
@@ -162,7 +162,7 @@ def test_an_envelope_that_cannot_be_genuine_is_refused_unread(sender: Any, reaso
     assert machine.node.log.promised == ProposalID(0, "")
 
 
-def test_a_world_of_which_one_node_speaks_nonsense_keeps_its_memory_small() -> None:
+def test_a_cluster_with_one_node_sending_garbage_uses_bounded_memory() -> None:
     world = LogWorld("ABC", seed=1)
     leader = world.elect()
     draw = random.Random(1)
@@ -173,7 +173,7 @@ def test_a_world_of_which_one_node_speaks_nonsense_keeps_its_memory_small() -> N
     assert world.run(2, until=lambda: world.has_applied("tea", "ABC"))
 
 
-def test_a_bare_message_is_no_input() -> None:
+def test_a_message_without_an_envelope_is_rejected() -> None:
     """A world that forgets the envelope is told so."""
     with pytest.raises(MisuseError, match="is not an input for this kind of node"):
         new_machine().node.step(Learn(0), 0.0)

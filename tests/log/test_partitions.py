@@ -65,7 +65,7 @@ def test_the_five_servers_of_howard_and_abraham_are_stable_within_3_windows(seed
 
 @pytest.mark.no_cover
 @each_seed
-def test_quorum_loss_is_mended_by_the_hub_within_4_windows(seed: int) -> None:
+def test_the_quorum_loss_topology_recovers_within_4_windows(seed: int) -> None:
     world = LogWorld("ABCDE", seed=seed)
     world.elect()
     hub = follower_in(world)
@@ -77,7 +77,7 @@ def test_quorum_loss_is_mended_by_the_hub_within_4_windows(seed: int) -> None:
 @pytest.mark.long
 @pytest.mark.no_cover
 @each_seed
-def test_constrained_election_is_won_by_the_hub_though_its_log_is_short_within_5_windows(
+def test_the_constrained_election_topology_recovers_within_5_windows(
     seed: int,
 ) -> None:
     world = LogWorld("ABCDE", seed=seed)
@@ -98,7 +98,7 @@ def test_constrained_election_is_won_by_the_hub_though_its_log_is_short_within_5
 
 @pytest.mark.no_cover
 @each_seed
-def test_in_a_chain_the_leader_stays(seed: int) -> None:
+def test_the_chained_topology_keeps_its_leader(seed: int) -> None:
     for end in [0, 1]:
         world = LogWorld("ABC", seed=seed)
         leader = world.elect()

@@ -46,12 +46,12 @@ def accepted_in(*slots: int) -> list[AcceptIn[str]]:
 # Who promises.
 
 
-def test_one_promise_without_a_vote_holds_for_every_slot() -> None:
+def test_one_promise_without_votes_covers_every_slot() -> None:
     step = hear(new_log(), "B", PrepareFrom(B1, 0))
     assert said(step, PromiseFrom, to="B") == [PromiseFrom(B1, 0, EVERY_LATER_SLOT, 0)]
 
 
-def test_a_promise_reports_the_votes_from_the_slot_asked_for_on() -> None:
+def test_a_promise_reports_votes_from_the_requested_slot_onward() -> None:
     log = after(new_log(), "B", *accepted_in(0, 2))
     (promise,) = said(hear(log, "B", PrepareFrom(B2, 1)), PromiseFrom)
     assert (promise.slot, promise.accepted) == (1, ((2, TEA),))
@@ -64,25 +64,25 @@ def test_a_page_ends_where_the_next_vote_would_no_longer_fit() -> None:
     assert promise.end == 5
 
 
-def test_a_page_is_bounded_by_weight_but_holds_one_vote_at_least() -> None:
+def test_a_page_is_bounded_by_size_but_holds_at_least_one_vote() -> None:
     light = Limits[str](window=4, page_weight=1)
     log = after(new_log(limits=light), "B", *accepted_in(0, 1))
     (promise,) = said(hear(log, "B", PrepareFrom(B2, 0)), PromiseFrom)
     assert (promise.accepted, promise.end) == (((0, TEA),), 1)
 
 
-def test_a_promise_begins_where_its_sender_no_longer_tells_votes() -> None:
+def test_a_promise_starts_after_the_chosen_slots_of_its_sender() -> None:
     log = chosen(leading().append(("tea",)).node, 0)
     (promise,) = said(hear(log, "B", PrepareFrom(B2, 0)), PromiseFrom)
     assert (promise.slot, promise.chosen_below, promise.accepted) == (1, 1, ())
 
 
-def test_an_equal_prepare_gets_the_identical_promise() -> None:
+def test_a_duplicate_prepare_gets_an_identical_promise() -> None:
     one = hear(new_log(), "B", PrepareFrom(B1, 0))
     assert hear(one.node, "B", PrepareFrom(B1, 0)).messages == one.messages
 
 
-def test_who_has_voted_under_an_id_is_silent_to_its_prepare() -> None:
+def test_an_acceptor_ignores_a_prepare_for_a_ballot_it_has_voted_in() -> None:
     log = after(new_log(), "B", *accepted_in(1))
     assert hear(log, "B", PrepareFrom(B1, 0)) == LogStep(log)
     assert said(hear(log, "B", PrepareFrom(B1, 2)), PromiseFrom) != []
@@ -107,14 +107,14 @@ def test_a_leader_prepares_once_for_all_slots() -> None:
     assert log.proposer.next_slot == SMALL.window
 
 
-def test_a_leader_adopts_what_is_reported_in_each_slot() -> None:
+def test_a_leader_adopts_the_reported_value_in_each_slot() -> None:
     log = new_log().prepare().node
     log = after(log, "A", page(log))
     step = hear(log, "B", page(log, accepted={0: TEA, 2: MILK}))
     assert proposed(step) == {0: TEA.value, 1: NO_OP, 2: MILK.value}
 
 
-def test_promises_count_also_behind_a_slot_that_is_known_to_be_chosen() -> None:
+def test_promises_also_count_for_slots_after_a_chosen_slot() -> None:
     log = after(new_log(), "B", Decisions(1, (TEA,), 0), AcceptIn(2, TEA)).prepare().node
     log = after(log, "B", page(log, accepted={2: TEA}))
     assert proposed(hear(log, "C", page(log))) == {0: NO_OP, 2: TEA.value}
@@ -127,7 +127,7 @@ def test_of_two_reports_in_a_slot_the_higher_one_is_adopted() -> None:
     assert proposed(step) == {0: MILK.value}
 
 
-def test_a_first_page_is_enough_to_lead_in_its_slots_and_in_no_other() -> None:
+def test_the_first_page_prepares_only_the_slots_that_it_covers() -> None:
     log = new_log().prepare().node
     log = after(log, "A", page(log))
     step = hear(log, "B", page(log, 0, 2, accepted={0: TEA, 1: TEA}))
@@ -136,7 +136,7 @@ def test_a_first_page_is_enough_to_lead_in_its_slots_and_in_no_other() -> None:
     assert proposed(step.node.append(("own",))) == {}
 
 
-def test_the_next_page_is_asked_for_at_once_and_goes_on_where_the_first_one_ended() -> None:
+def test_the_next_page_is_requested_immediately_from_the_end_of_the_first() -> None:
     log = new_log().prepare().node
     log = after(log, "A", page(log))
     step = hear(log, "B", page(log, 0, 2, accepted={0: TEA, 1: TEA}))
@@ -159,7 +159,7 @@ def test_a_late_promise_of_a_third_member_does_not_change_what_is_proposed() -> 
     assert proposals == [Proposal(log.ballot, commands("own"))]
 
 
-def test_a_page_that_came_twice_counts_once() -> None:
+def test_a_duplicate_page_counts_once() -> None:
     log = new_log().prepare().node
     log = after(log, "B", page(log, 0, 2, accepted={0: TEA}), page(log, 0, 2, accepted={0: TEA}))
     assert not log.leads
@@ -179,23 +179,23 @@ def test_a_page_after_the_ballot_was_lost_does_not_count() -> None:
     assert hear(log, "C", page(log)).node is log
 
 
-def test_a_ballot_that_has_ended_leaves_nothing_behind() -> None:
+def test_an_ended_ballot_leaves_no_state() -> None:
     log = leading().append(("tea",)).node.abandon()
     assert (log.slots.promises, log.proposer.open_weights) == (Promises(), ())
 
 
-def test_a_ballot_above_its_own_begins_with_nothing_open() -> None:
+def test_a_higher_ballot_starts_with_no_open_slots() -> None:
     log = leading().append(("tea",)).node.prepare().node
     assert (log.leads, log.proposer.next_slot, log.proposer.open_weights) == (False, 0, ())
 
 
-def test_who_gave_up_its_ballot_does_not_lead_again_by_learning() -> None:
+def test_learning_does_not_revive_an_abandoned_ballot() -> None:
     log = leading().append(("tea",)).node.append(("milk",)).node.abandon()
     log = after(log, "B", Decisions(0, (Proposal(A1, commands("tea")),), 1))
     assert (log.chosen_below, log.leads) == (1, False)
 
 
-def test_the_ballot_after_one_that_a_leader_wanted_is_wanted_by_nobody() -> None:
+def test_only_the_first_ballot_after_a_transfer_is_marked_as_a_takeover() -> None:
     wanted = new_log().take_over_from(B1).prepare()
     assert said(wanted, PrepareFrom, to="C") == [PrepareFrom(A1, 0, B1)]
     own = wanted.node.abandon().prepare()
@@ -207,19 +207,19 @@ def test_one_refusal_does_not_end_a_ballot() -> None:
     assert after(log, "B", Nack(log.ballot, B9)).phase is Phase.PREPARING
 
 
-def test_a_leader_that_a_quorum_refuses_leads_no_more() -> None:
+def test_a_leader_rejected_by_a_quorum_steps_down() -> None:
     log = after(leading(), "B", Nack(A1, B9))
     assert log.leads
     log = after(log, "C", Nack(A1, B9))
     assert (log.leads, log.slots.promises) == (False, Promises())
 
 
-def test_a_page_of_who_has_no_vote_in_any_slot_does_not_count() -> None:
+def test_a_page_from_a_nonvoter_does_not_count() -> None:
     log = new_log().prepare().node
     assert hear(log, "X", page(log)).node is log
 
 
-def test_a_page_is_cut_where_who_decides_is_not_known_yet() -> None:
+def test_a_page_is_truncated_where_the_configuration_is_unknown() -> None:
     log = new_log().prepare().node
     log = after(log, "A", page(log))
     votes = {0: TEA, SMALL.window + 1: MILK}
@@ -228,7 +228,7 @@ def test_a_page_is_cut_where_who_decides_is_not_known_yet() -> None:
     assert log.slots.end == 1
 
 
-def test_what_was_cut_off_is_asked_for_once_the_log_has_come_so_far() -> None:
+def test_a_truncated_page_is_requested_again_once_the_log_advances() -> None:
     log = new_log().prepare().node
     log = after(log, "A", page(log))
     beyond = dict.fromkeys(range(SMALL.window + 2), TEA)
@@ -238,14 +238,14 @@ def test_what_was_cut_off_is_asked_for_once_the_log_has_come_so_far() -> None:
     assert said(step, PrepareFrom, to="B") == [PrepareFrom(log.ballot, SMALL.window)]
 
 
-def test_nothing_is_asked_for_beyond_the_window() -> None:
+def test_nothing_is_requested_beyond_the_window() -> None:
     log = new_log().prepare().node
     step = hear(log, "B", page(log, accepted=dict.fromkeys(range(SMALL.window + 2), TEA)))
     assert step.messages == ()
     assert said(step.node.send_again(), PrepareFrom, to="B") == []
 
 
-def test_what_was_cut_off_is_asked_for_as_soon_as_a_choice_makes_room_for_it() -> None:
+def test_a_truncated_page_is_requested_again_once_a_decision_frees_the_window() -> None:
     log = new_log().prepare().node
     log = after(log, "A", page(log))
     log = after(log, "B", page(log, accepted=dict.fromkeys(range(SMALL.window + 2), TEA)))
@@ -253,7 +253,7 @@ def test_what_was_cut_off_is_asked_for_as_soon_as_a_choice_makes_room_for_it() -
     assert said(step, PrepareFrom, to="B") == [PrepareFrom(log.ballot, SMALL.window)]
 
 
-def test_a_page_that_begins_beyond_the_window_only_says_how_far_its_sender_is() -> None:
+def test_a_page_beyond_the_window_only_reports_the_progress_of_its_sender() -> None:
     log = new_log().prepare().node
     late = page(log, 9, chosen_below=9, accepted={9: TEA})
     step = hear(log, "B", late)
@@ -261,7 +261,7 @@ def test_a_page_that_begins_beyond_the_window_only_says_how_far_its_sender_is() 
     assert said(step, Learn, to="B") == [Learn(0)]
 
 
-def test_who_has_trimmed_a_slot_has_promised_nothing_there() -> None:
+def test_a_promise_does_not_cover_slots_that_its_sender_has_trimmed() -> None:
     log = new_log().prepare().node
     log = after(log, "A", page(log))
     step = hear(log, "B", page(log, 2, chosen_below=2))
@@ -269,7 +269,7 @@ def test_who_has_trimmed_a_slot_has_promised_nothing_there() -> None:
     assert said(step, Learn, to="B") == [Learn(0)]
 
 
-def test_a_candidate_that_has_learned_what_was_trimmed_leads_at_once() -> None:
+def test_a_candidate_leads_as_soon_as_it_has_learned_the_trimmed_slots() -> None:
     log = new_log().observe(B9).prepare().node
     log = after(log, "A", page(log))
     log = after(log, "B", page(log, 2, chosen_below=2))
@@ -278,14 +278,14 @@ def test_a_candidate_that_has_learned_what_was_trimmed_leads_at_once() -> None:
     assert step.node.chosen_below == 2
 
 
-def test_a_candidate_asks_again_to_learn_what_was_trimmed() -> None:
+def test_a_candidate_repeats_its_request_for_trimmed_slots() -> None:
     log = new_log().prepare().node
     log = after(log, "A", page(log))
     log = after(log, "B", page(log, 2, chosen_below=2))
     assert said(log.send_again(), Learn, to="B") == [Learn(0)]
 
 
-def test_a_leader_asks_again_to_learn_what_a_member_has_trimmed() -> None:
+def test_a_leader_repeats_its_request_for_slots_that_a_member_has_trimmed() -> None:
     """Else it would stand before that slot for ever, and all would follow it."""
     log = leading()
     log = after(log, "C", page(log, 2, chosen_below=2))
@@ -293,13 +293,13 @@ def test_a_leader_asks_again_to_learn_what_a_member_has_trimmed() -> None:
     assert said(log.send_again(), Learn, to="C") == [Learn(0)]
 
 
-def test_a_leader_asks_who_has_not_promised_only_for_slots_in_which_it_proposed_nothing() -> None:
+def test_a_leader_resends_prepare_only_for_slots_it_has_not_proposed_in() -> None:
     """For those before, a quorum has promised; and who has voted there stays silent."""
     log = leading().append(("tea",)).node
     assert said(log.send_again(), PrepareFrom, to="C") == [PrepareFrom(log.ballot, 1)]
 
 
-def test_nobody_is_asked_again_who_has_promised_for_the_whole_window() -> None:
+def test_prepare_is_not_resent_to_a_member_that_promised_the_whole_window() -> None:
     assert said(leading(promised_by="ABC").send_again(), PrepareFrom) == []
 
 
@@ -309,31 +309,31 @@ def test_a_candidate_learns_from_a_leader_of_a_higher_ballot_and_gives_up() -> N
     assert log.phase is Phase.IDLE
 
 
-def test_a_node_without_a_ballot_has_nothing_to_send_again() -> None:
+def test_a_node_without_a_ballot_has_nothing_to_retransmit() -> None:
     assert new_log().send_again().messages == ()
 
 
 # The book of pages.
 
 
-def test_pages_that_go_on_where_the_last_one_ended_are_one_promise() -> None:
+def test_contiguous_pages_merge_into_one_promise() -> None:
     promises = Promises().with_page("B", 0, 3).with_page("B", 3, 5)
     assert promises.ranges == (("B", 0, 5),)
     assert promises.for_slot(4) == ("B",)
     assert promises.for_slot(5) == ()
 
 
-def test_a_first_page_that_comes_again_takes_nothing_away() -> None:
+def test_a_duplicate_first_page_does_not_shrink_the_promise() -> None:
     promises = Promises().with_page("B", 0, 3).with_page("B", 3, 5)
     assert promises.with_page("B", 0, 3) == promises
 
 
-def test_a_page_behind_a_gap_says_nothing_of_the_gap() -> None:
+def test_a_page_after_a_gap_does_not_cover_the_gap() -> None:
     promises = Promises().with_page("B", 0, 3).with_page("B", 5, 9)
     assert [slot for slot in range(10) if promises.for_slot(slot)] == [5, 6, 7, 8]
 
 
-def test_pages_are_kept_by_member() -> None:
+def test_pages_are_tracked_per_member() -> None:
     promises = Promises().with_page("C", 0, 3).with_page("B", 1, EVERY_LATER_SLOT)
     assert [member for member, _, _ in promises.ranges] == ["B", "C"]
     assert promises.for_slot(0) == ("C",)

@@ -45,7 +45,7 @@ def test_a_read_is_ready_once_a_quorum_has_confirmed_the_ballot() -> None:
     assert node.told(ReadReady) == [ReadReady(7, 0)]
 
 
-def test_a_read_sees_all_that_was_proposed_before_it_though_it_is_not_known_to_be_chosen() -> None:
+def test_a_read_waits_for_earlier_proposals_that_are_not_yet_chosen() -> None:
     node = ByHand().leader()
     node.give(Append(("tea",)))
     node.give(Read(7))
@@ -53,7 +53,7 @@ def test_a_read_sees_all_that_was_proposed_before_it_though_it_is_not_known_to_b
     assert node.told(ReadReady) == [ReadReady(7, 1)]
 
 
-def test_a_read_sees_all_that_was_found_in_promises() -> None:
+def test_a_read_sees_all_entries_adopted_from_promises() -> None:
     node = ByHand().candidate()
     tea = Proposal(ProposalID(0, "C"), commands("tea"))
     node.hear("B", PromiseFrom(A1, 0, EVERY_LATER_SLOT, 0, ((2, tea),)))
@@ -83,7 +83,7 @@ def test_an_answer_to_another_round_or_ballot_confirms_nothing(answer: Confirmed
     assert node.told(ReadReady) == []
 
 
-def test_who_has_no_vote_confirms_nothing() -> None:
+def test_a_nonvoter_cannot_confirm_a_read() -> None:
     node = ByHand().leader()
     node.give(Read(7))
     node.hear("X", Confirmed(A1, 1))
@@ -98,7 +98,7 @@ def test_a_round_number_is_not_used_again_after_leadership_was_lost() -> None:
     assert again.last_round == 2
 
 
-def test_who_has_promised_higher_does_not_confirm() -> None:
+def test_an_acceptor_with_a_higher_promise_does_not_confirm_a_read() -> None:
     node = ByHand()
     node.hear("C", PrepareFrom(C1, 0), Confirm(B1, 1))
     assert node.said(Confirmed) == []
@@ -115,7 +115,7 @@ def test_a_leader_that_has_promised_a_higher_ballot_does_not_confirm_its_own_rou
     assert node.told(ReadReady) == []
 
 
-def test_a_question_that_was_lost_is_asked_again_with_the_next_round() -> None:
+def test_a_lost_confirmation_request_is_resent_in_the_next_round() -> None:
     node = ByHand().leader()
     node.give(Read(7))
     node.sent.clear()
@@ -123,7 +123,7 @@ def test_a_question_that_was_lost_is_asked_again_with_the_next_round() -> None:
     assert node.said(Confirm) == [Confirm(A1, 1)] * 2
 
 
-def test_a_read_waits_until_the_leader_knows_all_that_was_accepted() -> None:
+def test_a_read_waits_until_the_leader_knows_all_accepted_entries() -> None:
     """B tells its first page, and later the rest; the read begins without another input."""
     node = ByHand().candidate()
     tea = Proposal(ProposalID(0, "C"), commands("tea"))
@@ -137,7 +137,7 @@ def test_a_read_waits_until_the_leader_knows_all_that_was_accepted() -> None:
     assert node.told(ReadReady) == [ReadReady(7, 3)]
 
 
-def test_a_read_waits_for_what_a_member_has_trimmed_and_the_leader_does_not_know() -> None:
+def test_a_read_waits_until_the_leader_learns_slots_that_a_member_has_trimmed() -> None:
     """B knows 9 slots to be chosen. C tells the first page of them, and the leader leads."""
     node = ByHand().candidate()
     tea = Proposal(ProposalID(0, "C"), commands("tea"))
@@ -177,7 +177,7 @@ def test_a_read_waits_for_the_members_of_a_change_that_was_found_in_a_promise() 
     assert node.said(Confirm) != []
 
 
-def test_a_read_waits_also_if_that_change_is_chosen_and_a_slot_before_it_is_not() -> None:
+def test_a_read_also_waits_for_a_change_that_is_chosen_after_a_gap() -> None:
     node = ByHand().candidate()
     found: Proposal[Entry[str]] = Proposal(ProposalID(0, "C"), change(*"DEF"))
     node.hear("B", PromiseFrom(A1, 0, EVERY_LATER_SLOT, 0, ((1, found),)))
@@ -196,14 +196,14 @@ def test_a_read_fails_when_leadership_ends() -> None:
     assert node.told(ReadReady) == []
 
 
-def test_a_round_that_is_confirmed_leaves_nothing_behind_but_its_number() -> None:
+def test_a_confirmed_round_keeps_only_its_number() -> None:
     reads = Reads().wait(Reader("A", 7)).begin((configuration("A", "B").quorums,), 0)
     reads, _ = reads.confirm("A", 1)
     assert reads.confirm("B", 0) == (reads, ())
     assert reads.confirm("B", 1) == (Reads(1), (Reader("A", 7),))
 
 
-def test_more_reads_than_may_wait_fail() -> None:
+def test_reads_beyond_the_pending_limit_fail() -> None:
     node = ByHand().leader()
     full = Reads(waiting=tuple(Reader("A", n) for n in range(MAX_READS)))
     machine_node = replace(node.machine.node, reads=full)
@@ -214,12 +214,12 @@ def test_more_reads_than_may_wait_fail() -> None:
     assert len(step.node.reads.asked) == MAX_READS
 
 
-def test_of_a_followers_reads_as_many_are_taken_as_there_is_room_for() -> None:
+def test_a_leader_accepts_follower_reads_up_to_its_limit() -> None:
     full = Reads(waiting=tuple(Reader("A", n) for n in range(MAX_READS - 1)))
     assert full.wait(Reader("B", 1), Reader("B", 2)).waiting[MAX_READS - 1 :] == (Reader("B", 1),)
 
 
-def test_a_round_is_begun_anew_if_those_who_were_asked_decide_no_more() -> None:
+def test_a_read_round_restarts_if_its_members_have_been_replaced() -> None:
     """B and C leave, and never answer. Their successors do."""
     node = ByHand().leader()
     node.hear("D", Learn(0))
@@ -259,7 +259,7 @@ def follower() -> ByHand:
     return node
 
 
-def test_a_follower_asks_the_leader() -> None:
+def test_a_follower_forwards_a_read_to_the_leader() -> None:
     node = follower()
     node.give(Read(7))
     assert node.said(AskToRead) == [AskToRead((7,))]
@@ -267,21 +267,21 @@ def test_a_follower_asks_the_leader() -> None:
     assert node.told(ReadReady) == [ReadReady(7, 3)]
 
 
-def test_an_answer_that_comes_twice_counts_once() -> None:
+def test_a_duplicate_reply_counts_once() -> None:
     node = follower()
     node.give(Read(7))
     node.hear("B", ReadFrom((7,), 3), ReadFrom((7,), 3), ReadFrom((8,), 1))
     assert node.told(ReadReady) == [ReadReady(7, 3)]
 
 
-def test_a_follower_asks_again_with_each_round_of_its_leader() -> None:
+def test_a_follower_resends_its_reads_with_each_heartbeat_round() -> None:
     node = follower()
     node.give(Read(7))
     node.hear("B", Heartbeat(B1, 2.0))
     assert node.said(AskToRead) == [AskToRead((7,))] * 2
 
 
-def test_all_that_a_follower_waits_for_is_asked_again_in_one_message() -> None:
+def test_a_follower_resends_all_pending_reads_in_one_message() -> None:
     node = follower()
     node.give(Read(7))
     node.give(Read(8))
@@ -319,7 +319,7 @@ def test_a_leader_answers_all_reads_of_a_follower_in_one_message() -> None:
     assert node.said(ReadFrom) == [ReadFrom((7, 8), 0)]
 
 
-def test_who_does_not_lead_answers_no_follower() -> None:
+def test_a_nonleader_does_not_answer_follower_reads() -> None:
     node = ByHand()
     node.hear("C", AskToRead((7,)))
     assert node.sent == []
@@ -331,7 +331,7 @@ def test_without_a_leader_a_read_fails_at_once() -> None:
     assert node.told(ReadFailed) == [ReadFailed(7, "no leader is known")]
 
 
-def test_a_follower_has_so_many_reads_under_way_at_most() -> None:
+def test_the_pending_reads_of_a_follower_are_bounded() -> None:
     node = follower()
     full = replace(node.machine.node, asking=tuple((number, 9.0) for number in range(MAX_READS)))
     assert full.step(Read(MAX_READS), node.now).events == (
@@ -339,7 +339,7 @@ def test_a_follower_has_so_many_reads_under_way_at_most() -> None:
     )
 
 
-def test_reads_that_one_leader_was_asked_for_fail_when_another_one_leads() -> None:
+def test_forwarded_reads_fail_when_the_leader_changes() -> None:
     node = follower()
     node.give(Read(7))
     node.hear("C", Heartbeat(C1, 1.0))
@@ -351,7 +351,7 @@ def test_reads_that_one_leader_was_asked_for_fail_when_another_one_leads() -> No
 # In a world.
 
 
-def test_every_node_of_a_calm_cluster_reads_what_was_acknowledged() -> None:
+def test_every_node_of_a_healthy_cluster_reads_all_acknowledged_writes() -> None:
     world = LogWorld("ABC")
     world.elect()
     for n in range(10):
@@ -360,7 +360,7 @@ def test_every_node_of_a_calm_cluster_reads_what_was_acknowledged() -> None:
         assert world.run(1, until=lambda numbers=numbers: set(numbers) <= set(world.reads_done))  # type: ignore[misc] # bound at once
 
 
-def test_a_deposed_leader_that_does_not_know_it_answers_no_read() -> None:
+def test_an_unknowingly_deposed_leader_answers_no_read() -> None:
     world = LogWorld("ABCDE")
     old = world.elect()
     others = [node_id for node_id in "ABCDE" if node_id != old]
@@ -372,7 +372,7 @@ def test_a_deposed_leader_that_does_not_know_it_answers_no_read() -> None:
     assert (old, ReadFailed(number, "this node no longer leads")) in world.told(ReadFailed)
 
 
-def test_a_leader_that_lags_behind_a_change_misses_nothing_that_the_new_members_decided() -> None:
+def test_a_leader_that_missed_a_change_still_reads_the_new_members_decisions() -> None:
     """C leaves and D comes. Only the old leader, A, knows that all before the change is chosen.
 
     B leads with C, whose votes are lost, and D has promised, too. Then A and D are cut off
@@ -416,7 +416,7 @@ def test_a_leader_that_lags_behind_a_change_misses_nothing_that_the_new_members_
     assert number not in world.reads_done
 
 
-def test_reads_go_on_while_members_change() -> None:
+def test_reads_continue_during_a_membership_change() -> None:
     world = LogWorld("ABC", newcomers="DE")
     world.elect()
     for members in ("ABCDE", "CDE", "ABC"):
@@ -425,7 +425,7 @@ def test_reads_go_on_while_members_change() -> None:
         assert world.run(2, until=lambda number=number: number in world.reads_done), members  # type: ignore[misc] # bound at once
 
 
-def test_an_accept_from_the_leader_is_voted_for_by_a_reader() -> None:
+def test_a_node_with_a_pending_read_still_votes() -> None:
     node = follower()
     node.give(Read(7))
     node.hear("B", AcceptIn(0, Proposal(B1, commands("tea"))))

@@ -63,14 +63,14 @@ def restarted(log: Log[str]) -> Log[str]:
     return new_log(log.node_id, state=log.durable)
 
 
-def test_a_promise_survives() -> None:
+def test_a_promise_survives_a_restart() -> None:
     log = restarted(after(new_log(), "B", PrepareFrom(B9, 0)))
     assert log.promised == B9
     assert said(hear(log, "C", AcceptIn(3, TEA)), AcceptIn) == []
     assert hear(log, "C", AcceptIn(3, TEA)).node.durable.vote(3) is NOTHING_ACCEPTED
 
 
-def test_votes_survive_behind_holes_too() -> None:
+def test_votes_after_gaps_survive_a_restart() -> None:
     log = restarted(after(new_log(), "B", AcceptIn(0, TEA), AcceptIn(2, MILK)))
     (promise,) = said(hear(log, "B", PrepareFrom(B9, 0)), PromiseFrom)
     assert promise.accepted == ((0, TEA), (2, MILK))
@@ -87,26 +87,26 @@ def test_the_next_ballot_is_above_what_was_promised() -> None:
     assert log.prepare().node.ballot == ProposalID(10, "A")
 
 
-def test_a_vote_promises_though_the_record_of_the_promise_was_lost() -> None:
+def test_a_vote_implies_a_promise_even_if_the_promise_record_is_lost() -> None:
     log = new_log(state=LogState(votes=(NOTHING_ACCEPTED, TEA), configurations=fixed()))
     assert log.promised == B1
 
 
-def test_what_is_kept_of_a_decision_promises_like_a_vote() -> None:
+def test_a_stored_decision_implies_a_promise() -> None:
     """Else a restart would raise the promise to it, and the next one forget it with the slot."""
     log = after(new_log(), "B", Decisions(1, (Proposal(B9, NO_OP),), 0))
     assert log.promised == log.durable.promised == B9
     assert records_since(new_log().durable, log.durable)[0] == PromiseRecord(0, B9)
 
 
-def test_what_a_leader_got_chosen_without_its_own_vote_promises_too() -> None:
+def test_a_decision_without_the_leaders_own_vote_raises_its_promise() -> None:
     log = leading(promised_by="BC")
     assert log.promised < A1
     log = log.append(("tea",)).node
     assert chosen(log, 0, voters="BC").promised == A1
 
 
-def test_what_was_chosen_is_learned_again_if_only_its_mark_was_lost() -> None:
+def test_chosen_slots_are_relearned_if_only_the_commit_index_was_lost() -> None:
     log = after(new_log("C"), "A", AcceptIn(0, Proposal(A1, commands("tea"))), ChosenBelow(A1, 1))
     assert log.chosen_below == 1
     log = new_log("C", state=LogState(votes=log.durable.votes, configurations=fixed()))
@@ -115,7 +115,7 @@ def test_what_was_chosen_is_learned_again_if_only_its_mark_was_lost() -> None:
     assert step.events == (EntryChosen(0, Proposal(A1, commands("tea"))),)
 
 
-def test_chosen_slots_on_the_disk_are_not_told_again() -> None:
+def test_chosen_slots_on_disk_are_not_reported_again() -> None:
     state = LogState[str](votes=(TEA, MILK), promised=B1, chosen_below=1, configurations=fixed())
     log = new_log(state=state)
     assert (log.slots.first, log.slots.end, log.chosen_below) == (1, 2, 1)
@@ -129,7 +129,7 @@ def test_a_new_leader_fills_the_holes_that_it_recovered() -> None:
     assert proposed(hear(log, "C", page(log))) == {0: NO_OP, 1: commands("tea")}
 
 
-def test_members_are_those_of_the_slots_that_are_still_open() -> None:
+def test_recovery_restores_the_configurations_of_the_open_slots() -> None:
     configurations = fixed("AB").having_chosen(0, change(*"ACD"), W)
     log = new_log(state=LogState(chosen_below=W, first=W, configurations=configurations))
     assert log.slots.blank.quorums.members == ("A", "C", "D")
@@ -141,7 +141,7 @@ def test_members_are_those_of_the_slots_that_are_still_open() -> None:
     assert log.slots.at(W).quorums.members == ("A", "C", "D")
 
 
-def test_a_log_without_members_is_misuse() -> None:
+def test_a_log_without_members_raises_misuse_error() -> None:
     with pytest.raises(MisuseError, match=r"^this log state has no members"):
         new_log(state=LogState())
     assert Configurations() == LogState().configurations
@@ -150,7 +150,7 @@ def test_a_log_without_members_is_misuse() -> None:
 # Records.
 
 
-def test_promises_are_written_first_then_votes_then_the_mark_of_what_is_chosen() -> None:
+def test_records_are_written_in_the_order_promise_votes_commit_index() -> None:
     log = after(
         new_log("C"), "A", AcceptIn(0, Proposal(A1, NO_OP)), AcceptIn(1, Proposal(A1, NO_OP))
     )
@@ -163,20 +163,20 @@ def test_promises_are_written_first_then_votes_then_the_mark_of_what_is_chosen()
     )
 
 
-def test_what_comes_again_is_not_written_again() -> None:
+def test_a_duplicate_message_is_not_written_again() -> None:
     log = after(new_log(), "B", AcceptIn(0, TEA))
     later = after(log, "B", AcceptIn(0, Proposal(B1, commands("tea"))), AcceptIn(1, MILK))
     assert records_since(log.durable, later.durable) == (VoteRecord(1, MILK),)
 
 
-def test_that_more_is_chosen_is_worth_no_write_of_its_own() -> None:
+def test_advancing_the_commit_index_alone_causes_no_write() -> None:
     log = after(new_log("C"), "A", AcceptIn(0, Proposal(A1, NO_OP)))
     later = after(log, "A", ChosenBelow(A1, 1))
     assert later.is_saved_by(log.durable)
     assert records_since(log.durable, later.durable) == ()
 
 
-def test_that_other_members_decide_now_is_written_by_itself() -> None:
+def test_a_membership_change_taking_effect_forces_a_write() -> None:
     """Who decided before may be gone when it is asked for again."""
     votes = [change(*"ACD"), *[NO_OP] * (W - 1)]
     log = after(new_log("C"), "A", *(AcceptIn(n, Proposal(A1, e)) for n, e in enumerate(votes)))
@@ -199,11 +199,11 @@ def test_promises_and_votes_must_be_saved(message: PrepareFrom | AcceptIn[str]) 
     assert records_since(log.durable, log.durable) == ()
 
 
-def test_a_number_must_be_saved_before_it_is_prepared() -> None:
+def test_a_ballot_number_is_saved_before_its_prepare_is_sent() -> None:
     assert not new_log().prepare().node.is_saved_by(new_log().durable)
 
 
-def test_every_prefix_of_what_is_written_is_a_state_to_start_from() -> None:
+def test_every_prefix_of_the_records_is_a_recoverable_state() -> None:
     """A crash during a persist leaves any of them.
 
     Promises hold, and nothing is called chosen that was not voted for.
@@ -227,7 +227,7 @@ def test_every_prefix_of_what_is_written_is_a_state_to_start_from() -> None:
         assert hear(found, "B", ChosenBelow(B2, W)).node.chosen_below <= W
 
 
-def test_the_machine_offers_one_persist_for_all_that_came_meanwhile() -> None:
+def test_one_persist_covers_all_changes_made_in_the_meantime() -> None:
     machine = new_machine()
     for slot in range(3):
         machine.receive(envelope("B", "A", AcceptIn(slot, TEA if slot else MILK)), 0.0)
@@ -243,7 +243,7 @@ def test_the_machine_offers_one_persist_for_all_that_came_meanwhile() -> None:
 # Snapshots.
 
 
-def test_after_a_snapshot_the_log_goes_on_behind_it() -> None:
+def test_the_log_continues_after_an_installed_snapshot() -> None:
     log = after(new_log(), "B", AcceptIn(1, TEA), AcceptIn(5, MILK))
     step = log.install(5, fixed())
     assert step.events == ()
@@ -256,7 +256,7 @@ def test_an_older_snapshot_changes_nothing() -> None:
     assert log.install(1, fixed()).node is log
 
 
-def test_slots_behind_a_snapshot_are_decided_by_those_whom_it_names() -> None:
+def test_slots_after_a_snapshot_use_the_configuration_in_the_snapshot() -> None:
     log = after(new_log(), "B", AcceptIn(W + 1, TEA))
     members = fixed().having_chosen(0, change(*"ADE"), W).from_slot(2)
     log = log.install(2, members).node
@@ -264,7 +264,7 @@ def test_slots_behind_a_snapshot_are_decided_by_those_whom_it_names() -> None:
     assert log.slots.at(W - 1).quorums == configuration(*"ABC").quorums
 
 
-def test_a_leader_that_installs_a_snapshot_leads_no_more() -> None:
+def test_a_leader_that_installs_a_snapshot_steps_down() -> None:
     """It does not know under which ballot those slots were chosen.
 
     So its word on them proves nothing to those who voted under its own.
@@ -274,7 +274,7 @@ def test_a_leader_that_installs_a_snapshot_leads_no_more() -> None:
     assert said(hear(log, "C", AcceptIn(0, TEA)), ChosenBelow) == [ChosenBelow(NO_PROPOSAL, 2)]
 
 
-def test_a_candidate_that_installs_a_snapshot_may_lead_behind_it() -> None:
+def test_a_candidate_that_installs_a_snapshot_may_still_win() -> None:
     log = new_log().prepare().node
     log = after(log, "A", page(log))
     log = after(log, "B", PromiseFrom(log.ballot, 5, EVERY_LATER_SLOT, 5))
@@ -283,7 +283,7 @@ def test_a_candidate_that_installs_a_snapshot_may_lead_behind_it() -> None:
     assert (log.leads, log.proposer.next_slot) == (True, 5)
 
 
-def test_who_leads_since_a_snapshot_came_says_so() -> None:
+def test_leadership_gained_through_a_snapshot_is_announced() -> None:
     node = ByHand().candidate()
     node.hear("B", PromiseFrom(A1, 5, EVERY_LATER_SLOT, 5))
     assert node.told(LeadershipAcquired) == []
@@ -297,7 +297,7 @@ def test_a_snapshot_may_come_while_a_persist_is_under_way() -> None:
     assert (log.slots.first, log.chosen_below) == (3, 3)
 
 
-def test_a_node_that_is_far_behind_gets_a_snapshot_and_goes_on() -> None:
+def test_a_node_that_is_far_behind_catches_up_from_a_snapshot() -> None:
     world = LogWorld("ABC")
     leader = world.elect()
     away = next(node_id for node_id in "ABC" if node_id != leader)
@@ -312,7 +312,7 @@ def test_a_node_that_is_far_behind_gets_a_snapshot_and_goes_on() -> None:
     assert world.run(3, until=lambda: "last" in world.commands(away))
 
 
-def test_a_cluster_that_stops_as_a_whole_goes_on_with_its_log() -> None:
+def test_the_log_continues_after_a_full_cluster_restart() -> None:
     world = LogWorld("ABC")
     leader = world.elect()
     for n in range(20):

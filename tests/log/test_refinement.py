@@ -43,14 +43,16 @@ CASES = [
 @pytest.mark.no_cover
 @pytest.mark.parametrize(("nodes", "newcomers"), CASES)
 @pytest.mark.parametrize("seed", first_quick(range(3)))
-def test_after_a_storm_all_agree_and_go_on(nodes: str, newcomers: str, seed: int) -> None:
+def test_all_nodes_agree_and_make_progress_after_random_faults(
+    nodes: str, newcomers: str, seed: int
+) -> None:
     weather(nodes, newcomers, seed)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize(("nodes", "newcomers"), CASES)
 @pytest.mark.parametrize("tens", range(10))
-def test_after_any_of_many_storms_all_agree_and_go_on(
+def test_all_nodes_agree_and_make_progress_after_many_fault_runs(
     nodes: str, newcomers: str, tens: int
 ) -> None:
     seen: Counter[str] = Counter()
@@ -69,7 +71,7 @@ def test_after_any_of_many_storms_all_agree_and_go_on(
 @pytest.mark.long
 @pytest.mark.parametrize("latency", [(1e-6, 1e-6), (0.001, 0.2)], ids=["none", "wide"])
 @pytest.mark.parametrize("sync", [(0.0, 0.0), (0.05, 0.25)], ids=["instant", "slow"])
-def test_after_storms_on_other_networks_and_disks_all_agree_and_go_on(
+def test_all_nodes_agree_after_faults_on_other_network_and_disk_models(
     latency: tuple[float, float], sync: tuple[float, float]
 ) -> None:
     for seed in range(200, 205):
@@ -170,12 +172,12 @@ def run_histories(count: int, steps: int) -> None:
 
 
 @pytest.mark.no_cover
-def test_whatever_happens_in_whatever_order_each_slot_is_paxos() -> None:
+def test_each_slot_refines_single_decree_paxos_in_any_event_order() -> None:
     run_histories(8, 20)
 
 
 @pytest.mark.long
-def test_whatever_happens_in_many_more_orders_each_slot_is_paxos() -> None:
+def test_each_slot_refines_single_decree_paxos_in_many_more_orders() -> None:
     run_histories(100, 40)
 
 
@@ -238,7 +240,7 @@ def with_role(**roles: Any) -> Any:
     ],
     ids=["forgets-its-promise", "promises-anything", "counts-one-vote"],
 )
-def test_a_broken_role_in_every_slot_is_seen(roles: dict[str, Any]) -> None:
+def test_a_broken_role_is_detected_in_the_log(roles: dict[str, Any]) -> None:
     with pytest.raises(AssertionError):
         twelve_storms(with_role(**roles))
 
@@ -248,5 +250,5 @@ def twelve_storms(made: Any) -> None:
         weather("ABC", "", seed, made=made)
 
 
-def test_roles_put_in_by_hand_change_nothing_if_they_are_whole() -> None:
+def test_injecting_the_correct_roles_changes_nothing() -> None:
     weather("ABC", "", 0, made=with_role(acceptor=Acceptor, learner=Learner))

@@ -36,13 +36,13 @@ from paxos.machine import Tick
 TEA, MILK = (Proposal(B1, commands(each)) for each in ("tea", "milk"))
 
 
-def test_a_promise_tells_of_the_vote_in_each_slot() -> None:
+def test_a_promise_reports_the_vote_in_each_slot() -> None:
     log = after(new_log(), "B", AcceptIn(0, TEA), AcceptIn(2, MILK))
     (page,) = said(hear(log, "C", PrepareFrom(B2, 0)), PromiseFrom)
     assert page.accepted == ((0, TEA), (2, MILK))
 
 
-def test_a_promise_holds_in_slots_that_were_spoken_of_before() -> None:
+def test_a_promise_also_covers_empty_slots_already_in_memory() -> None:
     """A vote in slot 2 makes it remember slot 0, in which nothing was accepted."""
     log = after(new_log(), "B", AcceptIn(2, MILK), PrepareFrom(B2, 0))
     step = hear(log, "B", AcceptIn(0, TEA))
@@ -50,13 +50,13 @@ def test_a_promise_holds_in_slots_that_were_spoken_of_before() -> None:
     assert said(step, Nack)
 
 
-def test_who_votes_tells_of_a_vote_and_of_no_decision() -> None:
+def test_an_acceptor_replies_with_a_vote_and_not_a_decision() -> None:
     step = hear(new_log(), "B", AcceptIn(0, TEA))
     assert said(step, AcceptedIn) == [AcceptedIn(0, B1)]
     assert said(step, Decisions) == []
 
 
-def test_what_a_deposed_leader_has_proposed_is_not_refused() -> None:
+def test_commands_already_proposed_by_a_deposed_leader_are_not_refused() -> None:
     """It has voted for it itself, as any leader does."""
     log = leading().append(("tea",)).node
     log = after(log, "A", AcceptIn(0, Proposal(A1, commands("tea"))))
@@ -64,7 +64,7 @@ def test_what_a_deposed_leader_has_proposed_is_not_refused() -> None:
     assert [event for event in events if isinstance(event, CommandsRefused)] == []
 
 
-def test_a_decision_of_this_ballot_ends_nothing() -> None:
+def test_a_decision_in_the_current_ballot_does_not_end_leadership() -> None:
     log = chosen(leading().append(("tea",)).node, 0)
     assert log.leads
     assert log.chosen_below == 1
@@ -73,7 +73,7 @@ def test_a_decision_of_this_ballot_ends_nothing() -> None:
 # A leader that cannot save.
 
 
-def test_a_leader_whose_disk_is_full_says_nothing_any_more() -> None:
+def test_a_leader_with_a_full_disk_stops_sending() -> None:
     node = ByHand().leader()
     machine = node.machine
     machine.receive(Append(("tea",)), node.now)
@@ -89,7 +89,7 @@ def test_a_leader_whose_disk_is_full_says_nothing_any_more() -> None:
 # Reads.
 
 
-def test_the_second_round_has_another_number() -> None:
+def test_each_read_round_has_a_new_number() -> None:
     node = ByHand().leader()
     node.give(Read(1))
     node.hear("B", Confirmed(A1, 1))
@@ -97,7 +97,7 @@ def test_the_second_round_has_another_number() -> None:
     assert {each.round for each in node.said(Confirm)} == {1, 2}
 
 
-def test_a_read_that_comes_amid_a_round_waits_for_the_next() -> None:
+def test_a_read_that_arrives_during_a_round_waits_for_the_next() -> None:
     node = ByHand().leader()
     node.give(Read(1))
     node.give(Read(2))

@@ -46,7 +46,7 @@ SENTENCES: list[tuple[LogEvent[str], str]] = [
 
 
 @pytest.mark.parametrize(("event", "sentence"), SENTENCES)
-def test_an_event_is_a_sentence(event: LogEvent[str], sentence: str) -> None:
+def test_each_event_has_a_readable_description(event: LogEvent[str], sentence: str) -> None:
     assert str(event) == sentence
 
 
@@ -78,5 +78,5 @@ MESSAGES = [
 
 
 @pytest.mark.parametrize(("message", "text"), MESSAGES)
-def test_a_message_says_what_it_means(message: object, text: str) -> None:
+def test_each_message_has_a_readable_description(message: object, text: str) -> None:
     assert str(message) == text

@@ -24,18 +24,18 @@ def test_an_acceptor_votes_in_the_slot_that_it_was_asked_about() -> None:
     assert step.node.durable.vote(1) is NOTHING_ACCEPTED
 
 
-def test_accepting_in_one_slot_promises_in_all() -> None:
+def test_accepting_in_one_slot_raises_the_promise_for_all_slots() -> None:
     log = after(new_log(), "B", AcceptIn(2, Proposal(B2, NO_OP)))
     assert said(hear(log, "A", AcceptIn(0, Proposal(A1, NO_OP))), Nack, to="A") == [Nack(A1, B2)]
     assert said(hear(log, "A", AcceptIn(3, Proposal(A1, NO_OP))), Nack) == [Nack(A1, B2)]
 
 
-def test_a_second_value_under_one_id_in_one_slot_is_damage() -> None:
+def test_a_second_value_under_one_id_in_one_slot_is_reported_as_corruption() -> None:
     with pytest.raises(ConflictError):
         hear(after(new_log(), "B", AcceptIn(0, TEA)), "B", AcceptIn(0, Proposal(B1, NO_OP)))
 
 
-def test_one_id_has_another_value_in_another_slot() -> None:
+def test_one_ballot_may_have_different_values_in_different_slots() -> None:
     log = after(new_log(), "B", AcceptIn(0, TEA), AcceptIn(1, Proposal(B1, NO_OP)))
     assert log.durable.votes == (TEA, Proposal(B1, NO_OP))
 
@@ -47,13 +47,13 @@ def test_a_slot_is_chosen_once_a_quorum_has_voted_in_it() -> None:
     assert step.node.chosen_below == 1
 
 
-def test_votes_in_two_slots_do_not_add_up() -> None:
+def test_votes_in_different_slots_are_not_combined() -> None:
     log = leading().append(("tea",)).node.append(("milk",)).node
     log = vote(log, "A", 0).node
     assert vote(log, "B", 1).node.chosen_below == 0
 
 
-def test_what_is_chosen_behind_a_hole_waits_for_the_hole() -> None:
+def test_a_chosen_slot_after_a_gap_waits_until_the_gap_is_filled() -> None:
     log = leading().append(("tea",)).node.append(("milk",)).node
     log = chosen(log, 1)
     assert log.chosen_below == 0
@@ -61,37 +61,37 @@ def test_what_is_chosen_behind_a_hole_waits_for_the_hole() -> None:
     assert [event.slot for event in events if isinstance(event, EntryChosen)] == [0, 1]
 
 
-def test_a_vote_come_twice_counts_once() -> None:
+def test_a_duplicate_vote_counts_once() -> None:
     log = leading().append(("tea",)).node
     assert vote(log, "B", 0, 0, 0).node.chosen_below == 0
 
 
 @pytest.mark.parametrize("wrong", [AcceptedIn(7, A1), AcceptedIn(-1, A1), AcceptedIn(0, B1)])
-def test_a_vote_for_what_was_not_proposed_here_changes_nothing(wrong: AcceptedIn) -> None:
+def test_a_vote_for_an_unknown_proposal_changes_nothing(wrong: AcceptedIn) -> None:
     log = leading().append(("tea",)).node
     assert hear(log, "B", wrong).node is log
 
 
-def test_a_vote_of_a_stranger_does_not_count() -> None:
+def test_a_vote_of_a_nonmember_does_not_count() -> None:
     log = leading().append(("tea",)).node
     assert vote(log, "X", 0).node is log
     assert vote(vote(log, "A", 0).node, "X", 0).node.chosen_below == 0
 
 
-def test_who_proposes_what_is_chosen_is_told_the_decision() -> None:
+def test_an_accept_for_a_chosen_slot_is_answered_with_the_decision() -> None:
     log = chosen(leading().append(("tea",)).node, 0)
     step = hear(log, "C", AcceptIn(0, Proposal(B1, NO_OP)))
     assert said(step, Decisions, to="C") == [Decisions(0, (Proposal(A1, commands("tea")),), 1)]
     assert said(step, AcceptedIn) == []
 
 
-def test_a_leader_tells_itself_no_decision() -> None:
+def test_a_leader_sends_no_decision_to_itself() -> None:
     log = chosen(leading().append(("tea",)).node, 0)
     late = AcceptIn(0, Proposal(A1, commands("tea")))
     assert hear(log, "A", late).messages == ()
 
 
-def test_who_proposes_what_is_forgotten_is_told_how_far_the_log_has_come() -> None:
+def test_an_accept_for_an_evicted_slot_is_answered_with_the_commit_index() -> None:
     log = chosen(leading().append(("tea",)).node, 0).persist_began().persist_ended().node
     assert log.slots.first == 1
     step = hear(log, "C", AcceptIn(0, Proposal(B2, NO_OP)))
@@ -101,20 +101,20 @@ def test_who_proposes_what_is_forgotten_is_told_how_far_the_log_has_come() -> No
     ]
 
 
-def test_who_proposes_too_far_ahead_is_asked_for_what_is_missing() -> None:
+def test_an_accept_too_far_ahead_triggers_a_catch_up_request() -> None:
     step = hear(new_log(), "B", AcceptIn(SMALL.reach, TEA))
     assert said(step, Learn, to="B") == [Learn(0)]
     assert step.node.slots == new_log().slots
 
 
-def test_chosen_slots_are_forgotten_only_when_a_persist_that_began_later_has_ended() -> None:
+def test_chosen_slots_are_evicted_only_after_a_later_persist_completes() -> None:
     log = leading().append(("tea",)).node.persist_began()
     log = chosen(log, 0).persist_ended().node
     assert log.slots.first == 0
     assert log.persist_began().persist_ended().node.slots.first == 1
 
 
-def test_what_is_reported_of_a_slot_never_falls() -> None:
+def test_the_ballot_reported_for_a_slot_never_decreases() -> None:
     """A vote of its own under a later ID stays, though the decision is known under a lower one."""
     voted = after(new_log(), "A", AcceptIn(0, Proposal(A2, commands("tea"))))
     log = after(voted, "C", Decisions(0, (TEA,), 1))
@@ -128,7 +128,7 @@ def test_a_decision_is_reported_in_place_of_an_older_vote() -> None:
     assert vote_of(log.slots.at(0)) == Proposal(B2, commands("tea"))
 
 
-def test_slots_between_two_are_those_that_are_remembered() -> None:
+def test_a_slot_range_yields_only_the_slots_in_memory() -> None:
     none = new_log().slots
     slots = none.put(2, none.blank)
     assert (slots.first, slots.end) == (0, 3)
@@ -140,7 +140,7 @@ def test_slots_between_two_are_those_that_are_remembered() -> None:
     assert slots.forget(9) == replace(none, first=9)
 
 
-def test_a_leader_that_has_promised_more_does_not_vote_for_its_own_proposal() -> None:
+def test_a_leader_with_a_higher_promise_does_not_vote_for_its_own_proposal() -> None:
     step = after(leading(), "B", PrepareFrom(B2, 0)).append(("tea",))
     assert said(step, AcceptIn, to="C") == [AcceptIn(0, Proposal(A1, commands("tea")))]
     assert said(step, AcceptedIn) == []

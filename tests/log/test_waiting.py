@@ -12,13 +12,13 @@ def classes_of(union: Any) -> set[type]:
     return {get_origin(member) or member for member in get_args(union)}
 
 
-def test_a_word_waits_for_the_disk_if_and_only_if_it_is_among_those_that_wait() -> None:
+def test_exactly_the_binding_messages_wait_for_the_disk() -> None:
     waiting, free = classes_of(messages.LogWaiting), classes_of(messages.LogFree)
     assert all(issubclass(word, Binding) for word in waiting)
     assert not any(issubclass(word, Binding) for word in free)
 
 
-def test_every_word_is_among_one_or_the_other() -> None:
+def test_every_message_is_either_waiting_or_free() -> None:
     """A new one that nobody thought about would leave before it is durable."""
     defined = {
         each

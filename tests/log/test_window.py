@@ -31,16 +31,16 @@ def full(count: int = SMALL.window) -> list[str]:
     return [f"c{n}" for n in range(count)]
 
 
-def test_commands_that_come_together_share_a_slot() -> None:
+def test_concurrent_commands_share_a_slot() -> None:
     assert proposed(leading().append(("tea", "milk"))) == {0: commands("tea", "milk")}
 
 
-def test_a_batch_has_so_many_commands_at_most() -> None:
+def test_the_number_of_commands_in_a_batch_is_limited() -> None:
     step = leading().append(tuple("abcd"))
     assert proposed(step) == {0: commands("a", "b", "c"), 1: commands("d")}
 
 
-def test_a_batch_weighs_so_much_at_most() -> None:
+def test_the_size_of_a_batch_is_limited() -> None:
     limits = Limits[bytes](batch_weight=4, queue_weight=100)
     log: object = leading(new_log(limits=limits))  # type: ignore[arg-type] # bytes here
     step = log.append((b"ab", b"cd", b"e"))  # type: ignore[attr-defined] # as above
@@ -55,7 +55,7 @@ def test_nothing_is_proposed_beyond_the_window() -> None:
     assert log.proposer.queue == ("c4", "c5", "c6")
 
 
-def test_what_waited_for_the_window_shares_slots_once_there_is_room() -> None:
+def test_queued_commands_are_batched_once_the_window_has_room() -> None:
     log = leading()
     for command in full(SMALL.window + 3):
         log = log.append((command,)).node
@@ -78,7 +78,7 @@ def heavy(*each: str, limits: Limits[str] = HEAVY) -> Log[str]:
     return log
 
 
-def test_no_batch_is_proposed_while_what_is_open_weighs_too_much() -> None:
+def test_no_batch_is_proposed_while_too_many_bytes_are_in_flight() -> None:
     """A window full of large batches would be on its way for seconds, and all else behind it."""
     log = heavy("aaaa", "bbbb", "cccc", "dddd")
     assert (log.proposer.next_slot, log.proposer.queue) == (2, ("cccc", "dddd"))
@@ -88,12 +88,12 @@ def test_no_batch_is_proposed_while_what_is_open_weighs_too_much() -> None:
     assert chosen(step.node, 1, 2, 3).proposer.queue == ()
 
 
-def test_one_batch_is_proposed_however_much_it_weighs() -> None:
+def test_a_single_batch_is_proposed_regardless_of_its_size() -> None:
     log = heavy("aaaa", "bbbb", limits=replace(HEAVY, window_weight=1))
     assert (log.proposer.next_slot, log.proposer.queue) == (1, ("bbbb",))
 
 
-def test_what_others_accepted_is_proposed_however_much_it_weighs_but_no_batch_beside_it() -> None:
+def test_adopted_entries_bypass_the_size_limit_but_block_new_batches() -> None:
     log = new_log(limits=HEAVY).prepare().node
     votes = {slot: Proposal(B1, commands("aaaa")) for slot in (0, 2, 3)}
     log = after(log, "A", page(log, accepted=votes))
@@ -103,7 +103,7 @@ def test_what_others_accepted_is_proposed_however_much_it_weighs_but_no_batch_be
     assert chosen(log, 0, 1, 2).proposer.queue == ()
 
 
-def test_a_change_of_the_members_waits_for_no_batch_and_for_none_to_take_effect() -> None:
+def test_a_membership_change_and_its_no_ops_bypass_the_size_limit() -> None:
     log = heavy("aaaa", "bbbb", "cccc")
     step = log.change_members(configuration("A", "B"))
     assert proposed(step) == {2: change("A", "B")}
@@ -127,12 +127,12 @@ def test_a_change_waits_for_a_free_slot_in_the_window() -> None:
     assert proposed(vote(log, "B", 0)) == {8: change("A", "B")}
 
 
-def test_a_slot_behind_a_hole_that_is_known_to_be_chosen_weighs_nothing() -> None:
+def test_a_chosen_slot_after_a_gap_does_not_count_as_in_flight() -> None:
     log = after(new_log(), "B", Decisions(1, (Proposal(B1, NO_OP),), 0))
     assert leading(log).proposer.open_weights == (ENTRY_WEIGHT, 0)
 
 
-def test_holes_below_what_others_accepted_are_filled_with_nothing() -> None:
+def test_gaps_below_adopted_entries_are_filled_with_no_ops() -> None:
     log = new_log().prepare().node
     log = after(log, "A", page(log, accepted={2: Proposal(B1, commands("tea"))}))
     log = after(log, "B", page(log))
@@ -162,11 +162,11 @@ def test_while_a_persist_is_under_way_a_full_batch_is_proposed() -> None:
     assert proposed(log.append(tuple("abc"))) == {1: commands("a", "b", "c")}
 
 
-def test_a_command_that_is_alone_never_waits_for_a_persist() -> None:
+def test_a_single_command_never_waits_for_a_persist() -> None:
     assert proposed(leading().persist_began().append(("a",))) == {0: commands("a")}
 
 
-def test_what_was_proposed_is_sent_again_to_who_has_not_voted_after_one_more_round() -> None:
+def test_an_accept_is_resent_to_missing_voters_after_one_more_round() -> None:
     log = leading().append(("tea",)).node
     first = log.send_again()
     assert said(first, AcceptIn) == []
@@ -181,7 +181,7 @@ def with_limits(log: Log[str], **changed: int) -> Log[str]:
     return replace(log, slots=replace(log.slots, limits=limits))
 
 
-def test_no_more_than_a_page_is_repeated_at_once_the_oldest_first() -> None:
+def test_retransmission_sends_at_most_one_page_starting_with_the_oldest() -> None:
     """On a slow network nothing is lost, only late: a whole window, again and again, drowns it."""
     limits = Limits[str](window=8, page_weight=3 * (ENTRY_WEIGHT + 1))
     log = leading(new_log(limits=limits))
@@ -197,13 +197,13 @@ def test_no_more_than_a_page_is_repeated_at_once_the_oldest_first() -> None:
     assert [accept.slot for accept in said(many.send_again(), AcceptIn, to="C")] == [0, 1]
 
 
-def test_what_is_open_behind_a_slot_that_is_chosen_is_sent_again_too() -> None:
+def test_open_slots_after_a_chosen_slot_are_retransmitted_too() -> None:
     log = leading().append(("a",)).node.append(("b",)).node.append(("c",)).node
     log = chosen(log, 1).send_again().node
     assert [accept.slot for accept in said(log.send_again(), AcceptIn, to="C")] == [0, 2]
 
 
-def test_who_does_not_lead_refuses_commands() -> None:
+def test_a_nonleader_refuses_commands() -> None:
     log, refused = new_log(), CommandsRefused(("tea",), "this node does not lead")
     assert log.append(("tea",)) == LogStep(log, (), (refused,))
 
@@ -216,11 +216,11 @@ def test_more_commands_than_the_queue_holds_are_refused() -> None:
     assert step.node.proposer.queue == ()
 
 
-def test_as_many_commands_are_taken_as_the_queue_holds() -> None:
+def test_commands_are_accepted_up_to_the_queue_limit() -> None:
     assert leading().append(tuple(map(str, range(SMALL.queue)))).events == ()
 
 
-def test_commands_that_make_the_queue_too_heavy_are_refused() -> None:
+def test_commands_beyond_the_queue_size_limit_are_refused() -> None:
     limits = Limits[str](window=1, batch_weight=4, queue_weight=8, weigh=len)
     log = leading(new_log(limits=limits)).append(("open",)).node
     log = log.append(("wait", "also")).node
@@ -228,12 +228,12 @@ def test_commands_that_make_the_queue_too_heavy_are_refused() -> None:
     assert log.append(("x",)) == LogStep(log, (), (refused,))
 
 
-def test_to_append_nothing_proposes_nothing() -> None:
+def test_an_empty_append_proposes_nothing() -> None:
     log = leading()
     assert log.append(()) == LogStep(log)
 
 
-def test_a_command_that_no_batch_could_hold_is_refused() -> None:
+def test_a_command_too_large_for_any_batch_is_refused() -> None:
     limits = Limits[str](batch_weight=1, queue_weight=9, weigh=len)
     log, refused = (
         leading(new_log(limits=limits)),
@@ -242,13 +242,13 @@ def test_a_command_that_no_batch_could_hold_is_refused() -> None:
     assert log.append(("tea",)) == LogStep(log, (), (refused,))
 
 
-def test_what_waits_is_refused_when_leadership_ends_and_what_was_proposed_is_not() -> None:
+def test_stepping_down_refuses_queued_commands_but_not_proposed_ones() -> None:
     log = leading().persist_began().append(tuple("abcd")).node.abandon()
     step = log.drop_queue()
     assert step.events == (CommandsRefused(("d",), "this node no longer leads"),)
 
 
-def test_what_was_refused_waits_no_more_and_weighs_nothing() -> None:
+def test_refused_commands_are_removed_from_the_queue() -> None:
     log = leading().persist_began().append(tuple("abcd")).node
     waiting = replace(log.proposer, changes=(configuration("A"),))
     log = replace(log, proposer=waiting).abandon()
@@ -270,12 +270,12 @@ def test_what_was_refused_waits_no_more_and_weighs_nothing() -> None:
         {"queue_weight": 1},
     ],
 )
-def test_a_limit_that_leaves_no_room_is_misuse(limits: dict[str, int]) -> None:
+def test_a_limit_that_is_too_small_raises_misuse_error(limits: dict[str, int]) -> None:
     with pytest.raises(MisuseError, match=r"^every limit must be 1 or more"):
         Limits[str](**limits)
 
 
-def test_a_message_tells_of_as_many_entries_as_weigh_no_more_than_a_page() -> None:
+def test_a_decisions_message_holds_at_most_one_page_of_entries() -> None:
     weight = 3 * (ENTRY_WEIGHT + 1)
     entries = [commands(each) for each in "abcd"]
     assert Limits[str](page_weight=weight).how_many(entries) == 3
@@ -286,7 +286,7 @@ def test_a_queue_may_hold_one_batch_and_no_more() -> None:
     assert Limits[str](batch_weight=9, queue_weight=9).queue_weight == 9
 
 
-def test_commands_of_bytes_weigh_their_length_and_others_one() -> None:
+def test_a_bytes_command_weighs_its_length_and_any_other_weighs_one() -> None:
     assert weigh_bytes(b"abc") == 3
     assert weigh_bytes("abc") == 1
     assert Limits[bytes]().weight(Commands((b"abc", b"d"))) == ENTRY_WEIGHT + 4

@@ -43,7 +43,7 @@ def newer_job() -> type[Struct]:
 
 
 @on_local_nodes
-async def test_pop_loses_nothing_that_it_cannot_read(local: AsyncLocalCluster) -> None:
+async def test_pop_keeps_a_value_that_it_cannot_decode(local: AsyncLocalCluster) -> None:
     newer: Any = newer_job()
     jobs, running = local.queue[Job]("jobs"), local.dict[str, Job]("running")
     await jobs.put(Job("wash"))
@@ -70,7 +70,7 @@ def test_a_name_may_be_any_value_that_encodes_as_a_string() -> None:
 
 
 @on_local_nodes
-async def test_a_copy_needs_keys_with_a_hash(local: AsyncLocalCluster) -> None:
+async def test_copy_requires_hashable_keys(local: AsyncLocalCluster) -> None:
     places = local.dict[Place, int]("places")
     await places.set(Place(1), 2)
     assert await places.get(Place(1)) == 2
@@ -92,7 +92,7 @@ async def test_a_lock_that_was_not_entered_guards_nothing(local: AsyncLocalClust
         await local.counter("hits").add(holding=lock)
 
 
-def test_a_forgotten_async_with_is_named() -> None:
+def test_a_missing_async_with_raises_a_helpful_error() -> None:
     cluster: Any = join("cluster.toml", "A")
     with pytest.raises(AttributeError, match=r"write `async with join\(...\) as cluster:`"):
         cluster.dict[str, int]("stock")
@@ -104,7 +104,7 @@ def test_a_forgotten_async_with_is_named() -> None:
 
 
 @on_local_nodes
-async def test_a_forgotten_block_is_named(local: AsyncLocalCluster) -> None:
+async def test_awaiting_a_context_manager_raises_a_helpful_error(local: AsyncLocalCluster) -> None:
     blocks: dict[str, Any] = {
         "cluster.lock": local.lock("invoices"),
         "election.lead": local.election("scheduler").lead(),
@@ -119,7 +119,7 @@ async def test_a_forgotten_block_is_named(local: AsyncLocalCluster) -> None:
     assert await local.contenders("invoices") == []
 
 
-def test_a_forgotten_with_is_named() -> None:
+def test_a_missing_with_raises_a_helpful_error() -> None:
     with LocalCluster() as cluster:
         lock: Any = cluster.lock("invoices")
         with pytest.raises(AttributeError, match=r"write `with cluster.lock\(...\) as held:`"):

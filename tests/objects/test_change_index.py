@@ -91,7 +91,7 @@ def test_other_objects_do_not_wake_the_watcher_of_a_missing_object(monkeypatch):
     assert news.decode(objects.query(news.payload)) == {}
 
 
-def test_the_watcher_of_a_missing_object_advances_before_the_index_forgets(monkeypatch):
+def test_the_watcher_of_a_missing_object_advances_before_the_index_is_trimmed(monkeypatch):
     monkeypatch.setattr(Objects, "max_changes", 8)
     monkeypatch.setattr(change_index, "MAX_NAMES", 20)
     objects = newest()

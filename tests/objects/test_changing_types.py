@@ -355,7 +355,7 @@ async def test_unknown_fields_are_dropped_by_a_blind_write_or_on_request(local):
         (lambda cls: dict[str, cls | None], lambda record: {"a": record, "b": None}),
     ],
 )
-def test_compare_and_set_matches_an_added_field_whose_default_differs_on_each_read(declare, wrap):
+def test_compare_and_set_matches_an_added_field_with_a_generated_default(declare, wrap):
     old = msgspec.defstruct("Order", [("cents", int)])
     added = [
         ("id", int, msgspec.field(default_factory=itertools.count().__next__)),
@@ -485,7 +485,7 @@ async def check_queue(local, old, new, good, bad):
 
 
 @on_local_nodes
-async def test_an_undecodable_value_is_named_and_blocks_no_other(local):
+async def test_an_undecodable_value_is_reported_and_blocks_no_other(local):
     old, new, good, bad = BREAKING["literal"]
     await check_dict(local, old, new, new(*good), new(*bad))
 
@@ -559,7 +559,7 @@ def test_a_value_declared_as_any_comes_back_in_its_plain_form(given, stored):
     assert coder.decode(coder.encode({"args": given})) == {"args": stored}
 
 
-def test_a_field_of_any_does_not_prevent_the_conversion_of_others():
+def test_an_any_field_does_not_prevent_the_conversion_of_others():
     coder = Coder(tuple[tuple[int, ...], Any])
     assert coder.decode(coder.encode([[1], None])) == ((1,), None)
 

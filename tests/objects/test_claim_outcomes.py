@@ -33,7 +33,7 @@ def test_a_block_that_ends_just_after_a_forced_release_raises(kind: str) -> None
     on_local_nodes(run, nodes="A")()
 
 
-def test_surplus_jobs_wait_and_may_take_locks(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_excess_jobs_wait_and_may_take_locks(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(locks, "MAX_LOCKS", 3)
 
     async def run(local: AsyncLocalCluster) -> None:
@@ -51,7 +51,7 @@ def test_surplus_jobs_wait_and_may_take_locks(monkeypatch: pytest.MonkeyPatch) -
 
 
 @pytest.mark.parametrize("timeout", [None, 0, 0.5])
-def test_a_surplus_lock_is_overloaded_instead_of_deadlocked(
+def test_an_excess_lock_raises_overloaded_instead_of_deadlocking(
     timeout: float | None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(locks, "MAX_LOCKS", 3)

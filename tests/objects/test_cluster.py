@@ -69,7 +69,7 @@ async def test_each_kind_of_object_works(cluster: AsyncLocalCluster) -> None:
 
 
 @on_local_nodes
-async def test_a_type_that_checkers_do_not_infer_has_a_longer_form(
+async def test_the_explicit_constructor_accepts_types_that_checkers_cannot_infer(
     cluster: AsyncLocalCluster,
 ) -> None:
     notes = Dict[str, int | None](cluster, "notes")
@@ -101,7 +101,7 @@ async def test_a_node_reads_its_own_copy_without_the_others(cluster: AsyncLocalC
 
 
 @partial(on_local_nodes, machine=Ledger)
-async def test_your_own_machine_lives_in_the_same_log(cluster: AsyncLocalCluster) -> None:
+async def test_a_custom_machine_shares_the_log_with_objects(cluster: AsyncLocalCluster) -> None:
     assert await cluster.call(Ledger.add.call("tea")) == 1
     assert await cluster.counter("hits").add() == 1
     assert await cluster.ask(Ledger.count.call("tea")) == 1
@@ -165,7 +165,7 @@ def test_a_watcher_logs_an_outage_and_resumes(caplog: pytest.LogCaptureFixture) 
 
 
 @on_local_nodes
-async def test_a_forgotten_type_is_named(cluster: AsyncLocalCluster) -> None:
+async def test_a_missing_type_argument_raises_a_helpful_error(cluster: AsyncLocalCluster) -> None:
     with pytest.raises(MisuseError, match=r"cluster\.dict\[str, int\]\('stock'\)"):
         cluster.dict("stock")  # type: ignore[arg-type]  # that is the mistake
     with pytest.raises(MisuseError, match=r"cluster\.queue\[str\]\('jobs'\)"):
@@ -205,7 +205,7 @@ def test_programs_that_start_slowly_after_an_outage_wait_for_each_other(
 
 
 @on_local_nodes
-async def test_a_program_that_has_had_a_leader_waits_ten_seconds(
+async def test_the_default_timeout_is_ten_seconds_after_the_first_leader(
     cluster: AsyncLocalCluster,
 ) -> None:
     hits = cluster.program("A").counter("hits")
@@ -225,7 +225,7 @@ async def test_an_explicit_timeout_applies_from_the_start(three: LogLoopback) ->
 
 
 @in_event_loop
-async def test_calls_of_an_own_machine_wait_for_the_first_leader(three: LogLoopback) -> None:
+async def test_calls_to_a_custom_machine_wait_for_the_first_leader(three: LogLoopback) -> None:
     async with joined(three, "A", machine=Ledger) as (a,):
         adding = asyncio.ensure_future(a.call(Ledger.add.call("tea")))
         assert await a.ask(Ledger.count.call("tea"), stale=True) == 0

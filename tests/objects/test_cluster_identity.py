@@ -141,7 +141,7 @@ def test_objects_are_active_although_a_node_crashes_before_their_first_use():
 
 @pytest.mark.parametrize("way", ["restart", "backup", "backup-data-dir"])
 @in_event_loop
-async def test_a_machine_runs_alone_in_a_cluster_of_join_that_never_wrote_an_object(one, way):
+async def test_a_joined_cluster_that_never_wrote_an_object_can_run_its_machine_alone(one, way):
     cluster, data_dir, backup = one.cluster, one.folder("A"), one.root / "shop.backup"
     async with join(cluster, "A", data_dir=data_dir, machine=Ledger) as program:
         await program.call(ADD)
@@ -233,7 +233,7 @@ async def test_every_kind_of_call_fails_in_another_cluster(one):
 @pytest.mark.parametrize("node_id", ["A", None])
 @pytest.mark.parametrize("has_file", [True, False])
 @in_event_loop
-async def test_only_a_node_whose_file_would_bootstrap_it_alone_refuses_to_grow(
+async def test_only_a_node_configured_to_bootstrap_alone_refuses_to_grow(
     tmp_path, caplog, has_file, node_id
 ):
     with log_loopback(tmp_path, "A", joining="B") as log:
@@ -258,7 +258,7 @@ async def test_only_a_node_whose_file_would_bootstrap_it_alone_refuses_to_grow(
 
 
 @in_event_loop
-async def test_reinitialized_nodes_refuse_calls_once_a_member_of_the_first_cluster_objects(three):
+async def test_reinitialized_nodes_refuse_calls_once_an_original_member_contacts_them(three):
     async with three.serving("ABC") as servers, three.client() as client:
         await client.call(ADD)
         known = servers["C"].node.log.configurations
@@ -285,7 +285,7 @@ def test_an_added_machine_changes_nothing_until_it_is_activated():
     assert restarted(old, added(Ledger)).state_digest() == new.state_digest()
 
 
-def test_only_the_added_machine_goes_on_after_its_activation():
+def test_only_the_added_machine_can_run_after_its_activation():
     activation = entry(ActivateVersion(requested(1, added(Ledger).version), 1))
     for other in (with_objects(), added(Bank)):
         with pytest.raises(OutdatedError, match="added machine"):

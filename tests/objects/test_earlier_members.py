@@ -35,7 +35,7 @@ def new_objects() -> Objects:
 
 
 @pytest.mark.parametrize("is_remembered", [False, True])
-def test_a_forgotten_key_is_restored_only_if_it_is_remembered(is_remembered: bool) -> None:
+def test_a_forgotten_ephemeral_key_is_restored_only_after_remember(is_remembered: bool) -> None:
     async def run(local: AsyncLocalCluster) -> None:
         async with local.connect("web", session_ttl=2) as web:
             assert await web.locks.keep("alive", KEY, PUT)

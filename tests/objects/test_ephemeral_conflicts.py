@@ -22,7 +22,7 @@ RECOVERY = 2.0
 
 @pytest.mark.parametrize("expected", ["other", None])
 @pytest.mark.parametrize("current", ["own", "other", None])
-def test_a_swap_with_a_lost_reply_leaves_the_value_that_the_log_had(
+def test_a_swap_with_a_lost_reply_keeps_the_committed_value(
     current: str | None, expected: str | None
 ) -> None:
     """The client's earlier value must not return if another write had displaced it."""

@@ -66,7 +66,7 @@ def test_the_holders_are_the_longest_compatible_prefix_of_the_queue(
         assert sum(len(it.tickets) for it in objects.leases.values()) == len(queue)
 
 
-def test_a_reader_waits_behind_a_writer_until_that_gives_up() -> None:
+def test_a_reader_waits_behind_a_writer_until_the_writer_gives_up() -> None:
     objects = with_claims("read", "write", "read")
     assert holders(objects) == [0]
     objects.release(1, 1)
@@ -87,7 +87,7 @@ def test_a_writer_excludes_all_others() -> None:
     assert holders(objects) == [1, 2]
 
 
-def test_a_write_can_depend_on_the_token_of_any_holder() -> None:
+def test_a_write_can_be_fenced_by_the_token_of_any_holder() -> None:
     objects = with_claims(*["permit"] * 5)
     objects.release(1, 1)
     for token in (1, 3, 4):

@@ -67,7 +67,7 @@ def test_releasing_a_lock_that_was_taken_away_raises(pause: float) -> None:
 
 
 @on_one_node
-async def test_closing_gives_back_all_handles_in_order(local: AsyncLocalCluster) -> None:
+async def test_closing_releases_all_handles_in_order(local: AsyncLocalCluster) -> None:
     for item in range(3):
         await local.queue[int]("jobs").put(item)
     is_lost = asyncio.Event()
@@ -164,7 +164,7 @@ def test_an_acknowledgment_outlasts_an_outage_as_long_as_the_session(
 
 
 @on_one_node
-async def test_a_surplus_job_is_overloaded_until_another_ends(local: AsyncLocalCluster) -> None:
+async def test_an_excess_job_raises_overloaded_until_another_ends(local: AsyncLocalCluster) -> None:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(locks, "MAX_JOBS", 2)
         async with local.connect("worker") as worker:

@@ -64,7 +64,7 @@ async def seconds_to_notice(fault, *, on_leader):
     ("fault", "bound"),
     [("none", thrifty.DELAY / 2), ("partitioned", 3.0), ("frozen", MAX_HOLD + 1.0)],
 )
-def test_a_held_watcher_sees_a_write_in_time(fault, bound, on_leader, polls):
+def test_a_watcher_in_a_long_poll_sees_a_write_promptly(fault, bound, on_leader, polls):
     assert run_in_virtual_time(seconds_to_notice(fault, on_leader=on_leader)) <= bound
     assert any(query.payload.startswith(long_poll.HELD) for query in polls)
 

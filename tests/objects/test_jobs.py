@@ -180,7 +180,7 @@ def test_reading_a_taken_item_needs_a_quorum_only_on_a_node_that_is_behind(is_be
 
 
 @on_local_nodes
-async def test_the_program_of_every_node_takes_the_right_item(local: AsyncLocalCluster) -> None:
+async def test_a_worker_on_any_node_takes_the_right_item(local: AsyncLocalCluster) -> None:
     for node in local.running:
         queue = local.program(node).queue[str]("jobs")
         await queue.put(node)

@@ -23,7 +23,7 @@ KEEPING = {
 @pytest.mark.long
 @pytest.mark.parametrize("write", KEEPING)
 @pytest.mark.parametrize("in_transaction", [False, True])
-def test_a_write_that_keeps_the_ttl_sets_one_only_if_there_is_none(
+def test_keep_ttl_sets_a_ttl_only_if_there_is_none(
     paxos_cluster: LocalCluster, write: str, in_transaction: bool
 ) -> None:
     def write_all(objects: Any) -> None:
@@ -60,14 +60,14 @@ def test_adding_an_item_again_can_keep_its_ttl(paxos_cluster: LocalCluster) -> N
     assert members.copy() == set()
 
 
-def test_an_addition_gives_its_ttl_to_a_counter_without_one(paxos_cluster: LocalCluster) -> None:
+def test_an_increment_sets_the_ttl_of_a_counter_that_has_none(paxos_cluster: LocalCluster) -> None:
     hits = paxos_cluster.counter("hits")
     assert [hits.add(-1), hits.add(ttl=60)] == [-1, 0]
     assert hits.ttl() == pytest.approx(60, abs=1)
 
 
 @pytest.mark.long
-def test_set_ttl_changes_only_the_ttl_of_what_exists(paxos_cluster: LocalCluster) -> None:
+def test_set_ttl_changes_only_the_ttl_of_existing_keys(paxos_cluster: LocalCluster) -> None:
     seen, members = paxos_cluster.dict[str, int]("seen"), paxos_cluster.set[str]("members")
     hits = paxos_cluster.counter("hits")
 
@@ -169,7 +169,7 @@ def test_get_many_names_a_key_that_it_cannot_decode(paxos_cluster: LocalCluster)
         paxos_cluster.dict[str, old]("jobs").get_many(["a"])
 
 
-def test_a_transaction_with_new_writes_is_unknown_as_a_whole_under_version_3() -> None:
+def test_version_3_rejects_a_whole_transaction_that_has_newer_writes() -> None:
     """So the client activates version 4, and sends it again."""
     from paxos.objects.draft import TransactionBuffer
 

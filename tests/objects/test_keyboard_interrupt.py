@@ -107,7 +107,7 @@ def client_threads() -> int:
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_a_thread_leaves_nothing_behind(kind: str, node: tuple[Cluster, Any]) -> None:
+def test_an_interrupted_thread_leaves_nothing_behind(kind: str, node: tuple[Cluster, Any]) -> None:
     settings, joined = node
     threads = client_threads()
 
@@ -133,7 +133,7 @@ def test_a_thread_leaves_nothing_behind(kind: str, node: tuple[Cluster, Any]) ->
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_a_task_leaves_nothing_behind(kind: str, node: tuple[Cluster, Any]) -> None:
+def test_an_interrupted_task_leaves_nothing_behind(kind: str, node: tuple[Cluster, Any]) -> None:
     settings, joined = node
 
     async def main(run: Interrupt) -> None:

@@ -72,7 +72,7 @@ def test_a_key_that_lapsed_under_version_3_is_restored() -> None:
     assert log.put_again(*KEY, b"own", NEW, [OLD], True)
 
 
-def test_the_record_is_bounded_and_a_forgotten_key_is_restored(
+def test_the_record_of_lapsed_keys_is_bounded_and_an_evicted_key_is_restored(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(Objects, "max_lapsed", 3)

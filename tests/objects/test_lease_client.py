@@ -37,7 +37,7 @@ def test_a_lock_has_one_holder_for_more_seeds() -> None:
 
 
 @pytest.mark.long
-def test_with_faster_clocks_of_nodes_tokens_still_differ() -> None:
+def test_fencing_tokens_stay_unique_when_node_clocks_run_fast() -> None:
     """Two clients may then both consider the lock held. A `Contest` compares all tokens."""
     contest = Contest(1, node_rates=(2.0, 3.0))
     contest.run(300)
@@ -60,7 +60,7 @@ def holding(answer_at: float) -> tuple[LeaseClient, Any]:
     return holder, wanted
 
 
-def test_a_grant_that_comes_after_the_lease_does_not_count() -> None:
+def test_a_grant_that_arrives_after_the_lease_expires_does_not_count() -> None:
     assert holding(9.9)[1].token == 1
     assert holding(10.0)[1].token == 0
 

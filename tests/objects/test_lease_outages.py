@@ -236,7 +236,7 @@ def test_an_operation_has_the_effect_that_it_reports(
 
 
 @on_local_nodes
-async def test_a_lost_lock_is_released_although_the_clock_of_the_log_stood_still(
+async def test_a_lost_lock_is_released_even_if_log_time_stood_still(
     local: AsyncLocalCluster,
 ) -> None:
     async with local.connect("worker", session_ttl=20) as worker:

@@ -29,7 +29,7 @@ def pass_time(objects: Objects, seconds: float) -> None:
         objects.tick(objects.now, 1000)
 
 
-def test_a_lock_goes_to_the_next_in_line_with_a_higher_token(objects: Objects) -> None:
+def test_a_lock_goes_to_the_next_waiter_with_a_higher_token(objects: Objects) -> None:
     assert objects.claim(LOCK, 1, 1, "") == 1
     assert objects.claim(LOCK, 2, 1, "") == 0
     assert objects.claim(LOCK, 1, 1, "") == 1, "a repeated claim changes nothing"
@@ -41,7 +41,7 @@ def test_a_lock_goes_to_the_next_in_line_with_a_higher_token(objects: Objects) -
     assert objects.locks == {}, "a lock for each order leaves nothing behind"
 
 
-def test_a_lease_ends_with_all_that_it_holds(objects: Objects) -> None:
+def test_an_expired_lease_releases_everything_it_holds(objects: Objects) -> None:
     objects.claim(LOCK, 1, 1, "")
     objects.claim("other", 1, 2, "")
     objects.claim(LOCK, 2, 1, "")
@@ -77,7 +77,7 @@ def test_a_renewal_drops_older_claims_that_it_does_not_list(objects: Objects) ->
     assert objects.locks.keys() == {"younger"}
 
 
-def test_a_write_can_depend_on_a_lock(objects: Objects) -> None:
+def test_a_write_can_be_fenced_by_a_lock(objects: Objects) -> None:
     token = objects.claim(LOCK, 1, 1, "")
     put = Objects.put.call("stock", "dict[str, int]", b"bolt", b"3").payload
     with pytest.raises(CommandError, match="'invoices' is no longer held with token 7"):
@@ -143,7 +143,7 @@ def test_a_taken_item_returns_to_the_front_unless_it_is_finished(objects: Object
     assert objects.locks == {}
 
 
-def test_a_returned_item_goes_to_the_next_in_line(objects: Objects) -> None:
+def test_a_returned_item_goes_to_the_next_waiter(objects: Objects) -> None:
     assert objects.take(*JOBS, 1, 1) == objects.take(*JOBS, 2, 1) == 0
     objects.append(*JOBS, b"a")
     assert objects.tokens(2) == {1: 0}
@@ -245,7 +245,7 @@ def test_an_equal_permanent_value_does_not_become_ephemeral(objects: Objects) ->
 # Bugs known from other systems.
 
 
-def test_an_old_holder_changes_nothing_for_the_new_one(objects: Objects) -> None:
+def test_a_former_holder_cannot_affect_the_new_one(objects: Objects) -> None:
     objects.claim(LOCK, 1, 1, "")
     objects.claim(LOCK, 2, 1, "")
     for _ in range(6):

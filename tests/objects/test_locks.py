@@ -40,7 +40,7 @@ def cut_off_during(local: AsyncLocalCluster, command: bytes, *, seconds: float) 
 
 
 @on_one_node
-async def test_one_client_at_a_time_holds_a_lock(local: AsyncLocalCluster) -> None:
+async def test_only_one_client_holds_a_lock_at_a_time(local: AsyncLocalCluster) -> None:
     tokens, inside = [], set[int]()
 
     async def work(number: int, cluster: ObjectCluster) -> None:
@@ -218,7 +218,7 @@ async def test_an_item_returns_if_the_block_fails(local: AsyncLocalCluster) -> N
 
 
 @on_one_node
-async def test_workers_wait_in_line_for_items(local: AsyncLocalCluster) -> None:
+async def test_workers_receive_items_in_arrival_order(local: AsyncLocalCluster) -> None:
     done = []
 
     async def work(cluster: ObjectCluster) -> None:
@@ -358,7 +358,7 @@ async def test_a_program_whose_node_starts_later_waits_for_the_lock(
 
 
 @on_one_node
-async def test_a_removed_key_does_not_come_back_because_it_was_being_set_again(
+async def test_a_pending_restore_does_not_resurrect_a_removed_key(
     local: AsyncLocalCluster,
 ) -> None:
     async with programs(local, "a") as (a,):
@@ -413,7 +413,7 @@ async def test_a_key_that_is_set_while_the_cluster_is_closed_is_refused(
 
 
 @partial(on_one_node, value_bytes=70_000)
-async def test_a_removed_key_does_not_come_back_although_the_reply_with_its_long_value_is_lost(
+async def test_a_removed_key_stays_removed_if_the_reply_with_its_large_value_is_lost(
     local: AsyncLocalCluster,
 ) -> None:
     async with programs(local, "a") as (a,):

@@ -31,7 +31,7 @@ def test_a_different_declared_type_is_rejected() -> None:
         objects.get("stock", "counter", b"")
 
 
-def test_only_a_write_makes_an_object() -> None:
+def test_only_a_write_creates_an_object() -> None:
     objects = Objects()
     assert objects.get(*STOCK, b"bolt") is None
     assert objects.remove(*STOCK, b"bolt") is None
@@ -73,7 +73,7 @@ def test_a_queue_gives_each_item_once_and_in_order() -> None:
     assert objects.size(*JOBS) == 0
 
 
-def test_pages_miss_no_key_that_stays(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_pagination_misses_no_surviving_key(monkeypatch: pytest.MonkeyPatch) -> None:
     """Others remove early keys between two pages, so that later ones move forward."""
     monkeypatch.setattr(Objects, "page_bytes", 10 * (ITEM_BYTES + 3))
     objects = Objects()
@@ -122,12 +122,12 @@ def test_a_gap_is_reported_only_to_a_watcher_that_missed_changes(
     assert objects.since(*STOCK, 2) == [], "a quiet object in a busy log"
 
 
-def test_a_node_that_lags_does_not_answer_for_a_later_moment() -> None:
+def test_a_lagging_node_does_not_answer_for_a_later_position() -> None:
     assert Objects().since(*STOCK, 1) is None
     assert Objects().page(*STOCK, None, 1) is None
 
 
-def test_the_kept_changes_take_little_memory(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_change_history_uses_little_memory(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Objects, "max_change_bytes", 1000)
     objects = Objects()
     for _ in range(20):
@@ -151,7 +151,7 @@ def change(objects: Objects, draw: random.Random) -> None:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_a_watcher_that_applies_the_changes_knows_the_object(
+def test_a_watcher_can_rebuild_the_object_from_its_changes(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Also across deletions, after missed changes, and if the node restarts from a snapshot."""
@@ -182,7 +182,7 @@ def test_one_poll_returns_the_changes_of_many_objects() -> None:
     assert objects.news(watched) == {0: objects.since(*STOCK, 0), 2: None}
 
 
-def test_an_answer_about_many_objects_has_a_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_poll_reply_for_many_objects_is_limited_in_size(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Objects, "page_bytes", 100)
     objects, names = Objects(), [(f"hits {number}", "counter") for number in range(5)]
     for name in names:

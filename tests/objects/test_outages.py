@@ -128,7 +128,9 @@ def test_every_blocking_call_reports_an_outage(outage: str) -> None:
 
 @pytest.mark.parametrize("kind", ["lock", "take"])
 @pytest.mark.parametrize("fails_after", [None, 1.0, 2.95])
-def test_busy_needs_a_quorum_at_the_deadline(kind: str, fails_after: float | None) -> None:
+def test_a_busy_error_requires_a_quorum_at_the_deadline(
+    kind: str, fails_after: float | None
+) -> None:
     async def wait(local: AsyncLocalCluster) -> None:
         async with local.connect("other") as other, local.lock("busy"):
             if fails_after is not None:

@@ -80,7 +80,7 @@ async def test_ttl_counts_down_before_the_first_tick(local: AsyncLocalCluster) -
         assert await seen.ttl(1) == pytest.approx(deadline - local.now, abs=0.05)
 
 
-def test_the_wait_for_a_tick_counts_for_keys_but_not_for_leases() -> None:
+def test_time_before_a_tick_counts_for_keys_but_not_for_leases() -> None:
     objects = with_key(1000)
     objects.open_lease(1, 1000)
     objects.elapse_after(0, 500, objects.timers_set, [(objects.timers_set, 400)])
@@ -90,7 +90,7 @@ def test_the_wait_for_a_tick_counts_for_keys_but_not_for_leases() -> None:
     assert (has_key(objects), [*objects.leases]) == (False, [1])
 
 
-def test_the_wait_of_a_timer_does_not_count_for_later_ones() -> None:
+def test_time_elapsed_for_one_timer_does_not_count_for_later_ones() -> None:
     objects = with_key(1000)
     objects.put_for(*SEEN, b"later", b"1", 1000)
     objects.elapse_after(0, 500, 2, [(1, 400)])
@@ -134,7 +134,7 @@ def test_deleting_an_object_frees_its_timers(kind: str) -> None:
     assert (timers_in(objects), objects.timers_of, objects.deleted) == ([], {}, {})
 
 
-def test_many_timers_are_freed_in_batches_that_spare_a_new_object(
+def test_batched_timer_cleanup_does_not_affect_a_recreated_object(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     objects = newest()

@@ -36,7 +36,7 @@ def direct() -> Direct:
 
 @pytest.mark.parametrize("length", [0, 1, 31, 32, 255, 256, 65_535, 65_536])
 @pytest.mark.parametrize("unit", ["a", "é", b"\xd9", b"\0"])
-def test_a_prefix_matches_behind_every_header(unit: Any, length: int) -> None:
+def test_a_prefix_matches_keys_with_any_length_header(unit: Any, length: int) -> None:
     key, raw = unit * length, unit.encode() if isinstance(unit, str) else unit
     for count in {0, 1, length, length + 1}:
         assert has_prefix(encode(key), raw * count) == key.startswith(unit * count)

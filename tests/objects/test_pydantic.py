@@ -76,7 +76,7 @@ FIELDS = [
 
 @pytest.mark.parametrize(("annotation", "value"), FIELDS, ids=lambda it: str(it)[:30])
 @pytest.mark.parametrize("strict", [False, True])
-def test_a_model_comes_back_equal(annotation: Any, value: object, strict: bool) -> None:
+def test_a_model_round_trips(annotation: Any, value: object, strict: bool) -> None:
     model = create_model("Box", __config__=ConfigDict(strict=strict), field=annotation)
     box = model.model_validate({"field": value}, by_name=True)
     coder = Coder(list[model | None])
@@ -101,7 +101,7 @@ def test_a_model_that_pydantic_cannot_use_is_refused() -> None:
             Coder(model).encode({"field": 1})
 
 
-def test_what_would_not_come_back_is_refused() -> None:
+def test_a_value_that_would_not_round_trip_is_refused() -> None:
     class Point3(Point):
         z: int = 1
 

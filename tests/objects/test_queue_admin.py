@@ -37,7 +37,7 @@ def cancel(objects: Objects, job: WaitingItem) -> bool:
 
 
 @pytest.mark.parametrize("max_scanned", [4, 100])
-def test_pages_of_delayed_items_miss_none_that_stays(
+def test_pagination_of_delayed_items_misses_no_surviving_item(
     max_scanned: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(Objects, "page_items", 3)
@@ -59,7 +59,7 @@ def test_pages_of_delayed_items_miss_none_that_stays(
 
 @pytest.mark.parametrize("ended", [1, 2, 3, 4])
 @pytest.mark.parametrize("after_page", [1, 2, 3, 4])
-def test_pages_of_held_items_miss_none_that_stays(
+def test_pagination_of_held_items_misses_no_surviving_item(
     ended: int, after_page: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(Objects, "page_items", 3)
@@ -221,7 +221,7 @@ def test_polling_an_empty_queue_writes_nothing(paxos_cluster: LocalCluster) -> N
 
 
 @pytest.mark.long
-def test_a_poll_tells_an_outage_from_an_empty_queue(paxos_cluster: LocalCluster) -> None:
+def test_a_poll_distinguishes_an_outage_from_an_empty_queue(paxos_cluster: LocalCluster) -> None:
     paxos_cluster.stop("A", "B")
     start = paxos_cluster.now
     with pytest.raises(UnavailableError), paxos_cluster.queue[str]("jobs").take(timeout=0):
@@ -241,7 +241,7 @@ ENDINGS = {
 
 @pytest.mark.parametrize("ending", ENDINGS)
 @pytest.mark.parametrize("was_used", [False, True])
-def test_only_an_unused_queue_ends_with_its_last_waiter(ending: str, was_used: bool) -> None:
+def test_only_an_unused_queue_is_deleted_with_its_last_waiter(ending: str, was_used: bool) -> None:
     objects = with_jobs(*[b"a"] * was_used)
     objects.pop_first(*JOBS)
     objects.take(*JOBS, 1, 1)
@@ -290,7 +290,9 @@ def run_worker(objects: Objects, lease: int, retry: Retry) -> list[bytes]:
 
 @pytest.mark.parametrize("max_attempts", [2, 3, 5])
 @pytest.mark.parametrize("place", range(4))
-def test_only_the_fatal_job_is_dead_lettered(max_attempts: int, place: int) -> None:
+def test_only_the_job_that_crashes_its_worker_is_dead_lettered(
+    max_attempts: int, place: int
+) -> None:
     items = [b"a", b"a", b"b"]
     objects = with_jobs(*items[:place], b"fatal", *items[place:])
     done = []
@@ -301,7 +303,7 @@ def test_only_the_fatal_job_is_dead_lettered(max_attempts: int, place: int) -> N
 
 
 @pytest.mark.parametrize(("neighbors", "failures"), [([], 1), ([b"b"], 2)])
-def test_a_crash_beside_other_jobs_does_not_cost_a_failing_job_its_retry(
+def test_a_failing_job_keeps_its_retry_after_a_crash_with_other_jobs_running(
     neighbors: list[bytes], failures: int
 ) -> None:
     twice = Retry(0, 2, "dead")
@@ -322,7 +324,7 @@ def test_a_crash_beside_other_jobs_does_not_cost_a_failing_job_its_retry(
     assert objects.suspects == objects.running_suspects == {}
 
 
-def test_jobs_that_only_raised_make_their_last_attempts_together() -> None:
+def test_jobs_that_only_raised_can_run_their_last_attempts_concurrently() -> None:
     objects = with_jobs(b"a", b"b")
     for attempt in (1, 2, 3):
         for number in (1, 2):
@@ -331,7 +333,7 @@ def test_jobs_that_only_raised_make_their_last_attempts_together() -> None:
         objects.renew(1, 3, [])
 
 
-def test_a_suspect_waits_longer_the_longer_the_other_one_runs() -> None:
+def test_a_crash_suspect_job_backs_off_while_another_suspect_runs() -> None:
     objects, twice = with_jobs(b"fatal", b"a"), Retry(0, 2, "dead")
     run_worker(objects, 2, twice)
     objects.take_job(*JOBS, twice, 1, 1)

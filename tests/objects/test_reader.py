@@ -245,7 +245,7 @@ async def test_all_watchers_of_a_client_share_a_few_polls(cluster: Direct) -> No
 
 
 @in_event_loop
-async def test_closing_the_cluster_fails_a_watcher(cluster: Direct) -> None:
+async def test_closing_the_cluster_makes_a_watcher_raise(cluster: Direct) -> None:
     async def never(*_: object) -> None:
         await asyncio.Event().wait()
 

@@ -210,7 +210,7 @@ def test_a_handover_runs_the_query_of_the_next_waiter_only() -> None:
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_every_command_touches_a_topic_of_each_answer_that_it_changes(seed: int) -> None:
+def test_every_command_notifies_each_query_whose_result_it_changes(seed: int) -> None:
     objects = newest()
     for call in islice(random_calls(objects, random.Random(seed)), 300):
         queries = [*map(Objects.tokens.call, LEASES), *map(Objects.line.call, LOCKS)]
@@ -246,7 +246,9 @@ def test_each_ephemeral_key_is_indexed_under_its_lease(
 
 
 @on_local_nodes
-async def test_all_keys_of_a_program_go_soon_after_it_ends(local: AsyncLocalCluster) -> None:
+async def test_all_ephemeral_keys_of_a_program_are_removed_soon_after_it_ends(
+    local: AsyncLocalCluster,
+) -> None:
     online = local.dict[int, int]("online")
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(Objects, "max_removed", 2)

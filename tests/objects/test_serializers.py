@@ -111,6 +111,6 @@ def test_a_struct_may_get_a_field_with_a_default() -> None:
     assert Coder(Job).decode(Coder(OlderJob).encode(OlderJob("wash"))) == Job("wash", 0)
 
 
-def test_a_struct_that_does_not_fit_is_named() -> None:
+def test_an_incompatible_struct_is_named_in_the_error() -> None:
     with pytest.raises(MisuseError, match="cannot decode a Job written with a different"):
         Coder(Job).decode(Coder(int).encode(3))

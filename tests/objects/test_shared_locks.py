@@ -82,7 +82,7 @@ async def test_readers_cannot_starve_a_writer(local: AsyncLocalCluster) -> None:
     await writer
 
 
-def test_contenders_that_disagree_get_an_error_and_do_not_queue() -> None:
+def test_contenders_with_conflicting_settings_get_an_error_and_do_not_queue() -> None:
     kinds = {name: BLOCKS[name] for name in ("lock", "semaphore", "write")}
     kinds["another limit"] = lambda cluster: cluster.semaphore("x", limit=1)
     with LocalCluster(nodes="A") as local:
@@ -93,7 +93,7 @@ def test_contenders_that_disagree_get_an_error_and_do_not_queue() -> None:
                 assert len(local.contenders("x")) == 1
 
 
-def test_a_write_holding_any_kind_of_lock_fails_after_the_block() -> None:
+def test_a_write_fenced_by_any_kind_of_lock_fails_after_the_block() -> None:
     with LocalCluster(nodes="A") as local:
         hits = local.counter("hits")
         for make in BLOCKS.values():
@@ -106,7 +106,9 @@ def test_a_write_holding_any_kind_of_lock_fails_after_the_block() -> None:
 
 @pytest.mark.parametrize("cause", first_quick(["released by force", "cut off"]))
 @pytest.mark.parametrize("kind", first_quick([*BLOCKS]))
-def test_on_lost_runs_once_in_a_thread_that_may_call_the_cluster(kind: str, cause: str) -> None:
+def test_the_on_lost_callback_runs_once_in_a_thread_that_may_call_the_cluster(
+    kind: str, cause: str
+) -> None:
     calls = queue.SimpleQueue()
     with LocalCluster(nodes="A") as local, local.connect("holder", session_ttl=2) as holder:
 
@@ -127,7 +129,7 @@ def test_on_lost_runs_once_in_a_thread_that_may_call_the_cluster(kind: str, caus
 
 
 @on_local_nodes
-async def test_on_lost_may_be_a_coroutine_function(local: AsyncLocalCluster) -> None:
+async def test_the_on_lost_callback_may_be_a_coroutine_function(local: AsyncLocalCluster) -> None:
     losses = local.counter("losses")
     async with local.connect("holder", session_ttl=2) as holder:
         await force_out(local, holder.lock("x", on_lost=holder.counter("losses").add))
@@ -135,7 +137,9 @@ async def test_on_lost_may_be_a_coroutine_function(local: AsyncLocalCluster) -> 
 
 
 @on_local_nodes
-async def test_on_lost_must_be_callable_without_arguments(local: AsyncLocalCluster) -> None:
+async def test_the_on_lost_callback_must_be_callable_without_arguments(
+    local: AsyncLocalCluster,
+) -> None:
     decorated = wraps(NEED_ARGUMENTS[0])(lambda: None)
     for on_lost in (print, dict, os.getpid, decorated, lambda _held=None: None, partial(abs, 1)):
         await enter(local.lock("x", on_lost=on_lost))
@@ -154,7 +158,7 @@ def test_an_exception_in_on_lost_is_logged(caplog: pytest.LogCaptureFixture) -> 
 
 
 @pytest.mark.parametrize("ttl", first_quick([2, 10, 30]))
-def test_a_silent_holder_stops_after_its_session_ttl_and_the_log_later(ttl: float) -> None:
+def test_a_disconnected_holder_stops_before_the_log_expires_its_session(ttl: float) -> None:
     async def cut_off(local: AsyncLocalCluster) -> None:
         lost = []
         async with local.connect("holder", session_ttl=timedelta(seconds=ttl)) as holder:

@@ -257,7 +257,7 @@ async def test_an_existing_handler_is_kept(cluster: Cluster) -> None:
 
 
 @in_event_loop
-async def test_the_default_is_back_after_the_last_block(cluster: Cluster) -> None:
+async def test_the_default_handler_is_restored_after_the_last_block(cluster: Cluster) -> None:
     before = signal.signal(signal.SIGTERM, signal.SIG_DFL)
     try:
         async with connect(cluster):

@@ -172,7 +172,7 @@ def test_the_largest_value_crosses_a_slow_client_link_in_both_directions(links, 
 @pytest.mark.long
 @pytest.mark.parametrize("factor", [2, 10])
 @pytest.mark.parametrize(("clients", "size"), [(1, 10_000), (10, 10_000), (10, 100_000)])
-def test_overload_keeps_goodput_and_locks_and_says_what_was_not_applied(
+def test_overload_preserves_goodput_and_locks_and_reports_unapplied_writes(
     links, factor, clients, size
 ):
     links.rate = 4 * MBIT if size > 10_000 else MBIT

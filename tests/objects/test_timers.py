@@ -146,7 +146,7 @@ def test_a_leader_that_was_paused_for_an_hour_ends_no_lease() -> None:
     assert LONGEST_TICK <= objects.now < 3000
 
 
-def test_a_new_timer_loses_none_of_the_time_since_a_rare_tick() -> None:
+def test_a_new_timer_accounts_for_the_time_since_an_infrequent_tick() -> None:
     objects, ticker = with_key(DAY), Ticker()
     elapse(objects, 1)
     ticker.due(objects, 0.0)

@@ -176,7 +176,7 @@ def test_a_ttl_does_not_outlive_its_object(paxos_cluster: LocalCluster) -> None:
 
 
 @pytest.mark.long
-def test_a_write_with_a_ttl_can_depend_on_a_lock(paxos_cluster: LocalCluster) -> None:
+def test_a_write_with_a_ttl_can_be_fenced_by_a_lock(paxos_cluster: LocalCluster) -> None:
     seen = paxos_cluster.dict[str, int]("seen")
     with paxos_cluster.lock("invoices") as held:
         assert seen.compare_and_set("key", None, 1, ttl=60, holding=held)
@@ -295,7 +295,7 @@ def test_sleeps_and_jumps_add_up(paxos_cluster: LocalCluster) -> None:
 
 
 @pytest.mark.long
-def test_a_jump_spares_later_deadlines_that_are_close_together(paxos_cluster: LocalCluster) -> None:
+def test_a_time_jump_does_not_expire_later_clustered_deadlines(paxos_cluster: LocalCluster) -> None:
     members = paxos_cluster.set[int]("members")
     for tenths in range(100, 150):
         members.add(tenths, ttl=tenths / 10)

@@ -34,7 +34,7 @@ UNTYPED_PLACES = {
 
 
 @pytest.mark.parametrize("place", UNTYPED_PLACES)
-def test_a_record_that_is_declared_as_any_keeps_its_unknown_fields(place):
+def test_a_record_declared_as_any_keeps_its_unknown_fields(place):
     declared, wrap, find = UNTYPED_PLACES[place]
     target = Coder(declared)
     for name, (old, new) in RECORDS.items():
@@ -53,7 +53,7 @@ def test_a_record_that_is_declared_as_any_keeps_its_unknown_fields(place):
 
 
 @on_local_nodes
-async def test_a_transaction_moves_unknown_fields_into_an_object_of_any(local):
+async def test_a_transaction_moves_unknown_fields_into_an_untyped_object(local):
     await local.dict[str, New]("accounts").set("a", A)
     await local.dict[str, New]("accounts").set("b", B)
 
@@ -68,7 +68,7 @@ async def test_a_transaction_moves_unknown_fields_into_an_object_of_any(local):
 
 
 @on_local_nodes
-async def test_a_changed_copy_under_another_key_of_any_is_refused(local):
+async def test_a_changed_copy_under_another_key_of_an_untyped_dict_is_refused(local):
     await local.dict[str, New]("accounts").set("a", A)
 
     async def move(tx):

@@ -233,7 +233,7 @@ def test_every_type_works_through_every_method(check: Any, rows: list[Any]) -> N
     run_in_virtual_time(main())
 
 
-def test_a_value_is_decoded_equal_or_refused() -> None:
+def test_a_value_either_round_trips_or_is_refused() -> None:
     for kind, good, bad in VALUES:
         coder = Coder[Any](kind)
         assert [coder.decode(coder.encode(value)) for value in good] == good
@@ -254,7 +254,7 @@ def test_keys_have_equal_bytes_exactly_if_they_are_equal() -> None:
 @pytest.mark.parametrize("kind", [row[0] for row in KEYS if "Any" not in str(row[0])], ids=str)
 @settings(max_examples=30, derandomize=True, deadline=None, database=None)
 @given(data=st.data())
-def test_a_random_key_is_stored_equal_or_refused(kind: Any, data: st.DataObject) -> None:
+def test_a_random_key_either_round_trips_or_is_refused(kind: Any, data: st.DataObject) -> None:
     st.register_type_strategy(Price, st.builds(Price, st.decimals(), st.booleans(), st.floats()))
     coder, key = Coder[Any](kind), data.draw(st.from_type(kind))
     try:

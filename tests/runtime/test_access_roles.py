@@ -116,7 +116,9 @@ def test_every_request_type_has_a_row() -> None:
 
 @pytest.mark.parametrize("route", ROUTES)
 @in_event_loop
-async def test_every_request_against_every_role(secured: Secured, route: str) -> None:
+async def test_every_role_has_the_expected_rights_for_every_request(
+    secured: Secured, route: str
+) -> None:
     tokens = {role.value: secured.token(role.value) for role in Role}
     async with secured.closed.serving("ABC") as servers:
         await until_tokens_work(servers)
@@ -329,7 +331,7 @@ async def test_a_damaged_list_restores_no_token(
 
 
 @in_event_loop
-async def test_a_closed_node_refuses_plaintext(log_of_one: LogLoopback) -> None:
+async def test_a_node_with_access_control_refuses_plaintext(log_of_one: LogLoopback) -> None:
     secured = Secured(log_of_one)
     async with secured.closed.serving("A") as servers, secured.open.client() as client:
         with pytest.raises(UnreachableError):

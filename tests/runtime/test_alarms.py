@@ -15,7 +15,7 @@ from runtime.log_loopback import Ledger, LogLoopback
 Said = pytest.LogCaptureFixture
 
 
-def test_a_slow_disk_is_named_once_with_a_window_that_fits(caplog: Said) -> None:
+def test_a_slow_disk_is_reported_once_with_a_suggested_window(caplog: Said) -> None:
     warnings = EarlyWarnings("A", window=0.3)
     for seconds in (2.0, 2.0, 1.5, 1.5):
         warnings.saved_slowly(seconds, now=0.0)
@@ -25,7 +25,7 @@ def test_a_slow_disk_is_named_once_with_a_window_that_fits(caplog: Said) -> None
     assert "restart all nodes" in only
 
 
-def test_a_busy_machine_is_named_once_it_has_held_up_the_node_three_times(
+def test_a_busy_host_is_reported_after_it_stalls_the_node_three_times(
     caplog: Said, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(alarms, "thread_time", lambda: 0.0)
@@ -51,7 +51,7 @@ def test_a_stall_that_may_cost_leadership_is_logged_each_time(
     assert caplog.messages == ["A: this node stalled for 12.5 s"] * 2
 
 
-def test_a_node_that_works_itself_blames_no_machine(
+def test_a_node_does_not_blame_the_host_for_its_own_cpu_use(
     caplog: Said, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     times = iter(range(10))
@@ -75,7 +75,7 @@ def test_the_suggested_window_covers_two_slow_saves(seconds: float, window: floa
 
 
 @in_event_loop
-async def test_a_warning_that_cannot_be_logged_leaves_a_node_at_work(
+async def test_a_logging_failure_does_not_stop_a_node(
     log_of_one: LogLoopback, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A filter of the program may fail outside of a request, for example."""
@@ -108,7 +108,7 @@ class Looks(DiskThread):
         return found
 
 
-def test_a_disk_is_called_nearly_full_each_time_it_becomes_so(
+def test_a_nearly_full_disk_is_reported_each_time_it_fills_up(
     caplog: Said, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(alarms, "CHECK_INTERVAL", 0.0)
@@ -123,7 +123,7 @@ def test_a_disk_is_called_nearly_full_each_time_it_becomes_so(
     assert ["80 MB are free" in each for each in caplog.messages] == [True, True]
 
 
-def test_a_moment_without_threads_does_not_end_the_watch(
+def test_a_temporary_thread_shortage_does_not_stop_monitoring(
     caplog: Said, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """An error would end the node."""
@@ -134,7 +134,7 @@ def test_a_moment_without_threads_does_not_end_the_watch(
     assert len(caplog.messages) == 1
 
 
-def test_a_node_may_need_as_much_again_as_it_has(tmp_path: Path) -> None:
+def test_required_free_space_includes_the_current_data_size(tmp_path: Path) -> None:
     (tmp_path / "state").write_bytes(bytes(5000))
     free, wanted = space_of(tmp_path)
     assert wanted == MIN_FREE_BYTES + 5000

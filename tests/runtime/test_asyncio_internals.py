@@ -61,7 +61,7 @@ def test_other_signal_handlers_have_no_interrupt_count(handler):
     assert interrupt_count(handler) is None
 
 
-def test_a_socket_transport_has_the_read_size_that_limit_reads_sets():
+def test_limit_reads_sets_the_read_size_of_a_socket_transport():
     async def read_size():
         one, other = socket.socketpair()
         with other:

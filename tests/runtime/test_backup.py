@@ -23,7 +23,7 @@ def counts_in(file: Path) -> dict[str, int]:
 
 
 @in_event_loop
-async def test_a_backup_under_load_has_all_that_was_acknowledged_before(
+async def test_a_backup_under_load_contains_all_earlier_acknowledged_writes(
     log_of_three: LogLoopback, tmp_path: Path
 ) -> None:
     file, seen = tmp_path / "backup", 0
@@ -57,7 +57,7 @@ async def test_online_backup_of_several_chunks_is_complete(
 
 
 @in_event_loop
-async def test_a_follower_gives_a_backup_too(log_of_three: LogLoopback, tmp_path: Path) -> None:
+async def test_a_follower_can_serve_a_backup(log_of_three: LogLoopback, tmp_path: Path) -> None:
     async with log_of_three.serving("ABC") as servers, log_of_three.client() as client:
         await client.call(Ledger.add.call("tea"))
         follower = next(name for name, server in servers.items() if not server.leads)

@@ -53,7 +53,7 @@ def test_a_backup_holds_what_was_written(file: Path) -> None:
     assert [*machine_parts(BackupChunks(file, found.size))] == STATE
 
 
-def test_damage_of_any_byte_is_noticed(tmp_path: Path) -> None:
+def test_damage_to_any_byte_is_detected(tmp_path: Path) -> None:
     file = tmp_path / "backup"
     write_backup(file, ABOUT, [b"one", b"two"])
     image = file.read_bytes()
@@ -63,7 +63,7 @@ def test_damage_of_any_byte_is_noticed(tmp_path: Path) -> None:
             read_backup(file)
 
 
-def test_a_file_that_was_cut_off_or_continued_is_refused(tmp_path: Path) -> None:
+def test_a_truncated_or_extended_file_is_refused(tmp_path: Path) -> None:
     file = tmp_path / "backup"
     write_backup(file, ABOUT, [b"one", b"two"])
     image = file.read_bytes()
@@ -98,7 +98,7 @@ def test_sessions_are_left_out(size: int) -> None:
         assert [*parts_in(without_sessions(cut))] == left
 
 
-def test_a_newer_format_is_named(file: Path) -> None:
+def test_a_newer_format_is_reported(file: Path) -> None:
     image = bytearray(file.read_bytes())
     image[15] = 9
     file.write_bytes(image)

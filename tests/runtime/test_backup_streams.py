@@ -58,9 +58,7 @@ def test_a_stream_that_was_cut_off_restores_nothing(log_of_one, tmp_path) -> Non
 
 
 @in_event_loop
-async def test_a_stream_does_not_get_a_second_backup_after_half_of_one(
-    log_of_one, monkeypatch
-) -> None:
+async def test_a_partially_written_stream_is_not_retried(log_of_one, monkeypatch) -> None:
     def replaced(*_):
         yield b""
         raise create._ReplacedError("the node has a newer snapshot")
@@ -82,7 +80,7 @@ with scratch_dir(Path(sys.argv[1])) as scratch:
 
 
 @pytest.mark.long
-def test_the_next_backup_removes_what_a_killed_one_has_left(tmp_path) -> None:
+def test_the_next_backup_removes_the_leftovers_of_a_killed_one(tmp_path) -> None:
     subprocess.run([sys.executable, "-c", KILLED, tmp_path], check=True)
     assert [*tmp_path.rglob("half")]
     write_backup(tmp_path / "backup", ABOUT, STATE)

@@ -105,7 +105,7 @@ async def test_two_wiped_disks_of_three_do_not_bootstrap_again(three: LogLoopbac
 
 
 @in_event_loop
-async def test_a_disk_whose_log_was_deleted_does_not_found_it_again(three: LogLoopback) -> None:
+async def test_a_node_whose_log_was_deleted_does_not_bootstrap_again(three: LogLoopback) -> None:
     async with AsyncExitStack() as stack:
         await started(stack, three, "ABC")
     for file in three.folder("A").iterdir():
@@ -118,7 +118,7 @@ async def test_a_disk_whose_log_was_deleted_does_not_found_it_again(three: LogLo
 
 
 @in_event_loop
-async def test_the_first_node_says_for_whom_it_waits(
+async def test_the_first_node_reports_which_peers_it_is_waiting_for(
     three: LogLoopback, caplog: pytest.LogCaptureFixture
 ) -> None:
     async with AsyncExitStack() as stack:
@@ -146,7 +146,7 @@ async def test_a_cluster_file_with_a_joining_node_does_not_bootstrap(three: LogL
 
 
 @in_event_loop
-async def test_a_new_member_needs_no_step_either(three: LogLoopback) -> None:
+async def test_a_new_member_needs_no_init_step(three: LogLoopback) -> None:
     begun = three.with_cluster(
         joining=frozenset("C"), quorums=type(three.cluster.quorums).majority("AB")
     )
@@ -229,7 +229,7 @@ async def test_bootstrap_next_to_a_node_of_an_earlier_version_names_the_remedy(
 
 
 @in_event_loop
-async def test_two_processes_do_not_found_with_one_disk(three: LogLoopback) -> None:
+async def test_two_processes_cannot_bootstrap_from_one_data_directory(three: LogLoopback) -> None:
     async with AsyncExitStack() as stack:
         waiting = asyncio.create_task(started(stack, three, "A"))
         await until((three.folder("A") / "founding" / "state").exists)
@@ -275,7 +275,7 @@ async def test_garbage_input_does_not_disturb_a_bootstrapping_node(
 
 
 @in_event_loop
-async def test_an_impossible_address_counts_as_silence(three: LogLoopback) -> None:
+async def test_an_invalid_address_counts_as_an_unreachable_peer(three: LogLoopback) -> None:
     with pytest.raises(SilentError, match="'nowhere' is not an address"):
         await ask(three.cluster, Member("A", "", "nowhere"), None)
 

@@ -126,13 +126,13 @@ async def test_a_cluster_file_is_enough_for_nodes_and_clients_of_a_log(
 
 
 @in_event_loop
-async def test_a_cluster_file_is_enough_for_one_decision(pair: Loopback) -> None:
+async def test_a_cluster_file_is_enough_for_a_single_decision_cluster(pair: Loopback) -> None:
     async with pair.serve("AB"):
         assert (await client.decide(pair.cluster, "A", b"tea")).value == b"tea"
 
 
 @in_event_loop
-async def test_with_a_clients_certificate_nobody_is_a_node(
+async def test_a_client_certificate_cannot_authenticate_a_node(
     pair: Loopback, caplog: pytest.LogCaptureFixture
 ) -> None:
     give_certificate("client", "B", pair.cluster.tls)
@@ -142,7 +142,7 @@ async def test_with_a_clients_certificate_nobody_is_a_node(
 
 
 @in_event_loop
-async def test_with_a_clients_certificate_nobody_is_a_node_of_a_log(
+async def test_a_client_certificate_cannot_authenticate_a_log_node(
     pair_of_log: LogLoopback, caplog: pytest.LogCaptureFixture
 ) -> None:
     give_certificate("client", "B", pair_of_log.cluster.tls)
@@ -155,7 +155,7 @@ def test_nodes_with_individual_certificates_require_them_from_peers(pair: Loopba
     assert own_contexts(pair.cluster.tls, "A").of_node("A", HOST).check_names
 
 
-def test_nodes_that_share_a_certificate_go_on(pair: Loopback) -> None:
+def test_nodes_that_share_a_certificate_keep_working(pair: Loopback) -> None:
     assert not own_contexts(pair.cluster.tls, "client").of_node("A", HOST).check_names
 
 
@@ -191,7 +191,7 @@ async def demand_reason(reason: str, cluster: Cluster, node_id: str) -> None:
 
 
 @in_event_loop
-async def test_a_node_with_a_certificate_for_another_host_is_named_with_the_remedy(
+async def test_a_certificate_for_another_host_is_reported_with_the_remedy(
     pair_of_log: LogLoopback, caplog: pytest.LogCaptureFixture
 ) -> None:
     files, elsewhere = pair_of_log.cluster.tls, x509.IPAddress(ip_address("10.9.9.9"))
@@ -269,9 +269,7 @@ UNUSABLE: dict[str, tuple[str, Callable[[Path], object], str]] = {
 
 
 @pytest.mark.parametrize("what", UNUSABLE)
-def test_a_file_that_cannot_be_used_is_named_with_the_reason(
-    what: str, pair_of_log: LogLoopback
-) -> None:
+def test_an_unusable_file_is_reported_with_the_reason(what: str, pair_of_log: LogLoopback) -> None:
     name, spoil, reason = UNUSABLE[what]
     spoil(pair_of_log.root / name)
     with pytest.raises(MisuseError, match=rf"cannot use \S*/{name}: .*{reason}"):
@@ -320,7 +318,7 @@ def test_an_intermediate_ca_is_enough(pair: Loopback) -> None:
     assert shown["issuer"] != shown["subject"]
 
 
-def test_a_host_with_a_last_dot_has_a_certificate_without_it(tmp_path: Path) -> None:
+def test_a_certificate_omits_the_trailing_dot_of_a_host(tmp_path: Path) -> None:
     """Certificates name hosts in this way."""
     with loopback(tmp_path, "A") as shop:
         named = shop.with_cluster(addresses={"A": Address("localhost.", 7000)})
@@ -350,7 +348,7 @@ def renew(
 
 
 @pytest.mark.parametrize("name", ["A", "authority"])
-def test_a_warning_names_the_certificate_that_ends_soon(
+def test_a_warning_names_the_certificate_that_expires_soon(
     name: str, pair: Loopback, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     renew(pair, name, timedelta(days=100), monkeypatch)
@@ -395,7 +393,7 @@ async def test_a_leader_with_an_expired_certificate_transfers_leadership(
 
 
 @in_event_loop
-async def test_no_leader_gives_way_to_a_member_without_an_address(
+async def test_leadership_is_not_transferred_to_a_member_without_an_address(
     pair_of_log: LogLoopback, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with pair_of_log.serving("AB") as servers:
@@ -409,7 +407,7 @@ async def test_no_leader_gives_way_to_a_member_without_an_address(
 
 @pytest.mark.parametrize("newest", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
 @in_event_loop
-async def test_whether_a_node_is_trusted_depends_on_its_certificate_and_not_on_ours(
+async def test_trust_in_a_peer_depends_only_on_its_own_certificate(
     pair_of_log: LogLoopback, monkeypatch: pytest.MonkeyPatch, newest: ssl.TLSVersion
 ) -> None:
     address = pair_of_log.cluster.addresses["A"]
@@ -425,7 +423,7 @@ async def test_whether_a_node_is_trusted_depends_on_its_certificate_and_not_on_o
 
 @pytest.mark.long
 @in_event_loop
-async def test_a_leader_goes_on_if_the_certificates_of_all_have_ended(
+async def test_a_leader_keeps_leading_if_all_certificates_have_expired(
     pair_of_log: LogLoopback, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Otherwise, its clients would have to open new connections, and could not."""
@@ -461,7 +459,7 @@ def test_certificates_that_exist_are_kept(pair: Loopback, tmp_path: Path) -> Non
         ('[tls]\nauthority = "a.pem"\ncertificate = "node.pem"\nkey = "node.key"', "{node}"),
     ],
 )
-def test_certificates_need_a_place_each(
+def test_each_certificate_needs_its_own_path(
     tmp_path: Path, text: str, complaint: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     path = tmp_path / "cluster.toml"
@@ -470,7 +468,7 @@ def test_certificates_need_a_place_each(
     assert complaint in capsys.readouterr().err
 
 
-def test_a_certificate_for_servers_alone_needs_another_one() -> None:
+def test_a_server_only_certificate_is_reported_with_the_remedy() -> None:
     """Many authorities of companies make such certificates."""
     error = ssl.SSLCertVerificationError()
     error.verify_code, error.verify_message = 26, "unsuitable certificate purpose"

@@ -68,7 +68,7 @@ MISBEHAVIOUR: dict[str, tuple[bytes, type[PaxosError]]] = {
 
 @pytest.mark.parametrize("what", MISBEHAVIOUR)
 @in_event_loop
-async def test_a_node_that_misbehaves_gets_its_client_a_clear_error(what: str) -> None:
+async def test_a_misbehaving_node_causes_a_clear_client_error(what: str) -> None:
     said, error = MISBEHAVIOUR[what]
     async with answering(said) as cluster:
         with pytest.raises(error, match=r".+"):
@@ -78,7 +78,7 @@ async def test_a_node_that_misbehaves_gets_its_client_a_clear_error(what: str) -
 
 
 @in_event_loop
-async def test_an_answer_to_another_question_is_none() -> None:
+async def test_a_reply_of_the_wrong_type_raises_a_fault_error() -> None:
     async with answering(protocol.encode(ChosenOutcome(1, "A", b"")) * 2) as cluster:
         with pytest.raises(FaultError, match="A sent an unexpected ChosenOutcome"):
             await client.status(cluster, "A")
@@ -123,7 +123,7 @@ async def test_an_invalid_host_name_raises_a_clear_error() -> None:
 
 
 @in_event_loop
-async def test_a_time_limit_holds_with_a_node_that_does_not_read() -> None:
+async def test_the_timeout_applies_when_a_node_does_not_read() -> None:
     # Such as one whose process is stopped, or whose machine is cut off.
     with socket.socket() as deaf:
         deaf.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
@@ -144,7 +144,7 @@ async def decide_within(seconds: float, cluster: Cluster, value: bytes) -> None:
 
 
 @pytest.mark.long
-def test_the_client_of_a_log_does_not_load_the_single_decision() -> None:
+def test_the_log_client_does_not_import_the_single_decision_code() -> None:
     program = "import sys; from paxos.runtime import LogClient; print(*sys.modules)"
     loaded = subprocess.check_output([sys.executable, "-c", program], text=True).split()
     assert "paxos.runtime.decision" not in loaded

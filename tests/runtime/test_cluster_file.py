@@ -64,11 +64,11 @@ def read(path: Path, text: str) -> Cluster:
     return read_cluster_file(path)
 
 
-def test_a_name_and_a_node_are_enough(path: Path) -> None:
+def test_a_cluster_name_and_one_node_are_enough(path: Path) -> None:
     assert read(path, SMALLEST) == SOUND
 
 
-def test_a_byte_order_mark_is_no_part_of_the_file(path: Path) -> None:
+def test_a_byte_order_mark_is_skipped(path: Path) -> None:
     path.write_text(SMALLEST, encoding="utf-8-sig")
     assert read_cluster_file(str(path)) == SOUND
 
@@ -80,7 +80,7 @@ def test_another_encoding_is_refused_with_the_remedy(path: Path) -> None:
 
 
 @pytest.mark.parametrize("host", ["0.0.0.0", "[::]", "localhost"])  # noqa: S104 - to be warned of
-def test_an_address_at_which_nobody_is_reached_is_warned_of(
+def test_an_unreachable_address_triggers_a_warning(
     path: Path, host: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     nodes = f'[nodes.A]\naddress = "{host}:7000"\n[nodes.B]\naddress = "10.0.0.2:7000"'
@@ -91,7 +91,7 @@ def test_an_address_at_which_nobody_is_reached_is_warned_of(
     )
 
 
-def test_an_address_in_code_is_no_text() -> None:
+def test_an_address_in_code_cannot_be_a_string() -> None:
     addresses: Any = {"A": "127.0.0.1:7000"}
     with pytest.raises(MisuseError, match=r"'127.0.0.1:7000' of A is not an Address: use"):
         Cluster("shop", addresses, Quorums.majority("A"))
@@ -103,7 +103,7 @@ def test_no_batch_is_larger_than_other_nodes_accept() -> None:
     assert cluster.log_limits.batch_weight == MAX_ENTRY_BYTES
 
 
-def test_everything_that_a_file_may_say(path: Path) -> None:
+def test_every_cluster_file_option_is_parsed(path: Path) -> None:
     cluster = read(path, LARGEST)
     assert cluster == Cluster(
         "shop",
@@ -140,7 +140,7 @@ def test_defaults_are_written_so_that_nodes_of_version_1_can_read_them(path: Pat
     assert written["limits"].keys() <= {"value_bytes", "snapshot_entries"}
 
 
-def test_a_seed_is_not_lost_in_silence(path: Path) -> None:
+def test_a_seed_is_never_silently_dropped(path: Path) -> None:
     cluster = read(path, SMALLEST)
     seeded = replace(cluster, timing=replace(cluster.timing, seed=7))
     try:
@@ -250,7 +250,7 @@ NOT_IN_ORDER: dict[str, tuple[str, str]] = {
 
 
 @pytest.mark.parametrize("what", NOT_IN_ORDER)
-def test_a_file_that_is_not_in_order_says_so(path: Path, what: str) -> None:
+def test_an_invalid_file_is_refused_with_the_reason(path: Path, what: str) -> None:
     text, says = NOT_IN_ORDER[what]
     with pytest.raises(MisuseError, match=says) as caught:
         read(path, text)
@@ -304,7 +304,7 @@ def test_an_invalid_address_is_refused_with_an_example(path: Path, what: str) ->
         ("482910573624:7000", Address("482910573624", 7000)),  # the name of a container
     ],
 )
-def test_an_address_reads_and_writes_the_same(text: str, address: Address) -> None:
+def test_an_address_round_trips(text: str, address: Address) -> None:
     assert Address.written(text) == address
     assert str(address) == text
 
@@ -323,7 +323,7 @@ def test_an_address_reads_and_writes_the_same(text: str, address: Address) -> No
         ("example.org", False),
     ],
 )
-def test_only_loopback_is_loopback(host: str, is_loopback: bool) -> None:
+def test_only_loopback_addresses_count_as_loopback(host: str, is_loopback: bool) -> None:
     assert Address(host, 7000).is_loopback is is_loopback
 
 
@@ -344,7 +344,7 @@ def test_a_log_may_have_leases(path: Path) -> None:
     assert read_cluster_file(path) == cluster
 
 
-def test_without_asking_there_are_none(path: Path) -> None:
+def test_leases_are_off_by_default(path: Path) -> None:
     assert read(path, 'mode = "log"' + SMALLEST).lease is None
 
 
@@ -357,7 +357,7 @@ def test_without_asking_there_are_none(path: Path) -> None:
         ('mode = "log"' + LEASED.replace("drift = 0.01", ""), "drift"),
     ],
 )
-def test_a_lease_that_cannot_be_is_refused(path: Path, text: str, what: str) -> None:
+def test_invalid_lease_settings_are_refused(path: Path, text: str, what: str) -> None:
     with pytest.raises(MisuseError, match=what):
         read(path, text)
 
@@ -386,24 +386,24 @@ def test_the_http_section_round_trips(path: Path) -> None:
         (f'mode = "log"{SMALLEST}[http]\nhost = "a b"', "host 'a b' and port_offset 1000"),
     ],
 )
-def test_http_that_cannot_be_is_refused(path: Path, text: str, what: str) -> None:
+def test_invalid_http_settings_are_refused(path: Path, text: str, what: str) -> None:
     with pytest.raises(MisuseError, match=what):
         read(path, text)
 
 
-def test_a_file_that_cannot_be_read_is_named(tmp_path: Path) -> None:
+def test_an_unreadable_file_is_reported(tmp_path: Path) -> None:
     for path in (tmp_path / "missing.toml", tmp_path):
         with pytest.raises(MisuseError, match=f"cannot read {path}"):
             read_cluster_file(path)
 
 
-def test_a_file_that_is_no_text_is_named(path: Path) -> None:
+def test_a_binary_file_is_reported(path: Path) -> None:
     path.write_bytes(SMALLEST.encode() + b"# \xff")
     with pytest.raises(MisuseError, match=str(path)):
         read_cluster_file(path)
 
 
-def test_a_file_that_is_too_large_is_not_read_on(path: Path) -> None:
+def test_an_oversized_file_is_not_read_in_full(path: Path) -> None:
     path.write_bytes(b"#" * (cluster_file.MAX_FILE_BYTES + 1))
     with pytest.raises(MisuseError, match=r"larger than .* is it a cluster\.toml"):
         read_cluster_file(path)
@@ -418,7 +418,7 @@ def test_a_store_holds_the_largest_value_of_its_cluster(path: Path, value_bytes:
     assert slot == BLOCK_BYTES or capacity(slot - BLOCK_BYTES) < value_bytes + STATE_OVERHEAD
 
 
-def test_a_node_that_does_not_exist_is_refused_with_those_that_do(path: Path) -> None:
+def test_an_unknown_node_is_refused_with_the_list_of_known_nodes(path: Path) -> None:
     with pytest.raises(MisuseError, match=r"'Z' is not a node of this cluster: A, B, C\.3-x_y"):
         read(path, LARGEST).require("Z")
 
@@ -431,7 +431,7 @@ def test_a_node_that_does_not_exist_is_refused_with_those_that_do(path: Path) ->
         (False, 3001, "Propose a shorter one", "raise"),
     ],
 )
-def test_too_large_a_value_is_refused_with_a_remedy_that_helps(
+def test_an_oversized_value_is_refused_with_a_working_remedy(
     is_log: bool, size: int, remedy: str, no_remedy: str
 ) -> None:
     with pytest.raises(MisuseError, match=f"{size} bytes, but this cluster allows 3000") as refused:

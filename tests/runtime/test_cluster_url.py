@@ -64,7 +64,7 @@ def test_an_invalid_url_is_explained(given, message):
         find_cluster(given)
 
 
-def test_an_argument_precedes_the_environment_which_precedes_the_default(tmp_path, monkeypatch):
+def test_an_argument_overrides_the_environment_which_overrides_the_default(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     for name in ("cluster", "other"):
         Path(f"{name}.toml").write_text(FILE.format(name))
@@ -92,7 +92,7 @@ async def test_a_node_cannot_run_from_a_url():
 
 
 @in_event_loop
-async def test_any_one_member_is_enough_and_may_then_stop(tmp_path):
+async def test_any_one_member_is_enough_to_connect_and_may_then_stop(tmp_path):
     with log_loopback(tmp_path, "ABC") as shop:
         by_a = find_cluster(f"paxos://{shop.cluster.addresses['A']}/shop")
         async with shop.serving("BC"), LogClient(by_a) as client:

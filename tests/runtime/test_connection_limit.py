@@ -33,7 +33,7 @@ MAKES_ROOM_FOR = {
 
 
 @pytest.mark.parametrize("need", Need)
-def test_a_newcomer_displaces_the_first_kind_of_client_that_it_may(need):
+def test_a_new_connection_evicts_the_lowest_priority_client(need):
     for is_there in product([False, True], repeat=len(MAKES_ROOM_FOR)):
         present = [kind for kind, there in zip(MAKES_ROOM_FOR, is_there, strict=True) if there]
         slots = ClientSlots()

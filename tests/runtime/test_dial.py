@@ -93,7 +93,7 @@ async def test_the_error_names_all_addresses(monkeypatch: pytest.MonkeyPatch) ->
         assert all(str(each.getsockname()[1]) in str(refused.value) for each in (first, second))
 
 
-def test_a_look_up_that_hangs_holds_up_no_program(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_hung_dns_lookup_does_not_block_the_program(monkeypatch: pytest.MonkeyPatch) -> None:
     answered = threading.Event()
 
     def hang(_: str) -> Found:
@@ -138,7 +138,7 @@ async def test_a_failed_lookup_is_not_cached(
 
 
 @in_event_loop
-async def test_without_a_free_thread_the_next_look_up_succeeds(
+async def test_a_dns_lookup_succeeds_after_a_thread_shortage(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     names(monkeypatch, lambda _: found((HOST, 1)))
@@ -150,7 +150,7 @@ async def test_without_a_free_thread_the_next_look_up_succeeds(
 
 
 @in_event_loop
-async def test_a_node_listens_at_the_addresses_of_its_name_that_its_machine_has(
+async def test_a_node_binds_only_the_local_addresses_of_its_hostname(
     alone: Loopback, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """In many containers, `localhost` has an IPv6 address, and the machine has none."""
@@ -164,7 +164,7 @@ async def test_a_node_listens_at_the_addresses_of_its_name_that_its_machine_has(
 
 @pytest.mark.skipif(not socket.has_dualstack_ipv6(), reason="needs IPv6")
 @in_event_loop
-async def test_a_node_that_listens_everywhere_does_so_on_both_versions_of_ip(
+async def test_a_wildcard_bind_listens_on_ipv4_and_ipv6(
     alone: Loopback,
 ) -> None:
     bind = {"A": Address("::", alone.address("A").port)}

@@ -42,7 +42,7 @@ class Results:
 
 
 @in_event_loop
-async def test_a_save_is_off_the_loop_and_its_end_on_it() -> None:
+async def test_a_save_runs_off_the_loop_and_completes_on_it() -> None:
     store, results = SlowStore(), Results()
     disk = thread_for(store)
     disk.perform(partial(store.save, b"a state"), results.done)
@@ -111,7 +111,7 @@ async def test_closing_an_idle_disk_closes_its_store() -> None:
 
 
 @in_event_loop
-async def test_a_save_that_hangs_is_named_when_closing() -> None:
+async def test_a_hung_save_is_reported_on_close() -> None:
     store, results = SlowStore(), Results()
     disk = thread_for(store)
     disk.perform(partial(store.save, b"a state"), results.done)
@@ -125,7 +125,7 @@ async def test_a_save_that_hangs_is_named_when_closing() -> None:
 
 
 @in_event_loop
-async def test_closing_waits_as_long_as_a_slow_disk_gets_on(
+async def test_closing_waits_while_a_slow_disk_makes_progress(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     store, is_closed, late = SlowStore(), threading.Event(), 0.0
@@ -162,7 +162,7 @@ async def test_a_storage_fault_while_closing_is_ignored() -> None:
     await end_of_disk_threads()
 
 
-def test_a_save_that_outlives_its_loop_disturbs_nobody() -> None:
+def test_a_save_that_outlives_its_loop_is_harmless() -> None:
     store, results = SlowStore(), Results()
 
     @in_event_loop
@@ -209,7 +209,7 @@ async def quick_disk(store: SlowStore) -> DiskThread:
 
 
 @in_event_loop
-async def test_on_a_quick_disk_the_loop_waits_for_a_save(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_loop_waits_for_a_save_on_a_fast_disk(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(disk_thread, "QUICK", TIMEOUT)
     monkeypatch.setattr(disk_thread, "SLOW", TIMEOUT)
     store, results = SlowStore(), Results()
@@ -225,7 +225,7 @@ async def test_on_a_quick_disk_the_loop_waits_for_a_save(monkeypatch: pytest.Mon
 
 
 @in_event_loop
-async def test_a_quick_disk_that_hangs_does_not_hold_up_the_loop(
+async def test_a_fast_disk_that_hangs_does_not_block_the_loop(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(disk_thread, "QUICK", TIMEOUT)
@@ -244,7 +244,7 @@ async def test_a_quick_disk_that_hangs_does_not_hold_up_the_loop(
 
 
 @in_event_loop
-async def test_a_cancelled_call_has_ended_before_its_cancellation() -> None:
+async def test_a_cancelled_call_finishes_before_the_cancellation_propagates() -> None:
     began, go_on, discarded = threading.Event(), threading.Event(), list[str]()
 
     def call() -> str:

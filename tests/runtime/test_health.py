@@ -88,14 +88,14 @@ async def test_all_nodes_of_a_cluster_that_works_are_ready(three: LogLoopback) -
 
 
 @in_event_loop
-async def test_a_node_without_a_quorum_lives_and_is_not_ready(three: LogLoopback) -> None:
+async def test_a_node_without_a_quorum_is_live_but_not_ready(three: LogLoopback) -> None:
     async with three.serve("A"):
         assert await get(three, "/livez") == (200, "ok\n")
         assert await get(three, "/readyz") == (503, f"{NO_LEADER}\n")
 
 
 @in_event_loop
-async def test_a_node_that_has_lost_its_quorum_lives_and_is_not_ready(three: LogLoopback) -> None:
+async def test_a_node_that_has_lost_its_quorum_is_live_but_not_ready(three: LogLoopback) -> None:
     async with three.serve("A") as left, AsyncExitStack() as others:
         for node_id in "BC":
             await others.enter_async_context(three.serve(node_id))
@@ -107,7 +107,7 @@ async def test_a_node_that_has_lost_its_quorum_lives_and_is_not_ready(three: Log
 
 
 @in_event_loop
-async def test_a_node_whose_disk_hangs_lives_and_is_not_ready(
+async def test_a_node_with_a_hung_disk_is_live_but_not_ready(
     three: LogLoopback, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     disks = put_on_slow_disks(monkeypatch)
@@ -124,7 +124,7 @@ async def test_a_node_whose_disk_hangs_lives_and_is_not_ready(
 
 @pytest.mark.long
 @in_event_loop
-async def test_a_node_that_the_others_refuse_lives_and_is_not_ready(three: LogLoopback) -> None:
+async def test_a_node_refused_by_its_peers_is_live_but_not_ready(three: LogLoopback) -> None:
     async with three.serving("ABC") as servers:
         await until(lambda: all(map(is_ready, servers.values())))
     shutil.rmtree(three.folder("C"))
@@ -138,7 +138,7 @@ async def test_a_node_that_the_others_refuse_lives_and_is_not_ready(three: LogLo
 
 
 @in_event_loop
-async def test_a_node_that_has_ended_says_why(
+async def test_a_stopped_node_reports_the_reason(
     one: LogLoopback, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     disks = put_on_slow_disks(monkeypatch)
@@ -289,7 +289,7 @@ async def test_each_request_gets_its_answer(one: LogLoopback, said: bytes, statu
 
 
 @in_event_loop
-async def test_a_head_comes_without_a_body(one: LogLoopback) -> None:
+async def test_a_head_request_gets_no_body(one: LogLoopback) -> None:
     async with health.serve_health(one.cluster, "A"):
         answer = await say(one, b"HEAD /livez HTTP/1.1\r\n\r\n")
         assert answer.endswith(b"\r\n\r\n")
@@ -308,7 +308,7 @@ async def test_an_idle_http_connection_is_closed(
 
 
 @in_event_loop
-async def test_silent_connections_keep_nobody_out(
+async def test_idle_connections_do_not_block_other_clients(
     one: LogLoopback, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(health, "MAX_OPEN", 1)
@@ -353,7 +353,7 @@ async def test_without_the_library_the_error_says_what_to_install(
 
 
 @in_event_loop
-async def test_a_taken_port_is_named(one: LogLoopback) -> None:
+async def test_a_port_in_use_is_reported(one: LogLoopback) -> None:
     async with health.serve_health(one.cluster, "A"):
         with pytest.raises(AddressTakenError, match="serve HTTP: A is already running, or another"):
             async with one.serve("A"):

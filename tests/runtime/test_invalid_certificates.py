@@ -71,7 +71,7 @@ async def test_a_node_that_has_never_trusted_its_own_certificate_keeps_leading(
 
 
 @in_event_loop
-async def test_a_client_of_one_decision_reports_its_expired_certificate(
+async def test_a_single_decision_client_reports_its_expired_certificate(
     tmp_path, monkeypatch
 ) -> None:
     with loopback(tmp_path, "A") as plain:

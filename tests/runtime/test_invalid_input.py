@@ -113,7 +113,9 @@ GARBAGE = {
 
 @pytest.mark.parametrize("what", GARBAGE)
 @in_event_loop
-async def test_garbage_is_refused_and_disturbs_nobody(alone_with_b: Loopback, what: str) -> None:
+async def test_garbage_is_refused_without_affecting_other_connections(
+    alone_with_b: Loopback, what: str
+) -> None:
     async with undisturbed(alone_with_b):
         (reply,) = await answer_to(alone_with_b, GARBAGE[what])
         assert isinstance(reply, Refused)
@@ -122,7 +124,9 @@ async def test_garbage_is_refused_and_disturbs_nobody(alone_with_b: Loopback, wh
 
 @pytest.mark.parametrize("end", range(0, len(HELLO) + 5, 3))
 @in_event_loop
-async def test_a_disconnect_in_the_middle_is_harmless(alone_with_b: Loopback, end: int) -> None:
+async def test_a_disconnect_in_the_middle_of_a_frame_is_harmless(
+    alone_with_b: Loopback, end: int
+) -> None:
     whole = HELLO + protocol.encode(Decide(b"not this"))
     async with (
         undisturbed(alone_with_b),
@@ -135,7 +139,7 @@ async def test_a_disconnect_in_the_middle_is_harmless(alone_with_b: Loopback, en
 
 @pytest.mark.parametrize("seed", first_quick(range(3)))
 @in_event_loop
-async def test_no_noise_disturbs_a_node(alone_with_b: Loopback, seed: int) -> None:
+async def test_random_bytes_do_not_disturb_a_node(alone_with_b: Loopback, seed: int) -> None:
     draw = random.Random(seed)
     good = [
         HELLO + protocol.encode(protocol.AskStatus()),
@@ -217,7 +221,7 @@ async def test_a_peer_that_is_not_another_member_is_refused(
     ("sender", "incarnation"), [("A", "first"), ("C", "first"), ("B", "second")]
 )
 @in_event_loop
-async def test_a_peer_that_speaks_for_another_is_hung_up_on(
+async def test_a_peer_that_impersonates_another_is_disconnected(
     three: Loopback, sender: str, incarnation: str
 ) -> None:
     lie = from_peer(sender, Chosen(Proposal(B1, b"a lie")), incarnation)
@@ -229,7 +233,7 @@ async def test_a_peer_that_speaks_for_another_is_hung_up_on(
 
 
 @in_event_loop
-async def test_a_peer_with_too_large_a_value_is_hung_up_on(alone_with_b: Loopback) -> None:
+async def test_a_peer_that_sends_an_oversized_value_is_disconnected(alone_with_b: Loopback) -> None:
     large = Accept(Proposal(B1, bytes(alone_with_b.cluster.value_bytes + 1)))
     async with undisturbed(alone_with_b):
         (reply,) = await answer_to(
@@ -275,7 +279,7 @@ async def test_repeated_refusals_are_not_logged_each_time(
 
 
 @in_event_loop
-async def test_a_peer_that_lost_its_disk_is_not_listened_to(three: Loopback) -> None:
+async def test_a_peer_that_lost_its_disk_is_ignored(three: Loopback) -> None:
     async with three.serve("A") as (a,):
         with a.watch() as events:
             for incarnation in ("first", "second"):
@@ -290,7 +294,7 @@ async def test_a_peer_that_lost_its_disk_is_not_listened_to(three: Loopback) -> 
 
 
 @in_event_loop
-async def test_the_value_of_a_client_that_hangs_up_is_proposed_all_the_same(pair: Loopback) -> None:
+async def test_the_value_of_a_disconnected_client_is_still_proposed(pair: Loopback) -> None:
     async with pair.serve("A") as (a,):
         async with connection(*pair.where("A")) as (reader, writer):
             writer.write(HELLO + protocol.encode(Decide(b"a value")))
@@ -363,7 +367,7 @@ async def test_idle_clients_do_not_keep_peers_out(pair: Loopback) -> None:
 
 
 @in_event_loop
-async def test_connections_of_one_peer_do_not_add_up(alone_with_b: Loopback) -> None:
+async def test_connections_from_one_peer_do_not_accumulate(alone_with_b: Loopback) -> None:
     # A peer whose machine lost its power never hangs up. It comes back, and connects anew.
     alone_with_b = alone_with_b.with_cluster(connections=6)
     async with undisturbed(alone_with_b), AsyncExitStack() as half_open:
@@ -400,7 +404,7 @@ def test_a_dead_connection_is_eventually_closed(
     run(accept())
 
 
-def test_the_greatest_number_of_all_does_not_ruin_a_store(alone_with_b: Loopback) -> None:
+def test_the_maximum_ballot_number_does_not_corrupt_a_store(alone_with_b: Loopback) -> None:
     greatest = ProposalID(MAX_NUMBER, "B")
 
     @in_event_loop

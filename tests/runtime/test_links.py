@@ -134,7 +134,7 @@ def test_frames_for_a_peer_that_just_disconnected_are_dropped_silently() -> None
 
 
 @in_event_loop
-async def test_nothing_waits_for_a_peer_that_is_not_there() -> None:
+async def test_nothing_is_queued_for_a_disconnected_peer() -> None:
     heard: asyncio.Queue[bytes] = asyncio.Queue()
 
     async def peer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -191,7 +191,7 @@ async def test_a_link_reconnects_after_any_reply(said: bytes) -> None:
 
 
 @in_event_loop
-async def test_a_node_says_once_whom_it_does_not_reach(
+async def test_an_unreachable_peer_is_logged_once(
     caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(outbound, "LOST_TIMEOUT", 0.0)
@@ -295,7 +295,7 @@ async def test_a_peer_that_does_not_read_does_not_hold_up_a_stop() -> None:
 
 
 @in_event_loop
-async def test_a_heartbeat_overtakes_what_waits_for_a_slow_peer() -> None:
+async def test_a_heartbeat_overtakes_the_backlog_of_a_slow_peer() -> None:
     heard: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
 
     async def peer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

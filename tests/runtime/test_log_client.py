@@ -124,7 +124,7 @@ class Clock:
 
 
 @in_event_loop
-async def test_an_answer_that_comes_as_time_runs_out_is_not_called_a_refusal() -> None:
+async def test_a_reply_at_the_deadline_is_not_reported_as_a_refusal() -> None:
     """A busy loop finds both at once, and then the wait is cancelled although it is over."""
     clock = Clock()
 
@@ -228,7 +228,7 @@ async def test_a_query_passed_as_a_command_is_refused_before_sending(
 
 
 @in_event_loop
-async def test_a_call_that_no_node_can_read_is_a_misuse_and_is_not_sent(
+async def test_an_undecodable_call_raises_misuse_error_and_is_not_sent(
     log_of_three: LogLoopback,
 ) -> None:
     async with log_of_three.client() as client:
@@ -257,7 +257,7 @@ async def test_closing_a_client_ends_its_pending_calls() -> None:
 
 
 @in_event_loop
-async def test_two_nodes_that_name_each_other_are_not_asked_without_a_pause() -> None:
+async def test_a_redirect_loop_between_two_nodes_backs_off() -> None:
     asked = pauses = 0
     places: list[Address] = []
 
@@ -288,7 +288,7 @@ async def test_two_nodes_that_name_each_other_are_not_asked_without_a_pause() ->
 
 
 @in_event_loop
-async def test_a_leader_at_an_address_that_is_none_is_not_waited_for() -> None:
+async def test_a_redirect_to_an_invalid_address_is_skipped() -> None:
     def misled(call: calls.LogCall) -> calls.LogReply:
         return calls.NotLeader(call.number, "B", "nowhere")
 
@@ -312,7 +312,7 @@ class FirstLateThenSoon(random.Random):
 
 
 @in_event_loop
-async def test_a_request_is_never_twice_on_one_connection() -> None:
+async def test_a_request_is_never_sent_twice_on_one_connection() -> None:
     """The refusal of one copy would hide that the other one may be chosen."""
     clock = Clock()
     copies = queries = 0
@@ -344,7 +344,7 @@ async def test_a_request_is_never_twice_on_one_connection() -> None:
 
 
 @in_event_loop
-async def test_a_client_goes_on_when_all_members_that_it_knew_were_replaced() -> None:
+async def test_a_client_continues_after_all_known_members_are_replaced() -> None:
     async with node_that(done) as new, AsyncExitStack() as old:
         address = await old.enter_async_context(node_that(done, new))
         async with LogClient(cluster_at(address)) as client:
@@ -354,7 +354,7 @@ async def test_a_client_goes_on_when_all_members_that_it_knew_were_replaced() ->
 
 
 @in_event_loop
-async def test_a_node_that_is_connected_and_says_nothing_is_left(
+async def test_a_client_abandons_a_connected_but_unresponsive_node(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Its machine hangs, or lost its power: no connection is ever closed."""

@@ -122,7 +122,7 @@ async def test_a_leader_stops_also_if_no_member_can_lead(
 
 
 @in_event_loop
-async def test_a_node_that_stops_leaves_nothing_that_was_never_begun(
+async def test_a_stopping_node_leaves_no_unawaited_coroutine(
     log_of_three: LogLoopback,
 ) -> None:
     """Python would complain, long after, of a coroutine that nobody has awaited."""
@@ -131,7 +131,7 @@ async def test_a_node_that_stops_leaves_nothing_that_was_never_begun(
 
 
 @in_event_loop
-async def test_a_snapshot_without_room_troubles_no_stop(
+async def test_a_snapshot_that_ran_out_of_space_does_not_break_shutdown(
     log_of_one: LogLoopback, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A running node goes on without it, so one that stops has not failed either."""
@@ -179,7 +179,7 @@ async def test_a_client_outlives_its_leader(log_of_three: LogLoopback) -> None:
 
 
 @in_event_loop
-async def test_a_snapshot_is_taken_and_a_start_begins_with_it(log_of_three: LogLoopback) -> None:
+async def test_a_restart_begins_from_the_latest_snapshot(log_of_three: LogLoopback) -> None:
     often = log_of_three.with_cluster(snapshot_entries=10)
     async with often.serving("ABC") as servers, often.client() as client:
         for _ in range(25):
@@ -227,7 +227,7 @@ async def _outlive_an_absence(often: LogLoopback) -> None:
 
 
 @in_event_loop
-async def test_a_hung_disk_silences_nobody(
+async def test_a_hung_disk_does_not_make_any_node_unresponsive(
     log_of_three: LogLoopback, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     disks = put_on_slow_disks(monkeypatch)
@@ -281,7 +281,7 @@ class Broken(TypedStateMachine):
 
 
 @in_event_loop
-async def test_a_command_that_fails_fails_alone(log_of_one: LogLoopback) -> None:
+async def test_a_failing_command_does_not_affect_others(log_of_one: LogLoopback) -> None:
     for _ in range(2):  # a restart applies it once more
         async with (
             serve_log(log_of_one.cluster, log_of_one.folder("A"), Broken),
@@ -344,7 +344,7 @@ async def test_a_member_is_replaced(log_with_d: LogLoopback) -> None:
 
 
 @in_event_loop
-async def test_a_taken_address_is_named(log_of_one: LogLoopback) -> None:
+async def test_an_address_in_use_is_reported(log_of_one: LogLoopback) -> None:
     async with log_of_one.serve("A"):
         other = log_of_one.root / "other"
         create_store(log_of_one.cluster, "A", other)
@@ -363,7 +363,7 @@ async def test_a_data_directory_without_a_store_is_refused(
 
 
 @in_event_loop
-async def test_a_cluster_for_one_decision_serves_no_log(log_of_one: LogLoopback) -> None:
+async def test_a_single_decision_cluster_cannot_serve_a_log(log_of_one: LogLoopback) -> None:
     cluster: Cluster = log_of_one.with_cluster(is_log=False).cluster
     with pytest.raises(MisuseError, match="single-decision cluster"):
         async with serve_log(cluster, log_of_one.folder("A"), Ledger):

@@ -82,7 +82,7 @@ def test_damaged_bytes_raise_nothing_but_malformed(data: bytes) -> None:
 @pytest.mark.long
 @fuzz
 @given(st.lists(st.binary(max_size=40), max_size=9))
-def test_arbitrary_streams_are_cut_into_frames_or_malformed(pieces: list[bytes]) -> None:
+def test_an_arbitrary_stream_yields_frames_or_raises_malformed(pieces: list[bytes]) -> None:
     frames = wire.Frames(64)
     with suppress(MalformedError):
         for piece in pieces:
@@ -90,14 +90,14 @@ def test_arbitrary_streams_are_cut_into_frames_or_malformed(pieces: list[bytes])
                 assert len(each) <= 64
 
 
-def test_each_single_byte_may_be_anything() -> None:
+def test_any_single_byte_change_either_decodes_or_raises_malformed() -> None:
     for whole in WHOLE:
         for at in range(len(whole)):
             for byte in (0x00, 0x7F, 0x80, 0x90, 0xA0, 0xC0, 0xC1, 0xC4, 0xCB, 0xD9, 0xDC, 0xFF):
                 decode_all_ways(whole[:at] + bytes([byte]) + whole[at + 1 :])
 
 
-def test_nesting_without_end_is_malformed() -> None:
+def test_unbounded_nesting_is_malformed() -> None:
     for opening in (b"\x91", b"\x97", b"\x81\xa1a", b"\xdd\xff\xff\xff\xff"):
         decode_all_ways(opening * 100_000)
 
@@ -107,7 +107,7 @@ def test_the_fixture_has_one_of_each_kind() -> None:
 
 
 @pytest.mark.parametrize("name", FROZEN)
-def test_a_frame_is_written_as_ever(name: str) -> None:
+def test_frame_encoding_matches_the_fixture(name: str) -> None:
     assert written()[name].hex() == FROZEN[name]
 
 
@@ -116,7 +116,7 @@ def test_a_frame_is_written_as_ever(name: str) -> None:
     list(zip((GREETINGS, CALLS, REPLIES, PARTS), DECODERS, strict=True)),
     ids=("greetings", "calls", "replies", "parts"),
 )
-def test_frames_are_read_as_ever(
+def test_frame_decoding_matches_the_fixture(
     samples: dict[str, object], decode: Callable[[bytes], object]
 ) -> None:
     for name, sample in samples.items():

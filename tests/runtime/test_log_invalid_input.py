@@ -81,7 +81,7 @@ async def test_a_protocol_violation_closes_the_connection(
 
 
 @in_event_loop
-async def test_a_log_that_listens_to_the_world_without_tls_is_warned(
+async def test_listening_publicly_without_tls_logs_a_warning(
     log_of_one: LogLoopback, caplog: pytest.LogCaptureFixture
 ) -> None:
     bind = replace(log_of_one.cluster.addresses["A"], host="0.0.0.0")  # noqa: S104 - to see it
@@ -90,7 +90,7 @@ async def test_a_log_that_listens_to_the_world_without_tls_is_warned(
 
 
 @in_event_loop
-async def test_an_address_at_which_nobody_is_reached_is_warned_of_without_a_file(
+async def test_an_unreachable_address_triggers_a_warning_without_a_cluster_file(
     log_of_one: LogLoopback, caplog: pytest.LogCaptureFixture
 ) -> None:
     everywhere = replace(log_of_one.cluster.addresses["A"], host="0.0.0.0")  # noqa: S104 - to see it
@@ -115,7 +115,7 @@ async def test_a_silent_connection_is_closed(
 
 
 @in_event_loop
-async def test_a_client_that_reads_nothing_is_read_from_no_more(
+async def test_a_node_stops_reading_from_a_client_that_does_not_read(
     log_of_one: LogLoopback, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(connections, "MAX_PIPELINED", 4)
@@ -158,7 +158,7 @@ async def test_answers_that_a_client_does_not_read_do_not_pile_up(
 
 @pytest.mark.parametrize("asked", [rpc.AskLogStatus(1), rpc.Submit(1, b"")])
 @in_event_loop
-async def test_clients_do_not_keep_members_out(
+async def test_clients_cannot_exhaust_the_connections_of_members(
     log_of_three: LogLoopback, asked: rpc.LogCall
 ) -> None:
     """They come back at once when a node is started anew, and before the members do."""
@@ -174,7 +174,7 @@ async def test_clients_do_not_keep_members_out(
 
 
 @in_event_loop
-async def test_an_idle_client_makes_room_and_comes_back_when_it_wants_something(
+async def test_an_idle_client_is_evicted_and_reconnects_on_demand(
     log_of_one: LogLoopback, caplog: pytest.LogCaptureFixture
 ) -> None:
     async with log_of_one.with_cluster(connections=5).serving("A"), AsyncExitStack() as stack:
@@ -185,7 +185,7 @@ async def test_an_idle_client_makes_room_and_comes_back_when_it_wants_something(
 
 
 @in_event_loop
-async def test_of_many_clients_that_come_at_once_as_many_stay_as_there_is_room_for(
+async def test_a_burst_of_clients_is_admitted_up_to_the_connection_limit(
     log_of_one: LogLoopback,
 ) -> None:
     asks = CLIENT + wire.encode(rpc.AskLogStatus(1))
@@ -198,7 +198,7 @@ async def test_of_many_clients_that_come_at_once_as_many_stay_as_there_is_room_f
 
 
 @pytest.mark.parametrize("size", [1, 2, 7, 64, 100_000])
-def test_frames_are_cut_alike_however_they_come(size: int) -> None:
+def test_framing_does_not_depend_on_how_the_bytes_arrive(size: int) -> None:
     bodies = [b"", b"a", bytes(1000), b"b" * 70_000, b"end"]
     stream = b"".join(map(protocol.frame, bodies))
     frames, cut = wire.Frames(100_000), []
@@ -207,6 +207,6 @@ def test_frames_are_cut_alike_however_they_come(size: int) -> None:
     assert cut == bodies
 
 
-def test_a_frame_that_is_too_large_is_refused_before_it_comes() -> None:
+def test_an_oversized_frame_is_refused_before_its_body_arrives() -> None:
     with pytest.raises(MalformedError, match="11 bytes, but at most 10"):
         list(wire.Frames(10).cut(protocol.frame(bytes(11))[:5]))

@@ -36,7 +36,7 @@ async def test_a_log_is_not_opened_for_another_machine(log_of_one: LogLoopback) 
 
 
 @in_event_loop
-async def test_a_class_that_was_renamed_goes_on_under_the_old_name(log_of_one: LogLoopback) -> None:
+async def test_a_renamed_class_keeps_working_under_its_old_name(log_of_one: LogLoopback) -> None:
     async with log_of_one.serving("A"), log_of_one.client() as client:
         assert await client.call(Ledger.add.call("tea")) == 1
     async with (
@@ -47,7 +47,7 @@ async def test_a_class_that_was_renamed_goes_on_under_the_old_name(log_of_one: L
 
 
 @in_event_loop
-async def test_nodes_of_two_machines_never_decide_together(
+async def test_nodes_with_different_machines_never_form_a_quorum(
     log_of_three: LogLoopback, caplog: pytest.LogCaptureFixture
 ) -> None:
     other = serve_log(log_of_three.cluster, log_of_three.folder("B"), Orders)

@@ -83,7 +83,7 @@ async def greeted_at(address: Address) -> AsyncGenerator[asyncio.Queue[wire.LogH
 
 
 @in_event_loop
-async def test_a_member_that_comes_back_elsewhere_is_found(log_of_three: LogLoopback) -> None:
+async def test_a_member_that_restarts_at_a_new_address_is_found(log_of_three: LogLoopback) -> None:
     """It says itself where it is, so nobody has to be asked before."""
     with free_addresses(1) as (elsewhere,):
         c_moved = at_another_address(log_of_three, "C", elsewhere)
@@ -133,7 +133,7 @@ async def test_idle_clients_are_notified_of_new_members(log_of_three: LogLoopbac
 
 
 @in_event_loop
-async def test_a_node_looks_for_members_where_its_own_log_says(log_of_three: LogLoopback) -> None:
+async def test_a_node_uses_the_member_addresses_in_its_log(log_of_three: LogLoopback) -> None:
     """Its cluster file is an old one, and nobody else runs who could tell it."""
     with free_addresses(1) as (elsewhere,):
         async with log_of_three.serving("ABC") as servers, log_of_three.client() as client:
@@ -146,7 +146,7 @@ async def test_a_node_looks_for_members_where_its_own_log_says(log_of_three: Log
 
 
 @in_event_loop
-async def test_a_node_looks_where_its_file_says_if_the_log_is_behind(
+async def test_a_node_falls_back_to_the_cluster_file_if_its_log_is_behind(
     log_of_three: LogLoopback,
 ) -> None:
     """All have moved at once: nobody could have chosen that before."""
@@ -159,7 +159,7 @@ async def test_a_node_looks_where_its_file_says_if_the_log_is_behind(
 
 
 @in_event_loop
-async def test_a_client_with_an_old_file_is_sent_to_where_the_leader_is(
+async def test_a_client_with_an_old_file_is_redirected_to_the_leader(
     log_of_three: LogLoopback,
 ) -> None:
     with free_addresses(1) as (elsewhere,):
@@ -221,7 +221,7 @@ async def test_a_newcomer_that_has_not_caught_up_is_refused(log_with_d: LogLoopb
 
 @pytest.mark.long
 @in_event_loop
-async def test_a_newcomer_that_runs_no_more_is_refused(log_with_d: LogLoopback) -> None:
+async def test_a_new_member_that_has_stopped_is_refused(log_with_d: LogLoopback) -> None:
     """Once four are to decide, three must run. If it does not, none of the others may stop."""
     log_with_d.create_stores("D")
     async with log_with_d.serving("ABC") as servers, log_with_d.client() as client:
@@ -260,7 +260,7 @@ async def test_an_initial_member_without_its_disk_is_refused_by_nodes_that_never
 
 
 @in_event_loop
-async def test_a_second_node_of_a_name_does_not_cut_off_the_first(
+async def test_a_second_node_with_the_same_id_does_not_disconnect_the_first(
     log_of_three: LogLoopback,
 ) -> None:
     common = wire.SharedSettings.of("Ledger", 64, DEFAULT_LIMITS)
@@ -287,7 +287,7 @@ def asked(*asked: rpc.ForceMembers) -> tuple[MemberChanges, Outbox]:
     return changes, out
 
 
-def test_a_change_that_is_asked_for_again_is_made_once() -> None:
+def test_a_retried_change_is_applied_once() -> None:
     """Also if the newcomer has lost its connection meanwhile."""
     wanted = tuple((name, f"of {name}", f"{name}:1") for name in "ABCD")
     changes, out = asked(rpc.ForceMembers(1, wanted), rpc.ForceMembers(2, wanted))
@@ -300,7 +300,7 @@ def test_a_change_that_is_asked_for_again_is_made_once() -> None:
     assert out.orders == [proposed]
 
 
-def test_a_change_that_names_no_quorums_keeps_those_of_the_change_before_it() -> None:
+def test_a_change_without_quorums_keeps_the_previous_ones() -> None:
     now = tuple((name, f"of {name}", f"{name}:1") for name in "ABC")
     moved = (("A", "of A", "A:2"), *now[1:])
     changes, out = asked(rpc.ForceMembers(1, now, now, 1, 3), rpc.ForceMembers(2, moved, now))
@@ -350,7 +350,7 @@ async def test_a_change_based_on_an_outdated_member_list_is_refused(
 
 
 @in_event_loop
-async def test_the_longest_list_of_members_is_read_whatever_the_size_of_commands(
+async def test_the_longest_member_list_is_readable_under_any_command_size_limit(
     log_of_three: LogLoopback,
 ) -> None:
     address = ".".join(["n" * 61] * 4) + ":65535"

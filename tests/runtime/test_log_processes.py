@@ -213,7 +213,7 @@ def behind_wires(made: LogLoopback) -> Generator[tuple[Wires, Address, LogLoopba
 
 @pytest.mark.long
 @in_event_loop
-async def test_a_leader_that_nobody_reaches_any_more_gives_way(log_of_three: LogLoopback) -> None:
+async def test_an_unreachable_leader_steps_down(log_of_three: LogLoopback) -> None:
     """It still reaches all others: a link that works one way is the worst of leaders' links."""
     with behind_wires(log_of_three) as (wires, front, behind, others):
         async with (

@@ -67,7 +67,7 @@ def test_a_log_is_served_by_uvloop(log_of_three: LogLoopback) -> None:
 
 
 @in_event_loop
-async def test_one_node_alone_is_a_log_too(log_of_one: LogLoopback) -> None:
+async def test_a_single_node_can_serve_a_log(log_of_one: LogLoopback) -> None:
     async with log_of_one.serving("A"), log_of_one.client() as client:
         assert await client.call(Ledger.add.call("tea")) == 1
         assert await client.ask(Ledger.count.call("tea")) == 1
@@ -113,7 +113,9 @@ async def test_a_stale_query_is_answered_without_a_leader(log_of_three: LogLoopb
 
 
 @in_event_loop
-async def test_without_a_leader_no_other_query_is_answered(log_of_three: LogLoopback) -> None:
+async def test_a_linearizable_query_is_not_answered_without_a_leader(
+    log_of_three: LogLoopback,
+) -> None:
     async with log_of_three.serve("A"), log_of_three.client("A", pinned=True) as client:
         with pytest.raises(UnreachableError, match="nothing was done: there is no leader"):
             await client.ask(Ledger.count.call("tea"), timeout=1)
@@ -215,7 +217,7 @@ async def test_without_a_quorum_the_outcome_is_unknown(
 
 
 @in_event_loop
-async def test_too_much_at_once_is_pushed_back(
+async def test_excess_requests_are_refused_as_overloaded(
     log_of_one: LogLoopback, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     disks = put_on_slow_disks(monkeypatch)
@@ -251,14 +253,14 @@ async def test_leadership_can_be_transferred(log_of_three: LogLoopback) -> None:
 
 
 @in_event_loop
-async def test_leadership_goes_to_members_only(log_of_three: LogLoopback) -> None:
+async def test_leadership_can_be_transferred_only_to_members(log_of_three: LogLoopback) -> None:
     async with log_of_three.serving("ABC"), log_of_three.client() as client:
         with pytest.raises(RefusedError, match="Z is not a member"):
             await client.transfer_leadership("Z")
 
 
 @in_event_loop
-async def test_a_node_that_is_not_there_is_unreachable(log_of_three: LogLoopback) -> None:
+async def test_a_node_that_is_down_is_reported_as_unreachable(log_of_three: LogLoopback) -> None:
     with pytest.raises(UnreachableError, match="does not answer"):
         await log_status(log_of_three.cluster, "A", timeout=0.2)
 
@@ -285,18 +287,18 @@ async def test_an_invalid_request_never_reaches_the_log(log_of_one: LogLoopback)
         assert servers["A"].node.log.slots.end == before
 
 
-def test_no_two_runs_give_their_reads_the_same_numbers() -> None:
+def test_read_ids_differ_across_restarts() -> None:
     """Else a late answer to a read of the run before would make a new read stale."""
     one, other = log_service.read_numbers(0.25), log_service.read_numbers(0.5)
     assert not {next(one) for _ in range(100)} & {next(other) for _ in range(100)}
 
 
-def test_the_numbers_of_reads_fit_into_a_message() -> None:
+def test_read_ids_fit_into_a_message() -> None:
     assert next(log_service.read_numbers(1 - 2**-53)) + (1 << 9) <= (1 << 63) - 1
 
 
 @in_event_loop
-async def test_more_requests_than_the_nodes_remember_wait_for_each_other(
+async def test_requests_beyond_the_session_window_wait_their_turn(
     log_of_one: LogLoopback,
 ) -> None:
     few = SessionLimits(window=2)
@@ -339,7 +341,9 @@ async def test_a_pending_command_whose_session_expires_has_an_unknown_outcome(
 
 
 @in_event_loop
-async def test_any_number_of_calls_may_come_in_one_turn(log_of_three: LogLoopback) -> None:
+async def test_any_number_of_calls_may_arrive_in_one_loop_iteration(
+    log_of_three: LogLoopback,
+) -> None:
     """Each of these makes the leader send a message, and a machine keeps a few thousand."""
     async with log_of_three.serving("ABC") as servers:
         leader = leader_of(servers)

@@ -35,7 +35,7 @@ async def test_a_node_that_took_a_snapshot_still_has_all_its_entries(
 
 @pytest.mark.long
 @in_event_loop
-async def test_a_node_whose_snapshot_cannot_name_all_members_goes_on(
+async def test_a_node_continues_if_its_snapshot_cannot_list_all_members(
     log_of_three: LogLoopback, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Many changes are under way: it tries again when as many entries more have come."""

@@ -30,7 +30,7 @@ def test_a_log_with_tls_is_served_by_uvloop(log_of_one: LogLoopback, tls: TLS) -
     assert uvloop.run(call()) == 1
 
 
-def test_a_decision_with_tls_is_served_by_uvloop(alone: Loopback, tls: TLS) -> None:
+def test_a_single_decision_cluster_with_tls_is_served_by_uvloop(alone: Loopback, tls: TLS) -> None:
     async def call() -> Status:
         async with alone.serve("A", tls=tls):
             return await status(alone.cluster, "A", tls=tls.connecting)

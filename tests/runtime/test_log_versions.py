@@ -55,7 +55,7 @@ async def until_active(client: LogClient) -> None:
 
 
 @in_event_loop
-async def test_a_rolling_upgrade(log_of_three: LogLoopback) -> None:
+async def test_a_rolling_upgrade_succeeds(log_of_three: LogLoopback) -> None:
     async with AsyncExitStack() as running, log_of_three.client() as client:
         nodes = {name: await running.enter_async_context(AsyncExitStack()) for name in "ABC"}
         for name, node in nodes.items():
@@ -84,7 +84,7 @@ async def test_a_member_that_is_away_may_have_old_code(log_of_three: LogLoopback
 
 
 @in_event_loop
-async def test_a_version_that_nobody_knows_stops_nobody(log_of_one: LogLoopback) -> None:
+async def test_an_unknown_version_stops_no_node(log_of_one: LogLoopback) -> None:
     async with log_of_one.serving("A"), log_of_one.client() as client:
         with pytest.raises(RefusedError, match=r"A knows version 1$"):
             await client.activate_version(2)

@@ -28,7 +28,7 @@ async def test_a_watcher_receives_the_latest_result(log_of_three: LogLoopback) -
 
 
 @in_event_loop
-async def test_a_watcher_goes_on_when_its_node_stops(log_of_three: LogLoopback) -> None:
+async def test_a_watcher_continues_when_its_node_stops(log_of_three: LogLoopback) -> None:
     async with log_of_three.serving("BC"), log_of_three.client("A") as watcher:
         async with log_of_three.serve("A") as server:
             answers = watcher.watch(TEA)

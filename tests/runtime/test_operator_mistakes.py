@@ -57,7 +57,7 @@ def is_proposed(present, call, stopped):
 @pytest.mark.parametrize(
     "size", [1, 2, 3, *(pytest.param(n, marks=pytest.mark.long) for n in (4, 5))]
 )
-def test_a_change_is_proposed_exactly_if_it_is_forced_or_keeps_both_quorums(size):
+def test_a_change_is_proposed_only_if_forced_or_both_quorums_stay_available(size):
     present = Configuration.of(Member(name, "", "old:1") for name in NODES[:size])
     for names, stopped in product(subsets(NODES)[1:], subsets(NODES[1:])):
         members = tuple((name, "", "new:1") for name in names)

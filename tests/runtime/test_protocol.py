@@ -83,7 +83,7 @@ async def read(data: bytes, max_bytes: int = 100) -> bytes:
     return await protocol.read_frame(reader, max_bytes)
 
 
-def test_there_is_one_of_each_kind() -> None:
+def test_the_fixture_has_one_message_of_each_kind() -> None:
     kinds = {*get_args(protocol.Handshake), *get_args(protocol.Call), *get_args(protocol.Reply)}
     assert {type(each) for each in ALL.values()} == kinds
     assert set(FROZEN) == set(ALL)
@@ -95,12 +95,12 @@ def test_messages_round_trip(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", ALL)
-def test_it_is_said_as_ever(name: str) -> None:
+def test_the_wire_format_is_stable(name: str) -> None:
     assert protocol.encode(ALL[name]).hex() == FROZEN[name]
 
 
 @pytest.mark.parametrize("name", ALL)
-def test_nothing_is_missing_and_nothing_unknown(name: str) -> None:
+def test_missing_and_unknown_fields_are_rejected(name: str) -> None:
     parts = msgspec.msgpack.decode(body_of(name))
     for wrong in (parts[:-1], [*parts, 0]):
         with pytest.raises(MalformedError):
@@ -138,14 +138,14 @@ def decodes_safely(body: bytes) -> None:
 @pytest.mark.long
 @fuzz
 @given(st.binary(max_size=100))
-def test_arbitrary_bodies_are_malformed_or_well_formed(body: bytes) -> None:
+def test_an_arbitrary_body_either_decodes_or_raises_malformed(body: bytes) -> None:
     decodes_safely(body)
 
 
 @pytest.mark.long
 @fuzz
 @given(st.sampled_from(sorted(ALL)), st.data())
-def test_damaged_bodies_are_malformed_or_well_formed(name: str, data: st.DataObject) -> None:
+def test_a_damaged_body_either_decodes_or_raises_malformed(name: str, data: st.DataObject) -> None:
     body = bytearray(body_of(name))
     for _ in range(data.draw(st.integers(1, 3))):
         at = data.draw(st.integers(0, len(body)))
@@ -160,7 +160,7 @@ async def test_a_frame_is_read_as_it_was_written() -> None:
 
 
 @in_event_loop
-async def test_a_frame_may_have_the_greatest_size_and_not_a_byte_more() -> None:
+async def test_the_frame_size_limit_is_exact() -> None:
     assert await read(protocol.frame(bytes(100)), max_bytes=100) == bytes(100)
     with pytest.raises(MalformedError, match="the frame has 101 bytes, but at most 100"):
         await read(protocol.frame(bytes(101)), max_bytes=100)
@@ -176,20 +176,20 @@ async def test_a_frame_that_is_too_large_is_refused_before_its_body_comes() -> N
 
 @pytest.mark.parametrize("version", [0, 2, 255])
 @in_event_loop
-async def test_a_frame_of_another_version_says_which(version: int) -> None:
+async def test_a_frame_of_another_version_reports_that_version(version: int) -> None:
     with pytest.raises(MalformedError, match=f"version {version}: this side supports version 1"):
         await read(b"\0\0\0\x01" + bytes([version]) + b"x")
 
 
 @pytest.mark.parametrize("end", range(8))
 @in_event_loop
-async def test_a_stream_that_ends_early_has_ended(end: int) -> None:
+async def test_a_truncated_stream_counts_as_closed(end: int) -> None:
     with pytest.raises(ConnectionClosedError):
         await read(protocol.frame(b"body")[:end])
 
 
 @in_event_loop
-async def test_a_connection_that_breaks_has_ended() -> None:
+async def test_a_broken_connection_counts_as_closed() -> None:
     reader = asyncio.StreamReader()
     reader.set_exception(ConnectionResetError(104, "reset by peer"))
     with pytest.raises(ConnectionClosedError, match="reset by peer"):

@@ -50,7 +50,7 @@ async def transfer_leadership(
 
 
 @in_event_loop
-async def test_a_client_is_served_through_a_node_that_it_reaches_whoever_leads(
+async def test_a_reachable_node_relays_a_client_to_any_leader(
     log_of_three: LogLoopback, outside: Callable[[], LogClient]
 ) -> None:
     async with log_of_three.serving("ABC") as servers:

@@ -86,7 +86,7 @@ async def begin(log: LogLoopback, names: str, make: Make[StateMachine] = Ledger)
 
 
 @in_event_loop
-async def test_a_log_is_restored_on_three_machines_and_goes_on(
+async def test_a_log_is_restored_on_three_machines_and_keeps_working(
     log_of_three: LogLoopback, tmp_path: Path
 ) -> None:
     file = tmp_path / "backup"
@@ -145,7 +145,7 @@ async def test_clients_and_nodes_of_the_lost_log_are_refused(
 
 @pytest.mark.parametrize("own", first_quick([Ledger, KeyValues, EmptyMachine]))
 @in_event_loop
-async def test_every_object_comes_back(own: Any, log_of_one: LogLoopback, tmp_path: Path) -> None:
+async def test_every_object_is_restored(own: Any, log_of_one: LogLoopback, tmp_path: Path) -> None:
     make = with_objects(own)
     async with (
         serve_log(log_of_one.cluster, log_of_one.folder("A"), make) as server,
@@ -210,7 +210,7 @@ async def test_another_state_machine_is_refused(log_of_one: LogLoopback, tmp_pat
 
 @pytest.mark.long
 @in_event_loop
-async def test_a_beginning_that_was_cut_off_is_repeated(
+async def test_an_interrupted_restore_is_repeated(
     log_of_one: LogLoopback, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with log_of_one.serving("A"), log_of_one.client() as client:
@@ -297,7 +297,7 @@ async def test_a_restored_directory_and_its_parents_survive_a_power_cut(
 
 @pytest.mark.long
 @in_event_loop
-async def test_two_starts_at_once_build_one_log(log_of_one: LogLoopback, tmp_path: Path) -> None:
+async def test_two_concurrent_starts_build_one_log(log_of_one: LogLoopback, tmp_path: Path) -> None:
     async with log_of_one.serving("A"):
         await create_backup(log_of_one.cluster, tmp_path / "backup")
     new = restored(log_of_one, tmp_path / "backup", "A")
@@ -320,7 +320,7 @@ def files_of_at_most(size: int) -> Generator[None]:
 
 
 @in_event_loop
-async def test_a_copy_that_does_not_fit_takes_no_space_and_no_node_starts_without_it(
+async def test_a_copy_that_runs_out_of_space_is_removed_and_blocks_startup(
     log_of_one: LogLoopback, tmp_path: Path
 ) -> None:
     async with log_of_one.serving("A"):
@@ -337,7 +337,7 @@ async def test_a_copy_that_does_not_fit_takes_no_space_and_no_node_starts_withou
 
 
 @in_event_loop
-async def test_the_copy_of_an_earlier_try_survives_one_that_fails(
+async def test_a_failed_copy_keeps_the_copy_from_an_earlier_attempt(
     log_of_one: LogLoopback, tmp_path: Path
 ) -> None:
     """It may be all that is left, and is restored from its place."""

@@ -22,7 +22,7 @@ from runtime.loopback import Loopback
 
 
 @in_event_loop
-async def test_three_nodes_decide_and_all_know(three: Loopback) -> None:
+async def test_three_nodes_decide_and_all_learn_the_value(three: Loopback) -> None:
     async with three.serve("ABC") as (a, b, c):
         chosen = await a.decide(b"a value")
         assert chosen.value == b"a value"
@@ -38,13 +38,13 @@ async def test_two_proposers_get_one_answer(three: Loopback) -> None:
 
 
 @in_event_loop
-async def test_a_node_alone_decides(alone: Loopback) -> None:
+async def test_a_single_node_decides(alone: Loopback) -> None:
     async with alone.serve("A") as (a,):
         assert (await a.decide(b"a value")).value == b"a value"
 
 
 @in_event_loop
-async def test_other_threads_may_ask_for_the_status_and_not_for_more(alone: Loopback) -> None:
+async def test_other_threads_may_only_read_the_status(alone: Loopback) -> None:
     async with alone.serve("A") as (a,):
         assert await asyncio.to_thread(a.status) == a.status()
         for wait in (a.decide(b"a value"), a.chosen()):
@@ -53,7 +53,7 @@ async def test_other_threads_may_ask_for_the_status_and_not_for_more(alone: Loop
         assert a.status().accepted == "none"
 
 
-def test_a_timer_that_is_due_at_once_need_not_be_one(alone: Loopback) -> None:
+def test_an_immediately_due_timer_works_under_uvloop(alone: Loopback) -> None:
     """For it uvloop gives another handle, which does not know when it is due."""
     hasty = alone.with_cluster(timing=Timing(interval=1e-5, window=3e-5, backoff=1e-5))
 
@@ -71,7 +71,7 @@ async def test_a_majority_is_enough(three: Loopback) -> None:
 
 
 @in_event_loop
-async def test_one_of_two_decides_nothing(pair: Loopback) -> None:
+async def test_one_node_out_of_two_cannot_decide(pair: Loopback) -> None:
     async with pair.serve("A") as (a,):
         deciding = asyncio.create_task(a.decide(b"a value"))
         async with pair.serve("B") as (b,):  # until now there was no quorum
@@ -102,7 +102,7 @@ async def test_the_largest_value_that_the_cluster_allows_is_decided(three: Loopb
 
 
 @in_event_loop
-async def test_a_late_comer_learns(three: Loopback) -> None:
+async def test_a_late_node_learns_the_decision(three: Loopback) -> None:
     async with three.serve("AB") as (a, _):
         chosen = await a.decide(b"a value")
         async with three.serve("C") as (c,):
@@ -110,7 +110,7 @@ async def test_a_late_comer_learns(three: Loopback) -> None:
 
 
 @in_event_loop
-async def test_after_a_restart_of_all_the_same_is_chosen(three: Loopback) -> None:
+async def test_the_decision_survives_a_full_restart(three: Loopback) -> None:
     async with three.serve("ABC") as (a, _, _):
         chosen = await a.decide(b"a value")
     async with three.serve("ABC") as (a, b, c):
@@ -137,7 +137,7 @@ async def test_a_restart_keeps_promises_and_votes(alone: Loopback) -> None:
 
 
 @in_event_loop
-async def test_a_value_that_is_too_large_is_refused_and_nothing_done(alone: Loopback) -> None:
+async def test_an_oversized_value_is_refused_without_effect(alone: Loopback) -> None:
     async with alone.serve("A") as (a,):
         before = a.node
         with pytest.raises(MisuseError, match="3001 bytes, but this cluster allows 3000"):
@@ -150,7 +150,7 @@ async def test_a_value_that_is_too_large_is_refused_and_nothing_done(alone: Loop
     ["text", bytearray(b"may change"), memoryview(b"a view"), None],
     ids=["text", "bytearray", "memoryview", "nothing"],
 )
-def test_a_value_that_is_not_bytes_is_refused_and_nothing_done(
+def test_a_value_that_is_not_bytes_is_refused_without_effect(
     alone: Loopback, value: object
 ) -> None:
     # Text would be saved as text, and the node could never read its memory again.
@@ -184,7 +184,7 @@ async def test_a_waiter_gets_an_error_when_the_node_stops(pair: Loopback) -> Non
 
 
 @in_event_loop
-async def test_a_watcher_sees_what_happens_in_its_order(alone: Loopback) -> None:
+async def test_a_watcher_sees_events_in_order(alone: Loopback) -> None:
     async with alone.serve("A") as (a,):
         with a.watch() as events:
             chosen = await a.decide(b"a value")
@@ -194,7 +194,7 @@ async def test_a_watcher_sees_what_happens_in_its_order(alone: Loopback) -> None
 
 
 @in_event_loop
-async def test_a_watcher_that_does_not_read_misses_the_oldest(
+async def test_a_slow_watcher_loses_the_oldest_events(
     alone: Loopback, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(server, "MAX_UNSEEN_EVENTS", 1)
@@ -215,7 +215,7 @@ async def test_a_watcher_is_forgotten_when_it_leaves(alone: Loopback) -> None:
 
 
 @in_event_loop
-async def test_the_status_of_a_fresh_node_and_of_one_that_has_decided(alone: Loopback) -> None:
+async def test_the_status_is_correct_before_and_after_the_decision(alone: Loopback) -> None:
     async with alone.serve("A") as (a,):
         fresh = a.status()
         assert (fresh.node_id, fresh.incarnation) == ("A", "first")
@@ -229,7 +229,7 @@ async def test_the_status_of_a_fresh_node_and_of_one_that_has_decided(alone: Loo
 
 
 @in_event_loop
-async def test_a_client_has_a_value_decided(three: Loopback) -> None:
+async def test_a_client_can_propose_a_value(three: Loopback) -> None:
     async with three.serve("ABC") as (a, _, _):
         outcome = await client.decide(three.cluster, "B", b"a value")
         chosen = await a.chosen()
@@ -262,7 +262,7 @@ async def test_a_client_watches_from_the_status_to_the_decision(alone: Loopback)
 
 
 @in_event_loop
-async def test_a_client_of_a_node_that_is_down_knows_that_nothing_was_asked(
+async def test_a_client_of_a_down_node_reports_that_nothing_was_sent(
     alone: Loopback,
 ) -> None:
     for call in (
@@ -295,7 +295,7 @@ def test_a_client_with_too_large_a_value_is_refused(alone: Loopback, excess: int
 
 
 @in_event_loop
-async def test_after_the_decision_nobody_leads(three: Loopback) -> None:
+async def test_there_is_no_leader_after_the_decision(three: Loopback) -> None:
     """No heartbeat says so any more, and a leader that died would seem to lead for ever."""
     async with three.serve("ABC") as nodes:
         await nodes[0].decide(b"a value")

@@ -121,7 +121,7 @@ async def test_records_are_saved_although_no_further_report_arrives(
 
 
 @in_event_loop
-async def test_a_node_that_its_leader_refuses_says_that_it_follows_nobody(
+async def test_a_node_refused_by_its_leader_reports_no_leader(
     log_of_three: LogLoopback,
 ) -> None:
     """Its vote does not count, and a health check must see that."""
@@ -139,7 +139,7 @@ async def test_a_node_that_its_leader_refuses_says_that_it_follows_nobody(
 
 @pytest.mark.long
 @in_event_loop
-async def test_all_nodes_go_on_from_copies_that_were_taken_while_they_were_stopped(
+async def test_all_nodes_can_restart_from_copies_taken_while_stopped(
     log_of_three: LogLoopback,
 ) -> None:
     made = log_of_three

@@ -37,7 +37,7 @@ def listens(shop: Loopback) -> bool:
 
 
 @in_event_loop
-async def test_a_taken_port_is_named_before_the_block(alone: Loopback) -> None:
+async def test_a_port_in_use_is_reported_before_the_block_starts(alone: Loopback) -> None:
     taken = f"{alone.address('A')} is taken"
     with (
         socket.create_server(alone.where("A")),
@@ -48,7 +48,7 @@ async def test_a_taken_port_is_named_before_the_block(alone: Loopback) -> None:
 
 
 @in_event_loop
-async def test_a_taken_port_leaves_the_store_for_the_next_attempt(alone: Loopback) -> None:
+async def test_a_port_conflict_releases_the_store_for_the_next_attempt(alone: Loopback) -> None:
     with (
         no_files_left_open(),
         socket.create_server(alone.where("A")),
@@ -61,7 +61,7 @@ async def test_a_taken_port_leaves_the_store_for_the_next_attempt(alone: Loopbac
 
 @pytest.mark.parametrize("host", ["192.0.2.1", "no-such-host.invalid"])
 @in_event_loop
-async def test_an_address_that_is_not_of_this_machine_is_named(alone: Loopback, host: str) -> None:
+async def test_a_nonlocal_address_is_reported(alone: Loopback, host: str) -> None:
     elsewhere = alone.with_cluster(binds={"A": Address(host, 7000)})
     with pytest.raises(MisuseError, match=f"cannot listen at {host}:7000: ") as caught:
         await start(elsewhere)
@@ -69,20 +69,20 @@ async def test_an_address_that_is_not_of_this_machine_is_named(alone: Loopback, 
 
 
 @in_event_loop
-async def test_a_store_that_is_not_there_is_named(alone: Loopback) -> None:
+async def test_a_missing_store_is_reported(alone: Loopback) -> None:
     with pytest.raises(durable.LostError, match=str(alone.root / "Z")):
         await start(alone, "Z")
 
 
 @in_event_loop
-async def test_a_store_that_is_in_use_is_named(alone: Loopback) -> None:
+async def test_a_store_in_use_is_reported(alone: Loopback) -> None:
     async with alone.serve("A"):
         with pytest.raises(durable.LockedError, match=str(alone.folder("A"))):
             await start(alone)
 
 
 @in_event_loop
-async def test_a_store_of_another_cluster_is_named(alone: Loopback) -> None:
+async def test_a_store_of_another_cluster_is_reported(alone: Loopback) -> None:
     with pytest.raises(MisuseError, match="belongs to cluster shop, not bakery"):
         await start(alone.with_cluster(name="bakery"))
     async with alone.serve("A"):
@@ -90,14 +90,14 @@ async def test_a_store_of_another_cluster_is_named(alone: Loopback) -> None:
 
 
 @in_event_loop
-async def test_a_store_of_a_node_that_the_cluster_does_not_have_is_named(alone: Loopback) -> None:
+async def test_a_store_of_an_unknown_node_is_reported(alone: Loopback) -> None:
     other = alone.with_cluster(addresses={"B": alone.address("A")}, quorums=Quorums.majority("B"))
     with pytest.raises(MisuseError, match="'A' is not a node of this cluster: B"):
         await start(other)
 
 
 @in_event_loop
-async def test_a_store_that_holds_something_else_is_named(alone: Loopback) -> None:
+async def test_a_store_with_foreign_contents_is_reported(alone: Loopback) -> None:
     folder = alone.root / "else"
     durable.init(folder, durable.Owner("shop", "A", "first"), initial=b"a diary")
     with pytest.raises(FaultError, match=str(folder)):
@@ -116,7 +116,7 @@ async def test_a_store_that_is_too_small_for_the_cluster_is_refused_at_once(
 
 
 @in_event_loop
-async def test_a_bound_below_what_was_accepted_is_refused_at_once(alone: Loopback) -> None:
+async def test_a_size_limit_below_the_accepted_value_is_refused_at_startup(alone: Loopback) -> None:
     # Otherwise the others hang up on this node whenever it tells them of that value: for ever.
     async with alone.serve("A") as (a,):
         await a.decide(bytes(100))

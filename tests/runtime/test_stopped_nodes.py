@@ -48,7 +48,7 @@ async def failed_log(log: LogLoopback, monkeypatch: pytest.MonkeyPatch) -> Any:
 
 
 @in_event_loop
-async def test_a_log_that_failed_raises_what_ended_it(
+async def test_a_failed_log_raises_the_cause_of_its_failure(
     log_of_one: LogLoopback, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     server = await failed_log(log_of_one, monkeypatch)
@@ -78,7 +78,7 @@ async def test_a_health_check_can_be_repeated_indefinitely(
 
 
 @in_event_loop
-async def test_a_log_that_was_stopped_says_so(log_of_one: LogLoopback) -> None:
+async def test_a_stopped_log_reports_that_it_was_stopped(log_of_one: LogLoopback) -> None:
     async with log_of_one.serving("A") as servers, log_of_one.client() as client:
         await client.call(Ledger.add.call("tea"))
         server = servers["A"]
@@ -96,7 +96,7 @@ async def test_a_log_that_was_stopped_says_so(log_of_one: LogLoopback) -> None:
 
 
 @in_event_loop
-async def test_a_node_of_one_decision_raises_what_ended_it(
+async def test_a_failed_single_decision_node_raises_the_cause_of_its_failure(
     alone: Loopback, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     disk = SlowStore(error=DISK_FAILED)
@@ -111,7 +111,7 @@ async def test_a_node_of_one_decision_raises_what_ended_it(
 
 
 @in_event_loop
-async def test_a_node_of_one_decision_that_was_stopped_says_so(alone: Loopback) -> None:
+async def test_a_stopped_single_decision_node_reports_that_it_was_stopped(alone: Loopback) -> None:
     async with alone.serve("A") as (server,):
         await server.decide(b"a value")
     status = server.status()

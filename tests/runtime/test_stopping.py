@@ -63,7 +63,7 @@ async def test_no_start_and_stop_of_a_cluster_hangs(three: Loopback) -> None:
 
 
 @in_event_loop
-async def test_a_stop_ends_what_a_client_watches(alone: Loopback) -> None:
+async def test_a_stop_ends_client_watches(alone: Loopback) -> None:
     async with aclosing(client.watch(alone.cluster, "A")) as watching:
         async with alone.serve("A"):
             await anext(watching)
@@ -83,7 +83,7 @@ async def test_a_stop_before_anything_happened_leaves_nothing(three: Loopback, t
 
 
 @in_event_loop
-async def test_an_error_in_the_block_comes_out_as_itself(alone: Loopback) -> None:
+async def test_an_error_in_the_block_propagates_unchanged(alone: Loopback) -> None:
     with pytest.raises(BodyError):
         async with alone.serve("A"):
             raise BodyError
@@ -115,7 +115,7 @@ async def test_an_error_in_the_block_keeps_its_context(alone: Loopback) -> None:
 
 
 @in_event_loop
-async def test_a_group_of_errors_in_the_block_stays_that_group(alone: Loopback) -> None:
+async def test_an_exception_group_in_the_block_propagates_unchanged(alone: Loopback) -> None:
     group = ExceptionGroup("two", [BodyError(), KeyError()])
     with pytest.raises(ExceptionGroup) as caught:
         async with alone.serve("A"):
@@ -124,7 +124,7 @@ async def test_a_group_of_errors_in_the_block_stays_that_group(alone: Loopback) 
 
 
 @in_event_loop
-async def test_a_block_that_is_cancelled_is_cancelled(alone: Loopback) -> None:
+async def test_cancellation_of_the_block_propagates(alone: Loopback) -> None:
     began = asyncio.Event()
 
     async def run() -> None:
@@ -148,7 +148,7 @@ async def test_a_block_may_have_a_time_limit(alone: Loopback) -> None:
 
 
 @in_event_loop
-async def test_a_failing_disk_ends_the_block_with_its_name(
+async def test_a_disk_failure_ends_the_block_with_a_disk_error(
     alone: Loopback, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     slow = SlowStore(error=DISK_FAILED)
@@ -178,7 +178,7 @@ async def test_a_failing_disk_keeps_the_cause_of_its_failure(
 
 
 @in_event_loop
-async def test_a_block_that_leaves_because_the_node_stopped_learns_why(
+async def test_a_block_interrupted_by_a_node_failure_gets_the_cause(
     alone: Loopback, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     slow = SlowStore(error=DISK_FAILED)
@@ -220,7 +220,7 @@ async def test_a_disk_failure_wakes_all_waiters(
 
 
 @in_event_loop
-async def test_a_proof_of_damage_ends_the_block(three: Loopback) -> None:
+async def test_detected_corruption_ends_the_block(three: Loopback) -> None:
     sender, b1 = Identity("shop", "B", "first"), ProposalID(1, "B")
 
     async def run() -> None:
@@ -273,7 +273,7 @@ async def test_a_connection_to_a_stopping_node_is_closed(three: Loopback, turn: 
 
 
 @in_event_loop
-async def test_a_hung_sync_delays_no_stop_and_is_named(
+async def test_a_hung_sync_is_reported_and_does_not_delay_a_stop(
     alone: Loopback, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(world, "DISK_TIMEOUT", 0.01)
@@ -309,7 +309,7 @@ async def test_a_hung_sync_does_not_hide_an_error_in_the_block(
 
 
 @in_event_loop
-async def test_a_save_that_fails_while_the_node_stops_is_not_papered_over(
+async def test_a_save_failure_during_shutdown_is_reported(
     alone: Loopback, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     slow = SlowStore(error=DISK_FAILED)

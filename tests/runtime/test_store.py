@@ -30,14 +30,14 @@ def test_two_stores_have_different_incarnations(alone: Loopback, tmp_path: Path)
     assert one.incarnation != other.incarnation
 
 
-def test_a_store_is_made_once(alone: Loopback) -> None:
+def test_a_store_can_be_created_only_once(alone: Loopback) -> None:
     before = inspect_store(alone.folder("A"))
     with pytest.raises(durable.StoreExistsError, match=str(alone.folder("A"))):
         create_store(alone.cluster, "A", alone.folder("A"))
     assert inspect_store(alone.folder("A")) == before
 
 
-def test_the_memory_of_a_log_is_not_taken_for_one_of_a_decision(
+def test_a_log_store_is_not_mistaken_for_a_single_decision_store(
     log_of_one: LogLoopback,
 ) -> None:
     """As it is when the line was forgotten in one of the files."""
@@ -69,14 +69,14 @@ def test_a_store_has_room_for_the_largest_state(alone: Loopback) -> None:
         opened.save(bytes(alone.cluster.value_bytes + STATE_OVERHEAD))
 
 
-def test_nothing_is_no_store(tmp_path: Path) -> None:
+def test_a_missing_store_is_refused(tmp_path: Path) -> None:
     found = inspect_store(tmp_path / "Z")
     assert not found.is_sound
     assert found.report.answer is durable.Answer.LOST
     assert found.problem
 
 
-def test_a_sound_store_of_something_else_is_no_memory_of_a_node(tmp_path: Path) -> None:
+def test_a_valid_store_with_foreign_contents_is_refused(tmp_path: Path) -> None:
     durable.init(tmp_path / "A", durable.Owner("shop", "A", "first"), initial=b"a diary")
     found = inspect_store(tmp_path / "A")
     assert found.report.answer is durable.Answer.FRESH

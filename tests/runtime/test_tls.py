@@ -138,7 +138,7 @@ async def test_a_peer_without_our_certificate_has_no_vote(
 
 
 @in_event_loop
-async def test_with_tls_nobody_is_warned(
+async def test_listening_with_tls_logs_no_warning(
     alone: Loopback, tls: TLS, caplog: pytest.LogCaptureFixture
 ) -> None:
     bind = type(alone.address("A"))("0.0.0.0", alone.address("A").port)  # noqa: S104 - to see no warning
@@ -232,7 +232,7 @@ async def test_a_client_that_does_not_end_tls_does_not_hold_up_a_stop(
 
 
 @in_event_loop
-async def test_a_time_limit_holds_with_a_node_that_does_not_end_tls(
+async def test_the_timeout_applies_when_a_node_does_not_finish_the_tls_shutdown(
     alone: Loopback, tls: TLS
 ) -> None:
     deaf: list[asyncio.StreamWriter] = []

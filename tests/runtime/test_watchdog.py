@@ -15,7 +15,7 @@ from runtime.event_loop import TIMEOUT, in_event_loop, turns
 
 @pytest.mark.long
 @in_event_loop
-async def test_a_command_that_does_not_end_is_named_while_it_runs(
+async def test_a_hung_command_is_reported_while_it_runs(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(watchdog, "CHECK_INTERVAL", 0.001)
@@ -26,11 +26,11 @@ async def test_a_command_that_does_not_end_is_named_while_it_runs(
     await disk.close(TIMEOUT)
     said = caplog.messages[0]
     assert said.startswith("event loop of /disk/A blocked for")
-    assert f" in test_a_command_that_does_not_end_is_named_while_it_runs ({__file__}, line " in said
+    assert f" in test_a_hung_command_is_reported_while_it_runs ({__file__}, line " in said
 
 
 @in_event_loop
-async def test_a_warning_that_cannot_be_logged_leaves_the_disk_at_work(
+async def test_a_logging_failure_does_not_stop_the_disk_thread(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     looked, ended = threading.Event(), asyncio.Event()

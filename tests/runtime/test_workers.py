@@ -41,7 +41,7 @@ asyncio.run(main())
 
 @pytest.mark.long
 @in_event_loop
-async def test_a_worker_that_outlives_its_node_holds_nothing_of_it(tmp_path: Path) -> None:
+async def test_a_worker_that_outlives_its_node_holds_none_of_its_resources(tmp_path: Path) -> None:
     with free_addresses(1) as (address,):
         await _outlive(tmp_path, address)
 

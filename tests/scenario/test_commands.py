@@ -62,7 +62,7 @@ commands: st.SearchStrategy[Command] = st.one_of(
 
 @settings(max_examples=50)
 @given(commands | st.builds(Amid, st.integers(0, 99), commands))
-def test_any_command_is_read_back(command: Command) -> None:
+def test_every_command_round_trips(command: Command) -> None:
     line = str(command)
     assert "\n" not in line
     assert parse(line) == command
@@ -104,7 +104,7 @@ MEANT: dict[str, Command | Macro] = {
 }
 
 
-def test_each_line_has_its_meaning() -> None:
+def test_each_line_parses_to_the_expected_command() -> None:
     assert {line: parse(line) for line in MEANT} == MEANT
 
 

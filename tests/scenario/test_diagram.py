@@ -66,19 +66,19 @@ def titles(picture: ET.Element, css: str) -> list[str]:
     return [each.findtext(f"{SVG}title", "") for each in parts(picture, css)]
 
 
-def test_the_same_run_gives_the_same_picture_for_ever(small: Player) -> None:
+def test_the_svg_of_a_run_is_stable(small: Player) -> None:
     """After a change that is meant: `paxos replay small.scenario --svg small.svg`, and look."""
     expected = (FIXTURES / "small.svg").read_text(encoding="utf-8")
     assert svg(small.cluster, small.happenings, TITLE) == expected
 
 
-def test_the_same_run_gives_the_same_text_for_ever(small: Player) -> None:
+def test_the_text_of_a_run_is_stable(small: Player) -> None:
     """After a change that is meant: `paxos replay small.scenario --mermaid small.mmd`."""
     expected = (FIXTURES / "small.mmd").read_text(encoding="utf-8")
     assert mermaid(small.cluster, small.happenings, TITLE) == expected
 
 
-def test_the_played_fixture_is_what_its_file_says(small: Player) -> None:
+def test_the_replayed_fixture_matches_its_file(small: Player) -> None:
     assert small.text == SMALL
 
 
@@ -104,7 +104,7 @@ def test_a_lost_message_differs_from_one_in_flight() -> None:
     assert titles(picture, "waiting") == ["A → C: prepare 1.A (waiting)"]
 
 
-def test_of_two_equal_messages_the_one_that_was_lost_is_drawn_as_lost() -> None:
+def test_the_right_one_of_two_identical_messages_is_drawn_as_lost() -> None:
     played = play(shipped()["02-accepted-is-not-chosen"])
     chart = Chart(played.cluster, played.happenings)
     coffee = Chosen(Proposal(ProposalID(2, "B"), "coffee"))
@@ -176,7 +176,7 @@ def test_the_picture_needs_no_other_file_and_no_script(small: Player) -> None:
         assert forbidden not in text
 
 
-def test_the_picture_tells_its_title_and_each_step_to_those_who_cannot_see_it(
+def test_the_picture_has_accessible_text_for_its_title_and_steps(
     small: Player,
 ) -> None:
     picture = picture_of(small)
@@ -190,7 +190,7 @@ def test_the_picture_tells_its_title_and_each_step_to_those_who_cannot_see_it(
     assert "; hang B;" in description  # told, and not counted
 
 
-def test_the_picture_has_colours_for_a_dark_ground(small: Player) -> None:
+def test_the_picture_has_dark_mode_colors(small: Player) -> None:
     text = svg(small.cluster, small.happenings, TITLE)
     assert "@media (prefers-color-scheme: dark)" in text
 
@@ -242,7 +242,7 @@ def test_no_value_breaks_the_mermaid_text(value: str) -> None:
         assert not set(content) & set('#;<&"%{}\\')
 
 
-def test_a_long_value_is_shortened_and_whole_when_pointed_at() -> None:
+def test_a_long_value_is_shortened_and_shown_in_full_on_hover() -> None:
     value = "v" * 300
     picture = drawn(f"cluster node A B C\n\npropose A {value}\nrun\n")
     assert max(map(len, labels(picture, "mark"))) < 60
@@ -260,7 +260,7 @@ def test_wide_letters_get_more_room() -> None:
     assert width_of("iii", 12) < width_of("aaa", 12) < width_of("茶茶茶", 12)
 
 
-def test_what_happens_before_the_first_command_is_no_step(small: Player) -> None:
+def test_events_before_the_first_command_are_not_a_numbered_step(small: Player) -> None:
     first = [Told("A", LeaderChanged(NO_PROPOSAL)), *small.happenings]
     text = svg(small.cluster, first, TITLE)
     assert "has no leader" in text
@@ -295,6 +295,6 @@ ENVELOPE = Envelope(Identity("scenario", "A", "1"), "B", Prepare(ProposalID(1, "
         [Commanded("persist"), SaveEnded("A", DurableState())],
     ],
 )
-def test_half_a_run_is_refused(torn: list[TraceEvent]) -> None:
+def test_an_incomplete_trace_is_refused(torn: list[TraceEvent]) -> None:
     with pytest.raises(MisuseError, match="never"):
         Chart(ClusterModel(("A", "B")), torn)

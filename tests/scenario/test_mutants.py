@@ -87,7 +87,7 @@ def statements(of: ast.stmt) -> int:
     return sum(not isinstance(getattr(node, "value", None), ast.Constant) for node in found)
 
 
-def test_a_mutant_is_a_small_class_that_derives_from_one_real_class_and_says_what_it_does() -> None:
+def test_a_mutant_is_a_small_documented_subclass_of_one_real_class() -> None:
     assert [m for m in CLASSES if sum(issubclass(m, real) for real in REAL) != 1] == []
     written = [each for module in MODULES for each in ast.parse(inspect.getsource(module)).body]
     assert [each for each in written if statements(each) > 12] == []
@@ -111,7 +111,7 @@ def test_every_mutant_overrides_a_member_of_its_real_class() -> None:
     assert inert == []
 
 
-def test_no_mutant_is_forgotten() -> None:
+def test_every_mutant_is_registered() -> None:
     written = {
         each
         for module in MODULES
@@ -122,7 +122,7 @@ def test_no_mutant_is_forgotten() -> None:
 
 
 @pytest.mark.parametrize("kind", list(Kind))
-def test_a_node_without_a_rule_is_otherwise_real(kind: Kind) -> None:
+def test_a_mutant_node_differs_only_in_its_mutated_class(kind: Kind) -> None:
     """What does not derive from a mutant's real class is of that real class itself."""
     for rule in MUTANTS:
         cluster = ClusterModel(("A", "B", "C"), kind, breaks=rule)
@@ -153,7 +153,7 @@ def test_a_node_without_a_storage_mutant_uses_its_disk_directly() -> None:
 
 
 @pytest.mark.long
-def test_the_test_that_a_rule_names_fails_without_it_and_only_then() -> None:
+def test_the_test_of_a_rule_fails_exactly_when_the_rule_is_removed() -> None:
     command = [sys.executable, without_rule.__file__]
     run = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     assert run.returncode == 0, run.stdout + run.stderr

@@ -33,7 +33,7 @@ def test_a_cluster_round_trips_through_its_line(line: str) -> None:
     assert str(OPENINGS[line]) == line
 
 
-def test_options_may_come_in_any_order_and_the_usual_ones_be_left_out() -> None:
+def test_options_may_come_in_any_order_and_defaults_may_be_omitted() -> None:
     usual = Timing()
     line = f"cluster phase2=2 node seed=0 A B C window={usual.window} phase1=2"
     assert str(parse_opening(line)) == "cluster node A B C phase1=2 phase2=2"

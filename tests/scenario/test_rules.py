@@ -25,7 +25,7 @@ def all_but(holds: Callable[[Rule], object]) -> list[str]:
     return [rule.id for rule in RULES if not holds(rule)]
 
 
-def test_ids_are_short_and_can_be_typed_and_no_two_rules_have_one() -> None:
+def test_rule_ids_are_short_typeable_and_unique() -> None:
     assert all_but(lambda rule: re.fullmatch(r"[a-z-]{3,30}(?<!-)", rule.id)) == []
     assert len({rule.id for rule in RULES}) == len(RULES)
 
@@ -35,7 +35,7 @@ def test_a_rule_is_one_sentence_with_a_source_and_a_story() -> None:
     assert all_but(lambda rule: rule.story.endswith(".")) == []
 
 
-def test_a_lesson_is_a_question_with_different_answers_one_of_them_right() -> None:
+def test_a_quiz_has_distinct_answers_and_exactly_one_is_right() -> None:
     for lesson in (rule.lesson for rule in RULES):
         assert lesson.question.endswith("?")
         assert 2 <= len(set(lesson.answers)) == len(lesson.answers), lesson
@@ -48,7 +48,7 @@ def test_the_right_answer_is_not_always_at_the_same_place() -> None:
     assert min(places.count(place) for place in (0, 1, 2)) >= len(places) / 4
 
 
-def test_the_test_of_a_rule_is_there() -> None:
+def test_the_test_of_each_rule_exists() -> None:
     text = cache(lambda file: (ROOT / file).read_text(encoding="utf-8"))
 
     def is_there(rule: Rule) -> object:
@@ -65,7 +65,7 @@ def test_the_mutant_of_a_rule_is_in_the_file_beside_its_text() -> None:
         assert {mutant.split(".")[0] for mutant in mutants} == {name}
 
 
-def test_bounds_belong_to_what_the_explorer_finds() -> None:
+def test_only_rules_found_by_the_explorer_have_bounds() -> None:
     by = FoundBy.EXPLORER
     assert all_but(lambda rule: not rule.bounds or rule.found_by is by or rule.way) == []
 
@@ -75,15 +75,13 @@ def test_a_rule_that_neither_simulator_nor_explorer_finds_says_why() -> None:
     assert all_but(lambda rule: rule.found_by not in quietly or rule.note) == []
 
 
-def test_a_rule_of_one_decision_that_no_command_shows_breaks_nothing_that_a_run_could_show() -> (
-    None
-):
+def test_a_rule_without_a_demo_command_causes_no_observable_violation() -> None:
     shown = [rule.id for rule in RULES if rule.shown_by or rule.is_of_a_log]
     harmless = [rule.id for rule in RULES if rule.breaks == "nothing" and rule.note]
     assert {rule.id for rule in RULES} <= {*shown, *harmless}
 
 
-def test_every_broken_scenario_is_that_of_a_rule() -> None:
+def test_every_broken_scenario_belongs_to_a_rule() -> None:
     broken = {f"{name}.scenario" for name in shipped() if name.startswith("break-")}
     assert broken == {rule.scenario for rule in RULES if rule.scenario}
 
@@ -91,7 +89,7 @@ def test_every_broken_scenario_is_that_of_a_rule() -> None:
 # Misconceptions.
 
 
-def test_there_are_22_beliefs_each_in_the_same_words_wherever_it_is_contradicted() -> None:
+def test_all_22_misconceptions_are_worded_consistently() -> None:
     assert list(BELIEFS) == [f"M{number}" for number in range(1, 23)]
     assert all_but(lambda rule: dict(rule.beliefs).items() <= BELIEFS.items()) == []
 

@@ -17,7 +17,7 @@ FOLDER = Path(paxos.proof.rules.__file__).parent
 
 
 @pytest.mark.parametrize("text", [PAGE, *(FOLDER / f"{name}.md" for name in FILES)])
-def test_links_lead_somewhere(text: Path) -> None:
+def test_all_links_resolve(text: Path) -> None:
     links = re.findall(r"\]\(([^)#]+)[^)]*\)", text.read_text(encoding="utf-8"))
     assert links
     assert [link for link in links if not (text.parent / link).exists()] == []
@@ -46,7 +46,7 @@ def test_all_rules_can_be_printed_as_one_page() -> None:
 
 
 @pytest.mark.parametrize("name", FILES)
-def test_modules_that_a_text_names_are_there(name: str) -> None:
+def test_modules_named_in_the_text_exist(name: str) -> None:
     text = (FOLDER / f"{name}.md").read_text(encoding="utf-8")
     for module in re.findall(r"`(paxos(?:\.\w+)+)`", text):
         assert find_spec(module), module

@@ -42,7 +42,7 @@ Without it: all is lost.
 """
 
 
-def test_a_rule_has_what_its_text_says():
+def test_a_rule_is_parsed_from_its_text():
     [(chapter, [rule])] = parse(TEXT, "nice.md")
     assert chapter == "A chapter"
     assert (rule.id, rule.rule, rule.source) == ("be-nice", "A node is nice to others.", "PMS 2.2")

@@ -29,7 +29,7 @@ def echo(line: Line) -> list[str]:
     return [f"did {line.text}"]
 
 
-def test_a_file_is_blocks_of_comments_commands_and_output() -> None:
+def test_a_file_parses_into_blocks_of_comments_commands_and_output() -> None:
     comment, opening, step = parse(FILE)
     assert comment.commands == ()
     assert opening.commands == (Line(3, "cluster node A B C"),)
@@ -38,11 +38,11 @@ def test_a_file_is_blocks_of_comments_commands_and_output() -> None:
     assert step.output == ("A saves", "B saves")
 
 
-def test_a_file_is_rendered_as_it_was() -> None:
+def test_a_file_round_trips() -> None:
     assert render(parse(FILE)) == FILE
 
 
-def test_blank_lines_and_spaces_at_the_end_mean_nothing() -> None:
+def test_blank_lines_and_trailing_spaces_are_ignored() -> None:
     sloppy = "\n\n" + FILE.replace("\n\n", " \n\n\n").replace("x\n", "x  \r\n")
     assert render(parse(sloppy)) == FILE
     assert difference(sloppy, FILE) == ""
@@ -55,7 +55,7 @@ def test_rewriting_puts_the_current_output_under_the_commands() -> None:
     )
 
 
-def test_commands_without_a_rule_get_one() -> None:
+def test_commands_without_a_separator_line_get_one() -> None:
     assert render(rewrite(parse("run\n"), echo)) == "run\n----\ndid run\n"
 
 

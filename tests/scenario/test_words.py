@@ -110,7 +110,7 @@ MESSAGES: dict[str, tuple[Message[str], str]] = {
 
 
 @pytest.mark.parametrize("text", MESSAGES)
-def test_a_message_has_a_line_and_says_what_a_person_would_say(text: str) -> None:
+def test_a_message_has_a_syntax_and_a_plain_description(text: str) -> None:
     message, said = MESSAGES[text]
     assert text_of_message(message) == text
     assert parse_message(text.split()) == message
@@ -124,7 +124,7 @@ def test_plain_values_are_bare_and_others_are_quoted() -> None:
     assert {value: text_of_value(value) for value in quoted} == quoted
 
 
-def test_quoted_text_belongs_together() -> None:
+def test_quoted_text_is_one_token() -> None:
     assert split_words('propose A "two words"  x="y z"') == [
         "propose",
         "A",
@@ -229,7 +229,7 @@ def test_a_leader_without_a_value_is_described() -> None:
     assert text_of_node(node).endswith("leads 1.A and has nothing to propose")
 
 
-def test_a_node_with_heartbeats_is_also_described_by_its_stance() -> None:
+def test_the_description_of_a_node_with_heartbeats_includes_its_role() -> None:
     timing = Timing()
     node = HeartbeatNode[str].recover(SELF, QUORUMS, timing=timing, now=0.0)
     beats = node.heartbeats

@@ -29,7 +29,7 @@ def test_a_jump_keeps_the_speed() -> None:
 
 
 @given(st.floats(0.01, 100.0), instants, instants, instants)
-def test_the_instant_of_a_reading_is_never_too_early(
+def test_the_simulated_time_of_a_clock_reading_is_never_too_early(
     rate: float, since: float, reading: float, wanted: float
 ) -> None:
     clock = Clock()

@@ -92,7 +92,7 @@ def test_the_command_runs_on_dask(address: str, capsys: pytest.CaptureFixture[st
 
 @pytest.mark.long
 @needs_dask
-def test_an_unreachable_scheduler_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_unreachable_dask_scheduler_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(campaign, "DASK_TIMEOUT", 0.3)
     with (
         pytest.raises(FaultError, match=r"cannot reach a Dask scheduler at tcp://127.0.0.1:1"),

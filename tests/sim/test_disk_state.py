@@ -157,7 +157,7 @@ def test_a_power_cut_after_a_flush_changes_nothing() -> None:
     assert letters(state.flush().content(PATH)) == "ba"
 
 
-def test_crash_states_are_each_moment_and_all_its_power_cuts_each_once() -> None:
+def test_crash_states_list_every_power_cut_at_every_moment_once() -> None:
     before = disk_with(file_of(sectors("a")))
     after = before.with_file(0, before.files[0].write(0, sectors("b")))
     states = list(crash_states([before, after]))
@@ -170,7 +170,7 @@ def test_an_unread_file_keeps_all_its_sectors() -> None:
     assert [letters(cut.content(PATH)) for cut in state.power_cuts({"file"})] == ["bb"]
 
 
-def test_rot_affects_disk_and_cache_and_only_the_given_bytes() -> None:
+def test_bit_rot_affects_only_the_given_bytes_on_disk_and_in_cache() -> None:
     state = disk_with(file_of(sectors("aaa")).write(0, sectors("bbb")))
     rotten = state.damage(PATH, SECTOR_BYTES - 1, b"xy")
     assert rotten.content(PATH)[SECTOR_BYTES - 1 : SECTOR_BYTES + 1] == b"xy"
@@ -180,7 +180,7 @@ def test_rot_affects_disk_and_cache_and_only_the_given_bytes() -> None:
 
 
 @pytest.mark.parametrize("offset", [-1, 3, 512])
-def test_rot_falls_within_a_file(offset: int) -> None:
+def test_bit_rot_stays_within_a_file(offset: int) -> None:
     state = disk_with(file_of(b"abc"))
     with pytest.raises(MisuseError, match="outside the 3 bytes"):
         state.flip(PATH, offset)

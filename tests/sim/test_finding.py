@@ -55,7 +55,7 @@ def test_the_shrunk_run_is_shorter_and_breaks_the_same_invariant(rule: str) -> N
     assert replay(short.cluster, short.commands, short.broken.invariant) == short
 
 
-def test_no_command_of_the_shrunk_run_can_be_left_out() -> None:
+def test_the_shrunk_run_is_minimal() -> None:
     short = shrink(case_of("quorum-of-votes"))
     for place in range(len(short.commands)):
         rest = short.commands[:place] + short.commands[place + 1 :]
@@ -63,13 +63,13 @@ def test_no_command_of_the_shrunk_run_can_be_left_out() -> None:
 
 
 @pytest.mark.long
-def test_a_run_is_always_shrunk_to_the_same_one_with_a_bounded_effort() -> None:
+def test_shrinking_is_deterministic_and_bounded() -> None:
     case = case_of(RULES[0])
     assert shrink(case, replays=50) == shrink(case, replays=50)
     assert shrink(case, replays=0) == case
 
 
-def test_a_crash_that_need_not_be_a_power_cut_becomes_a_kill() -> None:
+def test_shrinking_turns_an_unnecessary_power_cut_into_a_kill() -> None:
     short = shrink(case_of("quorum-of-votes"))
     power_cut = Crash(short.cluster.members[0], Ending.POWER_OLD)
     longer = (power_cut, Restart(short.cluster.members[0]), *short.commands)
@@ -79,7 +79,7 @@ def test_a_crash_that_need_not_be_a_power_cut_becomes_a_kill() -> None:
     assert not [c for c in softened.commands if isinstance(c, Crash) and c.ending.is_power_cut]
 
 
-def test_a_passing_run_has_no_case_and_no_finding() -> None:
+def test_a_passing_run_has_no_failure_report() -> None:
     outcome = simulate(0, SimOptions(3, 3, faults=()))
     assert replay(outcome.plan.cluster, outcome.commands, "agreement") is None
     with pytest.raises(MisuseError, match="seed 0 violates no invariant"):
@@ -92,7 +92,7 @@ def test_commands_that_have_become_impossible_are_left_out() -> None:
     assert replay(outcome.plan.cluster, deliveries, "promise-kept") is None
 
 
-def test_a_finding_is_a_scenario_file_with_the_line_that_replays_it() -> None:
+def test_a_failure_report_is_a_scenario_file_with_a_replay_command() -> None:
     finding = find(failing("quorum-of-votes").plan.seed, SimOptions(breaks="quorum-of-votes"))
     played = play(finding.text)
     assert finding.replay in " ".join(line.strip("# ") for line in finding.text.splitlines())

@@ -81,13 +81,13 @@ def judged(*happenings: TraceEvent) -> Verdicts:
 
 
 @pytest.mark.parametrize("invariant", VIOLATIONS)
-def test_each_violation_is_noticed_by_its_last_step_and_no_other(invariant: str) -> None:
+def test_each_violation_is_detected_exactly_at_its_last_step(invariant: str) -> None:
     happenings = VIOLATIONS[invariant]
     assert judged(*happenings[:-1]).broken == []
     assert [broke.invariant for broke in judged(*happenings).broken] == [invariant]
 
 
-def test_every_invariant_has_its_violation_here() -> None:
+def test_every_invariant_has_a_violation_test_case() -> None:
     assert list(VIOLATIONS) == [invariant.id for invariant in INVARIANTS]
 
 
@@ -140,7 +140,7 @@ class Parrots(ClusterModel):
         return Breakage((Parrot, NeverSyncs))
 
 
-def test_a_node_that_repeats_what_its_disk_has_lost_is_noticed(
+def test_a_node_that_repeats_a_message_its_disk_has_lost_is_detected(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(Parrot, "said", set())

@@ -63,7 +63,9 @@ class Checked:
         (LIMIT, 450, "ann has a window of 0.600 s, with a TTL of 700 ms"),
     ],
 )
-def test_a_window_has_its_limit_and_its_length(limit: int, ttl: int, broken: str) -> None:
+def test_a_rate_limit_window_enforces_its_limit_and_length(
+    limit: int, ttl: int, broken: str
+) -> None:
     checked = Checked(RateLimits)
     for _ in range(12):
         checked.hit(limit, ttl)

@@ -34,7 +34,7 @@ class KeepsHalfAChange(KeyValueMachine):
 
 
 @pytest.mark.long
-def test_a_command_that_fails_half_way_changes_nothing_on_any_node() -> None:
+def test_a_command_that_fails_halfway_changes_nothing_on_any_node() -> None:
     outcome = drawn_with(Fault.BAD_COMMAND)
     assert outcome.happened[Fault.BAD_COMMAND]
     assert outcome.broken is None
@@ -42,7 +42,7 @@ def test_a_command_that_fails_half_way_changes_nothing_on_any_node() -> None:
 
 
 @pytest.mark.long
-def test_half_a_change_is_noticed() -> None:
+def test_a_partially_applied_command_is_detected() -> None:
     broken = drawn_with(Fault.BAD_COMMAND, Breakage((KeepsHalfAChange,))).broken
     assert broken is not None
     assert broken.invariant == "linearizable"

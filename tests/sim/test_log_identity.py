@@ -48,7 +48,7 @@ def test_all_nodes_keep_one_cluster_id() -> None:
     assert player.broken == []
 
 
-def test_a_lost_cluster_id_is_noticed() -> None:
+def test_a_lost_cluster_id_is_detected() -> None:
     player = played(FROM_A_SNAPSHOT, origins=1, snapshot=1, mutants=Breakage((ForgetsOrigin,)))
     assert player.broken[0].invariant == "one-cluster-id"
 
@@ -66,6 +66,6 @@ def test_a_restarted_node_is_accepted() -> None:
     assert player.broken == []
 
 
-def test_a_false_accusation_is_noticed() -> None:
+def test_a_false_rollback_accusation_is_detected() -> None:
     player = played(RESTART, notes=0.1, lineages=1, mutants=Breakage((TakesRestartForRollback,)))
     assert player.broken[0].invariant == "intact-is-accepted"

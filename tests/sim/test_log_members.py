@@ -33,7 +33,7 @@ def begun(plan: LogPlan) -> LogWorkload:
 
 
 @pytest.mark.long
-def test_positions_saved_by_a_copy_are_unknown_to_the_nodes_own_directory() -> None:
+def test_positions_saved_by_a_copy_are_unknown_to_the_original_directory() -> None:
     driver = begun(comparing(3))
     run = driver.run
     assert driver.members.noticed("A") == [1]

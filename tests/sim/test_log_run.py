@@ -46,7 +46,7 @@ def test_a_seed_gives_the_same_run_each_time() -> None:
     assert simulate(11, LogSimOptions()) == simulate(11, LogSimOptions())
 
 
-def test_a_run_does_not_depend_on_how_python_hashes() -> None:
+def test_a_run_does_not_depend_on_the_hash_seed() -> None:
     program = (
         "from paxos.proof.sim.outcome import simulate\n"
         "from paxos.proof.sim.log.plan import LogSimOptions\n"
@@ -72,7 +72,7 @@ def test_without_faults_clients_get_their_answers() -> None:
     assert sum(event.type == "ok" for event in outcome.events) >= 5
 
 
-def test_one_node_is_a_cluster_too() -> None:
+def test_a_single_node_cluster_passes() -> None:
     assert simulate(1, LogSimOptions(1, 1)).broken is None
 
 
@@ -100,7 +100,7 @@ def test_a_run_is_a_scenario_that_can_be_played() -> None:
     assert played.reached >= {"one-value-a-slot", "reads-are-fresh"} & outcome.reached
 
 
-def test_a_failure_is_shrunk_to_a_short_scenario_that_shows_it_too() -> None:
+def test_a_failure_shrinks_to_a_short_scenario_that_reproduces_it() -> None:
     options = LogSimOptions(3, 3, breaks="retry-is-answered")
     seed = next(seed for seed in SEEDS if simulate(seed, options).broken is not None)
     finding = find(seed, options, replays=300)
@@ -160,6 +160,6 @@ def test_the_command_runs_a_log(capsys: Capture) -> None:
     assert (told["runs"], told["failures"], told["undecided"]) == (3, [], 0)
 
 
-def test_parts_are_for_one_seed_of_a_log(capsys: Capture) -> None:
+def test_the_parts_option_requires_a_single_log_seed(capsys: Capture) -> None:
     assert main(["sim", "--parts", "1,2"]) == 1
     assert "--parts needs one seed of a log" in capsys.readouterr().err

@@ -31,7 +31,7 @@ def test_a_run_that_an_earlier_release_recorded_can_be_played() -> None:
         "move-promise A",
     ],
 )
-def test_a_command_is_written_as_it_was_read(line: str) -> None:
+def test_a_command_round_trips(line: str) -> None:
     assert str(parse(line, FORMS)) == line
 
 

@@ -124,7 +124,7 @@ VIOLATIONS: dict[str, tuple[list[tuple[Any, ...] | str], list[str]]] = {
 
 
 @pytest.mark.parametrize("what", VIOLATIONS)
-def test_a_witness_notices(what: str) -> None:
+def test_the_log_checker_detects_each_violation(what: str) -> None:
     said, broken = VIOLATIONS[what]
     told = Told()
     for each in said:
@@ -186,7 +186,7 @@ def test_a_node_on_another_disk_has_no_vote() -> None:
         (0, [("A", 0, b"one"), ("B", 0, b"another")], "same-state"),
     ],
 )
-def test_a_ledger_notices_commands_applied_too_often_refused_ones_and_nodes_that_differ(
+def test_the_ledger_detects_duplicate_refused_and_divergent_commands(
     refused: int, applied: list[tuple[str, int, bytes]], wrong: str
 ) -> None:
     broken: list[str] = []

@@ -61,7 +61,7 @@ def outcomes(request: pytest.FixtureRequest) -> list[RunOutcome]:
     return [simulate(seed, SimOptions()) for seed in request.param]
 
 
-def test_nothing_is_broken_by_any_kind_of_fault(outcomes: list[RunOutcome]) -> None:
+def test_no_kind_of_fault_breaks_an_invariant(outcomes: list[RunOutcome]) -> None:
     happened = sum((outcome.happened for outcome in outcomes), Counter[Fault]())
     assert [(o.plan.seed, o.broken) for o in outcomes if o.broken is not None] == []
     assert [fault.label for fault in ALL_FAULTS if not happened[fault]] == []
@@ -86,13 +86,13 @@ def test_without_faults_all_decide_without_trouble() -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("total", [1, 2, 7])
-def test_clusters_of_any_size_hold(total: int) -> None:
+def test_clusters_of_any_size_keep_the_invariants(total: int) -> None:
     for seed in range(25):
         assert simulate(seed, SimOptions(total, total)).broken is None, seed
 
 
 @pytest.mark.long
-def test_a_leader_that_is_no_member_gets_the_values_of_its_followers() -> None:
+def test_a_nonmember_leader_gets_the_values_of_its_followers() -> None:
     """Values were once sent only to members, so such a leader had nothing to propose."""
     options = SimOptions(kind=Kind.HEARTBEAT, faults=())
     led = 0
@@ -104,7 +104,7 @@ def test_a_leader_that_is_no_member_gets_the_values_of_its_followers() -> None:
 
 
 @pytest.mark.long
-def test_a_thousand_seeds_hold() -> None:
+def test_a_thousand_seeds_pass() -> None:
     from paxos.proof.sim.campaign import local_workers
 
     with local_workers(2) as (executor, parallel):

@@ -57,7 +57,7 @@ def test_a_crash_while_opening_the_store_has_its_own_line() -> None:
     assert there.perform("crash A opening 1") == ["A is down again, amid opening its store"]
 
 
-def test_one_node_is_up() -> None:
+def test_a_single_node_cluster_is_described_in_the_singular() -> None:
     assert "A is up; a quorum is 1 of 1" in play("cluster node A\n").text
 
 
@@ -165,7 +165,7 @@ def test_timing_invariants_are_checked() -> None:
 
 
 @pytest.mark.parametrize("rule", ["failed-persist-stops", "failed-sync-is-final"])
-def test_a_mutant_may_go_on_after_its_disk_has_failed(rule: str) -> None:
+def test_a_mutant_may_keep_running_after_its_disk_has_failed(rule: str) -> None:
     played = play(f"{OPENING} breaks={rule}\n\nfail A io\npropose A x\nrun\nshow A\n")
     assert "A has stopped" not in played.text
 
@@ -173,7 +173,7 @@ def test_a_mutant_may_go_on_after_its_disk_has_failed(rule: str) -> None:
 # Macros.
 
 
-def test_run_delivers_all_first_sent_first_and_shows_each_step() -> None:
+def test_run_delivers_messages_in_fifo_order_and_shows_each_step() -> None:
     lines = player("propose A x").perform("run")
     delivered = [line for line in lines if not line.startswith(" ")]
     assert delivered[:5] == [
@@ -292,7 +292,7 @@ def test_links_are_cut_and_healed_one_way_or_both(lines: tuple[str, ...], reache
         ("lose A>C prepare 1.A", ["A>C"]),
     ],
 )
-def test_messages_are_lost_one_by_one_or_many(line: str, lost: list[str]) -> None:
+def test_messages_can_be_dropped_singly_or_in_bulk(line: str, lost: list[str]) -> None:
     said = player("propose A x", "propose B y").perform(line)
     assert sorted(said) == sorted(f"{link} prepare 1.{link[0]} is lost" for link in lost)
 
@@ -308,7 +308,7 @@ def test_show_prints_the_state_in_memory_and_on_disk() -> None:
     assert there.perform("show C") == ["C is down (crash C kill); on disk: nothing"]
 
 
-def test_macros_that_only_look_or_cut_take_no_step() -> None:
+def test_macros_that_only_inspect_or_cut_links_take_no_step() -> None:
     there = player("show", "cut A-B", "isolate C", "connect only A-B", "heal")
     assert there.commands == []
     assert not [h for h in there.happenings if isinstance(h, Commanded)]
@@ -324,7 +324,7 @@ def test_macros_that_only_look_or_cut_take_no_step() -> None:
         "cluster log A B C seed=1\nrun 0.4\nask A put k v\nlose A>B AcceptIn\ncut A>C\nrun 0.1",
     ],
 )
-def test_a_listener_gets_steps_that_play_to_the_same_run(text: str) -> None:
+def test_the_steps_sent_to_a_listener_replay_to_the_same_run(text: str) -> None:
     opening, *lines = text.splitlines()
     steps: list[PlayedStep] = []
     there = Player(parse_opening(opening), steps.append)

@@ -110,6 +110,6 @@ MUTANTS = [
 
 
 @pytest.mark.parametrize("mutant", MUTANTS)
-def test_a_service_without_this_guard_is_found(mutant: type[Any]) -> None:
+def test_each_service_mutant_is_detected(mutant: type[Any]) -> None:
     broken = Breakage((mutant,))
     assert any(simulate(seed, LogSimOptions(), mutants=broken).broken for seed in range(SEEDS))

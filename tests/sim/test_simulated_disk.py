@@ -163,9 +163,7 @@ def test_a_kill_releases_handles_and_keeps_written_data() -> None:
 
 
 @pytest.mark.parametrize(("survivor", "left"), [(old, OLD), (new, NEW), (Mixture(TORN), NEW)])
-def test_a_power_cut_keeps_the_unsynced_data_that_the_survivor_picks(
-    survivor: object, left: bytes
-) -> None:
+def test_a_power_cut_keeps_the_selected_unsynced_data(survivor: object, left: bytes) -> None:
     disk = with_file()
     disk.write_at(disk.open_file(FILE, writable=True), 0, NEW)
     disk.power_cut(survivor)  # type: ignore[arg-type] - pytest's parameters have no types
@@ -250,12 +248,12 @@ def test_rot_corrupts_the_last_synced_data_with_new_contents() -> None:
     assert len(list(disk.state.power_cuts())) == 1
 
 
-def test_rot_needs_something_that_was_synced() -> None:
+def test_bit_rot_requires_synced_data() -> None:
     with pytest.raises(MisuseError, match="nothing was ever synced"):
         SimulatedDisk().rot()
 
 
-def test_a_store_notices_rot() -> None:
+def test_a_store_detects_bit_rot() -> None:
     disk = SimulatedDisk()
     folder = Path("/store")
     durable.init(folder, durable.Owner("c", "n", "i"), initial=b"", disk=disk)
@@ -266,7 +264,7 @@ def test_a_store_notices_rot() -> None:
         durable.open(folder, disk=disk)
 
 
-def test_a_record_has_every_call_and_moment_including_partial_writes() -> None:
+def test_a_recording_has_every_call_and_state_including_partial_writes() -> None:
     disk = with_file(OLD * 3)
     file = disk.open_file(FILE, writable=True)
     with disk.recorded() as record:

@@ -91,7 +91,7 @@ def test_a_crash_in_the_middle_of_a_command_cancels_its_effects() -> None:
     assert len(theatre.of(Left)) == 4
 
 
-def test_a_message_in_the_middle_of_a_command_is_handled_with_it() -> None:
+def test_a_mid_command_message_is_handled_in_the_same_step() -> None:
     theatre = Theatre("cluster node A B C")
     theatre.play("propose B y", "amid 3 deliver B>A prepare 1.B", "propose A x")
     sent = [str(h.envelope.message) for h in theatre.of(Left) if h.envelope.sender.node_id == "A"]
@@ -99,7 +99,7 @@ def test_a_message_in_the_middle_of_a_command_is_handled_with_it() -> None:
     assert len(theatre.of(SaveEnded)) == 3
 
 
-def test_an_amid_command_that_has_become_impossible_is_skipped() -> None:
+def test_a_mid_command_action_that_has_become_impossible_is_skipped() -> None:
     theatre = Theatre("cluster node A B C")
     theatre.play("amid 2 restart A", "propose A x")
     assert len(theatre.of(Left)) == 3
@@ -142,7 +142,7 @@ def test_a_timeout_that_is_overdue_leaves_the_clock_alone() -> None:
     assert theatre.of(Ticked) == [Ticked("A", 5.0)]
 
 
-def test_where_time_is_abstract_timers_fire_by_name() -> None:
+def test_timers_fire_by_name_under_abstract_time() -> None:
     theatre = Theatre("cluster heartbeat A B C time=abstract")
     theatre.play("timer A challenge")
     assert theatre.of(Ticked) == [Ticked("A", 0.0)]
@@ -156,7 +156,7 @@ def test_where_time_is_abstract_timers_fire_by_name() -> None:
 # The disk.
 
 
-def test_with_a_hung_disk_nothing_leaves_until_the_persist_is_done() -> None:
+def test_a_hung_disk_holds_back_messages_until_the_persist_is_done() -> None:
     theatre = Theatre("cluster node A B")
     theatre.play("hang A", "propose A x", "finish A")
     assert theatre.of(SaveBegan) != []
@@ -195,7 +195,7 @@ def test_a_disk_failure_stops_its_node_only_once(
     assert theatre.stage.servers["A"].is_up
 
 
-def test_an_accept_leaves_before_its_sender_has_voted() -> None:
+def test_an_accept_is_sent_before_its_sender_has_voted() -> None:
     """It needs nothing saved beyond the number of its ballot."""
     theatre = Theatre("cluster node A B C")
     theatre.play("propose A x", "deliver A>B prepare 1.A", "deliver A>C prepare 1.A", "hang A")
@@ -220,7 +220,7 @@ def test_a_wiped_node_has_a_new_incarnation_and_an_empty_disk_and_is_ignored() -
     assert theatre.stage.servers["B"].identity.incarnation == "3"
 
 
-def test_a_node_that_finds_proof_of_damage_stops() -> None:
+def test_a_node_that_detects_corruption_stops() -> None:
     """Two wiped acceptors promise again, so a second value is chosen and reported."""
     theatre = Theatre("cluster node A B C")
     theatre.decide("A", "AB")

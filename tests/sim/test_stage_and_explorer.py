@@ -84,7 +84,9 @@ class Walk:
 
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.parametrize("kind", Kind, ids=lambda kind: kind.value)
-def test_one_command_does_the_same_on_the_stage_and_in_the_explorer(kind: Kind, seed: int) -> None:
+def test_a_command_has_the_same_effect_in_the_simulator_and_the_explorer(
+    kind: Kind, seed: int
+) -> None:
     walk = Walk(kind, seed)
     for _ in range(STEPS):
         walk.step()

@@ -132,7 +132,7 @@ def test_a_mutant_that_keeps_using_a_broken_store_can_be_crashed() -> None:
     assert theatre.of(Restarted)[0].state.promised < B1
 
 
-def test_only_unsynced_data_is_torn_and_only_a_node_that_is_down_opens_its_store() -> None:
+def test_only_unsynced_data_can_tear_and_only_a_down_node_can_open_its_store() -> None:
     with pytest.raises(MisuseError, match="nothing on the disk of C is unsynced"):
         on_its_way("persist C", "crash C power", "crash C power torn")
     with pytest.raises(MisuseError, match="C is up, so it is not opening its store"):

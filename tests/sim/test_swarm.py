@@ -17,7 +17,7 @@ SEEDS = range(300)
 PLANS = [draw_plan(seed, SimOptions()) for seed in SEEDS]
 
 
-def test_a_seed_always_draws_the_same_plan_and_another_seed_another_one() -> None:
+def test_a_plan_is_determined_by_its_seed() -> None:
     assert [draw_plan(seed, SimOptions()) for seed in range(20)] == PLANS[:20]
     assert len({(plan.cluster.members, plan.lasts) for plan in PLANS}) > 250
 
@@ -60,7 +60,7 @@ def test_a_crash_may_interrupt_any_write_of_opening_in_any_way() -> None:
     assert drawn == set(product(range(1, MAX_WRITES + 1), Ending))
 
 
-def test_quorums_of_both_phases_are_healed_and_all_other_nodes_have_an_outage() -> None:
+def test_a_plan_heals_a_quorum_for_both_phases_and_leaves_the_rest_faulty() -> None:
     rotten = 0
     for plan in PLANS:
         quorums, unhealthy = plan.cluster.real_quorums, dict(plan.unhealthy)
@@ -79,7 +79,7 @@ def test_impossible_numbers_of_nodes_are_refused(bad: tuple[int, int]) -> None:
         SimOptions(*bad)
 
 
-def test_a_list_of_faults_is_read_and_written_and_an_unknown_one_refused() -> None:
+def test_a_fault_list_round_trips_and_an_unknown_fault_is_refused() -> None:
     for text in ("all", "none", "loss", "loss,kill,rot"):
         assert format_faults(parse_faults(text)) == text
     with pytest.raises(
@@ -88,5 +88,5 @@ def test_a_list_of_faults_is_read_and_written_and_an_unknown_one_refused() -> No
         parse_faults("loss,fire")
 
 
-def test_each_kind_of_fault_has_a_sentence() -> None:
+def test_each_kind_of_fault_has_a_description() -> None:
     assert all(fault.what.endswith(".") for fault in Fault)

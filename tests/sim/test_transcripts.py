@@ -48,7 +48,7 @@ def test_stories_are_numbered_without_a_gap() -> None:
     assert [int(name[:2]) for name in STORIES] == list(range(1, len(STORIES) + 1))
 
 
-def test_a_story_begins_with_its_point_and_says_where_it_comes_from() -> None:
+def test_a_story_begins_with_its_lesson_and_its_source() -> None:
     source = r"PMS|\b(19|20)\d\d\b|\w#\d+|issue \d+|see ARCHITECTURE"
     for name in STORIES + OF_A_LOG:
         first, *_ = parse(SCENARIOS[name])

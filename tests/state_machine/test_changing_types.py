@@ -184,7 +184,7 @@ def test_a_restore_that_loses_a_part_is_refused():
         restarted(replica_with(old, [*range(41)]), Forgetful)
 
 
-def test_large_states_are_compared_only_with_those_that_are_split_alike():
+def test_large_states_are_compared_only_if_they_are_chunked_identically():
     large = 1 << 20
     assert len({digest_key(7, 10, 1, 1), digest_key(7, 10, 1, 2)}) == 1
     assert len({7, digest_key(7, large, 1, 1), digest_key(7, large, 1, 2)}) == 3

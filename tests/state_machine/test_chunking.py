@@ -25,7 +25,7 @@ class Shops(TypedStateMachine):
 
 
 @pytest.mark.long
-def test_large_values_inside_others_come_in_small_parts():
+def test_large_nested_values_are_split_into_small_chunks():
     """A node that took one in a single step would answer nobody meanwhile."""
     shops = Shops()
     many = {f"item {number}": number for number in range(40_000)}

@@ -85,7 +85,7 @@ def test_the_classes_of_records_are_not_modified():
     assert not {"__setattr__", "__delattr__"} & {*vars(Plan), *vars(Note)}
 
 
-def test_a_constant_that_a_query_makes_is_not_undone():
+def test_a_constant_created_by_a_query_is_not_rolled_back():
     default_plan.cache_clear()
     Billing().query(Billing.price.call("ada").payload)
     assert default_plan() == Plan(10, [])
@@ -187,7 +187,7 @@ def exit_once(*_):
         (signal.SIGINT, signal.default_int_handler, KeyboardInterrupt),
     ],
 )
-def test_a_signal_that_leaves_no_trace_stops_the_replica(number, handler, error):
+def test_an_untraceable_signal_stops_the_replica(number, handler, error):
     pending = [number]
 
     class Interrupted(Journal):

@@ -138,7 +138,7 @@ SNAPSHOTS = {
 
 
 @pytest.mark.parametrize("case", sorted(SNAPSHOTS))
-def test_a_step_of_a_snapshot_costs_one_shallow_copy_more_in_a_larger_state(case, monkeypatch):
+def test_a_snapshot_step_costs_only_one_extra_shallow_copy_in_a_larger_state(case, monkeypatch):
     monkeypatch.setattr(snapshots, "CHUNK_BYTES", 64)
     monkeypatch.setattr(chunking, "ITEMS_PER_PART", 32)
     monkeypatch.setattr(chunking, "NESTED_ITEMS_PER_PART", 200 if case == "large values" else 70)

@@ -37,7 +37,7 @@ class Secretive(Journal):
         return answer
 
 
-def test_an_answer_that_differs_shows_from_its_slot_on() -> None:
+def test_a_differing_result_changes_the_digest_from_its_slot_onward() -> None:
     one, other = Replica(Lucky), Replica(Luckier)
     alike = []
     for slot, command in enumerate((b"x", b"draw", b"x", b"x")):
@@ -47,7 +47,7 @@ def test_an_answer_that_differs_shows_from_its_slot_on() -> None:
     assert alike == [True, False, False, False]
 
 
-def test_a_state_that_differs_shows_in_the_digest_of_the_state_alone() -> None:
+def test_a_differing_state_changes_only_the_state_digest() -> None:
     one, other = Replica(Journal), Replica(Secretive)
     assert one.state_digest() == other.state_digest()
     one.apply(0, plain(b"x"))
@@ -86,12 +86,12 @@ def test_any_difference_in_a_slot_changes_the_digest() -> None:
         digests[replica.digest] = name
 
 
-def test_other_limits_show_before_the_first_slot() -> None:
+def test_different_limits_change_the_initial_digest() -> None:
     assert Replica(Journal).digest != Replica(Journal, limits=SessionLimits(window=7)).digest
 
 
 @pytest.mark.parametrize("cut", [1, 2, 3])
-def test_how_commands_are_batched_is_part_of_the_log(cut: int) -> None:
+def test_batching_affects_the_log_digest(cut: int) -> None:
     whole, parted = Replica(Journal), Replica(Journal)
     commands = [b"a", b"b", b"c", b"d"]
     whole.apply(0, plain(*commands))

@@ -67,7 +67,7 @@ STEPS = st.lists(
 
 @settings(max_examples=150, deadline=None, derandomize=True)
 @given(STEPS)
-def test_outcomes_and_effects_are_those_of_the_model(steps: list[Step]) -> None:
+def test_outcomes_and_effects_match_the_model(steps: list[Step]) -> None:
     replica, model = Replica(Journal, limits=LIMITS), Model()
     sessions: list[SessionID] = []
     for number, step in enumerate([None, *steps]):
@@ -90,7 +90,7 @@ def test_outcomes_and_effects_are_those_of_the_model(steps: list[Step]) -> None:
 
 @settings(max_examples=80, deadline=None, derandomize=True)
 @given(st.permutations([0, 1, 2, 0, 1, 2, 0, 1, 2]))
-def test_every_order_of_repetitions_applies_each_once(order: list[int]) -> None:
+def test_each_command_is_applied_once_for_any_order_of_retries(order: list[int]) -> None:
     replica = Replica(Journal, limits=LIMITS)
     (opened,) = apply_next(replica, opening(1))
     assert opened.session is not None

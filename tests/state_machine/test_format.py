@@ -23,20 +23,20 @@ FROZEN: dict[str, str] = json.loads(
 
 
 @pytest.mark.parametrize("name", FROZEN)
-def test_is_written_as_ever(name: str) -> None:
+def test_encoding_matches_the_fixture(name: str) -> None:
     assert written()[name] == FROZEN[name]
 
 
-def test_nothing_is_left_out() -> None:
+def test_the_fixture_covers_every_type() -> None:
     assert written().keys() == FROZEN.keys()
 
 
 @pytest.mark.parametrize("name", REQUESTS)
-def test_a_request_is_read_as_ever(name: str) -> None:
+def test_request_decoding_matches_the_fixture(name: str) -> None:
     assert decode_request(bytes.fromhex(FROZEN[name])) == REQUESTS[name]
 
 
-def test_a_snapshot_is_read_as_ever() -> None:
+def test_snapshot_decoding_matches_the_fixture() -> None:
     replica = Replica(Inventory)
     replica.restore(
         decode_description(bytes.fromhex(FROZEN["description"])), [bytes.fromhex(FROZEN["stream"])]

@@ -52,7 +52,7 @@ BOTH = pytest.mark.parametrize("options", [{"frozen": True}, {}, {"array_like": 
 
 
 @BOTH
-def test_replicas_agree_whichever_version_calls(options):
+def test_replicas_agree_regardless_of_the_callers_version(options):
     (old, old_job), (new, new_job) = versions(**options)
     calls = old.submit.call(old_job("a")), new.submit.call(new_job("b"))
     one, other = Replica(old), Replica(new)
@@ -65,7 +65,7 @@ def test_replicas_agree_whichever_version_calls(options):
 
 
 @BOTH
-def test_old_and_new_code_take_each_others_snapshots(options):
+def test_old_and_new_code_restore_each_others_snapshots(options):
     (old, old_job), (new, _) = versions(**options)
     for giver, taker in ((old, new), (new, old)):
         one = Replica(giver)
@@ -74,7 +74,7 @@ def test_old_and_new_code_take_each_others_snapshots(options):
 
 
 @BOTH
-def test_another_value_than_the_default_needs_the_version(options):
+def test_a_nondefault_value_requires_its_version_to_be_active(options):
     (old, _), (new, job) = versions(**options)
     one, other = Replica(old), Replica(new)
     urgent = plain(new.submit.call(job("a", 5)).payload)

@@ -33,7 +33,7 @@ def test_every_hash_seed_gives_the_same_digests() -> None:
 
 
 @pytest.mark.long
-def test_in_these_lives_something_happens() -> None:
+def test_the_workloads_exercise_the_machine() -> None:
     lives = [long_life.live(seed) for seed in SEEDS]
     assert len({life.digest for life in lives}) == len(lives), "each is another one"
     assert all(life.machine.stock and life.machine.reserved for life in lives)

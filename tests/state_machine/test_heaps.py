@@ -79,7 +79,7 @@ def state_of(machine):
 @pytest.mark.parametrize(
     "name", ["again", "again_in_a_dict", "again_and_reject", "push_a_tuple", "push_in_a_record"]
 )
-def test_what_heapq_stores_is_normalized_after_the_command(name, count):
+def test_items_pushed_by_heapq_are_normalized_after_the_command(name, count):
     machine = Scheduler()
     machine.fill(count)
     before = state_of(machine)

@@ -97,7 +97,7 @@ def call(self, name: str) -> None:
         (call, "Visits.note changes names"),
     ],
 )
-def test_a_command_that_changes_what_is_not_annotated_is_refused(function, changed):
+def test_a_command_that_changes_an_unannotated_attribute_is_refused(function, changed):
     with pytest.raises(MisuseError, match=f"{changed}, which is not included in snapshots"):
         type("Machine", (Visits,), {function.__name__: command(function)})
 
@@ -124,7 +124,7 @@ class Careless(TypedStateMachine):
         return copy[name]
 
 
-def test_state_in_variables_of_the_module_is_warned_of():
+def test_state_in_module_variables_causes_a_warning():
     adding, answering = warnings_of(Careless)
     assert "add changes the module variable TOTALS, which is not included in snapshots" in adding
     assert "answer changes the module variable answers" in answering
@@ -145,7 +145,7 @@ def test_risky_code_in_a_command_causes_a_warning():
     assert "push uses heapq" in heap
 
 
-def test_a_version_that_no_log_can_activate_is_warned_of():
+def test_a_version_that_no_log_can_activate_causes_a_warning():
     class Late(TypedStateMachine):
         @command(since=3)
         def greet(self) -> None:
@@ -238,7 +238,7 @@ class Allowed(TypedStateMachine):
 Allowed.EMPTY["tea"] = 1
 
 
-def test_constants_caches_properties_and_passing_attributes_are_fine():
+def test_constants_caches_properties_and_temporary_attributes_are_allowed():
     replica = Replica(Allowed)
     (outcome,) = apply_next(replica, plain(Allowed.sell.call("tea").payload))
     assert (outcome.verdict, replica.machine.income) == (Verdict.ANSWERED, 6)

@@ -38,7 +38,7 @@ def test_the_caller_gets_the_name_of_the_exception() -> None:
         outcome.value()
 
 
-def test_the_commands_beside_it_are_applied() -> None:
+def test_other_commands_in_the_batch_are_still_applied() -> None:
     replica = Replica(Journal)
     outcomes = apply_next(replica, plain(b"x", b"bug", b"y"))
     assert [outcome.verdict for outcome in outcomes] == [
@@ -59,7 +59,7 @@ class Speechless(Exception):  # noqa: N818 - it has a mistake of its own
         return str(self.args[3])
 
 
-def test_an_exception_that_cannot_say_what_it_is_has_its_name() -> None:
+def test_an_unprintable_exception_is_reported_by_its_name() -> None:
     replica = failing_with(Speechless)
     (outcome,) = apply_next(replica, plain(b"fail"))
     assert outcome.answer == b"the state machine failed with Speechless"
@@ -78,12 +78,12 @@ class EndlessTextError(CommandError):
         return "no" * 1_000_000
 
 
-def test_a_refusal_that_cannot_say_why_ends_no_node() -> None:
+def test_an_unprintable_rejection_does_not_stop_a_node() -> None:
     (outcome,) = apply_next(failing_with(OutOfStockError), plain(b"fail"))
     assert outcome.answer == b"OutOfStockError"
 
 
-def test_a_refusal_that_says_too_much_is_cut() -> None:
+def test_an_overlong_rejection_message_is_truncated() -> None:
     (outcome,) = apply_next(failing_with(EndlessTextError), plain(b"fail"))
     assert len(outcome.answer) == DEFAULT_LIMITS.answer_bytes
 
@@ -97,7 +97,7 @@ class Deep(TypedStateMachine):
         return self.go(depth - 1) if depth else 0
 
 
-def test_a_command_that_calls_itself_without_end_fails_alone() -> None:
+def test_an_infinitely_recursive_command_fails_without_affecting_others() -> None:
     replica = Replica(Deep)
     (outcome,) = apply_next(replica, plain(Deep.go.call(-1).payload))
     assert outcome.answer == b"the state machine failed with EndlessRecursionError"
@@ -137,7 +137,9 @@ class Ageing(TypedStateMachine):
 
 
 @pytest.mark.parametrize("machine", [Removing, Ageing])
-def test_a_command_without_end_leaves_nothing(machine: type[Removing | Ageing]) -> None:
+def test_an_infinitely_recursive_command_leaves_the_state_unchanged(
+    machine: type[Removing | Ageing],
+) -> None:
     """Otherwise copies of the state would differ: each node has another depth."""
     replica = Replica(machine)
     before = replica.state_digest()
@@ -146,7 +148,7 @@ def test_a_command_without_end_leaves_nothing(machine: type[Removing | Ageing]) 
     assert replica.state_digest() == before
 
 
-def test_words_that_differ_between_nodes_make_no_difference() -> None:
+def test_error_messages_that_differ_between_nodes_do_not_affect_digests() -> None:
     one, other = failing_with(Talkative), failing_with(Talkative)
     for replica in (one, other):
         (opened,) = apply_next(replica, opening(1))
@@ -205,7 +207,7 @@ def chained() -> Exception:
         chained,
     ],
 )
-def test_a_shortage_that_another_node_may_not_meet_stops_this_one(
+def test_a_local_resource_shortage_stops_the_node(
     error: Callable[[], BaseException],
 ) -> None:
     replica = failing_with(error)
@@ -216,7 +218,7 @@ def test_a_shortage_that_another_node_may_not_meet_stops_this_one(
 
 
 @pytest.mark.parametrize("error", [MemoryError, OSError(errno.ENFILE, "too many open files")])
-def test_a_shortage_that_passes_makes_no_difference(error: BaseException) -> None:
+def test_a_transient_resource_shortage_does_not_affect_the_result(error: BaseException) -> None:
     errors = [error]
 
     class Short(Journal):

@@ -40,7 +40,7 @@ def test_a_slot_that_is_not_the_next_is_refused(slot: int) -> None:
     replica.apply(1, NO_OP)
 
 
-def test_a_no_op_changes_nothing_but_the_digest() -> None:
+def test_a_no_op_changes_only_the_digest() -> None:
     replica = Replica(Journal)
     state, log = replica.state_digest(), replica.digest
     assert replica.apply(0, NO_OP) == []
@@ -48,13 +48,13 @@ def test_a_no_op_changes_nothing_but_the_digest() -> None:
     assert replica.digest != log
 
 
-def test_a_change_of_members_is_remembered_for_the_slots_that_it_governs() -> None:
+def test_a_membership_change_is_remembered_for_the_slots_it_applies_to() -> None:
     replica = Replica(Journal, configurations=Configurations.fixed(OLD), window=4)
     replica.apply(0, Change(NEW))
     assert [replica.configurations.at(slot) for slot in (3, 4)] == [OLD, NEW]
 
 
-def test_configurations_that_govern_nothing_any_more_are_forgotten() -> None:
+def test_superseded_configurations_are_forgotten() -> None:
     replica = Replica(Journal, configurations=Configurations.fixed(OLD), window=2)
     for slot in range(20):
         replica.apply(slot, Change(NEW if slot % 2 else OLD))
@@ -153,7 +153,7 @@ def test_a_command_that_shares_a_decorator_with_a_handler_is_not_a_signal() -> N
     assert outcome.answer == b"the state machine failed with KeyError"
 
 
-def test_a_machine_without_queries_says_so() -> None:
+def test_a_machine_without_queries_reports_that_it_has_none() -> None:
     class Mute(Journal):
         query = StateMachine.query
 
@@ -161,7 +161,7 @@ def test_a_machine_without_queries_says_so() -> None:
     assert outcome.verdict is Verdict.UNKNOWN_COMMAND
 
 
-def test_a_lack_of_memory_stops_its_replica_for_good() -> None:
+def test_running_out_of_memory_stops_the_replica_permanently() -> None:
     replica = Replica(Journal)
     apply_next(replica, plain(b"x"))
     with pytest.raises(MachineError, match="slot 1, command 1: MemoryError") as raised:
@@ -201,7 +201,7 @@ def test_an_interrupt_makes_the_replica_unusable() -> None:
         replica.apply(0, plain(b"x"))
 
 
-def test_code_that_is_too_old_for_the_log_stops_and_says_so() -> None:
+def test_code_that_is_too_old_for_the_log_stops_with_an_error() -> None:
     replica = Replica(Journal)
     entry = Commands((encode_request(ActivateVersion(2, 5)),))
     for _ in range(2):
@@ -222,7 +222,7 @@ def test_nothing_is_applied_while_a_snapshot_is_being_taken() -> None:
     replica.apply(1, NO_OP)
 
 
-def test_a_generator_cannot_promise_a_snapshot_that_stays() -> None:
+def test_a_generator_cannot_declare_a_stable_snapshot() -> None:
     class Late(Journal):
         snapshot_is_stable = True
 
@@ -252,7 +252,7 @@ def test_a_closed_snapshot_blocks_nothing_and_never_looks_complete() -> None:
     replica.apply(1, NO_OP)
 
 
-def test_a_complete_snapshot_has_its_description_also_when_it_was_closed() -> None:
+def test_a_complete_snapshot_keeps_its_description_after_closing() -> None:
     replica = Replica(Journal)
     taking = replica.snapshot()
     assert list(taking) == []
@@ -286,7 +286,7 @@ class LeavingLater(Journal):
 
 
 @pytest.mark.parametrize("make", [Shy, ShyLater, Leaving, LeavingLater])
-def test_a_machine_that_fails_to_give_its_state_fails_the_snapshot_alone(
+def test_a_machine_that_fails_to_serialize_fails_only_the_snapshot(
     make: type[Journal],
 ) -> None:
     replica = Replica(make)

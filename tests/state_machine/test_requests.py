@@ -41,7 +41,7 @@ fuzz = settings(max_examples=150, deadline=None, derandomize=True)
 
 
 @pytest.mark.parametrize("request_", REQUESTS, ids=repr)
-def test_a_request_comes_back_as_it_was(request_: Request) -> None:
+def test_a_request_round_trips(request_: Request) -> None:
     assert decode_request(encode_request(request_)) == request_
 
 
@@ -84,7 +84,7 @@ def damaged(draw: st.DrawFn) -> bytes:
 
 @fuzz
 @given(st.binary(max_size=80) | st.binary(max_size=80).map(b"\x01".__add__) | damaged())
-def test_any_bytes_are_a_request_or_malformed(data: bytes) -> None:
+def test_arbitrary_bytes_decode_to_a_request_or_raise_malformed(data: bytes) -> None:
     with contextlib.suppress(MalformedError):
         decoded = decode_request(data)
         assert decode_request(encode_request(decoded)) == decoded
@@ -104,6 +104,6 @@ def test_a_chosen_invalid_request_has_the_same_outcome_on_all_nodes(
 
 
 @pytest.mark.parametrize("start", [b"", b"\x95\xa7request", b"\x93\xa4open\x01", b"\x92\xa4open"])
-def test_bytes_that_nest_deep_are_malformed_on_every_stack(start: bytes) -> None:
+def test_deeply_nested_bytes_are_malformed_at_any_stack_depth(start: bytes) -> None:
     with pytest.raises(MalformedError):
         decode_request(b"\x01" + start + b"\x91" * 200_000 + b"\xc0")

@@ -345,7 +345,7 @@ def test_a_restarted_untyped_machine_matches_the_others() -> None:
 
 
 @pytest.mark.parametrize("case", CASES)
-def test_a_snapshot_stays_as_it_was_while_commands_are_applied(case: str) -> None:
+def test_a_snapshot_is_unaffected_by_later_commands(case: str) -> None:
     replica = Replica(Jobs)
     before, taking = list(replica.snapshot()), replica.snapshot()
     for step in (0, 1):
@@ -374,7 +374,7 @@ REFUSED: dict[str, tuple[Step, str]] = {
 
 
 @pytest.mark.parametrize("case", REFUSED)
-def test_a_field_cannot_be_set_to_what_no_snapshot_could_hold(case: str) -> None:
+def test_a_field_cannot_be_set_to_an_unserializable_value(case: str) -> None:
     """Otherwise no node could take a snapshot any more, or start from one."""
     step, words = REFUSED[case]
 
@@ -404,7 +404,7 @@ def test_a_field_that_a_record_computes_is_undone_with_the_others() -> None:
     assert machine.lines["a"] == Line()
 
 
-def test_an_object_that_is_no_part_of_the_state_may_hold_anything() -> None:
+def test_an_object_outside_the_state_may_hold_anything() -> None:
     class Scribbling(Jobs):
         @command
         def scribble(self) -> int:

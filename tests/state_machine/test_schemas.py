@@ -77,7 +77,7 @@ REFUSED: dict[str, tuple[Callable[[], object], str]] = {
 
 
 @pytest.mark.parametrize("what", REFUSED)
-def test_is_refused(what: str) -> None:
+def test_an_unsupported_type_is_refused(what: str) -> None:
     make, words = REFUSED[what]
     with pytest.raises(MisuseError, match=words):
         make()
@@ -110,14 +110,14 @@ Rows = NewType("Rows", dict[str, list[int]])
 
 
 @pytest.mark.parametrize("annotation", [list[Record], dict[str, Loose], list[Order]])
-def test_the_state_may_hold_what_skips_fields_for_nobody_sends_it(annotation: Any) -> None:
+def test_the_state_may_hold_types_that_skip_fields(annotation: Any) -> None:
     attribute(annotation)
 
 
 @pytest.mark.parametrize(
     "annotation", [Rows, list[Rows], MutableMapping[str, Rows], list[Box[int]]]
 )
-def test_the_state_may_hold_types_with_names_and_parameters(annotation: Any) -> None:
+def test_the_state_may_hold_aliased_and_generic_types(annotation: Any) -> None:
     attribute(annotation)
 
 
@@ -127,7 +127,7 @@ def test_a_name_that_is_taken_is_refused(name: str) -> None:
         type("M", (TypedStateMachine,), {"__annotations__": {name: dict[str, int]}})
 
 
-def test_a_class_variable_is_no_state() -> None:
+def test_a_class_variable_is_not_state() -> None:
     class Machine(TypedStateMachine):
         names: ClassVar[set[str]] = set()
         limit: ClassVar = 3
@@ -143,7 +143,7 @@ def test_a_parameter_without_an_annotation_is_refused() -> None:
             def run(self, it) -> None: ...  # type: ignore[no-untyped-def]  # that is the point
 
 
-def test_a_default_that_all_calls_would_share_is_refused() -> None:
+def test_a_mutable_default_argument_is_refused() -> None:
     with pytest.raises(MisuseError, match=r"Machine\.run: .*mutable"):
 
         class Machine(TypedStateMachine):
@@ -151,7 +151,7 @@ def test_a_default_that_all_calls_would_share_is_refused() -> None:
             def run(self, items: list[int] = [1]) -> None: ...  # noqa: B006 - that is the point
 
 
-def test_an_answer_without_an_annotation_is_refused() -> None:
+def test_a_missing_return_annotation_is_refused() -> None:
     with pytest.raises(MisuseError, match="annotate its return type"):
 
         class Machine(TypedStateMachine):
@@ -159,7 +159,7 @@ def test_an_answer_without_an_annotation_is_refused() -> None:
             def run(self): ...  # type: ignore[no-untyped-def]  # that is the point
 
 
-def test_an_answer_that_is_a_set_is_refused() -> None:
+def test_a_set_as_return_type_is_refused() -> None:
     with pytest.raises(MisuseError, match="return type: a set has no order"):
 
         class Machine(TypedStateMachine):
@@ -168,7 +168,7 @@ def test_an_answer_that_is_a_set_is_refused() -> None:
                 return set()
 
 
-def test_parameters_with_stars_are_refused() -> None:
+def test_variadic_parameters_are_refused() -> None:
     with pytest.raises(MisuseError, match="a plain parameter"):
 
         class Machine(TypedStateMachine):

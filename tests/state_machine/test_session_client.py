@@ -20,7 +20,7 @@ from state_machine.machines import Journal, apply_next, opening
 ID = SessionID(3, 1)
 
 
-def test_requests_are_numbered_from_0_and_say_what_is_acknowledged() -> None:
+def test_requests_are_numbered_from_0_and_carry_acknowledgments() -> None:
     client = SessionClient(ID)
     for sequence in range(3):
         assert client.request(b"x")[0] == sequence
@@ -47,7 +47,7 @@ def test_an_outcome_without_a_pending_request_is_recognized() -> None:
     assert not client.receive(Outcome(ID, 0, Verdict.ANSWERED))
 
 
-def test_beyond_its_window_it_makes_no_request() -> None:
+def test_a_client_makes_no_request_beyond_its_window() -> None:
     client = SessionClient(ID, window=2)
     client.request(b"x")
     client.request(b"x")
@@ -69,7 +69,7 @@ def test_a_request_is_sent_again_with_the_same_sequence() -> None:
         client.encoded(sequence)
 
 
-def test_a_command_that_is_no_bytes_takes_no_number() -> None:
+def test_a_command_that_is_not_bytes_uses_no_sequence_number() -> None:
     client = SessionClient(ID)
     with pytest.raises(MisuseError, match="request cannot be sent"):
         client.request("x")  # type: ignore[arg-type]  # that is the point

@@ -41,7 +41,7 @@ def ask(
     return outcome
 
 
-def test_a_session_is_named_after_the_place_in_the_log_where_it_was_opened() -> None:
+def test_a_session_id_is_the_log_position_where_it_was_opened() -> None:
     replica = Replica(Journal, limits=SMALL)
     apply_next(replica, plain(b"first"))
     outcomes = apply_next(replica, opening(7, 8))
@@ -51,7 +51,7 @@ def test_a_session_is_named_after_the_place_in_the_log_where_it_was_opened() -> 
     ]
 
 
-def test_the_same_number_opens_one_session_only() -> None:
+def test_the_same_nonce_opens_only_one_session() -> None:
     replica, (session,) = replica_with_sessions(1)
     assert apply_next(replica, opening(100)) == [
         Outcome(session, 100, Verdict.OPENED, repeated=True)
@@ -68,14 +68,14 @@ def test_a_repeated_request_is_applied_once_and_gets_the_first_answer() -> None:
     assert (again.answer, again.repeated) == (b"1 x", True)
 
 
-def test_a_repetition_in_the_same_entry_is_noticed_as_well() -> None:
+def test_a_duplicate_in_the_same_entry_is_detected() -> None:
     replica, (session,) = replica_with_sessions(1)
     (request,) = asking(session, 0, b"x").commands
     outcomes = apply_next(replica, Commands((request, request)))
     assert [outcome.repeated for outcome in outcomes] == [False, True]
 
 
-def test_a_rejection_is_an_answer_and_is_repeated_like_one() -> None:
+def test_a_rejection_is_cached_like_any_other_result() -> None:
     replica, (session,) = replica_with_sessions(1)
     for _ in range(2):
         outcome = ask(replica, session, 0, b"no")
@@ -112,7 +112,7 @@ def test_acknowledging_far_ahead_costs_no_time() -> None:
     assert ask(replica, session, 0, b"x").verdict is Verdict.FORGOTTEN
 
 
-def test_one_session_too_many_ends_the_one_that_was_used_longest_ago() -> None:
+def test_exceeding_the_session_limit_evicts_the_least_recently_used() -> None:
     replica, (a, b, c) = replica_with_sessions(3)
     ask(replica, a, 0, b"x")  # so b is the oldest now
     apply_next(replica, opening(999))
@@ -125,7 +125,7 @@ def test_one_session_too_many_ends_the_one_that_was_used_longest_ago() -> None:
         outcome.value()
 
 
-def test_a_repetition_counts_as_use() -> None:
+def test_a_retry_counts_as_session_activity() -> None:
     replica, (a, b, _) = replica_with_sessions(3)
     for session in (a, b, a):
         ask(replica, session, 0, b"x")
@@ -133,14 +133,14 @@ def test_a_repetition_counts_as_use() -> None:
     assert ask(replica, a, 1, b"x").verdict is Verdict.ANSWERED
 
 
-def test_to_open_once_more_counts_as_use() -> None:
+def test_reopening_counts_as_session_activity() -> None:
     replica, (a, b, _) = replica_with_sessions(3)
     apply_next(replica, opening(100, 999))
     assert ask(replica, a, 0, b"x").verdict is Verdict.ANSWERED
     assert ask(replica, b, 0, b"x").verdict is Verdict.SESSION_EXPIRED
 
 
-def test_too_many_bytes_of_answers_end_the_oldest_session_and_never_the_one_in_use() -> None:
+def test_too_many_cached_bytes_evict_the_oldest_session_but_not_the_active_one() -> None:
     replica, (a, b, c) = replica_with_sessions(3)
     ask(replica, a, 0, b"x" * 90)
     ask(replica, c, 0, b"x")
@@ -159,7 +159,7 @@ class Wordy(Journal):
         raise CommandError("no " * 300)
 
 
-def test_long_reasons_do_not_end_the_session_in_use_either() -> None:
+def test_long_rejection_messages_do_not_evict_the_active_session() -> None:
     """Else a repetition is told that its session has expired, and its caller asks anew."""
     replica = Replica(Wordy, limits=SMALL)
     (opened,) = apply_next(replica, opening(1))
@@ -170,7 +170,7 @@ def test_long_reasons_do_not_end_the_session_in_use_either() -> None:
     assert replica.machine.lines == ["x", "x"]
 
 
-def test_a_closed_session_is_gone_and_its_number_may_open_another() -> None:
+def test_the_nonce_of_a_closed_session_can_open_a_new_one() -> None:
     replica, (session,) = replica_with_sessions(1)
     close = Commands((encode_request(CloseSession(session)),))
     assert apply_next(replica, close)[0].verdict is Verdict.CLOSED
@@ -181,7 +181,7 @@ def test_a_closed_session_is_gone_and_its_number_may_open_another() -> None:
     assert not outcome.repeated
 
 
-def test_a_large_answer_is_given_once_and_not_kept() -> None:
+def test_a_large_result_is_returned_once_and_not_cached() -> None:
     replica, (session,) = replica_with_sessions(1)
     first, again = (ask(replica, session, 0, b"x" * 200) for _ in range(2))
     assert first.value() == b"1 " + b"x" * 200
@@ -190,7 +190,7 @@ def test_a_large_answer_is_given_once_and_not_kept() -> None:
     assert len(replica.machine.lines) == 1
 
 
-def test_an_answer_that_no_message_can_carry_says_that_the_command_was_applied() -> None:
+def test_an_oversized_result_reports_that_the_command_was_applied() -> None:
     class Loud(Journal):
         def apply(self, command: bytes) -> bytes:
             return command * MAX_VALUE_BYTES
@@ -200,7 +200,7 @@ def test_an_answer_that_no_message_can_carry_says_that_the_command_was_applied()
     assert sizes == [Verdict.ANSWERED, Verdict.TOO_LARGE]
 
 
-def test_the_answer_to_a_query_may_be_as_large_as_what_was_written() -> None:
+def test_a_query_result_may_be_as_large_as_the_written_value() -> None:
     replica, (session,) = replica_with_sessions(1)
     ask(replica, session, 0, b"x" * 200)
     assert replica.query(b"0").value() == b"x" * 200
@@ -222,14 +222,14 @@ def test_limits_that_cannot_be_kept_are_refused(limits: dict[str, int]) -> None:
         SessionLimits(**limits)
 
 
-def test_answers_larger_than_what_reaches_a_client_cannot_be_allowed() -> None:
+def test_a_result_limit_above_the_message_size_is_refused() -> None:
     """Else the command would be applied, and its client hang up on each answer."""
     SessionLimits(answer_bytes=MAX_VALUE_BYTES, kept_bytes=1 << 30)
     with pytest.raises(MisuseError, match="answer_bytes must be at most"):
         SessionLimits(answer_bytes=MAX_VALUE_BYTES + 1, kept_bytes=1 << 30)
 
 
-def test_arguments_that_do_not_fit_are_an_answer_and_are_kept_like_one() -> None:
+def test_an_invalid_arguments_error_is_cached_like_any_other_result() -> None:
     replica = Replica(Inventory, limits=SMALL)
     (opened,) = apply_next(replica, opening(1))
     assert opened.session is not None
@@ -241,6 +241,6 @@ def test_arguments_that_do_not_fit_are_an_answer_and_are_kept_like_one() -> None
 
 
 @pytest.mark.parametrize("part", [b"", b"\x91\x01", b"\x91\x95\x92\x00\x00\xff\x00\x80\x00"])
-def test_bytes_that_hold_no_sessions_are_malformed(part: bytes) -> None:
+def test_invalid_session_bytes_are_malformed(part: bytes) -> None:
     with pytest.raises(MalformedError, match="invalid session data"):
         Sessions.of_parts([part], SMALL)

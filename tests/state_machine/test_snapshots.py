@@ -202,7 +202,7 @@ def test_a_snapshot_of_newer_code_is_refused() -> None:
         old.restore(description, chunks)
 
 
-def test_a_machine_that_cannot_restore_is_refused_and_the_old_one_stays() -> None:
+def test_a_failed_restore_keeps_the_old_machine() -> None:
     description, chunks = taken(filled())
     replica = Replica(Journal, limits=LIMITS)
     machine = replica.machine
@@ -221,7 +221,7 @@ def test_an_exit_during_restore_does_not_stop_the_process() -> None:
         Replica(Leaving).restore(description, chunks)
 
 
-def test_a_machine_that_forgets_while_it_restores_is_noticed() -> None:
+def test_a_machine_that_loses_state_on_restore_is_detected() -> None:
     class Forgetful(Journal):
         def restore(self, chunks: Iterable[bytes]) -> None:
             super().restore(list(chunks)[1:])
@@ -244,7 +244,7 @@ def test_a_snapshot_is_consistent_and_the_replica_continues_from_it() -> None:
 
 
 @pytest.mark.parametrize("taken_before", [0, 1, 2])
-def test_where_snapshots_stay_commands_are_applied_while_one_is_taken(taken_before: int) -> None:
+def test_commands_are_applied_during_a_stable_snapshot(taken_before: int) -> None:
     replica = filled()
     description, chunks = taken(replica)
     taking = replica.snapshot()
@@ -257,7 +257,7 @@ def test_where_snapshots_stay_commands_are_applied_while_one_is_taken(taken_befo
     assert (taking.description, meanwhile) == (description, chunks)
 
 
-def test_after_a_restore_as_many_bytes_of_answers_are_kept_as_without() -> None:
+def test_a_restore_does_not_change_how_many_result_bytes_are_cached() -> None:
     limits = SessionLimits(
         sessions=9, window=1, answer_bytes=100, kept_bytes=3 * (100 + ANSWER_OVERHEAD)
     )
@@ -271,7 +271,7 @@ def test_after_a_restore_as_many_bytes_of_answers_are_kept_as_without() -> None:
     assert replica.sessions == copy.sessions == 3
 
 
-def test_a_session_answers_from_memory_after_a_restore() -> None:
+def test_a_session_returns_cached_results_after_a_restore() -> None:
     replica = filled()
     copy = inventory()
     copy.restore(*taken(replica))
@@ -281,7 +281,7 @@ def test_a_session_answers_from_memory_after_a_restore() -> None:
     assert call.decode(outcome.value()) == 19
 
 
-def test_a_description_comes_back_as_it_was() -> None:
+def test_a_snapshot_description_round_trips() -> None:
     replica = filled()
     apply_next(replica, Change(MORE))
     description, _ = taken(replica)
@@ -289,7 +289,7 @@ def test_a_description_comes_back_as_it_was() -> None:
 
 
 @pytest.mark.parametrize("position", [0, 31, 32, 60, -1])
-def test_a_damaged_description_is_noticed(position: int) -> None:
+def test_a_damaged_description_is_detected(position: int) -> None:
     data = bytearray(encode_description(taken(inventory())[0]))
     data[position] ^= 1
     with pytest.raises(MalformedError, match="not a snapshot description, or are damaged"):
@@ -315,15 +315,13 @@ GOOD = [1, 0, [], 1, [1, 1, 1, 1000], bytes(32), bytes(32), 0]
         (5, b"short", "invalid snapshot description"),
     ],
 )
-def test_a_description_that_says_what_cannot_be_is_malformed(
-    at: int, value: object, words: str
-) -> None:
+def test_an_impossible_description_is_malformed(at: int, value: object, words: str) -> None:
     decode_description(sealed(*GOOD))
     with pytest.raises(MalformedError, match=words):
         decode_description(sealed(*GOOD[:at], value, *GOOD[at + 1 :]))
 
 
-def test_a_description_that_nobody_would_take_is_not_encoded() -> None:
+def test_an_invalid_description_is_not_encoded() -> None:
     description, _ = taken(inventory())
     with pytest.raises(MisuseError, match="cannot be encoded"):
         encode_description(replace(description, log_digest=b"short"))
@@ -331,7 +329,7 @@ def test_a_description_that_nobody_would_take_is_not_encoded() -> None:
 
 @settings(max_examples=60, deadline=None, derandomize=True)
 @given(st.binary(max_size=200))
-def test_bytes_that_are_no_description_are_malformed(data: bytes) -> None:
+def test_invalid_description_bytes_are_malformed(data: bytes) -> None:
     with pytest.raises(MalformedError):
         decode_description(data)
 
@@ -341,7 +339,7 @@ def test_bytes_that_are_no_description_are_malformed(data: bytes) -> None:
     st.lists(st.tuples(st.sampled_from(list(PartKind)), st.binary(max_size=40)), max_size=9),
     st.integers(1, 20),
 )
-def test_parts_come_back_however_their_stream_is_cut(
+def test_parts_round_trip_for_any_chunking_of_the_stream(
     parts: list[tuple[PartKind, bytes]], size: int
 ) -> None:
     stream = b"".join(chunks_of(parts))
@@ -350,6 +348,6 @@ def test_parts_come_back_however_their_stream_is_cut(
 
 
 @pytest.mark.parametrize("stream", [b"\x01\x00", b"\x01\x00\x00\x00\x02x", b"\x09\x00\x00\x00\x00"])
-def test_a_stream_that_ends_early_or_holds_something_else_is_malformed(stream: bytes) -> None:
+def test_a_truncated_or_invalid_stream_is_malformed(stream: bytes) -> None:
     with pytest.raises(MalformedError):
         list(parts_in([stream]))

@@ -18,7 +18,7 @@ from paxos.state_machine._typed.chunking import ITEMS_PER_PART
 from state_machine.machines import Inventory
 
 
-def test_on_a_machine_a_command_is_a_method() -> None:
+def test_a_command_can_be_called_as_a_plain_method() -> None:
     inventory = Inventory()
     inventory.put("bolt", 3)
     assert inventory.reserve("bolt") == 2
@@ -42,7 +42,7 @@ def test_a_query_is_called_like_a_command() -> None:
     assert call.decode(inventory.query(call.payload)) == 3
 
 
-def test_a_command_is_no_query_and_a_query_is_no_command() -> None:
+def test_commands_and_queries_are_not_interchangeable() -> None:
     with pytest.raises(UnknownCommandError):
         Inventory().query(Inventory.put.call("bolt", 3).payload)
     with pytest.raises(UnknownCommandError):
@@ -53,19 +53,19 @@ def test_a_command_is_no_query_and_a_query_is_no_command() -> None:
     ("args", "kwargs"),
     [((), {}), ((1, 1), {}), (("bolt", "1"), {}), (("bolt", 1, 1), {}), (("bolt",), {"number": 1})],
 )
-def test_arguments_that_do_not_fit_are_refused_where_they_are_given(
+def test_invalid_arguments_are_refused_at_the_call_site(
     args: tuple[object, ...], kwargs: dict[str, object]
 ) -> None:
     with pytest.raises(MisuseError, match=r"signature is put\(item: .*str.*, count: .*int.*\)"):
         Inventory.put.call(*args, **kwargs)  # type: ignore[arg-type]  # that is the point
 
 
-def test_a_number_too_large_for_the_format_is_refused_where_it_is_given() -> None:
+def test_an_oversized_number_is_refused_at_the_call_site() -> None:
     with pytest.raises(MisuseError, match="signature is put"):
         Inventory.put.call("bolt", 1 << 64)
 
 
-def test_an_answer_of_another_type_is_noticed() -> None:
+def test_a_result_of_the_wrong_type_is_detected() -> None:
     with pytest.raises(MalformedError, match="cannot decode the result of put"):
         Inventory.put.call("bolt", 1).decode(b"\xa3two")
 
@@ -79,18 +79,18 @@ def test_a_known_command_with_invalid_arguments_is_malformed(payload: bytes) -> 
 
 
 @pytest.mark.parametrize("payload", [b"", b"\x00", b"\x91\xa2pu", b"\x92\xa4puts\xc0", b"\xa3put"])
-def test_bytes_that_begin_as_no_command_are_unknown(payload: bytes) -> None:
+def test_bytes_without_a_command_prefix_are_an_unknown_command(payload: bytes) -> None:
     with pytest.raises(UnknownCommandError):
         Inventory().apply(payload)
 
 
 @pytest.mark.parametrize("start", [b"\x93\xa3put", b"\x93\xa3put\xa1x", b"\x94\xa3put\xa1x\x01"])
-def test_bytes_that_nest_deep_are_malformed_on_every_stack(start: bytes) -> None:
+def test_deeply_nested_bytes_are_malformed_at_any_stack_depth(start: bytes) -> None:
     with pytest.raises(MalformedCommandError):
         Inventory().apply(start + b"\x91" * 200_000 + b"\xc0")
 
 
-def test_a_refusal_by_the_machine_leaves_what_it_did_not_change() -> None:
+def test_a_rejected_command_leaves_the_state_unchanged() -> None:
     inventory = Inventory()
     with pytest.raises(CommandError, match="only 0 of bolt are there"):
         inventory.reserve("bolt", 2)
@@ -101,13 +101,13 @@ def test_a_long_reason_is_cut() -> None:
     assert len(str(CommandError("x" * 5000))) == 1000
 
 
-def test_no_two_machines_share_a_first_value() -> None:
+def test_machines_do_not_share_initial_values() -> None:
     one, other = Inventory(), Inventory()
     one.put("bolt", 1)
     assert other.stock == {}
 
 
-def test_a_first_value_may_come_from_the_class_and_from_init() -> None:
+def test_an_initial_value_may_come_from_the_class_or_from_init() -> None:
     class Shelf(TypedStateMachine):
         room: int = 7
         names: list[str] = ["first"]  # noqa: RUF012 - each machine gets its own
@@ -131,7 +131,7 @@ def test_a_restored_state_is_equal_and_in_the_same_order(count: int) -> None:
     assert list(restored.snapshot()) == list(inventory.snapshot())
 
 
-def test_a_value_that_has_no_parts_comes_once() -> None:
+def test_restore_rejects_a_repeated_value_that_cannot_be_split() -> None:
     (*_, moved) = Inventory().snapshot()
     with pytest.raises(TypeError, match="only dicts, lists and structs can be split"):
         Inventory().restore([moved, moved])
@@ -145,7 +145,7 @@ def test_an_attribute_missing_from_a_snapshot_keeps_its_initial_value() -> None:
     assert new.notes == {}
 
 
-def test_an_attribute_that_is_not_annotated_is_noticed_at_the_first_command() -> None:
+def test_an_unannotated_attribute_is_detected_at_the_first_command() -> None:
     class Forgetful(TypedStateMachine):
         @command
         def run(self) -> None:
@@ -193,7 +193,7 @@ def test_calling_a_command_on_the_class_suggests_call() -> None:
         Inventory.put("bolt", 3)  # type: ignore[operator]  # that is the point
 
 
-def test_an_operation_outside_a_machine_makes_no_calls() -> None:
+def test_an_operation_outside_a_machine_cannot_build_calls() -> None:
     @command
     def lost(self: object) -> None: ...
 
@@ -201,7 +201,7 @@ def test_an_operation_outside_a_machine_makes_no_calls() -> None:
         lost.call()
 
 
-def test_a_machine_that_is_too_large_to_copy_says_so_for_its_subclasses_too() -> None:
+def test_subclasses_inherit_the_snapshot_is_stable_flag() -> None:
     class Large(Inventory):
         snapshot_is_stable = False
 

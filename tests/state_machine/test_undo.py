@@ -167,7 +167,7 @@ def test_state_containers_behave_like_plain_dicts_and_lists(
 @pytest.mark.long
 @settings(max_examples=50, deadline=None, derandomize=True)
 @given(st.lists(st.tuples(every_step, st.sampled_from(["done", "refuse", "fail"]), st.booleans())))
-def test_copies_stay_equal_whatever_commands_do_and_whenever_a_node_restarts(
+def test_replicas_stay_equal_under_any_commands_and_restarts(
     commands: list[tuple[list[tuple[str, int, int]], str, bool]],
 ) -> None:
     one = Replica(Everything)
@@ -229,7 +229,7 @@ def test_an_unencodable_value_cannot_be_added(name: str, value: Any) -> None:
     refuses(Careless, Careless.add, name)
 
 
-def test_a_number_in_the_place_of_a_float_becomes_one_as_a_key_too() -> None:
+def test_an_int_used_as_a_float_key_is_converted() -> None:
     """Else all nodes end when the next snapshot is due."""
 
     class Times(TypedStateMachine):
@@ -245,7 +245,7 @@ def test_a_number_in_the_place_of_a_float_becomes_one_as_a_key_too() -> None:
     replica.state_digest()
 
 
-def test_a_limit_of_items_holds_for_the_whole() -> None:
+def test_a_length_limit_applies_to_the_whole_container() -> None:
     class Short(Everything):
         @command
         def see(self, number: int) -> None:
@@ -291,7 +291,7 @@ class Ordered(Everything):
         return self.numbers.pop(next(iter(self.numbers)))
 
 
-def test_a_query_leaves_a_dict_that_was_replaced_by_an_equal_one() -> None:
+def test_a_query_preserves_the_order_of_a_dict_replaced_by_an_equal_one() -> None:
     replica = Replica(Ordered)
     apply_next(replica, plain(Ordered.fill.call().payload))
     apply_next(replica, plain(Ordered.sort.call().payload))
@@ -300,7 +300,7 @@ def test_a_query_leaves_a_dict_that_was_replaced_by_an_equal_one() -> None:
     assert replica.state_digest() == before
 
 
-def test_a_query_that_removes_a_key_leaves_the_order() -> None:
+def test_undoing_a_key_removal_in_a_query_preserves_the_order() -> None:
     replica = Replica(Ordered)
     apply_next(replica, plain(Ordered.fill.call().payload))
     before = replica.state_digest()
@@ -336,7 +336,7 @@ def test_a_command_may_call_another() -> None:
     assert (nested.stock, nested.moved) == ({"bolt": 2}, 2)
 
 
-def test_an_attribute_belongs_to_its_version() -> None:
+def test_an_attribute_is_gated_by_its_version() -> None:
     """Old code has no place for it, and does not fail there. So the node must not go on."""
 
     class Hasty(Inventory):
@@ -364,7 +364,7 @@ def test_an_invalid_change_outside_of_a_command_stops_the_node() -> None:
         apply_next(replica, plain(Inventory.put.call("bolt", 1).payload))
 
 
-def test_since_can_be_imported_from_where_it_was() -> None:
+def test_since_is_importable_from_its_old_path() -> None:
     from paxos import schemas
 
     assert schemas.Since is Since

@@ -54,7 +54,7 @@ def pay(replica: Replica[Ledger], text: str) -> Verdict:
 
 
 @pytest.mark.parametrize("machine", [Ledger, LastingLedger])
-def test_half_a_payment_is_undone_wherever_the_last_snapshot_was(machine: type[Ledger]) -> None:
+def test_a_partial_payment_is_undone_regardless_of_the_last_snapshot(machine: type[Ledger]) -> None:
     replica = Replica(machine)
     pay(replica, "ann bob 10")
     assert pay(replica, "ann eve 5") is Verdict.REJECTED

@@ -63,7 +63,7 @@ def test_the_versions_of_an_application_and_its_objects_are_compared_one_by_one(
 
 
 @pytest.mark.parametrize("older", [1704067200000, 1704067200000000000])
-def test_a_version_may_be_a_time(older: int) -> None:
+def test_a_version_may_be_a_timestamp(older: int) -> None:
     newer = older + older // 500
     assert knows(newer, older)
     assert not knows(older, newer)
@@ -76,7 +76,7 @@ def test_a_nanosecond_timestamp_is_too_high_a_version_for_objects() -> None:
         version_of(1, 1704067200000000000)
 
 
-def test_old_and_new_code_are_replicas_until_the_version_is_activated() -> None:
+def test_old_and_new_code_agree_until_the_version_is_activated() -> None:
     old, new = Replica(FirstInventory), Replica(Inventory)
     for entry in (plain(Inventory.put.call("bolt", 1).payload), activate(1)):
         assert apply_next(old, entry) == apply_next(new, entry)
@@ -84,7 +84,7 @@ def test_old_and_new_code_are_replicas_until_the_version_is_activated() -> None:
 
 
 @pytest.mark.parametrize("payload", [NOTE_PAYLOAD, NOTE_PAYLOAD[:-1], b"\x92\xa4note\x01"])
-def test_of_what_is_not_active_old_and_new_code_say_the_same(payload: bytes) -> None:
+def test_old_and_new_code_reject_an_inactive_command_identically(payload: bytes) -> None:
     old, new = Replica(FirstInventory), Replica(Inventory)
     outcomes = apply_next(new, plain(payload))
     assert outcomes == apply_next(old, plain(payload))

@@ -41,12 +41,12 @@ def piece(lender, recipient, chosen_below, offset=0, now=0.0):
     return lender.perform(ReadPiece(recipient, chosen_below, offset, 100, now))
 
 
-def test_a_node_that_lacks_what_the_log_has_gets_entries(lender):
+def test_a_lagging_node_gets_entries_that_are_still_in_the_log(lender):
     lender.store.save_snapshot(30, INITIAL, [b"snapshot"])
     assert offered(lender, "D", 0) is None
 
 
-def test_a_node_that_lacks_what_was_trimmed_gets_the_snapshot(lender):
+def test_a_node_that_lacks_trimmed_entries_gets_the_snapshot(lender):
     take(lender, 30)
     assert lender.store.first_kept > 20
     assert offered(lender, "D", 0) == 30
@@ -64,7 +64,7 @@ def test_a_snapshot_that_is_being_fetched_outlives_a_newer_one(lender):
     assert offered(lender, "E", 0, 1.0) == 50
 
 
-def test_the_entries_behind_a_lent_snapshot_stay(lender):
+def test_entries_after_a_snapshot_in_transfer_are_kept(lender):
     take(lender, 30)
     offered(lender, "D", 0)
     take(lender, 50, b"a newer one", 1.0)
@@ -85,7 +85,7 @@ def test_a_node_that_catches_up_after_a_snapshot_is_not_sent_another(lender):
     assert lender.store.first_kept > 35
 
 
-def test_the_number_of_lent_snapshots_is_limited(lender):
+def test_the_number_of_snapshots_in_transfer_is_limited(lender):
     """Each holds a file open, and anybody may say that it wants to join."""
     take(lender, 30)
     for number in range(MAX_LENT + 1):

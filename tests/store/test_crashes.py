@@ -178,19 +178,19 @@ def lived(seed: int) -> None:
 
 
 @pytest.mark.parametrize("decade", range(10))
-def test_no_history_loses_anything_acknowledged(decade: int) -> None:
+def test_no_crash_history_loses_acknowledged_data(decade: int) -> None:
     for seed in range(decade * 10, decade * 10 + 10):
         lived(seed)
 
 
 @pytest.mark.parametrize("hundred", range(1, 9))
-def test_no_longer_row_of_histories_loses_anything(hundred: int) -> None:
+def test_longer_crash_histories_lose_no_acknowledged_data(hundred: int) -> None:
     for seed in range(hundred * 100, hundred * 100 + 100):
         lived(seed)
 
 
 @pytest.mark.parametrize("what", ["accept", "choose", "snapshot", "install", "trim"])
-def test_a_crash_amid_any_step_leaves_what_was_before_or_after(what: str) -> None:
+def test_every_step_is_atomic_under_a_crash(what: str) -> None:
     for seed in range(3):
         life, disk = Life(Random(seed)), made()
         store, account = opened(disk), Account()

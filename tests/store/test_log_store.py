@@ -89,7 +89,7 @@ def test_a_save_is_one_write_and_one_sync() -> None:
     assert store.sync_count == before + 1
 
 
-def test_nothing_new_is_nothing_written() -> None:
+def test_an_unchanged_state_causes_no_write() -> None:
     disk = disk_with(state_of("a"))
     store = opened(disk)
     with disk.recorded() as record:
@@ -98,7 +98,7 @@ def test_nothing_new_is_nothing_written() -> None:
     assert not record.calls
 
 
-def test_the_mark_of_what_is_chosen_is_written_with_the_next_record() -> None:
+def test_the_commit_index_is_written_with_the_next_record() -> None:
     disk = disk_with(state_of("a"))
     store = opened(disk)
     store.save(replace(state_of("a"), chosen_below=1))
@@ -107,7 +107,7 @@ def test_the_mark_of_what_is_chosen_is_written_with_the_next_record() -> None:
     assert opened(disk).chosen_below == 1
 
 
-def test_closing_writes_the_mark_that_lags() -> None:
+def test_closing_writes_a_lagging_commit_index() -> None:
     disk = disk_with(state_of("a", "b"))
     store = opened(disk)
     store.save(replace(state_of("a", "b"), chosen_below=2))
@@ -155,7 +155,7 @@ def test_a_store_that_is_opened_and_closed_has_nothing_new() -> None:
         assert store.synced == before
 
 
-def test_init_alone_creates_and_only_once() -> None:
+def test_only_init_creates_a_store_and_only_once() -> None:
     disk = SimulatedDisk()
     with pytest.raises(LostError):
         opened(disk)
@@ -165,7 +165,7 @@ def test_init_alone_creates_and_only_once() -> None:
 
 
 @pytest.mark.parametrize("names", [{"cluster": "other"}, {"node_id": "B"}], ids=str)
-def test_the_store_of_another_is_refused(names: dict[str, str]) -> None:
+def test_the_store_of_another_node_is_refused(names: dict[str, str]) -> None:
     with pytest.raises(ForeignError):
         open_log_store(FOLDER, disk=made(), **names)
 
@@ -176,7 +176,7 @@ def labelled(disk: SimulatedDisk, label: bytes) -> None:
     )
 
 
-def test_a_log_of_something_else_is_refused_and_given_back() -> None:
+def test_a_foreign_log_is_refused_and_unlocked() -> None:
     disk = SimulatedDisk()
     labelled(disk, b"not an anchor")
     with pytest.raises(ForeignError, match="does not belong to a node"):
@@ -184,7 +184,7 @@ def test_a_log_of_something_else_is_refused_and_given_back() -> None:
     assert disk.open_handles == 0
 
 
-def test_records_of_another_format_say_which() -> None:
+def test_records_in_another_format_report_their_version() -> None:
     disk = SimulatedDisk()
     label = bytearray(encode_anchor(Anchor(WINDOW, INITIAL, 0, None)))
     label[1] = 9
@@ -193,7 +193,7 @@ def test_records_of_another_format_say_which() -> None:
         opened(disk)
 
 
-def test_an_anchor_with_impossible_members_is_damage() -> None:
+def test_an_anchor_with_impossible_members_is_corrupt() -> None:
     disk = SimulatedDisk()
     label = encode_anchor(Anchor(WINDOW, INITIAL, 0, None)).replace(b"\xa1B", b"\xa1A")
     labelled(disk, label)
@@ -210,7 +210,7 @@ def test_a_window_has_bounds(window: int) -> None:
 # What was chosen
 
 
-def test_chosen_entries_are_given_by_slot() -> None:
+def test_chosen_entries_are_read_by_slot() -> None:
     store = opened(filled(30))
     page = store.entries(10, 100_000)
     assert [each.value for each in page] == [word(slot) for slot in range(10, 30)]
@@ -222,7 +222,7 @@ def test_only_entries_known_to_be_chosen_are_returned() -> None:
     assert len(store.entries(0, 100_000)) == store.chosen_below == 7
 
 
-def test_a_page_is_bounded_and_has_at_least_one() -> None:
+def test_a_page_is_bounded_but_has_at_least_one_entry() -> None:
     store = opened(filled(10))
     assert len(store.entries(0, 0)) == 1
     assert len(store.entries(0, 400)) == 3
@@ -230,12 +230,12 @@ def test_a_page_is_bounded_and_has_at_least_one() -> None:
     assert MAX_PAGE >= 4
 
 
-def test_the_newest_vote_of_a_chosen_slot_is_given() -> None:
+def test_the_newest_vote_of_a_chosen_slot_is_returned() -> None:
     store = opened(disk_with(state_of("old"), state_of("new", promised=2, chosen=1)))
     assert store.entries(0, 1000) == (proposal(2, commands("new")),)
 
 
-def test_rot_in_an_entry_stops_who_asks_for_it() -> None:
+def test_reading_an_entry_with_bit_rot_fails() -> None:
     disk = filled(3)
     store = opened(disk)
     disk.state = disk.state.flip(FOLDER / "segment-00000001", 600)
@@ -243,7 +243,7 @@ def test_rot_in_an_entry_stops_who_asks_for_it() -> None:
         store.entries(0, 1000)
 
 
-def test_a_change_of_the_members_is_found_again() -> None:
+def test_a_membership_change_is_recovered() -> None:
     change = Change(members("A", "B", "D"))
     votes = (proposal(1, commands("a")), proposal(1, change), proposal(1, commands("c")))
     disk = disk_with(LogState(1, at(1), 0, votes, 2))
@@ -254,7 +254,7 @@ def test_a_change_of_the_members_is_found_again() -> None:
 # Snapshots, and trimming
 
 
-def test_a_snapshot_is_there_again_with_all_that_belongs_to_it() -> None:
+def test_a_snapshot_is_recovered_with_its_metadata() -> None:
     disk = filled(10)
     with opened(disk) as store:
         info = store.save_snapshot(8, NEW_MEMBERS, [b"some", b"thing"], description=b"more")
@@ -274,7 +274,7 @@ def test_there_is_no_snapshot_at_first() -> None:
     assert store.trim() == 0
 
 
-def test_a_snapshot_of_another_digest_is_refused_whole() -> None:
+def test_a_snapshot_with_a_wrong_digest_is_refused() -> None:
     disk = filled(10)
     store = opened(disk)
     with pytest.raises(SnapshotRefusedError):
@@ -311,7 +311,7 @@ def announced(stream: bytes, chosen_below: int = 100) -> SnapshotInfo:
     return store.save_snapshot(chosen_below, NEW_MEMBERS, [stream])
 
 
-def test_a_received_snapshot_ahead_of_the_log_voids_what_is_below() -> None:
+def test_a_received_snapshot_ahead_of_the_log_discards_earlier_entries() -> None:
     disk = filled(10, chosen_lag=2)
     store = opened(disk)
     incoming = store.receive_snapshot(announced(b"0123456789"))
@@ -339,7 +339,7 @@ def test_votes_above_a_received_snapshot_stay() -> None:
     assert opened(disk).state.votes == state_of("c", "d").votes
 
 
-def test_a_state_that_was_on_its_way_does_not_hide_a_received_snapshot() -> None:
+def test_an_in_flight_state_does_not_hide_a_received_snapshot() -> None:
     disk = disk_with(state_of("a"))
     store = opened(disk)
     incoming = store.receive_snapshot(announced(b"s"))
@@ -350,7 +350,7 @@ def test_a_state_that_was_on_its_way_does_not_hide_a_received_snapshot() -> None
     assert opened_again(disk) == store.state
 
 
-def test_a_promise_outlives_a_snapshot_that_voids_the_log() -> None:
+def test_a_promise_survives_a_snapshot_that_replaces_the_log() -> None:
     disk = disk_with(state_of("a", promised=7))
     store = opened(disk)
     incoming = store.receive_snapshot(announced(b"s"))
@@ -361,7 +361,7 @@ def test_a_promise_outlives_a_snapshot_that_voids_the_log() -> None:
     assert opened(disk).state.promised == at(7)
 
 
-def test_a_received_snapshot_that_is_not_whole_or_not_right_is_refused() -> None:
+def test_an_incomplete_or_invalid_received_snapshot_is_refused() -> None:
     disk = filled(3)
     store = opened(disk)
     for chunk, reason in ((b"012", "received 3 bytes"), (b"x123456789", "announced digest")):
@@ -440,7 +440,7 @@ def test_trimming_drops_whole_segments_and_keeps_a_tail() -> None:
 
 
 @pytest.mark.parametrize("keep", range(7))
-def test_trimming_drops_exactly_what_the_snapshot_has_beyond_the_tail(keep: int) -> None:
+def test_trimming_drops_exactly_the_snapshotted_entries_before_the_tail(keep: int) -> None:
     disk = filled(10, size=4000)  # so that each slot has a segment of its own
     snapshot_of(disk, 6)
     store = opened(disk)
@@ -471,7 +471,7 @@ def test_a_log_that_is_shorter_than_its_tail_is_never_trimmed(keep: int) -> None
     assert len(store.entries(0, 100_000)) == 10
 
 
-def test_a_snapshot_of_our_own_voids_nothing_if_the_store_knows_what_is_chosen() -> None:
+def test_a_local_snapshot_discards_nothing_if_the_commit_index_is_known() -> None:
     """Of what is chosen the machine knows more than the disk: see `LogNode.is_saved_by`."""
     store = opened(filled(10, chosen_lag=10))
     own = store.begin_snapshot()
@@ -497,7 +497,7 @@ def test_votes_above_the_snapshot_are_never_trimmed() -> None:
     ]
 
 
-def test_trimming_never_loses_promise_or_mark() -> None:
+def test_trimming_never_loses_the_promise_or_the_commit_index() -> None:
     disk = filled(60)
     snapshot_of(disk, 60)
     store = opened(disk)
@@ -507,7 +507,7 @@ def test_trimming_never_loses_promise_or_mark() -> None:
     assert (found.promised, found.chosen_below, found.ballot) == (at(1), 60, 1)
 
 
-def test_a_promise_of_a_save_that_takes_several_segments_outlives_the_first_of_them() -> None:
+def test_a_promise_in_a_multisegment_save_survives_trimming_the_first_segment() -> None:
     disk = made()
     store = opened(disk)
     append(store, 3)
@@ -545,7 +545,7 @@ def test_memory_is_bounded_by_the_tail() -> None:
 # A full disk
 
 
-def test_on_a_full_disk_a_node_stops_in_order() -> None:
+def test_a_node_stops_cleanly_on_a_full_disk() -> None:
     disk = made()
     store = opened(disk)
     append(store, 3)
@@ -584,7 +584,7 @@ def test_trimming_frees_space_for_more_saves() -> None:
     assert store.full is None
 
 
-def test_a_broken_store_closes_without_a_word() -> None:
+def test_a_broken_store_closes_silently() -> None:
     disk = made()
     store = opened(disk)
     append(store, 3, chosen_lag=1)

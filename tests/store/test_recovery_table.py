@@ -63,7 +63,7 @@ def needs_more_slots(snapshot: int | None, first_kept: int) -> bool:
 
 @pytest.mark.parametrize("snapshot", [None, 0, 1, 2, 3, 5])
 @pytest.mark.parametrize("is_trimmed", [False, True])
-def test_every_case_gives_what_was_written_or_names_the_damage(
+def test_every_case_recovers_the_written_data_or_reports_corruption(
     snapshot: int | None, *, is_trimmed: bool
 ) -> None:
     first_kept = snapshot if is_trimmed and snapshot is not None else 0
@@ -107,7 +107,7 @@ def test_the_anchor_determines_how_records_are_interpreted() -> None:
     assert [len(state.votes) for state in below] == [0, 2]
 
 
-def test_a_vote_promises_too() -> None:
+def test_a_vote_implies_a_promise() -> None:
     found = found_in(
         [PromiseRecord(0, NO_PROPOSAL), VoteRecord(0, proposal(7))], anchor_of(None, 0)
     )
@@ -130,7 +130,7 @@ def test_the_newest_vote_of_a_slot_counts() -> None:
     assert chosen.configurations == INITIAL.having_chosen(1, change, WINDOW).from_slot(2)
 
 
-def test_changes_govern_in_the_order_of_their_slots_however_they_were_written() -> None:
+def test_changes_apply_in_slot_order_regardless_of_write_order() -> None:
     one, two = Change(members("A", "B")), Change(members("A", "C"))
     records: list[Record[bytes]] = [
         VoteRecord(1, proposal(1, two)),
@@ -145,7 +145,7 @@ def test_changes_govern_in_the_order_of_their_slots_however_they_were_written() 
     ]
 
 
-def test_a_vote_far_beyond_everything_is_damage_and_takes_no_memory() -> None:
+def test_a_vote_for_a_far_away_slot_is_corrupt_and_allocates_no_memory() -> None:
     records, encoder = Records(Path("/log")), Encoder()
     for segment, slot in ((1, 0), (7, MAX_SLOTS + 1)):
         records.replay(segment << 32, encoder.record(VoteRecord(slot, proposal(1))))
@@ -154,14 +154,14 @@ def test_a_vote_far_beyond_everything_is_damage_and_takes_no_memory() -> None:
     assert caught.value.path.name == "segment-00000007"
 
 
-def test_a_batch_that_holds_no_records_is_damage_and_says_where() -> None:
+def test_a_batch_without_valid_records_is_reported_corrupt_with_its_position() -> None:
     records = Records(Path("/log"))
     with pytest.raises(CorruptError, match="invalid record") as caught:
         records.replay((3 << 32) + 2 * 488, b"something else")
     assert (caught.value.path, caught.value.offset) == (Path("/log/segment-00000003"), 1024)
 
 
-def test_a_vote_that_cannot_be_decoded_is_damage() -> None:
+def test_an_undecodable_vote_is_corrupt() -> None:
     records, encoder = Records(Path("/log")), Encoder()
     batch = bytearray(encoder.record(VoteRecord(0, proposal(1, NO_OP))))
     batch[-1] ^= 0xFF
@@ -170,7 +170,7 @@ def test_a_vote_that_cannot_be_decoded_is_damage() -> None:
         recovered(records, anchor_of(None, 0), lambda at, n: bytes(batch)[at & 0xFFFF :][:n])
 
 
-def test_a_change_that_is_none_is_damage() -> None:
+def test_an_invalid_membership_change_is_corrupt() -> None:
     records, encoder = Records(Path("/log")), Encoder()
     batch = bytearray(encoder.record(VoteRecord(0, proposal(1, NO_OP))))
     batch[0] = 3  # says that it is a change

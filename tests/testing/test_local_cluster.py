@@ -107,7 +107,7 @@ def test_a_number_instead_of_names_is_refused() -> None:
         LocalCluster(nodes=3)
 
 
-def test_misuse_is_named(paxos_cluster: LocalCluster) -> None:
+def test_misuse_raises_a_clear_error(paxos_cluster: LocalCluster) -> None:
     paxos_cluster.stop("A")
     with pytest.raises(MisuseError, match=r"A is not running \(running: B, C\)"):
         paxos_cluster.stop("A")
@@ -199,7 +199,7 @@ def test_clusters_can_follow_each_other_on_an_ordinary_event_loop() -> None:
     asyncio.run(main())
 
 
-def test_a_cluster_that_was_not_entered_says_so() -> None:
+def test_using_a_cluster_that_was_not_entered_raises() -> None:
     async def main() -> None:
         cluster = AsyncLocalCluster()
         with pytest.raises(AttributeError, match=r"write `async with AsyncLocalCluster\(\)"):
@@ -248,12 +248,12 @@ def story(seed: int, crashes: int = 1) -> list[tuple[str, int, int, float]]:
 
 
 @pytest.mark.long
-def test_a_seed_repeats_everything() -> None:
+def test_a_seed_makes_a_run_reproducible() -> None:
     assert story(7) == story(7) != story(8)
 
 
 @pytest.mark.long
-def test_a_seed_repeats_everything_in_other_processes() -> None:
+def test_a_seed_reproduces_a_run_in_other_processes() -> None:
     """Other processes have different string hashes."""
     code = "from testing.test_local_cluster import story; print(story(7, 2))"
     for seed in "12":

@@ -49,7 +49,7 @@ class OfDurable(StoreSuite):
 @pytest.mark.parametrize(
     ("kind", "test", "says"), [pytest.param(*each, id=each[0].__name__) for each in BROKEN]
 )
-def test_a_broken_store_fails_the_test_made_for_it(
+def test_each_broken_store_fails_its_conformance_test(
     kind: type[ReplacingStore], test: str, says: str
 ) -> None:
     suite = type(f"Of{kind.__name__}", (OfReplacingStore,), {"kind": kind})()
@@ -63,7 +63,7 @@ def test_a_broken_store_fails_the_test_made_for_it(
     ("broken", "test", "says"),
     [pytest.param(*each, id=each[0].__name__) for each in BROKEN_DURABLE],
 )
-def test_durable_with_a_rule_left_out_fails_the_test_made_for_it(
+def test_each_storage_mutant_fails_its_conformance_test(
     monkeypatch: pytest.MonkeyPatch, broken: Break, test: str, says: str
 ) -> None:
     broken(monkeypatch)

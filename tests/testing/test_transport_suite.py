@@ -46,7 +46,7 @@ class TestPlainTransport(OfPlainTransport):
 @pytest.mark.parametrize(
     ("kind", "test", "says"), [pytest.param(*each, id=each[0].__name__) for each in BROKEN]
 )
-def test_a_broken_transport_fails_the_test_made_for_it(
+def test_each_broken_transport_fails_its_conformance_test(
     kind: type[PlainTransport], test: str, says: str
 ) -> None:
     # Use a short timeout only where the test is expected to time out.

@@ -66,7 +66,7 @@ def test_without_the_rule_a_second_log_forgets_the_first_one() -> None:
     ],
     ids=str,
 )
-def test_once_all_files_are_equal_a_log_begins_unless_a_late_message_has_divided_the_founders(
+def test_bootstrap_completes_with_equal_files_unless_a_late_message_splits_the_members(
     bounds: BootstrapBounds, file: tuple[str, ...]
 ) -> None:
     """A late message can let one vote in a list that another has given up at that moment."""

@@ -100,7 +100,7 @@ BUGS = [
 
 @pytest.mark.long
 @pytest.mark.parametrize(("part", "method", "bug", "limits"), BUGS)
-def test_a_bug_of_heartbeats_is_found(
+def test_a_seeded_heartbeat_bug_is_found(
     part: type[Any],
     method: str,
     bug: Callable[[Real], Real],

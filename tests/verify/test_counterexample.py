@@ -35,7 +35,7 @@ def found(rule: str) -> Counterexample:
 
 @pytest.mark.long
 @pytest.mark.parametrize("rule", first_quick(reversed(FOUND)))
-def test_real_machines_play_it_to_the_same_end_in_as_many_steps(rule: str) -> None:
+def test_a_counterexample_replays_identically_on_real_machines(rule: str) -> None:
     counterexample = found(rule)
     played = play(write(counterexample.opening, counterexample.commands))
     assert counterexample.violation.sentence in {broke.sentence for broke in played.broken}
@@ -44,7 +44,7 @@ def test_real_machines_play_it_to_the_same_end_in_as_many_steps(rule: str) -> No
 
 @pytest.mark.long
 @pytest.mark.parametrize(("rule", "done"), [("ids-name-their-node", 5), ("vote-survives", 1)])
-def test_a_search_may_begin_where_something_has_happened(rule: str, done: int) -> None:
+def test_a_search_may_start_from_a_noninitial_state(rule: str, done: int) -> None:
     whole, (members, proposals, crashes, invariant, steps) = found(rule), FOUND[rule]
     after = tuple(c for c in whole.commands if isinstance(c, ProposeValue | Deliver))[:done]
     bounds = Bounds(ClusterModel(members, breaks=rule), proposals, ballots=2, crashes=crashes)
@@ -55,12 +55,12 @@ def test_a_search_may_begin_where_something_has_happened(rule: str, done: int) -
     assert len(after) + rest.steps <= steps
 
 
-def test_disks_that_are_told_to_wait_are_no_steps() -> None:
+def test_disk_hang_commands_do_not_count_as_steps() -> None:
     counterexample = found("vote-survives")
     waits = [c for c in counterexample.commands if isinstance(c, Hang)]
     assert len(counterexample.commands) == counterexample.steps + len(waits)
 
 
-def test_where_nothing_crashes_persists_need_no_command() -> None:
+def test_persists_need_no_command_in_a_run_without_crashes() -> None:
     commands = found("ids-name-their-node").commands
     assert not any(isinstance(command, Hang | Persist | Crash) for command in commands)

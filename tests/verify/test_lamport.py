@@ -30,7 +30,7 @@ def specified(acceptors: int, values: int, ballots: int) -> tuple[set[SpecState]
 
 
 @pytest.mark.parametrize("size", first_quick(SIZES, 3), ids=str)
-def test_our_classes_reach_the_states_of_the_specification_and_no_others(
+def test_the_implementation_reaches_exactly_the_states_of_the_specification(
     size: tuple[int, int, int],
 ) -> None:
     ours, depth = reached(separate_roles(*size))
@@ -40,19 +40,19 @@ def test_our_classes_reach_the_states_of_the_specification_and_no_others(
 
 @pytest.mark.long
 @pytest.mark.parametrize("size", [(3, 1, 2), (2, 3, 2), (4, 1, 2), (2, 2, 3), (3, 1, 3)], ids=str)
-def test_larger_sizes_reach_them_too(size: tuple[int, int, int]) -> None:
+def test_larger_models_also_match_the_specification(size: tuple[int, int, int]) -> None:
     assert reached(separate_roles(*size)) == specified(*size)
 
 
 @pytest.mark.parametrize("size", SMALL, ids=str)
-def test_refusals_and_decisions_change_nothing_that_the_specification_sees(
+def test_nacks_and_decisions_do_not_change_the_specification_states(
     size: tuple[int, int, int],
 ) -> None:
     assert reached(separate_roles(*size, hints=True)) == reached(separate_roles(*size))
 
 
 @pytest.mark.parametrize("size", SMALL, ids=str)
-def test_steps_that_nobody_notices_change_nothing_that_the_specification_sees(
+def test_unobservable_steps_do_not_change_the_specification_states(
     size: tuple[int, int, int],
 ) -> None:
     every_step = replace(separate_roles(*size), every_step=True)
@@ -60,13 +60,13 @@ def test_steps_that_nobody_notices_change_nothing_that_the_specification_sees(
 
 
 @pytest.mark.parametrize("size", SMALL, ids=str)
-def test_a_crash_changes_nothing_that_the_specification_sees(size: tuple[int, int, int]) -> None:
+def test_crashes_do_not_change_the_specification_states(size: tuple[int, int, int]) -> None:
     ours, _ = reached(separate_roles(*size, crashes=1))
     assert ours == specified(*size)[0]
 
 
 @pytest.mark.parametrize(("size", "wrong"), [((2, 1, 2), 196), ((2, 2, 2), 385)], ids=str)
-def test_to_answer_an_equal_prepare_from_the_present_reaches_states_that_are_none(
+def test_answering_a_duplicate_prepare_from_current_state_leaves_the_specification(
     size: tuple[int, int, int], wrong: int
 ) -> None:
     """It breaks no invariant: nothing but the exact count shows it."""
@@ -75,7 +75,7 @@ def test_to_answer_an_equal_prepare_from_the_present_reaches_states_that_are_non
     assert found.distinct == wrong
 
 
-def test_a_search_that_is_stopped_has_not_seen_all() -> None:
+def test_a_stopped_search_is_not_exhaustive() -> None:
     found = specification(separate_roles(2, 1, 2), watch=lambda _: "enough")
     assert not found.exhausted
     assert found.stopped == "enough"

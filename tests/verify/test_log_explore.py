@@ -56,7 +56,7 @@ LARGER = {
 @pytest.mark.parametrize(
     "named", [*EXPLORED, *(pytest.param(each, marks=pytest.mark.long) for each in LARGER)]
 )
-def test_every_state_within_these_bounds_is_seen_and_right(named: str) -> None:
+def test_the_bounded_state_space_is_exhausted_without_violations(named: str) -> None:
     bounds, states, situations = (EXPLORED | LARGER)[named]
     result = explore_log(bounds)
     assert result.exhausted
@@ -64,13 +64,13 @@ def test_every_state_within_these_bounds_is_seen_and_right(named: str) -> None:
     assert {*situations.split()} <= {each.id for each in result.sometimes if each.reached}
 
 
-def test_a_search_that_was_stopped_proves_nothing() -> None:
+def test_a_stopped_search_is_not_reported_as_a_proof() -> None:
     result = explore_log(ALONE, Plan(watch=lambda _: "enough"))
     assert not result.exhausted
     assert result.stopped == "enough"
 
 
-def test_with_a_third_ballot_refusals_are_needed_to_see_all() -> None:
+def test_a_third_ballot_needs_nacks_for_an_exhaustive_search() -> None:
     assert replace(ALONE, number=None, ballots=3).left_out is not None
     assert replace(ALONE, number=None, ballots=3, refusals=True).left_out is None
 
@@ -80,7 +80,7 @@ def test_with_a_third_ballot_refusals_are_needed_to_see_all() -> None:
     [{"ballots": 64}, {"slots": 0}, {"proposers": ()}, {"asked": ("A",)}],
     ids=["ballots", "slots", "proposers", "asked"],
 )
-def test_bounds_that_do_not_fit_are_refused(wrong: dict[str, Any]) -> None:
+def test_invalid_bounds_are_refused(wrong: dict[str, Any]) -> None:
     with pytest.raises(MisuseError):
         replace(ALONE, **wrong)
 
@@ -137,7 +137,7 @@ TINY = {
 
 @pytest.mark.long
 @pytest.mark.parametrize("bounds", TINY.values(), ids=TINY.keys())
-def test_every_step_taken_apart_shows_no_other_disk_and_no_other_message(
+def test_step_reduction_preserves_all_disk_states_and_messages(
     bounds: LogBounds,
 ) -> None:
     every_step, put_off = seen_by(replace(bounds, every_step=True)), seen_by(bounds)
@@ -146,14 +146,14 @@ def test_every_step_taken_apart_shows_no_other_disk_and_no_other_message(
 
 
 @pytest.mark.long
-def test_of_two_ballots_of_one_node_more_is_shown_than_can_be_but_nothing_is_missing() -> None:
+def test_step_reduction_overapproximates_two_ballots_of_one_node() -> None:
     # A proposer that prepares forgets here which slots it has itself proposed in, so it is seen
     # to propose there what it would only fill. What it can do is among that.
     bounds = LogBounds(("A", "B"), ("A",), taught=())
     assert is_covered(seen_by(replace(bounds, every_step=True)), by=seen_by(bounds))
 
 
-def test_only_the_nodes_that_may_crash_do() -> None:
+def test_only_the_designated_nodes_crash() -> None:
     bounds = replace(ALONE, slots=1)
     none = explore_log(replace(bounds, crashes=1, crashing=()))
     assert none.progress.states == explore_log(bounds).progress.states
@@ -161,6 +161,6 @@ def test_only_the_nodes_that_may_crash_do() -> None:
     assert one.progress.states > none.progress.states
 
 
-def test_a_node_of_an_exploration_is_the_log_that_users_run() -> None:
+def test_the_explorer_runs_the_production_log_class() -> None:
     local = LogModel(ALONE).started("A").local
     assert type(log_of(local)).__module__ == "paxos.log.log"

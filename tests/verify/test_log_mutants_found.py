@@ -38,7 +38,7 @@ def test_a_broken_rule_leads_to_two_entries_in_one_slot(
     assert found.steps == steps
 
 
-def test_slots_that_are_marked_before_their_entries_are_written_are_empty_after_a_crash() -> None:
+def test_writing_the_commit_index_before_its_entries_loses_them_in_a_crash() -> None:
     bounds = replace(ONE, slots=1, ballots=1, crashes=1, rules=LogRules(records=marks_first))
     violation = explore_log(bounds).violation
     assert violation is not None
@@ -47,7 +47,7 @@ def test_slots_that_are_marked_before_their_entries_are_written_are_empty_after_
 
 @pytest.mark.long
 @pytest.mark.parametrize("rule", [rule for rule in RULES if rule.way], ids=lambda rule: rule.id)
-def test_the_way_that_the_text_of_a_rule_tells_is_the_shortest_one(rule: Rule) -> None:
+def test_the_counterexample_in_a_rules_text_is_the_shortest_one(rule: Rule) -> None:
     way = rule.way
     assert way is not None
     bounds = without(rule.id, LogBounds(**rule.bounds))
@@ -59,7 +59,7 @@ def test_the_way_that_the_text_of_a_rule_tells_is_the_shortest_one(rule: Rule) -
     assert found.violation == (way.broken, way.sentence)
 
 
-def test_a_way_to_what_is_wrong_is_told_step_by_step() -> None:
+def test_a_counterexample_is_described_step_by_step() -> None:
     found = explore_log(without("stays-in-its-window", replace(ONE, window=1))).counterexample
     assert found is not None
     assert found.text.splitlines()[-2:] == [

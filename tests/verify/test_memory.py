@@ -12,7 +12,7 @@ from paxos.proof.verify.search import growth_ahead, peak_bytes, without_collecti
 
 @pytest.mark.long
 @pytest.mark.skipif(sys.platform == "win32", reason="Windows does not tell")
-def test_the_peak_rises_with_what_is_taken_and_does_not_sink() -> None:
+def test_peak_memory_rises_with_allocations_and_never_falls() -> None:
     before = peak_bytes()
     taken = bytearray(before + 50_000_000)  # more than was ever free
     risen = peak_bytes()
@@ -21,7 +21,7 @@ def test_the_peak_rises_with_what_is_taken_and_does_not_sink() -> None:
 
 
 @pytest.mark.long
-def test_each_growth_of_a_set_is_seen_coming() -> None:
+def test_each_resize_of_a_set_is_predicted() -> None:
     states: set[int] = set()
     for state in range(150_000):
         before, expected = sys.getsizeof(states), growth_ahead(states, 1)
@@ -38,7 +38,7 @@ def test_no_growth_is_expected_of_a_set_with_room() -> None:
 
 
 @pytest.mark.parametrize("was_enabled", [True, False])
-def test_garbage_is_collected_afterwards_as_it_was_before(*, was_enabled: bool) -> None:
+def test_garbage_collector_settings_are_restored_afterward(*, was_enabled: bool) -> None:
     (gc.enable if was_enabled else gc.disable)()
     try:
         with without_collection():

@@ -20,18 +20,18 @@ def reached(bounds: Bounds) -> dict[str, bool]:
 
 
 @pytest.mark.long
-def test_a_duel_comes_to_all_that_its_bounds_allow() -> None:
+def test_a_duel_reaches_every_coverage_goal_within_its_bounds() -> None:
     assert reached(DUEL) == dict.fromkeys(reached(DUEL), True)
     assert {"ballot-lost", "adopted"} <= set(reached(DUEL))
 
 
 @pytest.mark.long
-def test_with_a_crash_persists_are_lost_and_shared_and_votes_kept() -> None:
+def test_a_crash_run_covers_lost_persists_group_commits_and_kept_votes() -> None:
     found = reached(Bounds(AB, XY, ballots=2, crashes=1))
     assert all(found[id] for id in ("persist-lost", "group-commit", "vote-kept"))
 
 
-def test_what_a_proposer_adopts_in_its_last_ballot_is_seen() -> None:
+def test_adoption_in_the_last_ballot_is_covered() -> None:
     assert reached(separate_roles(2, 2, 2))["adopted"]
 
 
@@ -45,7 +45,7 @@ def test_what_a_proposer_adopts_in_its_last_ballot_is_seen() -> None:
     ],
     ids=["no crash", "no restart", "one ballot", "heartbeats"],
 )
-def test_what_the_bounds_do_not_allow_is_not_asked_for(
+def test_coverage_goals_outside_the_bounds_are_not_required(
     bounds: Bounds, impossible: set[str]
 ) -> None:
     assert set(SOMETIMES) - set(DecisionModel(bounds).sometimes) == impossible

@@ -20,7 +20,7 @@ def broken_by(rule: Rule) -> str:
 
 @pytest.mark.long
 @pytest.mark.parametrize("rule", FOUND, ids=lambda rule: rule.id)
-def test_the_mutant_is_found_in_fewer_than_40_steps_and_the_stage_agrees(rule: Rule) -> None:
+def test_each_mutant_is_found_in_under_40_steps_and_replays_in_the_simulator(rule: Rule) -> None:
     wanted = broken_by(rule)
     found = explore(bounds_of(rule), Plan(only=wanted)).counterexample
     assert found is not None, f"{rule.id} survives"

@@ -50,12 +50,12 @@ def test_the_library_decides_within_the_same_bounds(bounds: Bounds) -> None:
     assert result.progress.quiet > 0
 
 
-def test_without_hints_who_knows_a_decision_owes_nobody_a_word() -> None:
+def test_without_hints_a_node_need_not_announce_the_decision() -> None:
     assert explore(replace(DUEL_OF_TWO, ballots=2, hints=False)).exhausted
 
 
 @pytest.mark.long
-def test_it_decides_in_a_duel_with_one_acceptor_down_for_good() -> None:
+def test_a_duel_is_decided_with_one_acceptor_permanently_down() -> None:
     assert explore(DUEL_WITHOUT_ONE, Plan(only=DECIDES)).exhausted
 
 
@@ -75,6 +75,6 @@ def test_a_ballot_that_ended_with_a_crash_may_stay_undecided(bounds: Bounds) -> 
 
 
 @pytest.mark.long
-def test_an_acceptor_may_be_down_for_good_but_no_quorum() -> None:
+def test_liveness_is_not_required_when_a_quorum_is_permanently_down() -> None:
     """With two of three down, nothing is decided, and nothing is wrong."""
     assert explore(replace(WITHOUT_ONE, crashes=2), Plan(only=DECIDES)).exhausted

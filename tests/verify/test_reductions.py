@@ -98,7 +98,7 @@ def plain(bounds: Bounds) -> PlainExplorer:
 
 @pytest.mark.long
 @pytest.mark.parametrize("bounds", TINY.values(), ids=TINY.keys())
-def test_what_it_sees_can_happen_step_by_step_and_the_other_way_round(bounds: Bounds) -> None:
+def test_the_explorer_and_the_unreduced_search_reach_the_same_states(bounds: Bounds) -> None:
     """But for messages that leave later step by step, or never: to have them hinders nothing."""
     ours = seen_by(replace(bounds, every_step=True))
     plainly = seen_plainly(plain(bounds).explore())
@@ -145,7 +145,7 @@ PLAIN_NODES = {name: bounds for name, bounds in SMALL.items() if name != "heartb
 
 @pytest.mark.long
 @pytest.mark.parametrize("bounds", SMALL.values(), ids=SMALL.keys())
-def test_to_put_off_what_nobody_notices_hides_no_disk_and_no_message(bounds: Bounds) -> None:
+def test_deferring_unobservable_steps_hides_no_disk_state_or_message(bounds: Bounds) -> None:
     """But for replies, which leave at once where steps are put off."""
     every_step, put_off = disks_by(replace(bounds, every_step=True)), disks_by(bounds)
     assert put_off <= every_step
@@ -154,7 +154,7 @@ def test_to_put_off_what_nobody_notices_hides_no_disk_and_no_message(bounds: Bou
 
 @pytest.mark.long
 @pytest.mark.parametrize("bounds", PLAIN_NODES.values(), ids=PLAIN_NODES.keys())
-def test_a_persist_done_at_once_hides_no_node_and_no_message(bounds: Bounds) -> None:
+def test_immediate_persists_hide_no_node_state_or_message(bounds: Bounds) -> None:
     at_once = seen_by(replace(bounds, every_step=True))
     later = seen_by(replace(bounds, every_step=True, slow_disks=True))
     assert at_once <= later
@@ -194,12 +194,12 @@ def prepared(bounds: Bounds) -> set[str]:
     return {str(e.message.id) for e in sent if isinstance(e.message, Prepare)}
 
 
-def test_without_hints_nobody_who_is_refused_begins_again() -> None:
+def test_without_hints_a_rejected_proposer_does_not_retry() -> None:
     assert prepared(DUEL) == {"1.P", "1.Q", "2.P"}
     assert prepared(replace(DUEL, hints=False)) == {"1.P", "1.Q"}
 
 
-def test_then_an_exploration_that_comes_to_its_end_is_not_exhausted() -> None:
+def test_a_search_without_hints_is_not_reported_as_exhaustive() -> None:
     result = explore(replace(DUEL, hints=False))
     assert result.violation is None
     assert not result.exhausted
@@ -207,19 +207,21 @@ def test_then_an_exploration_that_comes_to_its_end_is_not_exhausted() -> None:
 
 
 @pytest.mark.parametrize("limits", [{"ballots": 2}, {"number": 1}])
-def test_without_hints_all_is_seen_where_there_is_no_next_ballot(limits: dict[str, int]) -> None:
+def test_a_search_without_hints_is_exhaustive_if_no_retry_is_possible(
+    limits: dict[str, int],
+) -> None:
     bounds = replace(DUEL, hints=False, **limits)
     assert bounds.left_out is None
     assert explore(bounds).exhausted
 
 
-def test_heartbeats_cannot_do_without_hints() -> None:
+def test_heartbeats_require_hints() -> None:
     bounds = Bounds(ClusterModel(("A",), kind=Kind.HEARTBEAT), (), ballots=1, number=1, hints=False)
     assert bounds.left_out is not None
 
 
 @pytest.mark.parametrize(("values", "is_open"), [(1, False), (2, True)])
-def test_validity_is_put_to_the_test_only_where_two_values_were_really_proposed(
+def test_validity_is_exercised_only_if_two_values_are_proposed(
     values: int,
     is_open: bool,
 ) -> None:
@@ -245,7 +247,7 @@ def test_with_heartbeats_a_node_keeps_its_own_value_after_its_last_ballot() -> N
     )
 
 
-def test_a_machine_is_not_believed_about_its_disk() -> None:
+def test_the_explorer_does_not_trust_what_a_machine_claims_to_have_saved() -> None:
     """One that takes for saved what is not even written is found out."""
     cluster = ClusterModel(("A",), proposers=("P", "Q"), breaks="persist-covers-its-own")
     bounds = Bounds(cluster, (("P", "x"), ("Q", "y")), ballots=2, number=1, crashes=1)
@@ -255,12 +257,12 @@ def test_a_machine_is_not_believed_about_its_disk() -> None:
 
 
 @pytest.mark.parametrize("limits", [{"ballots": -1}, {"crashes": 64}, {"timeouts": 64}])
-def test_a_bound_that_cannot_be_counted_is_refused(limits: dict[str, int]) -> None:
+def test_an_invalid_bound_is_refused(limits: dict[str, int]) -> None:
     with pytest.raises(MisuseError, match="between 0 and 63"):
         replace(DUEL, **limits)
 
 
-def test_a_proposal_at_a_node_that_is_not_there_is_refused() -> None:
+def test_a_proposal_at_an_unknown_node_is_refused() -> None:
     with pytest.raises(MisuseError, match="Z is not one of"):
         Bounds(ClusterModel(("A",)), (("Z", "x"),), ballots=1)
 
@@ -334,7 +336,7 @@ def with_node(mutant: type[Node[str]], bounds: Bounds, patch: pytest.MonkeyPatch
 @pytest.mark.parametrize("more", [{}, {"every_step": True}], ids=["put off", "every step"])
 @pytest.mark.parametrize("hints", [True, False], ids=["hints", "no hints"])
 @pytest.mark.parametrize("mutant", [NamesItsVote, BelievesSilently, TellsItsApplicationTooMuch])
-def test_who_takes_a_vote_for_a_choice_is_found_whether_or_not_hints_are_delivered(
+def test_mistaking_a_vote_for_a_decision_is_found_with_or_without_hints(
     mutant: type[Node[str]],
     hints: bool,
     more: dict[str, Any],
@@ -352,7 +354,7 @@ def test_who_takes_a_vote_for_a_choice_is_found_whether_or_not_hints_are_deliver
 @pytest.mark.parametrize(
     "mutant", first_quick([HearsAnotherValue, TellsItsApplicationAnotherValue])
 )
-def test_who_believes_or_tells_another_value_than_it_was_told_is_found(
+def test_learning_or_announcing_a_wrong_value_is_found(
     mutant: type[Node[str]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     bounds = with_node(mutant, replace(CLAIMS, hints=True), monkeypatch)

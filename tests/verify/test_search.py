@@ -27,7 +27,7 @@ def test_every_successor_of_a_state_is_seen_once(bounds: Bounds) -> None:
 
 
 @every_cluster
-def test_each_level_is_one_step_from_the_one_before_and_not_less(bounds: Bounds) -> None:
+def test_each_search_level_is_exactly_one_step_deeper(bounds: Bounds) -> None:
     search, nearer = searched(bounds), set[int]()
     for level, following in pairwise(search.levels):
         nearer |= set(level)
@@ -44,14 +44,14 @@ def test_a_path_leads_step_by_step_from_the_start() -> None:
         assert there in {successor for successor, _ in search.table.successors(here)}
 
 
-def test_a_search_that_is_stopped_is_not_exhausted() -> None:
+def test_a_stopped_search_is_not_exhaustive() -> None:
     result = explore(SEPARATE, Plan(watch=lambda _: "enough"))
     assert result.stopped == "enough"
     assert not result.exhausted
 
 
 @pytest.mark.long
-def test_a_watch_is_told_of_more_and_more() -> None:
+def test_progress_reports_increase_monotonically() -> None:
     told: list[tuple[int, int, int]] = []
 
     def watch(progress: Progress) -> None:
@@ -63,7 +63,7 @@ def test_a_watch_is_told_of_more_and_more() -> None:
 
 
 @pytest.mark.long
-def test_what_is_found_depends_on_no_hash_seed() -> None:
+def test_results_do_not_depend_on_the_hash_seed() -> None:
     program = (
         "from verify.searches import *\n"
         "for bounds in ALL.values():\n"

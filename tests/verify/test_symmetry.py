@@ -44,7 +44,7 @@ def test_members_that_never_propose_are_interchangeable_and_proposers_are_not() 
     assert alike(bounds) == ("C", "D", "E")
 
 
-def test_with_heartbeats_no_nodes_are_interchangeable_for_any_may_begin_a_ballot() -> None:
+def test_with_heartbeats_no_nodes_are_interchangeable() -> None:
     cluster = ClusterModel(("A", "B", "C", "D"), kind=Kind.HEARTBEAT)
     assert alike(Bounds(cluster, AB, ballots=2)) == ()
 
@@ -70,7 +70,7 @@ SMALL = {
 
 @pytest.mark.long
 @pytest.mark.parametrize("bounds", SMALL.values(), ids=SMALL.keys())
-def test_a_search_by_symmetry_sees_one_of_all_that_differ_by_names_alone(bounds: Bounds) -> None:
+def test_symmetry_reduction_visits_one_state_per_equivalence_class(bounds: Bounds) -> None:
     full, symmetry = searched(bounds, by_symmetry=False)
     reduced, _ = searched(bounds, by_symmetry=True)
     assert len({symmetry.canonical(state) for state in full.seen}) == len(reduced.seen)
@@ -80,7 +80,7 @@ def test_a_search_by_symmetry_sees_one_of_all_that_differ_by_names_alone(bounds:
 
 @pytest.mark.long
 @pytest.mark.parametrize("bounds", SMALL.values(), ids=SMALL.keys())
-def test_the_state_that_stands_for_others_stands_for_itself(bounds: Bounds) -> None:
+def test_canonicalization_is_idempotent(bounds: Bounds) -> None:
     full, symmetry = searched(bounds, by_symmetry=False)
     for state in full.seen:
         assert symmetry.canonical(symmetry.canonical(state)) == symmetry.canonical(state)
@@ -88,23 +88,23 @@ def test_the_state_that_stands_for_others_stands_for_itself(bounds: Bounds) -> N
 
 @pytest.mark.long
 @pytest.mark.parametrize("bounds", SMALL.values(), ids=SMALL.keys())
-def test_the_classes_of_the_library_do_not_tell_names_apart(bounds: Bounds) -> None:
+def test_the_library_classes_are_symmetric_in_node_names(bounds: Bounds) -> None:
     _, symmetry = searched(bounds, by_symmetry=True)
     symmetry.check_no_flaw()
 
 
-def test_a_mutant_that_tells_names_apart_is_noticed() -> None:
+def test_an_asymmetric_mutant_is_detected() -> None:
     _, symmetry = searched(without("each-promiser-once", separate_roles(4, 1, 1)), by_symmetry=True)
     with pytest.raises(NamesMatterError, match="behaves differently when nodes are renamed"):
         symmetry.check_no_flaw()
 
 
-def test_a_mutant_whose_messages_name_others_than_they_should_is_noticed_at_once() -> None:
+def test_a_mutant_with_wrong_node_names_in_messages_is_detected_immediately() -> None:
     with pytest.raises(NamesMatterError):
         searched(without("ids-name-their-node", separate_roles(3, 1, 2)), by_symmetry=True)
 
 
-def test_what_tells_names_apart_is_explored_without_symmetry() -> None:
+def test_asymmetric_code_is_explored_without_symmetry() -> None:
     result = explore(without("ids-name-their-node", separate_roles(3, 2, 2)))
     assert result.violation is not None
     assert result.renamings == 1
@@ -118,7 +118,7 @@ class OnlyBIsSilent(Log[str]):
 
 
 @pytest.mark.long
-def test_a_log_that_tells_names_apart_is_explored_without_symmetry() -> None:
+def test_an_asymmetric_log_is_explored_without_symmetry() -> None:
     members, rules = ("A", "B", "C"), LogRules(Breakage((OnlyBIsSilent,)))
     bounds = LogBounds(members, ("P",), ballots=1, slots=1, taught=(), rules=rules)
     result = explore_log(bounds)

@@ -87,7 +87,7 @@ def test_an_append_is_one_write_and_one_sync() -> None:
     assert log.sync_count == before + 1
 
 
-def test_a_batch_is_read_back_in_part() -> None:
+def test_part_of_a_batch_can_be_read_back() -> None:
     disk = log_with()
     log, _ = opened(disk)
     content = bytes(range(256)) * 12
@@ -114,7 +114,7 @@ def test_a_head_is_written_only_at_the_start_of_a_segment() -> None:
     assert found_in(disk) == [b"head 0", b"1", b"2"]
 
 
-def test_a_head_outlives_the_segments_before_it() -> None:
+def test_a_head_record_survives_trimming_of_earlier_segments() -> None:
     disk = log_with(b"one")
     log, _ = opened(disk)
     log.append(FULL_BATCH[4:], b"head")
@@ -126,14 +126,14 @@ def test_a_head_outlives_the_segments_before_it() -> None:
 
 
 @pytest.mark.parametrize("first", [0, 3])
-def test_only_what_is_there_can_be_dropped(first: int) -> None:
+def test_only_existing_segments_can_be_dropped(first: int) -> None:
     log, _ = opened(log_with(b"one"))
     with pytest.raises(MisuseError, match="the log cannot start at segment"):
         log.commit(b"", first=first)
     log.append(b"two")
 
 
-def test_a_label_has_a_bound_and_nothing_happens_beyond_it() -> None:
+def test_an_oversized_label_is_refused_without_effect() -> None:
     disk = log_with(b"one")
     log, _ = opened(disk)
     with pytest.raises(MisuseError, match=r"exceeds the limit of \d+ bytes: init the log"):
@@ -142,7 +142,7 @@ def test_a_label_has_a_bound_and_nothing_happens_beyond_it() -> None:
     assert log.label == b"label"
 
 
-def test_a_batch_has_a_bound_and_nothing_happens_beyond_it() -> None:
+def test_an_oversized_batch_is_refused_without_effect() -> None:
     disk = log_with(b"one")
     log, _ = opened(disk)
     assert log.capacity == len(FULL_BATCH)
@@ -154,7 +154,7 @@ def test_a_batch_has_a_bound_and_nothing_happens_beyond_it() -> None:
 
 
 @pytest.mark.parametrize("segment_bytes", [4096 - 512, 4096 + 1, 1 << 31])
-def test_a_segment_has_a_sensible_size(segment_bytes: int) -> None:
+def test_an_invalid_segment_size_is_refused(segment_bytes: int) -> None:
     with pytest.raises(MisuseError, match="a segment must be a multiple of 512 bytes"):
         made(segment_bytes=segment_bytes)
 
@@ -178,7 +178,7 @@ def test_few_segments_are_kept_open_for_reading() -> None:
     assert disk.open_handles == 0
 
 
-def test_rot_is_found_by_whoever_reads() -> None:
+def test_bit_rot_is_detected_on_read() -> None:
     disk = log_with(b"one")
     log, found = opened(disk)
     disk.state = disk.state.flip(segment(1), SECTOR + 100)
@@ -190,7 +190,7 @@ def test_rot_is_found_by_whoever_reads() -> None:
 # A full disk
 
 
-def test_without_space_for_a_spare_only_the_reserve_is_left() -> None:
+def test_only_the_reserve_is_left_if_a_spare_segment_does_not_fit() -> None:
     disk = made()
     log, _ = opened(disk)
     disk.fault = full
@@ -206,7 +206,7 @@ def test_without_space_for_a_spare_only_the_reserve_is_left() -> None:
     assert found_in(disk)[1:] == [b"from the reserve"]
 
 
-def test_a_disk_that_says_only_at_the_sync_that_it_is_full_leaves_the_reserve_too() -> None:
+def test_a_disk_full_error_at_sync_keeps_the_reserve() -> None:
     disk = made()
     log, _ = opened(disk)
     unfinished = FOLDER / "segment.new"
@@ -233,7 +233,7 @@ class FillsUp(SimulatedDisk):
         return super().write_at(file, offset, fits)
 
 
-def test_a_disk_that_fills_up_amid_a_write_leaves_the_reserve_too() -> None:
+def test_a_disk_that_fills_up_during_a_write_keeps_the_reserve() -> None:
     disk = FillsUp(made().state)
     disk.room = SEGMENT_BYTES
     log, _ = opened(disk)
@@ -256,7 +256,7 @@ def in_pieces(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("in_pieces")
-def test_a_spare_is_made_piece_by_piece_while_batches_come() -> None:
+def test_a_spare_segment_is_preallocated_incrementally_between_batches() -> None:
     """All of it at once would keep a batch waiting, and that on all nodes in the same moment."""
     disk = made()
     log, _ = opened(disk)
@@ -268,7 +268,7 @@ def test_a_spare_is_made_piece_by_piece_while_batches_come() -> None:
     assert written == [4, 2, 2, 2, 2, 2, 2, 1]  # the first one writes the manifest, too
 
 
-def test_small_batches_seldom_wait_for_a_piece_of_the_spare() -> None:
+def test_small_batches_seldom_wait_for_preallocation() -> None:
     """On a slow disk, a second sync for each batch would double the time of every vote."""
     log, _ = opened(made(segment_bytes=4 << 20))
     log.append(b"begins the first segment")
@@ -279,7 +279,7 @@ def test_small_batches_seldom_wait_for_a_piece_of_the_spare() -> None:
 
 
 @pytest.mark.usefixtures("in_pieces")
-def test_a_batch_that_needs_the_spare_waits_for_what_is_missing_of_it() -> None:
+def test_a_batch_that_needs_the_spare_segment_waits_for_its_preallocation() -> None:
     disk = made()
     log, _ = opened(disk)
     for batch in (b"one", FULL_BATCH, b"three"):
@@ -289,7 +289,7 @@ def test_a_batch_that_needs_the_spare_waits_for_what_is_missing_of_it() -> None:
 
 
 @pytest.mark.usefixtures("in_pieces")
-def test_a_disk_that_fills_up_between_two_pieces_leaves_the_reserve_too() -> None:
+def test_a_disk_that_fills_up_during_preallocation_keeps_the_reserve() -> None:
     disk = FillsUp(made().state)
     disk.room = SEGMENT_BYTES
     log, _ = opened(disk)
@@ -329,7 +329,7 @@ def test_the_log_recovers_when_space_is_freed() -> None:
     assert found_in(disk) == [FULL_BATCH, b"taken"]
 
 
-def test_a_spare_that_did_not_fit_is_removed() -> None:
+def test_a_spare_segment_that_did_not_fit_is_removed() -> None:
     disk = made()
     log, _ = opened(disk)
     written = [0]
@@ -367,7 +367,7 @@ def test_a_log_that_was_never_appended_to_is_fresh() -> None:
     assert log.report.answer is Answer.FRESH
 
 
-def test_inspect_says_what_is_there_and_changes_nothing() -> None:
+def test_inspect_reports_the_contents_and_changes_nothing() -> None:
     disk = log_with(FULL_BATCH, b"two")
     before = disk.state
     report = write_ahead_log.inspect(FOLDER, disk=disk)
@@ -376,7 +376,7 @@ def test_inspect_says_what_is_there_and_changes_nothing() -> None:
     assert disk.state == before
 
 
-def test_inspect_says_what_is_lost_corrupt_or_foreign() -> None:
+def test_inspect_reports_lost_corrupt_and_foreign_logs() -> None:
     assert write_ahead_log.inspect(FOLDER, disk=SimulatedDisk()).answer is Answer.LOST
     disk = log_with(b"one")
     rotten = SimulatedDisk(disk.state.flip(segment(1), SECTOR))
@@ -388,7 +388,7 @@ def test_inspect_says_what_is_lost_corrupt_or_foreign() -> None:
     assert write_ahead_log.inspect(FOLDER, disk=store).answer is Answer.FOREIGN
 
 
-def test_a_store_that_is_no_log_is_left_alone() -> None:
+def test_a_store_that_is_not_a_log_is_left_alone() -> None:
     disk = SimulatedDisk()
     durable.init(FOLDER, OWNER, initial=b"a state", disk=disk)
     before = disk.state
@@ -397,7 +397,7 @@ def test_a_store_that_is_no_log_is_left_alone() -> None:
     assert disk.state == before
 
 
-def test_a_log_of_another_format_says_which() -> None:
+def test_a_log_in_another_format_reports_its_version() -> None:
     disk = SimulatedDisk()
     state = b"PaxosLog" + (2).to_bytes(2, "big") + bytes(100)
     durable.init(FOLDER, OWNER, initial=state, disk=disk)
@@ -424,7 +424,7 @@ def test_a_segment_of_another_log_is_foreign() -> None:
         opened(disk)
 
 
-def test_a_sector_of_another_log_is_damage() -> None:
+def test_a_sector_from_another_log_is_corrupt() -> None:
     other = other_log(b"one").content(segment(1))[SECTOR : 2 * SECTOR]
     disk = SimulatedDisk(log_with(b"one").state.damage(segment(1), SECTOR, other))
     with pytest.raises(CorruptError):
@@ -432,13 +432,13 @@ def test_a_sector_of_another_log_is_damage() -> None:
 
 
 @pytest.mark.parametrize("number", [1, 2])
-def test_a_segment_that_is_missing_is_damage(number: int) -> None:
+def test_a_missing_segment_is_reported_as_corruption(number: int) -> None:
     disk = SimulatedDisk(log_with(FULL_BATCH, b"two").state.without(segment(number)))
     with pytest.raises(CorruptError, match="this segment of the log is missing"):
         opened(disk)
 
 
-def test_a_segment_header_that_says_something_else_is_foreign() -> None:
+def test_a_mismatched_segment_header_is_foreign() -> None:
     state = log_with(b"one").state
     for start, what in ((4, "not a segment of a log"), (12, "has format 9")):
         sector = bytearray(state.content(segment(1))[:SECTOR])
@@ -466,7 +466,7 @@ def test_files_that_a_crash_left_behind_are_removed() -> None:
     assert segment(2) not in disk.state.paths
 
 
-def test_a_damaged_spare_is_recreated() -> None:
+def test_a_damaged_spare_segment_is_recreated() -> None:
     disk = log_with(b"one")
     for offset in (0, SEGMENT_BYTES - 1):
         disk = SimulatedDisk(disk.state.flip(segment(2), offset))
@@ -477,7 +477,7 @@ def test_a_damaged_spare_is_recreated() -> None:
         disk = log_with(b"one")
 
 
-def test_a_spare_whose_name_was_never_synced_is_renamed_again() -> None:
+def test_a_spare_segment_whose_rename_was_never_synced_is_renamed_again() -> None:
     disk = made()
     disk.fault = lambda method: (
         errno.EIO if method == "sync_folder" and segment(1) in disk.state.paths else None
@@ -502,7 +502,7 @@ def test_a_torn_batch_is_reported_and_left_out() -> None:
     assert report.what == "a write was cut off before it was acknowledged"
 
 
-def test_damage_behind_the_last_batch_is_reported_and_mended() -> None:
+def test_damage_after_the_last_batch_is_reported_and_repaired() -> None:
     place = 10 * SECTOR
     disk = SimulatedDisk(log_with(b"one").state.flip(segment(1), place))
     log, _ = opened(disk)
@@ -538,7 +538,7 @@ def test_a_failed_sync_is_final() -> None:
     assert disk.open_handles == 0
 
 
-def test_a_closed_log_takes_nothing_and_closes_again() -> None:
+def test_a_closed_log_rejects_appends_and_can_be_closed_again() -> None:
     log, _ = opened(log_with(b"one"))
     log.close()
     log.close()

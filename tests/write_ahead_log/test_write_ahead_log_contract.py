@@ -86,7 +86,7 @@ class TestWriteAheadLogExhaustively(TestWriteAheadLog):
 
 
 @pytest.mark.parametrize("wrong", ["without the first", "without the second", "out of order"])
-def test_the_suite_notices_whatever_happens_to_an_earlier_batch(wrong: str) -> None:
+def test_the_suite_detects_any_damage_to_an_earlier_batch(wrong: str) -> None:
     class Wrong(Kept):
         @property
         def batches(self) -> list[bytes]:

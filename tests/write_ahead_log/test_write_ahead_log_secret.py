@@ -21,7 +21,7 @@ from write_ahead_log.test_write_ahead_log import (
 )
 
 
-def test_no_client_can_make_rot_look_harmless() -> None:
+def test_client_data_cannot_disguise_bit_rot_as_a_torn_write() -> None:
     """Who knows what `status` tells can give a log of his own the same owner, and look at it.
 
     A command that ends as a free sector does would pass for a write that was cut off.

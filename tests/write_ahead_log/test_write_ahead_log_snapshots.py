@@ -57,20 +57,20 @@ def snapshot_file(state: DiskState) -> tuple[str, ...]:
     return tuple(path.name for path in state.paths if path.name.startswith("snapshot"))
 
 
-def test_there_is_none_at_first() -> None:
+def test_a_new_log_has_no_snapshot() -> None:
     log, _ = opened(made())
     assert log.snapshot() is None
 
 
 @pytest.mark.parametrize("size", [0, 1, BLOCK_BYTES, BLOCK_BYTES + 1, 3 * BLOCK_BYTES])
-def test_a_snapshot_comes_back_as_it_was(size: int) -> None:
+def test_a_snapshot_round_trips(size: int) -> None:
     stream = (STREAM * 2)[:size]
     disk = disk_with(stream)
     log, _ = opened(disk)
     assert (log.label, read(log)) == (b"snapshot", stream)
 
 
-def test_a_snapshot_is_synced_piece_by_piece(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_snapshot_is_synced_incrementally(monkeypatch: pytest.MonkeyPatch) -> None:
     """A save that comes meanwhile waits for one piece, and not for all of a large snapshot."""
     monkeypatch.setattr(snapshot_files, "SYNC_BYTES", 2 * BLOCK_BYTES)
     disk = made()
@@ -96,7 +96,7 @@ def test_any_part_can_be_read() -> None:
 
 
 @pytest.mark.parametrize("size", [0, 1, BLOCK_BYTES, BLOCK_BYTES + 1])
-def test_a_snapshot_can_be_read_before_it_is_taken_on(size: int) -> None:
+def test_a_snapshot_can_be_read_before_it_is_installed(size: int) -> None:
     log, _ = opened(disk_with(OLD))
     writer = written(log, STREAM[:size])
     reader = writer.reader()
@@ -121,7 +121,7 @@ def test_an_uncommitted_snapshot_has_no_effect() -> None:
     assert snapshot_file(disk.state) == ("snapshot-00000001",)
 
 
-def test_a_reader_keeps_what_it_reads_when_a_newer_one_is_there() -> None:
+def test_an_open_reader_keeps_its_snapshot_after_a_newer_one_is_committed() -> None:
     log, _ = opened(disk_with(OLD))
     reader = log.snapshot()
     assert reader is not None
@@ -214,7 +214,7 @@ def test_no_damaged_byte_goes_unnoticed(bits: int) -> None:
         assert caught.value.offset == (0 if offset < 512 else 512)
 
 
-def test_a_snapshot_that_is_missing_or_of_another_length_is_damage() -> None:
+def test_a_missing_or_wrong_length_snapshot_is_corrupt() -> None:
     state = disk_with(OLD).state
     path = FOLDER / "snapshot-00000001"
     content = state.content(path)
@@ -225,7 +225,7 @@ def test_a_snapshot_that_is_missing_or_of_another_length_is_damage() -> None:
         opened(SimulatedDisk(state.without(path)))
 
 
-def test_another_snapshot_under_its_name_is_foreign() -> None:
+def test_a_different_snapshot_under_the_same_name_is_foreign() -> None:
     disk = disk_with(OLD)
     first = disk.state.content(FOLDER / "snapshot-00000001")
     log, _ = opened(disk)
@@ -236,7 +236,7 @@ def test_another_snapshot_under_its_name_is_foreign() -> None:
         opened(SimulatedDisk(state))
 
 
-def test_a_damaged_segment_or_file_of_an_older_try_is_no_trouble() -> None:
+def test_leftovers_of_an_unfinished_snapshot_are_harmless() -> None:
     disk = disk_with(OLD)
     log, _ = opened(disk)
     written(log, NEW)  # neither finished nor given up
@@ -250,7 +250,7 @@ def test_a_damaged_segment_or_file_of_an_older_try_is_no_trouble() -> None:
     assert read(log) == NEW
 
 
-def test_blocks_that_are_whole_and_another_stream_are_damage() -> None:
+def test_valid_blocks_with_a_wrong_overall_digest_are_corrupt() -> None:
     disk = disk_with(OLD)
     with Directory(disk, FOLDER) as folder:
         reader = SnapshotReader(folder, OWNER, SnapshotID(1, len(OLD), bytes(32)))

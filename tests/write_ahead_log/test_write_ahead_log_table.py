@@ -87,12 +87,12 @@ def recovered(image: bytes) -> tuple[int, Tail]:
     return serial - 1, judge_tail(image, at, serial, SALT, FREE)
 
 
-def test_each_evidence_has_exactly_one_row() -> None:
+def test_each_case_matches_exactly_one_row() -> None:
     for values in product((False, True), repeat=len(astuple(TailEvidence(*[False] * 5)))):
         assert sum(row.when(TailEvidence(*values)) for row in TABLE) == 1
 
 
-def test_without_rot_the_log_is_sound_and_ends_where_it_was_acknowledged() -> None:
+def test_a_log_without_bit_rot_recovers_all_acknowledged_batches() -> None:
     for history in histories():
         count, tail = recovered(b"".join(history.sectors))
         whole = all(history.survived)
@@ -113,7 +113,7 @@ def test_bit_rot_never_silently_drops_an_acknowledged_batch(how_many: int, conte
                 assert least <= count <= least + all(history.survived)
 
 
-def test_rot_behind_a_batch_that_is_surely_unfinished_costs_nothing() -> None:
+def test_bit_rot_after_an_unfinished_batch_loses_nothing() -> None:
     for history in histories():
         start = history.acknowledged_sectors
         if history.survived[0]:
@@ -125,7 +125,7 @@ def test_rot_behind_a_batch_that_is_surely_unfinished_costs_nothing() -> None:
             assert tail.bad == (place * SECTOR,)
 
 
-def test_rot_in_the_last_acknowledged_batch_is_not_taken_for_a_torn_write() -> None:
+def test_bit_rot_in_the_last_acknowledged_batch_is_not_mistaken_for_a_torn_write() -> None:
     for history in histories():
         if history.acknowledged and not any(history.survived):
             last = sectors_for(history.acknowledged[-1])
@@ -134,7 +134,7 @@ def test_rot_in_the_last_acknowledged_batch_is_not_taken_for_a_torn_write() -> N
                 assert not tail.row.sound
 
 
-def test_damage_before_a_later_batch_says_that_it_was_acknowledged() -> None:
+def test_a_later_batch_proves_that_a_damaged_batch_was_acknowledged() -> None:
     sectors = [*batch(1, 1), *batch(2, SIZES[1]), *batch(3, 1), FREE]
     sectors[1] = FREE  # a lost write: outside the model, and noticed all the same
     _, tail = recovered(b"".join(sectors))
@@ -156,16 +156,16 @@ def test_a_tail_that_no_crash_explains_is_corrupt(sectors: list[bytes]) -> None:
     assert tail.row.what == "sectors contradict each other, and no crash explains it"
 
 
-def test_a_batch_that_goes_beyond_the_end_is_not_whole() -> None:
+def test_a_batch_that_extends_past_the_end_is_incomplete() -> None:
     count, tail = recovered(b"".join([*batch(1, 1), *batch(2, SIZES[2])[:2]]))
     assert (count, tail.row.sound) == (1, False)
 
 
-def test_a_position_says_where_its_sector_is() -> None:
+def test_a_position_maps_to_its_sector() -> None:
     assert place_of((3 << 32) + 5 * PAYLOAD_BYTES + 7) == ("segment-00000003", 5 * SECTOR)
 
 
-def test_a_sector_that_was_taken_in_part_is_not_acknowledged() -> None:
+def test_a_partially_written_sector_is_not_acknowledged() -> None:
     whole = batch(2, 1)[0]
     for taken in (1, 100, SECTOR - 64):
         part = whole[:taken] + FREE[taken:]

@@ -95,7 +95,7 @@ def etcdctl(cluster, *arguments, stdin=""):
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
-def test_a_bad_request_gets_the_error_of_etcd(follower, path, body, code, message):
+def test_a_bad_request_gets_the_same_error_as_in_etcd(follower, path, body, code, message):
     with pytest.raises(RequestError, match=message) as raised:
         follower(path, **body)
     assert raised.value.code == code

@@ -49,7 +49,7 @@ def test_every_field_refuses_a_value_that_is_not_of_its_type(name):
         ("", {}),
     ],
 )
-def test_what_etcd_accepts_is_accepted(document, expected):
+def test_the_parser_accepts_the_same_json_as_etcd(document, expected):
     assert parse(messages.PutRequest, document.encode()) == [messages.PutRequest(**expected)]
 
 
@@ -91,7 +91,7 @@ def test_json_matches_the_mapping_of_protobuf(name):
 
 
 @pytest.mark.parametrize("sizes", [[], [0], [1], [3, 0, 1000], [1000, 1000]], ids=str)
-def test_a_paged_reply_encodes_as_the_whole_message_does(sizes):
+def test_a_paged_reply_encodes_the_same_as_the_whole_message(sizes):
     whole = messages.TxnResponse(succeeded=True)
     children = []
     for size in sizes:

@@ -144,7 +144,7 @@ def test_advertise_takes_addresses_and_lists_of_urls(typed, urls):
     assert settings(f"--advertise={typed}").urls == urls
 
 
-def test_variables_require_client_certificates_on_the_https_urls():
+def test_environment_variables_can_require_client_certificates_on_https_urls():
     found = settings(
         ETCD_LISTEN_CLIENT_URLS="http://127.0.0.1:1,https://127.0.0.1:2",
         ETCD_CERT_FILE="A.pem",
@@ -157,7 +157,7 @@ def test_variables_require_client_certificates_on_the_https_urls():
     assert (plain.tls, protected.tls.verify_mode.name) == (None, "CERT_REQUIRED")
 
 
-def test_leftover_variables_do_not_move_a_node_that_has_a_cluster_file():
+def test_leftover_environment_variables_do_not_override_a_cluster_file():
     found = settings("--cluster=cluster.toml", ETCD_NAME="old", ETCD_DATA_DIR="old.etcd")
     assert (found.node_id, str(found.data_dir)) == ("A", "etcd-A")
 
@@ -207,7 +207,7 @@ def test_the_metrics_urls_serve_no_data(new_cluster):
             monitor.get("key")
 
 
-def test_a_node_joins_with_the_state_existing(static_cluster):
+def test_a_node_joins_with_initial_cluster_state_existing(static_cluster):
     cluster = static_cluster("join", PAXOS_ETCD, 2)
     cluster["infra0"].put("key", "value")
     cluster.members.append("infra2")

@@ -125,7 +125,7 @@ def test_grpc_over_http1_gets_an_http_error(cluster):
 
 
 @pytest.mark.parametrize("content_type", ["application/grpc+proto", "Application/GRPC; x=y"])
-def test_every_content_type_of_grpc_selects_it(client, content_type):
+def test_every_grpc_content_type_is_routed_to_grpc(client, content_type):
     stream = client.open(PUT, content_type)
     client.send(stream, messages.PutRequest(key=b"key"), end=True)
     assert client.status(stream) == 0

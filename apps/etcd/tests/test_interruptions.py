@@ -49,7 +49,7 @@ def test_a_waiter_that_leaves_a_node_without_a_quorum_does_not_block_the_lock(ou
 
 
 @pytest.mark.parametrize("leaver", ["earlier", "later"])
-def test_a_waiter_that_leaves_does_not_release_the_lock_of_a_call_with_its_lease(leaver):
+def test_a_departing_waiter_does_not_release_a_lock_held_under_the_same_lease(leaver):
     async def test(cluster):
         leader = cluster.leader
         follower = cluster.follower
@@ -100,7 +100,7 @@ def test_a_watch_stream_from_before_an_import_shows_none_of_its_data():
     ("path", "request_"),
     [("kv/range", {"key": b64("key")}), ("lease/leases", {}), ("lease/timetolive", {"ID": 7})],
 )
-def test_a_follower_that_learns_of_an_import_during_a_read_refuses_it(path, request_):
+def test_a_follower_refuses_a_read_if_it_learns_of_an_import_meanwhile(path, request_):
     async def test(cluster):
         leader = cluster.leader
         follower = cluster.follower

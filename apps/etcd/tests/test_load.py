@@ -34,7 +34,7 @@ def test_unread_ranges_hold_no_copy_of_the_store_and_block_no_other_client(new_c
         assert process.memory_info().rss - before < 60 << 20  # 40 copies would take 800 MB
 
 
-def test_1000_clients_leave_files_for_snapshots_with_a_limit_of_1024(new_cluster):
+def test_1000_clients_leave_descriptors_for_snapshots_under_a_limit_of_1024(new_cluster):
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
     cluster = new_cluster("A", files=1024)

@@ -138,7 +138,7 @@ def test_a_snapshot_ignores_later_commands():
 
 
 @SEEDS
-def test_a_slow_watcher_gets_each_event_once_in_order_or_is_told_of_the_compaction(seed):
+def test_a_slow_watcher_gets_each_event_once_in_order_or_a_compaction_error(seed):
     rng = random.Random(seed)
     store = Store()
     seen = []
@@ -237,7 +237,7 @@ def test_a_malformed_command_is_refused(command):
         Store().apply(command)
 
 
-def test_a_log_of_version_1_gives_the_snapshots_that_release_0_4_0_wrote():
+def test_a_version_1_log_gives_the_same_snapshots_as_release_0_4_0():
     digest = hashlib.sha256()
     store = Store()
     for _ in random_history(1, store):
@@ -246,7 +246,7 @@ def test_a_log_of_version_1_gives_the_snapshots_that_release_0_4_0_wrote():
 
 
 @SEEDS
-def test_the_live_size_is_that_of_the_current_keys(seed):
+def test_the_live_size_counts_only_current_keys(seed):
     store = Store()
     for _ in random_history(seed, store, steps=100):
         live = store.keys.live(EVERYTHING)
@@ -285,7 +285,7 @@ def test_periodic_compaction_keeps_the_revisions_of_one_period():
         assert min(second, 100) <= store.state.revision - store.state.compacted <= 110
 
 
-def test_nothing_is_compacted_if_that_is_left_to_clients():
+def test_nothing_is_compacted_when_automatic_compaction_is_off():
     store = Store()
     for _ in range(10):
         run(store, put(b"a", bytes(1000)))
@@ -347,7 +347,7 @@ def test_a_key_whose_lease_ended_during_the_import_still_expires():
         batch(first=True, id=0),
     ],
 )
-def test_an_import_in_progress_refuses_what_does_not_continue_it(command):
+def test_an_import_in_progress_refuses_unrelated_commands(command):
     store = version_2(Store())
     run(store, batch(record(2, b"a"), first=True))
     before = list(store.snapshot())

@@ -86,7 +86,7 @@ def test_a_barrier_that_fails_after_its_reader_left_logs_nothing(cluster, tmp_pa
     assert [record for record in caplog.records if record.name == "asyncio"] == []
 
 
-def test_has_leader_becomes_false_without_a_quorum(tmp_path):
+def test_the_has_leader_flag_is_cleared_without_a_quorum(tmp_path):
     async def lose_leader(log):
         async with serve_log(log.cluster, log.folder("A"), Store) as server:
             node = StoreNode(server, LeaseClock(), "", Limits())

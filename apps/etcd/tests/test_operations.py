@@ -57,7 +57,7 @@ def test_grpc_health_reports_a_ready_node_as_serving(cluster):
         eventually(lambda: client.call(HEALTH, request, kind) == kind(status="SERVING"))
 
 
-def test_an_operators_alarm_stops_puts_on_all_nodes_until_it_is_cleared(cluster):
+def test_an_alarm_raised_by_an_operator_blocks_puts_on_all_nodes_until_cleared(cluster):
     cluster["A"]("maintenance/alarm", action="ACTIVATE", alarm="NOSPACE", memberID=7)
     cluster["B"].get("barrier")
     with pytest.raises(RequestError, match=errors.NO_SPACE):
@@ -116,7 +116,7 @@ def test_a_waiter_that_disconnects_leaves_the_queue(cluster):
     eventually(lambda: contenders(cluster["A"], "left") == 1)
 
 
-def test_a_restarted_follower_reports_the_time_that_a_lease_has_left_on_the_leader(cluster):
+def test_a_restarted_follower_reports_the_same_lease_ttl_as_the_leader(cluster):
     (lease,) = leases(cluster["A"], 1)
 
     def left(name):
@@ -130,7 +130,7 @@ def test_a_restarted_follower_reports_the_time_that_a_lease_has_left_on_the_lead
     eventually(lambda: left(cluster.leader()) >= left(follower) > 0)
 
 
-def test_a_restarted_node_without_a_quorum_answers_nothing_from_its_old_state(new_cluster):
+def test_a_restarted_node_without_a_quorum_serves_no_stale_state(new_cluster):
     cluster = new_cluster("AB")
     cluster["A"].put("key", "old")
     cluster.kill("A")
