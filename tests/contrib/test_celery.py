@@ -171,6 +171,31 @@ def test_a_consumer_that_cancels_itself_keeps_its_message_and_returns_the_rest(c
 
 
 @pytest.mark.long
+def test_two_channels_that_consume_one_queue_acknowledge_their_own_messages(connect):
+    worker = connect("worker")
+    publish(worker, 1, 2)
+    first, second = (consume(worker.channel(), TASKS, prefetch_count=1)[1] for _ in range(2))
+    for _ in range(2):
+        worker.drain_events(timeout=WAIT)
+    assert (len(first), len(second)) == (1, 1)
+    for message in first + second:
+        message.ack()
+    worker.close()
+    assert get(connect("other")) is None
+
+
+@pytest.mark.long
+def test_a_consumer_outlasts_another_of_the_same_queue(connect):
+    worker = connect("worker")
+    _, messages = consume(worker, TASKS)
+    other, _ = consume(worker, TASKS)
+    other.cancel()
+    publish(worker, "task")
+    worker.drain_events(timeout=WAIT)
+    assert [message.payload for message in messages] == ["task"]
+
+
+@pytest.mark.long
 def test_an_event_loop_delivers_messages(connect):
     worker = connect("worker")
     publish(worker, 1, 2)
@@ -227,7 +252,17 @@ def test_the_temporary_queue_of_a_dead_client_is_unbound_and_then_deleted(paxos_
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("item", ["{", "[]", "{}", '{"properties": 1}'])
+@pytest.mark.parametrize(
+    "item",
+    [
+        "{",
+        "[]",
+        "{}",
+        '{"properties": 1}',
+        '{"properties": {"body_encoding": "base64"}, "body": "x"}',
+        '{"properties": {"body_encoding": "unknown"}, "body": "x"}',
+    ],
+)
 def test_an_item_that_is_not_a_message_is_logged_and_discarded(
     paxos_cluster, connect, caplog, item
 ):

@@ -70,6 +70,12 @@ class Binding(NamedTuple):
     queue: str
 
 
+class _Consumer(NamedTuple):
+    queue: str
+    no_ack: bool
+    callback: Callable[[virtual.Message], object]
+
+
 class _Store:
     """An open cluster, and the objects in which Celery keeps its data."""
 
@@ -246,7 +252,9 @@ class _Channel(virtual.Channel):
         self._unacknowledged: dict[str, blocking.ReceivedJob[str]] = {}
         """The job of each delivery tag, oldest first."""
 
-        self._no_ack_queues: set[str] = set()
+        self._consumer_by_tag: dict[str, _Consumer] = {}
+        """Kombu's own table has one callback per queue, for all channels of a connection."""
+
         self._receiver: _Receiver | None = None
 
     # Queues and bindings.
@@ -294,25 +302,27 @@ class _Channel(virtual.Channel):
 
     # Consuming.
 
-    def basic_consume(self, queue: str, no_ack: bool, *args: Any, **options: Any) -> None:
-        super().basic_consume(queue, no_ack, *args, **options)
-        if no_ack:
-            self._no_ack_queues.add(queue)
-        else:
-            self._no_ack_queues.discard(queue)
+    def basic_consume(
+        self, queue: str, no_ack: bool, callback: Callable[..., object], consumer_tag: str, **_: Any
+    ) -> None:
+        self._consumer_by_tag[consumer_tag] = _Consumer(queue, no_ack, callback)
         self._replace_receiver()
 
     def basic_cancel(self, consumer_tag: str) -> None:
-        super().basic_cancel(consumer_tag)
+        self._consumer_by_tag.pop(consumer_tag, None)
         self._replace_receiver()
 
     def _replace_receiver(self) -> None:
         if self._receiver is not None:
             self._receiver.stop()
             self._receiver = None
-        if self._active_queues and not self.closed:
-            self._receiver = _Receiver(self, self._active_queues)
-            self._receiver.start()
+        if self._consumer_by_tag:
+            self._start_receiver()
+
+    def _start_receiver(self) -> None:
+        names = [consumer.queue for consumer in self._consumer_by_tag.values()]
+        self._receiver = _Receiver(self, names)
+        self._receiver.start()
 
     def _wake_receiver(self) -> None:
         receiver = self._receiver
@@ -330,30 +340,26 @@ class _Channel(virtual.Channel):
             raise
         except TimeoutError:
             return None
-        payload = self._accept(job, no_ack)
-        if payload is None:
-            return None
-        message = self.Message(payload, channel=self)
-        if not no_ack:
-            self.qos.append(message, message.delivery_tag)
-        return message
+        return self._accept(job, no_ack)
 
     def deliver(self, job: blocking.ReceivedJob[str]) -> bool:
-        """Pass a job to its consumer. Return False if it was not a message."""
-        queue = job.queue.removeprefix(self.store.queue_prefix)
-        payload = self._accept(job, queue in self._no_ack_queues)
-        if payload is None:
+        """Pass a job to the latest consumer of its queue. Return False if it was not a message."""
+        by_queue = {consumer.queue: consumer for consumer in self._consumer_by_tag.values()}
+        consumer = by_queue[job.queue.removeprefix(self.store.queue_prefix)]
+        message = self._accept(job, consumer.no_ack)
+        if message is None:
             return False
-        self.connection._deliver(payload, queue)
+        consumer.callback(message)
         return True
 
-    def _accept(self, job: blocking.ReceivedJob[str], no_ack: bool) -> _Payload | None:
+    def _accept(self, job: blocking.ReceivedJob[str], no_ack: bool) -> virtual.Message | None:
         """Decode a job, and acknowledge it or keep it under a new delivery tag."""
         tag = self._next_delivery_tag()
         try:
             payload: _Payload = json.loads(job.item)
             payload["properties"]["delivery_tag"] = tag
-        except (KeyError, TypeError, ValueError):  # it would stop every worker in turn
+            message = self.Message(payload, channel=self)
+        except Exception:  # it would stop every worker in turn
             log.exception("discarding an item of %r that is not a message: %r", job.queue, job.item)
             job.ack()
             return None
@@ -361,7 +367,8 @@ class _Channel(virtual.Channel):
             job.ack()
         else:
             self._unacknowledged[tag] = job
-        return payload
+            self.qos.append(message, tag)
+        return message
 
     def check_session(self) -> None:
         """Raise `LockLostError` if the cluster has taken back the unacknowledged messages.
@@ -400,6 +407,8 @@ class _Channel(virtual.Channel):
             self._wake_receiver()
 
     def close(self) -> None:
+        self._consumer_by_tag.clear()
+        self._replace_receiver()
         super().close()
         self.basic_recover(requeue=True)
 
