@@ -72,6 +72,12 @@ def consume(connection, *queues, **options):
     return consumer, messages
 
 
+def start_receiving(connection):
+    """Make the consumers of a connection wait for their queues, which must be empty."""
+    with pytest.raises(TimeoutError):
+        connection.drain_events(timeout=0)
+
+
 @pytest.mark.long
 def test_a_message_is_not_redelivered_while_its_session_lives(paxos_cluster, connect):
     worker, other = connect("worker"), connect("other")
@@ -113,6 +119,7 @@ def test_a_consumer_gets_a_connection_error_once_its_messages_are_lost(paxos_clu
 def test_an_idle_consumer_waits_through_an_outage(paxos_cluster, connect):
     worker = connect("worker")
     _, messages = consume(worker, TASKS)
+    start_receiving(worker)
     paxos_cluster.crash("A", "B", "C")
     paxos_cluster.sleep(15)
     paxos_cluster.start("A", "B", "C")
@@ -193,6 +200,16 @@ def test_a_consumer_outlasts_another_of_the_same_queue(connect):
     publish(worker, "task")
     worker.drain_events(timeout=WAIT)
     assert [message.payload for message in messages] == ["task"]
+
+
+@pytest.mark.long
+def test_a_consumer_of_several_queues_gets_the_messages_of_each_in_order(connect):
+    worker = connect("worker")
+    publish(worker, 1, 2, 3, 4)
+    _, messages = consume(worker, TASKS, *(Queue(name) for name in "abc"))
+    for _ in range(4):
+        worker.drain_events(timeout=WAIT)
+    assert [message.payload for message in messages] == [1, 2, 3, 4]
 
 
 @pytest.mark.long

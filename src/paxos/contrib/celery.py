@@ -256,6 +256,7 @@ class _Channel(virtual.Channel):
         """Kombu's own table has one callback per queue, for all channels of a connection."""
 
         self._receiver: _Receiver | None = None
+        self._is_start_pending = False
 
     # Queues and bindings.
 
@@ -316,13 +317,18 @@ class _Channel(virtual.Channel):
         if self._receiver is not None:
             self._receiver.stop()
             self._receiver = None
-        if self._consumer_by_tag:
-            self._start_receiver()
+        if self._consumer_by_tag and not self._is_start_pending:
+            # Not yet: more queues may follow, and a replaced receiver can reorder messages.
+            self._is_start_pending = True
+            self.connection.call_in_drain(self._start_receiver)
 
-    def _start_receiver(self) -> None:
+    def _start_receiver(self) -> bool:
+        self._is_start_pending = False
         names = [consumer.queue for consumer in self._consumer_by_tag.values()]
-        self._receiver = _Receiver(self, names)
-        self._receiver.start()
+        if names:
+            self._receiver = _Receiver(self, names)
+            self._receiver.start()
+        return False
 
     def _wake_receiver(self) -> None:
         receiver = self._receiver
@@ -437,7 +443,7 @@ class PaxosTransport(virtual.Transport):
         self._url = _checked_url(str(client.hostname), self._options)
         self._hub: Hub | None = None
         self._calls: deque[Callable[[], bool]] = deque()
-        """What the receivers have left for the draining thread: at most one delivery each."""
+        """What the channels and their receivers have left for the draining thread."""
 
     def as_uri(self, uri: str, include_password: bool = False, mask: str = "**") -> str:
         """Return the URL. It never contains a secret."""
