@@ -116,16 +116,36 @@ def test_a_consumer_gets_a_connection_error_once_its_messages_are_lost(paxos_clu
 
 
 @pytest.mark.long
-def test_an_idle_consumer_waits_through_an_outage(paxos_cluster, connect):
+def test_an_idle_consumer_logs_an_outage_and_waits_through_it(paxos_cluster, connect, caplog):
     worker = connect("worker")
     _, messages = consume(worker, TASKS)
     start_receiving(worker)
     paxos_cluster.crash("A", "B", "C")
+    while "no answer about new tasks" not in caplog.text:
+        paxos_cluster.sleep(1)
     paxos_cluster.sleep(15)
+    assert caplog.text.count("no answer about new tasks") == 1
     paxos_cluster.start("A", "B", "C")
     publish(connect("sender"), "task")
     worker.drain_events(timeout=WAIT)
     assert [message.payload for message in messages] == ["task"]
+
+
+@pytest.mark.long
+def test_a_message_that_is_lost_before_its_delivery_is_received_again(paxos_cluster, connect):
+    worker = connect("worker")
+    _, messages = consume(worker, TASKS)
+    start_receiving(worker)
+    publish(worker, "task")
+    queue = paxos_cluster.queue[str]("celery:queue:tasks")
+    while not worker.transport._calls:
+        paxos_cluster.sleep(0.1)
+    paxos_cluster.cut("worker")
+    paxos_cluster.sleep(10)
+    paxos_cluster.heal()
+    worker.drain_events(timeout=WAIT)
+    messages[0].ack()
+    assert queue.jobs() == []
 
 
 @pytest.mark.long

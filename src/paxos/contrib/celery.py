@@ -177,6 +177,7 @@ class _Receiver(threading.Thread):
         """Whether a job is undelivered, or is being delivered."""
 
         self._is_stopped = False
+        self._is_unavailable = False
 
     def run(self) -> None:
         try:
@@ -198,8 +199,15 @@ class _Receiver(threading.Thread):
     def _receive(self) -> None:
         try:
             job = self._channel.store.cluster.receive(self._queues, timeout=_RECEIVE_TIMEOUT)
-        except (TimeoutError, blocking.OverloadedError):
+        except blocking.UnavailableError as error:
+            if not self._is_unavailable:
+                log.warning("no answer about new tasks, retrying: %s", error)
+            self._is_unavailable = True
             return
+        except (TimeoutError, blocking.OverloadedError):
+            self._is_unavailable = False
+            return
+        self._is_unavailable = False
         with self._changed:
             if not self._is_stopped:
                 self._undelivered = job
@@ -217,7 +225,7 @@ class _Receiver(threading.Thread):
     def _deliver(self) -> bool:
         job = self._take_undelivered()
         try:
-            return job is not None and self._channel.deliver(job)
+            return job is not None and not job.is_lost and self._channel.deliver(job)
         finally:
             self._is_ahead = False
             self.wake()
