@@ -266,6 +266,19 @@ def test_an_exchange_routes_to_the_queues_of_other_clients(connect, kind, bound_
 
 
 @pytest.mark.long
+def test_a_binding_that_failed_can_be_declared_again(paxos_cluster, connect):
+    worker = connect("worker")
+    queue = TASKS(worker)
+    queue.exchange.declare()
+    paxos_cluster.cut("worker")
+    with pytest.raises(FaultError):
+        queue.queue_bind()
+    paxos_cluster.heal()
+    publish(worker, "task")
+    assert get_all(worker) == ["task"]
+
+
+@pytest.mark.long
 def test_the_temporary_queue_of_a_dead_client_is_unbound_and_then_deleted(paxos_cluster, connect):
     exchange = Exchange("control", "fanout")
 

@@ -273,7 +273,11 @@ class _Channel(virtual.Channel):
             self.store.declared_temporary.add(queue)
 
     def _queue_bind(self, exchange: str, routing_key: str, pattern: str | None, queue: str) -> None:
-        self.store.bind(exchange, Binding(routing_key or "", pattern, queue))
+        try:
+            self.store.bind(exchange, Binding(routing_key or "", pattern, queue))
+        except BaseException:  # kombu has already recorded the binding, and would skip a retry
+            self.state.binding_delete(queue, exchange, routing_key)
+            raise
 
     def queue_unbind(
         self, queue: str, exchange: Any = None, routing_key: str = "", *_: Any, **__: Any
