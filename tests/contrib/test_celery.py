@@ -359,6 +359,13 @@ def test_a_result_expires_after_the_configured_time(paxos_cluster, app, expires,
 
 
 @pytest.mark.long
+def test_an_oversized_exception_still_fails_its_task(app):
+    app.backend.mark_as_failure("id", ValueError("x" * 300_000), traceback="x" * 300_000)
+    with pytest.raises(MisuseError, match=r"this result takes 60\d{4} bytes"):
+        app.AsyncResult("id").get(timeout=WAIT)
+
+
+@pytest.mark.long
 def test_a_forgotten_result_is_removed(paxos_cluster, app):
     app.backend.mark_as_done("id", 7)
     app.AsyncResult("id").forget()

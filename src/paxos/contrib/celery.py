@@ -29,7 +29,7 @@ from paxos import FaultError, MisuseError, blocking
 from paxos.runtime import find_cluster
 
 try:
-    from celery import Celery
+    from celery import Celery, states
     from celery.app.backends import BACKEND_ALIASES
     from celery.backends.base import KeyValueStoreBackend
     from kombu.asynchronous import Hub
@@ -565,6 +565,23 @@ class PaxosBackend(KeyValueStoreBackend):
         data = value.encode() if isinstance(value, str) else value
         _check_size("this result", len(data))
         self._store.results.set(key, data, ttl=self.expires or None)
+
+    def store_result(
+        self,
+        task_id: str,
+        result: Any,
+        state: str,
+        traceback: str | None = None,
+        request: Any = None,
+        **options: Any,
+    ) -> Any:
+        """Store a result. An exception that is too large is replaced, so that its task fails."""
+        try:
+            return super().store_result(task_id, result, state, traceback, request, **options)
+        except MisuseError as error:
+            if state not in states.EXCEPTION_STATES:
+                raise
+            return super().store_result(task_id, error, state, None, request, **options)
 
     def delete(self, key: str) -> None:
         """Remove a result."""
