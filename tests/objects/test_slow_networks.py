@@ -43,8 +43,8 @@ class Links:
         delay = self.round_trip / 2 if is_between_nodes else 0.0
         self.carried += size if is_between_nodes else 0
         self._free_at[way] = max(self._free_at[way], loop.time()) + size / rate + 1e-6
-        pipe._free_at = max(pipe._free_at + 1e-6, self._free_at[way] + delay + 1e-4)
-        loop.call_at(pipe._free_at, call, *arguments, context=pipe.other._context)
+        pipe._last_arrival = max(pipe._last_arrival + 1e-6, self._free_at[way] + delay + 1e-4)
+        loop.call_at(pipe._last_arrival, call, *arguments, context=pipe.other._context)
 
 
 @pytest.fixture
