@@ -227,3 +227,18 @@ def test_a_lock_is_kept_during_its_clients_writes_and_released_after_them(links)
 
     links.rate = 1.5 * MBIT
     run(scenario)
+
+
+@pytest.mark.long
+def test_closing_refunds_more_jobs_than_the_link_carries_in_a_second(links):
+    async def scenario(cluster, client):
+        async with cluster.connect("worker") as worker:
+            queue = worker.queue[int]("jobs", max_attempts=1, dead_letters="failed")
+            for start in range(0, 1000, 100):
+                await asyncio.gather(*map(queue.put, range(start, start + 100)))
+                await asyncio.gather(*(queue.receive() for _ in range(100)))
+            links.client_rate = MBIT / 5
+        await asyncio.sleep(20)
+        assert await client.queue[int]("jobs").copy() == [*range(1000)]
+
+    run(scenario, nodes="A")

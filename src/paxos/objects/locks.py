@@ -16,6 +16,7 @@ from contextlib import AbstractAsyncContextManager, aclosing, asynccontextmanage
 from contextvars import ContextVar
 from functools import partial
 from inspect import isawaitable, signature
+from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 from paxos._compat import compatible
@@ -59,6 +60,9 @@ CONFIRM_TIMEOUT: Final = 1.0
 
 CANCEL_TIMEOUT: Final = 4.0
 """Seconds that `close` waits for a task that holds a lock, after each of two cancellations."""
+
+CLOSE_BATCH: Final = 100
+"""How many handles `close` gives back at a time. Each batch gets `RELEASE_TIMEOUT` seconds."""
 
 LOCK: Final = "the lock"
 ITEM: Final = "the hold on an item of the queue"
@@ -530,10 +534,7 @@ class Locks:
         if cancel_holders:
             await self._cancel_holders(closer, interrupt_cleanup=False)
             await self._cancel_holders(closer, interrupt_cleanup=True)
-        for hold in reversed([*self._handles.values()]):  # each item returns to the front
-            if not hold.request.is_finishing:
-                self._mark_lost(hold)
-            self._end_handle(hold)
+        await self._return_handles()
         running = self._running(closer)
         for request in self._holder.requests:
             if request not in running:
@@ -543,6 +544,24 @@ class Locks:
         if pending:
             await asyncio.wait(pending, timeout=RELEASE_TIMEOUT)
         await self.lease.close()
+
+    async def _return_handles(self) -> None:
+        """Give back all handles, newest first, because each item returns to the front.
+
+        This goes on in batches for as long as the cluster answers. A job whose release has not
+        arrived when the lease ends would lose an attempt.
+        """
+        is_answering = True
+        while self._handles:
+            batch = list(islice(reversed(self._handles.values()), CLOSE_BATCH))
+            for hold in batch:
+                if not hold.request.is_finishing:
+                    self._mark_lost(hold)
+                self._end_handle(hold)
+            if self._handles and is_answering:
+                last = batch[-1].request
+                await self._wait_for_release(last, RELEASE_TIMEOUT)
+                is_answering = not last.releases
 
     def _update(self, now: float) -> None:
         """Wake the waiters, and cancel the blocks that have lost their locks."""
