@@ -221,6 +221,14 @@ def test_a_renewal_that_cannot_list_all_claims_drops_none() -> None:
     assert (drop_below, len(listed)) == (0, MAX_RENEWED)
 
 
+def test_a_renewal_checks_the_locks_of_a_client_with_many_jobs() -> None:
+    holder, held = holding(0.1)
+    for _ in range(MAX_RENEWED):
+        holder.take("jobs", "queue[int]")
+    _, _, drop_below, listed = decode(holder.orders(4.0)[0].call.payload)
+    assert (drop_below, listed) == (0, [held.number])
+
+
 def test_claims_that_time_out_in_an_outage_leave_a_bounded_number_of_releases() -> None:
     holder, releases = LeaseClient(3600.0, random.Random(1)), list[PendingCall]()
     held = holder.want("held")

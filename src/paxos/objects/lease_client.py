@@ -20,6 +20,7 @@ import random
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
+from itertools import islice
 from typing import Any, ClassVar, Final, TypeAlias
 
 from paxos.engine.operations import Priority
@@ -129,6 +130,8 @@ class LockRequest:
     may_be_released: bool = False
     """Whether a release may have been applied unnoticed. The next one then finds no claim."""
 
+    is_item: bool = False
+
     @property
     def is_there(self) -> bool:
         """Whether the request was granted, even if the lock has been lost since."""
@@ -207,8 +210,11 @@ class LeaseClient:
     def take(self, queue: str, kind: str, retry: Retry | None = None) -> LockRequest:
         """Request an item of a queue. The request gets a token when it has an item."""
         if retry is None:
-            return self._add_request(queue, partial(Objects.take.call, queue, kind))
-        return self._add_request(queue, partial(Objects.take_job.call, queue, kind, retry))
+            request = self._add_request(queue, partial(Objects.take.call, queue, kind))
+        else:
+            request = self._add_request(queue, partial(Objects.take_job.call, queue, kind, retry))
+        request.is_item = True
+        return request
 
     def acknowledge(self, request: LockRequest) -> None:
         """Remove a taken item from its queue. The request ends up acknowledged or lost."""
@@ -340,8 +346,8 @@ class LeaseClient:
         self._is_renewing = True
         known = self._claims_to_renew()
         drop_below = self._next_claim
-        if len(known) > MAX_RENEWED:  # check a sample of the tokens, and drop nothing
-            known = dict(self._rng.sample([*known.items()], MAX_RENEWED))
+        if len(known) > MAX_RENEWED:  # check only the locks, and drop nothing
+            known = self._lock_tokens()
             drop_below = 0
 
         def answered(tokens: list[int | None] | None, _: float) -> None:
@@ -380,6 +386,11 @@ class LeaseClient:
             if release.lease == self.lease:
                 tokens[release.request.number] = 0
         return tokens
+
+    def _lock_tokens(self) -> dict[int, int]:
+        """Return the tokens of up to `MAX_RENEWED` locks. Items are never released by force."""
+        locks = (request for request in self._requests.values() if not request.is_item)
+        return {request.number: request.token for request in islice(locks, MAX_RENEWED)}
 
     def _extend(self, sent_at: float) -> None:
         self.good_until = sent_at + self._duration
