@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import random
+from collections import Counter
 from contextlib import suppress
 from itertools import count, pairwise
 
@@ -322,6 +323,54 @@ def test_a_failing_job_keeps_its_retry_after_a_crash_with_other_jobs_running(
     assert failed.count(b"a") == failures
     assert ready(objects, "dead") == [b"a", *neighbors]
     assert objects.suspects == objects.running_suspects == {}
+
+
+@pytest.mark.parametrize("delay", [None, 0, 1000])
+def test_a_suspect_whose_attempt_is_refunded_stays_a_suspect(delay: int | None) -> None:
+    twice = Retry(0, 2, "dead")
+    objects = with_jobs(b"a", b"fatal")
+    run_worker(objects, 2, twice)
+    objects.take_job(*JOBS, twice, 1, 1)
+    assert objects.attempt(1, 1, twice) == 2
+    if delay is None:
+        objects.refund(1, 1)
+    else:
+        objects.return_later(1, 1, delay)
+    elapse(objects, 2000)
+    done = run_worker(objects, 3, twice) + run_worker(objects, 4, twice)
+    assert (done, ready(objects, "dead")) == ([b"a"], [b"fatal"])
+    assert objects.suspects == objects.running_suspects == {}
+
+
+@pytest.mark.parametrize("max_attempts", [1, 2, 3])
+def test_a_job_gets_at_most_one_extra_attempt_and_only_after_a_crash_beside_another(
+    max_attempts: int,
+) -> None:
+    retry = Retry(0, max_attempts, "dead")
+    for seed in range(10):
+        rng = random.Random(seed)
+        objects = with_jobs(b"a", b"b", b"c")
+        runs = Counter[bytes]()
+        neighbors: set[bytes] = set()
+        lease = 1
+        while objects.size(*JOBS):
+            lease += 1
+            objects.open_lease(lease, FOREVER)
+            running = []
+            for number in range(rng.randint(1, objects.size(*JOBS))):
+                objects.take_job(*JOBS, retry, lease, number)
+                if objects.attempt(lease, number, retry):
+                    running.append(objects.item(lease, number))
+            runs.update(running)
+            if rng.random() < 0.5:  # they fail, and their worker lives
+                objects.renew(lease, 3, [])
+            elif len(running) > 1:
+                neighbors.update(running)
+            objects.end_lease(lease)
+            elapse(objects, 2000)
+        for item in (b"a", b"b", b"c"):
+            extra = 1 if item in neighbors and max_attempts > 1 else 0
+            assert max_attempts <= runs[item] <= max_attempts + extra, f"seed {seed}"
 
 
 def test_jobs_that_only_raised_can_run_their_last_attempts_concurrently() -> None:

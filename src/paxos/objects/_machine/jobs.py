@@ -71,20 +71,17 @@ class JobStore(TimerStore):
     @command(since=3)
     def refund(self, lease: int, number: int) -> bool:
         """Return a taken item to the front of its queue, without counting the attempt."""
-        items = self._taken_by(lease)
-        taken = items.get(number)
-        if taken is not None and taken.retry is not None:
-            items[number] = replace(taken, attempts=taken.attempts - 1, retry=None)
+        self._refund_attempt(lease, number)
         return self.release(lease, number)
 
     @command(since=4)
     def return_later(self, lease: int, number: int, delay: int) -> bool:
         """Like `refund`, but add the item to the end of its queue after a delay."""
+        self._refund_attempt(lease, number)
         taken = self._taken_by(lease).pop(number, None)
         was_found = self.release(lease, number)
         if taken is not None and taken.queue is not None:
-            attempts = taken.attempts if taken.retry is None else taken.attempts - 1
-            self._enqueue(self.objects[taken.queue], taken.queue, taken.item, attempts, delay)
+            self._enqueue(self.objects[taken.queue], taken.queue, taken.item, taken.attempts, delay)
         return was_found
 
     @query_since_4
@@ -98,6 +95,13 @@ class JobStore(TimerStore):
         queue = self._lookup(name, kind) or Stored(kind)
         in_progress = self._takers.count(name, self.leases)
         return QueueStats(len(queue.entries), len(queue.delayed), in_progress)
+
+    def _refund_attempt(self, lease: int, number: int) -> None:
+        """Undo `attempt`, if it was called for this claim."""
+        items = self._taken_by(lease)
+        taken = items.get(number)
+        if taken is not None and taken.retry is not None:
+            items[number] = replace(taken, attempts=taken.attempts - 1, retry=None)
 
     def _drop(self, claims: dict[int, list[int]]) -> None:
         failed: list[Taken] = []

@@ -108,10 +108,20 @@ class SuspectStore(JobStore, GrantTimeStore):
         """Remember a running item, if it has a last attempt to come."""
         if taken.retry is None or taken.retry.max_attempts is None or is_spent(taken, taken.retry):
             return
+        self._remember_suspect(taken, had_neighbors=had_neighbors)
+
+    def _remember_suspect(self, taken: Taken, *, had_neighbors: bool) -> None:
         suspect = _hash_of(taken), had_neighbors
         self.suspects[suspect] = self.suspects.get(suspect, 0) + 1
         if len(self.suspects) > MAX_SUSPECTS:
             del self.suspects[next(iter(self.suspects))]
+
+    def _refund_attempt(self, lease: int, number: int) -> None:
+        running = self.running_suspects.get(lease, {}).get(number)
+        taken = self._taken_by(lease).get(number)
+        if running is not None and taken is not None:  # a refunded attempt proves nothing
+            self._remember_suspect(taken, had_neighbors=running.had_neighbors)
+        super()._refund_attempt(lease, number)
 
     def _drop(self, claims: dict[int, list[int]]) -> None:
         for lease, numbers in claims.items():
