@@ -60,7 +60,8 @@ class Queue(SharedObject, Generic[V]):
         Args:
             cluster: An open cluster.
             name: The name of the queue.
-            max_attempts: How many times an item is tried before it moves to `dead_letters`.
+            max_attempts: How many times an item is tried before it moves to `dead_letters`. If
+                this is above 1, a worker that crashes while it runs several items can add one try.
             retry_delay: Seconds until a failed item is ready again. This doubles with each attempt,
                 up to one day. The default is 0.
             dead_letters: The name of another queue of the same type. Pass it together with

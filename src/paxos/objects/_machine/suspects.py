@@ -22,7 +22,7 @@ MAX_SUSPECTS: Final = 10_000
 """How many suspects are remembered. One that is cancelled or deleted leaves only by this limit."""
 
 HASHED_BYTES: Final = 2048
-"""How much of each end of an item identifies it. A mix-up can only postpone an attempt."""
+"""How much of each end of an item identifies it. A mix-up can postpone or add an attempt."""
 
 SHORTEST_POSTPONEMENT: Final = 1000
 LONGEST_POSTPONEMENT: Final = 60_000
