@@ -501,87 +501,6 @@ class Node(Immutable, Generic[V]):
             case _:
                 return Step(self)
 
-    def admit(self, envelope: Envelope[object]) -> Step[Self, V]:
-        """Refuse a misaddressed or forged envelope. Otherwise, remember its sender."""
-        refused = self.refusal(envelope)
-        if refused is not None:
-            return Step(self, events=(refused,))
-        return Step(self.remember(envelope.sender))
-
-    def refusal(
-        self, envelope: Envelope[object], kinds: tuple[type, ...] = MESSAGES
-    ) -> EnvelopeRefused | None:
-        """Return the event that refuses this envelope, or None if it is acceptable.
-
-        `kinds` are the messages that this kind of node handles.
-        """
-        reason = self._reason_to_refuse(envelope)
-        is_checked = envelope.sender is self.identity or envelope.__class__ is CheckedEnvelope
-        if reason is None and not is_checked:
-            reason = flaw_in(envelope.message, kinds)
-        if reason is None:
-            return None
-        return EnvelopeRefused(envelope.sender, reason)
-
-    def remember(self, sender: Identity) -> Self:
-        """Remember the incarnation with which a member was first seen."""
-        known = (sender.node_id, sender.incarnation)
-        if known in self.incarnations or not self.quorums.is_member(sender.node_id):
-            return self
-        incarnations = sorted([*self.incarnations, known])
-        return replace(self, incarnations=tuple(incarnations))
-
-    def observe(self, proposal_id: ProposalID) -> Self:
-        """Remember that this ID exists, so that the next ballot starts above it."""
-        proposer = self.proposer.observe(proposal_id)
-        if proposer is self.proposer:
-            return self
-        return replace(self, proposer=proposer)
-
-    def _reason_to_refuse(self, envelope: Envelope[object]) -> str | None:
-        sender = envelope.sender
-        own = self.identity
-        if sender == own and envelope.recipient == own.node_id:
-            return None
-        if envelope.version != FORMAT_VERSION:
-            return f"format version {envelope.version} instead of {FORMAT_VERSION}"
-        if envelope.recipient != own.node_id:
-            return f"meant for {envelope.recipient}"
-        if sender.cluster != own.cluster:
-            return f"of cluster {sender.cluster} instead of {own.cluster}"
-        if sender.epoch != own.epoch:
-            return f"of epoch {sender.epoch} instead of {own.epoch}"
-        if sender.node_id == own.node_id:
-            return "another node uses this node's ID"
-        for node_id, incarnation in self.incarnations:
-            if node_id == sender.node_id and incarnation != sender.incarnation:
-                return "this member lost its disk, and with it its promises: replace it"
-        return None
-
-    def to_members(self, message: Message[V]) -> tuple[Envelope[Message[V]], ...]:
-        """Address a message to every member, this node included."""
-        return tuple(Envelope(self.identity, member, message) for member in self.quorums.members)
-
-    def to(self, recipient: str, message: Message[V]) -> tuple[Envelope[Message[V]], ...]:
-        """Address a message to one node."""
-        return (Envelope(self.identity, recipient, message),)
-
-    def learn(self, learner: Learner[V]) -> Step[Self, V]:
-        """Adopt the learner's new state. Once a value is chosen, this node's ballots end."""
-        chosen = learner.chosen
-        if chosen is NOTHING_CHOSEN or self.chosen is not NOTHING_CHOSEN:
-            return Step(replace(self, learner=learner))
-        if self.acceptor.accepted is not NOTHING_ACCEPTED:
-            _check_no_conflict(chosen, self.acceptor.accepted)
-        node = replace(self, learner=learner, proposer=self.proposer.abandon())
-        return Step(node, events=(ValueChosen(chosen),))
-
-    def tell(self, late_comer: str) -> Step[Self, V]:
-        """Send the decision to another node, if this node knows it."""
-        if self.chosen is NOTHING_CHOSEN or late_comer == self.node_id:
-            return Step(self)
-        return Step(self, self.to(late_comer, Chosen(self.chosen)))
-
     def _reply_as_acceptor(self, sender: str, message: Prepare | Accept[V]) -> Step[Self, V]:
         """Reply as an acceptor. If a value is already chosen, send the decision to the proposer."""
         if self.chosen is not NOTHING_CHOSEN:
@@ -605,6 +524,16 @@ class Node(Immutable, Generic[V]):
             return Step(node, events=(BallotLost(nack.id, proposer.highest_seen),))
         return Step(node)
 
+    def learn(self, learner: Learner[V]) -> Step[Self, V]:
+        """Adopt the learner's new state. Once a value is chosen, this node's ballots end."""
+        chosen = learner.chosen
+        if chosen is NOTHING_CHOSEN or self.chosen is not NOTHING_CHOSEN:
+            return Step(replace(self, learner=learner))
+        if self.acceptor.accepted is not NOTHING_ACCEPTED:
+            _check_no_conflict(chosen, self.acceptor.accepted)
+        node = replace(self, learner=learner, proposer=self.proposer.abandon())
+        return Step(node, events=(ValueChosen(chosen),))
+
     def _announce(self, step: Step[Self, V], chosen: Chosen[V] | None) -> Step[Self, V]:
         """Send the decision to all other members, if this node has just counted a quorum."""
         if chosen is None:
@@ -612,6 +541,77 @@ class Node(Immutable, Generic[V]):
         others = [member for member in self.quorums.members if member != self.node_id]
         messages = tuple(Envelope(self.identity, member, chosen) for member in others)
         return step._replace(messages=messages)
+
+    def tell(self, late_comer: str) -> Step[Self, V]:
+        """Send the decision to another node, if this node knows it."""
+        if self.chosen is NOTHING_CHOSEN or late_comer == self.node_id:
+            return Step(self)
+        return Step(self, self.to(late_comer, Chosen(self.chosen)))
+
+    def observe(self, proposal_id: ProposalID) -> Self:
+        """Remember that this ID exists, so that the next ballot starts above it."""
+        proposer = self.proposer.observe(proposal_id)
+        if proposer is self.proposer:
+            return self
+        return replace(self, proposer=proposer)
+
+    def to_members(self, message: Message[V]) -> tuple[Envelope[Message[V]], ...]:
+        """Address a message to every member, this node included."""
+        return tuple(Envelope(self.identity, member, message) for member in self.quorums.members)
+
+    def to(self, recipient: str, message: Message[V]) -> tuple[Envelope[Message[V]], ...]:
+        """Address a message to one node."""
+        return (Envelope(self.identity, recipient, message),)
+
+    def admit(self, envelope: Envelope[object]) -> Step[Self, V]:
+        """Refuse a misaddressed or forged envelope. Otherwise, remember its sender."""
+        refused = self.refusal(envelope)
+        if refused is not None:
+            return Step(self, events=(refused,))
+        return Step(self.remember(envelope.sender))
+
+    def refusal(
+        self, envelope: Envelope[object], kinds: tuple[type, ...] = MESSAGES
+    ) -> EnvelopeRefused | None:
+        """Return the event that refuses this envelope, or None if it is acceptable.
+
+        `kinds` are the messages that this kind of node handles.
+        """
+        reason = self._reason_to_refuse(envelope)
+        is_checked = envelope.sender is self.identity or envelope.__class__ is CheckedEnvelope
+        if reason is None and not is_checked:
+            reason = flaw_in(envelope.message, kinds)
+        if reason is None:
+            return None
+        return EnvelopeRefused(envelope.sender, reason)
+
+    def _reason_to_refuse(self, envelope: Envelope[object]) -> str | None:
+        sender = envelope.sender
+        own = self.identity
+        if sender == own and envelope.recipient == own.node_id:
+            return None
+        if envelope.version != FORMAT_VERSION:
+            return f"format version {envelope.version} instead of {FORMAT_VERSION}"
+        if envelope.recipient != own.node_id:
+            return f"meant for {envelope.recipient}"
+        if sender.cluster != own.cluster:
+            return f"of cluster {sender.cluster} instead of {own.cluster}"
+        if sender.epoch != own.epoch:
+            return f"of epoch {sender.epoch} instead of {own.epoch}"
+        if sender.node_id == own.node_id:
+            return "another node uses this node's ID"
+        for node_id, incarnation in self.incarnations:
+            if node_id == sender.node_id and incarnation != sender.incarnation:
+                return "this member lost its disk, and with it its promises: replace it"
+        return None
+
+    def remember(self, sender: Identity) -> Self:
+        """Remember the incarnation with which a member was first seen."""
+        known = (sender.node_id, sender.incarnation)
+        if known in self.incarnations or not self.quorums.is_member(sender.node_id):
+            return self
+        incarnations = sorted([*self.incarnations, known])
+        return replace(self, incarnations=tuple(incarnations))
 
 
 def _check_same_value(one: Proposal[V], other: Proposal[V]) -> None:
