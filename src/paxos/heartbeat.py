@@ -1,13 +1,19 @@
 """Leader election: finds one leader, and replaces it when it fails.
 
 Paxos is safe with any number of proposers, but makes progress only if one of them runs undisturbed
-(*Paxos Made Simple*, 2.4). A leader keeps asking who follows it, and a node without a leader asks
-whether it may lead. At any time, a node has one stance:
+(*Paxos Made Simple*, 2.4). Read `node.py` first. This file adds three messages:
+
+    Heartbeat(leading, round)        "Do you follow my ballot?" With `NO_PROPOSAL`: "May I lead?"
+    HeartbeatAnswer(follows, round)  "I follow this ballot." With `NO_PROPOSAL`: "I have no leader."
+    Request(value)                   "Propose this value for me."
+
+A *round* is one heartbeat to all members. The field `round` is the time at which it was sent, and
+each answer repeats it. At any time, a node has one stance:
 
     stance       repeats              until                                        then
     -----------  -------------------  -------------------------------------------  -----------
     FOLLOWING    nothing              no live leader, and a timeout or a value     ASKING
-                                      the leader transfers its leadership          CHALLENGING
+                                      the leader transfers its leadership (*)      CHALLENGING
     ASKING       "may I lead?"        quorums of both phases have no leader        CHALLENGING
                                       it learns of a leader or another ballot      FOLLOWING
     CHALLENGING  its Prepare          a quorum promises                            LEADING
@@ -16,22 +22,24 @@ whether it may lead. At any time, a node has one stance:
     LEADING      "do you follow me?"  no quorum has followed it for one timeout,   FOLLOWING
                  and its Accept       a quorum refuses it, its disk hangs, or it
                                       sees a leader with a higher ID
-                                      a member of a log cannot follow its ballot   CHALLENGING
+                                      a member has promised a higher ID (*)        CHALLENGING
+
+(*) Only in the replicated log, which shares this code.
 
 - A doomed ballot still preempts a viable one. So a node asks before it challenges (pre-vote),
   and does not disturb a leader that a quorum follows, even if its own link to that leader is down.
 - A leader that no phase-2 quorum follows cannot get anything chosen, so it steps down.
 - A heartbeat means "I can get values chosen", not "I am alive". So a node whose disk hangs neither
   sends nor answers heartbeats.
-- A slow disk is not a hung disk. Its node extends the timeouts for persists and ballots.
-- A slow network is not a failed one. `SetLinkLag` extends the election timeout.
+- A slow disk or network is not a failed one, so it extends the timeouts by a *lag*.
 
 `Heartbeats` knows ballots and time, but not the values. `HeartbeatNode` is a `Node` with
-`Heartbeats`. All times are seconds on the local monotonic clock, and are passed in.
+`Heartbeats`.
 
-Three durations matter here. A leader sends a heartbeat every `interval`. It is given up after one
-`window` of silence, the election timeout. Before a ballot, a node waits for a `delay` that differs
-by node and grows with each failure. `paxos.timing` tunes them, but safety depends on none of them.
+Times are seconds on the local monotonic clock, and `NEVER` is infinity. `Timing` has three
+durations. A round starts every `interval`. A leader counts as failed after one `window` of silence,
+the election timeout. Before it asks, a node waits for a `delay` that differs by node and grows with
+each failed ballot. Safety depends on none of them.
 """
 
 from __future__ import annotations
@@ -195,7 +203,7 @@ class Heartbeats(Immutable):
     @property
     def leader(self) -> LeaderID:
         """The ballot of the leader that this node follows, perhaps its own, or `NO_PROPOSAL`."""
-        return LeaderID.of(*self.followed)
+        return LeaderID.of(*self.followed)  # a `ProposalID` that also has the fields of `Leader`
 
     @property
     def leads(self) -> bool:
@@ -208,7 +216,7 @@ class Heartbeats(Immutable):
 
     def tick(self, now: float) -> Reaction:
         """Handle timeouts: abandon a ballot that cannot win, and send whatever is due."""
-        if now >= self.followed.until:
+        if now >= self.followed.until:  # the leader has fallen silent
             return replace(self, followed=NOBODY).tick(now)
         if self.leads and now >= self.persist_due:
             return self.end_ballot("its disk takes too long", now)
@@ -243,7 +251,7 @@ class Heartbeats(Immutable):
         if not (is_asking or self.leads) or not self.quorums.is_member(sender):
             return Reaction(self)
         expires_at = answer.round + self.timeout
-        if not answer.round <= now < expires_at:
+        if not answer.round <= now < expires_at:  # too old, or from before this node restarted
             return Reaction(self)
 
         answers = dict(self.answers)
@@ -293,9 +301,10 @@ class Heartbeats(Immutable):
         return self.challenge(now)
 
     def lead(self, now: float) -> Reaction:
-        """Become the leader and announce it. Followers have one election timeout to reply."""
+        """Become the leader and announce it."""
         leader = Leader(self.ballot, since=now, until=NEVER)
         leading = self._change_stance(Stance.LEADING, waits_until=NEVER, followed=leader, attempt=0)
+        # All members count as followers for one election timeout, until their replies arrive.
         followers = dict.fromkeys(self.quorums.members, now + self.timeout)
         return leading.count(followers)._start_round(now)
 
@@ -323,12 +332,13 @@ class Heartbeats(Immutable):
         is_own_ended_ballot = offered.node_id == self.node_id and offered != self.ballot
         is_outdated = offered < max(promised, current, self.ballot)
         if is_pre_vote or is_own_ended_ballot or is_outdated:
+            # Do not follow. In a pre-vote, `NO_PROPOSAL` means yes, and a leader's ballot means no.
             higher_leader = current if current > offered else NO_PROPOSAL
             return Reaction(self, answer=HeartbeatAnswer(higher_leader, heartbeat.round))
 
         follower = self._follow(heartbeat, now)
         answer = HeartbeatAnswer(offered, heartbeat.round)
-        if follower.ballot != self.ballot:
+        if follower.ballot != self.ballot:  # following has ended this node's own ballot
             return Reaction(follower, answer=answer, ended="another node leads under a higher ID")
         return Reaction(follower, answer=answer)
 
@@ -358,8 +368,8 @@ class Heartbeats(Immutable):
     def ignores(self, prepare: ProposalID, now: float) -> bool:
         """Whether to ignore a Prepare, because its ballot has ended or a leader is established.
 
-        A slow network or a hung disk may delay a Prepare until it is useless. But while the leader
-        is new, a Prepare comes from a competing proposer, and the higher ballot should win.
+        A slow network or a hung disk may delay a Prepare, which would then depose a working leader.
+        But while the leader is new, the Prepare is from a live rival, and the higher ballot wins.
         """
         if prepare.node_id == self.node_id:
             return prepare != self.ballot
@@ -387,7 +397,7 @@ class Heartbeats(Immutable):
         return replace(self, persist_due=now + self.timing.window + self.disk_lag)
 
     def allow_for_size(self, size: int) -> Self:
-        """Extend the deadline of the current disk write, if it has this many bytes."""
+        """Extend the deadline of the current disk write, if `size` bytes make it a large one."""
         if size <= SMALL_PERSIST_BYTES:
             return self
         seconds = allowance_for_size(size, self.timing.window)
@@ -396,6 +406,7 @@ class Heartbeats(Immutable):
     def persist_ended(self, now: float = -NEVER) -> Self:
         """Record that the persist has finished. If it was slow, later ones get more time."""
         window = self.timing.window
+        # Recover the duration from the deadline, by adding back the time that was allowed.
         overdue_by = now - self.persist_due
         duration = overdue_by + window + self.disk_lag + self.size_allowance
         disk_lag = next_disk_lag(self.disk_lag, duration, window)
@@ -417,6 +428,9 @@ class Heartbeats(Immutable):
         heartbeat = Heartbeat(self.ballot, now)
         return Reaction(state, to_members=heartbeat, send_again=send_again)
 
+
+# The link between the election and the ballots. `consequence` tells the election what the node has
+# done, `carry_out` makes the node do what the election has decided, and `changes` reports both.
 
 Envelopes: TypeAlias = tuple[Envelope[Any], ...]
 
@@ -612,7 +626,7 @@ class HeartbeatNode(Immutable, Generic[V]):
         return self._apply_reaction(reaction, Step(node, messages))
 
     def _receive_answer(self, sender: str, message: HeartbeatAnswer, now: float) -> Step[Self, V]:
-        """Count a reply. If it names a leader in a pre-vote, forward our value to the sender."""
+        """Count a reply. If its sender has a leader and we have none, send our value via it."""
         reaction = self.heartbeats.receive_answer(sender, message, now)
         messages: Envelopes = ()
         if message.follows != NO_PROPOSAL and reaction.heartbeats.stance is Stance.ASKING:
@@ -651,7 +665,7 @@ class HeartbeatNode(Immutable, Generic[V]):
         return Step(state, messages, events)
 
 
-# Callers may also import the constants of `paxos.timing` from here.
+# This lists the constants of `paxos.timing` too, because earlier releases defined them here.
 __all__ = [
     "MAX_CHALLENGE_WINDOWS",
     "MAX_DOUBLINGS",

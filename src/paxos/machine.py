@@ -1,6 +1,11 @@
-"""The sans-I/O wrapper around every kind of node: it orders effects, but performs none.
+"""`Machine` runs a node, and keeps it from sending what it could forget in a crash.
 
-The I/O layer, called a *world*, feeds a machine with `receive`, and performs what `ready` returns:
+Three messages are `Binding`: a Prepare, a promise and a vote. If a node sent one and then forgot
+it, two values could be chosen. So they are `Waiting` until a *persist* has written the node's
+durable state to disk. All other messages are `Free`.
+
+A machine orders effects, but performs none. The I/O layer, called a *world*, feeds it with
+`receive`, and performs what `ready` returns:
 
 1. `send` and `events` may be delivered immediately.
 2. `persist` goes to stable storage. Only after that, the world sends `send_after_persist` and calls
@@ -9,9 +14,6 @@ The I/O layer, called a *world*, feeds a machine with `receive`, and performs wh
 
 At most one persist is in flight. Inputs that arrive meanwhile are handled immediately, and their
 replies wait for the next persist, which covers them all (group commit).
-
-The messages that wait are the `Binding` ones: a Prepare, a promise and a vote. If a node sent one
-and then forgot it in a crash, two values could be chosen. All other messages are `Free`.
 """
 
 from collections.abc import Hashable, Iterable, Iterator, Sequence
@@ -138,12 +140,16 @@ class Ready(Immutable, Generic[D, V], gc=True):
     """The state to make durable. None if nothing changed, or while a persist is in flight."""
 
     send: tuple[Envelope[Free[V]], ...]
+    """Messages that may be sent now."""
+
     send_after_persist: tuple[Envelope[Waiting[V]], ...]
     """Messages that may be sent only after *this* persist has finished."""
 
     events: tuple[Event[V], ...]
+    """Reports for the application, such as `ValueChosen`."""
 
-    # The remaining effects are used only by services.
+    # `Machine` leaves the remaining fields empty. Services fill them: the layers above it, which
+    # serve clients and keep a log.
 
     replies: Sequence[tuple[Any, Any]] = ()
     """Pairs of client and reply. They report only chosen entries, so they need no persist."""
@@ -212,7 +218,7 @@ class Machine(Generic[N, D, V]):
         self._waiting: dict[Envelope[Waiting[V]], None] = {}
         self._events: tuple[Event[V], ...] = ()
         self._stopped: FaultError | None = None
-        # One token, which each call takes in `_enter`, and puts back when it ends.
+        # A lock that never waits: each call takes this one token in `_enter`, and puts it back.
         self._entry = [None]
 
     @property
@@ -369,7 +375,7 @@ class Machine(Generic[N, D, V]):
         """Pass one input to the node, and queue its messages and events."""
         try:
             step = self._node.step(input, self._now)
-        except FaultError as fault:
+        except FaultError as fault:  # such as a `ConflictError`: the node is no longer safe
             self._stop(fault)
             return
         self._node = step.node
@@ -391,6 +397,7 @@ class Machine(Generic[N, D, V]):
             self._waiting = dict.fromkeys(kept)
 
     def _stop(self, error: FaultError) -> None:
+        """Stop permanently: send nothing more, and report why."""
         self._stopped = error
         self._send = ()
         self._events += (Stopped(error),)

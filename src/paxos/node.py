@@ -4,17 +4,10 @@ The algorithm is that of Leslie Lamport, *Paxos Made Simple* (2001); sections ar
 Roles are immutable values: a message goes in, and the next state and the reply come out. Nothing
 here waits, sends, stores or reads a clock.
 
-The algorithm in four rules:
-
-1. An acceptor that promised an ID accepts nothing below it (PMS 2.2, P1a).
-2. A proposer needs promises from a phase-1 quorum. It proposes the value of the highest proposal
-   that any of them accepted, or its own value if none did (PMS 2.2, P2c).
-3. A value is chosen once a phase-2 quorum accepted it under *one* ID (PMS 2.2).
-4. An acceptor's promise and vote are on disk before they are sent (PMS 2.5). `Machine` ensures
-   that.
-
 One attempt of a proposer is a *ballot*. Its ID is a pair of a number and the proposer's node ID, so
-IDs are unique and ordered. `NO_PROPOSAL` is below all of them. A *proposal* is an ID with a value.
+IDs are unique and ordered. A *proposal* is an ID with a value, whose type is `V`. In phase 1 of a
+ballot, the proposer collects promises. In phase 2, it asks for votes. Each phase needs a *quorum*,
+usually a majority. All that matters is that every phase-1 quorum intersects every phase-2 quorum.
 
     message                 from      to        meaning
     ----------------------  --------  --------  --------------------------------------------------
@@ -25,9 +18,20 @@ IDs are unique and ordered. `NO_PROPOSAL` is below all of them. A *proposal* is 
     Nack(id, promised)      acceptor  proposer  "I refuse, because I have promised a higher ID."
     Chosen(proposal)        learner   learner   "A quorum has voted for this proposal."
 
-A *quorum* is usually a majority of the members. All that matters is that every phase-1 quorum
-shares a member with every phase-2 quorum. An `Envelope` is a message with its sender and recipient.
-`replace(x, field=value)` returns a copy of `x` with that field changed.
+The algorithm in four rules:
+
+1. An acceptor that promised an ID accepts nothing below it (PMS 2.2, P1a).
+2. A proposer needs promises from a phase-1 quorum. It proposes the value of the highest proposal
+   that any of them accepted, or its own value if none did (PMS 2.2, P2c).
+3. A value is chosen once a phase-2 quorum accepted it under *one* ID (PMS 2.2).
+4. An acceptor's promise and vote are on disk before they are sent (PMS 2.5). `machine.py` ensures
+   that.
+
+So a chosen value stays chosen: the promises for any higher ballot include one from a member that
+voted for it, and by rule 2 that ballot proposes it again.
+
+In the code, `replace(x, field=value)` returns a changed copy of `x`. `NO_PROPOSAL` is the lowest
+ID. `NO_VALUE`, `NOTHING_ACCEPTED` and `NOTHING_CHOSEN` stand in for None, which is a valid value.
 """
 
 import enum
@@ -97,7 +101,7 @@ class Acceptor(Immutable, Generic[V]):
     def receive_accept(self, accept: Accept[V]) -> tuple[Self, Accepted[V] | Nack]:
         """Accept, unless a higher ID was promised (PMS 2.2, phase 2b; P1a).
 
-        Accepting raises the promise (CASSANDRA-17162 is what happens if it does not). Raises
+        Accepting also promises, so that a delayed, lower Accept cannot overwrite this vote. Raises
         `ConflictError` for a second value under the ID already accepted.
         """
         proposal = accept.proposal
@@ -163,13 +167,13 @@ class Proposer(Immutable, Generic[V]):
     def prepare(self) -> tuple[Self, Prepare]:
         """End the last ballot, and start one above every ID seen (PMS 2.2, phase 1a)."""
         highest = max(self.ballot, self.highest_seen)
-        ballot = highest.next_for(self.node_id)
+        ballot = highest.next_for(self.node_id)  # the next number, with this node's ID
         preparing = type(self)(
-            self.node_id,
-            self.quorums,
-            self.value,
-            ballot,
-            Phase.PREPARING,
+            node_id=self.node_id,
+            quorums=self.quorums,
+            value=self.value,
+            ballot=ballot,
+            phase=Phase.PREPARING,
             highest_seen=ballot,
         )
         return preparing, Prepare(ballot)
@@ -200,10 +204,7 @@ class Proposer(Immutable, Generic[V]):
         return replace(leading, proposal=proposal), Accept(proposal)
 
     def receive_nack(self, sender: str, nack: Nack) -> Self:
-        """Count a refusal. The ballot is lost once the other members cannot form a quorum.
-
-        A single refusal does not usually end a ballot.
-        """
+        """Count a refusal. The ballot is lost once the other members cannot form a quorum."""
         proposer = self.observe(nack.promised)
         if nack.id != self.ballot or self.phase is Phase.IDLE:
             return proposer
@@ -211,10 +212,10 @@ class Proposer(Immutable, Generic[V]):
             return proposer
 
         refused_by = _with_member(self.refused_by, sender)
-        # A promise still counts if its sender has since promised more, and refuses a duplicate.
-        unpromised = [member for member in refused_by if member not in self.promised_by]
         if self.quorums.blocks_phase2(refused_by):
             return proposer.abandon()
+        # A member may promise, and later refuse a duplicate of the Prepare. Its promise counts.
+        unpromised = [member for member in refused_by if member not in self.promised_by]
         if self.phase is Phase.PREPARING and self.quorums.blocks_phase1(unpromised):
             return proposer.abandon()
         return replace(proposer, refused_by=refused_by)
@@ -299,6 +300,7 @@ class Learner(Immutable, Generic[V]):
         return self._having_chosen(chosen.proposal)
 
     def _having_chosen(self, chosen: Proposal[V]) -> Self:
+        """Replace the votes with the decision, after checking that none contradicts it."""
         for _, vote in self.votes:
             _check_no_conflict(chosen, vote)
         return type(self)(self.quorums, chosen=chosen)
@@ -329,10 +331,12 @@ class Node(Immutable, Generic[V]):
     distinguished learner of PMS 2.3.
 
     Most methods return a `Step`: the next node, the envelopes to send, and events for the
-    application.
+    application. An `Envelope` is a message with its sender and recipient.
     """
 
     identity: Identity
+    """The cluster's name, this node's ID, and its *incarnation*: a random ID stored on its disk."""
+
     quorums: Quorums
     proposer: Proposer[V]
     acceptor: Acceptor[V]
@@ -415,6 +419,8 @@ class Node(Immutable, Generic[V]):
         """Always None, because a bare node has no timers. `HeartbeatNode` adds them."""
         return None
 
+    # Inputs.
+
     def step(self, input: Input[V], now: float) -> Step[Self, V]:
         """Handle one input. A proposal also starts a ballot, and a tick retransmits."""
         match input:
@@ -471,6 +477,8 @@ class Node(Immutable, Generic[V]):
             return Step(self)
         return Step(self, self.to_members(unanswered))
 
+    # Incoming messages.
+
     def receive(self, envelope: Envelope[Message[V]]) -> Step[Self, V]:
         """Handle a message from another node or from this one."""
         admitted = self.admit(envelope)
@@ -479,7 +487,7 @@ class Node(Immutable, Generic[V]):
         return admitted.node.handle(envelope.sender.node_id, envelope.message)
 
     def handle(self, sender: str, message: Message[V]) -> Step[Self, V]:
-        """Handle a message from an admitted envelope. Messages outside Paxos are ignored."""
+        """Pass a message to its role. The messages of leader election are ignored."""
         match message:
             case Prepare() | Accept():
                 return self._reply_as_acceptor(sender, message)
@@ -555,6 +563,8 @@ class Node(Immutable, Generic[V]):
             return self
         return replace(self, proposer=proposer)
 
+    # Outgoing messages.
+
     def to_members(self, message: Message[V]) -> tuple[Envelope[Message[V]], ...]:
         """Address a message to every member, this node included."""
         return tuple(Envelope(self.identity, member, message) for member in self.quorums.members)
@@ -562,6 +572,9 @@ class Node(Immutable, Generic[V]):
     def to(self, recipient: str, message: Message[V]) -> tuple[Envelope[Message[V]], ...]:
         """Address a message to one node."""
         return (Envelope(self.identity, recipient, message),)
+
+    # The algorithm ends here. It assumes well-formed messages from nodes that keep their disks, so
+    # the remaining methods refuse all others.
 
     def admit(self, envelope: Envelope[object]) -> Step[Self, V]:
         """Refuse a misaddressed or forged envelope. Otherwise, remember its sender."""
@@ -578,6 +591,7 @@ class Node(Immutable, Generic[V]):
         `kinds` are the messages that this kind of node handles.
         """
         reason = self._reason_to_refuse(envelope)
+        # The message needs no validation if this node has built it, or a decoder has checked it.
         is_checked = envelope.sender is self.identity or envelope.__class__ is CheckedEnvelope
         if reason is None and not is_checked:
             reason = flaw_in(envelope.message, kinds)
@@ -586,6 +600,7 @@ class Node(Immutable, Generic[V]):
         return EnvelopeRefused(envelope.sender, reason)
 
     def _reason_to_refuse(self, envelope: Envelope[object]) -> str | None:
+        """Check the envelope's version, recipient and sender, but not its message."""
         sender = envelope.sender
         own = self.identity
         if sender == own and envelope.recipient == own.node_id:
@@ -596,7 +611,7 @@ class Node(Immutable, Generic[V]):
             return f"meant for {envelope.recipient}"
         if sender.cluster != own.cluster:
             return f"of cluster {sender.cluster} instead of {own.cluster}"
-        if sender.epoch != own.epoch:
+        if sender.epoch != own.epoch:  # an epoch numbers a set of members
             return f"of epoch {sender.epoch} instead of {own.epoch}"
         if sender.node_id == own.node_id:
             return "another node uses this node's ID"
@@ -615,6 +630,7 @@ class Node(Immutable, Generic[V]):
 
 
 def _check_same_value(one: Proposal[V], other: Proposal[V]) -> None:
+    """Raise `ConflictError` if the values differ. Only corrupted or lost data can cause that."""
     if one.value != other.value:
         raise ConflictError(f"two values where there can be one: {one} and {other}")
 
