@@ -48,14 +48,15 @@ class SharedObject:
     @cached_property
     def kind(self) -> str:
         """The declared type, such as `dict[str, int]`. All clients must declare the same one."""
-        inside = ", ".join(coder.kind for coder in self._coders)
-        return f"{self.word}[{inside}]" if inside else self.word
+        parameters = ", ".join(coder.kind for coder in self._coders)
+        return f"{self.word}[{parameters}]" if parameters else self.word
 
     @cached_property
     def _coders(self) -> tuple[Coder[Any], ...]:
         """A coder for each type parameter, as in `Dict[str, int](cluster, name)`."""
         types = get_args(getattr(self, "__orig_class__", None))
-        if len(types) != len(getattr(self, "__parameters__", ())):
+        parameters = getattr(self, "__parameters__", ())
+        if len(types) != len(parameters):
             example = f"{type(self).__name__}[...](cluster, {self.name!r})"
             raise MisuseError(f"type parameters are required, as in {example}")
         return tuple(map(Coder[Any], types))
@@ -103,8 +104,9 @@ class SharedObject:
 
         Releases before 0.4.0 stored a key in the form it was given. Such an entry is not moved.
         """
-        given = self._coders[0].encode(key, to_store=to_store, is_key=True)
-        canonical = self._coders[0].canonical(given)
+        coder = self._coders[0]
+        given = coder.encode(key, to_store=to_store, is_key=True)
+        canonical = coder.canonical(given)
         if given != canonical and await self._get(given, stale=stale) is not None:
             return given
         return canonical
@@ -121,10 +123,12 @@ class SharedObject:
         stale: bool = False,
     ) -> list[R]:
         """Return one result for each key, from a query that answers for the first keys it gets."""
-        room = self._room_in(query(self.name, self.kind, []))
+        empty_call = query(self.name, self.kind, [])
+        room = self._room_in(empty_call)
         results: list[R] = []
         while len(results) < len(keys):
-            batch = keys[len(results) : len(results) + Objects.page_items]
+            start = len(results)
+            batch = keys[start : start + Objects.page_items]
             call = query(self.name, self.kind, first_that_fit(batch, room))
             page = await self._cluster.read(call, stale=stale)
             results += page
@@ -136,8 +140,9 @@ class SharedObject:
         return limit - len(MARK + call.payload)
 
     async def _time_left(self, key: bytes) -> float | None:
-        left = await self._cluster.read(Objects.time_left.call(self.name, self.kind, key))
-        return None if left is None else left / 1000
+        call = Objects.time_left.call(self.name, self.kind, key)
+        milliseconds = await self._cluster.read(call)
+        return None if milliseconds is None else milliseconds / 1000
 
     async def _get(self, key: bytes, *, stale: bool = False) -> bytes | None:
         return await self._cluster.read(Objects.get.call(self.name, self.kind, key), stale=stale)
@@ -169,7 +174,8 @@ class SharedObject:
 
     async def _updates(self, prefix: Prefix = None, timeout: Timeout = None) -> AsyncGenerator[Any]:
         """Yield every entry, and then every change, in order. `_change` determines their type."""
-        async with aclosing(timed(self._batches(prefix), timeout)) as arriving:
+        arriving = timed(self._batches(prefix), timeout)
+        async with aclosing(arriving):
             async for batch in arriving:
                 for update in batch:
                     yield update
@@ -205,7 +211,7 @@ class SharedObject:
                 return await self._cluster.read(step, stale=stale)
             except OlderNodeError:
                 return UNSUPPORTED
-        if not isinstance(step, list):
+        if not isinstance(step, list):  # the caller delivers a list of updates itself
             await asyncio.sleep(step)
         return None
 
@@ -215,7 +221,7 @@ def first_that_fit(parts: list[bytes], room: int) -> list[bytes]:
     room -= HEADER_BYTES
     for count, part in enumerate(parts):
         room -= HEADER_BYTES + len(part)
-        if count and room < 0:
+        if count > 0 and room < 0:
             return parts[:count]
     return parts
 
@@ -225,7 +231,8 @@ async def paced(items: Iterable[R]) -> AsyncGenerator[R]:
     for batch in batches(items):
         if batch is None:
             await asyncio.sleep(0)
-        for item in batch or ():
+            continue
+        for item in batch:
             yield item
 
 

@@ -130,7 +130,7 @@ class Dict(SharedObject, Generic[K, V]):
         stored_key = await self._stored_key(key, to_store=True)
         if unknown := unknown_fields_of(self._cluster):
             data = unknown.write(self.name, stored_key, self._value, data, value)
-        entry = self.name, self.kind, stored_key, data
+        entry = (self.name, self.kind, stored_key, data)
         if lifetime.is_ephemeral:
             await self._cluster.locks.write_key(KeyWrite(*entry))
             return
@@ -180,7 +180,7 @@ class Dict(SharedObject, Generic[K, V]):
         before = None if old is None else self._value.encode(old, to_store=False)
         after = None if new is None else self._value.encode(new)
         stored_key = await self._stored_key(key, to_store=new is not None)
-        if unknown := unknown_fields_of(self._cluster):
+        if unknown := unknown_fields_of(self._cluster):  # only in a transaction
             found = await self._get(stored_key)
             if not self._matches(found, before, old):
                 found = before  # the write fails, but its options are still checked
@@ -190,12 +190,13 @@ class Dict(SharedObject, Generic[K, V]):
                 unknown.forget(self.name, stored_key)
             return await self._replace(stored_key, found, after, holding, lifetime)
 
+        # The node compares bytes. If they differ but the values are equal, retry with its bytes.
         expected = before
         written = after
         while not await self._replace(stored_key, expected, written, holding, lifetime):
             if before is None or self._value.is_exact:
                 return False
-            expected = await self._get(stored_key)  # an equal value may have a different encoding
+            expected = await self._get(stored_key)
             if expected is None or not self._matches(expected, before, old):
                 return False
             if keep_unknown and after is not None:
@@ -277,14 +278,16 @@ class Dict(SharedObject, Generic[K, V]):
             ttl: Remove the key after this many seconds. None makes it permanent.
             holding: Write only if this lock is still held.
         """
-        return await self._set_ttl(await self._stored_key(key), ttl, holding)
+        stored_key = await self._stored_key(key)
+        return await self._set_ttl(stored_key, ttl, holding)
 
     async def ttl(self, key: K) -> float | None:
         """Return the seconds until a key expires, or None if it is permanent or missing.
 
         The result is accurate to about 0.1 seconds. It is 0 while the removal is pending.
         """
-        return await self._time_left(await self._stored_key(key))
+        stored_key = await self._stored_key(key)
+        return await self._time_left(stored_key)
 
     def _matches(self, found: bytes | None, expected: bytes | None, value: V | None) -> bool:
         """Whether what is stored equals a value, which is encoded as `expected`."""
@@ -309,18 +312,21 @@ class Dict(SharedObject, Generic[K, V]):
         holding: HeldLock | None,
         lifetime: Lifetime,
     ) -> bool:
+        """Change a key from exactly these bytes to those. Return whether it had them."""
+        if after is not None and lifetime.is_ephemeral:
+            write = KeyWrite(self.name, self.kind, stored_key, after, is_swap=True, expected=before)
+            return await self._cluster.locks.write_key(write)
+
         put = Objects.put.call(self.name, self.kind, stored_key, after or b"")  # for the size check
         if after is not None and lifetime != PERMANENT:
-            if lifetime.is_ephemeral:
-                entry = self.name, self.kind, stored_key, after
-                write = KeyWrite(*entry, is_swap=True, expected=before)
-                return await self._cluster.locks.write_key(write)
-            swap = self.name, self.kind, stored_key, fingerprint(before), after
             command = Objects.swap_keeping if lifetime.keeps_ttl else Objects.swap_for
-            call = command.call(*swap, lifetime.ttl)
+            digest = fingerprint(before)
+            call = command.call(self.name, self.kind, stored_key, digest, after, lifetime.ttl)
             return await self._write(call, holding, stored_key, sized_as=put)
+
         call = Objects.replace.call(self.name, self.kind, stored_key, before, after)
-        if before is not None and not self._cluster.fits(call, holding):  # older nodes lack `swap`
+        if before is not None and not self._cluster.fits(call, holding):
+            # `swap` sends only a hash of the old value. It is the fallback, as older nodes lack it.
             call = Objects.swap.call(self.name, self.kind, stored_key, digest_of(before), after)
         if before == after:
             return await self._cluster.change(call, holding, sized_as=put)
@@ -346,9 +352,12 @@ class Dict(SharedObject, Generic[K, V]):
             DecodeError: This client cannot decode the value. The entry stays in the dict.
         """
         stored_key = await self._stored_key(key)
-        if not self._value.is_exact and (found := await self._get(stored_key)):
-            # Fail early: putting an entry back loses its TTL or owner.
-            decode_value(self.name, key, self._value, found)
+        if not self._value.is_exact:
+            # Fail before the removal, because putting an entry back loses its TTL or owner.
+            found = await self._get(stored_key)
+            if found:
+                decode_value(self.name, key, self._value, found)
+
         call = Objects.remove.call(self.name, self.kind, stored_key)
         found = await self._write(call, holding, stored_key, removes=True)
         if found is None:
@@ -393,10 +402,11 @@ class Dict(SharedObject, Generic[K, V]):
     async def _keys(self) -> dict[K, None]:
         """Return the keys at one point in time, without decoding any value."""
         entries = await self._read()
-        return {
-            decode_key(self.name, self._key, key, is_hashed=True): None
-            async for key in paced(entries)
-        }
+        keys: dict[K, None] = {}
+        async for stored_key in paced(entries):
+            key = decode_key(self.name, self._key, stored_key, is_hashed=True)
+            keys[key] = None
+        return keys
 
     def watch(
         self,
@@ -422,10 +432,11 @@ class Dict(SharedObject, Generic[K, V]):
 
     def _change(self, key: bytes, value: bytes | None) -> Changed[K, V] | DecodeError:
         try:
-            own_key = decode_key(self.name, self._key, key)
+            decoded_key = decode_key(self.name, self._key, key)
             if value is None:
-                return Changed(own_key, None)
-            return Changed(own_key, decode_value(self.name, own_key, self._value, value))
+                return Changed(decoded_key, None)
+            decoded_value = decode_value(self.name, decoded_key, self._value, value)
+            return Changed(decoded_key, decoded_value)
         except DecodeError as error:
             return error
 
@@ -443,6 +454,6 @@ def _distinct(keys: Iterable[K]) -> list[K]:
     if isinstance(keys, str | bytes):
         raise MisuseError(f"`keys` is a collection of keys: pass [{keys!r:.100}]")
     try:
-        return [*dict.fromkeys(keys)]
+        return list(dict.fromkeys(keys))
     except TypeError as error:
         raise MisuseError(f"`keys` must be a collection of hashable keys: {error}") from error

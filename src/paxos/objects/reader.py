@@ -9,7 +9,7 @@ The methods of `ObjectReader` are generators. Their driver handles what they yie
 """
 
 from collections.abc import Generator, Iterable, Iterator
-from itertools import count, islice
+from itertools import islice
 from typing import Any, Final, NoReturn, TypeAlias, TypeVar
 
 from paxos.errors import FaultError
@@ -68,35 +68,42 @@ class ObjectReader:
     def watch(self) -> Steps[NoReturn]:
         """Yield every entry, and then every change. After a gap, yield the differences."""
         known = Entries()
-        attempts = count()
+        attempt = 0
         while True:
-            entries = yield from self._read(next(attempts) % MAX_TRIES, follows=True)
+            entries = yield from self._read(attempt, follows=True)
             if entries is None:
+                attempt = (attempt + 1) % MAX_TRIES
                 yield RETRY_DELAY
                 continue
+            attempt = 0
+
             for updates in _differences(known, entries):
-                if updates is None:
+                if updates is None:  # use the pause to keep up with the node's history
                     yield from self._follow()
                 else:
                     yield updates
             known = entries
-            attempts = count()
-            changes: list[RawChange] | None = self._backlog
-            self._backlog = []
-            while changes is not None:
-                for batch in batches(_apply_all(changes, known)):
-                    yield 0.0 if batch is None else batch
-                changes = yield Watched(self._name, self._kind, self._number, self._prefix)
-                self._number = changes[-1].number if changes else self._number
+            yield from self._stream_changes(known)
+
+    def _stream_changes(self, entries: Entries) -> Steps[None]:
+        """Apply and yield the backlog, and then each new change, until some have been dropped."""
+        changes: list[RawChange] | None = self._backlog
+        self._backlog = []
+        while changes is not None:
+            for batch in batches(_apply_all(changes, entries)):
+                yield 0.0 if batch is None else batch
+            changes = yield Watched(self._name, self._kind, self._number, self._prefix)
+            if changes:
+                self._number = changes[-1].number
 
     def _read(self, attempt: int, *, follows: bool) -> Steps[Entries | None]:
         """Read from a view on the node. If `follows` is true, also collect later changes."""
         if attempt >= MAX_TRIES // 2 and not self._prefix:  # the node keeps evicting the view
             return (yield from self._read_live())
         entries = Entries()
-        page = Page(0, 0, [])
+        page = Page(number=0, start=0, entries=[])
         while True:
-            is_first = not page.start
+            is_first = page.start == 0
             result = yield Objects.view.call(
                 self._name, self._kind, page.number, page.start, self._prefix
             )
@@ -109,7 +116,7 @@ class ObjectReader:
                 self._number = page.number
                 self._backlog = []
             entries.update(page.entries)
-            if not page.start:
+            if page.start == 0:  # this was the last page
                 return entries
             yield 0.0
             if follows:
@@ -129,17 +136,20 @@ class ObjectReader:
                     return None
                 if not changes:
                     break
-            if not page.start:
+            if page.start == 0:  # this was the last page
                 return (yield from self._merge(pages))
             page = yield Objects.page.call(self._name, self._kind, page.start, self._number)
         return None
 
     def _merge(self, pages: list[Page]) -> Steps[Entries]:
+        """Join pages that were read backward, and apply the backlog to them."""
         entries = Entries()
         while pages:
-            entries.update(reversed(pages.pop().entries))
+            page = pages.pop()
+            entries.update(reversed(page.entries))
             yield 0.0
-        changes, self._backlog = self._backlog, []
+        changes = self._backlog
+        self._backlog = []
         for batch in batches(_apply_all(changes, entries)):
             if batch is None:
                 yield 0.0
@@ -164,7 +174,7 @@ def batches(items: Iterable[T]) -> Iterator[list[T] | None]:
     After each full list, yield None so that the caller can let other tasks run.
     """
     rest = iter(items)
-    while batch := [*islice(rest, BATCH)]:
+    while batch := list(islice(rest, BATCH)):
         yield batch
         if len(batch) == BATCH:
             yield None
@@ -173,12 +183,14 @@ def batches(items: Iterable[T]) -> Iterator[list[T] | None]:
 def applied(change: RawChange, entries: Entries) -> Iterable[Update]:
     """Apply a change to `entries`, and return each affected key with its new value."""
     if change.key is None:
-        keys = [*entries]
+        keys = list(entries)
         entries.clear()
         return ((key, None) for key in keys)
     if change.value is not None:
         entries[change.key] = change.value
-    elif entries.pop(change.key, None) is None:
+    elif change.key in entries:
+        del entries[change.key]
+    else:
         return ()  # a progress notification for a prefix watch
     return [(change.key, change.value)]
 
@@ -192,6 +204,12 @@ def _apply_all(changes: list[RawChange], entries: Entries) -> Iterator[Update]:
 def _differences(old: Entries, new: Entries) -> Iterator[list[Update] | None]:
     """Yield the updates that turn `old` into `new`, with pauses as in `batches`."""
     for keys in batches(old):
-        yield None if keys is None else [(key, None) for key in keys if key not in new]
+        if keys is None:
+            yield None
+        else:
+            yield [(key, None) for key in keys if key not in new]
     for keys in batches(new):
-        yield None if keys is None else [(k, new[k]) for k in keys if old.get(k) != new[k]]
+        if keys is None:
+            yield None
+        else:
+            yield [(key, new[key]) for key in keys if old.get(key) != new[key]]

@@ -11,6 +11,9 @@ from paxos.objects.records import RawChange, Watched
 MAX_BYTES: Final = 32_000
 """The maximum size of one poll. That is enough for hundreds of objects."""
 
+OVERHEAD_BYTES: Final = 16
+"""The approximate size of one watched object in a poll, without its name, type and prefix."""
+
 MAX_POLLS: Final = 3
 """How many polls may be in flight. Beyond that, a new poll is merged with the latest one."""
 
@@ -54,21 +57,13 @@ class ChangePoller:
             asyncio.get_running_loop().call_soon(self._poll_all)
 
     def _poll_all(self) -> None:
+        """Start polls for all pending watchers."""
         self._is_scheduled = False
         if len(self._polls) >= MAX_POLLS:
             poll, group = self._polls.popitem()
             poll.cancel()
             self._pending = group | self._pending
-        pending = {
-            waiter: watched for waiter, watched in self._pending.items() if not waiter.done()
-        }
-        while pending:
-            group = Group()
-            room = MAX_BYTES
-            while pending and room > 0:
-                waiter, watched = next(iter(pending.items()))
-                group[waiter] = pending.pop(waiter)
-                room -= len(watched.name) + len(watched.kind) + len(watched.prefix) + 16
+        for group in _split_by_size(self._pending):
             poll = asyncio.create_task(self._poll(group))
             self._polls[poll] = group
             poll.add_done_callback(lambda ended: self._polls.pop(ended, None))
@@ -77,7 +72,7 @@ class ChangePoller:
     async def _poll(self, group: Group) -> None:
         """Poll for these watchers. Those without changes join the next poll."""
         try:
-            found = await self._fetch([*group.values()])
+            found = await self._fetch(list(group.values()))
         except PaxosError as error:
             for waiter in group:
                 if not waiter.done():
@@ -92,3 +87,18 @@ class ChangePoller:
                 self._pending[waiter] = group[waiter]
         if self._pending:
             self._poll_soon()
+
+
+def _split_by_size(watchers: Group) -> list[Group]:
+    """Split the watchers that still wait into groups of about `MAX_BYTES`."""
+    groups: list[Group] = []
+    room = 0
+    for waiter, watched in watchers.items():
+        if waiter.done():
+            continue  # it was cancelled
+        if room <= 0:
+            groups.append({})
+            room = MAX_BYTES
+        groups[-1][waiter] = watched
+        room -= len(watched.name) + len(watched.kind) + len(watched.prefix) + OVERHEAD_BYTES
+    return groups

@@ -38,7 +38,7 @@ class ChangeIndex:
         """The same number for all objects that are not in `_dropped`."""
 
         self._searches: OrderedDict[tuple[str, bytes], tuple[int, int]] = OrderedDict()
-        """For an object and a prefix: no change matches after one number, and up to another."""
+        """By object and prefix, a range `(start, end]` of change numbers that has no match."""
 
     def add(self, name: str) -> None:
         """Record the next change."""
@@ -71,7 +71,8 @@ class ChangeIndex:
     def numbers_after(self, name: str, number: int) -> list[int]:
         """Return the numbers of an object's changes in the history that come after this one."""
         numbers = self._numbers.get(name, [])
-        return numbers[bisect(numbers, number) :]
+        start = bisect(numbers, number)
+        return numbers[start:]
 
     # Dropped changes. The replicated state knows them only since an object was last created.
 
@@ -92,7 +93,10 @@ class ChangeIndex:
 
     def should_advance(self, number: int) -> bool:
         """Whether the watcher of a missing object should advance, to stay above the horizon."""
-        return len(self._dropped) > MAX_NAMES // 2 and number < self.last - MAX_NAMES // 2
+        margin = MAX_NAMES // 2
+        may_forget_soon = len(self._dropped) > margin
+        is_far_behind = number < self.last - margin
+        return may_forget_soon and is_far_behind
 
     # Searches for a prefix.
 
@@ -108,6 +112,6 @@ class ChangeIndex:
         start, end = self._searches.pop((name, prefix), (number, number))
         if not start <= number <= end:
             start = number
-        self._searches[name, prefix] = start, self.last
+        self._searches[name, prefix] = (start, self.last)
         if len(self._searches) > MAX_SEARCHES:
             self._searches.popitem(last=False)

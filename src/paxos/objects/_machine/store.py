@@ -141,9 +141,10 @@ class ObjectStore(TypedStateMachine):
     def delete(self, name: str, kind: str) -> bool:
         """Delete an object and its contents. Return whether it existed."""
         found = self._lookup(name, kind)
-        if found is not None:
-            self._delete(found, name)
-        return found is not None
+        if found is None:
+            return False
+        self._delete(found, name)
+        return True
 
     @command(since=4)
     def create(self, name: str, kind: str) -> None:
@@ -156,7 +157,9 @@ class ObjectStore(TypedStateMachine):
     def add(self, name: str, kind: str, amount: int) -> int:
         """Add to a counter, and return its new value."""
         found = self._lookup(name, kind)
-        total = amount if found is None else decode(found.entries[ONLY], type=int) + amount
+        total = amount
+        if found is not None:
+            total += decode(found.entries[ONLY], type=int)
         if not -LARGEST <= total <= LARGEST:
             raise CommandError(f"{name!r} would exceed 64 bits")
         self._set(self._get_or_create(name, kind), name, ONLY, encode(total))
@@ -188,9 +191,13 @@ class ObjectStore(TypedStateMachine):
     def catalog(self, end: int | None) -> tuple[int, list[ObjectInfo]]:
         """Return the cursor for the next call, and one page of objects, backward as in `page`."""
         end, names = self._names_before(end, self.objects)
-        found = ((name, self.objects[name]) for name in names)
-        infos = (ObjectInfo(name, stored.kind, len(stored.entries)) for name, stored in found)
-        page = self._page((size_of(info.name + info.type, None, None), info) for info in infos)
+        sized: list[tuple[int, ObjectInfo]] = []
+        for name in names:
+            stored = self.objects[name]
+            info = ObjectInfo(name, stored.kind, len(stored.entries))
+            size = size_of(name + stored.kind, None, None)
+            sized.append((size, info))
+        page = self._page(sized)
         return end - len(page), page
 
     @query
@@ -202,24 +209,34 @@ class ObjectStore(TypedStateMachine):
         A `start` of 0 selects the latest change. Return None if this node no longer has the view.
         Entries without the prefix count toward `page_items`, so a page may be empty.
         """
-        found = self.objects.get(name) if start else self._lookup(name, kind)
-        if not start:
+        is_first_page = start == 0
+        if is_first_page:
+            found = self._lookup(name, kind)
             if found is None:
                 return Page(self.last, 0, [])
             number = found.changed
-            seen, page = self._scan(found.entries.items(), prefix)
-            if seen == len(found.entries):
+            scanned, page = self._scan(found.entries.items(), prefix)
+            if scanned == len(found.entries):  # an object that fits into one page needs no view
                 return Page(number, 0, page)
-        is_current = found is not None and found.changed == number
-        view = self._views.use(name, number, found.entries if found and is_current else None)
+        else:
+            found = self.objects.get(name)
+
+        # A missing view can be created only while the object is unchanged since `number`.
+        entries = None
+        if found is not None and found.changed == number:
+            entries = found.entries
+        view = self._views.use(name, number, entries)
         if view is None:
             return None
-        if not start:
+        if is_first_page:
             view.readers += 1
+
         part = slice(start, start + self.page_items)
-        seen, page = self._scan(zip(view.keys[part], view.values[part], strict=True), prefix)
-        if start + seen < len(view.keys):
-            return Page(number, start + seen, page)
+        candidates = zip(view.keys[part], view.values[part], strict=True)
+        scanned, page = self._scan(candidates, prefix)
+        next_start = start + scanned
+        if next_start < len(view.keys):
+            return Page(number, next_start, page)
         self._views.leave(name, number)
         return Page(number, 0, page)
 
@@ -238,7 +255,8 @@ class ObjectStore(TypedStateMachine):
         found = self._lookup(name, kind)
         entries: dict[bytes, bytes] = {} if found is None else found.entries
         end = len(entries) if end is None else min(end, len(entries))
-        before = islice(reversed(entries.items()), len(entries) - end, None)
+        skipped = len(entries) - end
+        before = islice(reversed(entries.items()), skipped, None)
         page = self._page((size_of("", *entry), entry) for entry in before)
         return Page(self.last, end - len(page), page)
 
@@ -258,20 +276,25 @@ class ObjectStore(TypedStateMachine):
             return None
         if found is not None and max(found.changed, found.dropped) <= number:
             return []
+
         index = self._current_index()
         searched = index.searched(name, prefix, number)
         dropped = self._dropped if found is None else found.dropped
+        # Both are upper bounds for the latest dropped change, so either can rule out a gap.
         if searched < dropped and searched < index.dropped(name):
             return None
-        later = (self.changes[at] for at in index.numbers_after(name, searched))
+
+        numbers = index.numbers_after(name, searched)
+        later = (self.changes[later_number] for later_number in numbers)
         wanted = (change for change in later if has_prefix(change.key, prefix))
         changes = self._page((_change_size(change), change) for change in wanted)
         if changes or not prefix:
             return changes
+
         index.note_searched(name, prefix, number)
-        lag = min(MAX_SEARCHED, len(self.changes) // 2)
-        if found is not None and number < self.last - lag:
-            return [RawChange(self.last, name, b"", None)]
+        max_lag = min(MAX_SEARCHED, len(self.changes) // 2)
+        if found is not None and number < self.last - max_lag:
+            return [RawChange(self.last, name, b"", None)]  # the progress notification
         return []
 
     @query
@@ -287,7 +310,8 @@ class ObjectStore(TypedStateMachine):
             if found is not None and found.changed <= watch.number and found.kind == watch.kind:
                 continue  # the fast path
             changes = self._changes_of(watch)
-            room -= sum(map(_change_size, changes or ()))
+            if changes is not None:
+                room -= sum(map(_change_size, changes))
             if updates and room < 0:
                 break
             if changes != []:
@@ -298,15 +322,12 @@ class ObjectStore(TypedStateMachine):
 
     def _changes_of(self, watched: Watched) -> list[RawChange] | None:
         """Return the result of `since` for this object, or None if its type has changed."""
-        name = watched.name
-        kind = watched.kind
-        number = watched.number
-        found = self.objects.get(name)
-        if found is not None:
-            return self.since(name, kind, number, watched.prefix) if found.kind == kind else None
-        changes = self.since(name, kind, number, watched.prefix)
-        if changes == [] and self._index.should_advance(number):
-            return [RawChange(self.last, name, None, None)]  # the object is still missing
+        found = self.objects.get(watched.name)
+        if found is not None and found.kind != watched.kind:
+            return None
+        changes = self.since(watched.name, watched.kind, watched.number, watched.prefix)
+        if found is None and changes == [] and self._index.should_advance(watched.number):
+            return [RawChange(self.last, watched.name, None, None)]  # the object is still missing
         return changes
 
     def _scan(self, entries: Iterable[Entry], prefix: bytes) -> tuple[int, list[Entry]]:
@@ -318,7 +339,8 @@ class ObjectStore(TypedStateMachine):
     def _names_before(self, end: int | None, named: dict[K, T]) -> tuple[int, Iterable[K]]:
         """Clamp the cursor `end`, and return it with the page of names before it, in reverse."""
         skipped = 0 if end is None else max(len(named) - end, 0)
-        return len(named) - skipped, islice(reversed(named), skipped, skipped + self.page_items)
+        names = islice(reversed(named), skipped, skipped + self.page_items)
+        return len(named) - skipped, names
 
     def _page(self, items: Iterable[tuple[int, T]]) -> list[T]:
         """Take as many (size, item) pairs as fit into one result, but at least one."""
@@ -378,11 +400,12 @@ class ObjectStore(TypedStateMachine):
         del stored.leased[key]
 
     def _record_change(self, name: str, key: bytes | None, value: bytes | None) -> int:
+        """Add a change to the history, and return its number. A key of None means all keys."""
         self._current_index().add(name)
         self._touched.add(name)
         number = self.last + 1
         self.last = number
-        if not number % VIEW_CHANGES:
+        if number % VIEW_CHANGES == 0:
             self._views.drop_idle()
         self.changes[number] = RawChange(number, name, key, value)
         self.change_bytes += size_of(name, key, value)
@@ -427,10 +450,14 @@ def fingerprint(value: bytes | None) -> bytes | None:
 
 def has_prefix(key: bytes | None, prefix: bytes) -> bool:
     """Whether an encoded `str` or `bytes` starts with these bytes. A key of None always matches."""
-    return not (prefix and key) or key.startswith(prefix, HEADER_BYTES.get(key[0], 1))
+    if not prefix or not key:
+        return True
+    header_bytes = HEADER_BYTES.get(key[0], 1)
+    return key.startswith(prefix, header_bytes)
 
 
 def size_of(name: str, key: bytes | None, value: bytes | None) -> int:
+    """Return the approximate size of an entry or a change, in bytes."""
     return ITEM_BYTES + len(name) + len(key or b"") + len(value or b"")
 
 

@@ -19,7 +19,10 @@ class ObjectView:
     keys: list[bytes]
     values: list[bytes]
     readers: int = 0
+    """How many clients have read the first page, but not the last."""
+
     is_idle: bool = False
+    """Whether no client has read a page since the last `Views.drop_idle`."""
 
 
 class Views:
@@ -38,13 +41,19 @@ class Views:
         if view is None:
             if entries is None:
                 return None
-            view = ObjectView([*entries], [*entries.values()])
-            total = len(entries) + sum(len(other.keys) for other in self._views.values())
-            while self._views and (total > MAX_ENTRIES or len(self) >= MAX_VIEWS):
-                total -= len(self._views.pop(next(iter(self._views))).keys)
+            view = ObjectView(list(entries), list(entries.values()))
+            self._make_room(len(entries))
         self._views[name, number] = view
         view.is_idle = False
         return view
+
+    def _make_room(self, new_entries: int) -> None:
+        """Drop the least recently used views, until one with this many entries fits."""
+        total = new_entries + sum(len(view.keys) for view in self._views.values())
+        while self._views and (total > MAX_ENTRIES or len(self) >= MAX_VIEWS):
+            least_recently_used = next(iter(self._views))
+            dropped = self._views.pop(least_recently_used)
+            total -= len(dropped.keys)
 
     def leave(self, name: str, number: int) -> None:
         """Record that a client has read the last page."""
