@@ -10,7 +10,8 @@ from msgspec.structs import replace
 
 from paxos import Heartbeat, Heartbeats, Identity, MisuseError, Node, ProposalID, Quorums, Timing
 from paxos._moved import MOVED
-from paxos.log import Change, Configuration, Configurations, Lease, Member
+from paxos.log import Change, Configuration, Configurations, Lease, Limits, LogState, Member
+from paxos.log.log import Log
 from paxos.proof.verify import HistoryError
 
 LEADING = Heartbeats.begin("A", Quorums.majority("A"), Timing(), now=0.0).challenge(1.0).heartbeats
@@ -74,6 +75,15 @@ def test_members_from_a_slot_exclude_previously_removed_members():
     configurations = configurations.having_chosen(0, Change(Configuration.of([new])), window=4)
     assert configurations.members_from(3) == (old, new)
     assert configurations.members_from(4) == (new,)
+
+
+def test_the_removal_functions_leave_a_log_with_fixed_members_unchanged():
+    removal = import_module("paxos.log.removal")
+    state = LogState(configurations=Configurations.fixed(Configuration.of([Member("A", "1")])))
+    log = Log.recover(Identity("shop", "A", "1"), state, Limits())
+    assert removal.part(log, log).node is log
+    assert removal.confirm_removal(log, "B").node is log
+    assert removal.receive_saved_below(log, "B", 0).node is log
 
 
 def test_the_demand_within_method_still_checks_a_lease():
