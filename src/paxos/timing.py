@@ -35,7 +35,7 @@ LAGS_PER_CHALLENGE = 2
 """A challenge needs two persists, for its Prepare and for a Promise, and gets a lag for each."""
 
 MIN_JITTER = 0.5
-"""A backoff is multiplied by a factor between this and one more than this."""
+"""Each backoff is multiplied by a factor from `MIN_JITTER` to `MIN_JITTER + 1`."""
 
 SMALL_PERSIST_BYTES = 64 << 10
 MIN_DISK_RATE = 1_000_000
