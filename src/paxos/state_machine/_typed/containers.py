@@ -115,8 +115,9 @@ class StateDict(_Logged, dict[K, V]):
         """Move the keys that undo has reinserted back to their positions."""
         if id(self) in self._journal.disordered:
             newest_first = dict.fromkeys(reversed(self._keys or ()))
-            keys = [key for key in reversed(newest_first) if key in self]
-            values = [_get_item(self, key) for key in keys]
+            # This visits every key, so it uses `filter` and `map`, whose loops run in C.
+            keys = list(filter(self.__contains__, reversed(newest_first)))
+            values = list(map(super().__getitem__, keys))
             super().clear()
             super().update(zip(keys, values, strict=True))
             del self._journal.disordered[id(self)]
