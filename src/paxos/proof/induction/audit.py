@@ -201,6 +201,7 @@ class Audit:
             self._check_syntax(statement, source)
 
     def _check_syntax(self, node: ast.AST, source: "_Source") -> None:
+        """Refuse any syntax or object in this subtree that the proof does not model."""
         if type(node) in FORBIDDEN_SYNTAX:
             source.refuse(node, f"uses {FORBIDDEN_SYNTAX[type(node)]}")
         if _builds_set(node, source):
@@ -346,6 +347,7 @@ class _Source:
     """The syntax tree of a function, and the outside objects that its names refer to."""
 
     def __init__(self, function: FunctionType) -> None:
+        """Find the function's syntax tree, and the objects that its nonlocal names refer to."""
         self.function = function
         code = function.__code__
         linecache.checkcache(code.co_filename)
@@ -367,6 +369,7 @@ class _Source:
         for name, cell in zip(code.co_freevars, function.__closure__ or (), strict=True):
             self._outside[name] = cell.cell_contents
 
+        # Python renames `__private` names, so the bytecode may use a name that the source lacks.
         nodes = [node for statement in self.body for node in ast.walk(statement)]
         written = {node.id for node in nodes if isinstance(node, ast.Name)}
         mangled = self._outside.keys() - written - {"__class__"}

@@ -75,8 +75,13 @@ def describe(
 ) -> Example:
     """Describe a small solution of the solver's assumptions, which must have one."""
     variables = solver.variables
-    ids = [ID.named(name.partition(".")[2]) for name in _of_kind("number", variables)]
-    ids = [id for id in ids if id.node in variables]
+    ids: list[ID] = []
+    for number_variable in _of_kind("number", variables):
+        id = ID.named(number_variable.removeprefix("number."))
+        if id.node in variables:  # an ID is a number and a node with the same name
+            ids.append(id)
+
+    # Prefer a solution with small numbers, and then fix every variable at its value.
     value = variable("value", "any")
     has_real_ids = for_all([value], not_(before.proposed(NO_ID, value)))
     _wish(solver, "variable", [has_real_ids, *_small_variables(variables, ids, members)])
@@ -110,7 +115,7 @@ def _ballots_and_promises(state: State) -> list[ID]:
 def _small_variables(
     variables: Sequence[Term], ids: Sequence[ID], members: Sequence[str]
 ) -> Iterator[Term]:
-    """Yield wishes, the most important first."""
+    """Yield the constraints that make an example easy to read, the most important first."""
     for id in ids:
         yield or_(id.equals(NO_ID), and_(less("0", id.number), less("0", id.node)))
     for value in _of_kind("value", variables):
@@ -208,18 +213,22 @@ class _Writer:
         return argument if isinstance(argument, str) else repr(argument)
 
     def _proposer(self, proposer: ProposerState) -> str:
-        parts = [tuple(Phase)[self._evaluate(proposer.phase)].value]
+        """Describe a proposer, omitting the fields that still have their initial values."""
+        phase = tuple(Phase)[self._evaluate(proposer.phase)]
+        parts = [phase.value]
         if not self._evaluate(proposer.ballot.equals(NO_ID)):
             parts.append(f"ballot {self._id(proposer.ballot)}")
             parts.append(f"saved number {self._evaluate(proposer.saved)}")
         if self._evaluate(proposer.has_value):
             parts.append(f"value {self._value(proposer.value)}")
-        for verb, flags in ("promised", proposer.promised_by), ("refused", proposer.refused_by):
+        replies = {"promised": proposer.promised_by, "refused": proposer.refused_by}
+        for verb, flags in replies.items():
             pairs = zip(self._members, flags, strict=True)
             listed = [member for member, flag in pairs if self._evaluate(flag)]
             if listed:
                 parts.append(f"{verb} by {'+'.join(listed)}")
-        for name, maybe in ("adopted", proposer.adopted), ("proposal", proposer.proposal):
+        proposals = {"adopted": proposer.adopted, "proposal": proposer.proposal}
+        for name, maybe in proposals.items():
             if self._evaluate(maybe.exists):
                 parts.append(f"{name} {self._maybe(maybe)}")
         if not self._evaluate(proposer.highest_seen.equals(NO_ID)):

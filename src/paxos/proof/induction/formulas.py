@@ -90,9 +90,12 @@ def any_of_all(conjunctions: Iterable[Sequence[Term]]) -> Term:
     cases = {first: any_of_all(rest) for first, rest in endings.items()}
     parts: list[Term] = []
     for first, rest in cases.items():
-        is_irrelevant = cases.get(not_(first)) == rest
-        parts.append(rest if is_irrelevant else and_(first, rest))
-    return or_(*dict.fromkeys(parts))
+        if cases.get(not_(first)) == rest:  # the same follows whether or not `first` holds
+            parts.append(rest)
+        else:
+            parts.append(and_(first, rest))
+    distinct_parts = dict.fromkeys(parts)
+    return or_(*distinct_parts)
 
 
 def implies(premise: Term, conclusion: Term) -> Term:

@@ -131,7 +131,8 @@ def prove(
 
 
 def _prove(quorums: Quorums, breakage: Breakage, settings: Settings, paths: dict[str, int]) -> None:
-    covered = Breakage(tuple(filter(is_covered, breakage.classes)))
+    """Run the proof, and record each step's number of paths in `paths`. Raise if it fails."""
+    covered = Breakage(tuple(kind for kind in breakage.classes if is_covered(kind)))
     others = [kind for kind in breakage.classes if kind not in covered.classes]
     if covered.classes or not others:  # a violation says more than the error below
         induction = _Induction(quorums, covered, settings)
@@ -219,10 +220,12 @@ class _Induction:
         names = ["0", *map(node_named, quorums.members)]
         for lower, higher in pairwise(names):
             self._solver.assume(less(lower, higher))
-        self._solver.assume(not_(equal(*(proposer.node for proposer in self._state.proposers))))
+        proposer_nodes = [proposer.node for proposer in self._state.proposers]
+        self._solver.assume(not_(equal(*proposer_nodes)))
         for proposer in self._state.proposers:
             self._solver.assume(less("0", proposer.node))
-            self._solver.assume(or_(*map(proposer.is_in, PHASES)))
+            is_in_some_phase = or_(*(proposer.is_in(phase) for phase in PHASES))
+            self._solver.assume(is_in_some_phase)
 
     def check_base_case(self) -> None:
         """Check the lemmas in a new cluster. This also shows that they are not contradictory."""

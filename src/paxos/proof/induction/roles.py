@@ -225,6 +225,7 @@ class Roles:
         fields = self.fields(proposer, Proposer)
         if node_term(path, fields["node_id"]) != before.node:
             path.refuse("it changes its node ID")
+        # The new state omits these two fields, so they are converted only to check their types.
         id_term(path, fields["highest_seen"])
         if "refused_by" in fields:
             self._flags(fields["refused_by"], "refused_by")

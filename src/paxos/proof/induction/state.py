@@ -250,7 +250,11 @@ def initial_state(quorums: Quorums) -> State:
     state = arbitrary_state(quorums)
     size = len(quorums.members)
     acceptor = AcceptorState(
-        NO_ID, NOTHING, Relation(None, 3), Relation(None, 2), Relation(None, 5)
+        promised=NO_ID,
+        accepted=NOTHING,
+        votes=Relation(None, width=3),
+        empty_promises=Relation(None, width=2),
+        promises=Relation(None, width=5),
     )
     idle = ProposerState(
         node=state.proposer.node,
@@ -273,9 +277,9 @@ def initial_state(quorums: Quorums) -> State:
         idle._replace(node=state.other_proposer.node),
         learner,
         learner,
-        requests=Relation(None, 1),
-        accepts=Relation(None, 3),
-        announcements=Relation(None, 3),
+        requests=Relation(None, width=1),
+        accepts=Relation(None, width=3),
+        announcements=Relation(None, width=3),
     )
 
 

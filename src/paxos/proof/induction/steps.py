@@ -181,6 +181,7 @@ class Transition:
         return self._call("proposer", proposer, method, *arguments)
 
     def _update_proposer(self, proposer: object, message: Any = None, *allowed: type) -> None:
+        """Record the proposer's new state, and its message, whose type must be in `allowed`."""
         before = self._before.proposer
         after = self._roles.proposer_state(proposer, before)
         self.after = self.after._replace(proposer=after)
