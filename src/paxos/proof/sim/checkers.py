@@ -119,6 +119,7 @@ class Leaders:
             return  # it will step down at its next tick
         began = self._persist_began(node_id)
         leads = f"{node_id} leads with {leading.ballot}"
+        # A leader must step down if its disk hangs, or if no quorum answers it.
         allowed = self._window + leading.disk_lag + self.bulk_time
         if began is not None and began + allowed <= reading:
             sentence = f"{leads}, and its persist began {reading - began:.3f} s ago"

@@ -41,9 +41,10 @@ class Stage:
         self._due: list[tuple[int, Instruction]] = []
         """The pending `amid` commands, each with the effect count at which it is due."""
 
-        self._handlers: dict[type, Callable[[Any], None]] = {
-            kind: getattr(self, f"_{kind.form.split()[0].replace('-', '_')}") for kind in KINDS
-        }
+        self._handlers: dict[type, Callable[[Any], None]] = {}
+        for kind in KINDS:  # each command is performed by the method named after its first word
+            verb = kind.form.split()[0].replace("-", "_")
+            self._handlers[kind] = getattr(self, f"_{verb}")
         self.servers: dict[str, Server] = {}
         for node_id in self.cluster.node_ids:
             self.servers[node_id] = Server(self.cluster.identity(node_id), self.around)

@@ -149,14 +149,15 @@ class SimulatedFile(NamedTuple):
         sectors.extend([settled(_ZEROS)] * (needed - len(sectors)))
         at = offset
         while at < end:
-            number, partial = divmod(at, SECTOR_BYTES)
+            number, start = divmod(at, SECTOR_BYTES)
             written = at - offset
-            piece = data[written : written + SECTOR_BYTES - partial]
+            room = SECTOR_BYTES - start
+            piece = data[written : written + room]
             cell = sectors[number]
             at += len(piece)
-            if len(piece) < SECTOR_BYTES:
+            if len(piece) < SECTOR_BYTES:  # keep the rest of the sector
                 before = cell.cached
-                piece = before[:partial] + piece + before[partial + len(piece) :]
+                piece = before[:start] + piece + before[start + len(piece) :]
             sectors[number] = cell.write(piece)
         size = self.size if end <= self.size.cached else self.size.write(end)
         return SimulatedFile(tuple(sectors), size)
@@ -330,9 +331,13 @@ class DiskState(NamedTuple):
             return
         count = len(open_cells)
         patterns = [[False] * count, [True] * count]
-        for n in range(count):
-            patterns += [[i != n for i in range(count)], [i == n for i in range(count)]]
-            patterns += [[i <= n for i in range(count)], [i >= n for i in range(count)]]
+        cells = range(count)
+        for pivot in cells:
+            all_but_one = [cell != pivot for cell in cells]
+            only_one = [cell == pivot for cell in cells]
+            prefix = [cell <= pivot for cell in cells]
+            suffix = [cell >= pivot for cell in cells]
+            patterns += [all_but_one, only_one, prefix, suffix]
         for pattern in patterns[:at_most]:
             yield self.power_cut(Mixture(pattern))
         for _ in range(at_most - len(patterns)):

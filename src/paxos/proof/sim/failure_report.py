@@ -82,14 +82,14 @@ def find(seed: int, options: SimOptions, replays: int = MAX_REPLAYS) -> Finding:
     if case is None and isinstance(options, LogSimOptions):
         return _find_parts(options, failure, outcome.plan)
     if case is None:
-        how = f"It depends on timing, so these are all {len(commands)} commands"
+        heading = f"It depends on timing, so these are all {len(commands)} commands"
     else:
         case = shrink(case, replays)
-        how = f"Shrunk from {len(commands)} commands"
+        heading = f"Shrunk from {len(commands)} commands"
         cluster = case.cluster
         commands = case.commands
         broken = case.broken
-    text = _scenario(cluster, commands, broken, f"{how} of: {line}")
+    text = _scenario(cluster, commands, broken, f"{heading} of: {line}")
     return Finding(failure, line, len(commands), len(outcome.commands), text)
 
 
@@ -102,6 +102,7 @@ def _find_parts(options: LogSimOptions, failure: Failure, plan: LogPlan) -> Find
     size = len(kept)
     runs_left = MAX_RUNS
     while size:  # remove chunks of parts, working backward
+        # The last chunk may be partial, in which case `first` is negative.
         for first in range(len(kept) - size, -size, -size):
             runs_left -= 1
             if runs_left <= 0:
@@ -186,15 +187,16 @@ def shrink(case: Case, replays: int = MAX_REPLAYS) -> Case:
                 improves(case.cluster, case.commands[:begin] + case.commands[end:])
                 end = min(begin, len(case.commands))
             size //= 2
-        for node_id in reversed(case.cluster.node_ids):
+        for node_id in reversed(case.cluster.node_ids):  # remove nodes, with their commands
             rest = [command for command in case.commands if node_id not in command.about]
             for cluster in _without(case.cluster, node_id):
                 if improves(cluster, rest):
                     break
-        for place, command in enumerate(case.commands):
+        for index, command in enumerate(case.commands):  # turn crashes into plain kills
             if isinstance(command, Crash) and command.ending is not Ending.KILL_WRITTEN:
                 kill = replace(command, ending=Ending.KILL_WRITTEN, step=None)
-                improves(case.cluster, (*case.commands[:place], kill, *case.commands[place + 1 :]))
+                simpler = (*case.commands[:index], kill, *case.commands[index + 1 :])
+                improves(case.cluster, simpler)
     return case
 
 

@@ -83,7 +83,7 @@ def simulate(
             driver.check_progress()
     except Exception as error:  # noqa: BLE001 - any exception is a violation
         broken.append(surprise(error))
-    if run.stage.effects > 1000:
+    if run.stage.effects > 1000:  # only a busy run counts as a test of this claim
         run.verdicts.reach("talk-ends")
     log = driver if isinstance(driver, LogWorkload) else None
     return RunOutcome(

@@ -247,21 +247,29 @@ def draw_plan(seed: int, options: SimOptions) -> Plan:
             faults += (Fault.OPENING,)
             injections += crashes
     rng = rng_for(seed, "values")
-    rest = [node for node in nodes if node not in healed]
+    requests = _draw_requests(rng, cluster, lasts, is_storm=is_storm)
+    resend_interval = instant(WINDOW * rng.uniform(0.1, 1.0))
+    retry = rng.choice((0.0, 0.05, 0.1))
+    unhealthy: dict[str, Outage] = {}
+    for node in nodes:
+        if node not in healed:
+            unhealthy[node] = Outage.DOWN if node in rotten else rng.choice(tuple(Outage))
+    one_healed = (rng.choice(healed),)
+    late_proposers = rng.choice(((), one_healed, healed))
     return Plan(
         seed=seed,
         cluster=cluster,
         faults=faults,
         periods=periods,
         injections=injections,
-        requests=_draw_requests(rng, cluster, lasts, is_storm=is_storm),
-        resend_interval=instant(WINDOW * rng.uniform(0.1, 1.0)),
-        retry=rng.choice((0.0, 0.05, 0.1)),
+        requests=requests,
+        resend_interval=resend_interval,
+        retry=retry,
         impatient=Fault.KILL in faults and not is_storm,
         lasts=lasts,
         healed=healed,
-        unhealthy={n: Outage.DOWN if n in rotten else rng.choice(tuple(Outage)) for n in rest},
-        afterwards=rng.choice(((), (rng.choice(healed),), healed)),
+        unhealthy=unhealthy,
+        afterwards=late_proposers,
     )
 
 
@@ -275,6 +283,7 @@ def rng_for(seed: int, purpose: str) -> random.Random:
 
 
 def _draw_cluster(rng: random.Random, seed: int, options: SimOptions) -> ClusterModel:
+    """Generate a cluster. Some have flexible quorums, or a proposer that is not a member."""
     total = rng.randint(options.fewest, options.most)
     kind = rng.choice(tuple(Kind)) if options.kind is None else Kind(options.kind)
     phase1 = phase2 = None
@@ -332,22 +341,30 @@ def draw_periods(
     """Generate periods of bad conditions, mixed with good ones that allow some progress."""
     periods: list[Period] = []
     cuts = [fault for fault in faults if fault in CUTS]
-    badness = rng.choice((0.4, 0.7, 1.0))
-    span = rng.choice((0.5, 1.0, 2.0))
+    cluster_wide_probability = rng.choice((0.4, 0.7, 1.0))
+    mean_length = WINDOW * rng.choice((0.5, 1.0, 2.0))
     at = 0.0
     while at < lasts:
-        active = [fault for fault in faults if fault not in CLUSTER_WIDE or rng.random() < badness]
+        active = [
+            fault
+            for fault in faults
+            if fault not in CLUSTER_WIDE or rng.random() < cluster_wide_probability
+        ]
         conditions = _draw_conditions(rng, active, nodes, types)
-        cut = rng.choice(cuts) if cuts and rng.random() < 0.6 else None
-        links = () if cut is None else _draw_links(rng, cut, nodes)
+        cut: Fault | None = None
+        links: tuple[Link, ...] = ()
+        if cuts and rng.random() < 0.6:
+            cut = rng.choice(cuts)
+            links = _draw_links(rng, cut, nodes)
         periods.append(Period(at, conditions, cut, links))
-        at = instant(at + WINDOW * span * rng.uniform(0.5, 1.5))
+        at = instant(at + mean_length * rng.uniform(0.5, 1.5))
     return tuple(periods)
 
 
 def _draw_conditions(
     rng: random.Random, faults: Sequence[Fault], nodes: Sequence[str], types: Sequence[type]
 ) -> Conditions:
+    """Generate the behavior of the network and the disks for one period. Times are in seconds."""
     slowest = rng.choice((0.005, 0.02, 0.1))
     if Fault.REORDER in faults:
         slowest = rng.choice((0.03, 0.1, 0.3))
@@ -406,15 +423,21 @@ def draw_transient_faults(
     for _ in range(total):
         fault = rng.choice(transient)
         node = rng.choice(nodes)
-        if fault is Fault.TEAR or rng.random() < 0.6:
+        is_triggered_by_effect = fault is Fault.TEAR or rng.random() < 0.6
+        if is_triggered_by_effect:
             at = None
             effect = int(10.0 ** rng.uniform(*effects))
         else:
             at = draw_time(rng, lasts)
             effect = 0
-        duration = instant(WINDOW * rng.choice((0.0, 0.2, 1.0, 4.0)) * rng.uniform(0.5, 1.5))
-        endings = POWER_CUTS if fault is Fault.POWER else KILLS
-        ending = Ending.POWER_TORN if fault is Fault.TEAR else rng.choice(endings)
+        mean_duration = WINDOW * rng.choice((0.0, 0.2, 1.0, 4.0))
+        duration = instant(mean_duration * rng.uniform(0.5, 1.5))
+        if fault is Fault.TEAR:
+            ending = Ending.POWER_TORN
+        elif fault is Fault.POWER:
+            ending = rng.choice(POWER_CUTS)
+        else:
+            ending = rng.choice(KILLS)
         ahead = instant(WINDOW * rng.uniform(0.5, 5.0)) if fault is Fault.JUMP else 0.0
         yield Injection(fault, node, at, effect, duration, ending, ahead=ahead)
 
@@ -473,7 +496,7 @@ def _draw_links(rng: random.Random, fault: Fault, nodes: Sequence[str]) -> tuple
             return between(shuffled[:1], shuffled[1:2])
         case Fault.PARTITION:
             return between(shuffled[:half], shuffled[half:])
-        case Fault.BRIDGE:
+        case Fault.BRIDGE:  # the first node still reaches both sides
             return between(shuffled[1:half], shuffled[half:])
         case _:
             share = rng.choice((0.2, 0.5, 0.8))
@@ -514,7 +537,8 @@ def _draw_requests(
     requests: list[ValueRequest] = []
     for _ in range(total):
         node = rng.choice(nodes)
-        value = VALUES[nodes.index(node) % len(VALUES)] if is_storm else rng.choice(values)
+        own_value = VALUES[nodes.index(node) % len(VALUES)]
+        value = own_value if is_storm else rng.choice(values)
         requests.append(ValueRequest(draw_time(rng, until), node, value))
     return tuple(requests)
 

@@ -213,9 +213,13 @@ class Player:
         except Exception as error:  # noqa: BLE001 - the transcript shows it in context
             self.has_failed = True
             self._break(surprise(error))
-            steps = list(map(str, self.commands[first:]))
-            return [*(steps if steps != [line] else []), *self._narrator.take()]
-        return output or ([f"{NO_EFFECT} {line}"] if self._state() == before else [])
+            steps = [str(command) for command in self.commands[first:]]
+            if steps == [line]:  # only a macro needs its steps listed
+                steps = []
+            return [*steps, *self._narrator.take()]
+        if not output and self._state() == before:
+            return [f"{NO_EFFECT} {line}"]
+        return output
 
     def _state(self) -> list[object]:
         """Return all state that a command can change without producing output."""
@@ -291,8 +295,9 @@ class Player:
             journal.time = str(at)
             if min(due.values()) > end:
                 return journal.lines
-            for node_id in [name for name, instant in due.items() if instant == at.seconds]:
-                self._journaled(journal, commands.TickNode(node_id))
+            for node_id, deadline in due.items():
+                if deadline == at.seconds:
+                    self._journaled(journal, commands.TickNode(node_id))
             self._deliver_all(journal)
 
     def _due(self, server: Server) -> float:

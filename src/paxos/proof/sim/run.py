@@ -114,13 +114,15 @@ class Run:
         self.stage = CheckedStage(cluster, self.verdicts, *driver.observers, self, listen=listen)
         for period in self.plan.periods:
             self.time.put(period.at, self.time.begin_period, period)
-        own = self._inject, self.restart, self.time.free, self._regain_handles
-        self._fault_actions = (*own, *driver.begin())
+        own_actions = (self._inject, self.restart, self.time.free, self._regain_handles)
+        driver_actions = driver.begin()
+        self._fault_actions = (*own_actions, *driver_actions)
         for node_id in cluster.node_ids:
             self.do(node_id, commands.Hang(node_id))  # the timeline decides when persists end
         for planned in self.plan.injections:
             if planned.at is not None:
                 self.time.put(planned.at, self._inject, planned)
+        # The other faults are triggered by the number of effects, and not by the time.
         at_effects = [planned for planned in reversed(self.plan.injections) if planned.at is None]
         self._at_effects = sorted(at_effects, key=lambda planned: planned.effect)
         for node_id in cluster.node_ids:

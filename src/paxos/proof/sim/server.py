@@ -444,13 +444,14 @@ class Server(World[State]):
         """
         with self._dry_run() as record:
             self._open()
-        places = [place for place, method in enumerate(record.methods) if method == "write_at"]
-        if write <= len(places):
-            calls = places[write - 1]
+        write_calls = [index for index, method in enumerate(record.methods) if method == "write_at"]
+        if write <= len(write_calls):
+            completed_calls = write_calls[write - 1]
             if ending is not Ending.KILL_UNWRITTEN:
-                calls += 1  # the write itself
-            moments = zip(record.moments, record.after, strict=True)
-            self.disk.state = [moment for moment, after in moments if after <= calls][-1]
+                completed_calls += 1  # the write itself
+            history = zip(record.moments, record.after, strict=True)
+            states_before_crash = [state for state, calls in history if calls <= completed_calls]
+            self.disk.state = states_before_crash[-1]
         self.cut_off += (Save(self.acknowledged, ()),)  # opening rewrites the state that it read
         self.end(ending, why)
 

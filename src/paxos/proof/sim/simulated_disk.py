@@ -186,8 +186,10 @@ class SimulatedDisk:
         if not sectors:
             raise MisuseError("a crash discarded the last synced data: save something first")
         sector = sectors[nth % len(sectors)]
-        flipped = bytes([file.sectors[sector].cached[0] ^ 0xFF])
-        self._set_state(self.state.with_file(number, file.damage(sector * SECTOR_BYTES, flipped)))
+        first_byte = file.sectors[sector].cached[0]
+        flipped = bytes([first_byte ^ 0xFF])
+        damaged = file.damage(sector * SECTOR_BYTES, flipped)
+        self._set_state(self.state.with_file(number, damaged))
 
     def make_dir(self, path: Path) -> None:
         """Create a directory, unless it exists."""

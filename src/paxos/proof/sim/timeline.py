@@ -92,7 +92,8 @@ class Timeline:
                 break
             self.now, _, action, args = heapq.heappop(queue)
             action(*args)
-        self.now = self.now if self._is_over() else max(self.now, until)
+        if not self._is_over():
+            self.now = max(self.now, until)
         return False
 
     def put(self, at: float, action: Action, *args: Any, first: bool = False) -> None:
@@ -116,12 +117,13 @@ class Timeline:
         self._queue[:] = []
         pauses = {schedule.paused_until for schedule in self.schedules.values()}
         for planned, _, action, args in old:
-            at = self.now if planned in pauses else planned
+            at = self.now if planned in pauses else planned  # pauses end at once
             if action == self.arrive:
                 if self.rng.random() < 0.5:
                     self.put_in(self.rng.uniform(*CALM.latency), action, *args)
             elif action == self._end_work:
-                self.put(min(at, round(self.now + self.rng.uniform(*CALM.sync), 6)), action, *args)
+                prompt_end = round(self.now + self.rng.uniform(*CALM.sync), 6)
+                self.put(min(at, prompt_end), action, *args)
             elif action != self.begin_period and action not in fault_actions:
                 self.put(at, action, *args)
 
@@ -254,10 +256,11 @@ class Network:
         return arrivals
 
     def _arrival(self, link: Link, now: float, late: float) -> float:
+        """Draw one arrival time. `late` is the probability of a long extra delay."""
         conditions = self.conditions
         rng = self._rng
         low, high = conditions.latency
-        at: float = now + low * (high / low) ** rng.random()
+        at: float = now + low * (high / low) ** rng.random()  # log-uniform
         latest = self.latest.get(link, 0.0)
         if conditions.in_order:
             at = max(at, latest)

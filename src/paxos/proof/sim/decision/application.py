@@ -142,17 +142,18 @@ class Application:
         """Heal part of the cluster, and run until all liveness goals are met."""
         run = self._run
         plan = self.plan
-        run.heal([node_id for node_id, what in plan.unhealthy.items() if what is Outage.DOWN])
-        for node_id, what in plan.unhealthy.items():
-            run.inject_permanent(node_id, what)
+        down = [node_id for node_id, outage in plan.unhealthy.items() if outage is Outage.DOWN]
+        run.heal(down)
+        for node_id, outage in plan.unhealthy.items():
+            run.inject_permanent(node_id, outage)
         for number, node_id in enumerate(plan.afterwards):
             self.propose(node_id, f"late{number}")
-        knew = self._all_know()
+        was_decided = self._all_know()
         if plan.cluster.kind is Kind.HEARTBEAT:
             self._check_by_heartbeats()
         else:
             self._check_by_asking()
-        if not run.verdicts.broken and not knew:
+        if not run.verdicts.broken and not was_decided:
             run.verdicts.reach("progress")
         if not run.verdicts.broken and not plan.unhealthy:
             self._check_silence()
@@ -238,14 +239,20 @@ class Application:
         if self._all_know():
             return True
         nodes = {node_id: self._run.node(node_id) for node_id in self.plan.cluster.node_ids}
-        beats = {n: node.heartbeats for n, node in nodes.items() if isinstance(node, HeartbeatNode)}
+        heartbeats = {
+            node_id: node.heartbeats
+            for node_id, node in nodes.items()
+            if isinstance(node, HeartbeatNode)
+        }
         quorums = self.plan.cluster.real_quorums
-        members = [n for n in self._healed if n in self.plan.cluster.members]
-        return any(
-            quorums.has_phase2([n for n in members if beats[n].leader == leading.ballot])
-            for leading in beats.values()
-            if leading.leads
-        )
+        members = [node_id for node_id in self._healed if node_id in self.plan.cluster.members]
+        for candidate in heartbeats.values():
+            if not candidate.leads:
+                continue
+            followers = [name for name in members if heartbeats[name].leader == candidate.ballot]
+            if quorums.has_phase2(followers):
+                return True
+        return False
 
     def _promised(self, node_id: str) -> tuple[int, str]:
         node: AnyNode | None = self._run.node(node_id)

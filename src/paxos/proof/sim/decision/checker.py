@@ -115,14 +115,17 @@ class FactChecker:
         verdicts = self._verdicts
         moment = Moment(self._quorums, self._facts, fact)
         is_new = fact not in self._facts
-        repeated = () if is_new else verdicts.broken
-        for invariant in INVARIANTS if is_new else (DURABLE_FIRST,):
-            if invariant.judges(fact):
-                sentence = invariant.broken_by(moment)
-                if sentence and trace.Broke(invariant.id, sentence) not in repeated:
-                    verdicts.report(invariant.id, sentence)
-                if invariant.id not in verdicts.reached and invariant.reached_by(moment):
-                    verdicts.reach(invariant.id)
+        # A repeated fact is checked only for durability, and the same violation is reported once.
+        invariants = INVARIANTS if is_new else (DURABLE_FIRST,)
+        already_reported = () if is_new else verdicts.broken
+        for invariant in invariants:
+            if not invariant.judges(fact):
+                continue
+            sentence = invariant.broken_by(moment)
+            if sentence and trace.Broke(invariant.id, sentence) not in already_reported:
+                verdicts.report(invariant.id, sentence)
+            if invariant.id not in verdicts.reached and invariant.reached_by(moment):
+                verdicts.reach(invariant.id)
         self._facts[fact] = None
 
 

@@ -28,6 +28,10 @@ from paxos.proof.sim.timeline import Action
 LATENCY = 0.002
 """The maximum one-way latency between a client and a node, in seconds."""
 
+_TO_NODE = 0
+_TO_CLIENT = 1
+"""The directions of a connection, as indexes into `ClientConnection.latest`."""
+
 
 def ignore(_: LogReply) -> None:
     """Discard a reply that only the checker needs."""
@@ -72,9 +76,11 @@ class Calls:
         connection: int = 0,
     ) -> None:
         """Send a call to a node. `callback` receives the reply, if there is one."""
-        is_down = self._run.process(node_id) is None
-        if is_down or self.time.waits(node_id, self.ask, node_id, call, callback, connection):
+        if self._run.process(node_id) is None:
             return
+        if self.time.waits(node_id, self.ask, node_id, call, callback, connection):
+            return  # the node is paused, and the call is repeated when it resumes
+        # Commands carry no call numbers, so the reply gets its number back here.
         number = call.number
         self._next_callback = lambda reply: callback(replace(reply, number=number))
         if node_id not in self._batching:
@@ -187,6 +193,7 @@ class ClientTransport:
     # Effects that the `Caller` requests.
 
     def _perform(self) -> None:
+        """Perform the I/O that the caller asks for, and set a timer for its next deadline."""
         if self._is_closed:
             return
         now = self._time.now
@@ -233,9 +240,9 @@ class ClientTransport:
             if self._calls.run_of(connection.node_id) == connection.process:
                 cluster_id = self._calls.cluster_id_at(connection.node_id)
                 connection.is_rejected = expected not in ("", cluster_id)
-                self._travel(connection, 1, self._pin, connection, cluster_id)
+                self._travel(connection, _TO_CLIENT, self._pin, connection, cluster_id)
 
-        self._travel(connection, 0, arrive)
+        self._travel(connection, _TO_NODE, arrive)
 
     def _pin(self, connection: ClientConnection, cluster_id: str) -> None:
         if connection is not self._connection:
@@ -248,6 +255,7 @@ class ClientTransport:
         self._perform()
 
     def _send(self, call: LogCall) -> None:
+        """Send a call on the current connection. It may be lost, or its reply may be unreadable."""
         connection = self._connection
         if connection is None:
             return
@@ -255,18 +263,18 @@ class ClientTransport:
             self._put_soon(self._lost, connection)
             return
 
-        def reply(reply: LogReply) -> None:
+        def send_reply(reply: LogReply) -> None:
             if isinstance(reply, Answered) and self._rng.random() < self._profile.unread:
                 reply = Unclear(reply.number)
-            self._travel(connection, 1, self._on_reply, connection, reply)
+            self._travel(connection, _TO_CLIENT, self._on_reply, connection, reply)
 
         def arrive() -> None:
             node_id = connection.node_id
             if connection.is_rejected or self._calls.run_of(node_id) != connection.process:
                 return
-            self._calls.ask(node_id, call, reply, connection.number)
+            self._calls.ask(node_id, call, send_reply, connection.number)
 
-        self._travel(connection, 0, arrive)
+        self._travel(connection, _TO_NODE, arrive)
 
     def _on_reply(self, connection: ClientConnection, reply: LogReply) -> None:
         if connection is self._connection:
@@ -283,11 +291,13 @@ class ClientTransport:
 
     # Time.
 
-    def _travel(self, connection: ClientConnection, way: int, action: Action, *args: Any) -> None:
+    def _travel(
+        self, connection: ClientConnection, direction: int, action: Action, *args: Any
+    ) -> None:
         """Schedule an arrival on a connection, preserving the order of its messages."""
         at = round(self._time.now + self._rng.uniform(0.0, LATENCY), 6)
-        connection.latest[way] = max(connection.latest[way], at)
-        self._time.put(connection.latest[way], action, *args)
+        connection.latest[direction] = max(connection.latest[direction], at)
+        self._time.put(connection.latest[direction], action, *args)
 
     def _put_soon(self, action: Action, *args: Any) -> None:
         self._time.put_in(self._rng.uniform(0.0, LATENCY), action, *args)

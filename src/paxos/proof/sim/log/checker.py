@@ -242,9 +242,9 @@ class LogChecker(Checker):
         match question.call, reply:
             case calls.Submit(_, data), calls.NotLeader() | calls.Overloaded() | calls.Declined():
                 self.ledger.refused(data)
-            case calls.Ask(_, query, False), calls.Answered() if query.startswith(WATCHED):
+            case calls.Ask(query=query, stale=False), calls.Answered() if query.startswith(WATCHED):
                 pass  # a long poll's reply does not say which slots it reflects
-            case calls.Ask(_, _, False), calls.Answered(_, outcome):
+            case calls.Ask(stale=False), calls.Answered(_, outcome):
                 self.ledger.read(node_id, outcome.sequence, needed)
                 service = service_of(self._stage.servers[node_id])
                 if service is None or not service.leads:
@@ -319,7 +319,8 @@ class Ledger:
             self.applied_below = slot + 1
             if isinstance(entry, Commands):
                 self._applied_first(slot, entry, applied.outcomes)
-        if self._digests.setdefault(slot + 1, applied.digest) != applied.digest:
+        first_digest = self._digests.setdefault(slot + 1, applied.digest)
+        if first_digest != applied.digest:
             other = f"with another outcome than the first node that did: {applied.outcomes}"
             sentence = f"{node_id} has applied slot {slot}, {entry}, {other}"
             self._verdicts.report("same-state", sentence)
@@ -350,6 +351,7 @@ class Ledger:
             self._verdicts.report("reads-are-fresh", sentence)
 
     def _applied_first(self, slot: int, entry: Commands[bytes], outcomes: list[Outcome]) -> None:
+        """Check, when the first node applies a slot, that no command takes effect too often."""
         for data in entry.commands:
             # A new cluster's leader proposes the activations that record its origin on its own.
             if self.asked[data] or not isinstance(decode_request(data), ActivateVersion):
@@ -360,10 +362,10 @@ class Ledger:
                 self._verdicts.reach("exactly-once")
             elif outcome.verdict is Verdict.ANSWERED and outcome.session is not None:
                 request = outcome.session, outcome.sequence
-                before, _ = self.positions.setdefault(request, (slot, index))
-                if before != slot:
-                    what = f"request {outcome.sequence} of session {outcome.session}"
-                    sentence = f"{what} is applied in slot {before} and in slot {slot}"
+                first_slot, _ = self.positions.setdefault(request, (slot, index))
+                if first_slot != slot:
+                    subject = f"request {outcome.sequence} of session {outcome.session}"
+                    sentence = f"{subject} is applied in slot {first_slot} and in slot {slot}"
                     self._verdicts.report("exactly-once", sentence)
 
     def _check_count(self, data: bytes) -> None:

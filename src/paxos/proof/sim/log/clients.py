@@ -100,31 +100,36 @@ class KeyValueClient(SimulatedClient):
     """A client of the log's own key-value state machine."""
 
     def _draw(self, process: str) -> None:
+        """Start a random operation on a random key."""
         rng = self._rng
         profile = self._profile
         key = f"k{rng.randrange(profile.keys)}"
-        f = rng.choice(ASKS)
+        verb = rng.choice(ASKS)
         if profile.bad_commands and rng.random() < profile.bad_commands:
-            f = "fail"
-        padding = "" if f == "append" else "." * profile.padding
-        value = None if f in ("get", "delete") else next(self._values) + padding
-        expected = self._seen.get(key) if f == "cas" else None
-        ask = encode_ask(KeyValueAsk(f, key, value, expected))
+            verb = "fail"  # a put that raises an exception halfway through
+        padding = "" if verb == "append" else "." * profile.padding
+        value = None if verb in ("get", "delete") else next(self._values) + padding
+        expected = self._seen.get(key) if verb == "cas" else None
+        ask = encode_ask(KeyValueAsk(verb, key, value, expected))
 
         def read(outcome: Outcome) -> Seen:
-            if f == "fail" and outcome.verdict is Verdict.REJECTED:
+            if verb == "fail" and outcome.verdict is Verdict.REJECTED:
                 self._time.happened[Fault.BAD_COMMAND] += 1
                 return "fail", UNSET  # its value must never become visible
             answer = decode_answer(outcome.value())
-            if f == "get":
+            if verb == "get":
                 self._seen[key] = answer if isinstance(answer, str) else None
-            elif f in ("put", "cas", "delete") and answer is not False:
+                return "ok", answer
+            if answer is False:  # a cas that found another value
+                return "ok", False
+            if verb in ("put", "cas", "delete"):
                 self._seen[key] = value
-            return "ok", answer if f == "get" or answer is False else UNSET
+            return "ok", UNSET
 
-        given = (expected, value) if f == "cas" else (value or UNSET)
-        event = Event(process, "invoke", "put" if f == "fail" else f, key, given)
-        is_query = f == "get" and rng.random() < profile.reads
+        recorded_verb = "put" if verb == "fail" else verb
+        argument = (expected, value) if verb == "cas" else (value or UNSET)
+        event = Event(process, "invoke", recorded_verb, key, argument)
+        is_query = verb == "get" and rng.random() < profile.reads
         self._invoke("kv", event, _operation(ask, is_query), read)
 
 
@@ -171,6 +176,7 @@ class SimulatedObjectClient(SimulatedClient):
         self._invoke(task.model, event, operation_of(task.call), read)
 
     def _of_the_dict(self) -> Task:
+        """Draw an operation on one of the two keys of the shared dict."""
         key = f"k{self._rng.randrange(2)}"
         place = f"{DICT[0]}/{key}"
         raw = _encode(key)

@@ -173,15 +173,19 @@ def words_of_call(call: LogCall) -> list[str]:
     """Format a call as the words that follow `ask NODE`."""
     match call:
         case calls.Ask(_, query, stale):
-            return [*_words_of_payload(query, "look"), *(["stale"] if stale else [])]
+            words = _words_of_payload(query, "look")
+            return [*words, "stale"] if stale else [*words]
         case calls.Submit(_, request):
             return words_of_request(request)
         case calls.AskForMembers(_, members, instead_of, phase1, phase2):
-            sizes = [f"phase1={phase1}", f"phase2={phase2}"] if phase1 or phase2 else []
+            words = ["members", *map(_name, members)]
+            if phase1 or phase2:
+                words += [f"phase1={phase1}", f"phase2={phase2}"]
             if not isinstance(call, calls.ForceMembers):
-                sizes.append("check=quorum")
-            before = ["instead-of", *map(_name, instead_of)] if instead_of else []
-            return ["members", *map(_name, members), *sizes, *before]
+                words.append("check=quorum")
+            if instead_of:
+                words += ["instead-of", *map(_name, instead_of)]
+            return words
         case calls.AskForTransfer(_, node_id):
             return ["transfer", node_id]
         case calls.AskToActivate(_, version):
@@ -223,6 +227,7 @@ def words_of_request(data: bytes) -> list[str]:
 
 
 def _parse_call(words: Sequence[str]) -> LogCall:
+    """Parse the words that follow `ask NODE`. The call gets the number 0."""
     match words:
         case ["members", *rest]:
             return _parse_members(rest)
@@ -270,7 +275,8 @@ def _parse_ask(words: Sequence[str]) -> LogCall:
     if operation in ("look", "object"):
         ask = bytes.fromhex(values[0])
     elif operation == "fill":
-        ask = encode_ask(KeyValueAsk("put", key, _dots(int(values[0]))))
+        filler = _dots(int(values[0]))
+        ask = encode_ask(KeyValueAsk("put", key, filler))
     else:
         given = [None if value == NONE else parse_value(value) for value in values]
         ask = encode_ask(KeyValueAsk(operation, key, *given))

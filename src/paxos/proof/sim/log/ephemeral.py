@@ -122,17 +122,21 @@ class EphemeralKeys(Activity):
             self.verdicts.reach(self.claim)
 
     def _follow(self, call: AppliedCall) -> None:
+        """Update the model if the call has written or removed one of `KEYS`."""
         name, arguments, outcome = call
-        if name not in {"put", "remove", "put_under", "put_again"} or arguments[2] not in KEYS:
+        if name not in {"put", "remove", "put_under", "put_again"}:
             return
-        key = arguments[2]
+        _, _, key, *rest = arguments
+        if key not in KEYS:
+            return
         result = msgpack.decode(outcome.answer)
         if name == "put":
-            self._written[key] = Stored(arguments[3], None)
+            value = rest[0]
+            self._written[key] = Stored(value, None)
         elif name == "remove" and result:
             self._written[key] = Stored(None, None)
         elif result:
-            value, lease = arguments[3:5]
+            value, lease = rest[:2]
             if name == "put_again":
                 self._check_restore(key, value)
             self._written[key] = Stored(value, lease)

@@ -62,7 +62,9 @@ def flaw_in_order(
             ordered.append((unplaced.pop(operation.invoked), operation.invoked, operation))
         elif operation.known:
             return f"{_describe(operation)} was acknowledged, but never applied"
-    for line, (slot, _) in unplaced.items():
+    if unplaced:
+        line = next(iter(unplaced))
+        slot, _ = unplaced[line]
         return f"the operation of line {line} was reported as failed, but applied in slot {slot}"
     states: dict[object, State] = {}
     newest: Operation | None = None

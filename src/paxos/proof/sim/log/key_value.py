@@ -51,9 +51,9 @@ def decode_answer(answer: bytes) -> str | bool | None:
 
 def carry_out(values: dict[str, str], ask: KeyValueAsk) -> str | bool | None:
     """Apply a request to a dict, and return the result."""
-    f, key, value, expected = ask
+    operation, key, value, expected = ask
     before = values.get(key)
-    match f:
+    match operation:
         case "get":
             return before
         case "put":
@@ -70,7 +70,7 @@ def carry_out(values: dict[str, str], ask: KeyValueAsk) -> str | bool | None:
             values[key] = value or ""
             raise ArithmeticError("this command fails halfway through")
         case _:
-            raise MalformedCommandError(f"unknown operation {f}")
+            raise MalformedCommandError(f"unknown operation {operation}")
     return None
 
 
@@ -171,11 +171,11 @@ def _with_objects(
     if settings:
         objects = type(objects.__name__, (objects,), settings)
 
-    def begin(self: Any) -> None:
+    def initialize(self: Any) -> None:
         combined.__init__(self)
         self.objects = objects()
         self.has_objects = True
         self.objects.active_version = objects.version
 
     values = property(lambda self: self.own.values)
-    return type("Machine", (combined,), {"__init__": begin, "values": values})
+    return type("Machine", (combined,), {"__init__": initialize, "values": values})

@@ -82,9 +82,10 @@ class LockChecker(ClockObserver):
             self._verdicts.report("tokens-rise", sentence)
         others = [other for other in self._inside[lock] if other.is_held()]
         # With a slow clock, it may enter after its lease has expired and others have succeeded it.
-        below = math.inf if self._may_rely_on(holding) else token
-        together = [holding]
-        together += [other for other in others if self._may_rely_on(other) and other.token < below]
+        token_bound = math.inf if self._may_rely_on(holding) else token
+        reliable = [other for other in others if self._may_rely_on(other)]
+        rivals = [other for other in reliable if other.token < token_bound]
+        together = [holding, *rivals]
         if len(together) > min(holder.limit for holder in together):
             tokens = " and ".join(f"token {holder.token}" for holder in together)
             self._verdicts.report("locks-exclude", f"{lock!r} is held with {tokens}")

@@ -106,7 +106,7 @@ class Administrator:
             return
         node_id = leader or rng.choice(up)
         node = self._run.node(node_id)
-        if what in PUT_BACK:
+        if what in PUT_BACK:  # the first name stands for one node, and the second for two
             count = min(PUT_BACK.index(what) + 1, len(self._plan.node_ids))
             if not self._put_back(rng.sample(self._plan.node_ids, count)):
                 self._run.time.put_in(0.1, self.act, what)
@@ -128,7 +128,8 @@ class Administrator:
         node = self._run.node(node_id)
         if node is None:
             return
-        latest: Configuration = [node.log.configurations.newest, *node.log.open_changes][-1]
+        configurations = [node.log.configurations.newest, *node.log.open_changes]
+        latest: Configuration = configurations[-1]
         names = self._draw([member.node_id for member in latest.members], what)
         if not names:
             return
@@ -148,30 +149,34 @@ class Administrator:
         if self.runs_a_stale_node or not self.leaves_quorum(configuration):
             return
         self.asked.append(configuration)
+        # The request names the members that it replaces: the latest, possibly older ones, or none.
         seen = self._rng.choice((latest, node.log.configurations.newest, None))
         before = () if seen is None else seen.members
         instead_of = tuple((m.node_id, m.incarnation, m.address) for m in before)
         self._ask(node_id, calls.ForceMembers(0, members, instead_of, phase1, phase2))
 
-    def _draw(self, present: list[str], what: str) -> list[str]:
+    def _draw(self, members: list[str], change: str) -> list[str]:
+        """Return the members after a random change of this kind, or [] if it is impossible."""
         rng = self._rng
-        there = [n for n in self._plan.node_ids if n not in self._run.lost]
-        others = [name for name in there if name not in present]
-        lost = [name for name in present if name not in there]
-        match what:
-            case "add" if others and len(present) < MAX_MEMBERS:
-                return [*present, rng.choice(others)]
-            case "remove" if len(present) > 1:
-                gone = rng.choice(lost or present)
-                return [name for name in present if name != gone]
-            case "replace" if others:
-                gone = rng.choice(lost or present)
-                return [*(name for name in present if name != gone), rng.choice(others)]
+        available = [name for name in self._plan.node_ids if name not in self._run.lost]
+        spares = [name for name in available if name not in members]
+        lost = [name for name in members if name not in available]
+        match change:
+            case "add" if spares and len(members) < MAX_MEMBERS:
+                return [*members, rng.choice(spares)]
+            case "remove" if len(members) > 1:
+                removed = rng.choice(lost or members)
+                return [name for name in members if name != removed]
+            case "replace" if spares:
+                removed = rng.choice(lost or members)
+                remaining = [name for name in members if name != removed]
+                return [*remaining, rng.choice(spares)]
             case "renew":
-                return others
-            case "shuffle" if there:
-                count = rng.randint(min(2, len(there)), min(MAX_MEMBERS, len(there)))
-                return rng.sample(there, count)
+                return spares
+            case "shuffle" if available:
+                fewest = min(2, len(available))
+                most = min(MAX_MEMBERS, len(available))
+                return rng.sample(available, rng.randint(fewest, most))
             case _:
                 return []
 
@@ -198,16 +203,16 @@ class Administrator:
         run = self._run
         rng = self._rng
         is_alone = len(nodes) == 1
-        starts = [self.noticed(node_id) for node_id in nodes]
+        stale_backups = [self.noticed(node_id) for node_id in nodes]
         damaged = run.lost | run.rotten
-        if self._with_copies or not all(starts) or not damaged.isdisjoint(nodes):
+        if self._with_copies or not all(stale_backups) or not damaged.isdisjoint(nodes):
             return False
         if is_alone and not self.may_lose(nodes[0]):
             return False
         self._with_copies = nodes
         run.time.network.partitioned = {*permutations(nodes, 2)}
-        for node_id, possible in zip(nodes, starts, strict=True):
-            run.do(node_id, PutBack(node_id, rng.choice(possible)))
+        for node_id, backups in zip(nodes, stale_backups, strict=True):
+            run.do(node_id, PutBack(node_id, rng.choice(backups)))
             run.lost.add(node_id)
         for node_id in nodes:
             run.do(node_id, Restart(node_id))

@@ -48,12 +48,14 @@ class LogNarrator(Narrator):
                 if self._has_explained:
                     self._end_answers()
                 self._results.append(_text_of_answer(event))
-            case trace.Told(node_id, told):
+            case trace.Told(node_id, log_event):
                 self._has_explained = bool(self._results)
-                self._lines += _text_of_event(node_id, cast("LogEvent[bytes]", told)).splitlines()
+                text = _text_of_event(node_id, cast("LogEvent[bytes]", log_event))
+                self._lines += text.splitlines()
             case _ if type(event) in _LINES:
                 self._end_answers()
-                self._lines += _LINES[type(event)](event).splitlines()
+                describe = _LINES[type(event)]
+                self._lines += describe(event).splitlines()
             case _:
                 pass
 
@@ -112,7 +114,8 @@ def _text_of_reply(call: calls.LogCall, reply: calls.LogReply) -> str:
             is_of_objects = words_of_call(call)[0] in ("look", "object")
             if not outcome.answer:
                 return "nothing new"
-            answer: object = (msgpack.decode if is_of_objects else decode_answer)(outcome.answer)
+            decode = msgpack.decode if is_of_objects else decode_answer
+            answer: object = decode(outcome.answer)
             return "done" if answer is None else _short(str(answer))
         case calls.Answered(_, outcome):
             return outcome.verdict.name.lower().replace("_", " ")

@@ -173,7 +173,8 @@ class LogNodes(Nodes):
                 server.watch(trace.Lost(envelope))
                 return
             server.watch(trace.Arrived(envelope))
-            process.is_refused |= ACCUSATION in message.reason
+            if ACCUSATION in message.reason:
+                process.is_refused = True
             yield outbox.RefusedByNode(sender, message.reason)
             return
         refusal = self._refusal(server, envelope)
@@ -221,7 +222,8 @@ class LogNodes(Nodes):
         except MalformedError as error:
             return Refusal(position.start, str(error))
         finally:
-            if (note := disks.due_note(server.now())) is not None:
+            note = disks.due_note(server.now())
+            if note is not None:
                 server.work(note)
         return None
 
@@ -284,11 +286,12 @@ class LogMemory:
         mutant: Any = broken.part(Replica[KeyValueMachine])
         # Replicas are compared, so one that checks everything exposes a wrongly trusted command.
         is_checked = self.identity.node_id == "B"
-        replica = self.replica = _watched(mutant)(
+        replica = _watched(mutant)(
             machine_of(cluster.typed, broken, cluster.changes, is_checked=is_checked),
             limits=session_limits(cluster),
             window=store.window,
         )
+        self.replica = replica
         replica.watch(self.identity.node_id, emit)
         catch_up(replica, store, self.archive.stored_chunks(CHUNK_BYTES))
         limits = Limits[bytes](
@@ -305,8 +308,8 @@ class LogMemory:
             lease=cluster.terms,
         )  # fmt: skip
         service: Any = broken.part(LogService[KeyValueMachine])
-        make: type[LogService[Any]] = service if cluster.adaptive else _fixed(service)
-        return make(
+        service_class: type[LogService[Any]] = service if cluster.adaptive else _fixed(service)
+        return service_class(
             broken.part(LogMachine[bytes])(log_node_without(broken, node), now),
             replica,
             store,

@@ -101,7 +101,14 @@ class OverloadPhase:
         first = len(driver.sharing.programs)
         numbers = range(first, first + overload.writers + 1)
         rates = (1.0,) * numbers.stop
-        sharing = Sharing(len(numbers), 0, self._timeout, rates, pauses=0.0, deaths=0.0)
+        sharing = Sharing(
+            programs=len(numbers),
+            locks=0,
+            length=self._timeout,
+            rates=rates,
+            pauses=0.0,
+            deaths=0.0,
+        )
         profile = real_profile(plan, self._timeout)
         self._programs = [
             Program(number, sharing, driver.calls, driver.sharing.checker, (), profile, members)

@@ -157,7 +157,8 @@ class Pipes:
             latency = time.network.stream_latency(connection.link)
             for body in bodies:
                 connection.in_flight.append(body)
-                time.put(connection.pipe.write(body, latency, time.now), self._receive, connection)
+                arrival = connection.pipe.write(body, latency, time.now)
+                time.put(arrival, self._receive, connection)
         self._flush_at(connection, connection.pipe.writable_at)
 
     def _flush_at_deadline(self, connection: Connection) -> None:

@@ -211,10 +211,16 @@ class LogPlan(cluster_plan.AnyPlan):
 def draw_log_plan(seed: int, options: LogSimOptions, mutants: Breakage = UNBROKEN) -> LogPlan:
     """Generate the plan for a seed. The same seed and options always give the same plan."""
     rng = cluster_plan.rng_for(seed, "log")
-    share = rng.choice((0.05, 0.2, 0.4, 0.6))
-    own = {fault: cluster_plan.rng_for(seed, fault.label) for fault in WITH_OWN_RNG}
-    faults = tuple(fault for fault in options.faults if own.get(fault, rng).random() < share)
-    profile = _draw(ClientProfile, rng, bad_commands=0.1 if Fault.BAD_COMMAND in faults else 0.0)
+    fault_probability = rng.choice((0.05, 0.2, 0.4, 0.6))
+    own_rngs = {fault: cluster_plan.rng_for(seed, fault.label) for fault in WITH_OWN_RNG}
+    enabled: list[Fault] = []
+    for fault in options.faults:
+        fault_rng = own_rngs.get(fault, rng)
+        if fault_rng.random() < fault_probability:
+            enabled.append(fault)
+    faults = tuple(enabled)
+    bad_commands = 0.1 if Fault.BAD_COMMAND in faults else 0.0
+    profile = _draw(ClientProfile, rng, bad_commands=bad_commands)
     cluster = _draw_cluster(rng, seed, replace(options, faults=faults), profile.clients, mutants)
     lasts = cluster_plan.instant(WINDOW * rng.choice((4, 8, 12)) * rng.uniform(0.5, 1.5))
     plan = LogPlan(
@@ -237,7 +243,8 @@ def draw_log_plan(seed: int, options: LogSimOptions, mutants: Breakage = UNBROKE
     plan = _with_hardware(cluster_plan.rng_for(seed, "throughput"), plan)
     if options.parts is None:
         return plan
-    return _with_parts(plan, [part for n, part in enumerate(plan.parts, 1) if n in options.parts])
+    selected = [part for number, part in enumerate(plan.parts, 1) if number in options.parts]
+    return _with_parts(plan, selected)
 
 
 def _draw(kind: type[T], rng: random.Random, **given: Any) -> T:
@@ -252,19 +259,23 @@ def _with_objects(rng: random.Random, plan: LogPlan) -> LogPlan:
 
     The clocks of client processes are often exact, and sometimes fast.
     """
-    usual = rng.choice((1.0, 2.0))
-    rates = [rng.choice((usual, usual, round(rng.uniform(0.3, 3.0), 3))) for _ in range(4)]
+    usual_rate = rng.choice((1.0, 2.0))
+    rates: list[float] = []
+    for _ in range(4):  # the most processes that a plan can have
+        unusual_rate = round(rng.uniform(0.3, 3.0), 3)
+        rates.append(rng.choice((usual_rate, usual_rate, unusual_rate)))
     sharing = _draw(Sharing, rng, rates=tuple(rates))
-    longer = STRETCH if sharing.length > 0.5 else STRETCH / 2
+    stretch = STRETCH if sharing.length > 0.5 else STRETCH / 2
     parts = [
-        p if p.at is None else replace(p, at=cluster_plan.instant(longer * p.at))
-        for p in plan.parts
+        part if part.at is None else replace(part, at=cluster_plan.instant(stretch * part.at))
+        for part in plan.parts
     ]
+    max_changes = (0, 2, 4, 16)[plan.seed % 4]  # 0 keeps the default
     return replace(
         _with_parts(plan, parts),
-        cluster=replace(plan.cluster, typed=WITH_OBJECTS, changes=(0, 2, 4, 16)[plan.seed % 4]),
+        cluster=replace(plan.cluster, typed=WITH_OBJECTS, changes=max_changes),
         profile=replace(plan.profile, pace=PACE_WITH_OBJECTS),
-        lasts=cluster_plan.instant(longer * plan.lasts),
+        lasts=cluster_plan.instant(stretch * plan.lasts),
         sharing=sharing,
     )
 
@@ -334,9 +345,11 @@ def _draw_cluster(
     """
     total = rng.randint(options.fewest, options.most)
     faults = options.faults
-    phase1 = 0 if rng.random() < 0.7 else rng.randint(1, total)
+    phase1 = 0 if rng.random() < 0.7 else rng.randint(1, total)  # 0 means majorities
     lease = WINDOW * rng.choice((0.5, 0.9, 1.0)) if rng.random() < 0.3 else 0.0
-    spares = max(rng.choice((0, 1, 2, 3)), Fault.WIPE in faults)
+    spares = rng.choice((0, 1, 2, 3))
+    if Fault.WIPE in faults:
+        spares = max(spares, 1)  # to replace a wiped node
     return LogCluster(
         members=tuple(string.ascii_uppercase[:total]),
         spares=tuple(SPARES[:spares]),
@@ -384,11 +397,13 @@ def _draw_faults(
     if Fault.OPENING in faults:
         injections += cluster_plan.draw_crashes_in_openings(rng, nodes, lasts)
     for planned in injections:
-        if not (cluster.lease and planned.fault is Fault.JUMP):  # a jump exceeds any drift bound
-            step = rng.randrange(1 << 16)
-            at_leader = planned.fault is Fault.PAUSE
-            waits = planned.at is None and planned.fault in DURING_INSTALL and rng.random() < 0.5
-            yield replace(planned, step=step, at_leader=at_leader, amid_a_job=waits)
+        if cluster.lease and planned.fault is Fault.JUMP:
+            continue  # a jump exceeds any drift bound
+        step = rng.randrange(1 << 16)  # a crash takes it modulo the number of disk steps
+        at_leader = planned.fault is Fault.PAUSE
+        can_wait_for_job = planned.at is None and planned.fault in DURING_INSTALL
+        waits_for_job = can_wait_for_job and rng.random() < 0.5
+        yield replace(planned, step=step, at_leader=at_leader, amid_a_job=waits_for_job)
     if Fault.NO_HANDLES in faults:
         rng = cluster_plan.rng_for(cluster.seed, "handles")
         for _ in range(rng.randint(1, 4)):

@@ -203,11 +203,13 @@ class Program:
         wanted = block.wanted
         good_until = self.holder.good_until
         has_entered = block.token > 0
-        is_lost = now >= (block.good_until if has_entered else good_until)
-        has_work = has_entered and block.item is not None and not block.fails
+        expires_at = block.good_until if has_entered else good_until
+        has_expired = bool(wanted.token) and now >= expires_at
+        must_acknowledge = has_entered and block.item is not None and not block.fails
         is_due = self._time.now >= block.leave_at or (self._is_draining and has_entered)
+        is_done = is_due and not must_acknowledge
         has_ended = wanted.is_lost or wanted.is_acknowledged
-        if (is_due and not has_work) or has_ended or (is_lost and wanted.token):
+        if is_done or has_ended or has_expired:
             self._leave(block)
         elif has_entered:
             block.good_until = good_until
@@ -269,8 +271,10 @@ class Program:
                 self._leave(block)
                 return
             block.item = block.item or msgpack.decode(result, type=str)
-            if is_attempt or not block.retry:
-                block.fails = self._rng.random() < 0.6 and (is_attempt or not self.is_stopped)
+            is_ready = is_attempt or not block.retry  # otherwise, the attempt is recorded next
+            if is_ready:
+                may_fail = is_attempt or not self.is_stopped
+                block.fails = self._rng.random() < 0.6 and may_fail
                 block.lock = f"item {block.item}"
                 is_graceful_shutdown = self._rng.random() < 0.2
                 wanted.is_refundable = wanted.is_refundable and is_graceful_shutdown
@@ -285,23 +289,24 @@ class Program:
     def _on_reply(
         self,
         holder: LeaseClient,
-        order: PendingCall,
+        pending: PendingCall,
         unless: bytes | None,
         operation: PendingOperation,
     ) -> None:
+        """Pass a reply to its call. A long poll's answer is `unless` if nothing has changed."""
         if holder is not self.holder:
             return  # that process has died
         now = self._clock.reading(self._time.now)
         reply = operation.reply
         if isinstance(reply, Answered) and reply.outcome.verdict is Verdict.ANSWERED:
-            is_new = unless is None or reply.outcome.sequence == CHANGED
-            known = unless or b""
-            answer = reply.outcome.answer if is_new else known
-            if order.call.name == Objects.tokens.name:
+            answer = reply.outcome.answer
+            if unless is not None and reply.outcome.sequence != CHANGED:
+                answer = unless
+            if pending.call.name == Objects.tokens.name:
                 self._tokens = answer
-            order.answered(order.call.decode(answer), now)
+            pending.answered(pending.call.decode(answer), now)
         elif reply is None and operation.problem is not Problem.UNKNOWN:
-            order.refuse(Refusal.TEMPORARY, now)
+            pending.refuse(Refusal.TEMPORARY, now)
         else:
-            order.failed(now)
+            pending.failed(now)
         self._turn()

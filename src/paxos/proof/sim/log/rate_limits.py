@@ -73,13 +73,16 @@ class RateLimits(Activity, ClockObserver):
         """Compare the results of the increments, the stored counts and the readings."""
         for call in calls:
             if call.name == Objects.increment.name:
-                self._follow(call.arguments[2], msgpack.decode(call.outcome.answer))
-        entries = entries_of(objects, HITS[0])
+                _, _, user, *_ = call.arguments
+                self._follow(user, msgpack.decode(call.outcome.answer))
+        dict_name, _ = HITS
+        entries = entries_of(objects, dict_name)
         for user in USERS:
             if user not in entries:
                 self._close_window(user)
             elif _count_of(entries[user]) == self._history[user][-1]:
-                self._check_deadline(user, objects.deadlines.get((KEY, HITS[0], user)))
+                deadline = objects.deadlines.get((KEY, dict_name, user))
+                self._check_deadline(user, deadline)
             else:
                 self._report(user, f"has {_count_of(entries[user])} hits that were not admitted")
         for user, hits, since in self._readings:

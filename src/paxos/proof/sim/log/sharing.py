@@ -104,19 +104,28 @@ class SharedObjectsWorkload:
         """
         for program in (*self.programs, self._idle_client):
             program.stop()
-        if not (self._idle_client.line.known.isdisjoint(healthy) or self._idle_claims_end()):
+
+        def knows_healthy_member(program: Program) -> bool:
+            return not program.line.known.isdisjoint(healthy)
+
+        if knows_healthy_member(self._idle_client) and not self._idle_claims_end():
             return False
-        able = [program for program in self.programs if not program.line.known.isdisjoint(healthy)]
-        if not able:
+        connected = [program for program in self.programs if knows_healthy_member(program)]
+        if not connected:
             return True
-        blocks = [able[0].want(f"lock {n}", float("inf")) for n in range(self._sharing.locks)]
-        if not self._run.within("lock", WINDOWS_TO_LOCK, lambda: all(b.token for b in blocks)):
+        acquirer = connected[0]
+        blocks = [acquirer.want(f"lock {n}", float("inf")) for n in range(self._sharing.locks)]
+
+        def holds_all_locks() -> bool:
+            return all(block.token for block in blocks)
+
+        if not self._run.within("lock", WINDOWS_TO_LOCK, holds_all_locks):
             taken = ", ".join(repr(block.lock) for block in blocks if not block.token)
             sentence = f"cannot acquire {taken} within {WINDOWS_TO_LOCK:.0f} election timeouts"
             self._run.verdicts.report("locks-come-free", sentence)
             return False
         self._run.verdicts.reach("locks-come-free")
-        return all(self._settles(activity, able[0]) for activity in self.activities)
+        return all(self._settles(activity, acquirer) for activity in self.activities)
 
     def _idle_claims_end(self) -> bool:
         """Check that the idle client's claims end with its blocks, long before its lease does."""
@@ -149,11 +158,13 @@ class SharedObjectsWorkload:
             return
         self._applied_below = applied.slot + 1
         self._run.time.changes += 1
-        machine: Any = store_of(self._run.stage.servers[applied.node_id]).replica.machine
+        server = self._run.stage.servers[applied.node_id]
+        machine: Any = store_of(server).replica.machine
         self._objects = machine.objects
         calls: list[AppliedCall] = []
         commands = applied.entry.commands if isinstance(applied.entry, Commands) else ()
-        for request, outcome in zip(map(decode_request, commands), applied.outcomes, strict=False):
+        requests = map(decode_request, commands)
+        for request, outcome in zip(requests, applied.outcomes, strict=False):
             if outcome.repeated or outcome.verdict not in (Verdict.ANSWERED, Verdict.REJECTED):
                 continue
             if isinstance(request, ClientRequest) and request.command[:1] == MARK:

@@ -147,8 +147,9 @@ class Tasks(Activity):
             self._ready_at[item] = self._now + delay
             self._attempts[item] = set()
         elif name == Objects.append.name and arguments[0] == DEAD:
-            item = arguments[2]
+            _, _, item = arguments
             self._ready_at[item] = 0
+            # A dead letter has used up its attempts. Placeholders stand for their claims.
             self._attempts[item] = {(0, number) for number in range(MAX_ATTEMPTS)}
         elif name == Objects.cancel.name and msgpack.decode(outcome.answer):
             checksum = arguments[-1]
@@ -158,7 +159,8 @@ class Tasks(Activity):
         elif name == Objects.move.name:
             self._requeued += msgpack.decode(outcome.answer)
         elif name in {"attempt", "refund", "return_later", "finish"}:
-            claim = arguments[0], arguments[1]
+            lease, claim_number, *_ = arguments
+            claim = lease, claim_number
             if claim in self._held and msgpack.decode(outcome.answer):
                 self._follow_claim(call, claim, self._held[claim].item)
 

@@ -37,8 +37,8 @@ class Transfers(Activity):
             except StopIteration:
                 self._busy.discard(holder)
             else:
-                order = PendingCall(call, resume, lambda _: self._busy.discard(holder))
-                self.time.put_in(self.rng.uniform(0.0, 0.1), program.send, order)
+                pending = PendingCall(call, resume, lambda _: self._busy.discard(holder))
+                self.time.put_in(self.rng.uniform(0.0, 0.1), program.send, pending)
 
         if holder not in self._busy:
             self._busy.add(holder)
@@ -46,17 +46,23 @@ class Transfers(Activity):
 
     def _transact(self, *, is_audit: bool) -> Generator[Call[Any], Any, None]:
         """Yield the calls of one transaction, and receive their results."""
-        draft = TransactionBuffer()
+        transaction = TransactionBuffer()
         balances = dict[bytes, int]()
+        # An audit reads all three accounts, and a transfer moves one unit between two of them.
         for account in self.rng.sample(ACCOUNTS, 3 if is_audit else 2):
             get = Objects.get.call(*BANK, account)
             stored = yield get
-            draft.load(*BANK, account, stored)
-            balances[account] = msgpack.decode(draft.run(get) or b"\0")
-        if not is_audit:
-            for (account, balance), amount in zip(balances.items(), (-1, 1), strict=True):
-                draft.run(Objects.put.call(*BANK, account, msgpack.encode(balance + amount)))
-        last_call = draft.validation() if is_audit else draft.commit()
+            transaction.load(*BANK, account, stored)
+            encoded = transaction.run(get)
+            balances[account] = msgpack.decode(encoded) if encoded else 0
+        if is_audit:
+            last_call = transaction.validation()
+        else:
+            payer, payee = balances
+            for account, amount in ((payer, -1), (payee, 1)):
+                new_balance = msgpack.encode(balances[account] + amount)
+                transaction.run(Objects.put.call(*BANK, account, new_balance))
+            last_call = transaction.commit()
         is_valid = yield last_call
         if not is_valid:
             self.verdicts.reach(self.claim)

@@ -42,7 +42,7 @@ class Watches(Activity):
 
         def resume(answer: object = None) -> None:
             step = steps.send(answer)
-            while isinstance(step, list):
+            while isinstance(step, list):  # changes to apply; any other step needs I/O
                 for key, value in step:
                     if value is None:
                         copy.pop(key, None)
@@ -50,8 +50,8 @@ class Watches(Activity):
                         copy[key] = value
                 step = steps.send(None)
             if isinstance(step, Watched) and self._states.get(step.number, copy) != copy:
-                true = f"{self._states[step.number]} after change {step.number}"
-                self.verdicts.report(self.claim, f"a watcher has {copy}, but the dict was {true}")
+                actual = f"{self._states[step.number]} after change {step.number}"
+                self.verdicts.report(self.claim, f"a watcher has {copy}, but the dict was {actual}")
             self.time.changes += 1
             self._perform(program, holder, step, resume)
 
