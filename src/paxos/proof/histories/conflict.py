@@ -78,16 +78,22 @@ def find_conflict(
     last = max(returns, key=lambda op: op.returned or 0)
     core, rest, minimal = shrinking.shrink(cut)
     needs = {model.needs(op) for op in core}
+
+    # Without the last response, the prefix has a valid order. Find the state that it leads to.
     earlier = [replace(op, returned=None) if op == last else op for op in cut]
-    before = order(model, earlier, 2 * len(earlier) + EFFORT // MAX_STOPPED, watch)
+    limit = 2 * len(earlier) + EFFORT // MAX_STOPPED  # see `EXTRA_STATES` for the first term
+    before = order(model, earlier, limit, watch)
+    state: State = Hint.VARIES
+    if before.possible:
+        state = reduce(model.step, before.order, model.initial)
     return Conflict(
-        partition,
-        tuple(sorted(core, key=lambda op: op.invoked)),
-        tuple(op for op in rest if model.makes(op) in needs),
-        minimal,
-        len(returns) - 1,
-        reduce(model.step, before.order, model.initial) if before.possible else Hint.VARIES,
-        last,
+        partition=partition,
+        operations=tuple(sorted(core, key=lambda op: op.invoked)),
+        helpers=tuple(op for op in rest if model.makes(op) in needs),
+        minimal=minimal,
+        prefix=len(returns) - 1,
+        state=state,
+        impossible=last,
     )
 
 
@@ -136,17 +142,19 @@ class _Shrinking:
         This is cheap, because distant operations are weakened and refusals are left out.
         """
         _, others = split_refusals(self._model, operations)
-        near = NEAR
+        radius = NEAR
         last = len(returns) - 1
-        while near <= last:
-            since = returns[max(0, start - near)]
-            end = min(start + near, last)
-            there = [
-                *filter(None, (op if op.due >= since else self._weakened(op) for op in others))
-            ]
-            if self._has_no_order(_until(there, returns[end])):
-                return self._first(there, returns, start, end)
-            near *= 4
+        while radius <= last:
+            since = returns[max(0, start - radius)]
+            end = min(start + radius, last)
+            relaxed: list[Operation] = []
+            for operation in others:
+                kept = operation if operation.due >= since else self._weakened(operation)
+                if kept is not None:
+                    relaxed.append(kept)
+            if self._has_no_order(_until(relaxed, returns[end])):
+                return self._first(relaxed, returns, start, end)
+            radius *= 4
         return last
 
     def _first(
@@ -164,11 +172,14 @@ class _Shrinking:
         self._unsure = False
         core = [op for op in operations if op.known]
         rest = [op for op in operations if not op.known]
+
+        # First try to weaken all distant operations at once.
         near, far = self._split(core)
-        weaker = [op for op in map(self._weakened, far) if op is not None]
+        weaker = self._all_weakened(far)
         if far and self._has_no_order([*near, *rest, *weaker]):
             core = near
             rest = [*rest, *weaker]
+
         # If states depend on earlier ones, as with appends, dropping reads first is faster.
         reads: list[Operation] = []
         others = core
@@ -177,7 +188,8 @@ class _Shrinking:
             others = [op for op in core if self._weakened(op) is not None]
         reads, _ = self._needed(reads, [*others, *rest])
         others, weaker = self._needed(others, [*reads, *rest])
-        return [*reads, *others], [*rest, *weaker], not self._unsure
+        is_minimal = not self._unsure
+        return reads + others, rest + weaker, is_minimal
 
     def _needed(
         self, core: list[Operation], others: Sequence[Operation]
@@ -188,10 +200,11 @@ class _Shrinking:
         while size:
             at = 0
             while at < len(core):
-                weaker = [*filter(None, map(self._weakened, core[at : at + size]))]
+                weaker = self._all_weakened(core[at : at + size])
                 kept = core[:at] + core[at + size :]
                 if self._has_no_order([*kept, *others, *rest, *weaker]):
-                    core, rest = kept, [*rest, *weaker]
+                    core = kept
+                    rest += weaker
                 else:
                     at += size
             size //= 2
@@ -210,10 +223,18 @@ class _Shrinking:
         far = list[Operation]()
         for op in core:
             related = need in (model.needs(op), model.makes(op))
-            (near if op.invoked >= start or related else far).append(op)
+            if op.invoked >= start or related:
+                near.append(op)
+            else:
+                far.append(op)
         return near, far
 
+    def _all_weakened(self, operations: Sequence[Operation]) -> list[Operation]:
+        """Weaken each operation, and leave out the read-only ones."""
+        return [op for op in map(self._weakened, operations) if op is not None]
+
     def _weakened(self, operation: Operation) -> Operation | None:
+        """Return the operation with an unknown outcome, or None if it is read-only."""
         is_read_only = self._model.makes(operation) is Hint.SAME
         return None if is_read_only else replace(operation, returned=None)
 

@@ -23,7 +23,8 @@ def read_objects(text: str) -> Iterator[tuple[int, object]]:
         RecursionError: The text is nested too deeply.
     """
     read_json = json.JSONDecoder().raw_decode
-    lines = at = 0
+    lines = 0
+    at = 0
     while True:
         between = BETWEEN.match(text, at)
         start = at if between is None else between.end()
@@ -43,9 +44,12 @@ def _read_edn(text: str, start: int) -> tuple[object, int]:
     while token := TOKEN.match(text, at):
         word = token[1]
         at = token.end()
-        if word in ("}", "]", ")"):
-            pairs = zip(map(str, items[::2]), items[1::2], strict=False)
-            return dict(pairs) if word == "}" else items, at
+        if word == "}":
+            keys = map(str, items[::2])
+            values = items[1::2]
+            return dict(zip(keys, values, strict=False)), at
+        if word in ("]", ")"):
+            return items, at
         if word in ("{", "[", "("):
             item, at = _read_edn(text, token.start(1))
         else:

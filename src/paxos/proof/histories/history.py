@@ -155,8 +155,8 @@ def _read_events(file: BinaryIO, ignored: set[str]) -> Iterator[tuple[int, Event
     """Yield each event with its line number. Add the names of unknown fields to `ignored`."""
     decode: Callable[[bytes], Event] = msgspec.json.Decoder(Event).decode
     lines = iter(partial(file.readline, MAX_LINE_BYTES + 1), b"")
-    for number, read in enumerate(lines, start=1):
-        line = read.removeprefix(BOM_UTF8) if number == 1 else read
+    for number, raw in enumerate(lines, start=1):
+        line = raw.removeprefix(BOM_UTF8) if number == 1 else raw
         if len(line) > MAX_LINE_BYTES and not line.lstrip().startswith(b"["):
             remedy = "record a hash of a long value"
             raise HistoryError(number, f"more than {MAX_LINE_BYTES} bytes: {remedy}")
@@ -167,8 +167,12 @@ def _read_events(file: BinaryIO, ignored: set[str]) -> Iterator[tuple[int, Event
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
             if number == 1 and _is_header(line):
                 continue
-            content = bytearray(line)  # read in pieces: `read(n)` allocates all n bytes
-            while len(content) <= MAX_FOREIGN_BYTES and (piece := file.read(MAX_LINE_BYTES)):
+            # This is not our format, so read the rest as a JSON array or as EDN.
+            content = bytearray(line)
+            while len(content) <= MAX_FOREIGN_BYTES:
+                piece = file.read(MAX_LINE_BYTES)  # in pieces: `read(n)` allocates all n bytes
+                if not piece:
+                    break
                 content += piece
             yield from _read_foreign(number, content, ignored)
             return
@@ -194,7 +198,8 @@ def _read_foreign(first: int, content: bytearray, ignored: set[str]) -> Iterator
         number = first + content.count(b"\n", 0, error.start)
         problem = "not UTF-8"
     except (ValueError, RecursionError) as error:  # msgspec's errors are ValueErrors
-        number, problem = max(number, first), str(error)
+        number = max(number, first)
+        problem = str(error)
     else:
         return
     raise HistoryError(number, f"invalid event: {problem}. {_USAGE}")
@@ -260,10 +265,13 @@ def _paired(events: Iterable[tuple[int, Event]]) -> History:
         process = event.process
         opened = in_flight.get(event.process)
         if event.time is not None:
-            back_in_time = back_in_time or (number if event.time < time else None)
+            if not back_in_time and event.time < time:
+                back_in_time = number
             time = event.time
         if event.type == "invoke":
-            operations[number] = in_flight[process] = _invoked(number, event, in_flight)
+            operation = _invoked(number, event, in_flight)
+            operations[number] = operation
+            in_flight[process] = operation
             if len(operations) + failed > MAX_OPERATIONS:
                 remedy = "check the history in parts, by key"
                 raise HistoryError(number, f"more than {MAX_OPERATIONS} operations: {remedy}")
@@ -275,7 +283,8 @@ def _paired(events: Iterable[tuple[int, Event]]) -> History:
                 del in_flight[process]
                 operations[opened.invoked] = replace(opened, output=_value(event), returned=number)
             else:
-                del in_flight[process], operations[opened.invoked]
+                del in_flight[process]
+                del operations[opened.invoked]  # a failed operation had no effect
                 failed += 1
         elif (process, event.type) != ("nemesis", "info"):  # Jepsen's record of its faults
             problem = f"process {process!r} has no pending operation for this {event.type!r}"
@@ -293,7 +302,8 @@ def _invoked(number: int, event: Event, in_flight: dict[int | str, Operation | N
         return Operation(
             process, event.f, _value(event), Missing.NO_ANSWER, number, None, event.key
         )
-    if (opened := in_flight[process]) is None:
+    opened = in_flight[process]
+    if opened is None:
         problem = "ended with an unknown outcome (info), so its operation may still take effect"
         remedy = "continue under a new process name"
     else:

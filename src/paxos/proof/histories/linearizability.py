@@ -71,7 +71,8 @@ def check_history(
         raise MisuseError(f"max_states must be at least 1, got {max_states}")
     partitions: dict[object, list[Operation]] = {}
     for operation in map(model.normalized, history.operations):
-        if (complaint := model.complaint(operation)) is not None:
+        complaint = model.complaint(operation)
+        if complaint is not None:
             raise HistoryError(operation.invoked, complaint)
         partitions.setdefault(model.partition(operation), []).append(operation)
     found = _orders(model, partitions, max_states, watch)
@@ -106,15 +107,22 @@ def _orders(
     would take too much memory.
     """
     found: dict[object, Ordering] = {}
-    waiting = deque((name, 1) for name in partitions)
-    fails = False
+    waiting = deque((name, 1) for name in partitions)  # each with the factor of its limit
+    has_failure = False
     while waiting:
-        name, times = waiting.popleft()
-        if fails and times > 1:
+        name, factor = waiting.popleft()
+        is_retry = factor > 1
+        if has_failure and is_retry:
             break
-        limit = min(max_states, times * (FIRST_STATES + 2 * len(partitions[name])))
-        found[name] = order(model, partitions[name], limit, watch)
-        fails |= found[name].possible is False
-        if found[name].possible is None and found[name].states == limit < max_states:
-            waiting.append((name, 4 * times))
+        operations = partitions[name]
+        # A search without backtracking visits up to two configurations per operation.
+        first_limit = FIRST_STATES + 2 * len(operations)
+        limit = min(max_states, factor * first_limit)
+        result = order(model, operations, limit, watch)
+        found[name] = result
+        if result.possible is False:
+            has_failure = True
+        reached_limit = result.possible is None and result.states == limit
+        if reached_limit and limit < max_states:
+            waiting.append((name, 4 * factor))
     return found

@@ -130,21 +130,28 @@ class _Search:
     def __init__(self, model: Model, operations: Iterable[Operation]) -> None:
         self.model = model
         by_invocation = sorted(operations, key=lambda op: op.invoked)
-        due = _deadlines(model, by_invocation)
-        known = [op for op, at in zip(by_invocation, due, strict=True) if at < NEVER]
-        unknown = [op for op, at in zip(by_invocation, due, strict=True) if at == NEVER]
+        deadlines = _deadlines(model, by_invocation)
+        known: list[Operation] = []
+        unknown: list[Operation] = []
+        self.due: list[int] = []
+        for operation, deadline in zip(by_invocation, deadlines, strict=True):
+            if deadline < NEVER:
+                known.append(operation)
+                self.due.append(deadline)
+            else:
+                unknown.append(operation)
         self.operations = known + _useful(model, known, unknown)
         self.known = len(known)
-        self.due = [at for at in due if at < NEVER]
         self.needs = [model.needs(op) for op in self.operations]
         self.makes = [model.makes(op) for op in self.operations]
         self.wants = [
-            (need, Hint.VARIES) if made is Hint.VARIES else (need,)
-            for need, made in zip(self.needs, self.makes, strict=True)
+            (need, Hint.VARIES) if result is Hint.VARIES else (need,)
+            for need, result in zip(self.needs, self.makes, strict=True)
         ]
         """For each operation, the states or hints that may have to precede it."""
         self.classify = model.classifier(self.operations)
-        self.has_refusals = bool(split_refusals(model, known)[0])
+        refusals, _ = split_refusals(model, known)
+        self.has_refusals = bool(refusals)
         self._link()
         self._group()
         self._count()
@@ -232,7 +239,9 @@ class _Search:
             self._expand(following)
             configuration = (self.first, self.later, self.unknown_taken, kind)
             used = self.first_used.setdefault((self.first, self.later, kind), self.unknown_taken)
-            if configuration in seen or used == used & self.unknown_taken != self.unknown_taken:
+            # Rule H: an earlier path got here with a proper subset of these unknown operations.
+            is_dominated = used != self.unknown_taken and (used & self.unknown_taken) == used
+            if configuration in seen or is_dominated:
                 following.close()
                 continue
             seen.add(configuration)
@@ -247,8 +256,16 @@ class _Search:
                 last_progress = len(seen)
             if len(seen) >= max_states or len(seen) - last_progress > max_fruitless:
                 return None
-        taken = (i for frame in stack for i in (frame.taken, *frame.absorbed) if i >= 0)
-        return Ordering(True, tuple(self.operations[i] for i in taken), len(seen))
+        return Ordering(True, self._order_so_far(), len(seen))
+
+    def _order_so_far(self) -> tuple[Operation, ...]:
+        """Return the operations that the frames on the stack have taken, in order."""
+        taken: list[int] = []
+        for frame in self.stack:
+            if frame.taken >= 0:  # the initial frame takes nothing
+                taken.append(frame.taken)
+            taken += frame.absorbed
+        return tuple(self.operations[i] for i in taken)
 
     def _linearized(self) -> tuple[int, int, int]:
         return self.first, self.later, self.unknown_taken
@@ -298,6 +315,7 @@ class _Search:
             at = self.after[at]
         if not self.remaining or self._cannot_reach(state):
             return
+        # Choices are tried from the end, so the operation that returns first is tried first.
         possible.sort(key=self.return_at.__getitem__, reverse=True)
         frame.choices = possible
         frame.unknown_later = bool(self.groups)
@@ -320,17 +338,19 @@ class _Search:
         """Return the unknown operations that a possible next operation needs (rule C)."""
         found: list[int] = []
         wanted = [need for i in self._minimal(frame.blocker) for need in self.wants[i]]
-        looked_for = set[State]((Hint.ANY,))
-        looked_at = set[int]()
+        seen_needs: set[State] = {Hint.ANY}
+        seen_groups: set[int] = set()
         while wanted:
             need = wanted.pop()
-            if need in looked_for:
+            if need in seen_needs:
                 continue
-            looked_for.add(need)
-            for g in self._useful_groups(need):
-                i = -1 if g in looked_at else self._next_of(g, frame.blocker)
-                looked_at.add(g)
-                if i < 0:
+            seen_needs.add(need)
+            for group in self._useful_groups(need):
+                if group in seen_groups:
+                    continue
+                seen_groups.add(group)
+                i = self._next_of(group, frame.blocker)
+                if i < 0:  # no operation of this group can come next
                     continue
                 wanted += self.wants[i]
                 if self._is_useful(frame.state, i):
@@ -434,7 +454,8 @@ class _Search:
         # Advance `first` past the operations that are already ordered. Bit 0 stands for `first`
         # itself, and is never set.
         later = self.later >> 1
-        skipped = (~later & (later + 1)).bit_length() - 1
+        lowest_zero_bit = ~later & (later + 1)
+        skipped = lowest_zero_bit.bit_length() - 1
         self.first += 1 + skipped
         self.later = later >> skipped
 
@@ -517,9 +538,12 @@ def put_refusals_in(
     waiting = deque(sorted(known, key=lambda op: op.invoked))
     complete: list[Operation] = []
     state = model.initial
-    overdue = NEVER
+    overdue = NEVER  # the earliest return among the refusals that did not fit
     # For each index in the order, the earliest return among the operations from there on.
-    first_returns = [*accumulate((op.due for op in reversed(order)), min, initial=NEVER)][::-1]
+    returns_backward = (op.due for op in reversed(order))
+    first_returns = list(accumulate(returns_backward, min, initial=NEVER))
+    first_returns.reverse()
+    # Try the waiting refusals before the first step, and again after each step.
     for step, first_return in zip((None, *order), first_returns, strict=True):
         if step is not None:
             if overdue < step.invoked:

@@ -271,9 +271,10 @@ class QueueModel(Model):
         puts = Counter(op.input for op in operations if op.f == "put")
         pops = [op for op in operations if op.f == "pop"]
         popped = Counter(op.output for op in pops if op.known and op.output is not None)
-        if not popped <= puts:
+        if not popped <= puts:  # some item is popped more often than it is put
             return lambda _: Hint.IMPOSSIBLE
-        named = {op.output for op in pops}
+        returned = {op.output for op in pops}
+        # The pop of each item that is put only once.
         only_pop = {op.output: op for op in pops if op.known and puts[op.output] == 1}
         unanswered = (op.invoked for op in pops if op.output is Missing.NO_ANSWER)
         first_unanswered = min(unanswered, default=NEVER)
@@ -281,13 +282,14 @@ class QueueModel(Model):
         def classify(state: State) -> State:
             earliest = 0  # the earliest position by which all previous items can be popped
             for item in _parts(state):
-                if (pop := only_pop.get(item)) is not None:
+                pop = only_pop.get(item)
+                if pop is not None:
                     if pop.due < earliest:
                         return Hint.IMPOSSIBLE
                     earliest = max(earliest, pop.invoked)
-                elif item not in named:
+                elif item not in returned:
                     earliest = max(earliest, first_unanswered)
-            return tuple(item if item in named else None for item in _parts(state))
+            return tuple(item if item in returned else None for item in _parts(state))
 
         return classify
 
@@ -352,6 +354,7 @@ def _is_pair(value: Hashable) -> bool:
 
 
 def _register_complaint(name: str, operation: Operation) -> str | None:
+    """Describe what is wrong with an operation, if anything. `name` is its canonical name."""
     f = operation.f
     given = operation.input
     answer = operation.output

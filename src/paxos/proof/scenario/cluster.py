@@ -136,17 +136,18 @@ class ClusterModel:
         if len(self.node_ids) > MAX_CHECKED:
             raise MisuseError(f"{name} can be checked for at most {MAX_CHECKED} nodes")
         try:
-            first = [*filter(quorums.has_phase1, _subsets(self.node_ids))]
-            second = {*filter(quorums.has_phase2, _subsets(self.node_ids))}
+            phase1 = list(filter(quorums.has_phase1, _subsets(self.node_ids)))
+            phase2 = set(filter(quorums.has_phase2, _subsets(self.node_ids)))
         except Exception as error:
             raise MisuseError(f"{name} fails: {text_of_error(error)}") from error
-        if not (first and second):
+        if not (phase1 and phase2):
             nodes = ", ".join(self.members)
             raise MisuseError(f"{name} has no quorums among {nodes}: pass --nodes, or fix it")
-        for promisers in first:
+        for promisers in phase1:
             others = [node for node in self.node_ids if node not in promisers]
-            for voters in filter(second.__contains__, _subsets(others)):
-                return promisers, voters
+            for voters in _subsets(others):
+                if voters in phase2:
+                    return promisers, voters
         return None
 
     def identity(self, node_id: str, incarnation: str = FIRST_INCARNATION) -> Identity:
@@ -157,18 +158,21 @@ class ClusterModel:
         self, identity: Identity, state: DurableState[str] | None = None, now: float = 0.0
     ) -> AnyMachine:
         """Start a node's machine at time `now`, from the durable `state` if there is one."""
-        broken = self.breakage
+        breakage = self.breakage  # replaces each class with its mutant, if it has one
         quorums = self.quorums
-        node = broken.with_roles(broken.part(Node[str]).recover(identity, quorums, state))
+        node_class = breakage.part(Node[str])
+        node = breakage.with_roles(node_class.recover(identity, quorums, state))
         started: AnyNode = node
         if self.kind is Kind.HEARTBEAT:
-            timing = broken.made_part(Timing, self.timing)
-            beating = broken.part(HeartbeatNode[str]).recover(
+            timing = breakage.made_part(Timing, self.timing)
+            heartbeat_class = breakage.part(HeartbeatNode[str])
+            heartbeat_node = heartbeat_class.recover(
                 identity, quorums, state, timing=timing, now=now
             )
-            heartbeats = broken.made_part(Heartbeats, beating.heartbeats)
-            started = replace(beating, node=node, heartbeats=heartbeats)
-        return broken.part(Machine[Any, DurableState[str], str])(started, now)
+            heartbeats = breakage.made_part(Heartbeats, heartbeat_node.heartbeats)
+            started = replace(heartbeat_node, node=node, heartbeats=heartbeats)
+        machine_class = breakage.part(Machine[Any, DurableState[str], str])
+        return machine_class(started, now)
 
 
 def has_quorums(quorums: Quorums, nodes: Collection[str]) -> bool:

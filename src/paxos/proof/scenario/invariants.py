@@ -204,6 +204,7 @@ def _id_of(vote: Proposal[str] | NothingAccepted) -> ProposalID:
 
 
 def _durable_first(moment: Moment) -> str | None:
+    """Describe the violation if a message reports state that is not on its sender's disk."""
     if not isinstance(moment.new, Sent) or moment.new.disk is None:
         return None
     sender = moment.new.sender

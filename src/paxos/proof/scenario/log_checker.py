@@ -160,23 +160,25 @@ class Witness:
 
     def _promise(self, voter: Voter, page: PromiseFrom[Any]) -> None:
         """Check that a promise omits no vote, and reports only proposals that were made."""
-        said = self._voters[voter]
-        who = voter[0]
-        if page.id < said.promised:
-            self._report("promise-kept", f"{who} promised {said.promised}, and promises {page.id}")
-        said.promised = max(said.promised, page.id)
+        history = self._voters[voter]
+        node_id, _ = voter
+        if page.id < history.promised:
+            self._report(
+                "promise-kept", f"{node_id} promised {history.promised}, and promises {page.id}"
+            )
+        history.promised = max(history.promised, page.id)
         for slot, proposal in page.accepted:
             known = self._slots[slot].proposed.get(proposal.id)
             if known is None or known.value != proposal.value:
-                sentence = f"{who} tells of {proposal} in slot {slot}, and nobody proposed that"
+                sentence = f"{node_id} tells of {proposal} in slot {slot}, and nobody proposed that"
                 self._report("one-value-an-id", sentence)
         accepted = {slot: proposal.id for slot, proposal in page.accepted}
-        for slot, voted in said.voted.items():
+        for slot, voted in history.voted.items():
             if page.slot <= slot < page.end and accepted.get(slot, NO_PROPOSAL) < voted:
                 self._report(
                     "promise-tells-all",
-                    f"in slot {slot}, {who} voted for {voted}, and its promise of {page.id} does"
-                    " not tell of it",
+                    f"in slot {slot}, {node_id} voted for {voted}, and its promise of {page.id}"
+                    " does not tell of it",
                 )
         self._promises[page.id].append((voter, page))
         if page.accepted:
@@ -185,16 +187,17 @@ class Witness:
             self.reached.add("page-split")
 
     def _accept(self, sender: str, slot: int, proposal: AnyProposal) -> None:
-        found = self._slots[slot]
+        """Record a proposal, and check its ID, its slot and its value."""
+        record = self._slots[slot]
         value = proposal.value
-        before = found.proposed.get(proposal.id)
-        if before is not None:
-            if before.value != value:
-                values = f"{text_of_entry(before.value)!r} and {text_of_entry(value)!r}"
+        earlier = record.proposed.get(proposal.id)
+        if earlier is not None:
+            if earlier.value != value:
+                values = f"{text_of_entry(earlier.value)!r} and {text_of_entry(value)!r}"
                 sentence = f"in slot {slot}, {values} are proposed under one ID, {proposal.id}"
                 self._report("one-value-an-id", sentence)
             return
-        found.proposed[proposal.id] = proposal
+        record.proposed[proposal.id] = proposal
         if slot >= self._window:
             self.reached.add("within-the-window")
         if value == NO_OP:
@@ -215,7 +218,7 @@ class Witness:
         """Check that the value is the highest vote that a phase-1 quorum reported, if any (P2c)."""
         quorums = self.configurations.at(slot).quorums
         proposed = self._slots[slot].proposed
-        reports: dict[str, ProposalID] = {}
+        reports: dict[str, ProposalID] = {}  # the vote in this slot that each promise reports
         for voter, page in self._promises[proposal.id]:
             if page.slot <= slot < page.end and self._is_member(slot, voter):
                 node_id, _ = voter
@@ -295,13 +298,15 @@ class Witness:
             )
             return
         for slot in range(self._compared[ballot], below):
-            found = self._slots[slot]
-            mine = found.proposed.get(ballot)
-            if mine is not None and found.chosen is not None and mine.value != found.chosen.value:
+            record = self._slots[slot]
+            proposal = record.proposed.get(ballot)
+            if proposal is None or record.chosen is None:
+                continue
+            if proposal.value != record.chosen.value:
                 self._report(
                     "chosen-below-is-chosen",
-                    f"{sender} says that votes for {mine.id} in slot {slot} are for what is chosen,"
-                    f" and they are for {text_of_entry(mine.value)}",
+                    f"{sender} says that votes for {proposal.id} in slot {slot} are for what is"
+                    f" chosen, and they are for {text_of_entry(proposal.value)}",
                 )
         self._compared[ballot] = max(below, self._compared[ballot])
 

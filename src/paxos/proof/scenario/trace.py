@@ -237,6 +237,7 @@ class Narrator:
         return f"{node_id} {'saves' if ends_at_once else 'has saved'}: {what}"
 
     def _line(self, event: TraceEvent) -> str | None:  # noqa: C901 - a case for each event
+        """Return the line that describes an event, or None if it has none."""
         match event:
             case Left(envelope):
                 return text_of_envelope(envelope)
@@ -247,8 +248,9 @@ class Narrator:
             case Crashed(node_id, how) if how.startswith("opening "):
                 return f"{node_id} is down again, amid opening its store"
             case Crashed(node_id):
-                what = self._begun.pop(node_id, None)
-                return f"{node_id} is down" + (f", amid saving: {what}" if what else "")
+                unsaved = self._begun.pop(node_id, None)
+                detail = f", amid saving: {unsaved}" if unsaved else ""
+                return f"{node_id} is down{detail}"
             case Damaged(node_id, "rot"):
                 return f"the newest state on the disk of {node_id} rots"
             case Damaged(node_id):

@@ -155,10 +155,12 @@ class BootstrapModel:
         node = self._nodes[number]
         bootstrapper = self._bootstrapper(node.record, file_of(node.record.initial_members))
         answers = [self._nodes[reply].answer for reply in replies]
-        bootstrapper.replies |= {answer.node_id: answer for answer in answers[1:]}
+        # Store all answers but the first. Receiving that one triggers the decision.
+        for answer in answers[1:]:
+            bootstrapper.replies[answer.node_id] = answer
         try:
-            for answer in answers[:1]:
-                bootstrapper.receive(answer)  # one call is enough to trigger a decision
+            if answers:
+                bootstrapper.receive(answers[0])
         except MisuseError:
             return None
         if bootstrapper.may_vote:

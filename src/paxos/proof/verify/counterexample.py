@@ -100,7 +100,7 @@ def _with_persists(table: Table, actions: list[Action]) -> list[Action]:
     encoding = table.encoding
     start = table.start()
     nodes = {node_id: encoding.local(start, at) for at, node_id in enumerate(encoding.node_ids)}
-    crashes = encoding.counters(start)[1]
+    _, crashes, _ = encoding.counters(start)
     commands = list[Action]()
     for action in actions:
         if isinstance(action, CRASHES):
@@ -108,11 +108,16 @@ def _with_persists(table: Table, actions: list[Action]) -> list[Action]:
         at_once = crashes >= model.bounds.crashes and not model.bounds.slow_disks
         node_id = model.node_of(action)
         step = action
-        while (effect := model.effect(nodes[node_id], step, at_once=False)) is not None:
+        while True:
+            before = nodes[node_id]
+            effect = model.effect(before, step, at_once=False)
+            if effect is None:
+                break
             commands.append(step)
-            has_begun = isinstance(step, Persist) or not is_saving(nodes[node_id])
             nodes[node_id] = effect.local
-            if not (at_once and has_begun and is_saving(effect.local)):
+            disk_was_free = isinstance(step, Persist) or not is_saving(before)
+            began_persist = disk_was_free and is_saving(effect.local)
+            if not (at_once and began_persist):
                 break
             step = Persist(node_id)
     return commands

@@ -150,18 +150,24 @@ class DecisionModel(NodeModel):
         self.machine = type(cluster.start(cluster.identity(bounds.node_ids[0])))
 
         # Assume that the applications proposed their values before anything else happened.
-        self.rules = Rulebook(cluster.real_quorums, [Proposed(*it) for it in bounds.proposals])
+        proposed = [Proposed(node_id, value) for node_id, value in bounds.proposals]
+        self.rules = Rulebook(cluster.real_quorums, proposed)
 
         # Members that never propose are interchangeable, unless heartbeats can make them propose.
         # With only two such members, symmetry costs as much as it saves.
-        voters = tuple(member for member in cluster.members if member not in dict(bounds.proposals))
-        words = {CLUSTER_NAME, FIRST_INCARNATION, *(value for _, value in bounds.proposals)}
-        are_alike = is_plain and words.isdisjoint(voters) and not cluster.own_quorums
+        proposers = {node_id for node_id, _ in bounds.proposals}
+        voters = tuple(member for member in cluster.members if member not in proposers)
+        # Renaming a node must not change any other string in a state.
+        values = [value for _, value in bounds.proposals]
+        other_strings = {CLUSTER_NAME, FIRST_INCARNATION, *values}
+        are_alike = is_plain and other_strings.isdisjoint(voters) and not cluster.own_quorums
         self.alike = voters if are_alike and len(voters) > 2 else ()
 
         self.always = {invariant.id: invariant.always for invariant in INVARIANTS}
         if is_plain and self._disjoint is None:
             self.always[DECIDES] = ALWAYS_WHEN_QUIET
+
+        # Leave out the coverage conditions that these bounds rule out.
         impossible = {
             "ballot-lost": not bounds.hints or bounds.ballots < 2,
             "persist-lost": not bounds.crashes,
@@ -250,26 +256,34 @@ class DecisionModel(NodeModel):
         node = plain_node(step.node)
         events = cast("list[Event[str]]", step.events)
         messages: list[Message[str]] = [sending.envelope.message for sending in step.sent]
-        claimed = [event.proposal for event in events if isinstance(event, ValueChosen)]
-        reached = [SHOWN_BY[type(event)] for event in events if type(event) in SHOWN_BY]
         wrong = [stopped(node.node_id, event) for event in events if isinstance(event, Stopped)]
-        if any(isinstance(m, Accept) and m.proposal.value != node.proposer.value for m in messages):
+
+        reached = [SHOWN_BY[type(event)] for event in events if type(event) in SHOWN_BY]
+        accepts = [message for message in messages if isinstance(message, Accept)]
+        if any(accept.proposal.value != node.proposer.value for accept in accepts):
             reached.append("adopted")
-        believed = node.chosen
-        before = plain_node(step.before.snapshot.node).chosen
+
+        # Collect the decisions to check, in a dict that serves as an ordered set.
+        claimed = [event.proposal for event in events if isinstance(event, ValueChosen)]
         facts = dict.fromkeys(Learned(node.node_id, proposal) for proposal in claimed)
-        if believed is not NOTHING_CHOSEN and believed != before:
+        believed = node.chosen
+        believed_before = plain_node(step.before.snapshot.node).chosen
+        if believed is not NOTHING_CHOSEN and believed != believed_before:
             facts[Learned(node.node_id, believed)] = None
         match step.action:
             case commands.Deliver(Envelope(message=Chosen(received))):
                 facts.pop(Learned(node.node_id, received), None)
             case _:
                 pass
+
+        # The node may report or send only the decision that it has learned.
         claimed += [message.proposal for message in messages if isinstance(message, Chosen)]
         for claim in claimed:
             if claim != believed:
-                said = f"{node.node_id} says that {claim.value!r} is chosen under {claim.id}"
-                sentence = f"{said}, and has not learned that itself"
+                sentence = (
+                    f"{node.node_id} says that {claim.value!r} is chosen under {claim.id}, "
+                    "and has not learned that itself"
+                )
                 wrong.append(Violation("learns-what-is-chosen", sentence))
         return Effect(step.after, tuple(step.sent), tuple(facts), tuple(reached), tuple(wrong))
 
@@ -278,6 +292,7 @@ class DecisionModel(NodeModel):
     # must learn it, and so must each node that has started a ballot.
 
     def undecided(self, nodes: list[Local]) -> str | None:
+        """Describe the violation if a node in this quiescent state lacks a decision that is due."""
         bounds = self.bounds
         cluster = self.bounds.cluster
         if cluster.kind is Kind.HEARTBEAT or self._disjoint:
@@ -293,12 +308,17 @@ class DecisionModel(NodeModel):
                 highest = max(highest, ProposalID(local.durable.ballot, node_id))
         is_known = any(node.chosen is not NOTHING_CHOSEN for node in running)
         must_know: list[Node[str]] = []
-        if has_quorums(cluster.real_quorums, [node.node_id for node in running]) and not is_known:
+        running_ids = [node.node_id for node in running]
+        if has_quorums(cluster.real_quorums, running_ids) and not is_known:
             # The proposer counts votes itself, but a node that has decided sends none.
             must_know = [node for node in running if _still_runs(node.proposer, highest)]
         if bounds.hints and (must_know or is_known):
-            begun = {node.node_id for node in running if node.proposer.ballot != NO_PROPOSAL}
-            must_know = [node for node in running if node.node_id in {*cluster.members, *begun}]
+            # With hints, the decision reaches every member, and every node that began a ballot.
+            must_know = [
+                node
+                for node in running
+                if node.node_id in cluster.members or node.proposer.ballot != NO_PROPOSAL
+            ]
         for node in must_know:
             if highest != NO_PROPOSAL and node.chosen is NOTHING_CHOSEN:
                 return f"no ballot exceeds {highest}, but {node.node_id} knows of no decision"

@@ -39,11 +39,13 @@ class StateEncoding:
 
         self.shifts = [node * LOCAL_BITS for node in nodes]
         self.counters_at = len(node_ids) * LOCAL_BITS
-        self.base = self.counters_at + 3 * COUNTER_BITS
+        counters_width = 3 * COUNTER_BITS  # ballots, crashes and timeouts
+        self.base = self.counters_at + counters_width
         """The position of the first bit that represents a message or a fact."""
 
-        counters = (1 << 3 * COUNTER_BITS) - 1 << self.counters_at
-        self.keymasks = [LOCAL_MASK << shift | counters for shift in self.shifts]
+        all_ones = (1 << counters_width) - 1
+        counters_mask = all_ones << self.counters_at
+        self.keymasks = [(LOCAL_MASK << shift) | counters_mask for shift in self.shifts]
         """For each node, a mask of the bits of a state on which its moves depend."""
 
         self.messages: list[list[tuple[int, int]]] = [[] for _ in nodes]

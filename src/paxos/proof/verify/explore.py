@@ -86,26 +86,35 @@ class Explored(Generic[AnyBounds, AnyCounterexample]):
     ) -> Self:
         """Summarize a search. `only`, `always` and `sometimes` have no effect."""
         table = search.table
-        violation = search.broken and search.broken.violation
         model = table.model
-        judged = table.judge.only
-        sentences = model.always | {it.id: it.always for it in (NO_CONFLICT, NO_ERROR)}
+        violation = None if search.broken is None else search.broken.violation
+        stopped = search.stopped
+        if not stopped:
+            stopped = None if violation else model.bounds.left_out
+
+        sentences = dict(model.always)
+        for invariant in (NO_CONFLICT, NO_ERROR):
+            sentences[invariant.id] = invariant.always
+        invariants: list[Always] = []
+        for id, text in sentences.items():
+            if table.judge.only in (None, id):
+                holds = violation is None or violation.invariant != id
+                invariants.append(Always(id, text, holds))
+        coverage = [
+            Sometimes(id, text, id in table.reached) for id, text in model.sometimes.items()
+        ]
         return cls(
-            model.bounds,
-            search.progress,
-            search.stopped or (None if violation else model.bounds.left_out),
-            sum(map(len, table.encoding.locals)),
-            len(table.encoding.bits),
-            table.steps,
-            1 if search.symmetry is None else search.symmetry.order,
-            tuple(
-                Always(id, text, violation is None or violation.invariant != id)
-                for id, text in sentences.items()
-                if judged in (None, id)
-            ),
-            tuple(Sometimes(id, text, id in table.reached) for id, text in model.sometimes.items()),
-            violation,
-            counterexample,
+            bounds=model.bounds,
+            progress=search.progress,
+            stopped=stopped,
+            local_states=sum(len(states) for states in table.encoding.locals),
+            messages=len(table.encoding.bits),
+            steps=table.steps,
+            renamings=1 if search.symmetry is None else search.symmetry.order,
+            always=tuple(invariants),
+            sometimes=tuple(coverage),
+            violation=violation,
+            counterexample=counterexample,
         )
 
 
@@ -184,12 +193,12 @@ def bounds_of(rule: Rule, *, broken: bool = True) -> Bounds:
             f"it is found by {rule.found_by.value} ({rule.test})"
         )
     # Most mutants are found without hints, and sooner.
-    named: dict[str, Any] = {"proposals": (("A", "a"), ("B", "b")), "ballots": 2, "hints": False}
-    named |= rule.bounds
-    members = named.pop("members", ("A", "B", "C"))
-    proposers = named.pop("proposers", ())
+    options: dict[str, Any] = {"proposals": (("A", "a"), ("B", "b")), "ballots": 2, "hints": False}
+    options |= rule.bounds
+    members = options.pop("members", ("A", "B", "C"))
+    proposers = options.pop("proposers", ())
     cluster = ClusterModel(members, proposers=proposers, breaks=rule.id if broken else None)
-    return Bounds(cluster, **named)
+    return Bounds(cluster, **options)
 
 
 def invariant_of(rule: Rule) -> str | None:

@@ -104,16 +104,27 @@ def projected(search: Search) -> tuple[SpecGraph, int]:
     table = search.table
     graph = SpecGraph()
     known = dict[SpecState, SpecState]()
-    project = Computed[int, SpecState](lambda of: known.setdefault(s := _state(table, of), s))
+
+    def interned(state: int) -> SpecState:
+        """Project a state. Equal projections share one object, to save memory."""
+        projection = _state(table, state)
+        return known.setdefault(projection, projection)
+
+    project = Computed[int, SpecState](interned)
     for state in search.seen:
         successors = (project[successor] for successor, _ in table.successors(state))
         graph.setdefault(project[state], set()).update(successors)
+
+    # Measure the depth by a breadth-first search.
     frontier = {project[table.start()]}
     seen = set[SpecState]()
     depth = -1
     while frontier:
         seen |= frontier
-        frontier = {new for state in frontier for new in graph.get(state, ())} - seen
+        reached = set[SpecState]()
+        for spec_state in frontier:
+            reached.update(graph.get(spec_state, ()))
+        frontier = reached - seen
         depth += 1
     return graph, depth
 

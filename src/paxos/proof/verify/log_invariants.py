@@ -129,8 +129,11 @@ class LogRulebook(Rulebook):
                 last = first + len(proposals) - 1
             case _:
                 first = last = int(message.slot)
-        may_matter = bool(bounds.changes) or isinstance(message, AcceptIn)
-        return first <= slot <= last or (may_matter and slot <= last - bounds.window)
+        if first <= slot <= last:
+            return True
+        # Slots at least a window earlier determine the members, and whether a leader may propose.
+        earlier_slots_matter = bool(bounds.changes) or isinstance(message, AcceptIn)
+        return earlier_slots_matter and slot <= last - bounds.window
 
     def too_early(self, sent: AnyFact) -> str | None:
         """Describe the violation if a message reports state that is not on its sender's disk."""

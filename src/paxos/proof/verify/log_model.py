@@ -121,29 +121,39 @@ class LogModel(NodeModel):
             self.always[DECIDES] = ALWAYS_WHEN_QUIET
 
     def _situations(self) -> dict[str, str]:
+        """Return the descriptions of the coverage conditions that these bounds allow, by ID."""
         bounds = self.bounds
-        are_taught = bool(self.bounds.who_is_taught)
-        before = set(bounds.members)
-        after = [set(members) for members in bounds.changes]
-        is_one = bounds.ballots < 2
+        has_learners = bool(self.bounds.who_is_taught)
+        initial = set(bounds.members)
+        later = [set(members) for members in bounds.changes]
+        has_one_ballot = bounds.ballots < 2
         is_narrow = min(bounds.slots, bounds.window) < 2
         impossible = {
-            **dict.fromkeys(("agreement", "promise-kept", "promise-tells-all"), is_one),
-            **dict.fromkeys(("promises-allow-it", "validity", "hole"), is_one or is_narrow),
-            **dict.fromkeys(("chosen-below-is-chosen", "taught", "from-disk"), not are_taught),
-            **dict.fromkeys(("persist-lost", "persist-torn", "group-commit"), not bounds.crashes),
+            "agreement": has_one_ballot,
+            "promise-kept": has_one_ballot,
+            "promise-tells-all": has_one_ballot,
+            "promises-allow-it": has_one_ballot or is_narrow,
+            "validity": has_one_ballot or is_narrow,
+            "hole": has_one_ballot or is_narrow,
+            "chosen-below-is-chosen": not has_learners,
+            "taught": not has_learners,
+            "from-disk": not has_learners,
+            "persist-lost": not bounds.crashes,
+            "persist-torn": not bounds.crashes,
+            "group-commit": not bounds.crashes,
             "within-the-window": bounds.slots <= bounds.window,
             "two-in-flight": is_narrow,
-            "page-split": bounds.page >= bounds.slots or is_one,
+            "page-split": bounds.page >= bounds.slots or has_one_ballot,
             "vote-kept": not (bounds.crashes and bounds.restarts),
-            "changed": not after,
-            "newcomer": all(members <= before for members in after),
-            "released": not are_taught or all(before <= members for members in after),
+            "changed": not later,
+            "newcomer": all(members <= initial for members in later),
+            "released": not has_learners or all(initial <= members for members in later),
         }
         known = {invariant.id: invariant.sometimes for invariant in OF_A_LOG} | SOMETIMES
         return {id: sentence for id, sentence in known.items() if not impossible.get(id)}
 
     def choices(self, node_id: str, local: Running) -> list[Action]:
+        """Return what a node may be asked to do: resend, begin a ballot, append or reconfigure."""
         bounds = self.bounds
         log = log_of(local)
         is_outside = node_id in bounds.newcomers and not log.is_member
@@ -198,14 +208,15 @@ class LogModel(NodeModel):
         bounds = self.bounds
         disk = durable or LogDisk()
         facts = list[Any]()
-        for slot, held in enumerate(disk.chosen):
-            if held is NOTHING_ACCEPTED:
+        for slot, vote in enumerate(disk.chosen):
+            if vote is NOTHING_ACCEPTED:
                 sentence = f"{node_id} starts with slot {slot} marked as chosen, but empty"
                 return Effect(Down(disk), wrong=(Violation(IN_ORDER.id, sentence),))
-            facts.append(LearnedIn(node_id, slot, held))
+            facts.append(LearnedIn(node_id, slot, vote))
         state = disk.state(bounds.initial, bounds.window)
-        real = Log[str].recover(identity_of(node_id), state, bounds.limits)
-        machine = self.machine(BareLog(log_without(bounds.rules.breakage, real)), NOW)
+        log = Log[str].recover(identity_of(node_id), state, bounds.limits)
+        node = BareLog(log_without(bounds.rules.breakage, log))
+        machine = self.machine(node, NOW)
         effect = self.start(node_id, machine, disk)
         reached = ("vote-kept",) if disk.votes else ()
         return effect._replace(reached=reached, facts=(*facts, *effect.facts))
@@ -266,7 +277,8 @@ class LogModel(NodeModel):
         if self._is_last_number_known:
             seen = max(log.ballot, log.promised)
             nodes = tuple(_with_highest_seen(node, seen) for node in slots.nodes)
-            slots = replace(slots, blank=_with_highest_seen(slots.blank, seen), nodes=nodes)
+            blank = _with_highest_seen(slots.blank, seen)
+            slots = replace(slots, blank=blank, nodes=nodes)
         if self._is_promised_enough(log):
             everybody = Promises(tuple((name, 0, EVERY_LATER_SLOT) for name in slots.voters))
             slots = replace(slots, promises=everybody)
@@ -282,6 +294,7 @@ class LogModel(NodeModel):
         return is_ready and log.slots.promises.holds_for_all_from(log.chosen_below)
 
     def observed(self, step: ModelStep) -> Effect:
+        """Return the effect of a step, with its coverage conditions and the facts to check."""
         old = log_of(step.before)
         log = step.node.log
         disk = step.after.disk
@@ -310,8 +323,8 @@ class LogModel(NodeModel):
         if reported < log.chosen_below and not wrong:
             sentence = f"{log.node_id} is at slot {log.chosen_below}, but reported {reported}"
             wrong.append(Violation(IN_ORDER.id, sentence))
-        for envelope, held in sent:
-            wrong += _unlearned_claims(log, held, envelope)
+        for envelope, disk_when_sent in sent:
+            wrong += _unlearned_claims(log, disk_when_sent, envelope)
             reached += self._shown_by(log, envelope.message)
         return Effect(step.after, tuple(sent), facts, tuple(reached), tuple(wrong))
 
@@ -332,6 +345,7 @@ class LogModel(NodeModel):
     # Progress.
 
     def undecided(self, nodes: list[Local]) -> str | None:
+        """Describe the violation if the highest ballot is stuck in this quiescent state."""
         bounds = self.bounds
         up = [local for local in nodes if isinstance(local, Running)]
         working = [
@@ -347,9 +361,10 @@ class LogModel(NodeModel):
         if last_known >= owner.chosen_below and owner.node_id not in bounds.who_is_taught:
             return None  # a member would reply with the decision, which is not delivered
         for log in logs:
-            room = log.slots.window_start + log.slots.limits.reach
-            if log.is_member and log.node_id not in bounds.who_is_taught and owner.slots.end > room:
-                return None  # that member is too far behind to vote, and cannot catch up
+            voting_end = log.slots.window_start + log.slots.limits.reach
+            can_catch_up = log.node_id in bounds.who_is_taught
+            if log.is_member and not can_catch_up and owner.slots.end > voting_end:
+                return None  # that member is too far behind to vote
         why = f"no ballot exceeds {owner.ballot}, but "
         if not owner.leads:
             return f"{why}{owner.node_id} does not lead"

@@ -231,14 +231,20 @@ class NodeModel(ABC):
         except Exception as error:  # noqa: BLE001 - reported with the steps that led to it
             wrong = f"{self.node_of(action)} fails: {text_of_error(error)}"
         else:
-            messages = [] if effect is None else [sent.envelope.message for sent in effect.sent]
-            flaws = [flaw for message in messages if (flaw := flaw_in(message, (Encodable,)))]
+            if effect is None:
+                return None
+            flaws: list[str] = []
+            for sending in effect.sent:
+                flaw = flaw_in(sending.envelope.message, (Encodable,))
+                if flaw:
+                    flaws.append(flaw)
             if not flaws:
                 return effect
             wrong = f"{self.node_of(action)} sends an invalid message: {flaws[0]}"
         return Effect(local, wrong=(Violation(NO_ERROR.id, wrong),))
 
     def _effect(self, local: Local, action: Action, *, at_once: bool) -> Effect | None:
+        """Like `effect`, but without checking the result or catching exceptions."""
         if isinstance(local, Down) and isinstance(action, commands.Restart):
             return self.started(action.node_id, local.durable)
         if isinstance(local, Down) or local.snapshot.stopped is not None:
@@ -246,16 +252,18 @@ class NodeModel(ABC):
         if isinstance(action, CRASHES):
             return self.crashed(local, action)
         effect = self._stepped(local, action, at_once=at_once)
-        if any(not self.is_delivered(sending.envelope) for sending in effect.sent):
-            sent = tuple(sending for sending in effect.sent if self.is_delivered(sending.envelope))
-            effect = effect._replace(sent=sent)
+        delivered = [sending for sending in effect.sent if self.is_delivered(sending.envelope)]
+        if len(delivered) < len(effect.sent):
+            effect = effect._replace(sent=tuple(delivered))
         if isinstance(effect.local, Down) or effect.local is local:
             return effect
         before = self.ballot_of(local)
         after = self.ballot_of(effect.local)
         if self.bounds.number is not None and after.number > self.bounds.number:
             return None
-        return effect if after == before else effect._replace(ballots=1)
+        if after != before:
+            return effect._replace(ballots=1)  # a new ballot counts toward the bounds
+        return effect
 
     def _stepped(self, local: Running, action: Action, *, at_once: bool) -> Effect:
         """Run the real machine."""
@@ -287,7 +295,8 @@ class NodeModel(ABC):
         that has just completed.
         """
         world = _World(self, machine, local, at_once)
-        perform(machine, world, None if saved is None else Save(None, saved))
+        completed = None if saved is None else Save(None, saved)
+        perform(machine, world, completed)
         snapshot = machine.snapshot()
         after = world.node
         if after is not local or snapshot != local.snapshot:

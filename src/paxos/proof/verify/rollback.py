@@ -77,6 +77,18 @@ class RollbackState(NamedTuple):
     """
 
 
+def _recorded_after_report(sender: DataDir, recorded: Batches) -> Batches:
+    """Return what a peer records: all up to the last batch of a run that it has heard from."""
+    heard = {sender.run}
+    if recorded:
+        heard.add(recorded[-1])
+    end = 0
+    for number, run in enumerate(sender.batches, 1):
+        if run in heard:
+            end = number
+    return sender.batches[:end]
+
+
 class RollbackModel:
     """A model of the data directories, which generates their possible events."""
 
@@ -125,7 +137,10 @@ class RollbackModel:
             counted = RollbackState(indexes, writes - 1, restarts, active)
             yield f"{directory.name} writes", _with(counted, at, self._number(written))
         # The records in memory may or may not have reached the disk.
-        for saved in dict.fromkeys((directory.saved, directory.memory)):
+        possible_disks = [directory.saved]
+        if directory.memory != directory.saved:
+            possible_disks.append(directory.memory)
+        for saved in possible_disks:
             subject = directory.name
             if saved != directory.saved:
                 subject += " saves its records, and"
@@ -135,8 +150,9 @@ class RollbackModel:
                 yield f"{subject} restarts", _with(counted, at, restarted)
             copies = len(indexes) - nodes
             if copies < self._bounds.copies:
-                name = f"{directory.name[0]}{copies + 1}"
-                first_run = 1 + len(indexes) * self._runs
+                node_id = directory.name[0]
+                name = f"{node_id}{copies + 1}"
+                first_run = 1 + len(indexes) * self._runs  # each directory has its own run numbers
                 copy = self._start(directory._replace(name=name), first_run, saved)
                 grown = RollbackState((*indexes, copy), writes, restarts, active)
                 original = self._number(directory._replace(saved=saved))
@@ -169,29 +185,29 @@ class RollbackModel:
             return f"{sender.name} restarts", f"{sender.name} votes again, although it has retired"
         if sender.node == peer.node or sender.memory.is_retired:
             return event, (first, second)
+        # A directory's name starts with the ID of its node.
+        sender_id = sender.name[0]
+        peer_id = peer.name[0]
         try:
-            for piece in sending.report(peer.name[0], len(sender.batches)):
-                receiving.receive(sender.name[0], "disk", piece, len(peer.batches))
+            for piece in sending.report(peer_id, len(sender.batches)):
+                receiving.receive(sender_id, "disk", piece, len(peer.batches))
         except MalformedError as error:
             reason = str(error)
         job = sending.refused(reason)
-        violation = self._violation(sender, peer, bool(reason), job is not None)
+        is_refused = bool(reason)
+        retires = job is not None
+        violation = self._violation(sender, peer, is_refused, retires)
         if violation:
             return event, violation
         if job is not None:
             saved = Knowledge(job.note, sender.memory.recorded, is_retired=True)
             sender = sender._replace(memory=saved, saved=saved)
-        recorded = [*peer.memory.recorded]
-        if not reason:
-            # The peer records up to the last batch of a run that it has heard from.
-            heard = {sender.run, *recorded[sender.node][-1:]}
-            end = 0
-            for number, run in enumerate(sender.batches, 1):
-                if run in heard:
-                    end = number
-            recorded[sender.node] = sender.batches[:end]
+        recorded = list(peer.memory.recorded)
+        if not is_refused:
+            recorded[sender.node] = _recorded_after_report(sender, recorded[sender.node])
         memory = peer.memory._replace(note=receiving.note(), recorded=tuple(recorded))
-        return event, (self._number(sender), self._number(peer._replace(memory=memory)))
+        peer = peer._replace(memory=memory)
+        return event, (self._number(sender), self._number(peer))
 
     def _violation(self, sender: DataDir, peer: DataDir, is_refused: bool, retires: bool) -> str:
         recorded = peer.memory.recorded[sender.node]

@@ -118,14 +118,17 @@ class Search:
             for node, known in moves_of:
                 for move in known[state & keymasks[node]]:
                     delta, sent, judgement, is_duty, _, _ = move
-                    new = state + delta | sent
+                    new = (state + delta) | sent
+                    # Skip a self-loop, unless it always violates an invariant or exists only to
+                    # be checked. `Table.successors` has the same condition, not inlined.
                     if new == state and (
                         judgement is None or (judgement.wrong is None and (delta or sent))
                     ):
                         continue
                     transitions += 1
                     is_quiet = is_quiet and not is_duty
-                    if judgement is not None and state & judgement.concern not in judgement.sound:
+                    # Check the move, unless it has already passed with the same earlier facts.
+                    if judgement is not None and (state & judgement.concern) not in judgement.sound:
                         violation = table.judge.violation(judgement, state)
                         if violation is not None:
                             self.broken = BrokenStep(state, move, violation)
@@ -139,7 +142,8 @@ class Search:
                         seen.add(new)
                         found.append(new)
             if is_quiet:
-                if (violation := table.undecided(state)) is not None:
+                violation = table.undecided(state)
+                if violation is not None:
                     self.broken = BrokenStep(state, None, violation)
                     return found
                 self.progress.quiet += 1

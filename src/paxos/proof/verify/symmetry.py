@@ -86,7 +86,8 @@ class Symmetry:
 
     def __init__(self, table: Table, names: Iterable[str]) -> None:
         """Attach to `table`, which must be empty. `names` lists the interchangeable nodes."""
-        encoding, names = table.encoding, tuple(names)
+        names = tuple(names)
+        encoding = table.encoding
         node_ids = encoding.node_ids
         self._table = table
         self._encoding = encoding
@@ -203,11 +204,14 @@ class Symmetry:
         todo = list(self._table.results)
         seen = set(todo)
         while todo:
-            node, local, number, at_once = asked = todo.pop()
+            step = todo.pop()
+            node, local, number, at_once = step
             for order in self._exchanges:
-                action = actions.number(self._renamings[order](actions[number]))
-                image = (*self._local_image(order, node, local), action, at_once)
-                if self._outcome(asked, order) != self._outcome(image):
+                rename = self._renamings[order]
+                new_action = actions.number(rename(actions[number]))
+                new_node, new_local = self._local_image(order, node, local)
+                image = (new_node, new_local, new_action, at_once)
+                if self._outcome(step, order) != self._outcome(image):
                     node_id = self._encoding.node_ids[node]
                     raise NamesMatterError(f"{node_id} behaves differently when nodes are renamed")
                 if image not in seen:

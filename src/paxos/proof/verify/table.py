@@ -157,10 +157,13 @@ class Table:
         for action in self._after:
             node = encoding.node_ids.index(self.model.node_of(action))
             local = self._local(node, state)
-            result = self.result((node, local, encoding.actions.number(action), True))
+            number = encoding.actions.number(action)
+            at_once = True
+            result = self.result((node, local, number, at_once))
             if result is None:
                 raise MisuseError(f"the bounds do not allow {action}")
-            state += ((result.local - local) << encoding.shifts[node]) + result.counted
+            state += (result.local - local) << encoding.shifts[node]
+            state += result.counted
             state |= result.sent
         return state
 
@@ -201,23 +204,27 @@ class Table:
         If both moves send the same messages and check the same facts, everything that is possible
         after the omitted move is possible after the other.
         """
+        # Group the moves that differ only in the local state that they lead to.
         alike: dict[object, list[tuple[int, Move]]] = {}
         for move in moves:
             if not (move.only_tells or move.is_wrong):
                 after = self._local(node, key + move.delta)
                 counted = move.delta - (after << self.encoding.shifts[node])
-                alike.setdefault((move.sent, counted, move.judgement), []).append((after, move))
+                visible_effect = (move.sent, counted, move.judgement)
+                alike.setdefault(visible_effect, []).append((after, move))
         left_out = set[object]()
         keymasks = self.encoding.keymasks
         for group in alike.values():
             if len(group) == 1:
                 continue
             for _, move in group:
-                if move.what not in left_out:
-                    ends = self._ends_from(node, ((key + move.delta) | move.sent) & keymasks[node])
-                    left_out |= {
-                        other.what for after, other in group if other is not move and after in ends
-                    }
+                if move.what in left_out:
+                    continue
+                successor = (key + move.delta) | move.sent
+                reachable = self._ends_from(node, successor & keymasks[node])
+                for after, other in group:
+                    if other is not move and after in reachable:
+                        left_out.add(other.what)
         return left_out
 
     def _ends_after(self, node: int, key: int) -> frozenset[int]:
@@ -239,7 +246,7 @@ class Table:
         left = self.bounds_left(key)
         todo = [] if self.model.bounds.every_step else [local]
         arriving = self.arriving(node, key)
-        for before in todo:
+        for before in todo:  # breadth first: the list grows during the loop
             own = self.own_actions(node, before)
             steps = self._unnoticed(node, before, left)
             for number in (*sorted(own.duties + own.asks), *arriving):
@@ -372,12 +379,13 @@ class Table:
         return known[question]
 
     def _encoded(self, node: int, before: Local, action: Action, effect: Effect) -> StepResult:
+        """Encode an effect as the numbers and bits by which it changes a state."""
         encoding = self.encoding
         model = self.model
         local = encoding.number_of(node, effect.local)
         facts = effect.facts
         on_disk: list[Sent] = []
-        for envelope, disk in effect.sent:
+        for envelope, disk in effect.sent:  # each message is a fact, too
             facts += (Sent(envelope.sender.node_id, envelope.message),)
             on_disk.append(Sent(envelope.sender.node_id, envelope.message, disk))
         bits = [encoding.bit_of(fact) if is_remembered(fact) else 0 for fact in facts]

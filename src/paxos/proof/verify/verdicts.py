@@ -6,7 +6,6 @@ few earlier facts, so there are far fewer verdicts than states.
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
-from functools import reduce
 from typing import Any, NamedTuple, TypeAlias
 
 from paxos.log.messages import AcceptedIn, AcceptIn, PromiseFrom
@@ -124,14 +123,21 @@ class StepJudge:
         sender's disk. `facts` are the facts that the step adds to a state, and `bits` are their
         bits.
         """
-        too_early = ((DURABLE_FIRST.id, self._rules.too_early(fact)) for fact in sent)
-        for violation in (*wrong, *(Violation(id, why) for id, why in too_early if why)):
-            if self.only in (None, violation.invariant) or violation.invariant == NO_ERROR.id:
+        violations = list(wrong)
+        for message in sent:
+            sentence = self._rules.too_early(message)
+            if sentence:
+                violations.append(Violation(DURABLE_FIRST.id, sentence))
+        for violation in violations:
+            is_checked = self.only in (None, violation.invariant)
+            if is_checked or violation.invariant == NO_ERROR.id:
                 return Judgement(wrong=violation)
         if facts not in self._judgements:
             if not any(self._judging[fact] for fact in facts):
                 return None
-            concern = reduce(int.__or__, bits, self._concern(facts, self._facts))
+            concern = self._concern(facts, self._facts)
+            for bit in bits:
+                concern |= bit
             self._judgements[facts] = Judgement(facts, bits, concern=concern)
         return self._judgements[facts]
 

@@ -129,13 +129,15 @@ class Chart:
         self.arrows: list[Arrow] = []
         self.bars: list[Bar] = []
         self.notes: list[Remark] = []
-        self.breaches = [(at, e) for at, e in enumerate(self.happenings) if isinstance(e, Broke)]
+        self.breaches: list[tuple[int, Broke]] = []
         """The invariant violations, each with the index of its event."""
 
         self._copies = defaultdict[Envelope[Message[str]], list[Arrow]](list)
         self._persists: dict[str, Bar] = {}
         self._disks: dict[str, DurableState[str]] = {}
         for place, happening in enumerate(self.happenings):
+            if isinstance(happening, Broke):
+                self.breaches.append((place, happening))
             if isinstance(happening, Left | Arrived | Lost):
                 self._read_message(place, happening)
             else:
@@ -149,9 +151,11 @@ class Chart:
         return self.steps[bisect_right(self.steps, place, key=lambda step: step.first) - 1]
 
     def _read_message(self, place: int, event: Left | Arrived | Lost) -> None:
+        """Start an arrow, or end the oldest arrow of this message that is still in flight."""
         envelope = event.envelope
-        copies = self._copies[event.envelope]
-        oldest = next((it for it in copies if it.arrived is None and it.lost is None), None)
+        copies = self._copies[envelope]
+        in_flight = (arrow for arrow in copies if arrow.arrived is None and arrow.lost is None)
+        oldest = next(in_flight, None)
         if isinstance(event, Left):
             copies.append(Arrow(envelope, place))
             self.arrows.append(copies[-1])
@@ -185,19 +189,24 @@ def _note(place: int, happening: TraceEvent) -> Remark | None:
     """Return the note for an event, or None if the diagram shows the event in another way."""
     match happening:
         case Commanded(command) if isinstance(command, _NOTED):
-            kind = "trouble" if isinstance(command, _DISK_FAULTS) else ""
-            about = "disk: " if kind or isinstance(command, commands.Free) else ""
-            verb, node_id, *rest = split_words(str(command))
-            return Remark(place, node_id, about + " ".join([verb, *rest]), kind, str(command))
+            verb, node_id, *arguments = split_words(str(command))
+            text = " ".join([verb, *arguments])
+            is_fault = isinstance(command, _DISK_FAULTS)
+            if is_fault or isinstance(command, commands.Free):
+                text = f"disk: {text}"
+            kind = "trouble" if is_fault else ""
+            return Remark(place, node_id, text, kind, str(command))
         case Told(node_id, ValueChosen(chosen) as event):
             return Remark(place, node_id, f"chosen {text_of_proposal(chosen)}", "knows", str(event))
         case Told(node_id, event):
             kind = "trouble" if isinstance(event, EnvelopeRefused | Stopped) else ""
-            return Remark(place, node_id, str(event).partition(":")[0], kind, str(event))
+            summary, _, _ = str(event).partition(":")
+            return Remark(place, node_id, summary, kind, str(event))
         case SaveFailed(node_id, error):
             return Remark(place, node_id, "disk fails", "trouble", str(error))
-        case Crashed(node_id, how):
-            return Remark(place, node_id, f"crash: {how}", "crash", f"crash: {how}")
+        case Crashed(node_id, cause):
+            text = f"crash: {cause}"
+            return Remark(place, node_id, text, "crash", text)
         case Restarted(node_id, state):
             found = f"finds {text_of_durable(state)}"
             return Remark(place, node_id, "restart", "restart", f"restarts and {found}", found)
@@ -216,9 +225,11 @@ def _steps(happenings: tuple[TraceEvent, ...]) -> list[ChartStep]:
         opening = happenings[first]
         command = opening.command if isinstance(opening, Commanded) else None
         text = "all nodes start" if command is None else str(command)
-        if command is not None and not isinstance(command, commands.Hang):
-            steps.append(ChartStep(f"{next(numbers)}", first, end, text))
-        elif steps and not steps[-1].label:
+        is_numbered = command is not None and not isinstance(command, commands.Hang)
+        if is_numbered:
+            label = str(next(numbers))
+            steps.append(ChartStep(label, first, end, text))
+        elif steps and not steps[-1].label:  # merge consecutive steps that have no number
             steps[-1].end = end
             steps[-1].text += f"; {text}"
         else:

@@ -14,6 +14,10 @@ from paxos.proof.scenario.diagram.picture import shortened
 from paxos.proof.scenario.syntax import text_of_message
 from paxos.proof.scenario.trace import TimePassed, TraceEvent
 
+_MAX_DETAIL_WIDTH = 400
+_FONT_SIZE = 12
+"""In pixels. The detail of a note is truncated to that width at this font size."""
+
 _PLAIN = frozenset(" .,:=+-/>()'|→✕")
 """The characters, besides letters and digits, that need no escaping."""
 
@@ -34,8 +38,9 @@ def mermaid(cluster: ClusterModel, happenings: Iterable[TraceEvent], title: str)
     for node_id in chart.columns:
         kind = "participant" if node_id in cluster.members else "actor"
         lines.append(f"{kind} {_column(chart, node_id)} as {_escaped(node_id)}")
-    by_place = sorted([*_notes(chart), *_messages(chart)], key=itemgetter(0))
-    lines += [line for _, line in by_place]
+    entries = [*_notes(chart), *_messages(chart)]
+    entries.sort(key=itemgetter(0))  # by event index
+    lines += [line for _, line in entries]
     return "\n    ".join(["sequenceDiagram", *lines]) + "\n"
 
 
@@ -61,17 +66,21 @@ def _notes(chart: Chart) -> Iterator[tuple[int, str]]:
     everywhere = first if first == last else f"{first},{last}"
     for bar in chart.bars:
         if bar.fate != DONE:
-            text = _escaped(f"persist {bar.fate}: {bar.text}")
-            yield bar.began, f"Note over {_column(chart, bar.node_id)}: {text}"
+            column = _column(chart, bar.node_id)
+            text = f"persist {bar.fate}: {bar.text}"
+            yield bar.began, f"Note over {column}: {_escaped(text)}"
     for note in chart.notes:
-        detail = f": {shortened(note.detail, 400, 12)}" if note.detail else ""
-        text = _escaped(f"{note.text}{detail}")
-        yield note.place, f"Note over {_column(chart, note.node_id)}: {text}"
+        column = _column(chart, note.node_id)
+        text = note.text
+        if note.detail:
+            text += ": " + shortened(note.detail, _MAX_DETAIL_WIDTH, _FONT_SIZE)
+        yield note.place, f"Note over {column}: {_escaped(text)}"
     for place, happening in enumerate(chart.happenings):
         if isinstance(happening, TimePassed):
             yield place, f"Note over {everywhere}: {happening.now:g} s"
     for place, breach in chart.breaches:
-        text = f"✕ step {chart.step_at(place).label} breaks {breach.invariant}: {breach.sentence}"
+        step = chart.step_at(place)
+        text = f"✕ step {step.label} breaks {breach.invariant}: {breach.sentence}"
         yield place, f"Note over {everywhere}: {_escaped(text)}"
 
 

@@ -37,6 +37,32 @@ LEGEND = (
     " cross. Cylinder: disk write. Dotted line: the node is down."
 )
 
+_BASELINE = 0.36
+"""How far the baseline of a text lies below its center, as a fraction of the font size."""
+
+_NO_STEP = -2
+"""The step of an element that is never highlighted. It differs from any `Picture.current`."""
+
+_MAX_FULL_MILESTONES = 5
+"""With more milestones than this, all get their short labels."""
+
+_MAX_DATA_LABEL_EMS = 24
+_MAX_LABEL_EMS = 13
+_MAX_WORD_LENGTH = 12
+
+# Sizes in pixels.
+_MIN_OUTAGE_WIDTH = 2
+_MIN_RADIUS_FOR_GLYPH = 6
+_MIN_PITCH_FOR_DISK = 34
+_MAX_MILESTONE_FONT = 17
+_BADGE_HEIGHT = 25
+_BADGE_CORNER = 12
+_BADGE_PADDING = 14
+_BADGE_GAP = 6
+_STUB_SLANT = 11  # sideways, for each row that the message would cross
+_MAX_BEND = 26
+_MIN_ARROWHEAD = 6
+
 Outage: TypeAlias = tuple[str, int, int | None]
 """A node's ID, the step at which it crashes, and the step at which it restarts, if any."""
 
@@ -188,21 +214,23 @@ class _Drawing:
         return "" if place is None else f"b{place % COLORS}"
 
     def _lanes(self) -> Iterator[str]:
+        """Draw each node's name and line. The line is dotted while the node is down."""
         picture = self.picture
         for name, y in self.y.items():
             x = self.badge + 2
             label = shortened(name, 2 * self.badge, picture.font)
             line = f'<path class="life" d="M{x} {y:g}H{picture.width}"/>'
             badge = f'<circle cx="{x}" cy="{y:g}" r="{self.badge}"/>'
-            inside = _tooltip(name) + line + badge + _text(label, x, y + picture.font * 0.36)
+            text = _text(label, x, y + picture.font * _BASELINE)
+            inside = _tooltip(name) + line + badge + text
             css = "lane no-vote" if name in picture.non_voters else "lane"
-            yield self._group(f"lane-{name}", css, -2, inside)
+            yield self._group(f"lane-{name}", css, _NO_STEP, inside)
         for name, crash, restart in picture.outages:
             start = self.x(crash)
             end = picture.width if restart is None else self.x(restart)
-            if end - start > 2:
-                d = f'd="M{start:.0f} {self.y[name]:g}H{end:.0f}"'
-                inside = f'<path class="gap" {d}/><path class="dots" {d}/>'
+            if end - start > _MIN_OUTAGE_WIDTH:
+                path = f"M{start:.0f} {self.y[name]:g}H{end:.0f}"
+                inside = f'<path class="gap" d="{path}"/><path class="dots" d="{path}"/>'
                 yield self._group(f"outage-{name}-{crash}", "outage", crash, inside)
 
     def _phase_of_steps(self) -> dict[int, tuple[ProposalID, int]]:
@@ -236,42 +264,61 @@ class _Drawing:
             left = self.x(steps[0] - 0.5) + 1
             right = self.x(steps[-1] + 0.5) - 1
             width = right - left
-            names = f"{ballot} \u00b7 phase {phase}", f"phase {phase}", f"P{phase}", f"{phase}"
-            fitting = (name for name in names if width_of(name, picture.font) <= width)
             inside = _tooltip(f"ballot {ballot}, phase {phase}")
             inside += (
                 f'<rect x="{left:.0f}" y="{top}" width="{max(0, width):.0f}" height="{height}"/>'
             )
             inside += f'<path d="M{left:.0f} {top}H{right:.0f}"/>'
-            inside += _text(next(fitting, ""), (left + right) / 2, HEAD - 12)
+            label = self._phase_label(ballot, phase, width)
+            center = (left + right) / 2
+            inside += _text(label, center, HEAD - 12)
             css = f"phase p{phase} {self._color(ballot)}"
             yield self._group(f"phase-{steps[0]}", css, steps[0], inside)
+
+    def _phase_label(self, ballot: ProposalID, phase: int, room: float) -> str:
+        """Return the longest name of a phase that fits, or nothing."""
+        for label in (f"{ballot} \u00b7 phase {phase}", f"phase {phase}", f"P{phase}", f"{phase}"):
+            if width_of(label, self.picture.font) <= room:
+                return label
+        return ""
 
     def _milestones(self) -> Iterator[str]:
         """Draw a vertical line for each milestone, and place the labels from right to left."""
         picture = self.picture
-        size = min(self.picture.font, 17)
-        limit = picture.width - 1.0
+        size = min(picture.font, _MAX_MILESTONE_FONT)
         top = picture.height - FOOT + 4
-        needed = sum(width_of(milestone.label, size) + 20 for milestone in picture.milestones)
-        is_crowded = needed > picture.width or len(picture.milestones) > 5
-        numbered = list(enumerate(sorted(picture.milestones)))
+        spacing = _BADGE_PADDING + _BADGE_GAP
+        needed = sum(width_of(milestone.label, size) + spacing for milestone in picture.milestones)
+        is_crowded = needed > picture.width or len(picture.milestones) > _MAX_FULL_MILESTONES
+        limit = picture.width - 1.0  # the next badge must end left of this
         reserved = 0 if is_crowded else needed  # space for the labels further left
+        numbered = list(enumerate(sorted(picture.milestones)))
         for number, milestone in reversed(numbered):
             label = milestone.short_label if is_crowded else milestone.label
             x = self.x(milestone.step)
-            width = width_of(label, size) + 14
-            right = min(limit, max(x + width / 2, width, reserved - 6))
-            reserved -= width + 6
+            width = width_of(label, size) + _BADGE_PADDING
+
+            # Center the badge on its line, unless it or the remaining badges need more room.
+            preferred_right = max(x + width / 2, width, reserved - _BADGE_GAP)
+            right = min(limit, preferred_right)
+            reserved -= width + _BADGE_GAP
+            fits = right >= width
+            is_near_line = right > x - width
+
             line = f"M{x:.0f} {HEAD - 3}V{top - 5}"
             badge = ""
-            if right >= width and (not is_crowded or right > x - width):
+            if fits and (is_near_line or not is_crowded):
                 left = right - width
-                limit = left - 6
-                foot = max(left + 12, min(x, right - 12))
+                limit = left - _BADGE_GAP
+                # The line ends on the badge, between its rounded corners.
+                foot = max(left + _BADGE_CORNER, min(x, right - _BADGE_CORNER))
                 line += f"L{foot:.0f} {top + 2}"
-                badge = f'<rect x="{left:.0f}" y="{top}" width="{width:.0f}" height="25" rx="12"/>'
-                badge += _text(label, right - width / 2, top + 12.5 + size * 0.36, size=size)
+                badge = (
+                    f'<rect x="{left:.0f}" y="{top}" width="{width:.0f}"'
+                    f' height="{_BADGE_HEIGHT}" rx="{_BADGE_CORNER}"/>'
+                )
+                baseline = top + _BADGE_HEIGHT / 2 + size * _BASELINE
+                badge += _text(label, right - width / 2, baseline, size=size)
             inside = f'{_tooltip(milestone.label)}<path d="{line}"/>{badge}'
             css = "milestone bad" if milestone.is_bad else "milestone"
             yield self._group(f"milestone-{number}", css, milestone.step, inside)
@@ -283,29 +330,34 @@ class _Drawing:
         x2 = self.x(arrow.end)
         y2 = self.y[arrow.recipient]
         rows = abs(y2 - y1) / self.picture.row
-        gap = self.radius + 2
+        gap = self.radius + 2  # between the tip and the center of the recipient's dot
         if arrow.fate != "arrived":
-            x2 = min(x1 + 3 + 11 * (rows - 1), self.picture.width - 6)
+            # A stub is half a row long. Stubs to different nodes fan out, within the picture.
+            slant = _STUB_SLANT * (rows - 1)
+            x2 = min(x1 + 3 + slant, self.picture.width - 6)
             y2 = y1 + math.copysign(self.picture.row * 0.5, y2 - y1)
             gap = 0
         control_x = (x1 + x2) / 2
         control_y = (y1 + y2) / 2
-        if rows > 1.5 and arrow.fate == "arrived":
-            control_x += min(self.pitch / 3, 26)  # bend around the dots of other nodes
+        crosses_a_lane = rows > 1.5
+        if crosses_a_lane and arrow.fate == "arrived":
+            control_x += min(self.pitch / 3, _MAX_BEND)  # bend around the dots of other nodes
 
+        # The shaft is a quadratic curve, and the head points along its end.
         angle = math.atan2(y2 - control_y, x2 - control_x)
         dx = math.cos(angle)
         dy = math.sin(angle)
-        size = max(6, self.radius * 1.35)
+        head_length = max(_MIN_ARROWHEAD, self.radius * 1.35)
         tip_x = x2 - gap * dx
         tip_y = y2 - gap * dy
-        base_x = tip_x - size * dx
-        base_y = tip_y - size * dy
+        base_x = tip_x - head_length * dx
+        base_y = tip_y - head_length * dy
         if arrow.fate == "lost":
             tip = f"M{tip_x - 4:.0f} {tip_y - 6:.0f}l8 8m0-8l-8 8"  # a cross
         else:
-            wing_x = size * 0.42 * dy
-            wing_y = size * 0.42 * dx
+            half_head_width = head_length * 0.42
+            wing_x = half_head_width * dy
+            wing_y = half_head_width * dx
             one_wing = _point(base_x - wing_x, base_y + wing_y)
             other_wing = _point(base_x + wing_x, base_y - wing_y)
             tip = f"M{_point(tip_x, tip_y)}L{one_wing}L{other_wing}Z"
@@ -320,7 +372,7 @@ class _Drawing:
             f"arrow {arrow.fate} p{arrow.phase}{density} {color}",
             arrow.end,
             inside,
-            data_label=shortened(arrow.label, 24, 1),
+            data_label=shortened(arrow.label, _MAX_DATA_LABEL_EMS, size=1),
             data_from=arrow.sender,
             data_to=arrow.recipient,
             data_do=arrow.action,
@@ -352,7 +404,9 @@ class _Drawing:
         taken: list[tuple[float, ...]] = []  # the center and the half width of each label
         labels: dict[PictureMark, str] = {}
         for mark in sorted(marks, key=rank):
-            above = pull.get((mark.node_id, mark.step), 1) > 0
+            # Put the label opposite the arrows, or above a dot that has none.
+            dot = (mark.node_id, mark.step)
+            above = dot not in pull or pull[dot] > 0
             labels[mark] = self._label(mark, above, taken)
         return labels
 
@@ -365,9 +419,9 @@ class _Drawing:
         labels = self._labels(marks)
         for mark in marks:
             inside = f'{_tooltip(mark.tooltip or mark.label)}<circle r="{self.radius:.1f}"/>'
-            if mark.kind in GLYPHS and self.radius > 6:
+            if mark.kind in GLYPHS and self.radius > _MIN_RADIUS_FOR_GLYPH:
                 inside += f'<path class="glyph" d="{GLYPHS[mark.kind]}"/>'
-            if mark.saves and (self.pitch > 34 or mark.step == picture.current):
+            if mark.saves and (self.pitch > _MIN_PITCH_FOR_DISK or mark.step == picture.current):
                 inside += f'<path class="disk" d="{DISK}">{_tooltip("disk write")}</path>'
             yield self._group(
                 f"mark-{mark.node_id}-{mark.step}",
@@ -385,20 +439,25 @@ class _Drawing:
         y = self.y[mark.node_id]
         if self.is_dense and mark.step != self.picture.current and mark.kind not in FAULTS:
             return ""
-        offsets = [-self.radius - 0.45 * size, self.radius + 1.1 * size]
+        baseline_above = -self.radius - 0.45 * size
+        baseline_below = self.radius + 1.1 * size
+        offsets = [baseline_above, baseline_below]
         if not above:
             offsets.reverse()
-        long_label = shortened(mark.label, 13 * size, size)
-        first_word = mark.label.partition(" ")[0][:12]
-        for label in (long_label, first_word):
+        line_height = 1.25 * size
+        long_label = shortened(mark.label, _MAX_LABEL_EMS * size, size)
+        first_word, _, _ = mark.label.partition(" ")
+        for label in (long_label, first_word[:_MAX_WORD_LENGTH]):
             if not label:
                 continue
             half = width_of(label, size) / 2 + 3
-            center = max(self.left - 6 + half, min(x, self.picture.width - half))
+            leftmost = self.left - 6 + half
+            rightmost = self.picture.width - half
+            center = max(leftmost, min(x, rightmost))
             for offset in offsets:
                 overlaps = (
                     abs(center - other_x) < half + other_half
-                    and abs(y + offset - other_y) < 1.25 * size
+                    and abs(y + offset - other_y) < line_height
                     for other_x, other_y, other_half in taken
                 )
                 if not any(overlaps):

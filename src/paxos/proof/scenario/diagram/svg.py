@@ -14,7 +14,12 @@ from paxos.proof.scenario.diagram.picture import (
 )
 from paxos.proof.scenario.trace import TraceEvent
 
+# Sizes in pixels.
 STEP_WIDTH = 76
+_MIN_WIDTH = 720
+_MARGINS = 120
+_ROW_HEIGHT = 104
+_FONT_SIZE = 13
 
 
 def svg(cluster: ClusterModel, happenings: Iterable[TraceEvent], title: str) -> str:
@@ -37,11 +42,15 @@ def svg(cluster: ClusterModel, happenings: Iterable[TraceEvent], title: str) -> 
         step_of += [number] * (step.end - step.first)
     sent = {ballot_of(arrow.envelope.message) for arrow in chart.arrows} - {NO_PROPOSAL}
     ballots = {ballot: place for place, ballot in enumerate(sorted(sent))}
-    width = max(720, 120 + STEP_WIDTH * len(chart.steps))
-    picture = Picture(chart.columns, ballots, len(chart.steps), width, row=104, font=13)
+    steps = len(chart.steps)
+    width = max(_MIN_WIDTH, _MARGINS + STEP_WIDTH * steps)
+    picture = Picture(chart.columns, ballots, steps, width, row=_ROW_HEIGHT, font=_FONT_SIZE)
     picture.non_voters = cluster.proposers
 
-    saved = {(bar.node_id, step_of[bar.ended or 0]) for bar in chart.bars if bar.fate == DONE}
+    saved: set[tuple[str, int]] = set()  # the node and the step of each completed disk write
+    for bar in chart.bars:
+        if bar.fate == DONE:
+            saved.add((bar.node_id, step_of[bar.ended or 0]))
     _add_notes(picture, chart, step_of, saved)
     _add_arrows(picture, chart, step_of, saved)
     marked = {(mark.node_id, mark.step) for mark in picture.marks}
@@ -49,17 +58,25 @@ def svg(cluster: ClusterModel, happenings: Iterable[TraceEvent], title: str) -> 
         picture.marks.append(PictureMark(node_id, at, "saves", saves=True))
 
     picture.milestones += _decisions(chart, step_of)
-    first = {breach.invariant: step_of[place] for place, breach in reversed(chart.breaches)}
-    for name, at in first.items():
+    first_broken_at: dict[str, int] = {}
+    for place, breach in reversed(chart.breaches):  # an earlier violation replaces a later one
+        first_broken_at[breach.invariant] = step_of[place]
+    for name, at in first_broken_at.items():
         picture.milestones.append(Milestone(at, f"breaks {name}", name, is_bad=True))
 
     notes = [
         f"Step {chart.step_at(place).label} breaks {breach.invariant}: {breach.sentence}."
         for place, breach in chart.breaches
     ]
-    steps = "; ".join(f"{step.label}. {step.text}".removeprefix(". ") for step in chart.steps)
-    about = f"A space-time diagram of the nodes {', '.join(chart.columns)}. The steps: {steps}."
-    return picture.document(title, notes, " ".join([about, *notes]))
+    description = " ".join([_summary(chart), *notes])
+    return picture.document(title, notes, description)
+
+
+def _summary(chart: Chart) -> str:
+    """Describe the nodes and the steps in words, for screen readers."""
+    nodes = ", ".join(chart.columns)
+    steps = [f"{step.label}. {step.text}" if step.label else step.text for step in chart.steps]
+    return f"A space-time diagram of the nodes {nodes}. The steps: {'; '.join(steps)}."
 
 
 def _add_notes(
@@ -71,7 +88,8 @@ def _add_notes(
         node = note.node_id
         at = step_of[note.place]
         saves = (node, at) in saved
-        picture.marks.append(PictureMark(node, at, note.text, note.kind, None, saves, note.full))
+        mark = PictureMark(node, at, note.text, note.kind, saves=saves, tooltip=note.full)
+        picture.marks.append(mark)
         if note.kind == "crash" and node not in down:
             down[node] = len(picture.outages)
             picture.outages.append((node, at, None))
