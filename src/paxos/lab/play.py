@@ -55,8 +55,11 @@ class Page(PageState):
         verb, _, argument = action.partition(" ")
         self.note = ""
         self.is_trouble = False
-        self.seeks &= verb in ("look", "seek")
-        self.plays &= verb in ("look", "on", "terms")
+        # Most clicks end a search, playback and a quiz question.
+        if verb not in ("look", "seek"):
+            self.seeks = False
+        if verb not in ("look", "on", "terms"):
+            self.plays = False
         if verb not in ("look", "guess", "say", "drop", "terms"):
             self.asked = ""
             self.guess = -1
@@ -80,18 +83,22 @@ class Page(PageState):
             own = self.recording.own_code
             self._begin(f"{FRESH.strip()} breaks={own}" if own else FRESH)
             return
-        kind, _, which = name.partition("-")
+        kind, _, argument = name.partition("-")
         if name == "log":
             self._begin(_new_log())
-        elif kind == "lesson" and which.isdecimal():
-            if not 1 <= int(which) <= len(LESSONS):
-                raise MisuseError(f"there is no lesson {int(which)}")
-            self._begin(LESSONS[int(which) - 1].start, settles=True)
-            self.lesson = int(which) - 1
+        elif kind == "lesson" and argument.isdecimal():
+            number = int(argument)
+            if not 1 <= number <= len(LESSONS):
+                raise MisuseError(f"there is no lesson {number}")
+            self._begin(LESSONS[number - 1].start, settles=True)
+            self.lesson = number - 1
         elif kind == "without":
-            option = f"breaks={rule_of(which).id}"
-            is_log = rule_of(which).is_of_a_log
-            self._begin(_new_log(options=option) if is_log else f"{FRESH.strip()} {option}")
+            rule = rule_of(argument)
+            option = f"breaks={rule.id}"
+            if rule.is_of_a_log:
+                self._begin(_new_log(options=option))
+            else:
+                self._begin(f"{FRESH.strip()} {option}")
         else:
             self._begin(story(name))
             self.plays = self.at > 0
@@ -166,15 +173,16 @@ class Page(PageState):
         """Open a link: see `PageState.link`. Punctuation after it is ignored."""
         words = link.lstrip("#").rstrip(".,;:!?)]>'\"").split(".")
         name = "" if words[0].isdecimal() else words.pop(0)
-        if name.partition("+")[0] == "lecture":
-            self.do_playlist("", " ".join(name.split("+")[1:]))
+        kind, *playlist = name.split("+")
+        if kind == "lecture":
+            self.do_playlist("", " ".join(playlist))
             self.do_lecture(words.pop(0) if words else "1")
         elif name:
             self.do_start(name)
             self.plays = False
         else:
             self._begin(FRESH)
-        try:
+        try:  # the remaining words are the step, and then the packed run
             if len(words) > 1:
                 self._keep(played(unpack(words[1])))
             if words:

@@ -134,24 +134,26 @@ def first_answers() -> str:
     They cover the first messages of free play, and every step of "Deliver everything" and of the
     two stories that the first screen links to.
     """
-    pages: dict[str, int] = {}
-    answers: dict[str, int] = {}
+    pages: dict[str, int] = {}  # the index of each distinct response
+    answers: dict[str, int] = {}  # the index of the response to each click
     for width in WIDTHS:
-        ahead = [("link", "null", 0)]
-        ahead += [(f"link{name}", "null", DEPTH) for name in _short_links()]
-        while ahead:
-            action, state, depth = ahead.pop()
+        # Each entry has an action, the page's state as JSON, and the depth of the click.
+        pending = [("link", "null", 0)]
+        pending += [(f"link{name}", "null", DEPTH) for name in _short_links()]
+        while pending:
+            action, state, depth = pending.pop()
             question = f"{width} {action} {state}"
             if question in answers:
                 continue
-            do, mark, name = action.partition("#")
-            click = {"do": do, "value": mark + name, "state": json.loads(state), "width": width}
+            verb, hash_sign, fragment = action.partition("#")
+            value = hash_sign + fragment
+            click = {"do": verb, "value": value, "state": json.loads(state), "width": width}
             page = answer(json.dumps(click))
             answers[question] = pages.setdefault(page, len(pages))
             response = json.loads(page)
-            shown = json.dumps(response["state"], separators=(",", ":"), ensure_ascii=False)
-            for following, deeper in _next_clicks(response["html"], action, depth):
-                ahead.append((following, shown, deeper))
+            next_state = json.dumps(response["state"], separators=(",", ":"), ensure_ascii=False)
+            for next_action, next_depth in _next_clicks(response["html"], action, depth):
+                pending.append((next_action, next_state, next_depth))
     known = {"narrow": NARROW, "widths": WIDTHS, "answers": answers, "pages": [*pages]}
     return json.dumps(known, separators=(",", ":"), ensure_ascii=False)
 

@@ -35,7 +35,10 @@ def inbox(
     room: int,
     wanted: frozenset[int],
 ) -> Html:
-    """Return the messages to a node. Copies appear once, and those in `wanted` stand out."""
+    """Return the messages to a node. Copies appear once, and those in `wanted` stand out.
+
+    If they need more than `room` rows, the older ones shrink to stamps that show only the sender.
+    """
     copies: dict[object, list[Letter]] = {}
     for letter in waiting:
         if letter.ends[1] == name:
@@ -49,12 +52,13 @@ def inbox(
     stamps = [_letter(run, state, group, "stamp") for group in older[-MAX_STAMPS:]]
     hidden = len(older) - MAX_STAMPS
     more = f"+{hidden}" if hidden > 0 else ""
-    letters = [
-        _letter(run, state, group, "letter next" if group[0].id in wanted else "letter")
-        for group in groups[len(older) :]
-    ]
-    first = el("li", stamps, more, cls="older") if older else None
-    return el("ul", first, letters, cls="post", aria_label=f"Messages to {name}")
+    rows: list[Html] = []
+    if older:
+        rows.append(el("li", stamps, more, cls="older"))
+    for group in groups[len(older) :]:
+        kind = classes("letter", next=group[0].id in wanted)
+        rows.append(_letter(run, state, group, kind))
+    return el("ul", rows, cls="post", aria_label=f"Messages to {name}")
 
 
 def _letter(run: Recording, state: PageState, copies: list[Letter], kind: str) -> Html:
@@ -64,22 +68,38 @@ def _letter(run: Recording, state: PageState, copies: list[Letter], kind: str) -
     line = run.line_of(letter, state.at)
     is_up = run.beats[state.at].nodes[recipient].is_up
     count = f"{len(copies)} \u00d7 " if len(copies) > 1 else ""
-    said = count + message_text(letter.message, paper=state.paper)
-    title = f"Deliver to {recipient}: {said}" if is_up else f"{recipient} is down: restart it"
+    text = count + message_text(letter.message, paper=state.paper)
+    title = f"Deliver to {recipient}: {text}" if is_up else f"{recipient} is down: restart it"
     css = f"{kind} {color(run, letter.ballot)}"
     key = f"letter-{letter.id}"
     if kind == "stamp":
-        return el("button", sender, cls=css, data_do=f"act {line}", data_key=key, title=title,
-                  aria_label=f"From {sender}. {title}", disabled=not is_up)  # fmt: skip
-    return el(
-        "li",
-        el("button", el("b", f"{sender}\u2192{recipient}"), f" {said}", cls="open",
-           data_do=f"act {line}", data_next=NEXT_LETTER, disabled=not is_up, title=title),
-        el("button", "✕", cls="lose", data_do=f"act lose {line.partition(' ')[2]}",
-           data_next=NEXT_LETTER, title="Drop this message",
-           aria_label=f"Drop this message from {sender} to {recipient}"),
-        cls=css, data_key=key, data_from=sender, data_sent=letter.sent,
-    )  # fmt: skip
+        return button(
+            sender,
+            f"act {line}",
+            cls=css,
+            data_key=key,
+            title=title,
+            aria_label=f"From {sender}. {title}",
+            disabled=not is_up,
+        )
+    deliver = button(
+        [el("b", f"{sender}\u2192{recipient}"), f" {text}"],
+        f"act {line}",
+        cls="open",
+        data_next=NEXT_LETTER,
+        disabled=not is_up,
+        title=title,
+    )
+    _verb, _, envelope = line.partition(" ")
+    drop = button(
+        "✕",
+        f"act lose {envelope}",
+        cls="lose",
+        data_next=NEXT_LETTER,
+        title="Drop this message",
+        aria_label=f"Drop this message from {sender} to {recipient}",
+    )
+    return el("li", deliver, drop, cls=css, data_key=key, data_from=sender, data_sent=letter.sent)
 
 
 def card(run: Recording, state: PageState, name: str) -> Html:
@@ -103,24 +123,28 @@ def card(run: Recording, state: PageState, name: str) -> Html:
 def _memory(run: Recording, state: PageState, name: str) -> Html:
     """Return a node's promise and vote. A fact that has just changed is highlighted."""
 
-    def row(what: str, text: str | None, now: ProposalID | None, then: ProposalID | None) -> Html:
-        css = classes(color(run, now), new=now != then)
-        fact = el("dd", text or "\u2013", title=text, data_key=f"{what}-{now}", cls=css)
-        return el("div", el("dt", what), fact)
+    def row(label: str, text: str | None, ballot: ProposalID | None, *, is_new: bool) -> Html:
+        css = classes(color(run, ballot), new=is_new)
+        fact = el("dd", text or "\u2013", title=text, data_key=f"{label}-{ballot}", cls=css)
+        return el("div", el("dt", label), fact)
 
     view = run.beats[state.at].nodes[name]
-    old = run.beats[max(state.at - 1, 0)].nodes[name]
+    before = run.beats[max(state.at - 1, 0)].nodes[name]
+
     promised = view.promised
-    vote = view.vote
+    promise_text = str(promised) if promised.number else None
+    promise_row = row("promised", promise_text, promised, is_new=promised != before.promised)
+
+    voted_in = view.vote.id if view.vote else None
+    voted_in_before = before.vote.id if before.vote else None
+    vote_text = f"{view.vote.value} in {voted_in}" if view.vote else None
     verb = "accepted" if state.paper else "voted"
-    promise = row("promised", str(promised) if promised.number else None, promised, old.promised)
-    text = vote and f"{vote.value} in {vote.id}"
-    return el("dl", promise, row(verb, text, vote and vote.id, old.vote and old.vote.id))
+    vote_row = row(verb, vote_text, voted_in, is_new=voted_in != voted_in_before)
+    return el("dl", promise_row, vote_row)
 
 
 def _ballot(run: Recording, at: int, name: str) -> Child:
     """Return what a node knows, the progress of its ballot, or a field for a proposal."""
-    quorums = run.cluster.real_quorums
     view = run.beats[at].nodes[name]
     if not view.is_up:
         return el("p", "has halted" if view.has_stopped else "is down", cls="wish")
@@ -130,15 +154,25 @@ def _ballot(run: Recording, at: int, name: str) -> Child:
         submit = el("button", "Propose", data_next=NEXT_LETTER)
         wish = view.wants or run.drink(name)
         return _form(wish, f"What {name} wants", submit, f"act propose {name} VALUE")
-    is_asking = view.phase is Phase.PREPARING
-    more = missing(quorums, view.supporters, is_phase1=is_asking)
-    heard = sorted(view.supporters, key=lambda supporter: (supporter != name, supporter))
-    dots = [el("i", supporter, cls="voted") for supporter in heard] + [el("i", "?")] * more
-    text: Child = f"{len(heard)} of {len(dots)} {'promises' if is_asking else 'votes'}"
-    found = None if run.has_time else needs_of(run, at, view.ballot)
-    if found is not None and found.is_stuck:
-        do = f"act {retry_command(run, at, name)}"
-        text = button("Retry", do, data_next=NEXT_LETTER, title=str(text))
+    return _progress(run, at, name)
+
+
+def _progress(run: Recording, at: int, name: str) -> Html:
+    """Show the replies that a node's ballot has and lacks. If it is stuck, offer a retry."""
+    view = run.beats[at].nodes[name]
+    is_phase1 = view.phase is Phase.PREPARING
+    lacks = missing(run.cluster.real_quorums, view.supporters, is_phase1=is_phase1)
+    # The node itself comes first.
+    supporters = sorted(view.supporters, key=lambda supporter: (supporter != name, supporter))
+    dots = [el("i", supporter, cls="voted") for supporter in supporters]
+    dots += [el("i", "?")] * lacks
+    replies = "promises" if is_phase1 else "votes"
+    count = f"{len(supporters)} of {len(dots)} {replies}"
+    text: Child = count
+    needs = None if run.has_time else needs_of(run, at, view.ballot)
+    if needs is not None and needs.is_stuck:
+        action = f"act {retry_command(run, at, name)}"
+        text = button("Retry", action, data_next=NEXT_LETTER, title=count)
     if len(dots) > MAX_DOTS:
         dots = []
     return el("p", dots, " ", text, cls=f"wish {color(run, view.ballot)}")
@@ -162,25 +196,33 @@ def slots_at(run: Recording, at: int) -> range:
 
 def log_card(run: Recording, at: int, view: LogView, name: str) -> list[Child]:
     """Return the log of a node, a box for each slot, and a field for its client."""
-    top = max(node.below for node in run.beats[at].nodes.values())
-    cells = {  # the slots that the node has applied, and whose votes it has discarded
-        slot: SlotView(slot, value, run.learned[name, slot], is_known=True)
-        for _, value, slot in up_to(at, run.tally.chosen)
-        if slot < view.below and (name, slot) in run.learned
-    }
-    cells |= {cell.slot: cell for cell in view.cells}
-    boxes = [_box(run, view, slot, cells.get(slot), top) for slot in slots_at(run, at)]
-    if view.is_up and view.leads:
-        written = [c.value for c in up_to(at, run.tally.proposed)]
-        wish = "tea = cold" if written[-1:] == ["tea = hot"] else "tea = hot"
-        last = _form(wish, f"Write at {name}", el("button", "Write"), f"act ask {name} put KEY")
-    else:
-        data = f"data: {view.holds or 'none'}" if view.is_up else ""
-        last = el("p", data, cls="wish", title=data)
+    cells: dict[int, SlotView] = {}
+    # The node has discarded the votes of some slots that it has applied.
+    for _, value, slot in up_to(at, run.tally.chosen):
+        if slot < view.below and (name, slot) in run.learned:
+            cells[slot] = SlotView(slot, value, run.learned[name, slot], is_known=True)
+    for cell in view.cells:
+        cells[cell.slot] = cell
+    known_below = max(node.below for node in run.beats[at].nodes.values())
+    boxes = [_box(run, view, slot, cells.get(slot), known_below) for slot in slots_at(run, at)]
+
     snapshot = ""
     if view.snapshot_below:
         snapshot = f" \u00b7 snapshot up to slot {view.snapshot_below - 1}"
-    return [el("p", _leadership(view), snapshot, cls="stance"), el("ol", boxes, cls="log"), last]
+    status = el("p", _leadership(view), snapshot, cls="stance")
+    return [status, el("ol", boxes, cls="log"), _log_footer(run, at, view, name)]
+
+
+def _log_footer(run: Recording, at: int, view: LogView, name: str) -> Html:
+    """Return a field for a write if the node leads, or else its data."""
+    if view.is_up and view.leads:
+        proposed = up_to(at, run.tally.proposed)
+        is_hot = bool(proposed) and proposed[-1].value == "tea = hot"
+        suggestion = "tea = cold" if is_hot else "tea = hot"
+        submit = el("button", "Write")
+        return _form(suggestion, f"Write at {name}", submit, f"act ask {name} put KEY")
+    data = f"data: {view.holds or 'none'}" if view.is_up else ""
+    return el("p", data, cls="wish", title=data)
 
 
 def _leadership(view: LogView) -> str:

@@ -24,6 +24,9 @@ MIN_STEPS = 7
 MAX_STEPS = 60
 """How many steps are drawn in full. Earlier ones are compressed."""
 
+MAX_OLD_STEPS = 100
+"""How many of the compressed steps are sampled for marks."""
+
 KINDS = {
     "promises": "promise",
     "votes": "vote",
@@ -79,7 +82,7 @@ def _outages(run: Recording, at: int, name: str) -> Iterator[tuple[str, int, int
 
 def _marks(run: Recording, at: int, first: int, name: str, *, paper: bool) -> Iterator[PictureMark]:
     """Yield a dot for each beat in which a node acts or saves. Old beats are only sampled."""
-    sample_interval = first // 100 + 1
+    sample_interval = first // MAX_OLD_STEPS + 1
     for step, beat in enumerate(run.beats[1 : at + 1], start=1):
         is_old = step < first
         if is_old and step % sample_interval != 0:
@@ -89,9 +92,10 @@ def _marks(run: Recording, at: int, first: int, name: str, *, paper: bool) -> It
             continue
         view = beat.nodes[name]
         label = beat.marks.get(name, "").replace("for slot", "slot")
-        kind = KINDS.get(label.partition(" ")[0], "")
-        is_proposer = paper and kind == "vote" and not run.is_log and view.proposes
-        if is_proposer and view.proposes != run.beats[step - 1].nodes[name].proposes:
+        first_word, _, _ = label.partition(" ")
+        kind = KINDS.get(first_word, "")
+        shows_proposal = paper and kind == "vote" and not run.is_log and view.proposes
+        if shows_proposal and view.proposes != run.beats[step - 1].nodes[name].proposes:
             label = f"proposes {view.proposes.value}"  # or its own vote hides the Accept
         if paper and not is_old:
             label = in_paper_terms(label)
@@ -117,24 +121,25 @@ def _arrows(run: Recording, at: int, first: int, *, paper: bool) -> Iterator[Pic
     """Yield each arrival and each loss of a message, and the messages in flight."""
     visible = {*run.visible_nodes}
     for letter in run.letters:
-        lost = () if letter.lost is None else (letter.lost,)
-        is_old = max((letter.sent, *letter.arrived, *lost)) < first - 1
-        if letter.sent > at or is_old or not {*letter.ends} <= visible:
+        last_event = max(letter.sent, *letter.arrived, letter.lost or 0)
+        is_old = last_event < first - 1
+        if letter.sent > at or is_old or not visible.issuperset(letter.ends):
             continue
         message = letter.message
-        recipient = letter.ends[1]
-        ends = (*letter.ends, letter.sent)
+        sender, recipient = letter.ends
+        start = (sender, recipient, letter.sent)
         label = message_text(message, paper=paper)
         for step in letter.arrived:
-            is_known = isinstance(message, ChosenBelow) and recipient not in run.beats[step].marks
-            if first <= step <= at and not is_known:
+            has_effect = recipient in run.beats[step].marks
+            is_old_news = isinstance(message, ChosenBelow) and not has_effect
+            if first <= step <= at and not is_old_news:
                 key = f"{letter.id}-{step}"
-                again = f"act {run.line_of(letter, at)}"
-                yield PictureArrow(key, *ends, step, "arrived", message, label, again)
-        if lost and first <= lost[0] <= at:
-            yield PictureArrow(f"{letter.id}", *ends, lost[0], "lost", message, label)
+                redeliver = f"act {run.line_of(letter, at)}"
+                yield PictureArrow(key, *start, step, "arrived", message, label, redeliver)
+        if letter.lost is not None and first <= letter.lost <= at:
+            yield PictureArrow(str(letter.id), *start, letter.lost, "lost", message, label)
         elif letter.is_in_flight(at):
-            yield PictureArrow(f"{letter.id}", *ends, letter.sent, "waiting", message, label)
+            yield PictureArrow(str(letter.id), *start, letter.sent, "waiting", message, label)
 
 
 def _decisions(run: Recording, at: int, first: int) -> Iterator[Milestone]:
@@ -153,6 +158,11 @@ def _decisions(run: Recording, at: int, first: int) -> Iterator[Milestone]:
 ROOM = 290
 """The combined height of the node rows of both pictures (pixels)."""
 
+MIN_ROW = 40
+MAX_ROW = 64
+FONT = 13
+"""The height of a node's row and the font size in these pictures (pixels)."""
+
 
 def parting(run: Recording, right: Recording) -> int | None:
     """Return the first beat at which the runs differ or an invariant is violated, or None."""
@@ -165,24 +175,25 @@ def parting(run: Recording, right: Recording) -> int | None:
 
 def side_by_side(run: Recording, state: PageState, width: int) -> Html:
     """Draw both runs up to this beat, one above the other."""
-    right = run.with_all_rules()
+    correct = run.with_all_rules()
     at = state.at
-    parts_at = parting(run, right)
+    parts_at = parting(run, correct)
     rule = "our code" if run.own_code else "the rule"
-    row = max(40, min(64, ROOM // (2 * len(run.visible_nodes))))
-    above = picture_of(run, at, width, row, 13, paper=state.paper)
-    below = picture_of(right, at, width, row, 13, paper=state.paper)
-    below.arrows = [arrow._replace(action="") for arrow in below.arrows]
+    row_count = 2 * len(run.visible_nodes)
+    row = max(MIN_ROW, min(MAX_ROW, ROOM // row_count))
+    above = picture_of(run, at, width, row, FONT, paper=state.paper)
+    below = picture_of(correct, at, width, row, FONT, paper=state.paper)
+    below.arrows = [arrow._replace(action="") for arrow in below.arrows]  # not clickable
     has_parted = parts_at is not None and parts_at <= at
     above.parting = parts_at if has_parted else None
     below.parting = above.parting
-    caption = right.beats[at].caption.text or "Nothing has happened yet."
+    caption = correct.beats[at].caption.text or "Nothing has happened yet."
     return el(
         "main",
         el("div", Html(above.inline())),
         el("p", el("b", f"With {rule}: "), caption, cls="other", aria_live="polite"),
         el("div", Html(below.inline())),
-        el("p", _comparison(run, right, at, parts_at), cls="hint"),
+        el("p", _comparison(run, correct, at, parts_at), cls="hint"),
         cls="beside",
         data_key="beside",
     )

@@ -25,7 +25,7 @@ from paxos.proof.scenario.transcript import shipped
 
 def dialog(run: Recording, state: PageState, picture: Picture | None) -> Html | None:
     """Return the open dialog. `picture` is the one on the screen, if it is to be exported."""
-    name, _, rest = state.dialog.partition(" ")
+    name, _, argument = state.dialog.partition(" ")
     dialogs: dict[str, tuple[str, Callable[[], Child]]] = {
         "picture": ("Save the picture", lambda: _export(picture, run, state) if picture else None),
         "share": ("Share this run as an exercise", _share),
@@ -33,10 +33,10 @@ def dialog(run: Recording, state: PageState, picture: Picture | None) -> Html | 
         "lecture": ("Choose the stories of a lecture", lambda: _lecture(state)),
         "cluster": ("Start a new cluster", _cluster),
         "words": ("Glossary", table),
-        "code": ("The code behind this step", lambda: _code(run, state.at, rest)),
+        "code": ("The code behind this step", lambda: _code(run, state.at, argument)),
         "lessons": ("Lessons", _lessons),
         "end": ("You have reached the end", _ending),
-        "rules": ("Break a rule", lambda: el("div", _rules(state), _way(state), cls="rules")),
+        "rules": ("Break a rule", lambda: el("div", _rules(state), _offer(state), cls="rules")),
         "questions": ("A question", lambda: _question(rule_of(state.rule or ORDER[0]), state)),
     }
     if name not in dialogs:
@@ -124,19 +124,22 @@ def _ending() -> Child:
 def _stories() -> Html:
     """List the shipped scenarios in which all rules hold, introductory ones first."""
     kinds = {"cluster node": "One decision", "cluster heartbeat": "Leaders", "cluster log": "A log"}
-    found: dict[str, list[Html]] = {kind: [] for kind in kinds}
+    by_kind: dict[str, list[Html]] = {kind: [] for kind in kinds}
     for name, text in shipped().items():
-        if name not in FIRST and (name[:2].isdigit() or name.startswith("log-")):
-            found[next(kind for kind in kinds if f"\n{kind} " in text)].append(_story(name))
-    first = el("section", el("h3", "Start here"), el("ol", map(_story, FIRST)), cls="start")
-    more = [
-        el("details", el("summary", f"{kinds[kind]}: {len(items)} more"), el("ol", items))
-        for kind, items in found.items()
-    ]
+        is_numbered = name[:2].isdigit()
+        if name not in FIRST and (is_numbered or name.startswith("log-")):
+            kind = next(opening for opening in kinds if f"\n{opening} " in text)
+            by_kind[kind].append(_story(name))
+    groups: list[Html] = []
+    for kind, items in by_kind.items():
+        summary = el("summary", f"{kinds[kind]}: {len(items)} more")
+        groups.append(el("details", summary, el("ol", items)))
+
+    introductory = el("ol", [_story(name) for name in FIRST])
+    start = el("section", el("h3", "Start here"), introductory, cls="start")
     lecture = button("Give a lecture", "open lecture")
-    about = " Stories of your choice, in large text."
-    lists = el("div", first, el("section", more, el("p", lecture, about)), cls="stories")
-    return el("div", lists, data_key="stories")
+    more = el("section", groups, el("p", lecture, " Stories of your choice, in large text."))
+    return el("div", el("div", start, more, cls="stories"), data_key="stories")
 
 
 def _story(name: str) -> Html:
@@ -181,7 +184,7 @@ def _rules(state: PageState) -> Html:
     return el("div", parts, cls="list", data_key="rules")
 
 
-def _way(state: PageState) -> Html:
+def _offer(state: PageState) -> Html:
     """Offer to play without the picked rule."""
     if not state.rule:
         text = "Each rule looks small. Pick one, and see what happens without it."
@@ -205,23 +208,36 @@ def _about(rule: Rule, why: str) -> list[Html]:
 def _question(rule: Rule, state: PageState) -> Html:
     """Render a quiz question about a rule. The rule is revealed after the reader answers."""
     lesson = rule.lesson
-    is_answered = state.picked >= 0
-    verdicts = {state.picked: "wrong", lesson.right: "right"} if is_answered else {}
-    answers = [
-        button(text, f"pick {i}", cls=verdicts.get(i, "")) for i, text in enumerate(lesson.answers)
-    ]
-    following = ORDER[(ORDER.index(rule.id) + 1) % len(ORDER) if rule.scenario else 0]
-    verdict = "Right. " if state.picked == lesson.right else "No. "
-    after = [
+    answers: list[Html] = []
+    for index, text in enumerate(lesson.answers):
+        css = ""
+        if state.picked >= 0 and index == lesson.right:
+            css = "right"
+        elif index == state.picked:
+            css = "wrong"
+        answers.append(button(text, f"pick {index}", cls=css))
+    footer: Child
+    if state.picked >= 0:
+        footer = _solution(rule, state)
+    else:
+        all_text = " ".join([lesson.question, *lesson.answers])
+        footer = el("p", el("small", meanings(all_text)))
+    question = el("p", lesson.question, cls="question")
+    return el("div", question, answers, footer, cls="rules one", data_key=f"question-{rule.id}")
+
+
+def _solution(rule: Rule, state: PageState) -> list[Html]:
+    """Judge the reader's answer, reveal the rule, and offer the next question."""
+    next_rule = ORDER[0]
+    if rule.scenario:  # only these rules are in `ORDER`
+        next_rule = ORDER[(ORDER.index(rule.id) + 1) % len(ORDER)]
+    verdict = "Right. " if state.picked == rule.lesson.right else "No. "
+    return [
         el("p", el("b", verdict), f"{state.right} of {state.guesses} right so far."),
         el("p", el("b", "The rule: "), rule.rule),
-        *_about(rule, lesson.why),
-        el("p", button("Next question", f"rule {following}", cls="primary")),
+        *_about(rule, rule.lesson.why),
+        el("p", button("Next question", f"rule {next_rule}", cls="primary")),
     ]
-    terms = el("p", el("small", meanings(" ".join([lesson.question, *lesson.answers]))))
-    question = el("p", lesson.question, cls="question")
-    return el("div", question, answers, after if is_answered else terms, cls="rules one",
-              data_key=f"question-{rule.id}")  # fmt: skip
 
 
 BEHIND: dict[str, tuple[type[Any], str]] = {

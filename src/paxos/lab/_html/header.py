@@ -33,6 +33,8 @@ LONG = 76
 LONG_STORY = 240
 """The same for the comment below it."""
 
+_BETWEEN_TAGS = re.compile(r"(?<=>)[^<]+")
+
 WRONG = "Here it goes wrong: "
 """Starts the sentence of a story that names the mistake."""
 
@@ -64,11 +66,13 @@ def guide(run: Recording, state: PageState) -> Html:
         narration = _narration(run, state)
     headline = narration.headline
     task = _task(run, state)
-    now = el("p", headline, cls="now long" if len(headline) > LONG else "now")
-    text = join([now, el("p", narration.hint, cls=f"hint {narration.kind}")])
+    headline_element = el("p", headline, cls=classes("now", long=len(headline) > LONG))
+    hint_element = el("p", narration.hint, cls=f"hint {narration.kind}")
+    text = join([headline_element, hint_element])
     if state.paper:
-        text = Html(re.sub(r"(?<=>)[^<]+", lambda found: in_paper_terms(found[0]), text))
-    is_bad = narration.is_stuck or any(at == state.at for at, _ in run.broken.values())
+        text = Html(_BETWEEN_TAGS.sub(lambda found: in_paper_terms(found[0]), text))
+    is_violation = any(at == state.at for at, _ in run.broken.values())
+    is_bad = narration.is_stuck or is_violation
     return el(
         "section",
         el("div", _context(run, state), _removed(run, state), cls="context"),
@@ -86,7 +90,6 @@ def _narration(run: Recording, state: PageState) -> Narration:
     if state.is_home:
         return Narration("Three computers must agree on one drink.", state.note or WELCOME, trouble)
     headline = headline_of(run, at)
-    story = story_of(run, at)
     if state.lesson >= 0 and not state.is_trouble:
         hint, kind = _in_a_lesson(run, state)
         is_setup = at == state.home and not kind and state.lesson > 0
@@ -96,25 +99,30 @@ def _narration(run: Recording, state: PageState) -> Narration:
     if state.note == ELSEWHERE:
         return Narration(headline, [state.note, " ", button("Start the quiz", "quiz begin")])
     if state.note:
-        return Narration(headline, [state.note, " ", None if state.is_trouble else to_try], trouble)
+        suggestion = None if state.is_trouble else to_try
+        return Narration(headline, [state.note, " ", suggestion], trouble)
     is_at_end = at > 0 and at == run.last
     if is_at_end and (is_story(state.name) or is_simulated(run)):
         ending = verdict(run)
         if ending:
             return Narration(ending, _what_went_wrong(run), "story", is_stuck=True)
-    if at == 0 < run.last and (run.broken or is_simulated(run)) and not state.lecture:
+    is_at_start = at == 0 and run.last > 0
+    if is_at_start and (run.broken or is_simulated(run)) and not state.lecture:
         failure = min((step for step, _ in run.broken.values()), default=run.last)
         to_try = button("Jump to the failure", f"go {failure}")
-    # A comment may also describe the following steps.
-    goes_on = 0 < at < run.last and run.beats[at + 1].story is None and not story.startswith("Here")
-    comment: Child
-    if story:
-        comment = [el("b", "In this part: ") if goes_on else None, story]
-    else:
-        comment = new_word(run, at)
+    story = story_of(run, at)
+    comment = _comment(run, at, story) if story else new_word(run, at)
     next_story = _after_a_story(run, state) if is_narrated else None
     kind = classes(story=bool(story), long=len(story) > LONG_STORY)
     return Narration(headline, [comment, " ", to_try, next_story], kind)
+
+
+def _comment(run: Recording, at: int, story: str) -> Child:
+    """Return a story's comment, with a label if it also describes the following steps."""
+    part_continues = 0 < at < run.last and run.beats[at + 1].story is None
+    if part_continues and not story.startswith("Here"):
+        return [el("b", "In this part: "), story]
+    return story
 
 
 def _what_went_wrong(run: Recording) -> Child:
@@ -157,8 +165,8 @@ def _removed(run: Recording, state: PageState) -> Html | None:
     """Name the rule that all nodes ignore, and offer to compare the run with a correct one."""
     if run.cluster.breaks is None or is_secret(run, state):
         return None
-    what = "our code" if run.own_code else "the rule"
-    text = "One run only" if state.beside else f"Compare with {what}"
+    reference = "our code" if run.own_code else "the rule"
+    text = "One run only" if state.beside else f"Compare with {reference}"
     can_seek = not (run.has_time or state.lecture or state.lesson >= 0)
     actions = [
         button(text, "beside") if run.last else None,
@@ -166,9 +174,8 @@ def _removed(run: Recording, state: PageState) -> Html | None:
     ]
     if run.own_code:
         return el("p", f"All nodes run your {run.own_code}. ", actions, cls="removed")
-    return el(
-        "p", "Removed: ", el("s", rule_of(run.cluster.breaks).rule), " ", actions, cls="removed"
-    )
+    struck_out = el("s", rule_of(run.cluster.breaks).rule)
+    return el("p", "Removed: ", struck_out, " ", actions, cls="removed")
 
 
 def is_secret(run: Recording, state: PageState) -> bool:
@@ -201,16 +208,22 @@ def _in_a_lesson(run: Recording, state: PageState) -> tuple[Child, str]:
             return [ask, rules], "answers"
         return _success(state), "solved"
     if is_at_end and state.at > state.home and CONDITIONS[lesson.missed_if](run):
-        chosen = [c.value for c, at in run.tally.chosen.items() if at > state.home]
-        again = button("Try this lesson again", f"lesson {state.lesson}")
-        why = f"{chosen[0].capitalize()} was chosen" if chosen else "The nodes know the decision"
-        return [f"{why}, so this attempt failed. ", lesson.hint, " ", again], "trouble"
+        return _failure(run, state), "trouble"
     if state.shows_hint:
         return [el("b", "Hint: "), lesson.hint], ""
     if state.at == state.home and state.lesson > 0:
-        does = "Write at the leader" if run.is_log else "Propose a value"
-        return f"{does}, click a message to deliver it, drop it with ✕, or crash a node.", ""
-    return (after_a_loss(run) if is_at_end else None) or new_word(run, state.at), ""
+        first_move = "Write at the leader" if run.is_log else "Propose a value"
+        return f"{first_move}, click a message to deliver it, drop it with ✕, or crash a node.", ""
+    advice = after_a_loss(run) if is_at_end else None
+    return advice or new_word(run, state.at), ""
+
+
+def _failure(run: Recording, state: PageState) -> Child:
+    """Say why an attempt at a lesson has failed, and offer another one."""
+    chosen = [candidate.value for candidate, at in run.tally.chosen.items() if at > state.home]
+    why = f"{chosen[0].capitalize()} was chosen" if chosen else "The nodes know the decision"
+    again = button("Try this lesson again", f"lesson {state.lesson}")
+    return [f"{why}, so this attempt failed. ", LESSONS[state.lesson].hint, " ", again]
 
 
 def _success(state: PageState) -> Child:

@@ -17,10 +17,18 @@ NARROW = 1000
 
 WIDEST = 1600
 MARGIN = 40
+NARROW_MARGIN = 24
+NARROW_DEMO_MARGIN = 44
+DEMO_RING = 400
 INBOX = 296
 CARD = 290
 LOG_CARD = 372
 """Widths in pixels, as in `style.css`."""
+
+NARROW_ROWS = 170
+MIN_NARROW_ROW = 34
+MAX_NARROW_ROW = 46
+"""The heights of all node rows together, and of one row, in a narrow picture (pixels)."""
 
 DOORS = (
     ("lesson 0", "Take the lessons", f"{len(LESSONS)} puzzles, with hints."),
@@ -45,12 +53,13 @@ def body(run: Recording, state: PageState, width: int) -> Html:
         kind = "summary"
         parts = [_summary(state)]
     elif state.beside and run.cluster.breaks is not None:
-        room = min(width, WIDEST) - (24 if width < NARROW else MARGIN)
+        margin = NARROW_MARGIN if width < NARROW else MARGIN
+        room = min(width, WIDEST) - margin
         parts += [side_by_side(run, state, room), _controls(run, state)]
     else:
         kind = classes(watching=is_story(state.name))
         parts += [_board(run, state, width), _controls(run, state), panels.below(run, state)]
-    if state.seeks:
+    if state.seeks:  # the page's script clicks this at once, which continues the search
         parts.append(el("i", hidden=True, data_do="seek", data_after=0))
     css = classes("page", kind, log_page=run.is_log, lecture=bool(state.lecture))
     shown = el("div", _header(state), parts, cls=css, data_key="page")
@@ -87,33 +96,42 @@ def demo() -> Recording:
 def _welcome(state: PageState, width: int) -> Html:
     """Return the first screen. The page's script reveals the demo's steps one by one."""
     run = demo()
-    is_narrow = width < NARROW
-    room = width - 44 if is_narrow else min(width, WIDEST) - MARGIN - 400
-    row, font = (52, 12) if is_narrow else (80, 15)
-    picture = picture_of(run, run.last, room, row, font, paper=state.paper)
-    captions = [el("p", beat.story, data_step=at) for at, beat in enumerate(run.beats) if at]
-    stage = el(
-        "section",
-        panels.ring(run.cluster.node_ids, run.beats[0].cut, is_live=False),
-        el("div", captions, cls="captions"),
-        el("div", Html(picture.inline()), cls="timeline"),
-        cls="demo", data_key="demo", aria_label="An example run",
-    )  # fmt: skip
-    wishes = [
-        el("button", el("b", name), f" {run.drink(name).capitalize()}, please!",
-           data_do=f"act propose {name} {run.drink(name)}", data_next=board.NEXT_LETTER)
-        for name in run.cluster.node_ids
-    ]  # fmt: skip
-    turn = [
+    proposals: list[Html] = []
+    for name in run.cluster.node_ids:
+        drink = run.drink(name)
+        label = [el("b", name), f" {drink.capitalize()}, please!"]
+        proposals.append(button(label, f"act propose {name} {drink}", data_next=board.NEXT_LETTER))
+    controls = [
         el("button", "Pause", data_pause=True),
         button("Take over from here", f"demo {run.last}", cls="primary take"),
         el("span", "or start your own run:"),
     ]
-    doors = [el("button", el("b", title), about, data_do=do) for do, title, about in DOORS]
+    doors = [button([el("b", title), about], action) for action, title, about in DOORS]
     code = button("See the code", "open code")
     about = "Every step here runs the real code of the Plain Paxos library. "
     more = el("div", doors, el("p", about, code, _quiz(state)), cls="doors")
-    return el("main", stage, el("p", turn, wishes, cls="wishes"), more)
+    stage = _demo_stage(run, state, width)
+    return el("main", stage, el("p", controls, proposals, cls="wishes"), more)
+
+
+def _demo_stage(run: Recording, state: PageState, width: int) -> Html:
+    """Return the demo's ring, captions and picture."""
+    if width < NARROW:
+        room = width - NARROW_DEMO_MARGIN
+        picture = picture_of(run, run.last, room, row=52, font=12, paper=state.paper)
+    else:
+        room = min(width, WIDEST) - MARGIN - DEMO_RING
+        picture = picture_of(run, run.last, room, row=80, font=15, paper=state.paper)
+    captions = [el("p", run.beats[at].story, data_step=at) for at in range(1, run.last + 1)]
+    return el(
+        "section",
+        panels.ring(run.cluster.node_ids, run.beats[0].cut, is_live=False),
+        el("div", captions, cls="captions"),
+        el("div", Html(picture.inline()), cls="timeline"),
+        cls="demo",
+        data_key="demo",
+        aria_label="An example run",
+    )
 
 
 def _summary(state: PageState) -> Html:
@@ -134,9 +152,11 @@ def _row(run: Recording) -> int:
 
 
 def _picture(run: Recording, state: PageState, width: int) -> Picture:
+    """Return the run's picture, sized to fit beside the nodes, or above them if it is narrow."""
     if width < NARROW:  # it stays in view, so it must leave room for the nodes
-        row = max(34, min(46, 170 // len(run.visible_nodes)))
-        return picture_of(run, state.at, width - 24, row, 12, paper=state.paper)
+        row = NARROW_ROWS // len(run.visible_nodes)
+        row = max(MIN_NARROW_ROW, min(MAX_NARROW_ROW, row))
+        return picture_of(run, state.at, width - NARROW_MARGIN, row, font=12, paper=state.paper)
     is_watching = is_story(state.name)
     row = _row(run)
     nodes_width = LOG_CARD if run.is_log else CARD
@@ -177,38 +197,73 @@ def _quiz(state: PageState) -> Html:
 
 
 def _controls(run: Recording, state: PageState) -> Html:
+    """Return the playback bar."""
     at = state.at
     last = run.last
-    back = "go -1"
-    following = "go +1"
-    if at == last and state.lecture:
-        following = f"lecture {state.lecture + 1}"
-    if at == 0 and state.lecture > 1:
-        back = f"lecture {state.lecture - 1} end"
-    if state.plays:
-        play = "Pause"
-    elif at < last:
-        play = "Play"
-    elif run.has_time:
-        play = "Let time pass"
-    else:
-        play = "Deliver everything"
-    can_play = state.plays or at < last or run.has_time or run.deliverable()
-    keys = {"go 0": "Home", f"go {last}": "End"}
-    take = button("Take over", "take", title="Deliver and drop messages yourself")
+    slider = el("input", type="range", min=0, max=last, value=at, data_do="go", aria_label="Step")
+    shortcuts = {"go 0": "Home", f"go {last}": "End"}
+    take_over = button("Take over", "take", title="Deliver and drop messages yourself")
+    timer = None
+    if state.plays:  # the page's script clicks this after the delay
+        timer = el("i", hidden=True, data_do="on", data_after=header.reading_time(run, at))
     return el(
         "section",
-        el("button", "◀", el("span", " Back"), data_do=back, data_keys="ArrowLeft PageUp",
-           data_next=".play", disabled=at == 0 and back == "go -1", aria_label="Back"),
-        el("button", play, cls="play primary", data_do="pause" if state.plays else "play",
-           disabled=not can_play, data_home=True, data_keys="p"),
-        el("button", el("span", "Next "), "▶", data_do=following, data_keys="ArrowRight PageDown",
-           data_next=".play", disabled=at == last and following == "go +1", aria_label="Next"),
-        el("input", type="range", min=0, max=last, value=at, data_do="go", aria_label="Step"),
+        _back_button(state),
+        _play_button(run, state),
+        _next_button(run, state),
+        slider,
         el("output", f"{at} / {last}"),
         el("button", "1\u00d7", data_speed=True, title="Playback speed"),
-        [el("button", hidden=True, data_do=do, data_keys=key) for do, key in keys.items()],
-        take if is_story(state.name) else _quiz(state),
-        state.plays and el("i", hidden=True, data_do="on", data_after=header.reading_time(run, at)),
-        cls="time", aria_label="Playback", data_key="time",
-    )  # fmt: skip
+        [el("button", hidden=True, data_do=do, data_keys=key) for do, key in shortcuts.items()],
+        take_over if is_story(state.name) else _quiz(state),
+        timer,
+        cls="time",
+        aria_label="Playback",
+        data_key="time",
+    )
+
+
+def _back_button(state: PageState) -> Html:
+    """Return the button for the previous step, or for the previous story of a lecture."""
+    is_at_start = state.at == 0
+    leaves_story = is_at_start and state.lecture > 1
+    return button(
+        ["◀", el("span", " Back")],
+        f"lecture {state.lecture - 1} end" if leaves_story else "go -1",
+        data_keys="ArrowLeft PageUp",
+        data_next=".play",
+        disabled=is_at_start and not leaves_story,
+        aria_label="Back",
+    )
+
+
+def _next_button(run: Recording, state: PageState) -> Html:
+    """Return the button for the next step, or for the next story of a lecture."""
+    is_at_end = state.at == run.last
+    leaves_story = is_at_end and bool(state.lecture)
+    return button(
+        [el("span", "Next "), "▶"],
+        f"lecture {state.lecture + 1}" if leaves_story else "go +1",
+        data_keys="ArrowRight PageDown",
+        data_next=".play",
+        disabled=is_at_end and not leaves_story,
+        aria_label="Next",
+    )
+
+
+def _play_button(run: Recording, state: PageState) -> Html:
+    """Return the button that pauses, replays, or continues the run by itself."""
+    can_play = True
+    if state.plays:
+        label = "Pause"
+    elif state.at < run.last:
+        label = "Play"
+    elif run.has_time:
+        label = "Let time pass"
+    else:
+        label = "Deliver everything"
+        can_play = bool(run.deliverable())
+    action = "pause" if state.plays else "play"
+    return button(
+        label, action, cls="play primary", disabled=not can_play, data_home=True, data_keys="p"
+    )

@@ -14,7 +14,7 @@ from paxos.lab._html.header import is_secret
 from paxos.lab._html.markup import Child, Html, button, buttons, classes, el
 from paxos.lab._model.ballot_status import may_vote
 from paxos.lab._model.recording import Recording
-from paxos.lab._model.tally import up_to
+from paxos.lab._model.tally import Candidate, up_to
 from paxos.lab._text.stories import is_story
 from paxos.lab.state import FRESH, PageState
 from paxos.messages import ProposalID
@@ -45,6 +45,16 @@ LOG_INVARIANT_LABELS = {
 
 MARKS = {"voted": "voted", "may": "may still vote", "never": "promised higher, or lost its disk"}
 MAX_BALLOTS = 3
+MAX_STEPS = 4
+MAX_TOOLTIP = 200
+MAX_READ_BUTTONS = 3
+
+MAX_SNAPSHOT_INTERVAL = 20
+"""With more entries between snapshots, the page does not offer to write until the next one."""
+
+RING_CENTER = (170, 150)
+RING_RADII = (128, 110)
+"""Horizontal and vertical, in the coordinates of the ring's view box."""
 
 
 def below(run: Recording, state: PageState) -> Html:
@@ -87,12 +97,13 @@ def _ballot(run: Recording, at: int, ballot: ProposalID) -> Iterator[Html]:
         dots = el("td", _dots(quorums.members, voters, may))
         return el("tr", el("th", str(ballot)), dots, el("td", outcome), cls=color(run, ballot))
 
-    candidates = [c for c in up_to(at, run.tally.proposed) if c.id == ballot]
+    proposed = up_to(at, run.tally.proposed)
+    candidates = [candidate for candidate in proposed if candidate.id == ballot]
     if not candidates:
         view = run.beats[at].nodes[ballot.node_id]
         is_active = view.ballot == ballot and view.phase is Phase.PREPARING and not view.knows
         yield row([], "is collecting promises" if is_active else "has proposed nothing")
-    chosen = {c.value for c in up_to(at, run.tally.chosen)}
+    chosen = {candidate.value for candidate in up_to(at, run.tally.chosen)}
     for candidate in candidates:
         voters = run.tally.voters_of(candidate, at)
         css = ""
@@ -100,37 +111,51 @@ def _ballot(run: Recording, at: int, ballot: ProposalID) -> Iterator[Html]:
             fate = " is chosen"
             css = "won"
         elif not quorums.has_phase2({*voters, *may}):
-            fate = f" {'has no quorum' if run.cluster.breaks else 'cannot be chosen'} in {ballot}"
+            failure = "has no quorum" if run.cluster.breaks else "cannot be chosen"
+            fate = f" {failure} in {ballot}"
         elif candidate.value in chosen:
             fate = " again: it stays chosen"
         else:
             fate = " may be chosen, too" if chosen else " may still be chosen"
-        yield row(voters, el("b", shortened(candidate.value, 9, 1)), el("span", fate, cls=css))
+        value = el("b", shortened(candidate.value, 9, 1))
+        yield row(voters, value, el("span", fate, cls=css))
 
 
 def _slots(run: Recording, at: int) -> Html:
     """Return the votes in each slot: a row for each ballot, then a row of the chosen entries."""
     slots = slots_at(run, at)
-    tally = run.tally
-    shown = [c for c in up_to(at, tally.proposed) if c.slot in slots]
-    rows = [el("tr", el("th", "ballot"), [el("th", f"slot {slot}") for slot in slots])]
-    for ballot in sorted({c.id for c in shown})[-MAX_BALLOTS:]:
-        may = [name for name, view in run.beats[at].nodes.items() if view.promised <= ballot]
-        cells = [el("th", str(ballot), cls=color(run, ballot))]
-        for slot in slots:
-            here = [c for c in shown if (c.id, c.slot) == (ballot, slot)]
-            dots = [
-                _dots(tally.quorums_at(slot).members, tally.voters_of(c, at), may) for c in here
-            ]
-            title = ", ".join(c.value for c in here)
-            cells.append(el("td", dots, cls=color(run, ballot) if here else "", title=title))
-        rows.append(el("tr", cells))
-    chosen = {c.slot: c.value for c in up_to(at, tally.chosen)}
-    last = [el("td", abbreviated(chosen.get(slot, "")), cls="won") for slot in slots]
+    proposed = up_to(at, run.tally.proposed)
+    shown = [candidate for candidate in proposed if candidate.slot in slots]
+    ballots = sorted({candidate.id for candidate in shown})
+    slot_headings = [el("th", f"slot {slot}") for slot in slots]
+    rows = [el("tr", el("th", "ballot"), slot_headings)]
+    for ballot in ballots[-MAX_BALLOTS:]:
+        candidates = [candidate for candidate in shown if candidate.id == ballot]
+        rows.append(_slot_row(run, at, ballot, candidates))
+
+    chosen = {candidate.slot: candidate.value for candidate in up_to(at, run.tally.chosen)}
+    chosen_cells = [el("td", abbreviated(chosen.get(slot, "")), cls="won") for slot in slots]
+    rows.append(el("tr", el("th", "chosen"), chosen_cells))
     heading = el("h3", "The log ", el("small", "who voted where: no node sees this"))
-    table = el("table", rows, el("tr", el("th", "chosen"), last))
-    boxes = "In a node's log, an outlined slot is a vote, and a filled one is known to be chosen."
-    return el("section", heading, table, el("p", boxes, cls="legend"), cls="slots")
+    legend = "In a node's log, an outlined slot is a vote, and a filled one is known to be chosen."
+    return el("section", heading, el("table", rows), el("p", legend, cls="legend"), cls="slots")
+
+
+def _slot_row(run: Recording, at: int, ballot: ProposalID, candidates: list[Candidate]) -> Html:
+    """Return the votes for one ballot's candidates, with a cell for each slot."""
+    nodes = run.beats[at].nodes
+    possible_voters = [name for name, view in nodes.items() if view.promised <= ballot]
+    cells = [el("th", str(ballot), cls=color(run, ballot))]
+    for slot in slots_at(run, at):
+        in_slot = [candidate for candidate in candidates if candidate.slot == slot]
+        dots: list[Html] = []
+        for candidate in in_slot:
+            members = run.tally.quorums_at(slot).members
+            dots += _dots(members, run.tally.voters_of(candidate, at), possible_voters)
+        title = ", ".join(candidate.value for candidate in in_slot)
+        css = color(run, ballot) if in_slot else ""
+        cells.append(el("td", dots, cls=css, title=title))
+    return el("tr", cells)
 
 
 def _dots(members: Iterable[str], voters: list[str], may: list[str]) -> Iterator[Html]:
@@ -150,14 +175,18 @@ def _script(run: Recording, at: int, *, is_secret: bool) -> Html:
 
     A log's commands are hard to read, so its captions are shown instead.
     """
-    first = max(0, min(at - 2, run.last - 3))
+    # Start two steps before the current one, or earlier if too few steps follow it.
+    start = max(0, min(at - 2, len(run.beats) - MAX_STEPS))
+    end = min(start + MAX_STEPS, len(run.beats))
     lines: list[Html] = []
-    for place in range(first, min(first + 4, run.last + 1)):
+    for place in range(start, end):
         first_step = run.steps_of(place)[0]
-        command, _, _ = first_step.partition(" breaks=" if is_secret else "\n")
-        text = run.beats[place].caption.text if run.is_log and place else _unescaped(command)
-        go = button(text, f"go {place}", title=command[:200])
-        lines.append(el("li", go, cls=classes(here=place == at)))
+        cut_at = " breaks=" if is_secret else "\n"  # do not reveal the missing rule
+        command, _, _ = first_step.partition(cut_at)
+        shows_caption = run.is_log and place > 0
+        text = run.beats[place].caption.text if shows_caption else _unescaped(command)
+        jump = button(text, f"go {place}", title=command[:MAX_TOOLTIP])
+        lines.append(el("li", jump, cls=classes(here=place == at)))
     actions = [
         button("Share", "open share", title="Copy this run as an exercise"),
         button("Picture", "open picture"),
@@ -177,32 +206,65 @@ def _unescaped(command: str) -> str:
 @lru_cache(maxsize=64)
 def ring(names: tuple[str, ...], cut: frozenset[Link], *, is_live: bool) -> Html:
     """Draw the nodes as a ring, on which messages travel. If it is live, a click cuts a link."""
-    turn = 2 * pi / len(names)
-    drop = 22 if len(names) == 3 else 0  # to center a triangle
-    places = {
-        name: (170 + 128 * sin(i * turn), 150 + drop - 110 * cos(i * turn))
-        for i, name in enumerate(names)
-    }
+    places = _places_on_ring(names)
     links: list[Html] = []
     for a, b in combinations(names, 2):
         x1, y1 = places[a]
         x2, y2 = places[b]
-        is_cut = (a, b) in cut or (b, a) in cut
-        lines = [el("line", x1=x1, y1=y1, x2=x2, y2=y2, cls=css) for css in ("grip", "wire")]
-        cable = el(
-            "g", lines, cls="cable cut" if is_cut else "cable", role="button", tabindex=0,
-            data_key=f"cable-{a}-{b}", data_do=f"act {'heal' if is_cut else 'cut'} {a}-{b}",
-            aria_label=f"{'Restore' if is_cut else 'Cut'} the link between {a} and {b}",
-        )  # fmt: skip
-        links.append(cable if is_live else lines[1])
-    ends = [
-        el("g", el("circle", r=34), el("text", name, y=12),
-           el("text", y=58 if y > 99 else -44, cls="status"),
-           cls="end", data_node=name, transform=f"translate({x:.0f} {y:.0f})")
-        for name, (x, y) in places.items()
-    ]  # fmt: skip
+        wire = el("line", x1=x1, y1=y1, x2=x2, y2=y2, cls="wire")
+        if is_live:
+            grip = el("line", x1=x1, y1=y1, x2=x2, y2=y2, cls="grip")  # wider, for clicks
+            is_cut = (a, b) in cut or (b, a) in cut
+            links.append(_cable(a, b, [grip, wire], is_cut=is_cut))
+        else:
+            links.append(wire)
+    nodes = [_ring_node(name, x, y) for name, (x, y) in places.items()]
     box = "0 0 340 300" if is_live else "-20 -6 380 306"
-    return el("svg", links, ends, viewBox=box, cls="ring", role="group", aria_label="Network")
+    return el("svg", links, nodes, viewBox=box, cls="ring", role="group", aria_label="Network")
+
+
+def _places_on_ring(names: tuple[str, ...]) -> dict[str, tuple[float, float]]:
+    """Spread the nodes evenly over an ellipse, clockwise from the top."""
+    center_x, center_y = RING_CENTER
+    radius_x, radius_y = RING_RADII
+    if len(names) == 3:
+        center_y += 22  # to center a triangle
+    turn = 2 * pi / len(names)
+    places: dict[str, tuple[float, float]] = {}
+    for index, name in enumerate(names):
+        angle = index * turn
+        places[name] = center_x + radius_x * sin(angle), center_y - radius_y * cos(angle)
+    return places
+
+
+def _cable(a: str, b: str, lines: list[Html], *, is_cut: bool) -> Html:
+    """Make the lines between two nodes a button that cuts or restores their link."""
+    command = "heal" if is_cut else "cut"
+    verb = "Restore" if is_cut else "Cut"
+    return el(
+        "g",
+        lines,
+        cls=classes("cable", cut=is_cut),
+        role="button",
+        tabindex=0,
+        data_key=f"cable-{a}-{b}",
+        data_do=f"act {command} {a}-{b}",
+        aria_label=f"{verb} the link between {a} and {b}",
+    )
+
+
+def _ring_node(name: str, x: float, y: float) -> Html:
+    """Draw a node, with room for a status: above it near the top of the ring, else below it."""
+    is_near_top = y <= 99
+    return el(
+        "g",
+        el("circle", r=34),
+        el("text", name, y=12),
+        el("text", y=-44 if is_near_top else 58, cls="status"),
+        cls="end",
+        data_node=name,
+        transform=f"translate({x:.0f} {y:.0f})",
+    )
 
 
 def _invariants(run: Recording, at: int) -> Html:
@@ -224,8 +286,9 @@ def _log_tools(run: Recording, at: int) -> Html:
     leaders = [name for name, view in nodes.items() if view.is_up and view.leads]
     leader = max(leaders, key=lambda name: nodes[name].ballot, default="")
     next_slot = max(view.below for view in nodes.values())
+    # A membership change takes effect one window after its slot.
     members = run.tally.quorums_at(next_slot + run.cluster.window).members
-    readers = [name for name in members[:3] if nodes[name].is_up]
+    readers = [name for name in members[:MAX_READ_BUTTONS] if nodes[name].is_up]
     tools = {f"Read key tea at {name}": f"act ask {name} get tea" for name in readers}
     if leader:
         spares = [name for name in nodes if name not in members]
@@ -238,6 +301,6 @@ def _log_tools(run: Recording, at: int) -> Html:
             removed = followers[-1]
             others = " ".join(member for member in members if member != removed)
             tools[f"Remove node {removed}"] = f"act ask {leader} members {others}"
-        if run.cluster.snapshot <= 20:
+        if run.cluster.snapshot <= MAX_SNAPSHOT_INTERVAL:
             tools["Write until a snapshot"] = f"snapshot {leader}"
     return el("p", buttons(tools), cls="tools")

@@ -51,23 +51,36 @@ def needs(run: Recording) -> Needs | None:
 
 def needs_of(run: Recording, at: int, ballot: ProposalID) -> Needs | None:
     """Return what a ballot needs after this beat, or None if it is no longer active."""
-    name = ballot.node_id
-    view = run.beats[at].nodes[ballot.node_id]
+    proposer = ballot.node_id
+    view = run.beats[at].nodes[proposer]
     if not view.is_up or view.knows or view.ballot != ballot or view.phase is Phase.IDLE:
         return None
     is_phase1 = view.phase is Phase.PREPARING
-    question, answer = (Prepare, Promise) if is_phase1 else (Accept, Accepted)
     why_lost = why_lost_by(run, at, ballot)
-    may = may_vote(run, at, ballot)
-    asks_itself = any(m.is_own and m.ballot == ballot and m.is_in_flight(at) for m in run.letters)
-    has = view.supporters | {name} if name in may and asks_itself else view.supporters
-    useful = [m for m in run.deliverable(at) if m.ballot == ballot and {*m.ends} - {name} - has]
-    wanted = Nack if why_lost else answer  # only a Nack triggers a higher ballot
-    answers = [m for m in useful if isinstance(m.message, wanted)]
-    questions = [m for m in useful if isinstance(m.message, question)]
-    questions = [m for m in questions if why_lost or m.ends[1] in may]
-    lacks = missing(run.cluster.real_quorums, has, is_phase1=is_phase1)
-    return Needs(ballot, is_phase1, has, lacks, answers, questions, why_lost)
+    possible_voters = may_vote(run, at, ballot)
+    letters = [letter for letter in run.letters if letter.ballot == ballot]
+    asks_itself = any(letter.is_own and letter.is_in_flight(at) for letter in letters)
+    supporters = view.supporters
+    if asks_itself and proposer in possible_voters:
+        supporters = supporters | {proposer}
+
+    request_type = Prepare if is_phase1 else Accept
+    reply_type: type = Promise if is_phase1 else Accepted
+    if why_lost:
+        reply_type = Nack  # only a Nack triggers a higher ballot
+    replies: list[Letter] = []
+    requests: list[Letter] = []
+    for letter in run.deliverable(at):
+        sender, recipient = letter.ends
+        is_counted_already = {sender, recipient} <= {proposer, *supporters}
+        if letter.ballot != ballot or is_counted_already:
+            continue
+        if isinstance(letter.message, reply_type):
+            replies.append(letter)
+        if isinstance(letter.message, request_type) and (why_lost or recipient in possible_voters):
+            requests.append(letter)
+    lacks = missing(run.cluster.real_quorums, supporters, is_phase1=is_phase1)
+    return Needs(ballot, is_phase1, supporters, lacks, replies, requests, why_lost)
 
 
 def current(run: Recording) -> ProposalID:
@@ -96,17 +109,21 @@ def why_lost_by(run: Recording, at: int, ballot: ProposalID) -> str:
     """Say which promises block a ballot. Empty if it can succeed, or if a rule is removed."""
     quorums = run.cluster.real_quorums
     nodes = run.beats[at].nodes
-    proposed = [c for c in up_to(at, run.tally.proposed) if c.id == ballot]
-    voters = {voter for c in proposed for voter in run.tally.voters_of(c, at)}
-    able = {*may_vote(run, at, ballot), *voters}
-    refuse = [name for name in sorted(quorums.members) if name not in able]
-    has_lost_disks = not all(nodes[name].is_first_disk for name in refuse)
-    if run.cluster.breaks or quorums.has_phase2(able) or has_lost_disks:
+    candidates = up_to(at, run.tally.proposed)
+    proposed = [candidate for candidate in candidates if candidate.id == ballot]
+    possible_voters = set(may_vote(run, at, ballot))
+    for candidate in proposed:
+        possible_voters.update(run.tally.voters_of(candidate, at))
+    blockers = [name for name in sorted(quorums.members) if name not in possible_voters]
+    has_lost_disks = not all(nodes[name].is_first_disk for name in blockers)
+    if run.cluster.breaks or quorums.has_phase2(possible_voters) or has_lost_disks:
         return ""
-    what = f"Ballot {ballot} cannot win"
+
+    outcome = f"Ballot {ballot} cannot win"
     if proposed:
         value = proposed[0].value
-        what = f"{value[:1].upper()}{value[1:]} cannot be chosen in {ballot}"
-    higher = {nodes[name].disk.promised for name in refuse}
-    promised = higher.pop() if len(higher) == 1 else "higher ballots"
-    return f"{what} anymore: {have(refuse)} promised {promised}."
+        capitalized = value[:1].upper() + value[1:]
+        outcome = f"{capitalized} cannot be chosen in {ballot}"
+    promises = {nodes[name].disk.promised for name in blockers}
+    promised = promises.pop() if len(promises) == 1 else "higher ballots"
+    return f"{outcome} anymore: {have(blockers)} promised {promised}."

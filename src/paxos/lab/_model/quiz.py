@@ -52,16 +52,27 @@ def possible_answers(run: Recording, line: str) -> dict[str, str]:
     answers = {_answer(node, envelope): ""}
     for rule in ROLE_RULES:
         with suppress(ConflictError):  # this mutant would halt
-            answers.setdefault(_answer(_without(MUTANTS[rule], node), envelope), rule)
-    sent = next((e.message for e in node.receive(envelope).messages), None)
-    if isinstance(sent, Accept):  # two common mistakes: ignoring votes, and counting promises
-        if (own := node.proposer.value) is not NO_VALUE:
-            answers.setdefault(says(Accept(Proposal(sent.proposal.id, own))), "adopts-a-vote")
-        answers.setdefault(says(Chosen(sent.proposal)), "quorum-of-votes")
+            mutant = _without(MUTANTS[rule], node)
+            answers.setdefault(_answer(mutant, envelope), rule)
+
+    # Add the common mistakes of readers.
+    outgoing = node.receive(envelope).messages
+    reply = outgoing[0].message if outgoing else None
+    if isinstance(reply, Accept):
+        own_value = node.proposer.value
+        if own_value is not NO_VALUE:
+            ignores_votes = Accept(Proposal(reply.proposal.id, own_value))
+            answers.setdefault(says(ignores_votes), "adopts-a-vote")
+        decides_early = Chosen(reply.proposal)
+        answers.setdefault(says(decides_early), "quorum-of-votes")
     wanted = run.beats[-1].nodes[envelope.sender.node_id].wants
-    if isinstance(sent, Promise) and wanted and "promises" not in run.words:  # the first question
-        answers.setdefault(says(Accepted(Proposal(sent.id, wanted))), "quorum-of-promises")
-    return dict(sorted(answers.items())) if len(answers) > 1 else {}
+    is_first_promise = "promises" not in run.words
+    if isinstance(reply, Promise) and wanted and is_first_promise:
+        votes_early = Accepted(Proposal(reply.id, wanted))
+        answers.setdefault(says(votes_early), "quorum-of-promises")
+    if len(answers) == 1:
+        return {}
+    return dict(sorted(answers.items()))
 
 
 def text_without(run: Recording, at: int, rule: str) -> str:
@@ -123,9 +134,9 @@ def reason(run: Recording, command: Deliver, rule: str) -> str:
     if rule.startswith("adopts-"):
         after = run.until(run.last)
         after.perform(str(command))
-        told = after.beats[-1].caption
-        if told.mark.startswith("must"):
-            return f"No. {told.text}"
+        caption = after.beats[-1].caption
+        if caption.mark.startswith("must"):
+            return f"No. {caption.text}"
     sender = command.envelope.sender.node_id
     name = command.envelope.recipient
     message = command.envelope.message

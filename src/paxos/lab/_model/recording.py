@@ -163,6 +163,8 @@ class Recording:
         self._typed = [Typed(story, opening, 0, 1)]
         self._story: str | None = None
         self._keeps_pace = False
+        """Whether this run replays another one, which decides where each beat starts."""
+
         self._prepares = False
         """Whether this part of the scenario is setup, which is not shown step by step."""
 
@@ -247,23 +249,27 @@ class Recording:
 
     def with_all_rules(self) -> Recording:
         """Replay this run with all rules, beat by beat, skipping steps that become impossible."""
-        right = Recording(re.sub(r" breaks=\S+", "", self._steps[0]))
-        right._keeps_pace = True
+        replay = Recording(re.sub(r" breaks=\S+", "", self._steps[0]))
+        replay._keeps_pace = True
         for at in range(len(self.beats)):
-            if at:
-                right.beats.append(Beat(Caption("", -2), right.beats[-1].nodes, right.player.cut))
-            beat = right.beats[-1]
-            for line in self.steps_of(at)[0 if at else 1 :]:
+            lines = self.steps_of(at)
+            if at == 0:
+                lines = lines[1:]  # the opening line has been played
+            else:
+                blank = Caption("", _BLANK_RANK)
+                replay.beats.append(Beat(blank, replay.beats[-1].nodes, replay.player.cut))
+            beat = replay.beats[-1]
+            for line in lines:
                 try:
-                    right.perform(line)
+                    replay.perform(line)
                 except MisuseError as error:
-                    summary = Caption(
-                        f"That is impossible here: {_why_impossible(line, error)}.", -1
-                    )
-                    beat.caption = max(beat.caption, summary, key=attrgetter("rank"))
-            beat.caption = beat.caption if beat.caption.text else NOTHING_NEW
-        right._keeps_pace = False
-        return right
+                    text = f"That is impossible here: {_why_impossible(line, error)}."
+                    if beat.caption.rank < _IMPOSSIBLE_RANK:
+                        beat.caption = Caption(text, _IMPOSSIBLE_RANK)
+            if not beat.caption.text:
+                beat.caption = NOTHING_NEW
+        replay._keeps_pace = False
+        return replay
 
     def in_flight(self, at: int) -> list[Letter]:
         """Return the messages between nodes that are in flight after this beat."""
@@ -371,31 +377,41 @@ class Recording:
         before = self.beats[-1].nodes
         nodes = self._look()
         sent = _left(happenings)
-        # A disk may hold a vote that was never sent. But a log's disks also hold learned entries,
-        # and a removed rule may make a disk lose votes.
-        are_disks_exact = not (self.is_log or self.cluster.breaks)
-        disks = {name: v.disk for name, v in nodes.items() if are_disks_exact and v.is_first_disk}
-        chosen = self.tally.count(happenings, disks, self.last + 1)
-        broken = (e for e in happenings if isinstance(e, Broke) and e.invariant not in self.broken)
+        chosen = self.tally.count(happenings, self._disks_to_count(nodes), self.last + 1)
+        violations = [event for event in happenings if isinstance(event, Broke)]
+        new_violation = next((v for v in violations if v.invariant not in self.broken), None)
         is_repeat = any(envelope in self._newest for envelope in sent)
-        facts = StepFacts(self, happenings, before, nodes, chosen, next(broken, None), is_repeat)
+        facts = StepFacts(self, happenings, before, nodes, chosen, new_violation, is_repeat)
+
         summary = log_caption(facts) if self.is_log else caption(facts)
-        if summary.rank > 1 and not (
-            nodes != before or facts.broke or self._is_progress(happenings)
-        ):
-            summary = Caption(summary.text, 1)
-        is_quiet = summary.rank == 1 and nodes == before
-        is_quiet &= (not self.is_log and facts.is_over) or not sent
+        changes_nodes = nodes != before
+        is_news = changes_nodes or new_violation is not None or self._is_progress(happenings)
+        if summary.rank > 1 and not is_news:
+            summary = Caption(summary.text, rank=1)
+        is_quiet = False
+        if summary.rank == 1 and not changes_nodes:
+            is_decided = not self.is_log and facts.is_over
+            is_quiet = is_decided or not sent
+
         beat = self._add(line, summary, self._joins(happenings), is_quiet=is_quiet)
         beat.nodes = nodes
-        beat.saved |= {e.node_id for e in happenings if isinstance(e, SaveEnded)}
+        beat.saved |= {event.node_id for event in happenings if isinstance(event, SaveEnded)}
         if summary.mark and not self._prepares:
-            beat.marks[chosen.voter if chosen else facts.node_id] = summary.mark
-            self.words.setdefault(summary.mark.partition(" ")[0], self.last)
+            marked_node = chosen.voter if chosen else facts.node_id
+            beat.marks[marked_node] = summary.mark
+            first_word, _, _ = summary.mark.partition(" ")
+            self.words.setdefault(first_word, self.last)
         self.tally.merge_into(self.last)
         self.tally.is_known |= any(view.knows for view in nodes.values())
         for happening in happenings:
             self._track(happening)
+
+    def _disks_to_count(self, nodes: Mapping[str, Any]) -> dict[str, Any]:
+        """Return the disks whose votes count, since a disk may hold a vote that was never sent."""
+        # A log's disks also hold learned entries, and a removed rule may make a disk lose votes.
+        if self.is_log or self.cluster.breaks:
+            return {}
+        return {name: view.disk for name, view in nodes.items() if view.is_first_disk}
 
     def _track(self, happening: Any) -> None:
         """Track leaders, learned slots, pending client requests and violated invariants."""
@@ -408,6 +424,7 @@ class Recording:
                 text = text_of_broken(happening, is_log=self.is_log)
                 self.broken.setdefault(invariant, (self.last, text))
             case Heard() | Replied():
+                # Forget this request, and any lost request that it retries.
                 question = happening.question
                 self.unanswered = {
                     asked: is_lost
@@ -452,11 +469,11 @@ class Recording:
         elif lost:
             text = f"{lost + 1} messages are lost."
         # While time passes, messages to a crashed node are lost repeatedly.
-        is_usual = (sender, recipient) in self.player.cut or not self.player.servers[
-            recipient
-        ].is_up
-        summary = Caption(text, 2)
-        beat = self._add(line, summary, 2 if lost or (self.has_time and is_usual) else 0)
+        is_cut = (sender, recipient) in self.player.cut
+        is_usual = is_cut or not self.player.servers[recipient].is_up
+        shares_beat = lost > 0 or (self.has_time and is_usual)
+        summary = Caption(text, rank=2)
+        beat = self._add(line, summary, joins=summary.rank if shares_beat else 0)
         if lost or beat.caption is summary:
             beat.lost = lost + 1
             beat.caption = summary
@@ -471,17 +488,18 @@ class Recording:
         beat = self.beats[-1]
         story = self._story
         is_empty = self.last > 0 and beat.caption is NOTHING_NEW
-        shares = is_quiet and beat.is_quiet
-        begins = story or (summary.rank > joins and not is_empty and not shares)
-        if begins and not (self._keeps_pace or self._prepares):
+        stays_quiet = is_quiet and beat.is_quiet
+        deserves_beat = summary.rank > joins and not is_empty and not stays_quiet
+        may_add_beat = not self._keeps_pace and not self._prepares
+        if may_add_beat and (story or deserves_beat):
             beat = Beat(summary if summary.text else NOTHING_NEW, beat.nodes, beat.cut, story)
             beat.is_quiet = is_quiet
             self._story = None
             self.beats.append(beat)
         elif not self._prepares:
-            beat.is_quiet = shares
+            beat.is_quiet = stays_quiet
             wins_tie = self._keeps_pace and summary.rank == beat.caption.rank
-            if shares or wins_tie or summary.rank > beat.caption.rank:
+            if stays_quiet or wins_tie or summary.rank > beat.caption.rank:
                 beat.caption = summary
         beat.steps += 1
         beat.cut = self.player.cut
@@ -507,11 +525,14 @@ class Recording:
             if isinstance(envelope.message, CHATTER):
                 continue
             if isinstance(event, Left):
-                id = self._newest[envelope] = len(self.letters)
+                id = len(self.letters)
+                self._newest[envelope] = id
                 self.letters.append(Letter(id, envelope, at))
                 self._in_flight[envelope] = (*copies, id)
                 continue
-            letter = self.letters[copies[0] if copies else self._newest[envelope]]
+            # Take the oldest copy in flight. If there is none, the newest one is duplicated.
+            id = copies[0] if copies else self._newest[envelope]
+            letter = self.letters[id]
             self._in_flight[envelope] = copies[1:]
             if isinstance(event, Arrived):
                 self.letters[letter.id] = replace(letter, arrived=(*letter.arrived, at))
@@ -523,6 +544,10 @@ PREPARATION = "Before the story"
 """Starts the comment above setup commands, which the page applies before the first step."""
 
 NOTHING_NEW = Caption("Time passes, and nothing new happens.")
+
+_IMPOSSIBLE_RANK = -1
+_BLANK_RANK = -2
+"""Caption ranks in a replay. The caption of any step that is possible replaces both."""
 
 _sent = attrgetter("sent")
 

@@ -31,6 +31,9 @@ STATES_PER_REQUEST = 8_000
 
 MAX_STATES = 400_000
 
+MIN_RIVALS = 2
+"""A conflict takes at least this many proposals and ballots."""
+
 
 class FailureSearch:
     """An incremental search."""
@@ -46,8 +49,8 @@ class FailureSearch:
                 steps.append(step)
             elif not isinstance(step, SKIPPED):
                 raise MisuseError(f"the search cannot start after “{line}”: go back first")
-        bounds, only = _bounds(run, steps)
-        table = Table(DecisionModel(bounds), only, steps)
+        bounds, invariant = _bounds(run, steps)
+        table = Table(DecisionModel(bounds), invariant, steps)
         self._search = Search(table, look_after=STATES_PER_REQUEST)
         self._parts = self._search.parts()
         self.is_over = False
@@ -76,24 +79,40 @@ class FailureSearch:
 
 def _bounds(run: Recording, steps: list[Any]) -> tuple[Bounds, str | None]:
     """Return the search bounds, and the ID of the invariant to violate (None for any)."""
-    named = Bounds(run.cluster, (), ballots=1, hints=False)
-    only = None
+    base = Bounds(run.cluster, (), ballots=1, hints=False)
+    invariant = None
     if run.cluster.breaks and not run.own_code:
         rule = rule_of(run.cluster.breaks)
-        only = invariant_of(rule)
+        invariant = invariant_of(rule)
         if rule.found_by is FoundBy.EXPLORER:
-            named = bounds_of(rule)
+            base = bounds_of(rule)
             if not steps:
-                return _with_drinks(named), only
+                return _with_drinks(base), invariant
+
+    # The steps so far must not use up the bounds, so they are added to them.
     proposed = [step for step in steps if isinstance(step, commands.ProposeValue)]
-    wishes = list(dict.fromkeys((step.node_id, step.value) for step in proposed))
-    silent = [name for name in run.cluster.node_ids if name not in dict(wishes)]
-    more = max(2, len(named.proposals)) - len(wishes)
-    wishes += [(name, run.drink(name)) for name in silent[: max(0, more)]]
-    ballots = max(2, len(proposed) + named.ballots)
-    crashes = named.crashes + sum(isinstance(step, commands.Crash) for step in steps)
-    bounds = replace(named, cluster=run.cluster, proposals=tuple(wishes), number=None)
-    return replace(bounds, ballots=ballots, crashes=crashes), only
+    crashed = [step for step in steps if isinstance(step, commands.Crash)]
+    bounds = replace(
+        base,
+        cluster=run.cluster,
+        proposals=_proposals(run, proposed, at_least=max(MIN_RIVALS, len(base.proposals))),
+        number=None,
+        ballots=max(MIN_RIVALS, base.ballots + len(proposed)),
+        crashes=base.crashes + len(crashed),
+    )
+    return bounds, invariant
+
+
+def _proposals(
+    run: Recording, proposed: list[commands.ProposeValue], *, at_least: int
+) -> tuple[tuple[str, str], ...]:
+    """Return the distinct proposals so far. If they are too few, other nodes propose too."""
+    proposals = list(dict.fromkeys((step.node_id, step.value) for step in proposed))
+    proposers = {step.node_id for step in proposed}
+    for name in run.cluster.node_ids:
+        if name not in proposers and len(proposals) < at_least:
+            proposals.append((name, run.drink(name)))
+    return tuple(proposals)
 
 
 def _with_drinks(bounds: Bounds) -> Bounds:

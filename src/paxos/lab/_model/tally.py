@@ -96,29 +96,40 @@ class VoteCount:
         for event in events:
             if isinstance(event, Left):
                 votes += self._read(event.envelope.sender, event.envelope.message, at)
-            elif isinstance(change := getattr(event, "event", None), MembersChanged):
-                self.configurations[change.slot] = change.configuration.quorums
+                continue
+            reported = getattr(event, "event", None)  # what a node tells its application
+            if isinstance(reported, MembersChanged):
+                self.configurations[reported.slot] = reported.configuration.quorums
         for name, disk in disks.items():
             if disk.accepted is not NOTHING_ACCEPTED:
-                votes.append(Vote(Candidate(disk.accepted.id, disk.accepted.value), name))
-        choices = [self._count(vote, at) for vote in votes if vote not in self.votes]
-        return next(filter(None, choices), None)
+                candidate = Candidate(disk.accepted.id, disk.accepted.value)
+                votes.append(Vote(candidate, name))
+        first_choice = None
+        for vote in votes:
+            if vote not in self.votes:
+                choice = self._count(vote, at)
+                first_choice = first_choice or choice
+        return first_choice
 
     def _read(self, sender: Identity, message: Any, at: int) -> list[Vote]:
         """Record a message's ballot and proposal. Return its vote, if it is one that counts."""
         if type(message) in (Prepare, Accept, PrepareFrom, AcceptIn):
-            self.ballots.setdefault(ballot_of(message), at)
-            self.places.setdefault(ballot_of(message), len(self.places))
-        if (proposed := proposal_in(message)) is not None:
+            ballot = ballot_of(message)
+            self.ballots.setdefault(ballot, at)
+            self.places.setdefault(ballot, len(self.places))
+        proposed = proposal_in(message)
+        if proposed is not None:
             self.proposed.setdefault(proposed, at)
             self._values[proposed.slot, proposed.id] = proposed.value
-        match message if sender.incarnation == FIRST_INCARNATION else None:
+        if sender.incarnation != FIRST_INCARNATION:  # it has lost its disk, so it is no member
+            return []
+        match message:
             case Accepted(proposal):
-                return [Vote(Candidate(proposal.id, str(proposal.value)), sender.node_id)]
+                candidate = Candidate(proposal.id, str(proposal.value))
+                return [Vote(candidate, sender.node_id)]
             case AcceptedIn(slot, id):
-                return [
-                    Vote(Candidate(id, self._values.get((slot, id), "?"), slot), sender.node_id)
-                ]
+                value = self._values.get((slot, id), "?")  # only the AcceptIn carries the value
+                return [Vote(Candidate(id, value, slot), sender.node_id)]
             case _:
                 return []
 

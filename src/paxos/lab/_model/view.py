@@ -61,10 +61,13 @@ def view_of(server: Server) -> View:
     proposer = node.proposer
     ballot = node.proposer.ballot
     supporters = {voter for voter, vote in node.learner.votes if vote.id == ballot}
-    supports_itself = saved_vote is not None and saved_vote.id == ballot
+    has_voted = saved_vote is not None and saved_vote.id == ballot
+    supports_itself = has_voted
     if proposer.phase is Phase.PREPARING:
         supporters = {*proposer.promised_by}
-        supports_itself = disk.promised == ballot and not supports_itself
+        supports_itself = disk.promised == ballot and not has_voted
+    if supports_itself:
+        supporters.add(node.node_id)
     return View(
         disk,
         is_first,
@@ -77,7 +80,7 @@ def view_of(server: Server) -> View:
         ballot=ballot,
         phase=proposer.phase,
         proposes=_if_any(proposer.proposal),
-        supporters=frozenset(supporters | {node.node_id} if supports_itself else supporters),
+        supporters=frozenset(supporters),
         is_refused=bool(proposer.refused_by),
     )
 

@@ -29,6 +29,7 @@ from paxos.messages import (
     Nack,
     Prepare,
     Promise,
+    Proposal,
     Request,
     Stopped,
     ValueChosen,
@@ -124,13 +125,15 @@ def caption(facts: StepFacts) -> Caption:
     if facts.broke is not None:
         text = _false_belief(facts, facts.broke) or text_of_broken(facts.broke)
         return Caption(text, 3, "breaks a rule")
-    if amid := [e.command for e in facts.happenings[1:] if isinstance(e, Commanded)]:
-        return Caption(f"In the middle of this step: {amid[0]}.", 3, "interrupted")
+    for event in facts.happenings[1:]:  # the first one is the step's own command
+        if isinstance(event, Commanded):
+            return Caption(f"In the middle of this step: {event.command}.", 3, "interrupted")
     action = _event(facts) or _asks(facts)
     if action is not None:
         return action
     if facts.is_over and facts.first(EnvelopeRefused) is None:
-        who = "All nodes" if all(v.is_up for v in facts.after.values()) else "All running nodes"
+        are_all_up = all(view.is_up for view in facts.after.values())
+        who = "All nodes" if are_all_up else "All running nodes"
         value = facts.after[facts.node_id].knows.value
         return Caption(f"{who} know that {value} is chosen. What still arrives changes nothing.", 1)
     if isinstance(facts.command, commands.Deliver):
@@ -194,23 +197,26 @@ def _event(facts: StepFacts) -> Caption | None:
 
 def _asks(facts: StepFacts) -> Caption | None:
     """Describe a proposer's Prepare or Accept."""
-    who = facts.node_id
+    node = facts.node_id
     accept = facts.first(Accept)
     prepare = facts.first(Prepare)
-    if not accept and not prepare:
-        return None
-    value = accept and accept.proposal.value
-    what = f" for votes for {value}." if accept else f": may I begin ballot {prepare.id}?"
-    if facts.is_repeat:
-        rank, mark = (1, "") if facts.run.has_time else (2, "asks again")
-        return Caption(f"{who} asks again{what}", rank, mark)
     if accept:
-        return _asks_for_votes(facts, value)
+        request = f" for votes for {accept.proposal.value}."
+    elif prepare:
+        request = f": may I begin ballot {prepare.id}?"
+    else:
+        return None
+    if facts.is_repeat:
+        text = f"{node} asks again{request}"
+        return Caption(text, 1) if facts.run.has_time else Caption(text, 2, "asks again")
+    if accept:
+        return _asks_for_votes(facts, accept.proposal.value)
+    subject = node
     if isinstance(facts.command, commands.ProposeValue):
-        who = f"{who} wants {facts.after[who].wants}. So it"
-    elif facts.run.has_time and not facts.run.has_leader.get(who):
-        who = f"{who} sees no leader. So it"
-    return Caption(f"{who} asks{what}", 2, "asks")
+        subject = f"{node} wants {facts.after[node].wants}. So it"
+    elif facts.run.has_time and not facts.run.has_leader.get(node):
+        subject = f"{node} sees no leader. So it"
+    return Caption(f"{subject} asks{request}", 2, "asks")
 
 
 def _chosen(facts: StepFacts, choice: Choice) -> Caption:
@@ -229,9 +235,9 @@ def _chosen(facts: StepFacts, choice: Choice) -> Caption:
 
 
 def _asks_for_votes(facts: StepFacts, value: str) -> Caption:
+    """Describe a proposer's first Accept in a ballot, and why it carries this value."""
     node = facts.node_id
     breaks = facts.run.cluster.breaks
-    heard = facts.first(Arrived)
     before = facts.before[node]
     wants = facts.after[node].wants
     mark = f"proposes {value}"
@@ -240,10 +246,15 @@ def _asks_for_votes(facts: StepFacts, value: str) -> Caption:
         return Caption(f"{node} proposes {value}{not_its_own}.", 3, mark)
     if before.phase is Phase.LEADING:
         return Caption(f"{node} leads, and asks for votes for {value}.", 3, mark)
-    last: set[str] = {heard.envelope.sender.node_id} if heard else set()
-    promisers = sorted(last.union(before.supporters))
-    if not breaks and (why := _must_propose(facts, promisers, value, not_its_own)):
-        return Caption(why, 3, f"must propose {value}")
+    supporters = set(before.supporters)
+    last_promise = facts.first(Arrived)
+    if last_promise:
+        supporters.add(last_promise.envelope.sender.node_id)
+    promisers = sorted(supporters)
+    if not breaks:
+        reason = _must_propose(facts, promisers, value, not_its_own)
+        if reason:
+            return Caption(reason, 3, f"must propose {value}")
     return Caption(f"{names(promisers)} said yes. So {node} asks for votes for {value}.", 3, mark)
 
 
@@ -254,18 +265,25 @@ def _must_propose(facts: StepFacts, promisers: list[str], value: str, not_its_ow
     """
     node_id = facts.node_id
     ballot = facts.first(Accept).proposal.id
-    votes = {name: facts.before[name].vote for name in promisers}
-    known = {name: vote for name, vote in votes.items() if vote and vote.id < ballot}
-    highest = max((vote.id for vote in known.values()), default=None)
-    voters = [name for name, vote in known.items() if (vote.id, vote.value) == (highest, value)]
-    so = f"{node_id} must propose {value}{not_its_own}."
+    votes: dict[str, Proposal[str]] = {}
+    for name in promisers:
+        vote = facts.before[name].vote
+        if vote and vote.id < ballot:
+            votes[name] = vote
+    highest = max((vote.id for vote in votes.values()), default=None)
+    voters = [name for name, vote in votes.items() if vote.id == highest and vote.value == value]
+    conclusion = f"So {node_id} must propose {value}{not_its_own}."
     if not voters:  # they have voted again since, or lost their disks
-        return f"{node_id} has learned of a vote for {value}. So {so}" if not_its_own else ""
+        if not_its_own:
+            return f"{node_id} has learned of a vote for {value}. {conclusion}"
+        return ""
+
     voter = node_id if node_id in voters else voters[0]
-    if len({vote.value for vote in known.values()}) > 1:
+    voted_values = {vote.value for vote in votes.values()}
+    if len(voted_values) > 1:
         whose = "its own" if voter == node_id else f"{voter}'s"
-        which = f"{whose} for {value} in {highest} is from the highest ballot"
-        return f"Of the votes that {node_id} knows, {which}. So {so}"
+        comparison = f"{whose} for {value} in {highest} is from the highest ballot"
+        return f"Of the votes that {node_id} knows, {comparison}. {conclusion}"
     reported = "voted" if voter == node_id else f"told {node_id} of its vote"
     why = f"{voter} {reported} for {value} in {highest}, so {value} may be chosen already."
     return f"{why} {node_id} must propose it{not_its_own}."
@@ -287,7 +305,8 @@ def _heard(facts: StepFacts, envelope: Envelope[Message[str]]) -> Caption:
         return reaction
     if isinstance(envelope.message, Heartbeat | HeartbeatAnswer):
         return Caption("")
-    if knows := facts.after[node].knows:
+    knows = facts.after[node].knows
+    if knows:
         return Caption(f"Nothing new for {node}: it knows that {knows.value} is chosen.", 1)
     return Caption(f"{node} receives {sender}'s message, and nothing changes.", 1)
 
@@ -300,18 +319,20 @@ def _changes(facts: StepFacts, sender: str, message: Message[str]) -> Caption | 
     match message:
         case Prepare() | Accept() if facts.first(SaveBegan):
             return Caption(f"{node} saves its answer before it sends it.", 2, "saves")
-        case Promise() | Accepted() if text := _counts(facts, sender, message):
-            return Caption(text, 1)
+        case Promise() | Accepted():
+            text = _counts(facts, sender, message)
+            return Caption(text, 1) if text else None
         case Nack(id, promised) if id == before.ballot and before.phase is not Phase.IDLE:
             if after.phase is Phase.IDLE:
                 who = "it" if sender == node else sender
                 text = f"{node} gives up ballot {id}: {who} has promised {promised}."
                 return Caption(text, 2, "gives up")
             who = f"{node} itself" if sender == node else sender
-            size = enough(facts.run.cluster.real_quorums, is_phase1=after.phase is Phase.PREPARING)
+            is_phase1 = after.phase is Phase.PREPARING
+            size = enough(facts.run.cluster.real_quorums, is_phase1=is_phase1)
             hope = f"But {size} are enough" if size else "But the others can form a quorum"
             return Caption(f"{who} has promised {promised}. {hope}, so {node} does not give up.", 2)
-        case Request(value) if after.wants == value != before.wants:
+        case Request(value) if after.wants == value and before.wants != value:
             return Caption(f"{node} will propose {value} for {sender}.", 2)
         case _:
             return None
@@ -323,38 +344,46 @@ def _counts(facts: StepFacts, sender: str, reply: Promise[str] | Accepted[str]) 
     is_promise = isinstance(reply, Promise)
     before = facts.before[node]
     after = facts.after[node]
-    has = after.supporters
+    supporters = after.supporters
     is_phase1 = after.phase is Phase.PREPARING
-    lacks = missing(facts.run.cluster.real_quorums, has, is_phase1=is_phase1)
-    one, many = ("yes", "promises") if is_promise else ("vote", "votes")
-    owners = [f"{name}'s" for name in sorted(has - {node})]
-    if node in has:
-        owners.insert(0, "its own")
-    whose = names(owners)
-    progress = f"{node} has {len(has)} of the {len(has) + lacks} {many} that it needs: {whose}."
-    counts = has != before.supporters
-    if counts and lacks and is_promise and is_phase1:
-        return progress
-    if counts and not lacks and not after.knows:
-        return f"{sender}'s {one} is the last one that {node} needs."
-    if sender == node and node in has:
-        return f"{node} counts its own {one}."
+    lacks = missing(facts.run.cluster.real_quorums, supporters, is_phase1=is_phase1)
+    noun = "yes" if is_promise else "vote"
+    is_new = supporters != before.supporters
+    if is_new and lacks and is_promise and is_phase1:
+        return _progress(node, supporters, lacks, "promises")
+    if is_new and not lacks and not after.knows:
+        return f"{sender}'s {noun} is the last one that {node} needs."
+    if sender == node and node in supporters:
+        return f"{node} counts its own {noun}."
     if is_promise and ballot_of(reply) == before.ballot and before.phase is Phase.LEADING:
         return f"{sender}'s yes comes late: {node} had enough, and has asked for votes."
-    return progress if counts and lacks and after.proposes and not is_promise else ""
+    if is_new and lacks and after.proposes and not is_promise:
+        return _progress(node, supporters, lacks, "votes")
+    return ""
+
+
+def _progress(node: str, supporters: frozenset[str], lacks: int, replies: str) -> str:
+    """Say whose replies a proposer has, and how many it needs."""
+    owners = [f"{name}'s" for name in sorted(supporters - {node})]
+    if node in supporters:
+        owners.insert(0, "its own")
+    count = len(supporters)
+    return f"{node} has {count} of the {count + lacks} {replies} that it needs: {names(owners)}."
 
 
 def _answer(facts: StepFacts, sender: str = "") -> Caption | None:  # noqa: C901 - one per reply
     """Describe a node's reply, if it sent one."""
     node = facts.node_id
     is_own = facts.node_id == sender
-    again = (1, "") if is_own else (2, "repeats")
+    repeat_rank = 1 if is_own else 2
+    repeat_mark = "" if is_own else "repeats"
     for envelope in facts.left:
         match envelope.message:
             case Promise(id) if facts.is_repeat:
-                return Caption(f"{node} says yes to ballot {id} again.", *again)
+                return Caption(f"{node} says yes to ballot {id} again.", repeat_rank, repeat_mark)
             case Accepted(proposal) if facts.is_repeat:
-                return Caption(f"{node} sends its vote for {proposal.value} again.", *again)
+                text = f"{node} sends its vote for {proposal.value} again."
+                return Caption(text, repeat_rank, repeat_mark)
             case Promise(id) if is_own:
                 return Caption(f"{node} says yes to its own ballot {id}.", 1)
             case Promise(id, vote):
@@ -393,7 +422,8 @@ def caption_of_fault(facts: StepFacts) -> Caption:
     """Describe a command that acts on a node or its disk, such as a crash."""
     node = facts.node_id
     after = facts.after.get(facts.node_id)
-    if answer := _answer(facts):
+    answer = _answer(facts)
+    if answer is not None:
         return answer
     match facts.command:
         case command if type(command) in DISKS:
@@ -407,18 +437,27 @@ def caption_of_fault(facts: StepFacts) -> Caption:
             else:
                 kept = f" Its disk keeps {_memory(after.disk)}."
             return Caption(f"{node} has crashed.{kept}", 2, "crashes")
-        case commands.Restart() if failed := facts.first(StayedDown):
-            return Caption(f"{node} does not start: {_clause(failed.error)}.", 2, "stays down")
         case commands.Restart():
-            kept = _memory(facts.first(Restarted).state)
-            return Caption(f"{node} is back. Its disk has kept {kept}.", 2, "restarts")
+            return _restart(facts)
         case commands.ProposeValue(_, value):
-            so = f"but it knows that {after.knows.value} is chosen" if after and after.knows else ""
-            return Caption(f"{node} is asked for {value}, {so or 'and waits'}.", 2, "is asked")
+            outcome = "and waits"
+            if after and after.knows:
+                outcome = f"but it knows that {after.knows.value} is chosen"
+            return Caption(f"{node} is asked for {value}, {outcome}.", 2, "is asked")
         case commands.Persist():
             return Caption(f"{node} has saved its state.", 1)
         case _:
             return Caption("")
+
+
+def _restart(facts: StepFacts) -> Caption:
+    """Say what a restarted node has kept, or why it does not start."""
+    node = facts.node_id
+    failed = facts.first(StayedDown)
+    if failed:
+        return Caption(f"{node} does not start: {_clause(failed.error)}.", 2, "stays down")
+    kept = _memory(facts.first(Restarted).state)
+    return Caption(f"{node} is back. Its disk has kept {kept}.", 2, "restarts")
 
 
 def _memory(disk: DurableState[str]) -> str:

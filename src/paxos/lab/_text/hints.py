@@ -51,26 +51,38 @@ HARM = "log-one-tea-is-paid-twice"
 
 def new_word(run: Recording, at: int) -> str:
     """Explain the word that appears here for the first time, or the order of ballots."""
-    ballots = [*run.tally.ballots]
-    if at and [*run.tally.ballots.values()][1:2] == [at]:
+    ballots = list(run.tally.ballots)
+    starts_second_ballot = len(ballots) > 1 and run.tally.ballots[ballots[1]] == at
+    if at > 0 and starts_second_ballot:
         lower, higher = sorted(ballots[:2])
         return f"{higher} is higher than {lower}: the number counts first, then the name."
+    words = _explanations(run)
+    for word, first_beat in run.words.items():
+        if first_beat == at and word in words:
+            return words[word]
+    if at == 0:
+        return ""
+    if run.is_log:
+        return _promised_before(run, at)
+    hints = (_second_promise, _old_ballot, _vote_without_promise, _ignored_vote, _late_own_vote)
+    for hint in hints:
+        text = hint(run, at)
+        if text:
+            return text
+    return ""
+
+
+def _explanations(run: Recording) -> dict[str, str]:
+    """Return the explanation of each label, adapted to this run."""
     words = WORDS.copy()
     if run.is_log:
         words |= LOG_WORDS
     elif missing(run.cluster.real_quorums, (), is_phase1=False) == 1:
         words |= ONE_VOTE_WORDS
-    if ballots:
-        ballot = ballots[0]
-        begun = f"{ballot} is attempt {ballot.number}, started by {ballot.node_id}."
-        words["asks"] = f"{words['asks']} {begun}"
-    new = [words[word] for word, first in run.words.items() if first == at and word in words]
-    if new or not at:
-        return new[0] if new else ""
-    if run.is_log:
-        return _promised_before(run, at)
-    hints = (_second_promise, _old_ballot, _vote_without_promise, _ignored_vote, _late_own_vote)
-    return next(filter(None, (hint(run, at) for hint in hints)), "")
+    if run.tally.ballots:
+        first = next(iter(run.tally.ballots))
+        words["asks"] += f" {first} is attempt {first.number}, started by {first.node_id}."
+    return words
 
 
 def _promised_before(run: Recording, at: int) -> str:
@@ -172,11 +184,13 @@ def what_to_try(run: Recording, at: int) -> Child:
         lessons = button("Take lesson 2", "lesson 1")
         rules = button("Break a rule", "open rules", cls="danger")
         return ["Nothing can change it anymore. That was lesson 1. ", lessons, " ", rules]
-    if not _is_chosen(run) and (found := needs(run)) is not None:
-        if "knows" in run.beats[at].marks.values() and not (found.is_stuck or found.why_lost):
-            return f"{found.ballot.node_id} does not know it yet, and goes on with its ballot."
-        return advice(run, found)
-    return _suggest_ballot(run)
+    status = None if _is_chosen(run) else needs(run)
+    if status is None:
+        return _suggest_ballot(run)
+    has_just_learned = "knows" in run.beats[at].marks.values()
+    if has_just_learned and not status.is_stuck and not status.why_lost:
+        return f"{status.ballot.node_id} does not know it yet, and goes on with its ballot."
+    return advice(run, status)
 
 
 def after_a_loss(run: Recording) -> Child:
@@ -237,20 +251,23 @@ def _remedy(run: Recording, found: Needs) -> Child:
 
 def _suggest_ballot(run: Recording) -> Child:
     """Suggest a second ballot. After that, suggest letting all nodes learn the decision."""
-    name, wish = _next_proposer(run)
+    name, propose = _next_proposer(run)
     if not _is_chosen(run):
+        if propose is None:
+            return None
         newest = max(run.tally.ballots)
-        return wish and [
-            f"{newest.node_id} has left ballot {newest}, but others can start one. ",
-            wish,
-        ]
-    if wish and len(run.tally.ballots) == 1:
+        return [f"{newest.node_id} has left ballot {newest}, but others can start one. ", propose]
+    if propose and len(run.tally.ballots) == 1:
         size = enough(run.cluster.real_quorums, is_phase1=False) or "A quorum of"
-        return [f"{size} votes in one ballot decide. Can that still change? ", wish]
+        return [f"{size} votes in one ballot decide. Can that still change? ", propose]
     if run.deliverable():
         return ["Let them find out. ", button("Deliver everything", "play")]
-    told = f"{name} does not know it, and finds out if it asks for a value. "
-    return after_a_loss(run) or (wish and [told, wish])
+    remedy = after_a_loss(run)
+    if remedy:
+        return remedy
+    if propose is None:
+        return None
+    return [f"{name} does not know it, and finds out if it asks for a value. ", propose]
 
 
 def _next_proposer(run: Recording) -> tuple[str, Html | None]:
@@ -284,29 +301,34 @@ def _without_a_rule(run: Recording) -> Child:
 def _in_a_log(run: Recording) -> Child:
     """Guide the reader from the first entry to a leader crash and a client retry."""
     lost = [question for question, is_lost in run.unanswered.items() if is_lost]
-    led = [name for name, view in run.beats[-1].nodes.items() if view.is_up and view.leads]
-    if lost and led:
-        asked = " ".join(words_of_call(lost[-1].call))
-        again = button(f"Let it ask {led[0]}", f"act ask {led[0]} {asked}")
-        client = f"The client of \u201c{say_call(lost[-1].call)}\u201d"
-        return [f"{client} still has no answer, so it asks again. ", again]
-    if twice := _written_twice(run):
-        return twice
-    up = {name for name, view in run.beats[-1].nodes.items() if view.is_up}
+    nodes = run.beats[-1].nodes
+    leaders = [name for name, view in nodes.items() if view.is_up and view.leads]
+    leader = leaders[0] if leaders else None
+    if lost and leader:
+        call = lost[-1].call
+        request = " ".join(words_of_call(call))
+        retry = button(f"Let it ask {leader}", f"act ask {leader} {request}")
+        client = f"The client of \u201c{say_call(call)}\u201d"
+        return [f"{client} still has no answer, so it asks again. ", retry]
+    explanation = _written_twice(run)
+    if explanation:
+        return explanation
+
+    up = {name for name, view in nodes.items() if view.is_up}
     down = sorted({*run.visible_nodes} - up)
-    back = button(f"Restart {down[0]}", f"act restart {down[0]}") if down else None
-    quorums = run.tally.quorums_at(max(run.tally.configurations))
-    if not has_quorums(quorums, up):
-        return ["Too few nodes are up, so nothing can be chosen. ", back]
-    if not led:
+    restart = button(f"Restart {down[0]}", f"act restart {down[0]}") if down else None
+    newest_quorums = run.tally.quorums_at(max(run.tally.configurations))
+    if not has_quorums(newest_quorums, up):
+        return ["Too few nodes are up, so nothing can be chosen. ", restart]
+    if leader is None:
         return "There is no leader. Let time pass: another node will take over."
     if run.deliverable():
         return "Click a message to deliver it, or let time pass."
-    if not has_quorums(quorums, up - {led[0]}):
-        return ["Write more. If another node crashes, nothing can be chosen. ", back]
+    if not has_quorums(newest_quorums, up - {leader}):
+        return ["Write more. If another node crashes, nothing can be chosen. ", restart]
     if run.tally.proposed:
-        return f"Write more, or crash {led[0]} and let time pass."
-    return f"Each place in the log is a slot. You are the client: write something at {led[0]}."
+        return f"Write more, or crash {leader} and let time pass."
+    return f"Each place in the log is a slot. You are the client: write something at {leader}."
 
 
 def _written_twice(run: Recording) -> Child:

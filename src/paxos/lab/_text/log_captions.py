@@ -39,14 +39,18 @@ def log_caption(facts: StepFacts) -> Caption:
     if facts.broke is not None:
         return Caption(text_of_broken(facts.broke, is_log=True), 3, "breaks a rule")
     for found in map(facts.first, PRECEDENCE):
-        if found is not None and (told := _event(facts, found) or _message(facts, found)):
-            return told
+        if found is None:
+            continue
+        caption = _event(facts, found) or _message(facts, found)
+        if caption is not None:
+            return caption
     if isinstance(facts.command, CallNode):
         return _asked(facts, facts.command.call)
     return caption_of_fault(facts)
 
 
 def _event(facts: StepFacts, event: Any) -> Caption | None:  # noqa: C901, PLR0912 - a long match
+    """Describe an event at a node, or return None if it needs no caption."""
     node = facts.node_id
     match event:
         case StayedDown(_, error):
@@ -54,10 +58,7 @@ def _event(facts: StepFacts, event: Any) -> Caption | None:  # noqa: C901, PLR09
         case Restarted():
             return Caption(f"{node} is back, with what its disk has kept.", 3, "restarts")
         case Crashed() if pending := _pending(facts):
-            writes = [request for request in pending if not isinstance(request, calls.Ask)]
-            client = f"The client of “{say_call([*writes, *pending][0])}”"
-            so = "cannot know whether it is written" if writes else "gets no answer"
-            return Caption(f"{node} has crashed. {client} {so}.", 3, "crashes")
+            return _crash_with_clients(node, pending)
         case Crashed(_, "stop"):
             return Caption(f"{node} has stopped.", 3, "stops")
         case Crashed():
@@ -89,7 +90,17 @@ def _event(facts: StepFacts, event: Any) -> Caption | None:  # noqa: C901, PLR09
             return None
 
 
+def _crash_with_clients(node: str, pending: list[calls.LogCall]) -> Caption:
+    """Describe what a crash means for one waiting client: a writer, if there is one."""
+    writes = [request for request in pending if not isinstance(request, calls.Ask)]
+    request = writes[0] if writes else pending[0]
+    outcome = "cannot know whether it is written" if writes else "gets no answer"
+    text = f"{node} has crashed. The client of “{say_call(request)}” {outcome}."
+    return Caption(text, 3, "crashes")
+
+
 def _message(facts: StepFacts, message: Any) -> Caption | None:
+    """Describe a message that a node sends, or return None if it needs no caption."""
     node = facts.node_id
     match message:
         case log.PrepareFrom(id, slot) if not facts.before[node].leads:
@@ -98,8 +109,8 @@ def _message(facts: StepFacts, message: Any) -> Caption | None:
             return Caption(text, 2, "asks")
         case log.PromiseFrom(id, first, _, _, accepted):
             votes = [f"{say_entry(vote.value)} in slot {slot}" for slot, vote in accepted]
-            told = f", and reports its votes: {names(votes)}" if votes else ""
-            text = f"{node} says yes to ballot {id}, for every slot from {first} on{told}."
+            report = f", and reports its votes: {names(votes)}" if votes else ""
+            text = f"{node} says yes to ballot {id}, for every slot from {first} on{report}."
             return Caption(text, 2, "promises")
         case log.AcceptIn(slot, proposal):
             asks = f"{node} asks for votes for slot {slot}"
@@ -114,11 +125,8 @@ def _message(facts: StepFacts, message: Any) -> Caption | None:
             return Caption(
                 f"{node} says no to ballot {id}: it has promised {promise}.", 2, "says no"
             )
-        case log.ReadFrom(_, slot):
-            reader = next(sent.recipient for sent in facts.left if sent.message == message)
-            does = "It does" if facts.after[reader].below >= slot else "It does not yet"
-            when = f"if it knows slot {slot - 1}. {does}" if slot else "at once"
-            return Caption(f"{node} still leads. {reader} may answer {when}.", 2, "allows a read")
+        case log.ReadFrom():
+            return _allows_read(facts, message)
         case log.Learn(slot):
             text = f"{node} does not know slot {slot}, and asks for it."
             return Caption(text, 2, f"lacks slot {slot}")
@@ -126,6 +134,17 @@ def _message(facts: StepFacts, message: Any) -> Caption | None:
             return Caption(f"{node} sends what another node has missed.", 2, "sends entries")
         case _:
             return None
+
+
+def _allows_read(facts: StepFacts, message: log.ReadFrom) -> Caption:
+    """Say when a follower may answer a read, now that the leader has confirmed that it leads."""
+    reader = next(sent.recipient for sent in facts.left if sent.message == message)
+    slot = message.slot
+    when = "at once"
+    if slot > 0:
+        readiness = "It does" if facts.after[reader].below >= slot else "It does not yet"
+        when = f"if it knows slot {slot - 1}. {readiness}"
+    return Caption(f"{facts.node_id} still leads. {reader} may answer {when}.", 2, "allows a read")
 
 
 def _pending(facts: StepFacts) -> list[calls.LogCall]:
@@ -149,16 +168,17 @@ def _asked(facts: StepFacts, asked: calls.LogCall) -> Caption:
     """Describe a client's request, and why it does not get a slot now."""
     node = facts.node_id
     view = facts.after[facts.node_id]
-    taken = sum(not cell.is_known for cell in view.cells)
+    open_slots = len([cell for cell in view.cells if not cell.is_known])
+    replied = facts.first(Replied)
     why = ""
-    if isinstance(reply := getattr(facts.first(Replied), "reply", None), calls.Declined):
-        why = f" {node} declines: {reply.reason}."
+    if replied is not None and isinstance(replied.reply, calls.Declined):
+        why = f" {node} declines: {replied.reply.reason}."
     elif asked in _pending(facts):
         why = " Another client has just asked for the same, so one slot is enough."
     elif facts.first(log.AskToRead):
         why = f" {node} first asks {facts.left[0].recipient}, the leader, which slots it must know."
     elif facts.first(log.Confirm):
         why = f" {node} first makes sure that it still leads."
-    elif view.leads and taken >= facts.run.cluster.window:
-        why = f" It waits: {taken} slots are open, and the pipeline is full."
+    elif view.leads and open_slots >= facts.run.cluster.window:
+        why = f" It waits: {open_slots} slots are open, and the pipeline is full."
     return Caption(f"A client asks {node}: {say_request(asked)}{why}", 2, "is asked")

@@ -172,7 +172,7 @@ def says(message: Any) -> str:  # noqa: C901, PLR0912 - one case for each messag
 
 def message_text(message: Any, *, paper: bool) -> str:
     """Return a message as a person would say it, or as a paper would write it."""
-    match message if paper else None:
+    match message if paper else None:  # None takes the last case
         case Prepare(id):
             return f"Prepare({id})"
         case Promise(id, vote):
@@ -183,7 +183,8 @@ def message_text(message: Any, *, paper: bool) -> str:
         case Nack(id, promised):
             return f"Nack({id}, promised {promised})"
         case log.PrepareFrom() | log.PromiseFrom():
-            return f"{type(message).__name__[:-4]}({message.id}, slots \u2265 {message.slot})"
+            name = type(message).__name__.removesuffix("From")
+            return f"{name}({message.id}, slots \u2265 {message.slot})"
         case log.AcceptIn():
             return f"Accept(slot {message.slot}, {say_entry(message.proposal.value)})"
         case log.AcceptedIn(slot, id):

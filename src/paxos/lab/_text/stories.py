@@ -78,11 +78,15 @@ def verdict(run: Recording) -> str:
     """Describe the end of a run that fails to make progress. Empty for any other run."""
     breaks = run.cluster.breaks
     nodes = run.beats[-1].nodes
-    is_about_progress = breaks and not run.own_code and rule_of(breaks).breaks == "progress"
-    is_failure = (run.beats[0].story or "").startswith(DROPPED) and is_about_progress
-    if is_simulated(run) and not run.broken:
-        return f"Stuck: {headline_of(run, 0).partition('is broken: ')[2]}"
-    if run.is_log or run.broken or not is_failure:
+    if run.broken:
+        return ""
+    if is_simulated(run):
+        _, _, failure = headline_of(run, 0).partition("is broken: ")
+        return f"Stuck: {failure}"
+    if run.is_log or not breaks or run.own_code:
+        return ""
+    is_rule_story = (run.beats[0].story or "").startswith(DROPPED)
+    if not is_rule_story or rule_of(breaks).breaks != "progress":
         return ""
     unaware = [name for name, view in nodes.items() if view.is_up and not view.knows]
     if not run.tally.chosen:
