@@ -199,7 +199,7 @@ def name_in(known: Collection[str], query: str, noun: str, listing: str) -> str:
     Raises `MisuseError` if no single name matches. `listing` is the command that lists the names.
     """
     fragment = re.sub(r"[\s_]+", "-", query.lower())
-    if fragment.isdecimal():
+    if fragment.isdecimal():  # numbered names start like "03-"
         fragment = f"{int(fragment):02}-"
     if fragment in known:
         return fragment

@@ -164,10 +164,13 @@ def make_certificate(
 
     With `signed_by=None`, the result is a self-signed CA certificate.
     """
-    subject = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, name)])
+    common_name = x509.NameAttribute(x509.NameOID.COMMON_NAME, name)
+    subject = x509.Name([common_name])
     constraints = x509.BasicConstraints(ca=signed_by is None, path_length=None)
     hosts = x509.SubjectAlternativeName([host])
-    signed = _sign(subject, _load_or_create_key(key), signed_by, constraints, hosts)
+    private_key = _load_or_create_key(key)
+    signed = _sign(subject, private_key, signed_by, constraints, hosts)
+    # A certificate is public, so only the umask restricts its mode.
     _write(certificate, signed.public_bytes(Encoding.PEM), 0o666)
 
 

@@ -108,6 +108,7 @@ def timeline(operations: Sequence[Operation]) -> list[str]:
     for operation in operations:
         moments.add(operation.invoked)
         moments.add(operation.returned or 0)
+    # Only the order of the moments matters, so they are spaced evenly.
     available = MAX_TIMELINE_WIDTH // max(1, len(moments))
     spacing = max(1, min(available, MAX_SPACING))
     column_of = {moment: index * spacing for index, moment in enumerate(sorted(moments))}
@@ -118,7 +119,9 @@ def timeline(operations: Sequence[Operation]) -> list[str]:
     for operation, process, label in zip(operations, processes, labels, strict=True):
         start = column_of[operation.invoked]
         end = column_of[operation.returned or 0]
-        bar = " " * start + "|" + "-" * (end - start - 1) + "|"
+        indent = " " * start
+        dashes = "-" * (end - start - 1)
+        bar = f"{indent}|{dashes}|"
         where = f"lines {operation.invoked} to {operation.returned}"
         lines.append(f"process {process}  {label}  {bar}  {where}")
     return lines

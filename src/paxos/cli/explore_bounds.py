@@ -268,6 +268,7 @@ def _with_quorums(bounds: Bounds, options: argparse.Namespace) -> ClusterModel:
 
 
 def _bounds_of_cluster(options: argparse.Namespace) -> Bounds:
+    """Build the bounds from the options. Nodes get uppercase letters, and values lowercase."""
     if options.kind == "roles" or (options.kind is None and options.acceptors is not None):
         return _bounds_of_roles(options)
     _refuse(options, ["acceptors"], "needs --kind roles: give --nodes")

@@ -191,6 +191,7 @@ def _report(
 
 
 def _show_summary(summary: Summary, seconds: float, parallel: int, out: Output) -> None:
+    """Print a campaign's speed, how often each situation occurred, and the verdict."""
     rate = summary.effects / max(seconds, 0.001)
     out.print(
         f"{plural(summary.runs, 'run')}, {summary.effects:,} effects in {seconds:.1f} s: "

@@ -177,8 +177,9 @@ def compare(sample: Sample, last: Sample | None) -> Comparison:
     if sample.access is not None and sample.access.problem:
         problems.append(sample.access.problem)
     rates = [_rate(sample, last, node_id, "commands") for node_id in sample.statuses]
-    writes = max((rate for rate in rates if rate is not None), default=None)
-    return Comparison(sample.at, rows, problems, writes, sample.access)
+    known_rates = [rate for rate in rates if rate is not None]
+    writes_per_second = max(known_rates, default=None)
+    return Comparison(sample.at, rows, problems, writes_per_second, sample.access)
 
 
 def _rate(sample: Sample, last: Sample | None, node_id: str, name: str) -> float | None:

@@ -27,6 +27,7 @@ def demo(options: argparse.Namespace, out: Output) -> Answer:
 
 
 def _play(options: argparse.Namespace, out: Output, directory: Path) -> Answer:
+    """Run the demo, then print its checks and the command that repeats it."""
     seed: int = secrets.randbelow(1_000_000) if options.seed is None else options.seed
     demo = _prepare(options, out, directory, seed)
     asyncio.run(demo.play())

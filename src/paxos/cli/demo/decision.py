@@ -99,6 +99,7 @@ class DecisionDemo(Demo[protocol.Status]):
     async def _kill_and_restart(
         self, node_id: str, delay: float, downtime: float, minority: asyncio.Semaphore
     ) -> None:
+        """Kill a node, show its disk, and restart it. `minority` limits how many are down."""
         await asyncio.sleep(delay)
         async with minority:
             await self.nodes[node_id].end(signal.SIGKILL)
@@ -146,7 +147,8 @@ class DecisionDemo(Demo[protocol.Status]):
         answers = self._answers()
         values = {answer.value for answer in answers}
         has_agreement = len(values) == 1 and len(answers) == len(self.nodes)
-        replies = f"{len(answers)} of {len(self.nodes)} nodes answer {', '.join(map(text, values))}"
+        answered = ", ".join(text(value) for value in values)
+        replies = f"{len(answers)} of {len(self.nodes)} nodes answer {answered}"
 
         is_valid = bool(values) and values <= set(self.values)
         proposed = f"the proposed values are {' and '.join(map(text, self.values))}"
@@ -192,8 +194,9 @@ class DecisionDemo(Demo[protocol.Status]):
                 if disk.accepted.id >= chosen_id and disk.accepted.value == chosen_value:
                     holders.append(node_id)
         holds = self.cluster.quorums.has_phase2(holders)
-        which = f"accepted on the disks of {', '.join(holders) or 'no node'}"
-        return DemoCheck("on disk", holds, f"{which}: {'a' if holds else 'no'} quorum")
+        names = ", ".join(holders) or "no node"
+        verdict = "a quorum" if holds else "no quorum"
+        return DemoCheck("on disk", holds, f"accepted on the disks of {names}: {verdict}")
 
 
 def _accepted_id(state: DurableState[bytes]) -> ProposalID:

@@ -143,10 +143,13 @@ class LogDemo(Demo[LogStatus]):
         killed_at = self.seconds
         self.statuses.pop(leader, None)
         self.announce(f"has killed the leader {leader} (SIGKILL); {before} writes are acknowledged")
-        await until(lambda: len(self.writer.acknowledged) > before + 200)
+        threshold = before + 200  # enough new writes to show that the cluster has recovered
+        await until(lambda: len(self.writer.acknowledged) > threshold)
         took = self.seconds - killed_at
-        self.announce(f"{await self.leader()} leads, and writes continue after {took:.2f} s")
-        await asyncio.sleep(self.rng.uniform(0.3, 0.8))
+        successor = await self.leader()
+        self.announce(f"{successor} leads, and writes continue after {took:.2f} s")
+        downtime = self.rng.uniform(0.3, 0.8)
+        await asyncio.sleep(downtime)
         self.announce(f"restarts {leader} from its disk")
         await self.nodes[leader].start()
         await until(lambda: self._has_caught_up(leader))
