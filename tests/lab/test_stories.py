@@ -103,3 +103,12 @@ def test_a_story_can_be_stepped_to_its_end_and_back(name: str) -> None:
     assert len(set(pages)) == len(pages)
     assert Reader().do("link", reader.link).html == reader.html
     assert [reader.do("go", f"{place}").html for place in reversed(places)] == pages[::-1]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("name", shipped())
+def test_a_reader_can_act_at_the_end_of_a_story(name):
+    reader = Reader().do(f"start {name}")
+    _, last = reader.place
+    page = reader.do("go", f"{last}").html
+    assert reader.do("act crash A").html != page

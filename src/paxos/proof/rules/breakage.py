@@ -40,7 +40,9 @@ class DiskProxy:
         self._disk = disk
 
     def __getattr__(self, name: str) -> Any:
-        return getattr(self._disk, name)
+        # `deepcopy` looks for methods before it sets `_disk`, so `self._disk` would recurse.
+        disk = object.__getattribute__(self, "_disk")
+        return getattr(disk, name)
 
 
 class WorldProxy:
