@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from paxos._compat import compatible
 from paxos.codec.decision import MAX_NUMBER
 from paxos.engine.address_book import AddressBook
-from paxos.engine.liveness import Liveness
+from paxos.engine.liveness import MAX_GROWTH, Liveness  # noqa: F401 - 0.4.0 had MAX_GROWTH here
 from paxos.engine.long_poll import MARK, offered_hold, with_hold
 from paxos.engine.operations import Lane, PendingOperation, Priority, Problem
 from paxos.engine.poll_holds import HoldOffers

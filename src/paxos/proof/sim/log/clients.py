@@ -240,3 +240,7 @@ def _number(answer: bytes | None) -> int:
 
 def _only_false(was_replaced: bool) -> Json | UnsetType:
     return UNSET if was_replaced else False
+
+
+# Earlier releases used this name.
+ObjectClient = SimulatedObjectClient
