@@ -89,14 +89,14 @@ def test_help_names_every_command(word: str, capsys: Capture) -> None:
     assert ended.value.code == 0
     said = capsys.readouterr().out
     for name in COMMANDS:
-        assert f"\n  {name} " in said
+        assert f"\n    {name} " in said
 
 
 def test_help_lists_each_command_in_exactly_one_group() -> None:
     parser = program()
     sections = parser.format_help().split("\n\n")[3:-1]
     titles = [section.partition(":\n")[0] for section in sections]
-    listed = re.findall(r"(?m)^  (\w+) ", "\n".join(sections))
+    listed = re.findall(r"(?m)^    (\w+) ", "\n".join(sections))
     assert titles == ["use a cluster", "operate a cluster", "learn and check Paxos"]
     assert sorted(listed) == sorted(parser.subcommands)
 
@@ -144,7 +144,7 @@ def test_running_without_a_command_lists_the_commands_and_exits_with_two(capsys:
     assert ended.value.code == 2
     said = capsys.readouterr().err
     for name in COMMANDS:
-        assert f"\n  {name} " in said
+        assert f"\n    {name} " in said
 
 
 @pytest.mark.parametrize(

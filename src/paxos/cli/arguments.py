@@ -118,7 +118,8 @@ class Command(argparse.ArgumentParser):
         for title, names in GROUPS.items():
             group = page.add_argument_group(title)
             for name in names.split():
-                group.add_argument(name, help=self.subcommands[name].summary)
+                indented = f"  {name}"  # as argparse indents subcommands
+                group.add_argument(name, metavar=indented, help=self.subcommands[name].summary)
         return page.format_help()
 
     def parse_known_args(  # pyright: ignore[reportIncompatibleMethodOverride] - covers all overloads
