@@ -107,6 +107,7 @@ class Api:
                 return
             running = method.handler(request, send)
         if needs_leader:
+            # A stream may stay open for long, so end it if the node loses its leader.
             await race(running, node.require_leader())
         else:
             await running
@@ -122,6 +123,7 @@ async def _run_stream(method: Method, receive: Receive, send: Send) -> None:
 
 
 def _data_methods(service: Service) -> list[Method]:
+    """Each method has a gRPC path, JSON paths separated by spaces, a request, and a handler."""
     kv = "/etcdserverpb.KV"
     lease = "/etcdserverpb.Lease"
     stream = Kind.BIDI_STREAM
@@ -165,11 +167,12 @@ def _lock_methods(locks: Locks) -> list[Method]:
 
 
 def _maintenance_methods(service: Maintenance) -> list[Method]:
+    """The health checks have no JSON path: they exist only in gRPC."""
     maintenance = "/etcdserverpb.Maintenance"
     auth = "/etcdserverpb.Auth"
     health = "/grpc.health.v1.Health"
     stream = Kind.SERVER_STREAM
-    with_data = [
+    need_data = [
         Method(
             "/etcdserverpb.Cluster/MemberList",
             "cluster/member/list",
@@ -191,7 +194,7 @@ def _maintenance_methods(service: Maintenance) -> list[Method]:
             stream,
         ),
     ]
-    without_data = [
+    always_available = [
         Method(f"{maintenance}/Status", "maintenance/status", messages.Empty, service.status),
         Method(f"{auth}/Authenticate", "auth/authenticate", messages.Empty, service.authenticate),
         Method(f"{auth}/AuthStatus", "auth/status", messages.Empty, service.auth_status),
@@ -201,4 +204,4 @@ def _maintenance_methods(service: Maintenance) -> list[Method]:
             "/paxosetcd.Import/Import", "paxos/import", messages.ImportRequest, service.import_batch
         ),
     ]
-    return with_data + [method._replace(needs_data=False) for method in without_data]
+    return need_data + [method._replace(needs_data=False) for method in always_available]

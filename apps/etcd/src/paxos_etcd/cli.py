@@ -48,12 +48,12 @@ LOG_LEVELS = {
 
 def parser() -> argparse.ArgumentParser:
     """Return the parser of a node's own options. `flags` reads those of etcd."""
-    flags = ", ".join(f"--{name}" for name in SUPPORTED)
-    flags = textwrap.fill(flags, 78, break_on_hyphens=False)
+    etcd_flags = ", ".join(f"--{name}" for name in SUPPORTED)
+    flag_list = textwrap.fill(etcd_flags, width=78, break_on_hyphens=False)
     command = argparse.ArgumentParser(
         prog="paxos-etcd",
         description="Run a node of an etcd-compatible store. Without options: a one-node cluster.",
-        epilog=f"These flags of etcd, and their ETCD_* variables, work too:\n{flags}\n\n"
+        epilog=f"These flags of etcd, and their ETCD_* variables, work too:\n{flag_list}\n\n"
         "To copy a running etcd into a new cluster, see `paxos-etcd import --help`.",
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
@@ -74,10 +74,10 @@ def parser() -> argparse.ArgumentParser:
         help="require client certificates signed by this CA",
     )
     add = command.add_argument_group("limits").add_argument
-    for field, what in LIMIT_HELP.items():
+    for field, description in LIMIT_HELP.items():
         option = f"--{field.replace('_', '-')}"
         default = getattr(Limits, field)
-        add(option, type=_count, metavar="N", help=f"{what} ({default})")
+        add(option, type=_count, metavar="N", help=f"{description} ({default})")
     return command
 
 
@@ -165,6 +165,7 @@ async def _run_until_signal(settings: Settings) -> None:
 
 def _import(options: argparse.Namespace) -> None:
     source_tls = _client_tls(options.cacert, options.cert, options.key)
+    # The target's files default to the source's, but a key always goes with its certificate.
     target_tls = _client_tls(
         options.to_cacert or options.cacert,
         options.to_cert or options.cert,

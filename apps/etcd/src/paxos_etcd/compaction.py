@@ -52,17 +52,19 @@ class Compactor:
         """
         keys = store.keys
         room = max(0, self._limits.quota_bytes - store.live_size)
-        history = store.size - store.live_size
-        if history <= room // 2 or keys.oldest < store.state.compacted:  # a sweep is in progress
+        history_size = store.size - store.live_size
+        is_sweeping = keys.oldest < store.state.compacted
+        if history_size <= room // 2 or is_sweeping:
             return 0
         revision = 0
         for record in keys.changes(keys.oldest + 1, SWEEP_LIMIT):
-            if history <= room // 4:
+            if history_size <= room // 4:
                 break
             revision = record.mod_revision
-            replaced = keys.get(record.key, (record.mod_revision, record.step))
-            if replaced is not None:
-                history -= replaced.size
-            if not record.version:
-                history -= record.size
+            # Compacting a change frees the record that it replaced.
+            previous = keys.get(record.key, (record.mod_revision, record.step))
+            if previous is not None:
+                history_size -= previous.size
+            if not record.version:  # a deletion also frees its own record
+                history_size -= record.size
         return min(revision, store.state.revision - 1)

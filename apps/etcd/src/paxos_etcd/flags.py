@@ -151,7 +151,7 @@ def read_flags(arguments: Sequence[str], environment: Mapping[str, str]) -> tupl
             others.append(argument)
             continue
         name, value = match.groups()
-        if name in SHARED:
+        if name in SHARED:  # also an option of this program, so argparse reads it
             others.append("--" + argument.lstrip("-"))  # Go also accepts a single dash
         elif _is_etcd_flag(name):
             if value is None:
@@ -159,6 +159,7 @@ def read_flags(arguments: Sequence[str], environment: Mapping[str, str]) -> tupl
             flags[name] = _flag(name, value, f"--{name}")
         else:
             others.append(argument)
+    # A flag with an empty value counts as not given.
     return {name: flag for name, flag in flags.items() if flag.value}, others
 
 

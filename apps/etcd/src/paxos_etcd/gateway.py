@@ -47,7 +47,8 @@ class JsonCall:
         if route is None or exchange.method != b"POST":
             reason = "not found: try GET /version, GET /health or POST /v3/kv/range"
             raise EtcdError(reason, Code.NOT_FOUND)
-        method = self._api.by_json_path.get(route[1])
+        json_path = route[1]
+        method = self._api.by_json_path.get(json_path)
         if method is None:
             raise unimplemented(exchange.path)
         receive = partial(self._receive, method, body)
@@ -56,7 +57,7 @@ class JsonCall:
         elif method.kind is Kind.BLOCKING:
             calling = self._api.call(method, receive, self._send_body, needs_leader=False)
             await race(calling, exchange.disconnected())
-        else:
+        else:  # a stream, with one response per line
             needs_leader = exchange.headers.get(b"grpc-metadata-hasleader") == b"true"
             calling = self._api.call(method, receive, self._send_line, needs_leader)
             await race(calling, exchange.disconnected())
@@ -80,20 +81,20 @@ class JsonCall:
     async def _send_body(self, response: Any) -> None:
         """Send the only response. A large one is encoded as fast as the client takes it."""
         exchange = self._exchange
-        part = bytearray()
+        unsent = bytearray()
         await self._pacer.step()
         for piece in json_mapping.pieces(response):
-            part += piece
-            if len(part) >= LARGE_BYTES:
-                await self._write(part)
-                part.clear()
+            unsent += piece
+            if len(unsent) >= LARGE_BYTES:
+                await self._write(unsent)
+                unsent.clear()
                 await self._pacer.bulk_step()
-        part += b"\n"
+        unsent += b"\n"
         if exchange.has_started:
-            await self._write(part)
+            await self._write(unsent)
             exchange.finish()
         else:
-            await exchange.respond(HTTPStatus.OK, JSON, bytes(part))
+            await exchange.respond(HTTPStatus.OK, JSON, bytes(unsent))
 
     async def _send_line(self, response: Any) -> None:
         """Send a response of a stream. Clients expect each in one chunk."""

@@ -49,13 +49,14 @@ class GrpcCall:
             needs_leader = exchange.headers.get(b"hasleader") == b"true"
             receive = partial(self._receive, method)
             await self._api.call(method, receive, self._send, needs_leader)
-        except OSError:
+        except OSError:  # the connection is gone, so no status can be sent
             raise
         except Exception as raised:  # noqa: BLE001 - the client gets a status in any case
             error = as_etcd_error(raised)
-            text = quote(str(error), safe=" :/,'").encode()
-            trailers = [(b"grpc-status", b"%d" % error.code), (b"grpc-message", text)]
+            encoded_reason = quote(str(error), safe=" :/,'").encode()
+            trailers = [(b"grpc-status", b"%d" % error.code), (b"grpc-message", encoded_reason)]
         if not exchange.has_started:
+            # Without a body, gRPC sends the headers and the trailers as one block.
             trailers = [(b":status", b"200"), CONTENT_TYPE, *trailers]
         exchange.finish(trailers)
 
@@ -94,13 +95,14 @@ class GrpcCall:
         if not exchange.has_started:
             exchange.start(200, [CONTENT_TYPE])
         length = sum(len(segment) for segment in segments)
-        ready = [PREFIX.pack(False, length)]
+        is_compressed = False
+        unsent = [PREFIX.pack(is_compressed, length)]
         for segment in segments:
             if isinstance(segment, bytes):
-                ready.append(segment)
+                unsent.append(segment)
                 continue
             await exchange.writable()
             await self._pacer.bulk_step()
-            await exchange.write(b"".join([*ready, segment.encode()]))
-            ready.clear()
-        await exchange.write(b"".join(ready))
+            await exchange.write(b"".join([*unsent, segment.encode()]))
+            unsent.clear()
+        await exchange.write(b"".join(unsent))

@@ -31,15 +31,18 @@ class Http1Connection:
             try:
                 request = await self.next_event()
             except EtcdError as error:
-                await send_error(Http1Exchange(self, b"", b"", {}), error)
+                unparsed_request = Http1Exchange(self, method=b"", target=b"", headers={})
+                await send_error(unparsed_request, error)
                 break
             if not isinstance(request, h11.Request):
                 return
             headers = dict(request.headers)
             await self._handler(Http1Exchange(self, request.method, request.target, headers))
+            # The connection can be reused only if both the request and the response are complete.
             if self.http.states != {h11.CLIENT: h11.DONE, h11.SERVER: h11.DONE}:
                 break
             self.http.start_next_cycle()
+        # In these states, the client may still be sending.
         if self.http.their_state in (h11.ERROR, h11.SEND_BODY):
             await self._linger()
 

@@ -72,6 +72,8 @@ class Http2Connection:
         self._streams: dict[int, Http2Exchange] = {}
         self._tasks: dict[int, asyncio.Task[None]] = {}
         self._credit = 0
+        """Bytes received that have not yet been returned to the connection's window."""
+
         self._will_flush = False
 
     async def serve(self, received: bytes) -> None:
@@ -89,7 +91,7 @@ class Http2Connection:
                 self.flush_soon()
                 await self.writer.drain()
             self.h2.close_connection()
-        except ProtocolError as error:  # its GOAWAY is ready to be sent
+        except ProtocolError as error:  # a GOAWAY frame is queued, and `flush` sends it
             log.info("closing an HTTP/2 connection: %s", error)
         except asyncio.CancelledError:
             self.h2.close_connection()
@@ -103,6 +105,7 @@ class Http2Connection:
     async def _receive_frames(self, buffer: bytearray) -> None:
         """Remove the complete frames from the buffer, and handle them."""
         while len(buffer) >= FRAME_HEADER_BYTES:
+            # A frame starts with three bytes of payload length, and one byte of type.
             length = int.from_bytes(buffer[:3])
             if length > self.h2.max_inbound_frame_size:
                 self.h2.close_connection(ErrorCodes.FRAME_SIZE_ERROR)
@@ -112,11 +115,11 @@ class Http2Connection:
                 return
             frame = bytes(buffer[:end])
             del buffer[:end]
-            # A lone ping or window update is cheap, and must not wait behind requests.
             frame_type = frame[3]
+            # A lone ping or window update is cheap, and must not wait behind requests.
             if buffer or frame_type == HEADERS:
                 await self.pacer.step()
-            # `h2` would drop all streams, but they must complete (section 6.8).
+            # On a GOAWAY, `h2` would drop all streams, but they must complete (section 6.8).
             if not _is_graceful_goaway(frame):
                 for event in self.h2.receive_data(frame):
                     self._handle(event)

@@ -129,31 +129,33 @@ class Summary(NamedTuple):
 
 def import_store(source: Gateway, target: Gateway, keep_revisions: int) -> Summary:
     """Copy all keys and leases, and the history of the last `keep_revisions` revisions."""
-    head = source.call("kv/range", **ALL_KEYS, count_only=True)
-    revision = int(head["header"]["revision"])
+    overview = source.call("kv/range", **ALL_KEYS, count_only=True)
+    revision = int(overview["header"]["revision"])
     # With one revision of history, a client that resumes a watch at the last one misses nothing.
-    wanted = revision - max(1, keep_revisions)
-    first = _oldest_readable(source, max(1, wanted), revision)
+    oldest_wanted = revision - max(1, keep_revisions)
+    oldest_copied = _oldest_readable(source, max(1, oldest_wanted), revision)
     metadata = {
-        "ID": secrets.randbits(62) + 1,
+        "ID": secrets.randbits(62) + 1,  # never 0, which means that no import is running
         "revision": revision,
-        "compact_revision": first if first > 1 else 0,
-        "raft_term": head["header"].get("raft_term", 0),
+        # A history that starts at revision 1 has never been compacted.
+        "compact_revision": oldest_copied if oldest_copied > 1 else 0,
+        "raft_term": overview["header"].get("raft_term", 0),
     }
     target.call("paxos/import", **metadata, is_first=True)
     leases = list(_leases(source))
     for batch in _batches(iter(leases)):
         target.call("paxos/import", **metadata, leases=batch)
-    for batch in _batches(_records(source, first, revision)):
+    for batch in _batches(_records(source, oldest_copied, revision)):
         target.call("paxos/import", **metadata, kvs=batch)
-    new_head = source.call("kv/range", key=FIRST_KEY)
-    latest_revision = int(new_head["header"]["revision"])
+    # This read is only for its header, which shows whether the source has been written to since.
+    probe = source.call("kv/range", key=FIRST_KEY)
+    latest_revision = int(probe["header"]["revision"])
     # This comes last, because a finished import cannot be repeated.
     target.call("paxos/import", **metadata, is_last=True)
     return Summary(
         revision=revision,
-        compacted=first,
-        keys=int(head.get("count", 0)),
+        compacted=oldest_copied,
+        keys=int(overview.get("count", 0)),
         leases=len(leases),
         missed=latest_revision - revision,
     )

@@ -40,10 +40,10 @@ def parse(kind: Any, body: bytes) -> list[Any]:
     try:
         text = body.decode().strip() or "{}"
         end = 0
-        while found := NON_SPACE.search(text, end):
+        while next_document := NON_SPACE.search(text, end):
             if len(requests) == MAX_REQUESTS:
                 raise EtcdError(errors.REQUEST_TOO_LARGE)
-            document, end = decoder.raw_decode(text, found.start())
+            document, end = decoder.raw_decode(text, next_document.start())
             request = kind()
             _fill(request, document, MAX_DEPTH)
             requests.append(request)
@@ -56,22 +56,22 @@ def _refuse_constant(name: str) -> NoReturn:
     raise ValueError(f"{name} is not JSON")
 
 
-def _fill(message: Any, document: object, depth: int) -> None:
+def _fill(message: Any, document: object, depth_left: int) -> None:
     """Set the fields of a message. Unknown fields and null values are ignored."""
     if not isinstance(document, dict):
         raise ValueError("expected a JSON object")  # noqa: TRY004 - the input is wrong
-    if not depth:
+    if not depth_left:
         raise ValueError("it is nested too deeply")
-    members = cast("dict[str, object]", document)
+    json_fields = cast("dict[str, object]", document)
     message.SetInParent()
     for field in SCHEMA[message.DESCRIPTOR.name].values():
-        value = members.get(field.camel_name, members.get(field.name))
+        value = json_fields.get(field.camel_name, json_fields.get(field.name))
         if value is None:
             continue
         if field.is_repeated:
-            _extend(getattr(message, field.name), field, value, depth)
-        elif field.kind in SCHEMA:
-            _fill(getattr(message, field.name), value, depth - 1)
+            _extend(getattr(message, field.name), field, value, depth_left)
+        elif field.kind in SCHEMA:  # a nested message
+            _fill(getattr(message, field.name), value, depth_left - 1)
         else:
             setattr(message, field.name, _scalar(field, value))
 
@@ -105,7 +105,7 @@ def _scalar(field: Field, value: object) -> object:
         is_valid = type(value) is int
     if not is_valid:
         raise ValueError(f"{field.name} must be {expected}")
-    if value in field.choices:
+    if value in field.choices:  # the name of an enum value stands for its number
         return field.choices.index(value)
     return value
 
@@ -128,7 +128,7 @@ def _base64(field: Field, value: object) -> bytes:
 
 def pieces(response: Any) -> Iterator[bytes]:
     """Yield a response as JSON. Each piece is a bounded amount of work."""
-    message, name, content = Reply.of(response)
+    message, content_field, content = Reply.of(response)
     fields = SCHEMA[message.DESCRIPTOR.name]
     separator = b""
     yield b"{"
@@ -142,9 +142,10 @@ def pieces(response: Any) -> Iterator[bytes]:
             yield from _array(field, batches)
         else:
             yield msgspec.json.encode(_to_json(field, value))
+    # A `Reply` keeps one field, which may be large, outside of its message.
     if content:
-        yield b'%s"%s":' % (separator, name.encode())
-        yield from _content(fields[name], content)
+        yield b'%s"%s":' % (separator, content_field.encode())
+        yield from _content(fields[content_field], content)
     yield b"}"
 
 
@@ -172,17 +173,17 @@ def _array(field: Field, batches: Iterable[list[Any]]) -> Iterator[bytes]:
 
 def _to_json(field: Field, value: Any) -> object:
     """Convert one value. msgspec encodes bytes as base64."""
-    if field.kind in ("int64", "uint64"):
+    if field.kind in ("int64", "uint64"):  # JSON numbers may lose precision
         return str(value)
     if field.choices:
         return field.choices[int(value)]
     if field.kind not in SCHEMA:
         return value
     document: dict[str, object] = {}
-    for descriptor, inner in value.ListFields():
-        member = SCHEMA[field.kind][descriptor.name]
-        if member.is_repeated:
-            document[member.name] = [_to_json(member, element) for element in inner]
+    for descriptor, subvalue in value.ListFields():
+        subfield = SCHEMA[field.kind][descriptor.name]
+        if subfield.is_repeated:
+            document[subfield.name] = [_to_json(subfield, element) for element in subvalue]
         else:
-            document[member.name] = _to_json(member, inner)
+            document[subfield.name] = _to_json(subfield, subvalue)
     return document

@@ -147,19 +147,20 @@ def to_single_operation(request: Any) -> Get | Put | Delete:
 
 def _check_duplicates(branch: tuple[Operation, ...]) -> None:
     """Refuse a branch in which one operation may put a key that another puts or deletes."""
-    put_by: dict[bytes, int] = {}
-    deleted_by: list[tuple[KeyRange, int]] = []
+    # Writes with the same index belong to one nested transaction, and are not compared here.
+    put_indexes: dict[bytes, int] = {}
+    deletes: list[tuple[KeyRange, int]] = []
     for index, operation in enumerate(branch):
         for write in writes(operation):
             if isinstance(write, Delete):
                 keys = KeyRange.of(write.key, write.range_end)
-                deleted_by.append((keys, index))
-            elif write.key not in put_by:
-                put_by[write.key] = index
-            elif put_by[write.key] != index:
+                deletes.append((keys, index))
+            elif write.key not in put_indexes:
+                put_indexes[write.key] = index
+            elif put_indexes[write.key] != index:
                 raise EtcdError(errors.DUPLICATE_KEY)
-    for keys, delete_index in deleted_by:
-        for key, put_index in put_by.items():
+    for keys, delete_index in deletes:
+        for key, put_index in put_indexes.items():
             if keys.covers(key) and put_index != delete_index:
                 raise EtcdError(errors.DUPLICATE_KEY)
 
@@ -195,6 +196,7 @@ class Responder:
             return await self.txn(request)
         index, step = next(self._steps)
         revision = self._result.revision
+        # Read the store as it was just before this operation.
         at = (revision, index) if self._result.changed else after(revision)
         if isinstance(request, messages.RangeRequest):
             if request.revision > 0:
@@ -203,7 +205,7 @@ class Responder:
         elif isinstance(request, messages.PutRequest):
             reply = Reply(messages.PutResponse())
             if request.prev_kv:
-                for record in await self._scan(KeyRange.of(request.key, b""), at):
+                for record in await self._scan(KeyRange.of(request.key, range_end=b""), at):
                     reply.message.prev_kv.CopyFrom(key_value(record))
         else:
             reply = Reply(messages.DeleteRangeResponse(deleted=step.deleted))
@@ -222,6 +224,7 @@ class Responder:
             records = _between(records, "mod_revision", request)
         if request.min_create_revision or request.max_create_revision:
             records = _between(records, "create_revision", request)
+        # The scan is already in the default order: by key (target 0), ascending.
         if request.sort_target or request.sort_order == DESCEND:
             order = attrgetter(SORT_FIELDS[int(request.sort_target)])
             records.sort(key=order, reverse=request.sort_order == DESCEND)

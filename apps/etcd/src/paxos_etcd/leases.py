@@ -31,13 +31,14 @@ class LeaseClock:
 
         `leader` is the ID of the leader, or empty if there is none.
         """
+        # Time counts only if there was a leader at both ends of the interval.
         if leader and self._leader:
             self._elapsed += now - self._last_tick
-        earliest = self._elapsed + GRACE if leader != self._leader else 0.0
+        earliest_deadline = self._elapsed + GRACE if leader != self._leader else 0.0
         self._last_tick = now
         self._leader = leader
         self._deadlines = {
-            lease.serial: max(self._deadline(lease), earliest) for lease in leases.values()
+            lease.serial: max(self._deadline(lease), earliest_deadline) for lease in leases.values()
         }
         return [
             Revoke(lease_id, lease.serial)

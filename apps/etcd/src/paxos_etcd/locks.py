@@ -37,7 +37,11 @@ class Locks:
             lease = granted.ID
         key = b"%s/%x" % (request.name, lease)
         await node.require_room()
-        is_absent = Compare(key, b"", Target.CREATE, Operator.EQUAL, 0)
+        # An absent key has a create revision of 0. Both branches put the key: the comparison only
+        # tells `_leave` whether this call has created it.
+        is_absent = Compare(
+            key, range_end=b"", target=Target.CREATE, operator=Operator.EQUAL, number=0
+        )
         put = Put(key, lease=lease)
         enter = Txn(compare=(is_absent,), success=(put,), failure=(put,))
         # Shielded, because a caller that leaves needs the result to remove its key.

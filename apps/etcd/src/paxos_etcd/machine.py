@@ -191,7 +191,7 @@ class Store(StateMachine):
 
     def transact(self, txn: Txn) -> Result:
         """Run a transaction. One without writes changes nothing, so a node may run it locally."""
-        branches: list[bool] = []
+        branches: list[bool] = []  # `_path` appends the outcome of each transaction on the path
         operations = list(self._path(txn, branches))
         for operation in operations:
             if isinstance(operation, Put):
@@ -201,19 +201,21 @@ class Store(StateMachine):
                 self.check_revision(operation.revision)
 
         state = self.state
-        before = self.state.revision
+        old_revision = state.revision
+        new_revision = old_revision + 1  # all writes of a transaction share one revision
         steps = list[Step]()
         for step, operation in enumerate(operations):
             deleted: list[Record] = []
             if isinstance(operation, Put):
-                self._put(operation, before + 1, step)
+                self._put(operation, new_revision, step)
             elif isinstance(operation, Delete):
                 deleted = self.keys.live(KeyRange.of(operation.key, operation.range_end))
                 for record in deleted:
-                    deletion = Record(before + 1, step, record.key)
+                    deletion = Record(new_revision, step, record.key)
                     self._write(deletion, record)
             steps.append(Step(state.revision, len(deleted)))
-        return Result(state.revision, state.revision > before, tuple(branches), tuple(steps))
+        has_changed = state.revision > old_revision
+        return Result(state.revision, has_changed, tuple(branches), tuple(steps))
 
     def _path(self, txn: Txn, branches: list[bool]) -> Iterator[Get | Put | Delete]:
         """Yield the operations to run. As in etcd, nested comparisons see the state before."""
@@ -280,6 +282,7 @@ class Store(StateMachine):
             return self._start_countdown(command.lease, lease.ttl)
         if lease is None:
             raise CommandError(errors.LEASE_NOT_FOUND)
+        # A client's revocation has no serial. An expiry has one, and is void after a renewal.
         if command.serial in (None, lease.serial):
             self._revoke(command.lease)
         return None
@@ -355,16 +358,16 @@ class Store(StateMachine):
         """Stage a piece, and run the command when it is complete. A new upload replaces the old."""
         uploads = self.state.uploads
         if piece.is_first:
-            upload = piece.upload
-            data = b""
+            upload_id = piece.upload
+            staged_data = b""
         else:
-            upload, data = uploads.get(piece.node_id, (0, b""))
-        if upload != piece.upload:
+            upload_id, staged_data = uploads.get(piece.node_id, (0, b""))  # no upload has the ID 0
+        if upload_id != piece.upload:  # the earlier pieces are gone
             raise CommandError(errors.TIMED_OUT)
         if not piece.is_last:
-            uploads[piece.node_id] = upload, data + piece.data
+            uploads[piece.node_id] = upload_id, staged_data + piece.data
             return None
-        result = self._run(_decoded(data + piece.data))
+        result = self._run(_decoded(staged_data + piece.data))
         uploads.pop(piece.node_id, None)
         return result
 
@@ -382,7 +385,7 @@ class Store(StateMachine):
         encoded_header = bytearray()
         records = list[Record]()
         for chunk in chunks:
-            if chunk.startswith(b"h"):
+            if chunk.startswith(b"h"):  # the first byte is "h" for header, or "r" for records
                 encoded_header += chunk[1:]
             else:
                 records += msgspec.msgpack.decode(chunk[1:], type=list[Record])
@@ -391,7 +394,8 @@ class Store(StateMachine):
         self.extras = header.extras
         self.keys = KeySpace(header.oldest, records)
         self.attached = {lease: set() for lease in self.state.leases}
-        for record in self.keys.live(KeyRange(b"", None)):
+        all_keys = KeyRange(start=b"", end=None)
+        for record in self.keys.live(all_keys):
             if record.lease:
                 self.attached.setdefault(record.lease, set()).add(record.key)
 
@@ -428,6 +432,7 @@ def _is_in_order(batch: Import, keys: KeySpace) -> bool:
         return False
     if batch.compacted < 0 or max(batch.compacted, 1) != keys.oldest:
         return False
+    # The revision of the latest change so far, or 0 if the history is still empty.
     history_end = keys.newest.mod_revision if keys.newest else 0
     seen: set[bytes] = set()
     for record in batch.records:
@@ -436,7 +441,8 @@ def _is_in_order(batch: Import, keys: KeySpace) -> bool:
         else:
             # Only a key from before the history may be older. It comes once, before all changes.
             is_repeated = record.key in seen or keys.get(record.key) is not None
-            if history_end or not record.version or is_repeated:
+            is_deletion = not record.version
+            if history_end or is_deletion or is_repeated:
                 return False
         seen.add(record.key)
     return max(history_end, keys.oldest) <= batch.revision

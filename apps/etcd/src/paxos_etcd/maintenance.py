@@ -80,24 +80,25 @@ class Maintenance:
     async def alarm(self, request: Any) -> Any:
         """List, raise or clear NOSPACE alarms. The alarm of the quota only clears itself."""
         node = self._node
-        member = request.memberID
+        member_id = request.memberID
         if request.action not in (GET, ACTIVATE, DEACTIVATE):
             raise EtcdError(f"unknown alarm action {request.action}")
         if request.action == ACTIVATE and request.alarm not in (NO_ALARM, NOSPACE):
             raise unimplemented("alarms other than NOSPACE")
-        members: list[int] = []
+        reported_members: list[int] = []
         if request.action == GET:
             await node.catch_up()
+            # As a filter, NO_ALARM selects all alarms.
             if request.alarm in (NO_ALARM, NOSPACE):
-                members = node.alarms()
+                reported_members = node.alarms()
         elif request.alarm == NOSPACE:
             await node.linearize()
             is_active = request.action == ACTIVATE
-            if is_active or member in node.store.extras.alarms:
-                await node.write_versioned(Alarm(member, is_active))
+            if is_active or member_id in node.store.extras.alarms:
+                await node.write_versioned(Alarm(member_id, is_active))
                 await node.linearize()
-                members = [member]
-        alarms = [{"memberID": member, "alarm": NOSPACE} for member in members]
+                reported_members = [member_id]
+        alarms = [{"memberID": member, "alarm": NOSPACE} for member in reported_members]
         return node.stamped(messages.AlarmResponse(alarms=alarms))
 
     async def defragment(self, _: Any) -> Any:
@@ -129,6 +130,8 @@ class Maintenance:
             file = await asyncio.to_thread(tempfile.TemporaryFile, "w+b", dir=self._data_dir)
             cluster = node.server.cluster
             await create_backup(cluster, file, node_id=node.node_id, tls=node.peer_tls)
+            # etcdctl expects whole sectors before the hash. The byte 0x80 marks the start of the
+            # padding, so that `paxos restore` can strip it.
             file.write(b"\x80")
             rest_of_sector = -file.tell() % SECTOR_BYTES
             file.write(bytes(rest_of_sector))
@@ -175,7 +178,9 @@ class Maintenance:
         node = self._node
         await node.linearize()
         if request.is_first and not node.store.accepts_import:
-            raise EtcdError(errors.NOT_EMPTY)  # before a version is activated for nothing
+            # The state machine would refuse too, but only after `write_versioned` has activated
+            # a new version of the commands.
+            raise EtcdError(errors.NOT_EMPTY)
         if not request.is_first and node.store.size > node.limits.quota_bytes:
             raise EtcdError(errors.NO_SPACE)
         records = tuple(

@@ -39,19 +39,21 @@ def cluster_from_flags(flags: Flags, node_id: str, data_dir: Path) -> Cluster:
     if not NAME.fullmatch(node_id):
         raise MisuseError(f"{node_id!r} is not a valid --name: use up to 64 of A-Z a-z 0-9 _ . -")
     file = data_dir / CLUSTER_FILE
-    owner = None
+    owner = None  # the node that the data directory belongs to; None on the first start
     if data_dir.is_dir():
         owner = inspect_store(data_dir).report.owner
-    saved = None
+    saved_cluster = None
     if owner is not None and file.exists():
-        saved = read_cluster_file(file)
+        saved_cluster = read_cluster_file(file)
     if owner is not None and owner.node_id != node_id:
         raise MisuseError(f"{data_dir} belongs to {owner.node_id}: pass that as --name")
-    peers = _peers(flags, node_id, saved)
+    peers = _peers(flags, node_id, saved_cluster)
     if owner is None:
         is_joining = _is_joining(flags, peers)
     else:
-        is_joining = saved is not None and node_id in saved.joining and len(peers) > 1
+        is_joining = (
+            saved_cluster is not None and node_id in saved_cluster.joining and len(peers) > 1
+        )
     joining = {node_id} if is_joining else set[str]()
     cluster = Cluster(
         name=_cluster_name(flags) if owner is None else owner.cluster,
@@ -64,7 +66,7 @@ def cluster_from_flags(flags: Flags, node_id: str, data_dir: Path) -> Cluster:
         tls=_tls_for(flags, peers),
     )
     data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
-    if cluster != saved:
+    if cluster != saved_cluster:
         _save(cluster, file)
     return replace(cluster, source=file.absolute())
 
@@ -105,8 +107,8 @@ def whole_number(flag: Flag) -> int:
 
 
 def _peers(flags: Flags, node_id: str, saved: Cluster | None) -> dict[str, Url]:
-    advertised = flags.get("initial-advertise-peer-urls", Flag(DEFAULT_PEER_URL, ""))
-    own_urls = parse_urls(*advertised)
+    advertised = flags.get("initial-advertise-peer-urls", Flag(DEFAULT_PEER_URL, source=""))
+    own_urls = parse_urls(advertised.value, advertised.source)
     if "initial-cluster" in flags:
         peers = _parse_members(flags["initial-cluster"])
     elif saved is not None:
@@ -116,6 +118,7 @@ def _peers(flags: Flags, node_id: str, saved: Cluster | None) -> dict[str, Url]:
         peers = {node_id: own_urls[0]}
     if node_id not in peers:
         raise MisuseError(f"--name is {node_id}, but --initial-cluster lists {', '.join(peers)}")
+    # The default has no source, and need not match.
     if advertised.source and peers[node_id] not in own_urls:
         raise MisuseError(
             f"--initial-cluster has {peers[node_id]} for {node_id}, but {advertised.source} is "

@@ -48,7 +48,8 @@ class Metrics(Collector):
         status = node.server.status()
         stats = node.server.stats
         yield _info("etcd_server_version", "server_version", ETCD_VERSION)
-        yield _info("etcd_cluster_version", "cluster_version", CLUSTER_VERSION.rpartition(".")[0])
+        major_minor, _, _ = CLUSTER_VERSION.rpartition(".")
+        yield _info("etcd_cluster_version", "cluster_version", major_minor)
         yield _info("etcd_server_id", "server_id", f"{node.member_id:x}")
         gauges = [
             ("has_leader", "Whether this node knows of a leader.", bool(status.leader)),
@@ -58,14 +59,14 @@ class Metrics(Collector):
             ("proposals_pending", "Writes through this node in progress.", node.sessions.pending),
             ("quota_backend_bytes", "The quota.", node.limits.quota_bytes),
         ]
-        for name, text, value in gauges:
-            yield GaugeMetricFamily(f"etcd_server_{name}", text, value)
+        for name, description, value in gauges:
+            yield GaugeMetricFamily(f"etcd_server_{name}", description, value)
         counters = [
             ("leader_changes_seen", "Leader changes that this node has seen.", stats.leaders),
             ("proposals_failed", "Writes that timed out or were shed.", node.sessions.failed),
         ]
-        for name, text, value in counters:
-            yield CounterMetricFamily(f"etcd_server_{name}", text, value)
+        for name, description, value in counters:
+            yield CounterMetricFamily(f"etcd_server_{name}", description, value)
         yield _histogram("etcd_disk_wal_fsync_duration_seconds", "Time to save votes.", stats.saves)
         yield _histogram(
             "etcd_network_peer_round_trip_time_seconds",
@@ -100,8 +101,8 @@ class Metrics(Collector):
         series = {(path, Code.OK) for path in api.by_grpc_path}
         series.update(api.handled)
         for path, code in sorted(series):
-            name = "OK" if code is Code.OK else code.name.title().replace("_", "")
-            handled.add_metric((*self._labels(path), name), api.handled[path, code])
+            code_name = "OK" if code is Code.OK else code.name.title().replace("_", "")
+            handled.add_metric((*self._labels(path), code_name), api.handled[path, code])
         yield handled
 
     def _labels(self, path: str) -> tuple[str, str, str]:

@@ -79,10 +79,14 @@ class KeySpace:
 
         self.live_count = 0
         self._history: list[Record] = []
+        """Every change since `oldest`, in order."""
+
         self._base: dict[bytes, Record] = {}
         """For each key that existed before `oldest`, its record at that time."""
 
         self._versions: dict[bytes, list[Record]] = {}
+        """For each key, all of its records, oldest first."""
+
         for record in records:
             self._add(record)
         self._keys = sorted(self._versions)
@@ -175,7 +179,8 @@ class KeySpace:
 
     def sweep(self, revision: int, limit: int) -> None:
         """Move `oldest` toward this revision, by about `limit` changes."""
-        candidates = self.changes(0, limit)
+        candidates = self.changes(revision=0, limit=limit)
+        # Records are tuples that start with their revision, so this counts the older ones.
         count = bisect_left(candidates, (revision,))
         swept = candidates[:count]
         del self._history[:count]
@@ -183,9 +188,9 @@ class KeySpace:
             self._forget_base(record.key)
             if record.version:
                 self._base[record.key] = record
-            else:
+            else:  # a deletion
                 self._forget(record)
-        if self._history and self._history[0].mod_revision < revision:
+        if self._history and self._history[0].mod_revision < revision:  # stopped by the limit
             self.oldest = self._history[0].mod_revision
         elif revision > self.oldest:
             # As in etcd, the events of this revision stay, but the values that they replaced go.

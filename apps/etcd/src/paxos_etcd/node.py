@@ -100,7 +100,11 @@ class StoreNode:
         self._has_caught_up = False
         self._changed = asyncio.Event()
         self._deferred: dict[Command, None] = {}
+        """The commands of `write_later` that have yet to succeed, as an ordered set."""
+
         self._sweep_below = 0
+        """The compacted revision as of the leader's previous round of maintenance."""
+
         self._had_alarm = False
         self._leader_timer: asyncio.TimerHandle | None = None
         server.on_applied(self._on_applied)
@@ -329,6 +333,8 @@ class StoreNode:
 
     async def _maintain(self) -> NoReturn:
         loop = asyncio.get_running_loop()
+        # Commands are written in the background, one round's at a time, so that a slow write does
+        # not stop the lease clock. At first, no write is in progress.
         writing: asyncio.Future[None] = loop.create_future()
         writing.set_result(None)
         last_round = loop.time()
@@ -337,7 +343,8 @@ class StoreNode:
                 status = self.server.status()
                 now = loop.time()
                 if self.hub.watchers and status.leader and not status.leads:
-                    # The leader delays no entry for a follower that has read recently.
+                    # Keep watches prompt: the leader sends entries without delay to a follower
+                    # that has read recently, and a barrier counts as a read.
                     self._shared_barrier()
                 was_paused = now - last_round >= MAX_TICK
                 last_round = now
@@ -387,7 +394,7 @@ class StoreNode:
         commands: list[Command] = []
         if state.ballot != ballot:
             commands.append(Lead(ballot))
-        if self.store.extras.import_id:  # the others would fail, in every round until it ends
+        if self.store.extras.import_id:  # the commands below would fail until the import ends
             return commands
         commands += expired[:MAX_REVOKES]
         if compaction is not None:

@@ -131,12 +131,12 @@ class Port:
                 async with asyncio.timeout(CLOSE_TIMEOUT):
                     await writer.wait_closed()
         except asyncio.CancelledError:
-            writer.close()  # this still sends a GOAWAY
+            writer.close()  # unlike `abort`, this still sends a pending HTTP/2 GOAWAY frame
             raise
         except BaseException:
             writer.transport.abort()
             raise
-        writer.transport.abort()
+        writer.transport.abort()  # in case the orderly close has timed out
 
     async def _serve_http(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         async with asyncio.timeout(FIRST_BYTES_TIMEOUT):
@@ -154,14 +154,17 @@ async def _listen(address: Address, stack: ExitStack) -> list[socket.socket]:
     loop = asyncio.get_running_loop()
     listeners: list[socket.socket] = []
     try:
-        found = await loop.getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM)
-        with_duplicates = [(family, target) for family, *_, target in found]
-        targets = list(dict.fromkeys(with_duplicates))
-        for family, target in targets:
+        address_infos = await loop.getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM)
+        with_duplicates = [(family, socket_address) for family, *_, socket_address in address_infos]
+        candidates = list(dict.fromkeys(with_duplicates))
+        for family, socket_address in candidates:
             try:
-                listener = socket.create_server(target, family=family, backlog=socket.SOMAXCONN)
+                listener = socket.create_server(
+                    socket_address, family=family, backlog=socket.SOMAXCONN
+                )
             except OSError as error:
-                is_last_chance = not listeners and (family, target) == targets[-1]
+                # Skip an address that this host cannot use, unless no other one works.
+                is_last_chance = not listeners and (family, socket_address) == candidates[-1]
                 if is_last_chance or error.errno not in (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT):
                     raise
             else:

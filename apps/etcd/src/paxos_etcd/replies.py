@@ -88,7 +88,7 @@ class ProtobufEncoder:
 
     def __init__(self, pacer: Pacer) -> None:
         self._pacer = pacer
-        self._kept = 0
+        self._measured_bytes = 0
 
     async def segments(self, response: Any) -> list[bytes | Page]:
         """Return the parts of the encoded response, in order."""
@@ -96,12 +96,13 @@ class ProtobufEncoder:
         segments: list[bytes | Page] = [reply.message.SerializeToString()]
         if isinstance(reply.content, Records):
             for records in reply.content.pages():
-                if self._kept > KEPT_BYTES:
+                if self._measured_bytes > KEPT_BYTES:
                     await self._pacer.bulk_step()
                 segments.append(self._measure(Page(reply, records)))
         elif reply.content is not None:
-            number = reply.message.DESCRIPTOR.fields_by_name[reply.field].number
-            tag = _varint(number << 3 | LENGTH_DELIMITED)
+            # Frame each nested message as protobuf does: a tag, a length, and its bytes.
+            field_number = reply.message.DESCRIPTOR.fields_by_name[reply.field].number
+            tag = _varint(field_number << 3 | LENGTH_DELIMITED)
             children = reply.content if isinstance(reply.content, list) else [reply.content]
             for child in children:
                 nested = await self.segments(child)
@@ -113,8 +114,8 @@ class ProtobufEncoder:
     def _measure(self, page: Page) -> bytes | Page:
         data = page.encode()
         page.size = len(data)
-        self._kept += len(data)
-        return data if self._kept <= KEPT_BYTES else page
+        self._measured_bytes += len(data)
+        return data if self._measured_bytes <= KEPT_BYTES else page
 
 
 def _varint(number: int) -> bytes:

@@ -54,7 +54,7 @@ class Routes:
                 raise EtcdError("gRPC requires HTTP/2: check the proxies between client and server")
             else:
                 await JsonCall(self._api, exchange).serve(body)
-        except OSError:
+        except OSError:  # the connection is gone, so no status can be sent
             raise
         except Exception as error:  # noqa: BLE001 - the client gets a status in any case
             await send_error(exchange, as_etcd_error(error))

@@ -52,25 +52,32 @@ async def serve(settings: Settings) -> None:
     cluster = replace(settings.cluster, value_bytes=COMMAND_BYTES)
     node_id = settings.node_id
     limits = settings.limits
-    tls = settings.peer_tls or cluster.load_tls(node_id)
-    clock = LeaseClock()
+    peer_tls = settings.peer_tls or cluster.load_tls(node_id)
+    lease_clock = LeaseClock()
     async with serve_log(
-        cluster, settings.data_dir, lambda: Store(clock.left), node_id=node_id, tls=tls
+        cluster, settings.data_dir, lambda: Store(lease_clock.left), node_id=node_id, tls=peer_tls
     ) as server:
-        url = ",".join(settings.urls)
-        node = StoreNode(server, clock, url, limits, tls.connecting if tls else None)
+        client_urls = ",".join(settings.urls)
+        node = StoreNode(
+            server, lease_clock, client_urls, limits, peer_tls.connecting if peer_tls else None
+        )
         api = Api(node, Maintenance(node, settings.data_dir, settings.peer_scheme))
         metrics = Metrics(api)
         server.add_metrics(metrics.collect)
         routes = Routes(api, metrics)
         max_connections = connection_limit(limits.max_connections)
-        port = Port(routes.serve_client, node.pacer, max_connections, limits.max_streams)
+        client_port = Port(routes.serve_client, node.pacer, max_connections, limits.max_streams)
         # If `node.run` fails, the node stops: a leader without it would never expire a lease.
-        work = [server.removed(), node.run(), port.serve(settings.endpoints)]
+        work = [server.removed(), node.run(), client_port.serve(settings.endpoints)]
         if settings.monitoring:
-            monitors = Port(routes.serve_monitoring, node.pacer, MAX_MONITORS, MAX_MONITORS)
-            work.append(monitors.serve(settings.monitoring))
-        log.info("%s serves etcd clients at %s", node_id, url)
+            monitoring_port = Port(
+                routes.serve_monitoring,
+                node.pacer,
+                max_connections=MAX_MONITORS,
+                max_streams=MAX_MONITORS,
+            )
+            work.append(monitoring_port.serve(settings.monitoring))
+        log.info("%s serves etcd clients at %s", node_id, client_urls)
         try:
             await race(*work)
             log.info("%s is no longer a member, exiting", node_id)

@@ -75,6 +75,7 @@ class Service:
             if any(isinstance(write, Put) for write in writes):
                 await node.require_room()
             result = await node.write(command)
+            # The caller answers the reads from the local replica, which must have the write.
             if reads and node.store.state.revision < result.revision:
                 await node.linearize()
             elif reads:
@@ -126,7 +127,7 @@ class Service:
     async def keep_alive(self, requests: AsyncIterator[Any], send: Send) -> None:
         """Renew the lease of each request, without waiting for the one before. Reply in order."""
         node = self.node
-        renewals = asyncio.Queue[asyncio.Task[Any] | None]()
+        renewals = asyncio.Queue[asyncio.Task[Any] | None]()  # None follows the last one
         room = asyncio.Semaphore(MAX_RENEWALS)
 
         async def renew(lease: int) -> Any:
@@ -141,7 +142,7 @@ class Service:
                 await node.pacer.step()
                 renewals.put_nowait(asyncio.create_task(renew(request.ID)))
             renewals.put_nowait(None)
-            await asyncio.Future[None]()  # the stream ends with the last reply
+            await asyncio.Future[None]()  # wait forever, so that `reply` ends the race
 
         async def reply() -> None:
             while renewal := await renewals.get():

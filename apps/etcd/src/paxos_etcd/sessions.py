@@ -56,10 +56,12 @@ class Sessions:
         self._clients = AsyncExitStack()
         self._normal = Pool(server, self._clients)
         self._urgent = Pool(server, self._clients)
-        """These have their own sessions, because other commands could fill the windows."""
+        """Urgent commands have their own sessions, since others could fill a session's window."""
 
         self._leader_address: Address | None = None
         self._leader_client: LogClient | None = None
+        """The client for `ask_leader`. It is replaced when the address of the leader changes."""
+
         self._leader_stack = AsyncExitStack()
         self._opening = asyncio.Lock()
 

@@ -39,29 +39,29 @@ def settings_from(options: argparse.Namespace, flags: Flags) -> Settings:
     """Check the whole configuration, and only then create the files that it needs."""
     check_supported(flags)
     flags = _merged(options, flags)
-    tls = _tls_context(flags)
-    listen = _listen_urls(options, flags, has_tls=tls is not None)
-    endpoints = _endpoints(listen, tls)
-    _check_access(listen, flags, has_tls=tls is not None)
-    urls = _advertised(options, flags, listen)
-    monitoring: list[Url] = []
+    client_tls = _tls_context(flags)
+    listen_urls = _listen_urls(options, flags, has_tls=client_tls is not None)
+    endpoints = _endpoints(listen_urls, client_tls)
+    _check_access(listen_urls, flags, has_tls=client_tls is not None)
+    advertised_urls = _advertised(options, flags, listen_urls)
+    metrics_urls: list[Url] = []
     if "listen-metrics-urls" in flags:
-        monitoring = parse_urls(*flags["listen-metrics-urls"])
-    monitors = _endpoints(monitoring, tls)
+        metrics_urls = parse_urls(*flags["listen-metrics-urls"])
+    metrics_endpoints = _endpoints(metrics_urls, client_tls)
     limits = _limits(options, flags)
     peer_files = peer_tls_files(flags)
     data_dir = Path(flags["data-dir"].value) if "data-dir" in flags else None
     if options.cluster is None and _starts_as_etcd(flags):
-        node_id = options.node or flags.get("name", Flag("default", "")).value
+        node_id = options.node or flags.get("name", Flag("default", source="")).value
         data_dir = _check_data_dir(data_dir or Path(f"{node_id}.etcd"))
         cluster = cluster_from_flags(flags, node_id, data_dir)
-        scheme = "https" if cluster.tls else "http"
+        peer_scheme = "https" if cluster.tls else "http"
     else:
-        file = options.cluster or _default_cluster_file(listen[0].address)
-        cluster = read_cluster_file(file)
+        cluster_file = options.cluster or _default_cluster_file(listen_urls[0].address)
+        cluster = read_cluster_file(cluster_file)
         node_id = _node_in(cluster, options.node)
-        data_dir = _check_data_dir(data_dir or file.parent / f"{cluster.name}-{node_id}")
-        scheme = "paxos"
+        data_dir = _check_data_dir(data_dir or cluster_file.parent / f"{cluster.name}-{node_id}")
+        peer_scheme = "paxos"
     if cluster.access is not None:
         log.warning("[access] protects only the peer port: every etcd client has all rights")
     peer_tls = None
@@ -73,11 +73,11 @@ def settings_from(options: argparse.Namespace, flags: Flags) -> Settings:
         node_id=node_id,
         data_dir=data_dir,
         endpoints=endpoints,
-        urls=urls,
+        urls=advertised_urls,
         limits=limits,
-        monitoring=monitors,
+        monitoring=metrics_endpoints,
         peer_tls=peer_tls,
-        peer_scheme=scheme,
+        peer_scheme=peer_scheme,
     )
 
 
@@ -207,7 +207,7 @@ def _client_url(text: str, source: str, scheme: str) -> str:
 
 
 def _tls_context(flags: Flags) -> ssl.SSLContext | None:
-    """As in etcd, a trusted CA makes client certificates mandatory, even without the switch."""
+    """As in etcd, a trusted CA requires client certificates, even without --client-cert-auth."""
     if is_on(flags, "client-cert-auth") and "trusted-ca-file" not in flags:
         raise MisuseError(f"{flags['client-cert-auth'].source} needs --trusted-ca-file")
     if not any(name in flags for name in ("cert-file", "key-file", "trusted-ca-file")):
@@ -249,7 +249,7 @@ def _limits(options: argparse.Namespace, flags: Flags) -> Limits:
 
 def _retention(flags: Flags) -> dict[str, Any]:
     """Return the fields of `Limits` that etcd's flags for compaction set."""
-    mode = flags.get("auto-compaction-mode", Flag("periodic", ""))
+    mode = flags.get("auto-compaction-mode", Flag("periodic", source=""))
     if mode.value not in ("periodic", "revision"):
         raise MisuseError(f"{mode.source} must be periodic or revision, not {mode.value!r}")
     retention = flags.get("auto-compaction-retention")

@@ -71,23 +71,25 @@ class WatchHub:
     def notify(self) -> None:
         """Mark the watchers whose keys have changed since the last call."""
         store = self.store()
-        first = self._revision + 1
+        first_new_revision = self._revision + 1
         self._revision = store.state.revision
-        if not self.watchers or first > self._revision:
+        if not self.watchers or first_new_revision > self._revision:
             return
-        changes = store.keys.changes(first, STEP)
-        if first < store.keys.oldest or len(changes) >= STEP:  # let each watcher look for itself
+        changes = store.keys.changes(first_new_revision, STEP)
+        if first_new_revision < store.keys.oldest or len(changes) >= STEP:
+            # The changes are compacted or too many, so let each watcher look for itself.
             for watcher in self.watchers:
-                watcher.stream.mark(watcher, first)
+                watcher.stream.mark(watcher, first_new_revision)
             return
-        keys = sorted({record.key for record in changes})
-        for key in keys:
+        changed_keys = sorted({record.key for record in changes})
+        for key in changed_keys:
             for watcher in self._by_key.get(key, ()):
-                watcher.stream.mark(watcher, first)
+                watcher.stream.mark(watcher, first_new_revision)
         for watcher in self._ranges:
-            index = bisect_left(keys, watcher.keys.start)
-            if index < len(keys) and watcher.keys.covers(keys[index]):
-                watcher.stream.mark(watcher, first)
+            # If any changed key is in the range, the first one at or after its start is.
+            index = bisect_left(changed_keys, watcher.keys.start)
+            if index < len(changed_keys) and watcher.keys.covers(changed_keys[index]):
+                watcher.stream.mark(watcher, first_new_revision)
 
 
 class WatchStream:
@@ -160,19 +162,20 @@ class WatchStream:
 
     def _create(self, request: Any) -> list[Any]:
         state = self._hub.store().state
+        # An empty key stands for the smallest key. An ID or a start revision of 0 is unset.
         keys = KeyRange.of(request.key or b"\0", request.range_end)
         reason = self._refusal(request.watch_id, keys)
         if reason:
             return [self._response(ALL_WATCHERS, created=True, canceled=True, cancel_reason=reason)]
         watch_id = request.watch_id or self._unused_id()
-        start = request.start_revision or state.revision + 1
-        watcher = Watcher(self, watch_id, keys, start, request)
+        start_revision = request.start_revision or state.revision + 1
+        watcher = Watcher(self, watch_id, keys, start_revision, request)
         self._watchers[watch_id] = watcher
         self._hub.add(watcher)
         created = self._response(watch_id, created=True)
-        if start < state.compacted:
+        if start_revision < state.compacted:
             return [created, self._cancel(watcher, compact_revision=state.compacted)]
-        self.mark(watcher, start)
+        self.mark(watcher, start_revision)
         return [created]
 
     def _unused_id(self) -> int:
@@ -205,6 +208,7 @@ class WatchStream:
         size = 0
         changes = store.keys.changes(watcher.next_revision, STEP)
         for record in changes:
+            # End a full response only between revisions, so that none is split.
             starts_revision = record.mod_revision >= watcher.next_revision
             if size > MAX_RESPONSE_BYTES and starts_revision:
                 break
@@ -213,7 +217,7 @@ class WatchStream:
             if watcher.keys.covers(record.key) and hiding_filter not in watcher.request.filters:
                 size += self._add_event(response, record, watcher.request.prev_kv)
         if changes and watcher.next_revision <= store.state.revision:
-            self._behind[watcher] = None
+            self._behind[watcher] = None  # queue it for another turn
         return [response] if response.events else []
 
     def _add_event(self, response: Any, record: Record, with_previous: bool) -> int:
