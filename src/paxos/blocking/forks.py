@@ -36,6 +36,7 @@ async def reconnected(cluster: ObjectCluster, keep: list[object]) -> AsyncGenera
     client = LogClient(inherited._cluster, tls=inherited._tls)
     client.cluster_id = inherited.cluster_id
     async with client:
+        # `_attach` overwrites attributes of the cluster, so keep their old values alive.
         keep.extend(vars(cluster).values())
         cluster._attach(client, server=None)
         async with _closing(cluster, cancel_holders=True):

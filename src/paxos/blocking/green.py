@@ -139,8 +139,8 @@ class NativeThread:
             logger.filters = [*logger.filters, self._divert]
         start_native_thread = _unpatched("start_new_thread")
         start_native_thread(self._run_beside_greenlets, ())
-        process = os.getpid()  # a greenlet survives a fork
-        while (not self._has_ended or self._relayed) and os.getpid() == process:
+        original_pid = os.getpid()  # a greenlet survives a fork
+        while (not self._has_ended or self._relayed) and os.getpid() == original_pid:
             if self._relayed:
                 callback = self._relayed.popleft()
                 callback()
@@ -148,7 +148,9 @@ class NativeThread:
                 time.sleep(POLL_INTERVAL)
         for logger in loggers:
             logger.filters = [other for other in logger.filters if other != self._divert]
-        if os.getpid() != process:  # `threading` has forgotten this thread, and fails if it exits
+        if os.getpid() != original_pid:
+            # In a forked child, `threading` has forgotten this thread, and fails if it exits. So
+            # block forever.
             threading.Event().wait()
 
     def _divert(self, record: logging.LogRecord) -> bool:

@@ -90,6 +90,7 @@ class AcquiredLock(HeldLock):
             settler.is_done = True
             raise
         settler.is_done = True
+        # If the cluster was closed first, the release did not run, and could not report a loss.
         if not has_run and self.is_lost:
             raise self.lost()
 
@@ -180,7 +181,7 @@ def wait_for_job(portal: Portal, request: Request[handles.ReceivedJob[V]]) -> Re
 def _wait_for_handle(portal: Portal, request: Request[H], wrap: Callable[[H], W]) -> W:
     """Run a request. If an interrupt comes too late to cancel it, release the handle instead."""
     caller = threading.current_thread()
-    arrived: list[H] = []
+    arrived: list[H] = []  # holds the handle once the request has succeeded
 
     async def wait() -> H:
         CALLING_THREAD.set(caller)

@@ -153,6 +153,7 @@ class LoopThread:
             return
 
         def interrupted(_: object) -> None:
+            """Wake the caller if the task ends early, as when it is canceled before it starts."""
             self._end(call, INTERRUPTED)
 
         async def complete() -> None:
@@ -161,7 +162,9 @@ class LoopThread:
             except Exception as error:  # noqa: BLE001 - the caller raises it
                 call.error = error
             self._end(call)
-            task.remove_done_callback(interrupted)  # so the loop sleeps, and frees the GIL
+            # `task` is bound below, before this runs. Without a callback to run, the loop can
+            # sleep at once, which frees the GIL for the caller.
+            task.remove_done_callback(interrupted)
 
         task = asyncio.create_task(complete())
         call.task = task

@@ -42,6 +42,8 @@ class Portal:
     ) -> None:
         """Prepare to enter `connect` or `join`, on a new thread or on another portal's thread."""
         self.root = TaskBlock(inner)
+        """The outermost block, which keeps the cluster open."""
+
         self.is_closing = False
         self._owns_thread = isinstance(host, LoopThread)
         self._thread: LoopThread = host if isinstance(host, LoopThread) else host._thread
@@ -87,13 +89,13 @@ class Portal:
 
     def _reconnect(self) -> None:
         """Start this process's thread and client, unless another thread has just done so."""
-        inherited = self._thread
+        old_thread = self._thread
         cluster = self._cluster
         if self.is_closing or cluster is None:
             return
-        if type(inherited) is not LoopThread:  # a test cluster exists only in the parent
+        if type(old_thread) is not LoopThread:  # a test cluster exists only in the parent
             return
-        if not self._is_deferred and not inherited.is_forked:
+        if not self._is_deferred and not old_thread.is_forked:
             return
         if expects_unsafe_forks():
             log.warning(
@@ -102,7 +104,7 @@ class Portal:
                 UWSGI_HOOKS,
             )
         thread = LoopThread()
-        root = TaskBlock(reconnected(cluster, inherited.kept))
+        root = TaskBlock(reconnected(cluster, old_thread.kept))
         try:
             thread.start()
             thread.run(root.enter())
@@ -112,7 +114,8 @@ class Portal:
         self.root = root
         self._blocks = {}
         thread.kept += [self.root, self._blocks]
-        self._thread = thread  # last, because other threads test these two without the lock
+        # Set these two last, because other threads test them without the lock.
+        self._thread = thread
         self._is_deferred = False
         atexit.register(self.abort)  # `multiprocessing` may have dropped the parent's handlers
 
@@ -146,7 +149,7 @@ class Portal:
         forwarded = _forwardable(error)
         traceback = None if error is None else error.__traceback__
 
-        async def leave() -> bool:
+        async def leave_on_loop() -> bool:
             try:
                 return await block.leave(forwarded)
             finally:
@@ -154,7 +157,7 @@ class Portal:
                     self._blocks.pop(block, None)
 
         try:
-            return self._thread.run(leave())
+            return self._thread.run(leave_on_loop())
         except Exception as raised:
             if error is None:
                 raise
@@ -210,7 +213,7 @@ class Portal:
                 return
         try:
             with suppress(ClosedError):
-                if self._cluster is None:
+                if self._cluster is None:  # opening did not finish
                     self._thread.run(self.root.abort())
                 else:
                     self.leave(self.root, error)
