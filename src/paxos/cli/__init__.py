@@ -52,11 +52,11 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if options.command is None:
         parser.print_help(sys.stderr)
         parser.exit(MISUSED)
-    errors = Output(stderr=True)
+    error_output = Output(stderr=True)
     if getattr(options, "log_format", "text") == "json":  # only `paxos node` has it
         from paxos.cli.logs import LoggedOutput  # noqa: PLC0415 - keeps startup fast
 
-        errors = LoggedOutput(logging.ERROR)
+        error_output = LoggedOutput(logging.ERROR)
     text_stream = sys.stderr if files_on_stdout(options) else sys.stdout
     try:
         with redirect_stdout(text_stream):
@@ -64,12 +64,12 @@ def main(arguments: Sequence[str] | None = None) -> int:
         if isinstance(result, dict):
             result = {"ok": code == OK, **result}
             if "error" in result:
-                errors.print(f"paxos: {result['error']}")
+                error_output.print(f"paxos: {result['error']}")
         if options.json and result is not None:
             write_line(encode_json(result))
     except OSError as error:  # not handled by any command, such as stdout on a full disk
         discard_output()
-        errors.print(f"paxos: {_message_of(error)}")
+        error_output.print(f"paxos: {_message_of(error)}")
         return FAILED
     return code
 

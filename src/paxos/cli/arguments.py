@@ -132,7 +132,9 @@ class Command(argparse.ArgumentParser):
             words = self._split_off_program(words)
         self.wants_json = "--json" in words
         if self.takes_text:
+            # A lone `-` means standard input, unless it comes right after `--`.
             self.set_defaults(dash_is_text=("--", "-") in pairwise(words))
+            # From here on, this only decides whether `error` hints at using `--`.
             self.takes_text = any(self._is_unknown_option(word) for word in words)
 
         options, unknown = super().parse_known_args(words, namespace)
@@ -140,10 +142,10 @@ class Command(argparse.ArgumentParser):
             self.error("put the command to run after --, as in NAME -- ./report.sh")
         if unknown:
             self.error(f"unknown arguments: {' '.join(unknown)}")
-        outputs = files_on_stdout(options)
+        stdout_uses = files_on_stdout(options)
         if getattr(options, "json", False):
-            outputs += 1
-        if outputs > 1:
+            stdout_uses += 1
+        if stdout_uses > 1:
             self.error("standard output can carry only one file, or the --json result: name a file")
         return options, unknown
 
@@ -252,7 +254,7 @@ def _add_diagrams(arguments: ArgumentGroup) -> None:
 
 def _add_demo(commands: Subparsers) -> None:
     text = "start real node processes and kill some: the others still agree"
-    demo = _command(commands, "demo", "demo.command:demo", text, "--nodes 5 --seed 7")
+    demo = _command(commands, "demo", "demo.command:demo", text, example="--nodes 5 --seed 7")
     _add_flag(demo, "--log", "run a log of three nodes, kill its leader, and replace a member")
     _add(demo, "--nodes N", "number of nodes, 3 to 9 (default: 5)", type=int)
     _add(demo, "--seed N", "decides which nodes are killed, and when (default: random)", type=int)
@@ -263,12 +265,14 @@ def _add_demo(commands: Subparsers) -> None:
 
 def _add_node_commands(commands: Subparsers) -> None:
     text = "create the data directory of a new node"
-    init = _command(commands, "init", "node:init", text, "--node A ./a")
+    init = _command(commands, "init", "node:init", text, example="--node A ./a")
     _add(init, "--node ID", "the node's ID in the cluster", required=True)
     _add_cluster(init)
     init.add_argument("data_dir", type=file_name, metavar="DIR", help="the new data directory")
 
-    node = _command(commands, "node", "node:run_node", "run a node until SIGTERM", "--node A")
+    node = _command(
+        commands, "node", "node:run_node", "run a node until SIGTERM", example="--node A"
+    )
     text = "the node's ID. On its first start, the node bootstraps the cluster with its peers"
     _add(node, "--node ID", text)
     text = "json: write the log and all messages as one JSON object per line (default: text)"
@@ -278,25 +282,26 @@ def _add_node_commands(commands: Subparsers) -> None:
     node.add_argument("data_dir", type=file_name, metavar="DIR", help=text, nargs="?")
 
     text = "show the contents of a data directory or backup, and check its integrity"
-    inspect = _command(commands, "inspect", "node:inspect", text, "./a")
+    inspect = _command(commands, "inspect", "node:inspect", text, example="./a")
     text = "a node's data directory, or a backup; - reads a backup from standard input"
     inspect.add_argument("data_dir", type=file_to_read, metavar="DIR", help=text)
 
     text = "create a cluster's TLS certificates, and the authority that signs its tokens"
-    certs = _command(commands, "certs", "certs:make_certificates", text, "")
+    certs = _command(commands, "certs", "certs:make_certificates", text, example="")
     _add_cluster(certs)
 
 
 def _add_tokens(commands: Subparsers) -> None:
     text = "create, list or revoke tokens, which clients take from $PAXOS_TOKEN"
-    tokens = _command(commands, "tokens", "tokens:tokens", text, "create web --role writer")
+    tokens = _command(commands, "tokens", "tokens:tokens", text, example="create web --role writer")
     _add_cluster(tokens)
     actions = tokens.add_subparsers(dest="action", metavar="ACTION", title="actions")
     for name, text in (
         ("list", "print the ID and role of each token (the default)"),
         ("create", "print a new token"),
         ("revoke", "add a token to the list of revoked tokens, which running nodes reload"),
-    ):  # without defaults, which would override the options that precede the action
+    ):
+        # An action has no defaults, because they would override the options that precede it.
         action = actions.add_parser(name, help=text, argument_default=argparse.SUPPRESS)
         _add_flag(action, "--json", JSON_HELP)
         _add(action, "--cluster FILE", "the cluster file, as for `paxos certs`", type=file_name)
@@ -314,20 +319,22 @@ def _add_tokens(commands: Subparsers) -> None:
 
 def _add_client_commands(commands: Subparsers) -> None:
     text = "show the status of each node"
-    status = _command(commands, "status", "status:status", text, "--watch")
+    status = _command(commands, "status", "status:status", text, example="--watch")
     _add_flag(status, "--watch", "refresh every 2 seconds until Ctrl-C (log mode only)")
 
     text = "propose a value to a single-decision cluster, and print the chosen value"
-    decide = _command(commands, "decide", "client:decide", text, "tea --node A")
+    decide = _command(commands, "decide", "client:decide", text, example="tea --node A")
     _add(decide, "VALUE", "the value to propose; - is standard input")
     for command in (status, decide):
         _add(command, "--node ID", "contact only this node")
 
     text = "set a key in a separate store, which the shared objects cannot see"
-    put = _command(commands, "put", "client:put", text, "tea hot")
-    get = _command(commands, "get", "client:get", "print a value that `put` has stored", "tea")
+    put = _command(commands, "put", "client:put", text, example="tea hot")
+    get = _command(
+        commands, "get", "client:get", "print a value that `put` has stored", example="tea"
+    )
     text = "print a value that `put` has stored, each time it changes"
-    watch = _command(commands, "watch", "client:watch", text, "tea")
+    watch = _command(commands, "watch", "client:watch", text, example="tea")
     for command in (put, get, watch):
         command.description = f"{command.description} {SEPARATE_STORE}"
     _add(put, "KEY", "any text")
@@ -337,23 +344,27 @@ def _add_client_commands(commands: Subparsers) -> None:
     _add_flag(get, "--stale", "read from any node, even without a quorum; the value may be old")
 
     text = "list or change the members of a log"
-    members = _command(commands, "members", "client:members", text, "--add D --remove B")
+    members = _command(commands, "members", "client:members", text, example="--add D --remove B")
     for name, text in (
         ("--add ID[=HOST:PORT]", "add a running node as a voting member"),
         ("--remove ID", "remove a member; its process exits once it is no longer needed"),
         ("--move ID[=HOST:PORT]", "change the address of a member"),
     ):
         _add(members, name, f"{text} (repeatable)", action="append", default=[])
-    _add_number(members, "--phase1", 1, "promises that form a quorum (default: unchanged)")
-    _add_number(members, "--phase2", 1, "votes that form a quorum (default: unchanged)")
+    _add_number(
+        members, "--phase1", minimum=1, text="promises that form a quorum (default: unchanged)"
+    )
+    _add_number(
+        members, "--phase2", minimum=1, text="votes that form a quorum (default: unchanged)"
+    )
     _add_flag(members, "--force", "make the change even if it leaves no quorum of running members")
 
     text = "transfer the leadership of a log to another member"
-    transfer = _command(commands, "transfer", "transfer:transfer", text, "B")
+    transfer = _command(commands, "transfer", "transfer:transfer", text, example="B")
     _add(transfer, "ID", "the member that should become the leader")
 
     text = "activate a new version of the commands, after a rolling upgrade"
-    activate = _command(commands, "activate", "client:activate", text, "2")
+    activate = _command(commands, "activate", "client:activate", text, example="2")
     _add(activate, "VERSION", "a version that every member's code supports", type=whole_number(1))
 
     for command in (decide, put, get, watch):
@@ -380,15 +391,16 @@ def _add_objects(commands: Subparsers) -> None:
         ("watch", "print each entry and then each change as a line of JSON, until Ctrl-C"),
         ("dump", "write the contents of all objects as JSON Lines"),
         ("load", "create the objects of a dump, none of which may exist"),
-    ):  # without defaults, which would override the options that precede the action
+    ):
+        # An action has no defaults, because they would override the options that precede it.
         action = actions.add_parser(name, help=text, argument_default=argparse.SUPPRESS)
         action.takes_text = True
         _add_flag(action, "--json", JSON_HELP)
         if name not in {"list", "dump", "load"}:
             _add(action, "NAME", "the name of the object")
         if name in {"get", "set", "delete"}:
-            key = "a key of a dict or an item of a set, as JSON; a string needs no quotes"
-            _add(action, "KEY", key, nargs=None if name == "set" else "?", default=None)
+            key_help = "a key of a dict or an item of a set, as JSON; a string needs no quotes"
+            _add(action, "KEY", key_help, nargs=None if name == "set" else "?", default=None)
 
     set_key = actions.choices["set"]
     _add(set_key, "VALUE", "the value, as JSON; a string needs no quotes; - is standard input")
@@ -415,12 +427,14 @@ def _add_objects(commands: Subparsers) -> None:
 
 def _add_lock_commands(commands: Subparsers) -> None:
     text = "list the locks that are held, with the host and PID of each holder and waiter"
-    locks = _command(commands, "locks", "locks:locks", text, "--force-release report")
+    locks = _command(commands, "locks", "locks:locks", text, example="--force-release report")
     _add(locks, "--force-release NAME", "take this lock away from its holders")
     _add(locks, "--timeout SECONDS", TIMEOUT_HELP, type=positive_duration, default=10.0)
 
     text = "run a command while holding a lock, and exit with its status"
-    lock = _command(commands, "lock", "locks:lock", text, "report --once-per 1h -- ./report.sh")
+    lock = _command(
+        commands, "lock", "locks:lock", text, example="report --once-per 1h -- ./report.sh"
+    )
     lock.takes_program = True
     lock.usage = "paxos lock NAME [options] -- COMMAND [ARGUMENT ...]"
     _add(lock, "NAME", "the lock. The command gets its token as $PAXOS_FENCING_TOKEN")
@@ -436,7 +450,7 @@ def _add_lock_commands(commands: Subparsers) -> None:
 
 def _add_backup_commands(commands: Subparsers) -> None:
     text = "write the cluster's state to a backup file"
-    backup = _command(commands, "backup", "backup:backup", text, "shop.backup")
+    backup = _command(commands, "backup", "backup:backup", text, example="shop.backup")
     text = "the backup file, which is replaced if it exists; - is standard output"
     _add(backup, "FILE", text, type=file_to_write)
     _add(backup, "--node ID", "take the state from this node (default: any node)")
@@ -449,7 +463,9 @@ def _add_backup_commands(commands: Subparsers) -> None:
     _add_connection(backup)
 
     text = "create a data directory from a backup, for a node of a new cluster"
-    restore = _command(commands, "restore", "backup:restore_node", text, "shop.backup --node A ./a")
+    restore = _command(
+        commands, "restore", "backup:restore_node", text, example="shop.backup --node A ./a"
+    )
     text = "the backup, which must be the same for all nodes; - is standard input"
     _add(restore, "FILE", text, type=file_to_read)
     restore.add_argument("data_dir", type=file_name, metavar="DIR", help="the new data directory")
@@ -484,11 +500,11 @@ def _add_cluster(*commands: argparse.ArgumentParser) -> None:
 
 def _add_learning_commands(commands: Subparsers) -> None:
     text = "list the rules of Paxos, or explain one with a quiz question"
-    rules = _command(commands, "rules", "rules:rules", text, "adopts-the-highest")
+    rules = _command(commands, "rules", "rules:rules", text, example="adopts-the-highest")
     _add(rules, "RULE", "the rule to explain", nargs="?")
 
     text = "play a scenario step by step, or list the scenarios"
-    replay = _command(commands, "replay", "replay:replay", text, "02 --svg run.svg")
+    replay = _command(commands, "replay", "replay:replay", text, example="02 --svg run.svg")
     text = "a file, - for standard input, or the name or number of a scenario in the list"
     _add(replay, "SCENARIO", text, nargs="?")
     _add_flag(replay, "--rewrite", "update the file with the current output")
@@ -496,10 +512,12 @@ def _add_learning_commands(commands: Subparsers) -> None:
     _add_diagrams(replay)
 
     text = "play with Paxos in the browser: deliver messages, crash nodes, rewind"
-    lab = _command(commands, "lab", "lab:lab", text, "03")
+    lab = _command(commands, "lab", "lab:lab", text, example="03")
     _add(lab, "SCENARIO", "a file, a scenario of `replay`, or a copied exercise", nargs="?")
     _add_own_code(lab)
-    _add_number(lab, "--port", 1, "the port to listen on (default: 8023, or a free one)")
+    _add_number(
+        lab, "--port", minimum=1, text="the port to listen on (default: 8023, or a free one)"
+    )
     _add_flag(lab, "--no-browser", "only print the address")
     text = "export the lab as a static website (uses npm and pip)"
     _add(lab, "--site DIR", text, type=directory_to_write)
@@ -511,9 +529,11 @@ def _add_sim(commands: Subparsers) -> None:
     command = _command(commands, "sim", "simulate:simulate", text, example)
 
     runs = command.add_argument_group("seeds")
-    _add_number(runs, "--seeds", 1, "number of runs (default: 1000)", default=1000)
-    _add_number(runs, "--first-seed", 0, "seed of the first run (default: 0)", default=0)
-    _add_number(runs, "--seed", 0, "run only this seed, and show its details")
+    _add_number(runs, "--seeds", minimum=1, text="number of runs (default: 1000)", default=1000)
+    _add_number(
+        runs, "--first-seed", minimum=0, text="seed of the first run (default: 0)", default=0
+    )
+    _add_number(runs, "--seed", minimum=0, text="run only this seed, and show its details")
 
     cluster = command.add_argument_group("cluster and faults")
     text = "number of members, chosen for each run (default: 3..5)"
@@ -532,7 +552,9 @@ def _add_sim(commands: Subparsers) -> None:
     _add_own_code(cluster)
 
     campaign = command.add_argument_group("execution and output")
-    _add_number(campaign, "--workers", 1, "number of processes (default: one per core)")
+    _add_number(
+        campaign, "--workers", minimum=1, text="number of processes (default: one per core)"
+    )
     _add(campaign, "--dask ADDRESS", "run on the Dask cluster with this scheduler")
     _add_flag(campaign, "--until-failure", "stop at the first failure, and shrink it")
     _add(campaign, "--save DIR", "write shrunk failures to this directory", type=directory_to_write)
@@ -547,15 +569,21 @@ def _add_checkers(commands: Subparsers) -> None:
     _add_diagrams(command)
 
     text = "prove that the roles never choose two values, for any number of ballots"
-    command = _command(commands, "prove", "prove:run_proof", text, "--with my.py:MyAcceptor")
+    command = _command(
+        commands, "prove", "prove:run_proof", text, example="--with my.py:MyAcceptor"
+    )
     command.arguments_module = "paxos.cli.prove"
 
     text = "check whether a recorded history is linearizable"
-    check = _command(commands, "check", "check:check", text, "history.jsonl --model register")
+    check = _command(
+        commands, "check", "check:check", text, example="history.jsonl --model register"
+    )
     text = "the history, as JSON lines; - is standard input"
     check.add_argument("history", type=file_to_read, metavar="FILE", help=text)
     text = "the data type that the clients used; kv is a key-value store"
     models = "register", "kv", "counter", "queue"
     check.add_argument("--model", required=True, choices=models, help=text)
-    _add_number(check, "--states", 1, "stop the search for a key after N configurations")
+    _add_number(
+        check, "--states", minimum=1, text="stop the search for a key after N configurations"
+    )
     _add(check, "--seconds S", "stop after S seconds", type=positive_duration)

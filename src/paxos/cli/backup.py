@@ -26,8 +26,9 @@ def backup(options: argparse.Namespace, out: Output) -> Answer:
     """Back up a running cluster, or one node's data directory."""
     file = options.file
     data_dir = options.data_dir
+    user_class = options.own  # the value of --with
     if data_dir is None:
-        if options.own is not None:
+        if user_class is not None:
             raise MisuseError("a running node already has its state machine class: omit --with")
         cluster = cluster_of(options)
         if options.node:
@@ -38,7 +39,7 @@ def backup(options: argparse.Namespace, out: Output) -> Answer:
     else:
         if options.node is not None:
             raise MisuseError("a data directory belongs to a single node: omit --node")
-        machine = _machine_named(machine_in(data_dir), data_dir, options.own)
+        machine = _machine_named(machine_in(data_dir), data_dir, user_class)
         info = create_backup_from_dir(data_dir, file, machine)
     out.print(f"Wrote {name_of_file(file)}: {_summary(info)}")
     if data_dir is not None:
@@ -103,7 +104,7 @@ def _as_json(info: LogBackup) -> dict[str, Any]:
     }
 
 
-def _machine_named(name: str, data_dir: Path, own: str | None) -> Make[StateMachine]:
+def _machine_named(name: str, data_dir: Path, user_class: str | None) -> Make[StateMachine]:
     """Return the state machine class with this name, with shared objects added if possible.
 
     Raises `MisuseError` for a user's class that was not given with `--with`.
@@ -111,15 +112,15 @@ def _machine_named(name: str, data_dir: Path, own: str | None) -> Make[StateMach
     # Importing the objects is slow, and only this function needs them.
     from paxos.objects.combined import EmptyMachine, with_objects  # noqa: PLC0415 - see above
 
-    if own is not None:
-        machine = _own_class(own)
-        is_typed = issubclass(machine, TypedStateMachine) and machine.undoes_failures
-        return with_objects(machine) if is_typed else machine
-    for known in (KeyValues, EmptyMachine):
-        if name in {"", name_of(known())}:
-            return with_objects(known)
-    for installed in entry_points(group="plain_paxos.state_machines", name=name):
-        make: Make[StateMachine] = installed.load()
+    if user_class is not None:
+        machine = _own_class(user_class)
+        supports_objects = issubclass(machine, TypedStateMachine) and machine.undoes_failures
+        return with_objects(machine) if supports_objects else machine
+    for built_in in (KeyValues, EmptyMachine):
+        if name in {"", name_of(built_in())}:  # the name is empty if the node has never run
+            return with_objects(built_in)
+    for entry_point in entry_points(group="plain_paxos.state_machines", name=name):
+        make: Make[StateMachine] = entry_point.load()
         return make
     raise MisuseError(
         f"{data_dir} holds the state of your class {name}: specify its file, as in --with "

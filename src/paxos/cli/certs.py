@@ -39,6 +39,9 @@ T = TypeVar("T")
 
 LIFETIME = timedelta(days=3650)
 
+PUBLIC_MODE = 0o666
+"""The mode of a file that holds no secret. Only the umask restricts it."""
+
 MISSING_TLS = """first add a [tls] section to {}, to say where the certificates go:
 
 [tls]
@@ -68,14 +71,17 @@ def make_certificates(options: argparse.Namespace, out: Output) -> Answer:
     if len(set(paths)) < len(paths):
         raise MisuseError("each node needs its own certificate: write {node} in its path")
 
-    signer = authority.with_suffix(".key")
-    # The tokens' CA is independent, so the other certificates may all come from elsewhere.
+    authority_key = authority.with_suffix(".key")
+    # With `[access]`, the user may want only the tokens' CA, which is independent. If all other
+    # certificates exist, the key that signed them is then not needed.
     is_complete = all(certificate.exists() for certificate in certificates)
-    needs_signer = cluster.access is None or not is_complete
+    needs_authority_key = cluster.access is None or not is_complete
     if not authority.exists():
-        make_certificate("authority", x509.DNSName("authority"), authority, signer, signed_by=None)
-    elif needs_signer and not signer.exists():
-        raise MisuseError(f"{signer} does not exist, but is needed to sign new certificates")
+        make_certificate(
+            "authority", x509.DNSName("authority"), authority, authority_key, signed_by=None
+        )
+    elif needs_authority_key and not authority_key.exists():
+        raise MisuseError(f"{authority_key} does not exist, but is needed to sign new certificates")
 
     created: list[str] = []
     for name, entry in files.items():
@@ -84,7 +90,7 @@ def make_certificates(options: argparse.Namespace, out: Output) -> Answer:
             out.print(f"{name}  {certificate} exists, and is kept")
             continue
         host = _host_of(name, cluster)
-        make_certificate(name, host, certificate, key, signed_by=(authority, signer))
+        make_certificate(name, host, certificate, key, signed_by=(authority, authority_key))
         out.print(f"{name}  {certificate}  {key}")
         created.append(name)
     if cluster.access is not None:
@@ -111,17 +117,17 @@ def _make_token_authority(access: Access, out: Output) -> None:
                 f"{access.revoked} does not exist: copy it from a node. If no token was ever "
                 "revoked, create an empty file"
             )
-        _write(access.revoked, REVOKED_HEADER, 0o666)
+        _write(access.revoked, REVOKED_HEADER, PUBLIC_MODE)
     if access.authority.exists():
-        read_token_authority(access.authority)
+        read_token_authority(access.authority)  # raises unless it is a CA for tokens
         out.print(f"tokens  {access.authority} exists, and is kept")
         return
     key = _load_or_create_key(key_path)
     subject = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, TOKEN_ISSUER)])
     # No intermediate CAs, because nodes recognize a token by its direct issuer.
     constraints = x509.BasicConstraints(ca=True, path_length=0)
-    certificate = _sign(subject, key, None, constraints)
-    _write(access.authority, certificate.public_bytes(Encoding.PEM), 0o666)
+    certificate = _sign(subject, key, signed_by=None, constraints=constraints)
+    _write(access.authority, certificate.public_bytes(Encoding.PEM), PUBLIC_MODE)
     out.print(f"tokens  {access.authority}  {key_path}  {access.revoked}")
 
 
@@ -133,7 +139,7 @@ def make_token(tls: TLSFiles, access: Access, grant: Grant) -> str:
             raise MisuseError(
                 f"{path} does not exist: run `paxos certs` first, and create tokens on that host"
             )
-    read_token_authority(access.authority)
+    read_token_authority(access.authority)  # raises unless it is a CA for tokens
     subject = x509.Name(
         [
             x509.NameAttribute(x509.NameOID.ORGANIZATIONAL_UNIT_NAME, grant.role.value),
@@ -170,8 +176,7 @@ def make_certificate(
     hosts = x509.SubjectAlternativeName([host])
     private_key = _load_or_create_key(key)
     signed = _sign(subject, private_key, signed_by, constraints, hosts)
-    # A certificate is public, so only the umask restricts its mode.
-    _write(certificate, signed.public_bytes(Encoding.PEM), 0o666)
+    _write(certificate, signed.public_bytes(Encoding.PEM), PUBLIC_MODE)
 
 
 def _sign(
@@ -210,7 +215,7 @@ def _sign(
         public_key=key.public_key(),
         serial_number=x509.random_serial_number(),
     )
-    builder = builder.not_valid_before(now - timedelta(days=1))
+    builder = builder.not_valid_before(now - timedelta(days=1))  # allow for clock skew
     builder = builder.not_valid_after(now + LIFETIME)
     builder = builder.add_extension(constraints, critical=True)
     builder = builder.add_extension(usage, critical=True)

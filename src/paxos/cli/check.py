@@ -27,22 +27,22 @@ def check(options: argparse.Namespace, out: Output) -> Answer:
     """Check a history. A malformed file is a usage error, not a failed check."""
     started = time.monotonic()
 
-    def watch(_states: int) -> str | None:
+    def reason_to_stop(_states: int) -> str | None:
         if options.seconds is not None and time.monotonic() - started > options.seconds:
             return f"the limit of {options.seconds:g} seconds was reached"
         return None
 
     model = MODELS[options.model]()
-    name = name_of_file(options.history)
+    file_name = name_of_file(options.history)
     try:
         history = read_history(options.history)
-        result = check_history(history, model, options.states or MAX_STATES, watch)
+        result = check_history(history, model, options.states or MAX_STATES, watch=reason_to_stop)
         if not any(operation.known for operation in history.operations):
             raise MisuseError("nothing to check: no operation has a result. Did the recorder run?")
     except PaxosError as error:
-        return MISUSED, {"error": f"{name}: {error}"}
+        return MISUSED, {"error": f"{file_name}: {error}"}
     except OSError as error:
-        return MISUSED, {"error": f"{name}: cannot be read: {error.strerror}"}
+        return MISUSED, {"error": f"{file_name}: cannot be read: {error.strerror}"}
     elapsed = time.monotonic() - started
     if history.ignored:
         out.print(f"ignored fields: {', '.join(history.ignored)}")
@@ -51,10 +51,10 @@ def check(options: argparse.Namespace, out: Output) -> Answer:
             f"line {history.back_in_time} has an earlier time than the event before it. Events "
             "are ordered by line: if you merged several files, sort them by time first"
         )
-    verdict = {True: "linearizable", False: "not linearizable", None: "unknown"}
+    verdicts = {True: "linearizable", False: "not linearizable", None: "unknown"}
     size = f"{plural(result.operations, 'operation')} in {plural(result.partitions, 'partition')}"
     effort = f"{plural(result.states, 'configuration')}, {elapsed:.2f} s"
-    out.print(f"{verdict[result.linearizable]}: {size}, {effort}")
+    out.print(f"{verdicts[result.linearizable]}: {size}, {effort}")
     answer = asdict(result) | {"seconds": round(elapsed, 3)}
     if result.conflict is not None:
         _show_conflict(result, result.conflict, out)
@@ -97,13 +97,14 @@ def _show_conflict(result: Linearizability, conflict: Conflict, out: Output) -> 
             "stopped."
         )
     if conflict.state is not Hint.VARIES:
-        before = f"{plural(conflict.prefix, 'operation')} returned before line"
-        order = f"They have a valid order, which ends with the value {_text(conflict.state)}."
-        out.print(f"\n{before} {conflict.impossible.returned}. {order}")
+        prefix_text = f"{plural(conflict.prefix, 'operation')} returned before line"
+        order_text = f"They have a valid order, which ends with the value {_text(conflict.state)}."
+        out.print(f"\n{prefix_text} {conflict.impossible.returned}. {order_text}")
 
 
 def timeline(operations: Sequence[Operation]) -> list[str]:
     """Draw one line per operation, with a bar from its invocation to its return."""
+    # A moment is a line number in the history. `or 0` stands in for a missing return.
     moments: set[int] = set()
     for operation in operations:
         moments.add(operation.invoked)
@@ -134,22 +135,22 @@ def _padded(cells: Sequence[str]) -> list[str]:
 
 
 def _describe(operation: Operation) -> str:
-    given = operation.input
-    answer = operation.output
-    match operation.f:
+    argument = operation.input
+    output = operation.output
+    match operation.f:  # the name of the function, as in a Jepsen history
         case "read" | "get" | "pop":
-            return f"{operation.f} -> {_text(answer)}"
-        case "add" if not isinstance(answer, Missing):
-            return f"add {_text(given)} -> {_text(answer)}"
-        case "cas" if isinstance(given, tuple):
-            expected_and_new = cast("tuple[object, ...]", given)
+            return f"{operation.f} -> {_text(output)}"
+        case "add" if not isinstance(output, Missing):
+            return f"add {_text(argument)} -> {_text(output)}"
+        case "cas" if isinstance(argument, tuple):
+            expected_and_new = cast("tuple[object, ...]", argument)
             change = " to ".join(_text(value) for value in expected_and_new)
-            failure = " -> another value was found" if answer is False else ""
+            failure = " -> another value was found" if output is False else ""
             return f"cas {change}{failure}"
         case "delete":
             return "delete"
         case _:
-            return f"{operation.f} {_text(given)}"
+            return f"{operation.f} {_text(argument)}"
 
 
 def _text(value: object) -> str:

@@ -165,7 +165,7 @@ def watch(options: argparse.Namespace, _: Output) -> Answer:
                 line = encode_json({"value": value}) if options.json else value
                 if line is None:
                     errors.print(f"there is no key {options.key!r}")
-                elif not write_line(line):
+                elif not write_line(line):  # standard output is closed, or has no reader
                     return
 
     _ask_log(options, follow)
@@ -218,6 +218,7 @@ def members(options: argparse.Namespace, out: Output) -> Answer:
         add=options.add,
         remove=options.remove,
         move=options.move,
+        # A quorum size of 0 means unchanged.
         phase1=options.phase1 or 0,
         phase2=options.phase2 or 0,
         force=options.force,
@@ -248,7 +249,8 @@ async def change_members(
     """Change the membership within `seconds`, and return the new members.
 
     The request is retried while a new node is still catching up, and if a reply is lost.
-    `wanted_members` describes the arguments.
+    `wanted_members` describes `add`, `remove` and `move`. `phase1` and `phase2` are the new quorum
+    sizes, or 0 to leave them unchanged.
     """
     now = asyncio.get_running_loop().time
     deadline = now() + seconds
@@ -281,6 +283,7 @@ async def change_members(
                 if now() + RETRY_DELAY > deadline:
                     raise
             except RefusedError as error:
+                # Only an addition is worth retrying, since its node may still be catching up.
                 # A retry that the deadline cuts short would turn a refusal into an unknown outcome.
                 round_trip = now() - asked_at
                 next_reply_at = now() + RETRY_DELAY + round_trip
@@ -288,6 +291,7 @@ async def change_members(
                 if is_final or next_reply_at + RETRY_DELAY > deadline:
                     if unknown_outcome is None:
                         raise
+                    # Despite this refusal, an earlier attempt may have succeeded.
                     raise unknown_outcome from error
             else:
                 return new_members
@@ -372,7 +376,7 @@ def wanted_members(
             raise MisuseError(
                 f"{node_id} is already a member: a node with a new disk needs a new node ID"
             )
-        members[node_id] = Member(node_id, "", address)
+        members[node_id] = Member(node_id, incarnation="", address=address)  # filled in later
     if not members:
         raise MisuseError("this would remove the last member: a cluster needs at least one")
     if add or move:

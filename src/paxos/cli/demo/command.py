@@ -37,9 +37,9 @@ def _play(options: argparse.Namespace, out: Output, directory: Path) -> Answer:
         verdict = Text("holds", "green") if check.holds else Text("BROKEN", "bold red")
         out.print(Text(f"{check.name:<12}"), verdict, Text(f"  {check.detail}"))
     answer = {"seed": seed, "seconds": round(demo.seconds, 3)} | demo.measurements(out)
-    flags = "--log" if options.log else f"--nodes {len(demo.nodes)}"
-    values = "".join(f" --value {shlex.quote(value)}" for value in options.value or ())
-    out.print(f"\nRun it again: paxos demo {flags} --seed {seed}{values}")
+    mode_flags = "--log" if options.log else f"--nodes {len(demo.nodes)}"
+    value_flags = "".join(f" --value {shlex.quote(value)}" for value in options.value or ())
+    out.print(f"\nRun it again: paxos demo {mode_flags} --seed {seed}{value_flags}")
     answer["checks"] = {check.name: check.holds for check in checks}
     answer["timeline"] = demo.entries
     broken = [check.name for check in checks if not check.holds]

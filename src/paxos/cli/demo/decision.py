@@ -107,15 +107,15 @@ class DecisionDemo(Demo[protocol.Status]):
             role = "the leader " if status is not None and status.leads else ""
             self.announce(f"has killed {role}{node_id} (SIGKILL)")
             await asyncio.sleep(downtime)
-            found = inspect_store(self.directory / node_id)
-            if found.state is None or found.report.owner is None:
-                raise FaultError(f"the disk of {node_id} is not sound: {found.problem}")
-            vote = found.state.accepted
-            held = "nothing" if vote is NOTHING_ACCEPTED else text(vote.value)
-            promised = f"promised {found.state.promised}, accepted {held}"
-            self.announce(f"restarts {node_id}; its disk: {promised}")
-            incarnation = found.report.owner.incarnation
-            self.recoveries.append(RestartedNode(node_id, found.state, incarnation))
+            disk = inspect_store(self.directory / node_id)
+            if disk.state is None or disk.report.owner is None:
+                raise FaultError(f"the disk of {node_id} is not sound: {disk.problem}")
+            vote = disk.state.accepted
+            accepted = "nothing" if vote is NOTHING_ACCEPTED else text(vote.value)
+            disk_summary = f"promised {disk.state.promised}, accepted {accepted}"
+            self.announce(f"restarts {node_id}; its disk: {disk_summary}")
+            incarnation = disk.report.owner.incarnation
+            self.recoveries.append(RestartedNode(node_id, disk.state, incarnation))
             await self.nodes[node_id].start()
 
     def watchers(self) -> list[Coroutine[Any, Any, None]]:
@@ -147,20 +147,20 @@ class DecisionDemo(Demo[protocol.Status]):
         answers = self._answers()
         values = {answer.value for answer in answers}
         has_agreement = len(values) == 1 and len(answers) == len(self.nodes)
-        answered = ", ".join(text(value) for value in values)
-        replies = f"{len(answers)} of {len(self.nodes)} nodes answer {answered}"
+        answered_values = ", ".join(text(value) for value in values)
+        agreement_detail = f"{len(answers)} of {len(self.nodes)} nodes answer {answered_values}"
 
         is_valid = bool(values) and values <= set(self.values)
-        proposed = f"the proposed values are {' and '.join(map(text, self.values))}"
+        validity_detail = f"the proposed values are {' and '.join(map(text, self.values))}"
 
         disks = {name: inspect_store(node.data_dir).state for name, node in self.nodes.items()}
         recovered = [self._has_recovered(node, disks[node.node_id]) for node in self.recoveries]
-        returned = ", ".join(recovery.node_id for recovery in self.recoveries)
-        restarted = f"restarted from disk with every promise and vote: {returned}"
+        restarted_ids = ", ".join(recovery.node_id for recovery in self.recoveries)
+        recovery_detail = f"restarted from disk with every promise and vote: {restarted_ids}"
         return [
-            DemoCheck("agreement", has_agreement, replies),
-            DemoCheck("validity", is_valid, proposed),
-            DemoCheck("recovery", bool(recovered) and all(recovered), restarted),
+            DemoCheck("agreement", has_agreement, agreement_detail),
+            DemoCheck("validity", is_valid, validity_detail),
+            DemoCheck("recovery", bool(recovered) and all(recovered), recovery_detail),
             self._chosen_on_disk(answers, disks),
             self.clean_stop(),
         ]
@@ -185,6 +185,7 @@ class DecisionDemo(Demo[protocol.Status]):
         """Check that a quorum of disks accepted the value, under the chosen ID or a later one."""
         holders: list[str] = []
         if answers:
+            # Nodes may have learned the value under different proposal IDs. Take the lowest.
             chosen_id, chosen_value = min(
                 (ProposalID(answer.number, answer.node_id), answer.value) for answer in answers
             )
@@ -193,10 +194,10 @@ class DecisionDemo(Demo[protocol.Status]):
                     continue
                 if disk.accepted.id >= chosen_id and disk.accepted.value == chosen_value:
                     holders.append(node_id)
-        holds = self.cluster.quorums.has_phase2(holders)
+        is_quorum = self.cluster.quorums.has_phase2(holders)
         names = ", ".join(holders) or "no node"
-        verdict = "a quorum" if holds else "no quorum"
-        return DemoCheck("on disk", holds, f"accepted on the disks of {names}: {verdict}")
+        verdict = "a quorum" if is_quorum else "no quorum"
+        return DemoCheck("on disk", is_quorum, f"accepted on the disks of {names}: {verdict}")
 
 
 def _accepted_id(state: DurableState[bytes]) -> ProposalID:
