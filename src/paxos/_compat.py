@@ -91,6 +91,7 @@ def compatible(target: T) -> T:
 
     for new, old in ATTRIBUTES.items():
         if isfunction(members.get(new)):
+            # Unlike `members`, `vars` has the wrapper from above, which accepts old keywords.
             setattr(target, old, vars(target)[new])
         elif new in members or new in target.__annotations__:
             setattr(target, old, _alias(new))
@@ -101,6 +102,7 @@ def compatible(target: T) -> T:
 
     fields = members.get("__match_args__")
     if fields:
+        # Positional `match` patterns now read the old names, which are aliases of the new ones.
         old_fields = tuple(ATTRIBUTES.get(name, name) for name in fields)
         setattr(target, "__match_args__", old_fields)  # noqa: B010 - mypy forbids the assignment
     return target
@@ -167,12 +169,12 @@ def _alias(name: str) -> property:
 def _with_old_keywords(function: Any) -> Any:
     code = unwrap(function).__code__
     parameters = code.co_varnames[: code.co_argcount + code.co_kwonlyargcount]
-    renamed = {KEYWORDS[new]: new for new in parameters if new in KEYWORDS}
-    if not renamed:
+    new_name_by_old = {KEYWORDS[new]: new for new in parameters if new in KEYWORDS}
+    if not new_name_by_old:
         return function
 
     def translate(keywords: dict[str, Any]) -> dict[str, Any]:
-        for old, new in renamed.items():
+        for old, new in new_name_by_old.items():
             if old in keywords:
                 if new in keywords:
                     raise MisuseError(f"`{old}` is the old name of `{new}`: pass only `{new}`")
@@ -186,5 +188,5 @@ def _with_old_keywords(function: Any) -> Any:
         return await function(*args, **translate(keywords))
 
     wrapper: Callable[..., Any] = call_async if iscoroutinefunction(function) else call
-    wrapper.__dict__["__renamed__"] = renamed
+    wrapper.__dict__["__renamed__"] = new_name_by_old  # for the test of the released API
     return wraps(function)(wrapper)

@@ -18,6 +18,7 @@ def lazy_exports(package: str, *modules: str) -> Callable[[str], object]:
             for module in modules:
                 members = vars(import_module(f"{package}.{module}"))
                 if name in members:
+                    # Cache it in the package, so that later lookups bypass `__getattr__`.
                     return namespace.setdefault(name, members[name])
         may_be_submodule = name.isidentifier() and not name.startswith("__")
         if may_be_submodule and find_spec(f"{package}.{name}"):
