@@ -73,12 +73,12 @@ def dump(options: argparse.Namespace, out: Output) -> Answer:
             return lines
 
     lines = run_request(read())  # first, so that an outage does not leave a partial file
-    texts = (json.encode(line) + b"\n" for line in lines)
+    encoded_lines = (json.encode(line) + b"\n" for line in lines)
     if _is_replaceable(options.file):
-        _replace_file(options.file.resolve(), texts)
+        _replace_file(options.file.resolve(), encoded_lines)
     else:
         with _opened(options.file, "wb") as file:
-            file.writelines(texts)
+            file.writelines(encoded_lines)
             file.flush()
     count = len({line.name for line in lines})
     out.print(f"Wrote {count} objects to {name_of_file(options.file)}")
@@ -168,15 +168,15 @@ async def _entry_lines(shared: Untyped) -> list[Line]:
     lifetimes = await shared._ask_about(Objects.lifetimes.call, list(entries))
     lines: list[Line] = []
     for (key, value), ttl_ms in zip(entries.items(), lifetimes, strict=True):
-        if ttl_ms == TRANSIENT:
+        if ttl_ms == TRANSIENT:  # the key is ephemeral, or no longer exists
             continue
         fields: dict[str, Any] = {}
-        if key != ONLY:
+        if key != ONLY:  # a counter has only this placeholder key
             fields |= _as_field("key", key)
-        if value != THERE:
+        if value != THERE:  # a set item has only this placeholder value
             fields |= _as_field("value", value)
         if ttl_ms is not None:
-            fields["ttl"] = max(ttl_ms, 1) / 1000
+            fields["ttl"] = max(ttl_ms, 1) / 1000  # in seconds, and never 0
         lines.append(Line(shared.name, shared.kind, **fields))
     return lines
 
@@ -200,7 +200,7 @@ def _parse(
     """Return the names of the objects in a dump, and the writes that create them."""
     objects: dict[str, Untyped] = {}
     writes: list[Write] = []
-    for number, text in enumerate(texts, 1):
+    for line_number, text in enumerate(texts, 1):
         if not text.strip():
             continue
         try:
@@ -212,7 +212,7 @@ def _parse(
             cluster.check_size(write.sized_as)
             writes.append(write)
         except (MisuseError, OverflowError, *UNREADABLE) as error:
-            raise MisuseError(f"{file}, line {number}: {error}. Nothing was loaded") from error
+            raise MisuseError(f"{file}, line {line_number}: {error}. Nothing was loaded") from error
     return set(objects), writes
 
 

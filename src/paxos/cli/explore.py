@@ -60,13 +60,14 @@ def explore(options: argparse.Namespace, out: Output) -> Answer:
     searches = searches_of(options, rule)
     if len(searches) > 1 and options.max_states is None:
         options.max_states = MAX_STATES_PER_SEARCH
-    with ProgressLine(out) as line:
-        only = invariant_of(rule) if rule else None
-        watch = watch_search(options, line)
-        plan = Plan(only, symmetry=not options.no_symmetry, watch=watch)
+    with ProgressLine(out) as progress_line:
+        only_invariant = invariant_of(rule) if rule else None
+        watch = watch_search(options, progress_line)
+        plan = Plan(only_invariant, symmetry=not options.no_symmetry, watch=watch)
         results = _run_searches(searches, plan, out)
-    exploration = Exploration(results, line.seconds, rule)
+    exploration = Exploration(results, progress_line.seconds, rule)
     exploration.show(out)
+    # `played` is the counterexample as a scenario, if there is one.
     if exploration.played is not None:
         if options.save is not None:
             write_text(options.save, exploration.played.text, out)
@@ -85,26 +86,27 @@ def _run_searches(searches: dict[str, Search], plan: Plan, out: Output) -> list[
     Two chosen values are easier to understand than the bug that causes them.
     """
     results: list[AnyResult] = []
-    lesser_violation: AnyResult | None = None
+    lesser_result: AnyResult | None = None  # a result whose violation is not in `SEVERE`
     extra_states = 0
     for label, search in searches.items():
         result = search(plan)
         if plan.only is None and result.violation and result.violation.invariant not in SEVERE:
             out.print(f"{': '.join(result.violation)}. Does that lead to two chosen values?")
-            lesser_violation = result
+            lesser_result = result
             plan = replace(plan, only=AGREEMENT)
             result = search(plan)
+        # If two quorums do not intersect, `left_out` names them, and the search uses only those.
         if isinstance(result, Result) and result.bounds.cluster.disjoint_quorums:
             out.print(f"{result.bounds.left_out}: messages go only to them")
         results.append(result)
         if label:
             out.print(f"{result.progress.states:>11,} states  {label}")
-        if lesser_violation is not None:
+        if lesser_result is not None:
             extra_states += result.progress.states
         if result.violation is not None or extra_states > MAX_EXTRA_STATES:
             break
-    if lesser_violation is not None and not results[-1].violation:
-        results.append(lesser_violation)
+    if lesser_result is not None and not results[-1].violation:
+        results.append(lesser_result)
     return results
 
 
@@ -263,8 +265,8 @@ class Exploration:
             out.print()
             if self.transcript is not None:
                 print_transcript(f"{self.transcript}\n", out)
-            after = "" if summary["steps"] is None else f"Step {summary['steps']} breaks "
-            out.print(after + ": ".join(violation), style="bold")
+            prefix = "" if summary["steps"] is None else f"Step {summary['steps']} breaks "
+            out.print(prefix + ": ".join(violation), style="bold")
             return
         _show_end(self.stopped, out)
         for heading in ("always", "sometimes", "when_quiet"):
@@ -293,19 +295,23 @@ def _count(options: argparse.Namespace, out: Output, rule: Rule | None) -> Answe
     With a rule, count again without it: a different count shows that the behavior differs.
     """
     bounds = specification_bounds(options)
-    with ProgressLine(out) as line:
-        watch = watch_search(options, line)
+    with ProgressLine(out) as progress_line:
+        watch = watch_search(options, progress_line)
         reference = specification(bounds, watch)
+        # `distinct` counts states of the specification, and `states` those of our classes.
         counted = reference
         if rule is not None:
             counted = specification(breaking(rule.id, bounds), watch)
     out.print(
         f"{plural(counted.distinct, 'state')} of the specification, depth {counted.depth}; "
-        f"{plural(counted.states, 'state')} of our classes; in {line.seconds:.1f} s"
+        f"{plural(counted.states, 'state')} of our classes; in {progress_line.seconds:.1f} s"
     )
     stopped = reference.stopped or counted.stopped
     _show_end(stopped, out)
-    answer = asdict(counted) | {"exhausted": stopped is None, "seconds": round(line.seconds, 3)}
+    answer = asdict(counted) | {
+        "exhausted": stopped is None,
+        "seconds": round(progress_line.seconds, 3),
+    }
     if stopped is not None:
         return UNKNOWN, answer | {"error": f"not exhausted: {stopped}. The count is incomplete"}
     if rule is None:

@@ -75,22 +75,37 @@ PROPOSER_NAMES = "PQRSTUVWXYZ"
 def add_arguments(command: argparse.ArgumentParser) -> None:
     """Add the options of `paxos explore`. Each defaults to None."""
     nodes = command.add_argument_group("the nodes")
-    text = (
-        "node: each node has all roles (default); heartbeat: the same, with timers; roles: "
-        "separate acceptors and proposers; log: many decisions"
+    nodes.add_argument(
+        "--kind",
+        choices=("node", "heartbeat", "roles", "log"),
+        help=(
+            "node: each node has all roles (default); heartbeat: the same, with timers; roles: "
+            "separate acceptors and proposers; log: many decisions"
+        ),
     )
-    nodes.add_argument("--kind", choices=("node", "heartbeat", "roles", "log"), help=text)
-    for name, text in NUMBERS.items():
-        nodes.add_argument(f"--{name}", type=whole_number(1), metavar="N", help=text)
+    for name, help_text in NUMBERS.items():
+        nodes.add_argument(f"--{name}", type=whole_number(1), metavar="N", help=help_text)
     rule = nodes.add_mutually_exclusive_group()
-    text = "all nodes ignore this rule; its own bounds apply unless you give others"
-    rule.add_argument("--break", metavar="RULE", dest="breaks", help=text)
-    text = "use the bounds of this rule, but obey all rules"
-    rule.add_argument("--like", metavar="RULE", help=text)
-    text = "use your own class instead of the built-in one, such as my.py:MyAcceptor"
-    rule.add_argument("--with", metavar="FILE.py:CLASS", dest="own", help=text)
-    text = "count the states of Lamport's specification; with --break, compare the counts"
-    nodes.add_argument("--spec", choices=["lamport"], help=text)
+    rule.add_argument(
+        "--break",
+        metavar="RULE",
+        dest="breaks",
+        help="all nodes ignore this rule; its own bounds apply unless you give others",
+    )
+    rule.add_argument(
+        "--like", metavar="RULE", help="use the bounds of this rule, but obey all rules"
+    )
+    rule.add_argument(
+        "--with",
+        metavar="FILE.py:CLASS",
+        dest="own",
+        help="use your own class instead of the built-in one, such as my.py:MyAcceptor",
+    )
+    nodes.add_argument(
+        "--spec",
+        choices=["lamport"],
+        help="count the states of Lamport's specification; with --break, compare the counts",
+    )
 
     bounds = command.add_argument_group("bounds")
     shared = _options_of(Bounds)
@@ -103,12 +118,15 @@ def add_arguments(command: argparse.ArgumentParser) -> None:
             _add_field(log_only, option, field)
 
     search = command.add_argument_group("the search")
-    text = "disable symmetry reduction: visit states that differ only in names"
-    search.add_argument("--no-symmetry", action="store_true", help=text)
-    text = "stop at this memory usage"
-    search.add_argument("--memory", type=gibibytes, metavar="GIB", help=text)
-    text = "stop after this many states"
-    search.add_argument("--max-states", type=whole_number(1), metavar="N", help=text)
+    search.add_argument(
+        "--no-symmetry",
+        action="store_true",
+        help="disable symmetry reduction: visit states that differ only in names",
+    )
+    search.add_argument("--memory", type=gibibytes, metavar="GIB", help="stop at this memory usage")
+    search.add_argument(
+        "--max-states", type=whole_number(1), metavar="N", help="stop after this many states"
+    )
     search.add_argument(
         "--seconds", type=positive_duration, metavar="S", help="stop after this time"
     )
@@ -128,6 +146,7 @@ def _options_of(kind: type[Any]) -> dict[str, Field[Any]]:
 
 
 def _add_field(group: ArgumentGroup, option: str, field: Field[Any]) -> None:
+    """Add the option for a field of the bounds. The field's default determines its syntax."""
     default = field.default
     flag = f"--{option.replace('_', '-')}"
     settings: dict[str, Any]
@@ -273,21 +292,21 @@ def _bounds_of_cluster(options: argparse.Namespace) -> Bounds:
         return _bounds_of_roles(options)
     _refuse(options, ["acceptors"], "needs --kind roles: give --nodes")
     kind = Kind.HEARTBEAT if options.kind == "heartbeat" else Kind.NODE
-    nodes = options.nodes or 3
-    proposers = options.proposers or min(2, nodes)
-    if nodes > len(ascii_uppercase) or proposers > nodes:
+    node_count = options.nodes or 3
+    proposer_count = options.proposers or min(2, node_count)
+    if node_count > len(ascii_uppercase) or proposer_count > node_count:
         raise MisuseError(
-            f"invalid bounds, {proposers} proposers and {nodes} nodes: there may be no more "
-            f"proposers than nodes, and at most {len(ascii_uppercase)} nodes"
+            f"invalid bounds, {proposer_count} proposers and {node_count} nodes: there may be no "
+            f"more proposers than nodes, and at most {len(ascii_uppercase)} nodes"
         )
-    members = tuple(ascii_uppercase[:nodes])
-    values = options.values or proposers
-    if values > len(ascii_lowercase):
+    members = tuple(ascii_uppercase[:node_count])
+    value_count = options.values or proposer_count
+    if value_count > len(ascii_lowercase):
         raise MisuseError(f"there may be at most {len(ascii_lowercase)} values")
     proposals: list[tuple[str, str]] = []
-    for index in range(max(proposers, values)):  # cycle through the shorter list
-        proposer = members[index % proposers]
-        value = ascii_lowercase[index % values]
+    for index in range(max(proposer_count, value_count)):  # cycle through the shorter list
+        proposer = members[index % proposer_count]
+        value = ascii_lowercase[index % value_count]
         proposals.append((proposer, value))
     timeouts = 2 if kind is Kind.HEARTBEAT else 0
     return Bounds(ClusterModel(members, kind), tuple(proposals), ballots=2, timeouts=timeouts)
@@ -321,18 +340,21 @@ def specification_bounds(options: argparse.Namespace) -> Bounds:
 def log_bounds(options: argparse.Namespace) -> LogBounds:
     """The bounds for a log."""
     _refuse(options, DECISION_OPTIONS, "cannot be used with --kind log: omit it")
-    separate = options.acceptors is not None
-    if separate:
+    has_separate_proposers = options.acceptors is not None
+    if has_separate_proposers:
         _refuse(options, ["nodes"], "cannot be used with --acceptors: omit one of them")
-    members = options.acceptors or options.nodes or 3
-    default_proposers = 2 if separate else min(2, members)
-    proposers = options.proposers or default_proposers
-    names = tuple(ascii_uppercase[:members])
-    limit = len(ascii_uppercase) - len(PROPOSER_NAMES)
-    candidates = PROPOSER_NAMES if separate else names
-    if members > limit or proposers > len(candidates):
-        raise MisuseError(f"there may be at most {limit} members, and no more proposers than nodes")
+    member_count = options.acceptors or options.nodes or 3
+    default_proposers = 2 if has_separate_proposers else min(2, member_count)
+    proposer_count = options.proposers or default_proposers
+    member_ids = tuple(ascii_uppercase[:member_count])
+    max_members = len(ascii_uppercase) - len(PROPOSER_NAMES)
+    candidates = PROPOSER_NAMES if has_separate_proposers else member_ids
+    if member_count > max_members or proposer_count > len(candidates):
+        raise MisuseError(
+            f"there may be at most {max_members} members, and no more proposers than nodes"
+        )
     given = _given(options, LogBounds)
+    # `taught` lists the nodes that receive decisions, and `asked` those that get commands.
     if options.taught == "none":
         given["taught"] = ()
     elif options.taught is not None:
@@ -343,8 +365,11 @@ def log_bounds(options: argparse.Namespace) -> LogBounds:
         given["asked"] = _names(options.asked)
     given["changes"] = tuple(map(_names, options.change or ()))
     ballots = options.ballots or 2
-    number = 1 if separate and proposers >= ballots else None
-    return LogBounds(names, tuple(candidates[:proposers]), number=number, **given)
+    # With enough separate proposers, each needs only one ballot.
+    max_ballot_number = 1 if has_separate_proposers and proposer_count >= ballots else None
+    return LogBounds(
+        member_ids, tuple(candidates[:proposer_count]), number=max_ballot_number, **given
+    )
 
 
 def _names(text: str) -> tuple[str, ...]:

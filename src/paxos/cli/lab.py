@@ -28,18 +28,20 @@ def lab(options: argparse.Namespace, out: Output) -> Answer:
         write_site(options.site, out.print)
         out.print(f"The site is in {options.site}. Any web server can serve it.")
         return OK, {"site": str(options.site)}
-    fragment = ""
+    fragment = ""  # the end of the URL, which tells the page what to open
     step = "0"
-    text = None
+    scenario_text = None
     is_course_link = re.fullmatch(r"lesson-\d+|lecture", options.scenario or "")
     if is_course_link and options.own is None:
         fragment = f"#{options.scenario}"
     elif options.scenario is not None:
-        step, text = _find(options.scenario)
+        step, scenario_text = _find(options.scenario)
     if options.own is not None:
-        text = with_own_code(text or FRESH, options.own)
-    if text is not None:
-        run = played(text)
+        # `--with` was given. Without a scenario, apply it to a new cluster.
+        scenario_text = with_own_code(scenario_text or FRESH, options.own)
+    if scenario_text is not None:
+        run = played(scenario_text)
+        # The link holds the step at which to open, and the whole scenario, compressed.
         fragment = f"#{step}.{pack(run.text_until(run.last))}"
     with _listen(options.port) as server:
         address = f"{server.origin}/{fragment}"

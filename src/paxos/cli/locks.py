@@ -113,22 +113,22 @@ def _is_not_lost_lock(record: logging.LogRecord) -> bool:
 async def _run_until_signaled(options: argparse.Namespace) -> Answer:
     """Run the command. If a signal arrives before it starts, leave the lock's queue and exit."""
     running = asyncio.create_task(_run_locked(options))
-    received: list[int] = []
+    received_signals: list[int] = []
 
-    def cancel(number: int) -> None:
-        if received:
-            _exit_by_signal(number)
-        received.append(number)
+    def cancel(signal_number: int) -> None:
+        if received_signals:  # a second signal does not wait for the cleanup
+            _exit_by_signal(signal_number)
+        received_signals.append(signal_number)
         running.cancel()
 
-    for number in fatal_signals():
-        if number != signal.SIGINT:  # `asyncio.run` handles it
-            asyncio.get_running_loop().add_signal_handler(number, cancel, number)
+    for signal_number in fatal_signals():
+        if signal_number != signal.SIGINT:  # `asyncio.run` handles it
+            asyncio.get_running_loop().add_signal_handler(signal_number, cancel, signal_number)
     try:
         return await running
     finally:
-        if received:
-            _exit_by_signal(received[0])
+        if received_signals:
+            _exit_by_signal(received_signals[0])
 
 
 async def _run_locked(options: argparse.Namespace) -> Answer:
@@ -140,7 +140,7 @@ async def _run_locked(options: argparse.Namespace) -> Answer:
             return OK, {"ran": False}
         async with cluster.lock(options.name, timeout=options.timeout) as held:
             environment = caller_environment() | {"PAXOS_FENCING_TOKEN": str(held.fencing_token)}
-            stdout = STDERR if options.json else None
+            stdout = STDERR if options.json else None  # keep our stdout for the JSON
             status = await supervisor.run(options.program, environment, stdout)
     result = {"ran": True, "status": status, "fencing_token": held.fencing_token}
     if supervisor.was_interrupted:  # a calling script continues unless we die of Ctrl-C too
@@ -158,17 +158,18 @@ def _exit_by_signal(number: int) -> NoReturn:
 
 async def _claim_period(cluster: ObjectCluster, options: argparse.Namespace) -> bool:
     """Return whether this process is the first to claim the current period. Report it if not."""
-    runs = cluster.dict[int, str](f"runs:{options.name}")
-    length: float = options.once_per
-    period = int(time.time() // length)
+    claims = cluster.dict[int, str](f"runs:{options.name}")
+    period_seconds: float = options.once_per
+    period = int(time.time() // period_seconds)
     this_process = f"{socket.gethostname()}:{os.getpid()}"
-    if await runs.compare_and_set(period, None, this_process, ttl=2 * length):
+    # Expecting None makes this succeed only if the period has no claim yet.
+    if await claims.compare_and_set(period, None, this_process, ttl=2 * period_seconds):
         return True
     if not options.quiet:
         owner = None
         with suppress(FaultError):  # the outcome is known even without it
-            owner = await runs.get(period)
-        start = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(period * length))
+            owner = await claims.get(period)
+        start = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(period * period_seconds))
         Output(stderr=True).print(
             f"paxos: skipped {options.name!r}: {owner or 'another process'} has already claimed "
             f"the period that began at {start}"

@@ -57,6 +57,7 @@ def init(options: argparse.Namespace, out: Output) -> Answer:
                 "its address, and with joins = true if the cluster has run before"
             )
         asyncio.run(require_unknown(cluster, options.node))
+        # A refused or interrupted first start may have left a bootstrap record.
         forget_unjoined(options.data_dir)
         if inspect_bootstrap(options.data_dir) is not None:
             raise MisuseError(
@@ -103,12 +104,12 @@ def run_node(options: argparse.Namespace, out: Output) -> Answer:
         data_dir = data_dir_of(cluster, node_id, options.cluster.parent)
     elif node_id is None and cluster.is_log and is_unused(data_dir):
         if str(data_dir) in cluster.addresses:  # `paxos node A` was meant as `--node A`
-            start = f"paxos node --node {data_dir}"
+            suggested_command = f"paxos node --node {data_dir}"
         else:
-            start = f"paxos node --node A {data_dir}"
+            suggested_command = f"paxos node --node A {data_dir}"
         raise MisuseError(
             f"there is no node in {data_dir}. If it has run before, check the path. For its first "
-            f"start, name the node, as in: {start}"
+            f"start, name the node, as in: {suggested_command}"
         )
     try:
         with asyncio.Runner(loop_factory=new_event_loop) as runner:
@@ -152,7 +153,8 @@ async def _serve_until_signal(
         await stack.enter_async_context(ticking(log))
         tasks = await stack.enter_async_context(asyncio.TaskGroup())
         removal = tasks.create_task(_stop_once_removed(log, stop, out))
-        # Only now, because startup may take long. It lasts until the node has stopped.
+        # Handle signals only now, so that they can still interrupt a long startup. `signals` is
+        # the outer stack, so the handlers remain until the node has stopped.
         signals.enter_context(stop_on_signal(stop, log.world.disk))
         own_id = log.identity.node_id
         is_member = log.node.log.is_member
@@ -228,6 +230,7 @@ def inspect(options: argparse.Namespace, out: Output) -> Answer:
 
     Fails if a node could not start from the directory, or if the backup is damaged.
     """
+    # A stream or a file can only be a backup.
     if regular_path(options.data_dir) is None or options.data_dir.is_file():
         from paxos.cli.backup import show  # noqa: PLC0415 - only backups need it
 
@@ -281,51 +284,52 @@ def _show_bootstrap(record: BootstrapRecord, out: Output) -> Answer:
 def _show_report(
     data_dir: Path,
     report: durable.Report | write_ahead_log.Report,
-    answer: str,
-    what: str,
+    condition: str,
+    explanation: str,
     out: Output,
 ) -> dict[str, object]:
     """Show the store's condition and owner. Any problem is reported on standard error."""
-    details = f": {what}" if answer in USABLE else ""
+    details = f": {explanation}" if condition in USABLE else ""
     in_use = " (in use)" if report.locked else ""
-    out.print(f"{answer}{details}{in_use}")
+    out.print(f"{condition}{details}{in_use}")
     owner = report.owner
     if owner is not None:
         node = f'node {owner.node_id} of cluster "{owner.cluster}"'
         out.print(f"{node}, incarnation {owner.incarnation}")
-    kind = file_system_of(data_dir)
-    if kind in WHEN_FULL:
-        out.print(f"disk     {kind}: if it is full, {WHEN_FULL[kind]}")
+    file_system = file_system_of(data_dir)
+    if file_system in WHEN_FULL:
+        out.print(f"disk     {file_system}: if it is full, {WHEN_FULL[file_system]}")
     return {
-        "answer": answer,
-        "what": what,
+        "answer": condition,
+        "what": explanation,
         "in_use": report.locked,
         "owner": report.owner,
         "torn": report.torn,
         "bad_sectors": report.bad,
-        "file_system": kind,
+        "file_system": file_system,
     }
 
 
 def _show_log(data_dir: Path, inspection: LogInspection, out: Output) -> Answer:
     """Show the data directory of a log node. Fails if the node could not start from it."""
     report = inspection.report
-    answer = report.answer.value
-    if inspection.problem and answer in USABLE:
-        answer = "corrupt"
-    what = inspection.problem or report.what
-    described = _show_report(data_dir, report, answer, what, out)
+    condition = report.answer.value
+    # The files may be sound although a node could not start from their contents.
+    if inspection.problem and condition in USABLE:
+        condition = "corrupt"
+    explanation = inspection.problem or report.what
+    answer = _show_report(data_dir, report, condition, explanation, out)
     out.print(f"records  {inspection.records} are readable; the last is {inspection.last}")
     if report.torn:
         out.print(
             "torn     the last write is incomplete. It was never acknowledged, and is ignored"
         )
-    described |= {"records": inspection.records, "last_record": inspection.last}
-    described |= _show_anchor(inspection, out)
-    described |= _show_log_state(inspection, out)
+    answer |= {"records": inspection.records, "last_record": inspection.last}
+    answer |= _show_anchor(inspection, out)
+    answer |= _show_log_state(inspection, out)
     if inspection.problem is not None:
-        return FAILED, described | {"error": what}
-    return OK, described
+        return FAILED, answer | {"error": explanation}
+    return OK, answer
 
 
 def _show_anchor(inspection: LogInspection, out: Output) -> dict[str, object]:

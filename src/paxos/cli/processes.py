@@ -41,6 +41,8 @@ def read_process(pid: int) -> Process | None:
     """Return a process, or None if it is gone. See proc_pid_stat(5)."""
     try:
         with open(f"/proc/{pid}/stat", "rb") as file:
+            # Skip the PID and the command name, which is in parentheses and may contain any
+            # character. So `fields[i]` is field i + 3 of the man page.
             fields = file.read().rpartition(b")")[2].split()
         state = fields[0]
         threads = int(fields[17])  # the state is only that of the main thread

@@ -81,21 +81,21 @@ def watch_search(
 
     The limits are `--max-states`, `--seconds` and `--memory`.
     """
-    memory = usable_memory() if options.memory is None else options.memory
+    limit_gib = usable_memory() if options.memory is None else options.memory
 
     def watch(progress: Progress) -> str | None:
         seconds = line.seconds
-        used = progress.bytes / GIB
+        used_gib = progress.bytes / GIB
         rate = progress.states / max(seconds, 0.001)
         done = f"{progress.states:,} states, {rate:,.0f} per second"
         ahead = f"frontier {progress.frontier:,}, depth {progress.depth}"
-        line.update(lambda: f"{done}, {ahead}, {used:.2f} GiB")
+        line.update(lambda: f"{done}, {ahead}, {used_gib:.2f} GiB")
         if options.max_states is not None and progress.states >= options.max_states:
             return f"the limit of {options.max_states:,} states was reached"
         if options.seconds is not None and seconds >= options.seconds:
             return f"the limit of {options.seconds:g} seconds was reached"
-        if memory is not None and used >= memory:
-            return f"the limit of {memory:.1f} GiB of memory was reached"
+        if limit_gib is not None and used_gib >= limit_gib:
+            return f"the limit of {limit_gib:.1f} GiB of memory was reached"
         return None
 
     return watch

@@ -29,27 +29,55 @@ MAX_NODES = 5
 def add_arguments(command: argparse.ArgumentParser) -> None:
     """Add the options of `paxos prove`."""
     size = command.add_mutually_exclusive_group()
-    text = f"number of members, at most {MAX_NODES} (default: {DEFAULT_NODES})"
-    size.add_argument("--nodes", type=whole_number(1), metavar="N", help=text)
-    text = "the weight of each member's vote, such as 2,1,1,1"
-    size.add_argument("--weights", type=_weights, metavar="LIST", help=text)
-    text = "promises, or their weight, that form a quorum (default: a majority)"
-    command.add_argument("--phase1", type=whole_number(1), metavar="N", help=text)
-    text = "votes, or their weight, that form a quorum (default: a majority)"
-    command.add_argument("--phase2", type=whole_number(1), metavar="N", help=text)
+    size.add_argument(
+        "--nodes",
+        type=whole_number(1),
+        metavar="N",
+        help=f"number of members, at most {MAX_NODES} (default: {DEFAULT_NODES})",
+    )
+    size.add_argument(
+        "--weights",
+        type=_weights,
+        metavar="LIST",
+        help="the weight of each member's vote, such as 2,1,1,1",
+    )
+    command.add_argument(
+        "--phase1",
+        type=whole_number(1),
+        metavar="N",
+        help="promises, or their weight, that form a quorum (default: a majority)",
+    )
+    command.add_argument(
+        "--phase2",
+        type=whole_number(1),
+        metavar="N",
+        help="votes, or their weight, that form a quorum (default: a majority)",
+    )
 
     code = command.add_mutually_exclusive_group()
-    text = "all nodes ignore this rule; succeed if that breaks a lemma"
-    code.add_argument("--break", metavar="RULE", dest="breaks", help=text)
-    text = "use your own class instead of the built-in one, such as my.py:MyAcceptor"
-    code.add_argument("--with", metavar="FILE.py:CLASS", dest="own", help=text)
-
-    text = f"the solver's time limit for each question (default: {TIMEOUT:g})"
-    command.add_argument(
-        "--timeout", type=positive_duration, metavar="S", default=TIMEOUT, help=text
+    code.add_argument(
+        "--break",
+        metavar="RULE",
+        dest="breaks",
+        help="all nodes ignore this rule; succeed if that breaks a lemma",
     )
-    text = "list the theorems and lemmas, and prove nothing"
-    command.add_argument("--lemmas", action="store_true", help=text)
+    code.add_argument(
+        "--with",
+        metavar="FILE.py:CLASS",
+        dest="own",
+        help="use your own class instead of the built-in one, such as my.py:MyAcceptor",
+    )
+
+    command.add_argument(
+        "--timeout",
+        type=positive_duration,
+        metavar="S",
+        default=TIMEOUT,
+        help=f"the solver's time limit for each question (default: {TIMEOUT:g})",
+    )
+    command.add_argument(
+        "--lemmas", action="store_true", help="list the theorems and lemmas, and prove nothing"
+    )
 
 
 def _weights(argument: str) -> list[int]:
@@ -69,7 +97,7 @@ def run_proof(options: argparse.Namespace, out: Output) -> Answer:
     def show_step(name: str, paths: int) -> None:
         out.print(f"  {name:<26} {plural(paths, 'path'):>13}")
 
-    replacements = [kind.__name__ for kind in breakage.classes]
+    replacements = [replacement.__name__ for replacement in breakage.classes]
     out.print(_describe_quorums(quorums))
     if replacements:
         out.print(f"with {', '.join(replacements)}; all other classes are the library's")

@@ -67,11 +67,12 @@ def _compare(options: argparse.Namespace, out: Output, text: str, played: Player
     has_output = any(block.output for block in parse(text))
     is_compared = has_output and not options.rewrite and not played.has_failed
     diff = difference(text, played.text) if is_compared else ""
-    expected = {line.strip() for line in text.splitlines()}
+    file_lines = {line.strip() for line in text.splitlines()}
+    # A broken invariant is expected if the file already has its BROKEN line.
     unexpected = [
         f"{broken.invariant} ({broken.sentence})"
         for broken in played.broken
-        if f"BROKEN {broken.invariant}: {broken.sentence}" not in expected
+        if f"BROKEN {broken.invariant}: {broken.sentence}" not in file_lines
     ]
     print_transcript(diff or played.text, out)
     out.print(f"\nsee it in the browser: {lab_command(options.scenario, options.own)}")

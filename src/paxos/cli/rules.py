@@ -68,19 +68,20 @@ def _read_answer(count: int, out: Output) -> str:
 def _explain(rule: dict[str, Any], out: Output) -> None:
     """Print the rule, what goes wrong without it, and the commands that demonstrate that."""
     out.print()
-    outcome_of = {outcome_id: words for words, outcome_id in OUTCOMES.items()}
+    words_by_outcome = {outcome_id: words for words, outcome_id in OUTCOMES.items()}
     facts = {
         "Rule": rule["rule"],
         "Source": rule["source"],
         "Without it": rule["story"],
-        "Breaks": outcome_of[rule["breaks"]],
+        "Breaks": words_by_outcome[rule["breaks"]],
         "Mutant": f"{rule['mutant']}, found by: {rule['found_by']}",
         "Test": rule["test"],
         "Note": rule["note"],
         "Refutes": " ".join(f'"{belief["belief"]}"' for belief in rule["misconceptions"]),
     }
     out.print_table((name, text) for name, text in facts.items() if text)
-    for name, command in ("See it", rule["shown_by"]), ("In a log", rule["shown_in_a_log_by"]):
+    commands = {"See it": rule["shown_by"], "In a log": rule["shown_in_a_log_by"]}
+    for name, command in commands.items():
         if command:  # not wrapped, so that it can be copied
             out.print(f"{name:<10}  paxos {command}")
     counterexample = rule["way"]

@@ -35,6 +35,7 @@ def stop_on_signal(stop: asyncio.Event, disk: DiskThread) -> Generator[None]:
             if received[0] in SIGNALS:
                 loop.call_soon_threadsafe(stop.set)
                 break
+        # The node is stopping. A sync that hangs would keep it from ever finishing.
         while not ended.wait(POLL_INTERVAL):
             error = disk.inline_hang(DISK_TIMEOUT)
             if error:
@@ -46,14 +47,14 @@ def stop_on_signal(stop: asyncio.Event, disk: DiskThread) -> Generator[None]:
     writer.setblocking(False)
     watcher = threading.Thread(target=watch, name="paxos signals", daemon=True)
     watcher.start()
-    wakeup_fd = signal.set_wakeup_fd(writer.fileno())
+    previous_wakeup_fd = signal.set_wakeup_fd(writer.fileno())
     already_blocked = signal.pthread_sigmask(signal.SIG_BLOCK, SIGNALS)
     try:
         yield
     finally:
         # Restoring the whole mask would leave them blocked if two nodes stop out of order.
         signal.pthread_sigmask(signal.SIG_UNBLOCK, set(SIGNALS) - already_blocked)
-        signal.set_wakeup_fd(wakeup_fd)
+        signal.set_wakeup_fd(previous_wakeup_fd)
         ended.set()
         writer.close()
         watcher.join()

@@ -41,9 +41,11 @@ def simulate(options: argparse.Namespace, out: Output) -> Answer:
         faults = {fault.label: fault.what for fault in known_faults(options.kind)}
         out.print_table(faults.items())
         return OK, {"faults": faults}
-    fewest, most = options.nodes
-    breaks = options.breaks and rule_named(options.breaks).id
-    config = campaign.make_options(fewest, most, options.faults, options.kind, breaks, options.own)
+    min_nodes, max_nodes = options.nodes
+    broken_rule_id = options.breaks and rule_named(options.breaks).id
+    config = campaign.make_options(
+        min_nodes, max_nodes, options.faults, options.kind, broken_rule_id, options.own
+    )
     if options.parts is not None:
         if not isinstance(config, LogSimOptions) or options.seed is None:
             raise MisuseError("--parts needs one seed of a log: add --kind log --seed N")
@@ -62,13 +64,13 @@ def _run_one(options: argparse.Namespace, config: SimOptions, out: Output) -> An
     seconds = time.perf_counter() - started
     faults = [fault.label for fault in outcome.plan.faults]
     nodes = outcome.plan.cluster.node_ids
-    if outcome.slots is None:
+    if outcome.slots is None:  # a single decision, not a log
         kind = outcome.plan.cluster.kind.value
         size = plural(len(outcome.commands), "command")
     else:
-        answers = [event for event in outcome.events if event.type == "ok"]
+        ok_events = [event for event in outcome.events if event.type == "ok"]
         kind = "log"
-        size = f"{plural(outcome.slots, 'slot')}, {plural(len(answers), 'answer')}"
+        size = f"{plural(outcome.slots, 'slot')}, {plural(len(ok_events), 'answer')}"
     answer: dict[str, Any] = {
         "runs": 1,
         "effects": outcome.effects,
@@ -92,6 +94,7 @@ def _run_one(options: argparse.Namespace, config: SimOptions, out: Output) -> An
         if config.rule is None:
             return OK, answer
         return FAILED, answer | {"error": f"this seed does not fail without the rule {config.rule}"}
+    # Run the seed again, to turn the failure into a scenario.
     finding = find(options.seed, config)
     out.print(finding.text)
     answer["failures"] = [_report(finding.failure, finding, config, options, out)]
@@ -121,29 +124,30 @@ def _run_many(options: argparse.Namespace, config: SimOptions, out: Output) -> A
     logging.getLogger("distributed.client").disabled = True  # we report its errors in one line
 
     def show(summary: Summary) -> None:
+        """Update the progress `line`, which the `with` statement below opens."""
         rate = summary.effects / max(line.seconds, 0.001)
         runs = f"{summary.runs:,} of {len(seeds):,} runs"
         failures = plural(len(summary.failures), "failure")
         line.update(lambda: f"{runs}, {rate:,.0f} effects per second, {failures}")
 
-    with workers as (executor, parallel), ProgressLine(out) as line:
+    with workers as (executor, worker_count), ProgressLine(out) as line:
         summary = run_campaign(
             config,
             seeds,
             executor,
-            parallel=parallel,
+            parallel=worker_count,
             until_failure=options.until_failure,
             progress=show,
         )
     seconds = line.seconds
-    _show_summary(summary, seconds, parallel, out)
+    _show_summary(summary, seconds, worker_count, out)
     findings = _shrink_some(summary, options)
     failures: list[dict[str, Any]] = []
     for index, failure in enumerate(summary.failures):
         finding = findings.get(failure.seed)
         is_shown = index < MAX_SHOWN
         failures.append(_report(failure, finding, config, options, out, is_shown=is_shown))
-    return _answer(summary, seconds, parallel, failures)
+    return _answer(summary, seconds, worker_count, failures)
 
 
 def _shrink_some(summary: Summary, options: argparse.Namespace) -> dict[int, Finding]:
@@ -222,6 +226,7 @@ def _broken(summary: Summary) -> str:
 def _answer(
     summary: Summary, seconds: float, parallel: int, failures: list[dict[str, Any]]
 ) -> Answer:
+    """Return the exit code and JSON of a campaign. With `--break`, a failure is the goal."""
     config = summary.options
     runs = plural(summary.runs, "run")
     answer: dict[str, Any] = {

@@ -172,13 +172,13 @@ def _nodes_as_json(
             described[node_id] = {"error": status.message}
         else:
             described[node_id] = status_as_json(status)
-    for node_id, node in details.items():
+    for node_id, node_details in details.items():
         fields = described[node_id]
-        fields["cluster_id"] = node.info.cluster_id or None
-        fields["library_version"] = node.info.library_version or None
-        fields.update(load_as_json(node.load))
-        if node.info.access is not None:
-            fields["access"] = structs.asdict(node.info.access)
+        fields["cluster_id"] = node_details.info.cluster_id or None
+        fields["library_version"] = node_details.info.library_version or None
+        fields.update(load_as_json(node_details.load))
+        if node_details.info.access is not None:
+            fields["access"] = structs.asdict(node_details.info.access)
     return described
 
 
@@ -383,8 +383,9 @@ def status_as_json(status: protocol.Status | LogStatus) -> dict[str, object]:
         "promised": status.promised,
     }
     if isinstance(status, LogStatus):
-        objects, version = parts_of(status.version)
-        active_objects, active_version = parts_of(status.active_version)
+        # Each version combines that of the shared objects with that of the application.
+        objects_version, version = parts_of(status.version)
+        active_objects_version, active_version = parts_of(status.active_version)
         return described | {
             "chosen_below": status.chosen_below,
             "applied_below": status.applied_below,
@@ -394,8 +395,8 @@ def status_as_json(status: protocol.Status | LogStatus) -> dict[str, object]:
             "syncs": status.syncs,
             "version": version,
             "active_version": active_version,
-            "objects": objects,
-            "active_objects": active_objects,
+            "objects": objects_version,
+            "active_objects": active_objects_version,
         }
     chosen = None if status.chosen is None else json_value(status.chosen.value)
     return described | {"accepted": status.accepted, "chosen": chosen}

@@ -28,32 +28,35 @@ def summarize_access(
     enforcing = {node_id: access for node_id, access in reported.items() if access is not None}
     if cluster.access is None and not enforcing:
         return None
-    lacking = reported.keys() - enforcing.keys()
+    # Nodes also name the peers that enforce no roles. A node's own report takes precedence.
+    not_enforcing = reported.keys() - enforcing.keys()
     for access in enforcing.values():
-        lacking.update(access.waits_for)
-    lacking -= enforcing.keys()
-    plaintext = {name: access for name, access in enforcing.items() if access.allows_plaintext}
-    silent = sorted(set(members) - reported.keys() - lacking)
+        not_enforcing.update(access.waits_for)
+    not_enforcing -= enforcing.keys()
+    allowing_plaintext = {
+        name: access for name, access in enforcing.items() if access.allows_plaintext
+    }
+    silent = sorted(set(members) - reported.keys() - not_enforcing)
 
     facts: list[str] = []
-    if lacking:
-        facts.append(f"no roles are enforced by {', '.join(sorted(lacking))}")
+    if not_enforcing:
+        facts.append(f"no roles are enforced by {', '.join(sorted(not_enforcing))}")
         facts.append("tokens are not accepted yet")
-    if plaintext:
-        connected = sum(access.plaintext_clients for access in plaintext.values())
-        total = sum(access.plaintext_connections for access in plaintext.values())
-        facts.append(f"plaintext has all rights on {', '.join(plaintext)}")
+    if allowing_plaintext:
+        connected = sum(access.plaintext_clients for access in allowing_plaintext.values())
+        total = sum(access.plaintext_connections for access in allowing_plaintext.values())
+        facts.append(f"plaintext has all rights on {', '.join(allowing_plaintext)}")
         facts.append(f"plaintext clients: {connected} now, {total} since the nodes started")
     if silent:
         facts.append(f"nothing is known about {', '.join(silent)}")
 
     problem = _revocation_problem(cluster, enforcing)
     if enforcing and not problem:
-        count = max(access.revoked for access in enforcing.values())
-        facts.append(f"revoked tokens: {count}")
+        revoked_count = max(access.revoked for access in enforcing.values())
+        facts.append(f"revoked tokens: {revoked_count}")
 
     details = "; ".join(facts)
-    if lacking or plaintext:
+    if not_enforcing or allowing_plaintext:
         return AccessSummary("open", f"Access is STILL OPEN: {details}", problem)
     if silent:
         return AccessSummary("unknown", f"Access may still be open: {details}", problem)
@@ -72,10 +75,10 @@ def _revocation_problem(cluster: Cluster, nodes: Mapping[str, AccessStatus]) -> 
     if cluster.access is None:
         return ""
     token_ids, _ = read_revoked(cluster.access.revoked)  # a client's host need not have the list
-    listed = len(set(token_ids))
-    if any(access.revoked < listed for access in nodes.values()):
+    local_count = len(set(token_ids))
+    if any(access.revoked < local_count for access in nodes.values()):
         return (
-            f"the nodes have revoked fewer tokens ({counts}) than the {listed} in "
+            f"the nodes have revoked fewer tokens ({counts}) than the {local_count} in "
             f"{cluster.access.revoked}: copy that file to all of them"
         )
     return ""

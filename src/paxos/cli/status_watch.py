@@ -146,38 +146,41 @@ async def _sample(cluster: Cluster, nodes: list[str], *, all_members: bool) -> S
     metrics = await ask_each(statuses, ask)
     members = members_in(statuses)
     access = summarize_access(cluster, members, dict(sorted(infos.items())))
-    return Sample(time(), statuses, metrics, monotonic(), access)
+    return Sample(
+        at=time(), statuses=statuses, metrics=metrics, measured_at=monotonic(), access=access
+    )
 
 
 def compare(sample: Sample, last: Sample | None) -> Comparison:
     """Compute the rows and rates from this sample and the previous one."""
     newest = newest_of(sample.statuses)
     members = members_in(sample.statuses)
-    shown = [node_id for node_id in members if node_id in sample.statuses]
-    before: Mapping[str, Metrics] = {} if last is None else last.metrics
+    sampled_members = [node_id for node_id in members if node_id in sample.statuses]
+    last_metrics: Mapping[str, Metrics] = {} if last is None else last.metrics
     rows: dict[str, NodeLine] = {}
     for node_id, status in sample.statuses.items():
         metrics = sample.metrics[node_id]
-        previous = before.get(node_id, {})
+        previous = last_metrics.get(node_id, {})
         if isinstance(status, LogStatus) and newest is not None:
             saves = _growth(metrics, previous, "saves")
-            seconds = _growth(metrics, previous, "save_seconds")
+            total_save_seconds = _growth(metrics, previous, "save_seconds")
             rows[node_id] = NodeLine(
                 status,
                 is_member=node_id in members,
                 lag=newest.chosen_below - status.applied_below,
-                save_seconds=seconds / saves if saves else None,
+                save_seconds=total_save_seconds / saves if saves else None,
                 certificate_end=metrics.get("certificate_end"),
                 load=load_in(metrics),
                 refusals_per_second=_rate(sample, last, node_id, "refusals"),
             )
         else:
-            rows[node_id] = NodeLine(status, node_id in members)
-    problems = problems_in(sample.statuses, shown, differing_copies(sample.statuses))
+            rows[node_id] = NodeLine(status, is_member=node_id in members)
+    problems = problems_in(sample.statuses, sampled_members, differing_copies(sample.statuses))
     if sample.access is not None and sample.access.problem:
         problems.append(sample.access.problem)
     rates = [_rate(sample, last, node_id, "commands") for node_id in sample.statuses]
     known_rates = [rate for rate in rates if rate is not None]
+    # Every node applies every command, so the rates must not be added up.
     writes_per_second = max(known_rates, default=None)
     return Comparison(sample.at, rows, problems, writes_per_second, sample.access)
 
@@ -246,6 +249,7 @@ def table_of(view: Comparison) -> Table:
     for name in COLUMNS:
         table.add_column(name, justify="right" if name in NUMERIC_COLUMNS else "left")
     for node_id, row in view.rows.items():
+        # The column of remarks has an empty heading.
         cells = {"node": node_id, "": _remarks(row, view.at)} | _cells(row)
         table.add_row(*(cells.get(name, "") for name in COLUMNS))
     return table

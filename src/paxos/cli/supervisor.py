@@ -208,6 +208,7 @@ class Supervisor:
             self._job = Job(self._command.pid, self._shared_group)
             status = await self._wait()
         self.was_interrupted = self._got_ctrl_c and status == -signal.SIGINT
+        # `Popen` reports death by signal N as -N, and a shell as 128 + N.
         return status if status >= 0 else 128 - status
 
     def _end(self) -> None:
@@ -236,6 +237,7 @@ class Supervisor:
                 env=environment,
                 stdout=stdout,
                 close_fds=False,  # only the caller's descriptors are inheritable
+                # 0 creates a new process group, and None keeps ours.
                 process_group=0 if self._shared_group is None else None,
                 preexec_fn=self._watchdog.add_this_process,  # noqa: PLW1509 - it takes no lock
             )
@@ -253,7 +255,7 @@ class Supervisor:
         exited = asyncio.get_running_loop().run_in_executor(None, self._command.wait)
         try:
             status = await asyncio.shield(exited)
-            if self._was_signaled or status < 0:
+            if self._was_signaled or status < 0:  # negative if a signal killed it
                 await self._wait_for_job()
         except asyncio.CancelledError:
             self._send(signal.SIGTERM)

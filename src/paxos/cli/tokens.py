@@ -58,7 +58,7 @@ def _create(tls: TLSFiles, access: Access, name: str, role: Role, out: Output) -
             "A-Z a-z 0-9 _ . -, and start with a letter or digit"
         )
     token = make_token(tls, access, Grant(token_id, role))
-    # First, because a token that nobody knows the ID of could not be revoked.
+    # Record the ID before showing the token: without its ID, a token could not be revoked.
     _append(_records_of(access), f"{token_id} {role.value} {datetime.now(UTC):%Y-%m-%d}")
     if not out.quiet:
         notes = Output(stderr=True)

@@ -30,6 +30,7 @@ async def transfer_and_wait(cluster: Cluster, node_id: str, timeout: float) -> N
     now = asyncio.get_running_loop().time
     deadline = now() + timeout
     timing = cluster.timing
+    election_timeout = timing.window
     async with LogClient(cluster) as client:
         await client.transfer_leadership(node_id, timeout=timeout)
         try:
@@ -37,7 +38,7 @@ async def transfer_and_wait(cluster: Cluster, node_id: str, timeout: float) -> N
                 asked_at = now()
                 while (await client.status(timeout=timeout)).leader != node_id:
                     await asyncio.sleep(timing.interval)
-                    if now() >= asked_at + timing.window:
+                    if now() >= asked_at + election_timeout:
                         await client.transfer_leadership(node_id, timeout=timeout)
                         asked_at = now()
         except TimeoutError:

@@ -68,19 +68,21 @@ def parse_json(name: str, text: str, expected: Any, type_name: str) -> Any:
     Raises `MisuseError` for invalid JSON, and for a string that looks like JSON with a typo.
     """
     decoder = msgspec.json.Decoder(expected)
-    invalid = f"{name} must be JSON of the type {type_name}, not {text!r:.200}"
+    invalid_message = f"{name} must be JSON of the type {type_name}, not {text!r:.200}"
     try:
         return decoder.decode(text)
     except msgspec.MsgspecError as error:
         reason = str(error)
     except (UnicodeError, RecursionError):
-        raise MisuseError(invalid) from None
+        raise MisuseError(invalid_message) from None
     try:
+        # The text is not valid as it is, so try it as a string without quotes.
         value = decoder.decode(msgspec.json.encode(text))
     except msgspec.MsgspecError:
-        raise MisuseError(f"{invalid} ({reason})") from None
+        raise MisuseError(f"{invalid_message} ({reason})") from None
     if _LABELED_TEXT.fullmatch(text[:MAX_CHARACTERS]):
         return value
+    # Reject text that resembles a kind of JSON that the type accepts: it probably has a typo.
     for pattern, example, kind in _LOOKALIKES:
         if re.fullmatch(pattern, text, re.IGNORECASE | re.DOTALL) and _accepts(decoder, example):
             raise MisuseError(

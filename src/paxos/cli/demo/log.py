@@ -103,7 +103,11 @@ class LogDemo(Demo[LogStatus]):
         super().__init__(out, directory, cluster, seed)
         self.writer = Writer(cluster)
         self.killed = ""
+        """The ID of the leader that was killed, or empty until then."""
+
         self.replaced = ""
+        """The ID of the member that was replaced, or empty until then."""
+
         self.contents: dict[str, NodeContent] = {}
         self._ballots: set[str] = set()
         """The ballots whose leaders are already on the timeline."""
@@ -125,7 +129,7 @@ class LogDemo(Demo[LogStatus]):
         await self._settle()
         self.writer.stopping.set()
         await writing
-        self.statuses.clear()
+        self.statuses.clear()  # they may predate the last write
         await until(self._have_all_applied)
         self.announce("all nodes have applied the same slots")
         for name in self.members:
@@ -138,16 +142,18 @@ class LogDemo(Demo[LogStatus]):
         """Kill the leader while the client writes, and restart it about a second later."""
         leader = await self.leader()
         self.killed = leader
-        before = len(self.writer.acknowledged)
+        writes_before = len(self.writer.acknowledged)
         await self.nodes[leader].end(signal.SIGKILL)
         killed_at = self.seconds
         self.statuses.pop(leader, None)
-        self.announce(f"has killed the leader {leader} (SIGKILL); {before} writes are acknowledged")
-        threshold = before + 200  # enough new writes to show that the cluster has recovered
+        self.announce(
+            f"has killed the leader {leader} (SIGKILL); {writes_before} writes are acknowledged"
+        )
+        threshold = writes_before + 200  # enough new writes to show that the cluster has recovered
         await until(lambda: len(self.writer.acknowledged) > threshold)
-        took = self.seconds - killed_at
+        failover_seconds = self.seconds - killed_at
         successor = await self.leader()
-        self.announce(f"{successor} leads, and writes continue after {took:.2f} s")
+        self.announce(f"{successor} leads, and writes continue after {failover_seconds:.2f} s")
         downtime = self.rng.uniform(0.3, 0.8)
         await asyncio.sleep(downtime)
         self.announce(f"restarts {leader} from its disk")
@@ -166,11 +172,12 @@ class LogDemo(Demo[LogStatus]):
         await change_members(self.cluster, TIMEOUT, add=[NEW_MEMBER], remove=[old])
         self.replaced = old
         await until(lambda: self._has_caught_up(NEW_MEMBER))
-        snapshot = self.statuses[NEW_MEMBER].snapshot_below
-        origin = f"a snapshot of {snapshot} entries" if snapshot else "the log"
+        snapshot_entries = self.statuses[NEW_MEMBER].snapshot_below
+        origin = f"a snapshot of {snapshot_entries} entries" if snapshot_entries else "the log"
         members = ", ".join(self.members)
         self.announce(f"the members are now {members}; {NEW_MEMBER} started from {origin}")
         await until(lambda: not self.nodes[old].is_running)
+        # It has exited already, so this only collects its exit code.
         self.exit_codes[old] = await self.nodes[old].end(signal.SIGTERM)
         self.statuses.pop(old, None)
         self.announce(f"{old} has exited on its own: it is no longer needed")
@@ -220,9 +227,11 @@ class LogDemo(Demo[LogStatus]):
         out.print(f"\nwrites      {writes}")
 
         times = writer.times
-        gap = max((later - earlier for earlier, later in pairwise(times)), default=0.0)
+        longest_gap = max((later - earlier for earlier, later in pairwise(times)), default=0.0)
         rate = len(times) / (times[-1] - times[0]) if len(times) > 1 else 0.0
-        out.print(f"speed       {rate:,.0f} writes per second; the longest pause took {gap:.2f} s")
+        out.print(
+            f"speed       {rate:,.0f} writes per second; the longest pause took {longest_gap:.2f} s"
+        )
 
         syncs = {name: content.status.syncs for name, content in self.contents.items()}
         counts = ", ".join(f"{name} {number}" for name, number in syncs.items())
@@ -232,7 +241,7 @@ class LogDemo(Demo[LogStatus]):
         return {
             **outcomes,
             "commits_per_second": round(rate, 1),
-            "longest_gap": round(gap, 3),
+            "longest_gap": round(longest_gap, 3),
             "syncs": syncs,
             "entries": max(applied, default=0),
         }
@@ -245,6 +254,7 @@ class LogDemo(Demo[LogStatus]):
             status = content.status
             states.add((status.digest, status.applied_below))
             memberships.add(tuple(node_id for node_id, _, _ in status.members))
+        was_restarted = self.nodes[self.killed].starts == 2
         agreement = f"{len(self.contents)} nodes have the same state"
         failover = f"the leader {self.killed} was killed, and came back"
         replacement = f"{NEW_MEMBER} replaced {self.replaced}"
@@ -252,7 +262,7 @@ class LogDemo(Demo[LogStatus]):
             self._nothing_lost(),
             self._applied_once(),
             DemoCheck("agreement", len(states) == 1, agreement),
-            DemoCheck("failover", self.nodes[self.killed].starts == 2, failover),
+            DemoCheck("failover", was_restarted, failover),
             DemoCheck("replaced", memberships == {self.members}, replacement),
             self.clean_stop(),
         ]

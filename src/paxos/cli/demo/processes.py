@@ -197,6 +197,7 @@ class Demo(ABC, Generic[S]):
         except TimeoutError:
             raise FaultError(f"the demo did not finish within {TIMEOUT:g} seconds") from None
         except ExceptionGroup as group:
+            # Report a single error instead of the group.
             first: Any = group
             while hasattr(first, "exceptions"):  # nested task groups
                 first = first.exceptions[0]
