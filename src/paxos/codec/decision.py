@@ -206,7 +206,9 @@ def _to_wire(envelope: Envelope[Message[bytes]]) -> Wire:
             return wire_envelope(envelope, message)
 
 
-def _envelope_of(wire: WireEnvelope[_WireMessage], value_bytes: int) -> Envelope[Message[bytes]]:
+def _envelope_of(
+    wire: WireEnvelope[_WireMessage], max_value_bytes: int
+) -> Envelope[Message[bytes]]:
     """Validate a decoded envelope, and convert it from its wire form."""
     message: Message[bytes]
     if isinstance(wire.message, _Promise):
@@ -223,8 +225,10 @@ def _envelope_of(wire: WireEnvelope[_WireMessage], value_bytes: int) -> Envelope
             size = len(value)
         case _:
             size = 0
-    if size > value_bytes:
-        raise MalformedError(f"the value has {size} bytes, but at most {value_bytes} are allowed")
+    if size > max_value_bytes:
+        raise MalformedError(
+            f"the value has {size} bytes, but at most {max_value_bytes} are allowed"
+        )
     return wire.opened(message)
 
 

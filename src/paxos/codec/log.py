@@ -63,12 +63,12 @@ class Encoder:
             case PromiseRecord(ballot, promised):
                 kind = PROMISE
                 number = ballot
-                body = encoded(promised, decode_promised)
+                body = encoded(promised, decode_promised)  # decodes it again, as a check
             case ChosenRecord(below):
                 kind = CHOSEN
                 number = below
                 body = b""
-            case _:
+            case _:  # a vote
                 is_change = isinstance(record.proposal.value, Change)
                 kind = VOTE_OF_CHANGE if is_change else VOTE
                 number = record.slot
