@@ -173,7 +173,7 @@ class _Receiver(threading.Thread):
         self._queues = [channel.store.queue(name) for name in names]
         self._changed = threading.Condition()
         self._undelivered: blocking.ReceivedJob[str] | None = None
-        self._is_ahead = False
+        self._has_pending_job = False
         """Whether a job is undelivered, or is being delivered."""
 
         self._is_stopped = False
@@ -194,7 +194,7 @@ class _Receiver(threading.Thread):
             return has_room and not self._is_stopped
 
     def _has_room(self) -> bool:
-        return not self._is_ahead and self._qos.can_consume()
+        return not self._has_pending_job and self._qos.can_consume()
 
     def _receive(self) -> None:
         try:
@@ -211,10 +211,10 @@ class _Receiver(threading.Thread):
         with self._changed:
             if not self._is_stopped:
                 self._undelivered = job
-                self._is_ahead = True
+                self._has_pending_job = True
                 self._call_in_drain(self._deliver)
                 return
-        job.release()
+        job.release()  # stopped while waiting, so return the job to its queue
 
     def _take_undelivered(self) -> blocking.ReceivedJob[str] | None:
         with self._changed:
@@ -227,7 +227,7 @@ class _Receiver(threading.Thread):
         try:
             return job is not None and not job.is_lost and self._channel.deliver(job)
         finally:
-            self._is_ahead = False
+            self._has_pending_job = False
             self.wake()
 
     def _raise(self, error: Exception) -> bool:
@@ -377,7 +377,7 @@ class _Channel(virtual.Channel):
             payload: _Payload = json.loads(job.item)
             payload["properties"]["delivery_tag"] = tag
             message = self.Message(payload, channel=self)
-        except Exception:  # it would stop every worker in turn
+        except Exception:  # left in the queue, this item would stop every worker in turn
             log.exception("discarding an item of %r that is not a message: %r", job.queue, job.item)
             job.ack()
             return None
@@ -581,6 +581,7 @@ class PaxosBackend(KeyValueStoreBackend):
         except MisuseError as error:
             if state not in states.EXCEPTION_STATES:
                 raise
+            # Store the size error instead, and omit the traceback.
             return super().store_result(task_id, error, state, None, request, **options)
 
     def delete(self, key: str) -> None:

@@ -203,6 +203,7 @@ class PaxosStorage(
             windows.set(key, hits, ttl=expiry)
             return True
 
+        # Threads take turns, so that their transactions on this key do not conflict.
         lock = self._window_locks.setdefault((os.getpid(), key), threading.Lock())
         if not lock.acquire(timeout=self._timeout):
             raise TimeoutError(f"earlier hits of {key!r} are still waiting for the cluster")
@@ -275,6 +276,8 @@ class AsyncPaxosStorage(
         self._options = options
         self._settings: Cluster | None = None
         self._given_tables: _Tables | None = None
+        """The dicts in the caller's open cluster. Without one, each event loop connects itself."""
+
         if cluster is not None:
             self._given_tables = self._tables_in(cluster)
         elif uri is not None:
@@ -378,6 +381,7 @@ class AsyncPaxosStorage(
             await windows.set(key, hits, ttl=expiry)
             return True
 
+        # Tasks that share a connection take turns, so that their transactions do not conflict.
         lock = self._window_locks.setdefault((id(tables.cluster), key), asyncio.Lock())
         async with asyncio.timeout(self._timeout):
             await lock.acquire()
