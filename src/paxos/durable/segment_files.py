@@ -146,7 +146,7 @@ def read_segments(
     directory: Directory, owner: Owner, manifest: Manifest, replay: Replay
 ) -> Content:
     """Read all segments. Raises `CorruptError` if acknowledged data may be lost."""
-    size = manifest.segment_bytes
+    segment_bytes = manifest.segment_bytes
     numbers = range(manifest.first, manifest.last + 1)
     if not numbers:
         return NOTHING_READ
@@ -154,24 +154,31 @@ def read_segments(
     # Read all headers first: each one says where the segment before it must end.
     first_serials: dict[int, int] = {}
     for number in numbers:
-        file = open_segment(directory, number, size)
+        file = open_segment(directory, number, segment_bytes)
         header = file.read_at(0, SECTOR_BYTES)
-        first_serials[number] = decode_header(file.path, header, owner, number, size)
+        first_serials[number] = decode_header(file.path, header, owner, number, segment_bytes)
         file.close()
 
     content = NOTHING_READ
     for number in numbers:
-        file = open_segment(directory, number, size)
-        until = first_serials.get(number + 1)
-        content = _read_segment(file, manifest.secret, number, first_serials[number], until, replay)
+        file = open_segment(directory, number, segment_bytes)
+        next_first_serial = first_serials.get(number + 1)
+        content = _read_segment(
+            file, manifest.secret, number, first_serials[number], next_first_serial, replay
+        )
         file.close()
     return replace(content, batches=content.serial - first_serials[manifest.first])
 
 
 def _read_segment(
-    file: File, secret: bytes, number: int, first_serial: int, until: int | None, replay: Replay
+    file: File,
+    secret: bytes,
+    number: int,
+    first_serial: int,
+    next_first_serial: int | None,
+    replay: Replay,
 ) -> Content:
-    """Read one segment. `until` is the first serial number of the next segment, if there is one."""
+    """Read one segment. `next_first_serial` is that of the next segment, or None for the last."""
     image = file.read_at(0, file.size)
     salt = salt_of(secret, number)
     free = free_sector(secret, number)
@@ -182,13 +189,18 @@ def _read_segment(
         last_batch_offset = offset
         replay(position_of(number, offset), payload)
 
-    end, serial = read_batches(image, SECTOR_BYTES, first_serial, salt, on_batch, until=until)
-    if serial == until:
+    end, serial = read_batches(
+        image, SECTOR_BYTES, first_serial, salt, on_batch, until=next_first_serial
+    )
+    if serial == next_first_serial:
+        # `read_segments` fills in `batches`, here and below.
         return Content("more segments follow", serial, batches=0)
-    # A segment is listed only once its first batch, and all of earlier segments, are synced.
-    if until is not None or serial == first_serial:
+    # The manifest lists a segment only once its first batch and all earlier segments are synced.
+    # So an earlier segment cannot end early, and the last one cannot be empty.
+    if next_first_serial is not None or serial == first_serial:
         raise CorruptError(file.path, end, "an acknowledged batch is damaged")
 
+    # `tail.row` is the recovery rule that matches the sectors after the last complete batch.
     tail = judge_tail(image, end, serial, salt, free)
     if not tail.row.sound:
         raise CorruptError(file.path, min(tail.bad, default=end), tail.row.what)

@@ -111,13 +111,14 @@ def decode_header(path: Path, sector: bytes, owner: Owner, number: int, segment_
     """
     if len(sector) < SECTOR_BYTES or not is_good(sector):
         raise CorruptError(path, 0, "the header is corrupt")
-    magic, version, _, _, serial, *_ = _HEADER.unpack_from(sector, _CHECKSUM.size)
+    magic, version, _size, _number, serial, *_ = _HEADER.unpack_from(sector, _CHECKSUM.size)
     if magic != _MAGIC:
         raise ForeignError(path, "this is not a segment of a log")
     if version != FORMAT_VERSION:
         raise ForeignError(
             path, f"this log has format {version}, but this release reads {FORMAT_VERSION}"
         )
+    # Encoding the expected header checks the owner, the number and the size at once.
     if encode_header(owner, number, segment_bytes, serial) != sector:
         raise ForeignError(path, "this segment was renamed, or belongs to another store")
     return int(serial)
@@ -166,7 +167,7 @@ def read_batches(
             offset += SECTOR_BYTES
         else:
             end = offset + sectors_for(length) * SECTOR_BYTES
-            payload, bad_offset = piece_of(image[offset:end], salt, 0, length)
+            payload, bad_offset = piece_of(image[offset:end], salt, offset=0, length=length)
             if bad_offset is not None or len(payload) < length or crc32(payload) != batch_checksum:
                 break
             on_batch(offset, payload)
@@ -279,47 +280,48 @@ def judge_tail(image: bytes, at: int, serial: int, salt: int, free: bytes) -> Ta
     `serial` is the serial number of the next batch, and `free` is the contents of a free sector.
     """
     bad_offsets: list[int] = []
-    overwritten: set[int] = set()  # the indexes of bad sectors that do not end like a free one
-    good: set[int] = set()  # the indexes of the next batch's good sectors
+    overwritten_indexes: set[int] = set()  # bad sectors that do not end like a free one
+    good_indexes: set[int] = set()  # the next batch's good sectors
     descriptions: set[tuple[int, int]] = set()  # that batch's length and checksum, by those sectors
     has_later_batch = False
     has_misplaced_sector = False
-    used = at
+    used_end = at  # the end of the last sector that is not free
     for index, offset in enumerate(range(at, len(image), SECTOR_BYTES)):
         sector = image[offset : offset + SECTOR_BYTES]
         if sector == free:
             continue
-        used = offset + SECTOR_BYTES
+        used_end = offset + SECTOR_BYTES
         checksum, sector_serial, sector_index, length, batch_checksum = _SECTOR.unpack_from(sector)
         if checksum != crc32(sector[_CHECKSUM.size :], salt):
             bad_offsets.append(offset)
             if not sector.endswith(free[-_FREE_END_BYTES:]):
-                overwritten.add(index)
+                overwritten_indexes.add(index)
         elif sector_serial == serial and sector_index == index:
-            good.add(index)
+            good_indexes.add(index)
             descriptions.add((length, batch_checksum))
         elif sector_serial > serial:
             has_later_batch = True
         else:
             has_misplaced_sector = True
 
+    # Without a good sector, we know only that the batch would need its first one.
     sector_count = max((sectors_for(length) for length, _ in descriptions), default=1)
-    is_unfinished = not (good | overwritten).issuperset(range(sector_count))
+    is_unfinished = not (good_indexes | overwritten_indexes).issuperset(range(sector_count))
 
     is_strange = has_misplaced_sector
-    if good:
-        sectors_disagree = len(descriptions) > 1 or max(good) >= sector_count
+    if good_indexes:
+        sectors_disagree = len(descriptions) > 1 or max(good_indexes) >= sector_count
         exceeds_segment = at + sector_count * SECTOR_BYTES > len(image)
         # `read_batches` has rejected this batch, so one of its sectors should be free or bad.
         looks_complete = not is_unfinished and not bad_offsets
         is_strange = is_strange or sectors_disagree or exceeds_segment or looks_complete
 
     evidence = TailEvidence(
-        begun=bool(good),
+        begun=bool(good_indexes),
         unfinished=is_unfinished,
         bad=bool(bad_offsets),
         later=has_later_batch,
         strange=is_strange,
     )
     row = next(row for row in TABLE if row.when(evidence))
-    return Tail(row, torn=row.sound and evidence.begun, bad=tuple(bad_offsets), used=used)
+    return Tail(row, torn=row.sound and evidence.begun, bad=tuple(bad_offsets), used=used_end)

@@ -112,7 +112,7 @@ def decode_header(path: Path, file: bytes) -> tuple[Owner, int]:
         if _MAGIC.startswith(magic) or is_good(first_sector):
             raise CorruptError(path, 0, "the header is corrupt")
         raise ForeignError(path, "this is not a store, or it is completely destroyed")
-    magic, version, slot_bytes, *names = _HEADER.unpack_from(block, _CHECKSUM.size)
+    magic, version, slot_bytes, *owner_fields = _HEADER.unpack_from(block, _CHECKSUM.size)
     if magic != _MAGIC:
         raise ForeignError(path, "this is not a store")
     if version != FORMAT_VERSION:
@@ -120,7 +120,7 @@ def decode_header(path: Path, file: bytes) -> tuple[Owner, int]:
             path, f"this store has format {version}, but this release reads {FORMAT_VERSION}"
         )
     try:
-        owner = Owner(*(name.decode() for name in names))
+        owner = Owner(*(encoded.decode() for encoded in owner_fields))
         if encode_header(owner, slot_bytes) == block:
             return owner, slot_bytes
     except (UnicodeDecodeError, MisuseError):
@@ -176,22 +176,24 @@ def read_slot(image: bytes, slot: int) -> SlotReading:
     """Read a slot. A misplaced or impossible sector is bad, even with a good checksum."""
     # All sectors of one write must agree on whether its state was saved, and on its length.
     descriptions: dict[int, tuple[int, int]] = {}  # by serial
-    bad: list[int] = []
+    bad_offsets: list[int] = []
     slot_offset = BLOCK_BYTES + slot * len(image)
     for number, offset in enumerate(range(0, len(image), SECTOR_BYTES)):
         sector = image[offset : offset + SECTOR_BYTES]
         fields = _SECTOR.unpack_from(sector, _CHECKSUM.size)
-        version, sector_slot, saved, sector_number, length, serial = fields
+        version, sector_slot, saved_flag, sector_number, length, serial = fields
 
         is_in_place = version == FORMAT_VERSION and sector_slot == slot and sector_number == number
-        is_possible = saved <= 1 and length <= capacity(len(image)) and 1 <= serial <= MAX_SERIAL
+        is_possible = (
+            saved_flag <= 1 and length <= capacity(len(image)) and 1 <= serial <= MAX_SERIAL
+        )
         if not (is_good(sector) and is_in_place and is_possible):
-            bad.append(slot_offset + offset)
+            bad_offsets.append(slot_offset + offset)
         elif serial not in descriptions:
-            descriptions[serial] = (saved, length)
-        elif descriptions[serial] != (saved, length):
-            bad.append(slot_offset + offset)
-    return SlotReading(frozenset(descriptions), tuple(bad))
+            descriptions[serial] = (saved_flag, length)
+        elif descriptions[serial] != (saved_flag, length):
+            bad_offsets.append(slot_offset + offset)
+    return SlotReading(frozenset(descriptions), tuple(bad_offsets))
 
 
 @dataclass(frozen=True, slots=True)
@@ -282,14 +284,14 @@ class Recovery:
 def recover(first: SlotReading, second: SlotReading) -> Recovery:
     """Find the recovery rule that matches these two slots."""
     readings = (first, second)
-    whole = [slot for slot in (0, 1) if readings[slot].is_whole]
-    if not whole:
-        return Recovery(NOTHING_WHOLE, None, torn=False)
-    newest = max(whole, key=lambda slot: max(readings[slot].serials))
+    whole_slots = [slot for slot in (0, 1) if readings[slot].is_whole]
+    if not whole_slots:
+        return Recovery(NOTHING_WHOLE, newest=None, torn=False)
+    newest = max(whole_slots, key=lambda slot: max(readings[slot].serials))
     (serial,) = readings[newest].serials
     other = readings[1 - newest]
-    stale_serials = [found for found in other.serials if found < serial]
-    later_serials = [found for found in other.serials if found > serial]
+    stale_serials = [other_serial for other_serial in other.serials if other_serial < serial]
+    later_serials = [other_serial for other_serial in other.serials if other_serial > serial]
     evidence = SlotEvidence(
         same=serial in other.serials,
         stale=len(stale_serials),

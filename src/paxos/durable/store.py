@@ -236,10 +236,10 @@ class Store:
                 raise `BrokenError`.
         """
         with self._guard.turn():
-            slot = 1 - self._slot
+            slot = 1 - self._slot  # the one that does not hold the newest state
             serial = self._serial + 1
             image = encode_slot(slot, self._slot_bytes, serial, state, saved=True)
-            with self._guard.final:
+            with self._guard.final:  # any failure in this block is permanent
                 _write_slot(self._file, slot, image)
                 self._slot = slot
                 self._serial = serial
@@ -281,6 +281,7 @@ def init(
         StorageError: The disk failed. Remove the directory, and try again.
     """
     header = encode_header(owner, slot_bytes)
+    # Both slots start with the initial state, under the serials 1 and 2.
     slots = [encode_slot(slot, slot_bytes, 1 + slot, initial, saved=False) for slot in (0, 1)]
     disk = real_disk() if disk is None else disk
     path = Path(directory).absolute()

@@ -219,7 +219,7 @@ class WriteAheadLog:
             may_skip_spare = from_reserve or self._spare_steps is not None
             if not (fits and may_skip_spare):
                 self._require_spare()
-            with self._guard.final:
+            with self._guard.final:  # any failure in this block is permanent
                 if fits:
                     return self._append(payload)
                 return self._begin_segment(payload, head)
@@ -268,7 +268,7 @@ class WriteAheadLog:
         """
         first = self._manifest.first if first is None else first
         with self._guard.turn():
-            newest = max(self._manifest.last, 1)
+            newest = max(self._manifest.last, 1)  # `last` is 0 while there is no segment
             if not self._manifest.first <= first <= newest:
                 raise MisuseError(
                     f"the log cannot start at segment {first}: choose one from "
@@ -282,12 +282,13 @@ class WriteAheadLog:
             manifest = replace(self._manifest, first=first, label=label)
             if snapshot is not None:
                 manifest = replace(manifest, snapshot=self._finish_snapshot(snapshot))
-            old = self._manifest
-            with self._guard.final:
+            old_manifest = self._manifest
+            with self._guard.final:  # any failure in this block is permanent
                 self._save(manifest)
-                if 0 < old.snapshot.number < manifest.snapshot.number:
-                    self._directory.discard(snapshot_name(old.snapshot.number))
-                for number in range(old.first, first):
+                # Discard the snapshot that was replaced. Number 0 means that there was none.
+                if 0 < old_manifest.snapshot.number < manifest.snapshot.number:
+                    self._directory.discard(snapshot_name(old_manifest.snapshot.number))
+                for number in range(old_manifest.first, first):
                     self._drop(number)
 
     def _finish_snapshot(self, snapshot: SnapshotWriter) -> SnapshotID:
@@ -351,7 +352,7 @@ class WriteAheadLog:
         even if they already look free: an earlier `open` may have wiped them and then failed to
         sync, which leaves the old data on disk.
         """
-        if self._manifest.last:
+        if self._manifest.last:  # 0 while there is no segment
             self._file = open_segment(
                 self._directory, self._manifest.last, self._manifest.segment_bytes, writable=True
             )
@@ -447,7 +448,7 @@ class WriteAheadLog:
         self._end = len(image)
         self._spare = None
         self.serial += 1
-        self._make_spare(self._next_spare(), len(image))
+        self._make_spare(self._next_spare(), appended=len(image))
         return position_of(number, SECTOR_BYTES) + len(head)
 
     def _save(self, manifest: Manifest) -> None:
@@ -530,10 +531,10 @@ def open(  # noqa: A001 - like `durable.open`
     opened = Directory(real_disk() if disk is None else disk, Path(directory))
     with ExitStack() as on_failure:
         on_failure.callback(opened.close)
-        file, found = durable.locked(opened, cluster, node_id)
-        manifest = Manifest.decode(opened.path, found.state)
-        content = _read(opened, found.owner, manifest, replay)
-        store = durable.settled(opened, file, found)
+        file, store_content = durable.locked(opened, cluster, node_id)
+        manifest = Manifest.decode(opened.path, store_content.state)
+        content = _read(opened, store_content.owner, manifest, replay)
+        store = durable.settled(opened, file, store_content)
         log = WriteAheadLog(store, opened, manifest, content)
         on_failure.pop_all()
     return log
@@ -576,20 +577,23 @@ def inspect(
         StorageError: The disk failed.
     """
     disk = real_disk() if disk is None else disk
-    found = durable.inspect(directory, disk=disk)
-    if found.state is None:
-        return LogReport(found.answer, found.what, found.locked, found.owner, bad=found.bad)
-    assert found.owner is not None  # noqa: S101 - a state always has an owner
+    store_report = durable.inspect(directory, disk=disk)
+    owner = store_report.owner
+    if store_report.state is None:
+        return LogReport(
+            store_report.answer, store_report.what, store_report.locked, owner, bad=store_report.bad
+        )
+    assert owner is not None  # noqa: S101 - a state always has an owner
     try:
-        manifest = Manifest.decode(Path(directory), found.state)
+        manifest = Manifest.decode(Path(directory), store_report.state)
         with Directory(disk, Path(directory)) as opened:
-            content = _read(opened, found.owner, manifest, replay)
+            content = _read(opened, owner, manifest, replay)
             if manifest.snapshot.number:
-                SnapshotReader(opened, found.owner, manifest.snapshot).check()
+                SnapshotReader(opened, owner, manifest.snapshot).check()
             note = note_in(opened)
     except ForeignError as error:
-        return LogReport(Answer.FOREIGN, str(error), found.locked, found.owner)
+        return LogReport(Answer.FOREIGN, str(error), store_report.locked, owner)
     except CorruptError as error:
-        return LogReport(Answer.CORRUPT, str(error), found.locked, found.owner)
-    report = _report(found.owner, manifest, content, locked=found.locked)
+        return LogReport(Answer.CORRUPT, str(error), store_report.locked, owner)
+    report = _report(owner, manifest, content, locked=store_report.locked)
     return replace(report, note=note)
