@@ -103,8 +103,10 @@ class Admission:
         is_urgent = isinstance(call, TimedSubmit) and call.is_urgent
         if self._is_full(request, is_urgent=is_urgent):
             return False
+        # The queue's cost is 0 only if it is empty. A command must not overtake queued ones.
         has_room = not self._queue.cost and self._load < self._window.size(now)
         if is_urgent or has_room:
+            # `wait_for` returns False for a duplicate, which shares the original's reply.
             if self._requests.wait_for(request, client, call.number):
                 self.batcher.waiting.append(request)
             return True
@@ -176,15 +178,18 @@ class Admission:
 
     def _dequeue(self, now: float) -> list[bytes]:
         """Take the next batch from the queue, if the window has room."""
-        size = self._window.size(now)
-        room = min(size - self._load, size / 2)  # two batches in flight keep all stages busy
-        # Without the second condition, urgent commands could starve all others.
+        window_size = self._window.size(now)
+        # A batch gets at most half the window, because two in flight keep all stages busy.
+        room = min(window_size - self._load, window_size / 2)
+        # A full window holds the queue back only while the last batch from the queue is pending.
+        # Otherwise urgent commands, which skip the queue, could fill the window and starve it.
         if room <= 0 and self._requests.is_pending(self._last_dequeued):
             # Commands that are larger than the window still need to overlap.
             room = (self._window.min_requests + SMALL_SHARE) * self._largest - self._load
             if self._queue.peek().cost > room:
                 return []
         batch: list[bytes] = []
+        # Take at least one command, even if it exceeds the room.
         while self._queue.cost and (not batch or self._queue.peek().cost <= room):
             waiting = self._queue.pop()
             batch.append(waiting.item)

@@ -130,27 +130,31 @@ class Bootstrapper:
     @property
     def not_ready_reason(self) -> str:
         """What this node is waiting for, and what the operator can do about it."""
-        own = self.record
-        joined = self.record.plan
+        own_record = self.record
+        plan = self.record.plan
         if not self.others:
-            return f"{own.node_id} is bootstrapping a single-node cluster"
-        records = self._peer_records()
-        for record in records:
-            if joined is None and record.initial_members != own.initial_members:
-                return _differing_files(own, record)
-            if record.plan is not None and not own.is_in(record.plan):
-                return _lost_disks(own.node_id, record.node_id, own.node_id)
-        if joined is not None:
-            lost = [peer.node_id for peer in records if not peer.is_in(joined)]
+            return f"{own_record.node_id} is bootstrapping a single-node cluster"
+        peer_records = self._peer_records()
+        for peer_record in peer_records:
+            if plan is None and peer_record.initial_members != own_record.initial_members:
+                return _differing_files(own_record, peer_record)
+            if peer_record.plan is not None and not own_record.is_in(peer_record.plan):
+                return _lost_disks(
+                    own_record.node_id, witness=peer_record.node_id, lost=own_record.node_id
+                )
+        if plan is not None:
+            lost = [peer.node_id for peer in peer_records if not peer.is_in(plan)]
             if lost:
-                return _lost_disks(own.node_id, own.node_id, _listing(lost))
-        ready = {peer.node_id for peer in records if joined is None or peer.joined == joined}
+                return _lost_disks(
+                    own_record.node_id, witness=own_record.node_id, lost=_listing(lost)
+                )
+        ready = {peer.node_id for peer in peer_records if plan is None or peer.joined == plan}
         others = [peer.node_id for peer in self.others]
         missing = [peer for peer in others if peer not in ready]
         names = _listing(missing or others)
         return (
-            f"{own.node_id} is waiting for {names}: bootstrap needs all initial members. If a "
-            f"cluster with this name ran before, do not remove {names} from cluster.toml: the "
+            f"{own_record.node_id} is waiting for {names}: bootstrap needs all initial members. "
+            f"If a cluster with this name ran before, do not remove {names} from cluster.toml: the "
             "last copy of the data may be there"
         )
 
@@ -305,7 +309,11 @@ class Bootstrapper:
 
 
 def why_too_late(node_id: str, other: str, known: str | None) -> str:
-    """Explain that the cluster started without this disk. `known` is the expected incarnation."""
+    """Explain that the cluster started without this disk.
+
+    `known` is the incarnation that the node `other` expects of `node_id`: None if that is not a
+    member, and empty if `other` was created by `paxos init`.
+    """
     if known is None:
         return (
             f"the cluster was bootstrapped without {node_id} (reported by {other}). Set joins = "
