@@ -207,8 +207,7 @@ def write_diagrams(
     """Write diagrams of a run to the files given by `--svg` and `--mermaid`."""
     from paxos.proof.scenario import diagram  # noqa: PLC0415 - slow to import
 
-    is_single_decision = hasattr(cluster, "kind")  # the cluster of a log scenario has no kind
-    if (options.svg or options.mermaid) and not is_single_decision:
+    if (options.svg or options.mermaid) and not hasattr(cluster, "kind"):
         raise MisuseError("diagrams show one decision, not a log: omit --svg and --mermaid")
     run = list(happenings)
     if options.svg is not None:

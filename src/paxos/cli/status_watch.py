@@ -180,7 +180,7 @@ def compare(sample: Sample, last: Sample | None) -> Comparison:
         problems.append(sample.access.problem)
     rates = [_rate(sample, last, node_id, "commands") for node_id in sample.statuses]
     known_rates = [rate for rate in rates if rate is not None]
-    # Every node applies every command, so the rates must not be added up.
+    # Every node counts the same chosen commands, so the rates must not be added up.
     writes_per_second = max(known_rates, default=None)
     return Comparison(sample.at, rows, problems, writes_per_second, sample.access)
 
