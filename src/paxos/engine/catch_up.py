@@ -124,8 +124,11 @@ class CatchUp:
         self._large_pages: dict[str, tuple[int, float]] = {}
         """For each peer whose latest page was large: its first slot, and when it was read."""
 
-        self._started_at = -1
-        """The number of applied slots when the last snapshot for a client's backup was started."""
+        self._backup_below = -1
+        """The number of applied slots when the last snapshot for a client's backup was started.
+
+        It is -1 if there was none, or once its failure has been reported.
+        """
 
     def begin_snapshot(self, node_id: str = "", now: float = 0.0) -> None:
         """Take a snapshot, unless one is being taken or a more recent one is being fetched.
@@ -157,6 +160,7 @@ class CatchUp:
             case Want(chosen_below, offset):
                 self._tasks.step(self._send_piece(sender, chosen_below, offset, now))
             case Offer(chosen_below) if chosen_below > known_below:
+                # This node's own snapshot must finish first, so stop waiting for its turn.
                 self.taking.resume()
                 if not self.taking.in_progress:
                     self._fetching.consider(sender, part)
@@ -198,24 +202,25 @@ class CatchUp:
 
     def _send_part(self, client: Client, call: AskForSnapshot, now: float) -> Steps:
         reader = f"client {call.reader}"  # node IDs contain no spaces
-        found: tuple[SnapshotInfo, bytes] | None = yield ReadSnapshot(
+        stored: tuple[SnapshotInfo, bytes] | None = yield ReadSnapshot(
             reader, call.below, call.offset, self._piece_bytes, now
         )
         reply: LogReply
-        if found is not None:
-            info, data = found
+        if stored is not None:
+            info, data = stored
             machine_name = name_of(self._requests.replica.machine)
             reply = SnapshotPart(call.number, machine_name, info.description, data)
         elif self.taking.in_progress or self._requests.replica.applied_below < call.below:
             self.taking.resume()
             reply = Overloaded(call.number)  # so that the client retries
-        elif self._started_at >= call.below:
-            self._started_at = -1
+        elif self._backup_below >= call.below:
+            # A recent enough snapshot was started, but it is neither stored nor in progress.
+            self._backup_below = -1
             reply = Declined(call.number, "the node could not take a snapshot: see its log")
         else:
-            self._started_at = self._requests.replica.applied_below
+            self._backup_below = self._requests.replica.applied_below
             self.begin_snapshot()
-            reply = Overloaded(call.number)
+            reply = Overloaded(call.number)  # a retry will find the new snapshot
         self._out.replies.append((client, reply))
 
 
@@ -241,7 +246,7 @@ class SnapshotFetching:
 
         self._sender = ""
         self._last_piece_at = 0.0
-        self._wanted = 0
+        self._next_offset = 0
         """The snapshot's sender, when its last piece arrived, and the offset of the next piece."""
 
         self._waits = False
@@ -264,6 +269,7 @@ class SnapshotFetching:
         if (self._task and not is_stalled) or offer.description in self._refused:
             return
         if self._task is not None and offer.description == self._info.description:
+            # The stalled snapshot is offered again, so resume it from this sender.
             self._last_piece_at = self.now
             self._request_piece(sender)
             return
@@ -307,22 +313,22 @@ class SnapshotFetching:
         restored: Restored[Any] | None = None
         try:
             offset = yield BeginFetch(info)
-            self._wanted = offset or 0
-            while self._wanted < info.size:
+            self._next_offset = offset or 0  # None means from the start
+            while self._next_offset < info.size:
                 self._last_piece_at = self.now
                 self._request_piece(self._sender)
                 self._waits = True
                 try:
-                    piece = yield None
+                    piece = yield None  # from `add`
                 finally:  # another snapshot may replace this one
                     self._waits = False
-                self._wanted = yield AddPiece(piece.offset, piece.data)
+                self._next_offset = yield AddPiece(piece.offset, piece.data)
             if info.chosen_below > self.known_below:
                 self._is_installing = True
                 self._requests.hold()
                 restored = yield from self._restore_and_install(info)
         except REFUSALS:
-            pass
+            pass  # `Tasks.job_done` has logged it, and the snapshot is dropped below
         self._task = None
         out = self._tasks.out
         if restored is None:
@@ -353,12 +359,12 @@ class SnapshotFetching:
             self._refused.append(info.description)
             raise
         if info.chosen_below <= self.known_below:
-            return None
+            return None  # this node has learned those slots in the meantime
         yield InstallFetched()
         return restored
 
     def _request_piece(self, sender: str) -> None:
-        self._tasks.out.parts.append((sender, Want(self._info.chosen_below, self._wanted)))
+        self._tasks.out.parts.append((sender, Want(self._info.chosen_below, self._next_offset)))
 
 
 def _size_of(entry: Entry[bytes]) -> int:

@@ -102,7 +102,7 @@ class Caller:
 
     _is_connected = False
     _is_connecting = False
-    _hangs_up = False
+    _must_hang_up = False
     """Whether the next `ready` must close the current connection."""
 
     def __init__(
@@ -118,7 +118,7 @@ class Caller:
         self._known_below = 0
         """The `chosen_below` of the status from which the member list was taken."""
 
-        self._ask_at = NEVER
+        self._refresh_members_at = NEVER
         """When to refresh the member list."""
 
         self._pinned = pinned
@@ -164,7 +164,7 @@ class Caller:
 
         self._connect_at = -NEVER
         self._retry_delay = RETRY_DELAY
-        self._moves = 0
+        self._redirects = 0
         """The number of redirects since the last successful reply."""
 
         self._retry_at = NEVER
@@ -180,7 +180,7 @@ class Caller:
         if not self._is_connected:
             return NEVER if self._is_connecting else self._connect_at
         if not self._in_flight:
-            return min(self._retry_at, self._ask_at)
+            return min(self._retry_at, self._refresh_members_at)
         return min(self._retry_at, self._liveness.fails_at, self._status_at)
 
     def begin(self, operation: PendingOperation) -> None:
@@ -228,7 +228,7 @@ class Caller:
         self.sends_timed_submits = False
         self._liveness.connected()
         self._offers = HoldOffers()
-        self._ask_at = NEVER if self._pinned else -NEVER
+        self._refresh_members_at = NEVER if self._pinned else -NEVER
 
     def abandon(self, reason: str) -> None:
         """Fail all current and future operations, because the node belongs to another cluster."""
@@ -248,8 +248,8 @@ class Caller:
 
     def lost(self, now: float, reason: str = "") -> None:
         """Report that the connection closed or could not be opened, with the reason if known."""
-        if self._hangs_up:
-            return  # already abandoned for another node
+        if self._must_hang_up:
+            return  # this connection was already abandoned for another node
         was_connected = self._is_connected
         self._is_connected = False
         self._is_connecting = False
@@ -271,15 +271,15 @@ class Caller:
 
     def heard(self, reply: LogReply, now: float) -> None:
         """Handle a reply from the node."""
-        if isinstance(reply, LogStatus) and not reply.number:
+        if isinstance(reply, LogStatus) and not reply.number:  # requested by `_calls` itself
             self._liveness.status_received(now, leads=reply.leads)
             self._update_members(reply)
             return
-        sent = self._in_flight.pop(reply.number, None)
+        request = self._in_flight.pop(reply.number, None)
         self._liveness.progressed(self._reply_owed_from(now), owes_more=bool(self._in_flight))
-        if sent is None:
+        if request is None:
             return
-        operation, lane = sent
+        operation, lane = request
         if isinstance(reply, (NotLeader, Unclear)):
             lane.remove_in_flight(operation)
         elif isinstance(reply, Overloaded):
@@ -288,7 +288,7 @@ class Caller:
         else:
             lane.answered(operation, now)
             self._is_served = True
-        if operation in self._pending:
+        if operation in self._pending:  # otherwise it was given up while in flight
             self._handle(operation, reply, now)
 
     def ready(self, now: float) -> CallerReady:
@@ -297,7 +297,7 @@ class Caller:
             self._liveness.failed()
             self._leave()
             self._try_another(now)
-        hang_up, self._hangs_up = self._hangs_up, False
+        hang_up, self._must_hang_up = self._must_hang_up, False
         if hang_up:
             self._retry_in_flight(is_unclear=True)
         connect = None
@@ -324,8 +324,8 @@ class Caller:
     def _status_at(self) -> float:
         """When to ask for the status: for the member list, or to probe a slow leader."""
         if self._commands.in_flight or self._renewals.in_flight or self._releases.in_flight:
-            return min(self._ask_at, self._liveness.probe_at)
-        return self._ask_at
+            return min(self._refresh_members_at, self._liveness.probe_at)
+        return self._refresh_members_at
 
     def _calls(self, now: float) -> list[LogCall]:
         """Return the calls to send now."""
@@ -335,7 +335,7 @@ class Caller:
             self._open_session()
         calls: list[LogCall] = []
         self._retry_at = NEVER
-        if not (self._pending or self._in_flight) and now < self._ask_at:
+        if not (self._pending or self._in_flight) and now < self._refresh_members_at:
             return calls
         for lane in self._lanes:
             may_send_new = True
@@ -343,14 +343,15 @@ class Caller:
                 may_send_new = self._send_retries(lane, calls, now)
             if lane.unsent and may_send_new:
                 self._send_unsent(lane, calls, now)
-        if self._ended and self._releases.unsent:  # the write that held them may have expired
+        # Releases wait for earlier commands, one of which may have just expired in the loop above.
+        if self._ended and self._releases.unsent:
             self._send_unsent(self._releases, calls, now)
         if calls:
             self._liveness.sent(self._reply_owed_from(now))
         if now >= self._status_at:
-            self._ask_at = NEVER if self._pinned else now + MEMBERS_INTERVAL
+            self._refresh_members_at = NEVER if self._pinned else now + MEMBERS_INTERVAL
             self._liveness.probed(now)
-            calls.append(AskLogStatus(0))  # operations count from 1
+            calls.append(AskLogStatus(number=0))  # the numbers of operations start at 1
         return calls
 
     def _send_retries(self, lane: Lane, calls: list[LogCall], now: float) -> bool:
@@ -362,7 +363,7 @@ class Caller:
         for operation in sorted(lane.retries, key=attrgetter("position")):
             if self._is_served and lane.is_too_late(operation, now):
                 self._expire(operation)
-            elif now < operation.again_at < NEVER:
+            elif now < operation.again_at < NEVER:  # here, `NEVER` means that there is no delay
                 self._retry_at = min(self._retry_at, operation.again_at)
                 if lane.is_limited:
                     return False
@@ -389,12 +390,14 @@ class Caller:
     def _prepare(self, operation: PendingOperation, lane: Lane) -> bool:
         """Give a command its sequence number. Return False if it must wait for one."""
         if operation.command is None or operation.session is not None:
-            return True
+            return True  # it needs no number, or has one already
         session = self._session
         if session is None:
             return False
         if lane is self._releases and session.acknowledged_below < self._given_up_below:
-            return False  # until its request can rule out the writes that were given up
+            # A command that was given up must not be applied after the release. So wait until the
+            # release can acknowledge that command's number, which rules it out.
+            return False
         if lane is self._renewals:
             has_room = session.has_room()
         else:
@@ -434,8 +437,8 @@ class Caller:
         """End an operation, or schedule its next attempt."""
         match reply:
             case Answered() if reply.outcome.verdict is not Verdict.TOO_FAR_AHEAD:
-                self._served(operation, reply)  # first, because each case takes time
-            case Answered():
+                self._served(operation, reply)  # the common case comes first, for speed
+            case Answered():  # its sequence number is beyond the session's window
                 if operation.session is not None:  # acknowledge the results received so far
                     request = operation.session.encoded(operation.sequence)
                     operation.call = Submit(operation.call.number, request)
@@ -452,7 +455,7 @@ class Caller:
                     operation.session.give_up(operation.sequence)
                     operation.session = None
                 self._send_later(operation, now)
-            case Unclear():
+            case Unclear():  # it may or may not be applied
                 operation.is_unclear = True
                 self._retry(operation, now + self._jittered_delay())
             case Declined(_, reason):
@@ -463,7 +466,7 @@ class Caller:
 
     def _served(self, operation: PendingOperation, reply: LogReply) -> None:
         self._retry_delay = RETRY_DELAY
-        self._moves = 0
+        self._redirects = 0
         self._last_failure = ""
         is_query = self._pending[operation] is self._queries
         self._liveness.served(self._queries.latency if is_query else 0.0)
@@ -534,12 +537,14 @@ class Caller:
 
     def _classify(self, operation: PendingOperation) -> None:
         """Record what is known about the outcome of an abandoned operation."""
-        if operation.changes and (operation.is_out or operation.is_unclear):
+        may_have_arrived = operation.is_out or operation.is_unclear
+        if operation.changes and may_have_arrived:
             reason = "no answer in time: the request may have been applied, or may still be"
             operation.refused(reason, Problem.UNKNOWN)
             return
         lane = self._pending.get(operation)
-        if lane is not None and not operation.is_out and not operation.refusals:
+        is_queued = lane is not None and not operation.is_out
+        if is_queued and not operation.refusals:
             self._explain_wait(operation)
         reasons = [operation.reason] if operation.reason else []
         if operation.problem is Problem.UNREACHABLE:
@@ -603,16 +608,16 @@ class Caller:
             self._try_another(now)
             return
         self.target = self._addresses.of_leader(node_id, address, self.target)
-        self._moves += 1
+        self._redirects += 1
         self._connect_at = now
-        if self._moves > 1:  # two nodes with outdated views may redirect to each other
+        if self._redirects > 1:  # two nodes with outdated views may redirect to each other
             self._back_off(now)
 
     def _leave(self) -> None:
         """Abandon the connection. Replies that were already received count until `ready`."""
         if self._is_connected:
             self._is_connected = False
-            self._hangs_up = True
+            self._must_hang_up = True
 
     def _retry_in_flight(self, *, is_unclear: bool) -> None:
         """Retry the requests in flight, whose replies will not arrive."""

@@ -138,13 +138,14 @@ class DecisionService:
                 self._waiting = [other for other in self._waiting if other is not client]
                 self._watching = [other for other in self._watching if other is not client]
             case Stop():
-                pass
+                pass  # there is nothing to hand over: see `may_stop`
             case Envelope(sender=sender, message=HeartbeatAnswer(round=sent_at)):
-                change = self.round_trips.observe(
+                # Adapt the election timeout to this round trip before the reply is counted.
+                lag_change = self.round_trips.observe(
                     self.node.heartbeats, sender.node_id, sent_at, now
                 )
-                if change is not None:
-                    self._machine.receive(change, now)
+                if lag_change is not None:
+                    self._machine.receive(lag_change, now)
                 self._machine.receive(input, now)
             case _:
                 self._machine.receive(input, now)

@@ -67,14 +67,14 @@ class DelayWindow:
         if load <= self._minimum or latency < self._base:
             self._base = latency
         # Doubling the base keeps a long path busy although work is acknowledged in large pieces.
-        allowed = 2 * self._base + self._target
-        if latency > allowed:
-            fitting = load * allowed / latency
-            self._size = max(self._minimum, min(self._size, fitting))
-        elif 2 * latency > allowed:
-            self._size = max(self._size, load * allowed / latency)
-        else:
-            self._size = max(self._size, 2 * load)  # a short burst may overstate the rate
+        allowed_latency = 2 * self._base + self._target
+        if latency > allowed_latency:  # too slow: shrink
+            fitting_load = load * allowed_latency / latency
+            self._size = max(self._minimum, min(self._size, fitting_load))
+        elif 2 * latency > allowed_latency:  # near the limit: grow in proportion
+            self._size = max(self._size, load * allowed_latency / latency)
+        else:  # far below it: only double the load, because a short burst may overstate the rate
+            self._size = max(self._size, 2 * load)
 
     def halve(self, load: int) -> None:
         """Record that work was refused or lost, with `load` in flight once it was sent."""

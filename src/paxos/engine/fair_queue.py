@@ -52,6 +52,8 @@ class FairQueue(Generic[T]):
 
         self._by_client: dict[Hashable, deque[Waiting[T]]] = {}
         self._by_age: OrderedDict[int, Waiting[T]] = OrderedDict()
+        """All items by ticket, oldest first. Tickets number the items in order of arrival."""
+
         self._heads: list[tuple[int, int]] = []
         """A heap with the turn and ticket of each client's first item, or of a removed one."""
 
@@ -66,6 +68,7 @@ class FairQueue(Generic[T]):
 
         self._tickets = numbers_from(0)
         self._turn = 0
+        """The virtual time: the turn of the item that `pop` returned last."""
 
     def __len__(self) -> int:
         return len(self._by_age)

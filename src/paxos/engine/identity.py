@@ -181,11 +181,12 @@ class FirstEntry:
         node = self._machine.node
         if origin is None or not node.heartbeats.leads:
             return False
+        # A peer that has not sent `KNOWS_ORIGINS` may run an earlier release.
         has_older_peer = any(name not in self.peers for name in connected)
         if has_older_peer:
             return False
-        has_all = {node.node_id, *connected}.issuperset(node.log.voters)
-        is_due = has_all or now >= since + node.heartbeats.timeout
+        are_all_connected = {node.node_id, *connected}.issuperset(node.log.voters)
+        is_due = are_all_connected or now >= since + node.heartbeats.timeout
         # An earlier leader may have left commands behind. Then it is too late for an origin.
         is_idle = node.log.proposer.next_slot == replica.applied_below
         if is_due and is_idle and node.log.may_change_members:

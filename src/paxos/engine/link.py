@@ -96,7 +96,7 @@ def entry_key(message: Any) -> Key | None:
         return kind, message.slot, message.id
     if kind is Piece:
         return kind, message.chosen_below, message.offset
-    if kind in (Accept, Accepted, Chosen, Promise, Request):
+    if kind in (Accept, Accepted, Chosen, Promise, Request):  # those of a single decision
         return kind, hash(message)
     return None
 
@@ -149,6 +149,8 @@ class SendQueue:
         """The message that is being sent in fragments."""
 
         self._offset = 0
+        """How many of its bytes have been sent."""
+
         self._queued_keys: set[Key | None] = set()
         self._sent: OrderedDict[Key, Sent] = OrderedDict()
 
@@ -157,6 +159,8 @@ class SendQueue:
 
         self._in_flight = 0
         self._since_probe = 0
+        """The bytes of entries that are unacknowledged, and those sent since the last probe."""
+
         self._probes: deque[Probe] = deque()
         self._probe_at = NEVER
         self._undecided_until = -NEVER
@@ -200,9 +204,9 @@ class SendQueue:
             self._put_in_order(Queued(encode(), key, now))
         elif isinstance(message, ChosenBelow):
             # If it overtook the entries that it covers, the peer would request them again.
-            if self._entries and self._entries[-1].key is None:  # an outdated report
+            if self._entries and self._entries[-1].key is None:  # an older `ChosenBelow`
                 self._entry_bytes -= len(self._entries.pop().body)
-            self._put_in_order(Queued(encode(), None, now))
+            self._put_in_order(Queued(encode(), key=None, since=now))
         else:
             self._control.append(encode())
 
@@ -248,7 +252,7 @@ class SendQueue:
         probe = self._probes.popleft()
         self.round_trip = now - probe.sent_at
         self._in_flight -= probe.covers
-        if self._window is None:
+        if self._window is None:  # the first acknowledgment: the peer accepts fragments
             initial = INITIAL_WINDOW + int(MIN_RATE * min(self.round_trip, FIRST_PROBE_TIMEOUT))
             target = TARGET_DELAY_WINDOWS * self._timing.window
             self._window = DelayWindow(target=target, minimum=MIN_WINDOW, initial=initial)
@@ -299,20 +303,20 @@ class SendQueue:
 
     def _take_within(self, window: float, bodies: list[bytes], now: float) -> None:
         """Take messages and fragments while the window has room."""
-        share = min(int(window) // PROBES_PER_WINDOW, MAX_WRITE_BYTES)
+        bytes_per_probe = min(int(window) // PROBES_PER_WINDOW, MAX_WRITE_BYTES)
         written = 0
         while self._in_flight < window and written < MAX_WRITE_BYTES:
             message = self._next_message(now)
             if message is None:
                 break
-            body = self._cut(message, share, now)
+            body = self._cut(message, bytes_per_probe, now)
             bodies.append(body)
             written += len(body)
             self._in_flight += len(body)
             self._since_probe += len(body)
-            if self._since_probe >= share:
+            if self._since_probe >= bytes_per_probe:
                 bodies.append(self._probe(now))
-        if self._since_probe >= share:  # the window has shrunk
+        if self._since_probe >= bytes_per_probe:  # the window has shrunk
             bodies.append(self._probe(now))
 
     def _next_message(self, now: float) -> Queued | None:

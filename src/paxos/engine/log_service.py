@@ -187,6 +187,8 @@ class LogService(Generic[M]):
         )
         self._proposing = self._admission.batcher
         self._deferred: deque[Envelope[LogMessage[bytes]]] = deque(maxlen=MAX_DEFERRED)
+        """The messages about entries that wait while the replica is behind: see `_must_defer`."""
+
         self.round_trips = RoundTrips()
 
         self._reads = ReadRounds(self._requests, read_numbers(nonce), max_pending)
@@ -202,8 +204,10 @@ class LogService(Generic[M]):
         self._first_entry = FirstEntry(origin, machine, self._connected)
         self._leader_transfer = LeaderTransfer(machine, self._connected)
         self._window: float = machine.node.heartbeats.timing.window
+        """The configured election timeout, in seconds."""
+
         self.stats = Stats(self._window)
-        self._thrifty = thrifty or Thrifty(machine.node.log, 0.0)
+        self._thrifty = thrifty or Thrifty(machine.node.log, delay=0.0)
         self._disks = disks or PeerDisks()
         self._refused: dict[str, float] = {}
         """The peers that refuse this node's connections, and when each last did."""
@@ -256,10 +260,11 @@ class LogService(Generic[M]):
     def deadline(self) -> float:
         """When the service needs its next `Tick`, in seconds."""
         if self._snapshot.is_gathering:
-            return self._now
+            return self._now  # each tick gathers one chunk
         if self._machine.stopped is not None:  # a stale node still serves stale reads
             return self._requests.due if self.is_outdated else NEVER
-        batches_due = self._leader_due  # batches that are held back need no tick
+        # While requests are held for lack of a leader, their batches' own deadlines do not count.
+        batches_due = self._leader_due
         if batches_due == NEVER:
             batches_due = min(self._proposing.due, self._reading.due)
         election_due = max(self.node.heartbeats.deadline, self._election_paused_until)
@@ -308,21 +313,23 @@ class LogService(Generic[M]):
         identity = self.node.log.identity
         members = node.log.configurations.newest.members
         return LogStatus(
-            number,
-            identity.node_id,
-            identity.incarnation,
-            self.leads,
-            self._leader(self._now),
-            str(node.log.promised),
-            node.log.chosen_below,
-            replica.applied_below,
-            0 if self._store.snapshot is None else self._store.snapshot.chosen_below,
-            self._store.first_kept,
-            tuple((member.node_id, member.incarnation, member.address) for member in members),
-            replica.digest,
-            self._store.sync_count,
-            replica.machine.version,
-            joined(replica.machine.active_version, bootstrap_version(replica)),
+            number=number,
+            node_id=identity.node_id,
+            incarnation=identity.incarnation,
+            leads=self.leads,
+            leader=self._leader(self._now),
+            promised=str(node.log.promised),
+            chosen_below=node.log.chosen_below,
+            applied_below=replica.applied_below,
+            snapshot_below=0 if self._store.snapshot is None else self._store.snapshot.chosen_below,
+            first_kept=self._store.first_kept,
+            members=tuple(
+                (member.node_id, member.incarnation, member.address) for member in members
+            ),
+            digest=replica.digest,
+            syncs=self._store.sync_count,
+            version=replica.machine.version,
+            active_version=joined(replica.machine.active_version, bootstrap_version(replica)),
         )
 
     # The same interface as a machine.
@@ -391,7 +398,7 @@ class LogService(Generic[M]):
                 self._connected[node_id] = version
             case PeerLost(node_id):
                 self._connected.pop(node_id, None)
-                self._thrifty.quorum = ()
+                self._thrifty.quorum = ()  # the peer may have been in it
                 self._set_timeout(self.round_trips.forget(self.node.heartbeats, node_id))
                 self._first_entry.peers.discard(node_id)
                 if node_id == self.node.heartbeats.follows(self._now).node_id:
@@ -411,12 +418,12 @@ class LogService(Generic[M]):
         self.give_up()
 
     def _on_envelope(self, envelope: Envelope[LogMessage[bytes]]) -> bool:
-        """Pass a message to the machine. Return whether it may have effects: few votes do."""
+        """Pass a message to the machine. Return whether `ready` may have work as a result."""
         machine = self._machine
         message = envelope.message
         now = self._now
-        node = self._machine.node
-        if isinstance(message, AcceptedIn) and message.slot < node.log.slots.chosen_below:
+        before = self._machine.node
+        if isinstance(message, AcceptedIn) and message.slot < before.log.slots.chosen_below:
             return False  # the slot is already chosen
         if isinstance(message, (AcceptIn, Decisions, ChosenBelow)) and self._must_defer(envelope):
             self._deferred.append(envelope)
@@ -424,10 +431,11 @@ class LogService(Generic[M]):
         if isinstance(message, HeartbeatAnswer):
             self._measure(envelope.sender.node_id, message.round)
         elif now < self._election_paused_until and _is_pre_vote(message):
-            return False
-        self.stats.observe(message, node.heartbeats, now)
+            return False  # a promise for the current election is still in transit
+        self.stats.observe(message, before.heartbeats, now)
         machine.receive(envelope, now)
-        self._thrifty.observe(envelope, node, machine.node, now)
+        self._thrifty.observe(envelope, before, machine.node, now)
+        # Most votes and confirmations are only counted, and need no call of `ready`.
         return not isinstance(message, (AcceptedIn, Confirmed)) or machine.outputs > 0
 
     def _must_defer(self, envelope: Envelope[LogMessage[bytes]]) -> bool:
@@ -487,7 +495,9 @@ class LogService(Generic[M]):
         out.notes = []
 
         has_calls = self._reading.waiting or self._admission.has_commands or self._members.waiting
+        # Work that has not reached the machine yet needs another call.
         self._is_dirty = bool(out.orders or has_calls or self._deferred)
+        # If a save was already in flight, `persisted` must ask for a call that saves what is new.
         self._changed_while_saving = self._is_saving
         if ready.persist is not None:
             self._is_saving = True
@@ -617,15 +627,17 @@ class LogService(Generic[M]):
 
     def _activate(self, client: Client, number: int, version: int) -> None:
         """Activate a version only if all nodes support it, because older code would stop."""
-        own = self.replica.machine.version
-        initial = bootstrap_version(self.replica)
-        version, members = requested(version, own), self.node.log.voters
+        own_version = self.replica.machine.version
+        initial_version = bootstrap_version(self.replica)
+        version = requested(version, own_version)
+        members = self.node.log.voters
         objects_version, _ = parts_of(version)
-        if objects_version and knows(initial, version):  # all initial members support it
-            version = initial
+        if objects_version and knows(initial_version, version):
+            # All initial members support this version, so they need not be connected.
+            version = initial_version
             members = ()
-        known = {**self._connected, self.node.node_id: own}
-        reason = why_not_activate(version, members, known)
+        versions_by_node = {**self._connected, self.node.node_id: own_version}
+        reason = why_not_activate(version, members, versions_by_node)
         if reason:
             self._reply(client, Declined(number, reason))
         else:
@@ -655,12 +667,14 @@ class LogService(Generic[M]):
         if not has_work or machine.stopped is not None:
             return
         log = self.node.log
-        since = self._leaderless_since if has_requests else NEVER
-        is_held = replica.is_blank and self._first_entry.propose(replica, since, now)
-        if has_requests and not self._awaits_leader() and not is_held:
+        waiting_since = self._leaderless_since if has_requests else NEVER
+        awaits_first_entry = replica.is_blank and self._first_entry.propose(
+            replica, waiting_since, now
+        )
+        if has_requests and not self._awaits_leader() and not awaits_first_entry:
             in_flight = log.leads and log.proposer.next_slot > log.chosen_below
             if not log.leads:
-                self._admission.admit_all()
+                self._admission.admit_all()  # so that the machine refuses them promptly
             for commands in self._admission.batches(now, in_flight=in_flight):
                 self.stats.proposed(commands, now)
                 machine.receive(Append(tuple(commands)), now)
@@ -670,7 +684,7 @@ class LogService(Generic[M]):
         if self._members.waiting and log.may_change_members:
             present = log.configurations.newest
             self._members.begin_next(present, self._connected, self.node.heartbeats, now)
-        while self._out.orders:
+        while self._out.orders:  # inputs for the machine from the service's components
             machine.receive(self._out.orders.pop(0), now)
 
     def _awaits_leader(self) -> bool:
@@ -717,7 +731,7 @@ class LogService(Generic[M]):
             case MembersChanged(configuration):
                 self._members.answer(configuration, Done)
             case ChangeRefused(configuration, reason):
-                declined = partial(Declined, reason=reason[:1000])
+                declined = partial(Declined, reason=reason[:1000])  # the limit of `rpc.Reason`
                 self._members.answer(configuration, declined if self.leads else self._not_leader)
             case _:
                 pass
@@ -740,8 +754,8 @@ class LogService(Generic[M]):
             self._snapshot.gather()
         self._requests.tick()
         self._admission.expire(now)
-        is_due = now >= max(self.node.deadline, self._election_paused_until)
-        if self._machine.stopped is None and is_due:
+        is_machine_due = now >= max(self.node.deadline, self._election_paused_until)
+        if self._machine.stopped is None and is_machine_due:
             self._machine.receive(Tick(), now)
             if self.leads:
                 self.stats.reports.record(self.node.log.chosen_below, now)

@@ -344,6 +344,7 @@ class LongPolls:
         topics = None
         if isinstance(machine, Topics):
             topics = machine.topics_of(waiting.query.payload)
+        # Remove duplicates. A query without topics gets None, which every entry touches.
         waiting.topics = tuple(dict.fromkeys(topics or [None]))
         waiting.is_urgent = self._is_urgent(waiting)
         if waiting.is_urgent:
@@ -351,7 +352,7 @@ class LongPolls:
         if waiting.hold and self._held[query.client] < MAX_HELD_PER_CLIENT:
             self._held[query.client] += 1
         else:
-            waiting.hold = 0.0
+            waiting.hold = 0.0  # a short poll
         ticket = next(self._tickets)
         self._waiting[ticket] = waiting
         self._new.append(ticket)
@@ -430,13 +431,14 @@ class LongPolls:
         """Reply "unchanged" to the polls whose time is up, as many as this step allows."""
         answered = 0
         while self._deadlines and answered < MAX_REPLIES:
-            until, ticket = self._deadlines[0]
+            deadline, ticket = self._deadlines[0]
             waiting = self._waiting.get(ticket)
-            if waiting is not None and now < until:
+            if waiting is not None and now < deadline:
                 return
             heappop(self._deadlines)
-            if waiting is None:
+            if waiting is None:  # the poll has ended already
                 continue
+            # The reply offers a hold for the client's next poll. A hold of 0 is no offer.
             if ticket < self._doubted_below:
                 hold = 0.0
             elif waiting.is_urgent:

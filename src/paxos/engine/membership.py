@@ -18,6 +18,9 @@ It is long enough for a member that is busy or reconnecting, but ends before a c
 silent leader.
 """
 
+_MAX_REASON_LENGTH = 1000
+"""The length limit of `rpc.Reason`."""
+
 
 def why_not_activate(version: int, members: Iterable[str], connected: Mapping[str, int]) -> str:
     """Return why a version cannot be activated yet, or an empty string.
@@ -25,9 +28,10 @@ def why_not_activate(version: int, members: Iterable[str], connected: Mapping[st
     All members must be connected, and all connected nodes (including joining ones) must support the
     version. `connected` maps each node to the version of its code.
     """
-    known: dict[str, int | None] = {**dict.fromkeys(members), **connected}
+    # A member that is not connected keeps the value None.
+    versions_by_node: dict[str, int | None] = {**dict.fromkeys(members), **connected}
     problems: list[str] = []
-    for name, supported in sorted(known.items()):
+    for name, supported in sorted(versions_by_node.items()):
         if supported is None:
             problems.append(f"{name} is not connected")
         elif not knows(supported, version):
@@ -35,7 +39,7 @@ def why_not_activate(version: int, members: Iterable[str], connected: Mapping[st
     if not problems:
         return ""
     advice = f"start code that knows version {version_text(version)} on all nodes first"
-    return f"{advice}: {', '.join(problems)}"[:1000]
+    return f"{advice}: {', '.join(problems)}"[:_MAX_REASON_LENGTH]
 
 
 def why_no_quorum(wanted: Configuration, reachable: Container[str]) -> str:
@@ -88,8 +92,8 @@ class MemberChanges:
                 reason = why_no_quorum(outcome, reachable)
                 if reason:
                     if now < self._checking_since + CHECK_TIMEOUTS * heartbeats.timeout:
-                        return
-                    outcome = Declined(call.number, reason[:1000])
+                        return  # more members may still answer
+                    outcome = Declined(call.number, reason[:_MAX_REASON_LENGTH])
             self.waiting.popleft()
             self._checking_since = NEVER
             if isinstance(outcome, Configuration):
@@ -132,21 +136,21 @@ def _validate(
 ) -> Configuration | Done | Declined:
     """Return the requested configuration, or the reply if the request is redundant or invalid."""
     members = [Member(*member) for member in call.members]
-    expected = [Member(*member) for member in call.instead_of]
+    expected_present = [Member(*member) for member in call.instead_of]
     try:
         wanted = present.with_members(members, phase1=call.phase1, phase2=call.phase2)
     except MisuseError as error:
-        return Declined(call.number, str(error)[:1000])
+        return Declined(call.number, str(error)[:_MAX_REASON_LENGTH])
     if present.names_same_as(wanted.members) and wanted.quorums == present.quorums:
         return Done(call.number)  # probably a retry
-    if expected and not present.names_same_as(expected):
+    if expected_present and not present.names_same_as(expected_present):
         reason = "the members were changed concurrently: check them, and try again"
         return Declined(call.number, reason)
     # A new member may have stopped since it caught up.
     absent = [name for name in _new_members(present, wanted) if name not in connected]
     if absent:
         details = ", ".join(f"{name} is not connected" for name in absent)
-        return Declined(call.number, f"start the new members first: {details}"[:1000])
+        return Declined(call.number, f"start the new members first: {details}"[:_MAX_REASON_LENGTH])
     return wanted
 
 

@@ -168,8 +168,11 @@ class Lane:
         self.is_limited = is_limited
         self._window = DelayWindow(target=TARGET_DELAY, minimum=MIN_WINDOW, initial=INITIAL_WINDOW)
         self._load = 0
-        self._burst = Burst(-NEVER)
+        """The cost of the requests in flight, in bytes."""
+
+        self._burst = Burst(sent_at=-NEVER)
         self._refusal_margin = 0.0
+        """The seconds that a request must have left to be sent, judging by recent refusals."""
 
     @property
     def latency(self) -> float:

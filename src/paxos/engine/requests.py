@@ -62,7 +62,7 @@ class Batcher(Generic[T]):
         self._started = 0.0
         """When the oldest batch in flight was started."""
 
-        self._took = 0.0
+        self._last_latency = 0.0
         """The latency of the last batch, in seconds."""
 
         self._expected = 1
@@ -71,7 +71,7 @@ class Batcher(Generic[T]):
     def answered(self, clients: int, now: float) -> None:
         """Record how many clients were answered together, which predicts the next batch size."""
         self._expected = clients + len(self.waiting)
-        self._took = now - self._started
+        self._last_latency = now - self._started
 
     def next_batch(self, now: float, *, in_flight: bool) -> list[T]:
         """Return the next batch if it is due. `in_flight` says whether another is pending."""
@@ -80,11 +80,11 @@ class Batcher(Generic[T]):
             return []
         is_enough = count >= self._max_size or (count >= self._expected and not in_flight)
         if not is_enough:
-            if not self._counted:
-                self._latest = now + min(self._took, MAX_BATCH_DELAY)
-            if count > self._counted:
+            if not self._counted:  # the batch starts to wait
+                self._latest = now + min(self._last_latency, MAX_BATCH_DELAY)
+            if count > self._counted:  # more requests have arrived, so extend the wait
                 self._counted = count
-                self.due = min(now + self._took / 2, self._latest)
+                self.due = min(now + self._last_latency / 2, self._latest)
             if now < self.due:
                 return []
         if not in_flight:
@@ -113,11 +113,13 @@ class PendingRequests:
         self.polls = LongPolls(self._answer_to, out, lambda: self.replica.machine, clock)
         self._out = out
         self._commands: dict[bytes, list[tuple[Client, int]]] = {}
+        """For each pending command, the clients that wait for it, with their request numbers."""
+
         self.command_cost = 0
         """The cost of all pending commands, as a `DelayWindow` counts it."""
 
         self._queries: list[tuple[int, int, Query]] = []
-        """A heap of the queries that wait for a slot to be applied."""
+        """A heap of the queries that wait for a slot to be applied, as (slot, ticket, query)."""
 
         self._runnable = FairQueue[Query]()
         """The queries that wait only for time to run."""

@@ -110,18 +110,19 @@ class PeerDisks:
         with suppress(*UNREADABLE):
             saved = _notes.decode(note)
         if not isinstance(saved, _Note):
-            saved = _Note(saved, ())
+            saved = _Note(records=saved, lineage=())
         self._known = saved.records
         self._lineage = saved.lineage
         self._own = own
         self._interval = interval
-        self._position = DiskPosition(ANONYMOUS, 0, 0)
+        self._position = DiskPosition(ANONYMOUS, began=0, synced=0)
         self.next_note = 0.0
         """When `due_note` returns a job again. Call it then, even if no other report arrives."""
 
         self.is_member = True
         """Whether this node is a member of the cluster. Update it before `receive`."""
 
+        # `note` saves an accusation as a record under this node's own key.
         self.is_outdated = self._known.pop(own, None) is not None
         """Whether this node was accused of running from a stale data directory."""
 
@@ -165,21 +166,22 @@ class PeerDisks:
 
         `synced` is the number of batches in this node's own directory.
         """
-        found = decoded(_reports.decode, report)
-        if not isinstance(found, _Report):  # the format of 0.3.0
-            found = _Report((DiskPosition(*found),))
-        known = self._known.pop((node_id, incarnation), None)
-        is_stale = self._lacks(found.lineage, known)
+        peer_report = decoded(_reports.decode, report)
+        if not isinstance(peer_report, _Report):  # the format of 0.3.0
+            peer_report = _Report((DiskPosition(*peer_report),))
+        # Remove and reinsert the record, so that the dict stays ordered by the latest report.
+        record = self._known.pop((node_id, incarnation), None)
+        is_stale = self._lacks(peer_report.lineage, record)
         if not is_stale:
-            known = self._advanced(found.lineage, known)
-        if known is not None:
-            self._known[node_id, incarnation] = known
+            record = self._advanced(peer_report.lineage, record)
+        if record is not None:
+            self._known[node_id, incarnation] = record
         if len(self._known) > MAX_MEMBERS:
             del self._known[next(iter(self._known))]  # the one that has been silent for longest
         if not is_stale:
             return
         own_id, own_incarnation = self._own
-        if self._may_accuse(found.recorded.get(own_incarnation), synced):
+        if self._may_accuse(peer_report.recorded.get(own_incarnation), synced):
             raise MalformedError(compatibility.stale_directory(node_id))
         raise MalformedError(
             f"the data directories of {node_id} and {own_id} have diverged. Stop the "

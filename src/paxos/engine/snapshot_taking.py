@@ -72,14 +72,15 @@ class SnapshotTaking:
         encoding and writing it, so that the rest can still form a quorum at full speed.
         """
         replica = self._requests.replica
-        replica.finish_entry()  # here, so that a failing command is not taken for a failed snapshot
+        # Finish a partly applied entry now, or a failing command would look like a failed snapshot.
+        replica.finish_entry()
         self.count_from(replica.applied_below)
-        turn = (self._size() // TURN_BYTES) * TURN
-        if turn and replica.applies_during_snapshots:
+        turn_seconds = (self._size() // TURN_BYTES) * TURN
+        if turn_seconds and replica.applies_during_snapshots:
             members = replica.configurations.newest.members
-            earlier = [member for member in members if member.node_id < node_id]
-            if earlier:
-                self.resume_at = now + turn * len(earlier)
+            members_ahead = [member for member in members if member.node_id < node_id]
+            if members_ahead:
+                self.resume_at = now + turn_seconds * len(members_ahead)
         self._task = self._take()
         self._tasks.step(self._task)
 
@@ -107,7 +108,7 @@ class SnapshotTaking:
         out = self._tasks.out
         replica = self._requests.replica
         stream = None
-        has_started = False
+        has_begun_writing = False
         try:
             with self._keep_log_on_error():
                 stream = replica.snapshot()
@@ -117,7 +118,7 @@ class SnapshotTaking:
                 chunks = iter(gathered)
             if self.resume_at < NEVER:
                 yield None  # until `resume`
-            has_started = True
+            has_begun_writing = True
             yield BeginSnapshot()
             for chunk in chunks:
                 yield AddChunk(chunk)
@@ -129,7 +130,7 @@ class SnapshotTaking:
             out.notes.append(Note(f"has a snapshot of all slots below {below}"))
         except REFUSALS:  # it is tried again when the next one is due
             self._release()
-            if has_started:
+            if has_begun_writing:
                 out.jobs.append(DropSnapshot())
         self._task = None
         self.resume_at = NEVER

@@ -87,7 +87,7 @@ class Thrifty:
             kind = envelope.message.__class__
             is_spare_accept = kind is AcceptIn and self.quorum and recipient not in self.quorum
             may_wait = is_spare_accept or kind is ChosenBelow
-            if may_wait and now >= self._urgent_until.get(recipient, now):
+            if may_wait and now >= self._urgent_until.get(recipient, now):  # it serves no reads
                 held = self._held.setdefault(recipient, [])
                 held.append(envelope)
                 if len(held) >= self._limits.window:  # a member cannot vote much further ahead
@@ -117,18 +117,19 @@ class Thrifty:
         if not accepts:
             return [report]
 
+        # Collect the leading Accepts whose slots are consecutive and chosen.
         first_slot = accepts[0].message.slot
-        chosen: list[Any] = []
+        chosen_proposals: list[Any] = []
         for slot, envelope in enumerate(accepts, first_slot):
             accept = envelope.message
             if accept.slot != slot or not self._is_chosen(accept, report.message):
                 break
-            chosen.append(accept.proposal)
-        count = self._limits.how_many([proposal.value for proposal in chosen])
-        if count:
+            chosen_proposals.append(accept.proposal)
+        page_length = self._limits.how_many([proposal.value for proposal in chosen_proposals])
+        if page_length:
             # A higher `chosen_below` would make the member request slots that the report covers.
-            page = Decisions(first_slot, tuple(chosen[:count]), chosen_below=0)
-            accepts[:count] = [replace(accepts[0], message=page)]
+            page = Decisions(first_slot, tuple(chosen_proposals[:page_length]), chosen_below=0)
+            accepts[:page_length] = [replace(accepts[0], message=page)]
         return [*accepts, report]
 
     def _is_chosen(self, accept: AcceptIn[bytes], report: ChosenBelow) -> bool:
