@@ -41,12 +41,13 @@ def inbox(
     """
     copies: dict[object, list[Letter]] = {}
     for letter in waiting:
-        if letter.ends[1] == name:
+        _, recipient = letter.ends
+        if recipient == name:
             copies.setdefault(letter.envelope, []).append(letter)
     groups = list(copies.values())
     older: list[list[Letter]] = []
     if len(groups) > room:
-        groups.sort(key=lambda group: group[0].id in wanted)  # so that these stay visible
+        groups.sort(key=lambda group: group[0].id in wanted)  # wanted ones go last, to be shown
         full_rows = room - 1  # the first row holds the stamps
         older = groups[: len(groups) - full_rows]
     stamps = [_letter(run, state, group, "stamp") for group in older[-MAX_STAMPS:]]
@@ -65,17 +66,17 @@ def _letter(run: Recording, state: PageState, copies: list[Letter], kind: str) -
     """Return a message in flight: one button delivers it, and another drops it."""
     letter = copies[0]
     sender, recipient = letter.ends
-    line = run.line_of(letter, state.at)
+    deliver_command = run.line_of(letter, state.at)
     is_up = run.beats[state.at].nodes[recipient].is_up
-    count = f"{len(copies)} \u00d7 " if len(copies) > 1 else ""
-    text = count + message_text(letter.message, paper=state.paper)
+    count_prefix = f"{len(copies)} \u00d7 " if len(copies) > 1 else ""
+    text = count_prefix + message_text(letter.message, paper=state.paper)
     title = f"Deliver to {recipient}: {text}" if is_up else f"{recipient} is down: restart it"
     css = f"{kind} {color(run, letter.ballot)}"
     key = f"letter-{letter.id}"
     if kind == "stamp":
         return button(
             sender,
-            f"act {line}",
+            f"act {deliver_command}",
             cls=css,
             data_key=key,
             title=title,
@@ -84,13 +85,13 @@ def _letter(run: Recording, state: PageState, copies: list[Letter], kind: str) -
         )
     deliver = button(
         [el("b", f"{sender}\u2192{recipient}"), f" {text}"],
-        f"act {line}",
+        f"act {deliver_command}",
         cls="open",
         data_next=NEXT_LETTER,
         disabled=not is_up,
         title=title,
     )
-    _verb, _, envelope = line.partition(" ")
+    _verb, _, envelope = deliver_command.partition(" ")
     drop = button(
         "✕",
         f"act lose {envelope}",
@@ -107,9 +108,9 @@ def card(run: Recording, state: PageState, name: str) -> Html:
     at = state.at
     view = run.beats[state.at].nodes[name]
     verb = "Crash" if view.is_up else "Restart"
-    do = f"act {verb.lower()} {name}"
+    action = f"act {verb.lower()} {name}"
     label = f"{verb} {name}"
-    power = button(verb, do, cls="power", data_next=".play", aria_label=label)
+    power = button(verb, action, cls="power", data_next=".play", aria_label=label)
     if run.is_log:
         facts = log_card(run, at, view, name)
         knows = False
@@ -132,7 +133,7 @@ def _memory(run: Recording, state: PageState, name: str) -> Html:
     before = run.beats[max(state.at - 1, 0)].nodes[name]
 
     promised = view.promised
-    promise_text = str(promised) if promised.number else None
+    promise_text = str(promised) if promised.number else None  # ballot 0 means no promise
     promise_row = row("promised", promise_text, promised, is_new=promised != before.promised)
 
     voted_in = view.vote.id if view.vote else None
@@ -161,11 +162,11 @@ def _progress(run: Recording, at: int, name: str) -> Html:
     """Show the replies that a node's ballot has and lacks. If it is stuck, offer a retry."""
     view = run.beats[at].nodes[name]
     is_phase1 = view.phase is Phase.PREPARING
-    lacks = missing(run.cluster.real_quorums, view.supporters, is_phase1=is_phase1)
+    missing_count = missing(run.cluster.real_quorums, view.supporters, is_phase1=is_phase1)
     # The node itself comes first.
     supporters = sorted(view.supporters, key=lambda supporter: (supporter != name, supporter))
     dots = [el("i", supporter, cls="voted") for supporter in supporters]
-    dots += [el("i", "?")] * lacks
+    dots += [el("i", "?")] * missing_count
     replies = "promises" if is_phase1 else "votes"
     count = f"{len(supporters)} of {len(dots)} {replies}"
     text: Child = count
@@ -203,6 +204,7 @@ def log_card(run: Recording, at: int, view: LogView, name: str) -> list[Child]:
             cells[slot] = SlotView(slot, value, run.learned[name, slot], is_known=True)
     for cell in view.cells:
         cells[cell.slot] = cell
+    # `below` is the first slot that a node has not learned.
     known_below = max(node.below for node in run.beats[at].nodes.values())
     boxes = [_box(run, view, slot, cells.get(slot), known_below) for slot in slots_at(run, at)]
 

@@ -81,7 +81,10 @@ def _outages(run: Recording, at: int, name: str) -> Iterator[tuple[str, int, int
 
 
 def _marks(run: Recording, at: int, first: int, name: str, *, paper: bool) -> Iterator[PictureMark]:
-    """Yield a dot for each beat in which a node acts or saves. Old beats are only sampled."""
+    """Yield a dot for each beat in which a node acts or saves.
+
+    Beats before `first` are old: they are drawn compressed, and only sampled.
+    """
     sample_interval = first // MAX_OLD_STEPS + 1
     for step, beat in enumerate(run.beats[1 : at + 1], start=1):
         is_old = step < first
@@ -96,7 +99,8 @@ def _marks(run: Recording, at: int, first: int, name: str, *, paper: bool) -> It
         kind = KINDS.get(first_word, "")
         shows_proposal = paper and kind == "vote" and not run.is_log and view.proposes
         if shows_proposal and view.proposes != run.beats[step - 1].nodes[name].proposes:
-            label = f"proposes {view.proposes.value}"  # or its own vote hides the Accept
+            # The proposer has proposed and voted in one beat. Show the proposal, not the vote.
+            label = f"proposes {view.proposes.value}"
         if paper and not is_old:
             label = in_paper_terms(label)
         ballot = max(view.promised, view.ballot)
@@ -121,13 +125,13 @@ def _arrows(run: Recording, at: int, first: int, *, paper: bool) -> Iterator[Pic
     """Yield each arrival and each loss of a message, and the messages in flight."""
     visible = {*run.visible_nodes}
     for letter in run.letters:
-        last_event = max(letter.sent, *letter.arrived, letter.lost or 0)
-        is_old = last_event < first - 1
+        last_beat = max(letter.sent, *letter.arrived, letter.lost or 0)  # `lost` may be None
+        is_old = last_beat < first - 1
         if letter.sent > at or is_old or not visible.issuperset(letter.ends):
             continue
         message = letter.message
         sender, recipient = letter.ends
-        start = (sender, recipient, letter.sent)
+        origin = (sender, recipient, letter.sent)
         label = message_text(message, paper=paper)
         for step in letter.arrived:
             has_effect = recipient in run.beats[step].marks
@@ -135,11 +139,11 @@ def _arrows(run: Recording, at: int, first: int, *, paper: bool) -> Iterator[Pic
             if first <= step <= at and not is_old_news:
                 key = f"{letter.id}-{step}"
                 redeliver = f"act {run.line_of(letter, at)}"
-                yield PictureArrow(key, *start, step, "arrived", message, label, redeliver)
+                yield PictureArrow(key, *origin, step, "arrived", message, label, redeliver)
         if letter.lost is not None and first <= letter.lost <= at:
-            yield PictureArrow(str(letter.id), *start, letter.lost, "lost", message, label)
+            yield PictureArrow(str(letter.id), *origin, letter.lost, "lost", message, label)
         elif letter.is_in_flight(at):
-            yield PictureArrow(str(letter.id), *start, letter.sent, "waiting", message, label)
+            yield PictureArrow(str(letter.id), *origin, letter.sent, "waiting", message, label)
 
 
 def _decisions(run: Recording, at: int, first: int) -> Iterator[Milestone]:
@@ -177,23 +181,23 @@ def side_by_side(run: Recording, state: PageState, width: int) -> Html:
     """Draw both runs up to this beat, one above the other."""
     correct = run.with_all_rules()
     at = state.at
-    parts_at = parting(run, correct)
-    rule = "our code" if run.own_code else "the rule"
+    diverges_at = parting(run, correct)
+    reference = "our code" if run.own_code else "the rule"
     row_count = 2 * len(run.visible_nodes)
-    row = max(MIN_ROW, min(MAX_ROW, ROOM // row_count))
-    above = picture_of(run, at, width, row, FONT, paper=state.paper)
-    below = picture_of(correct, at, width, row, FONT, paper=state.paper)
+    row_height = max(MIN_ROW, min(MAX_ROW, ROOM // row_count))
+    above = picture_of(run, at, width, row_height, FONT, paper=state.paper)
+    below = picture_of(correct, at, width, row_height, FONT, paper=state.paper)
     below.arrows = [arrow._replace(action="") for arrow in below.arrows]  # not clickable
-    has_parted = parts_at is not None and parts_at <= at
-    above.parting = parts_at if has_parted else None
+    has_diverged = diverges_at is not None and diverges_at <= at
+    above.parting = diverges_at if has_diverged else None
     below.parting = above.parting
     caption = correct.beats[at].caption.text or "Nothing has happened yet."
     return el(
         "main",
         el("div", Html(above.inline())),
-        el("p", el("b", f"With {rule}: "), caption, cls="other", aria_live="polite"),
+        el("p", el("b", f"With {reference}: "), caption, cls="other", aria_live="polite"),
         el("div", Html(below.inline())),
-        el("p", _comparison(run, correct, at, parts_at), cls="hint"),
+        el("p", _comparison(run, correct, at, diverges_at), cls="hint"),
         cls="beside",
         data_key="beside",
     )

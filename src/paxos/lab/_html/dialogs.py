@@ -41,9 +41,9 @@ def dialog(run: Recording, state: PageState, picture: Picture | None) -> Html | 
     }
     if name not in dialogs:
         return None
-    title, contents = dialogs[name]
+    title, render_contents = dialogs[name]
     header = el("header", el("h2", title), button("Close", "close"))
-    return el("dialog", header, contents(), data_key="dialog", aria_label=title)
+    return el("dialog", header, render_contents(), data_key="dialog", aria_label=title)
 
 
 def _export(picture: Picture, run: Recording, state: PageState) -> Child:
@@ -123,16 +123,21 @@ def _ending() -> Child:
 @cache
 def _stories() -> Html:
     """List the shipped scenarios in which all rules hold, introductory ones first."""
-    kinds = {"cluster node": "One decision", "cluster heartbeat": "Leaders", "cluster log": "A log"}
-    by_kind: dict[str, list[Html]] = {kind: [] for kind in kinds}
+    # A scenario's opening line says which kind of cluster it runs.
+    titles_by_opening = {
+        "cluster node": "One decision",
+        "cluster heartbeat": "Leaders",
+        "cluster log": "A log",
+    }
+    stories_by_opening: dict[str, list[Html]] = {kind: [] for kind in titles_by_opening}
     for name, text in shipped().items():
         is_numbered = name[:2].isdigit()
         if name not in FIRST and (is_numbered or name.startswith("log-")):
-            kind = next(opening for opening in kinds if f"\n{opening} " in text)
-            by_kind[kind].append(_story(name))
+            kind = next(opening for opening in titles_by_opening if f"\n{opening} " in text)
+            stories_by_opening[kind].append(_story(name))
     groups: list[Html] = []
-    for kind, items in by_kind.items():
-        summary = el("summary", f"{kinds[kind]}: {len(items)} more")
+    for kind, items in stories_by_opening.items():
+        summary = el("summary", f"{titles_by_opening[kind]}: {len(items)} more")
         groups.append(el("details", summary, el("ol", items)))
 
     introductory = el("ol", [_story(name) for name in FIRST])
@@ -208,16 +213,17 @@ def _about(rule: Rule, why: str) -> list[Html]:
 def _question(rule: Rule, state: PageState) -> Html:
     """Render a quiz question about a rule. The rule is revealed after the reader answers."""
     lesson = rule.lesson
+    has_answered = state.picked >= 0
     answers: list[Html] = []
     for index, text in enumerate(lesson.answers):
         css = ""
-        if state.picked >= 0 and index == lesson.right:
+        if has_answered and index == lesson.right:
             css = "right"
         elif index == state.picked:
             css = "wrong"
         answers.append(button(text, f"pick {index}", cls=css))
     footer: Child
-    if state.picked >= 0:
+    if has_answered:
         footer = _solution(rule, state)
     else:
         all_text = " ".join([lesson.question, *lesson.answers])

@@ -58,7 +58,7 @@ class Narration(NamedTuple):
 
 def guide(run: Recording, state: PageState) -> Html:
     """Return the context, the task if there is one, the headline and the hint."""
-    command = parse(state.asked) if state.asked else None
+    command = parse(state.asked) if state.asked else None  # what the quiz asks about
     if isinstance(command, Deliver):
         headline, hint = _question(run, command, state.guess)
         narration = Narration(headline, hint, "answers")
@@ -69,7 +69,7 @@ def guide(run: Recording, state: PageState) -> Html:
     headline_element = el("p", headline, cls=classes("now", long=len(headline) > LONG))
     hint_element = el("p", narration.hint, cls=f"hint {narration.kind}")
     text = join([headline_element, hint_element])
-    if state.paper:
+    if state.paper:  # translate only the text, not the markup
         text = Html(_BETWEEN_TAGS.sub(lambda found: in_paper_terms(found[0]), text))
     is_violation = any(at == state.at for at, _ in run.broken.values())
     is_bad = narration.is_stuck or is_violation
@@ -86,21 +86,24 @@ def guide(run: Recording, state: PageState) -> Html:
 def _narration(run: Recording, state: PageState) -> Narration:
     """Return the headline of this step, and the hint below it."""
     at = state.at
-    trouble = classes(trouble=state.is_trouble)
+    trouble_css = classes(trouble=state.is_trouble)
     if state.is_home:
-        return Narration("Three computers must agree on one drink.", state.note or WELCOME, trouble)
+        return Narration(
+            "Three computers must agree on one drink.", state.note or WELCOME, trouble_css
+        )
     headline = headline_of(run, at)
     if state.lesson >= 0 and not state.is_trouble:
-        hint, kind = _in_a_lesson(run, state)
-        is_setup = at == state.home and not kind and state.lesson > 0
-        return Narration("" if is_setup else headline, [state.note, " ", hint], kind)
+        hint, css = _in_a_lesson(run, state)
+        # `state.home` is the beat at which a lesson opens. Its setup needs no headline.
+        is_lesson_start = at == state.home and not css and state.lesson > 0
+        return Narration("" if is_lesson_start else headline, [state.note, " ", hint], css)
     is_narrated = is_story(state.name) and not run.cluster.breaks
     to_try = None if state.beside or is_narrated else what_to_try(run, at)
-    if state.note == ELSEWHERE:
+    if state.note == ELSEWHERE:  # the quiz does not support this run
         return Narration(headline, [state.note, " ", button("Start the quiz", "quiz begin")])
     if state.note:
         suggestion = None if state.is_trouble else to_try
-        return Narration(headline, [state.note, " ", suggestion], trouble)
+        return Narration(headline, [state.note, " ", suggestion], trouble_css)
     is_at_end = at > 0 and at == run.last
     if is_at_end and (is_story(state.name) or is_simulated(run)):
         ending = verdict(run)
@@ -113,8 +116,8 @@ def _narration(run: Recording, state: PageState) -> Narration:
     story = story_of(run, at)
     comment = _comment(run, at, story) if story else new_word(run, at)
     next_story = _after_a_story(run, state) if is_narrated else None
-    kind = classes(story=bool(story), long=len(story) > LONG_STORY)
-    return Narration(headline, [comment, " ", to_try, next_story], kind)
+    css = classes(story=bool(story), long=len(story) > LONG_STORY)
+    return Narration(headline, [comment, " ", to_try, next_story], css)
 
 
 def _comment(run: Recording, at: int, story: str) -> Child:
@@ -203,15 +206,15 @@ def _in_a_lesson(run: Recording, state: PageState) -> tuple[Child, str]:
     if is_at_end and CONDITIONS[lesson.goal](run):
         if is_secret(run, state):
             wrong_guess = "Not that one. " if state.rule else ""
-            ask = el("b", wrong_guess, "Which rule is missing? ")
+            question = el("b", wrong_guess, "Which rule is missing? ")
             rules = [button(text, f"rule {rule}") for rule, text in COURSE.suspects.items()]
-            return [ask, rules], "answers"
+            return [question, rules], "answers"
         return _success(state), "solved"
     if is_at_end and state.at > state.home and CONDITIONS[lesson.missed_if](run):
         return _failure(run, state), "trouble"
     if state.shows_hint:
         return [el("b", "Hint: "), lesson.hint], ""
-    if state.at == state.home and state.lesson > 0:
+    if state.at == state.home and state.lesson > 0:  # at the start of any lesson but the first
         first_move = "Write at the leader" if run.is_log else "Propose a value"
         return f"{first_move}, click a message to deliver it, drop it with ✕, or crash a node.", ""
     advice = after_a_loss(run) if is_at_end else None

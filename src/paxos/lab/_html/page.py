@@ -44,27 +44,29 @@ MENU = {"Lessons": "lessons", "Stories": "stories", "Cluster": "cluster", "Gloss
 
 def body(run: Recording, state: PageState, width: int) -> Html:
     """Return the contents of the page's body."""
-    kind = ""
+    page_css = ""
     parts = [header.guide(run, state)]
     if state.is_home:
-        kind = "home"
+        page_css = "home"
         parts.append(_welcome(state, width))
-    elif state.lecture > len(state.stories):
-        kind = "summary"
+    elif state.lecture > len(state.stories):  # past the last story
+        page_css = "summary"
         parts = [_summary(state)]
     elif state.beside and run.cluster.breaks is not None:
         margin = NARROW_MARGIN if width < NARROW else MARGIN
         room = min(width, WIDEST) - margin
         parts += [side_by_side(run, state, room), _controls(run, state)]
     else:
-        kind = classes(watching=is_story(state.name))
+        page_css = classes(watching=is_story(state.name))
         parts += [_board(run, state, width), _controls(run, state), panels.below(run, state)]
     if state.seeks:  # the page's script clicks this at once, which continues the search
         parts.append(el("i", hidden=True, data_do="seek", data_after=0))
-    css = classes("page", kind, log_page=run.is_log, lecture=bool(state.lecture))
-    shown = el("div", _header(state), parts, cls=css, data_key="page")
-    export = _picture(run, state, max(width, NARROW)) if state.dialog == "picture" else None
-    return join([shown, dialogs.dialog(run, state, export)])
+    css = classes("page", page_css, log_page=run.is_log, lecture=bool(state.lecture))
+    page_element = el("div", _header(state), parts, cls=css, data_key="page")
+    picture_to_export = (
+        _picture(run, state, max(width, NARROW)) if state.dialog == "picture" else None
+    )
+    return join([page_element, dialogs.dialog(run, state, picture_to_export)])
 
 
 def _header(state: PageState) -> Html:
@@ -106,12 +108,12 @@ def _welcome(state: PageState, width: int) -> Html:
         button("Take over from here", f"demo {run.last}", cls="primary take"),
         el("span", "or start your own run:"),
     ]
-    doors = [button([el("b", title), about], action) for action, title, about in DOORS]
+    door_buttons = [button([el("b", title), about], action) for action, title, about in DOORS]
     code = button("See the code", "open code")
     about = "Every step here runs the real code of the Plain Paxos library. "
-    more = el("div", doors, el("p", about, code, _quiz(state)), cls="doors")
+    further_options = el("div", door_buttons, el("p", about, code, _quiz(state)), cls="doors")
     stage = _demo_stage(run, state, width)
-    return el("main", stage, el("p", controls, proposals, cls="wishes"), more)
+    return el("main", stage, el("p", controls, proposals, cls="wishes"), further_options)
 
 
 def _demo_stage(run: Recording, state: PageState, width: int) -> Html:
@@ -154,11 +156,13 @@ def _row(run: Recording) -> int:
 def _picture(run: Recording, state: PageState, width: int) -> Picture:
     """Return the run's picture, sized to fit beside the nodes, or above them if it is narrow."""
     if width < NARROW:  # it stays in view, so it must leave room for the nodes
-        row = NARROW_ROWS // len(run.visible_nodes)
-        row = max(MIN_NARROW_ROW, min(MAX_NARROW_ROW, row))
-        return picture_of(run, state.at, width - NARROW_MARGIN, row, font=12, paper=state.paper)
+        row_height = NARROW_ROWS // len(run.visible_nodes)
+        row_height = max(MIN_NARROW_ROW, min(MAX_NARROW_ROW, row_height))
+        return picture_of(
+            run, state.at, width - NARROW_MARGIN, row_height, font=12, paper=state.paper
+        )
     is_watching = is_story(state.name)
-    row = _row(run)
+    row_height = _row(run)
     nodes_width = LOG_CARD if run.is_log else CARD
     if not is_watching:
         nodes_width += INBOX
@@ -169,8 +173,8 @@ def _picture(run: Recording, state: PageState, width: int) -> Picture:
         largest_font = 16
     else:
         largest_font = 15
-    font = min(largest_font, row // 4 + 1)
-    return picture_of(run, state.at, room, row, font, paper=state.paper)
+    font = min(largest_font, row_height // 4 + 1)  # short rows need a smaller font
+    return picture_of(run, state.at, room, row_height, font, paper=state.paper)
 
 
 def _board(run: Recording, state: PageState, width: int) -> Html:
@@ -202,6 +206,10 @@ def _controls(run: Recording, state: PageState) -> Html:
     last = run.last
     slider = el("input", type="range", min=0, max=last, value=at, data_do="go", aria_label="Step")
     shortcuts = {"go 0": "Home", f"go {last}": "End"}
+    shortcut_buttons = [
+        el("button", hidden=True, data_do=action, data_keys=key)
+        for action, key in shortcuts.items()
+    ]
     take_over = button("Take over", "take", title="Deliver and drop messages yourself")
     timer = None
     if state.plays:  # the page's script clicks this after the delay
@@ -214,7 +222,7 @@ def _controls(run: Recording, state: PageState) -> Html:
         slider,
         el("output", f"{at} / {last}"),
         el("button", "1\u00d7", data_speed=True, title="Playback speed"),
-        [el("button", hidden=True, data_do=do, data_keys=key) for do, key in shortcuts.items()],
+        shortcut_buttons,
         take_over if is_story(state.name) else _quiz(state),
         timer,
         cls="time",

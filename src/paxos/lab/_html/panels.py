@@ -91,10 +91,10 @@ def _votes(run: Recording, at: int) -> Html:
 def _ballot(run: Recording, at: int, ballot: ProposalID) -> Iterator[Html]:
     """Yield a ballot's rows. If a rule is removed, a ballot may propose two values."""
     quorums = run.cluster.real_quorums
-    may = may_vote(run, at, ballot)
+    possible_voters = may_vote(run, at, ballot)
 
     def row(voters: list[str], *outcome: Child) -> Html:
-        dots = el("td", _dots(quorums.members, voters, may))
+        dots = el("td", _dots(quorums.members, voters, possible_voters))
         return el("tr", el("th", str(ballot)), dots, el("td", outcome), cls=color(run, ballot))
 
     proposed = up_to(at, run.tally.proposed)
@@ -103,21 +103,21 @@ def _ballot(run: Recording, at: int, ballot: ProposalID) -> Iterator[Html]:
         view = run.beats[at].nodes[ballot.node_id]
         is_active = view.ballot == ballot and view.phase is Phase.PREPARING and not view.knows
         yield row([], "is collecting promises" if is_active else "has proposed nothing")
-    chosen = {candidate.value for candidate in up_to(at, run.tally.chosen)}
+    chosen_values = {candidate.value for candidate in up_to(at, run.tally.chosen)}
     for candidate in candidates:
         voters = run.tally.voters_of(candidate, at)
         css = ""
         if quorums.has_phase2(voters):
             fate = " is chosen"
             css = "won"
-        elif not quorums.has_phase2({*voters, *may}):
+        elif not quorums.has_phase2({*voters, *possible_voters}):
             failure = "has no quorum" if run.cluster.breaks else "cannot be chosen"
             fate = f" {failure} in {ballot}"
-        elif candidate.value in chosen:
+        elif candidate.value in chosen_values:
             fate = " again: it stays chosen"
         else:
-            fate = " may be chosen, too" if chosen else " may still be chosen"
-        value = el("b", shortened(candidate.value, 9, 1))
+            fate = " may be chosen, too" if chosen_values else " may still be chosen"
+        value = el("b", shortened(candidate.value, room=9, size=1))
         yield row(voters, value, el("span", fate, cls=css))
 
 
@@ -179,14 +179,15 @@ def _script(run: Recording, at: int, *, is_secret: bool) -> Html:
     start = max(0, min(at - 2, len(run.beats) - MAX_STEPS))
     end = min(start + MAX_STEPS, len(run.beats))
     lines: list[Html] = []
-    for place in range(start, end):
-        first_step = run.steps_of(place)[0]
-        cut_at = " breaks=" if is_secret else "\n"  # do not reveal the missing rule
-        command, _, _ = first_step.partition(cut_at)
-        shows_caption = run.is_log and place > 0
-        text = run.beats[place].caption.text if shows_caption else _unescaped(command)
-        jump = button(text, f"go {place}", title=command[:MAX_TOOLTIP])
-        lines.append(el("li", jump, cls=classes(here=place == at)))
+    for beat_index in range(start, end):
+        first_step = run.steps_of(beat_index)[0]
+        # If the missing rule is secret, cut it off. Otherwise keep the whole line.
+        separator = " breaks=" if is_secret else "\n"
+        command, _, _ = first_step.partition(separator)
+        shows_caption = run.is_log and beat_index > 0
+        text = run.beats[beat_index].caption.text if shows_caption else _unescaped(command)
+        jump = button(text, f"go {beat_index}", title=command[:MAX_TOOLTIP])
+        lines.append(el("li", jump, cls=classes(here=beat_index == at)))
     actions = [
         button("Share", "open share", title="Copy this run as an exercise"),
         button("Picture", "open picture"),
@@ -219,8 +220,8 @@ def ring(names: tuple[str, ...], cut: frozenset[Link], *, is_live: bool) -> Html
         else:
             links.append(wire)
     nodes = [_ring_node(name, x, y) for name, (x, y) in places.items()]
-    box = "0 0 340 300" if is_live else "-20 -6 380 306"
-    return el("svg", links, nodes, viewBox=box, cls="ring", role="group", aria_label="Network")
+    view_box = "0 0 340 300" if is_live else "-20 -6 380 306"
+    return el("svg", links, nodes, viewBox=view_box, cls="ring", role="group", aria_label="Network")
 
 
 def _places_on_ring(names: tuple[str, ...]) -> dict[str, tuple[float, float]]:
@@ -285,7 +286,7 @@ def _log_tools(run: Recording, at: int) -> Html:
     nodes = run.beats[at].nodes
     leaders = [name for name, view in nodes.items() if view.is_up and view.leads]
     leader = max(leaders, key=lambda name: nodes[name].ballot, default="")
-    next_slot = max(view.below for view in nodes.values())
+    next_slot = max(view.below for view in nodes.values())  # the first that no node has learned
     # A membership change takes effect one window after its slot.
     members = run.tally.quorums_at(next_slot + run.cluster.window).members
     readers = [name for name in members[:MAX_READ_BUTTONS] if nodes[name].is_up]
@@ -294,13 +295,13 @@ def _log_tools(run: Recording, at: int) -> Html:
         spares = [name for name in nodes if name not in members]
         if spares:
             added = spares[0]
-            grown = " ".join([*members, added])
-            tools[f"Add node {added}"] = f"join {added} ask {leader} members {grown}"
+            with_added = " ".join([*members, added])
+            tools[f"Add node {added}"] = f"join {added} ask {leader} members {with_added}"
         followers = [name for name in members if name != leader]
         if followers:
             removed = followers[-1]
-            others = " ".join(member for member in members if member != removed)
-            tools[f"Remove node {removed}"] = f"act ask {leader} members {others}"
+            without_removed = " ".join(member for member in members if member != removed)
+            tools[f"Remove node {removed}"] = f"act ask {leader} members {without_removed}"
         if run.cluster.snapshot <= MAX_SNAPSHOT_INTERVAL:
             tools["Write until a snapshot"] = f"snapshot {leader}"
     return el("p", buttons(tools), cls="tools")

@@ -80,7 +80,15 @@ def needs_of(run: Recording, at: int, ballot: ProposalID) -> Needs | None:
         if isinstance(letter.message, request_type) and (why_lost or recipient in possible_voters):
             requests.append(letter)
     lacks = missing(run.cluster.real_quorums, supporters, is_phase1=is_phase1)
-    return Needs(ballot, is_phase1, supporters, lacks, replies, requests, why_lost)
+    return Needs(
+        ballot,
+        is_phase1,
+        has=supporters,
+        lacks=lacks,
+        answers=replies,
+        questions=requests,
+        why_lost=why_lost,
+    )
 
 
 def current(run: Recording) -> ProposalID:
@@ -112,7 +120,7 @@ def why_lost_by(run: Recording, at: int, ballot: ProposalID) -> str:
     candidates = up_to(at, run.tally.proposed)
     proposed = [candidate for candidate in candidates if candidate.id == ballot]
     possible_voters = set(may_vote(run, at, ballot))
-    for candidate in proposed:
+    for candidate in proposed:  # a vote still counts after a higher promise
         possible_voters.update(run.tally.voters_of(candidate, at))
     blockers = [name for name in sorted(quorums.members) if name not in possible_voters]
     has_lost_disks = not all(nodes[name].is_first_disk for name in blockers)

@@ -65,10 +65,11 @@ def possible_answers(run: Recording, line: str) -> dict[str, str]:
             answers.setdefault(says(ignores_votes), "adopts-a-vote")
         decides_early = Chosen(reply.proposal)
         answers.setdefault(says(decides_early), "quorum-of-votes")
-    wanted = run.beats[-1].nodes[envelope.sender.node_id].wants
+    senders_value = run.beats[-1].nodes[envelope.sender.node_id].wants
+    # `run.words` has the first word of each label that the picture has shown so far.
     is_first_promise = "promises" not in run.words
-    if isinstance(reply, Promise) and wanted and is_first_promise:
-        votes_early = Accepted(Proposal(reply.id, wanted))
+    if isinstance(reply, Promise) and senders_value and is_first_promise:
+        votes_early = Accepted(Proposal(reply.id, senders_value))
         answers.setdefault(says(votes_early), "quorum-of-promises")
     if len(answers) == 1:
         return {}
@@ -132,6 +133,7 @@ REASONS = {
 def reason(run: Recording, command: Deliver, rule: str) -> str:
     """Explain why an answer that overlooks this rule is wrong."""
     if rule.startswith("adopts-"):
+        # Play the step on a copy. If a vote constrains the proposer, the caption explains that.
         after = run.until(run.last)
         after.perform(str(command))
         caption = after.beats[-1].caption

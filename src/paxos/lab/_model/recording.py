@@ -160,22 +160,24 @@ class Recording:
 
         self._copied_at = 0
         self._steps = [opening]
-        self._typed = [Typed(story, opening, 0, 1)]
+        self._typed = [Typed(story, opening, first=0, end=1)]
         self._story: str | None = None
-        self._keeps_pace = False
+        self._is_replay = False
         """Whether this run replays another one, which decides where each beat starts."""
 
-        self._prepares = False
+        self._is_in_setup = False
         """Whether this part of the scenario is setup, which is not shown step by step."""
 
         self._begins_part = False
+        """Whether the next line starts a new part, even without a comment."""
+
         cluster = parse_opening(opening)
         self.is_log = isinstance(cluster, LogCluster)
         self.cluster: Any = cluster
         self.tally = VoteCount(cluster.real_quorums)
         self.player = Player(cluster, self._listen)
-        self.beats = [Beat(Caption(""), self._look(), frozenset(), story, steps=1)]
-        self._track_messages(self.player.happenings, 0)
+        self.beats = [Beat(Caption(""), self._node_views(), cut=frozenset(), story=story, steps=1)]
+        self._track_messages(self.player.happenings, at=0)
 
     @property
     def last(self) -> int:
@@ -210,13 +212,13 @@ class Recording:
 
         `story` is the comment above the line. It starts a new part of the scenario.
         """
-        first = len(self._steps)
-        cut = self.player.cut
+        first_step = len(self._steps)
+        cut_before = self.player.cut
         if story is None and self._begins_part:
             story = ""
         if story is not None:
-            self._prepares = self.last == 0 and story.startswith(PREPARATION)
-            self._story = None if self._prepares else story
+            self._is_in_setup = self.last == 0 and story.startswith(PREPARATION)
+            self._story = None if self._is_in_setup else story
         self._begins_part = False
         try:
             self.player.perform(line)
@@ -224,17 +226,17 @@ class Recording:
             if isinstance(error, MisuseError) or not self.own_code:
                 raise
             raise OwnCodeError(f"{line} fails: {text_of_error(error)}") from error
-        if self.player.cut != cut:
-            self._add(line, caption_of_links(cut, self.player.cut))
-        if len(self._steps) == first and story:  # the comment describes the last beat
+        if self.player.cut != cut_before:
+            self._add(line, caption_of_links(cut_before, self.player.cut))
+        if len(self._steps) == first_step and story:  # the comment describes the last beat
             self.beats[-1].story = self.beats[-1].story or story
             self._story = None
-        if len(self._steps) > first:
-            self._typed.append(Typed(story, line, first, len(self._steps)))
+        if len(self._steps) > first_step:
+            self._typed.append(Typed(story, line, first_step, len(self._steps)))
 
     def end_preparation(self) -> None:
         """End the setup part, if any, so that the next line starts a new part."""
-        self._begins_part = self._prepares
+        self._begins_part = self._is_in_setup
 
     def settle(self) -> None:
         """Deliver the messages that nodes sent to themselves, which need no network."""
@@ -250,7 +252,7 @@ class Recording:
     def with_all_rules(self) -> Recording:
         """Replay this run with all rules, beat by beat, skipping steps that become impossible."""
         replay = Recording(re.sub(r" breaks=\S+", "", self._steps[0]))
-        replay._keeps_pace = True
+        replay._is_replay = True
         for at in range(len(self.beats)):
             lines = self.steps_of(at)
             if at == 0:
@@ -268,7 +270,7 @@ class Recording:
                         beat.caption = Caption(text, _IMPOSSIBLE_RANK)
             if not beat.caption.text:
                 beat.caption = NOTHING_NEW
-        replay._keeps_pace = False
+        replay._is_replay = False
         return replay
 
     def in_flight(self, at: int) -> list[Letter]:
@@ -375,17 +377,18 @@ class Recording:
     def _add_step(self, line: str, happenings: Sequence[TraceEvent]) -> None:
         """Count the votes of a node's step, and add it with its caption."""
         before = self.beats[-1].nodes
-        nodes = self._look()
+        nodes = self._node_views()
         sent = _left(happenings)
-        chosen = self.tally.count(happenings, self._disks_to_count(nodes), self.last + 1)
+        choice = self.tally.count(happenings, self._disks_to_count(nodes), self.last + 1)
         violations = [event for event in happenings if isinstance(event, Broke)]
         new_violation = next((v for v in violations if v.invariant not in self.broken), None)
         is_repeat = any(envelope in self._newest for envelope in sent)
-        facts = StepFacts(self, happenings, before, nodes, chosen, new_violation, is_repeat)
+        facts = StepFacts(self, happenings, before, nodes, choice, new_violation, is_repeat)
 
         summary = log_caption(facts) if self.is_log else caption(facts)
         changes_nodes = nodes != before
         is_news = changes_nodes or new_violation is not None or self._is_progress(happenings)
+        # A step that brings no news is only a detail (rank 1), which may share a beat.
         if summary.rank > 1 and not is_news:
             summary = Caption(summary.text, rank=1)
         is_quiet = False
@@ -393,11 +396,11 @@ class Recording:
             is_decided = not self.is_log and facts.is_over
             is_quiet = is_decided or not sent
 
-        beat = self._add(line, summary, self._joins(happenings), is_quiet=is_quiet)
+        beat = self._add(line, summary, self._max_merged_rank(happenings), is_quiet=is_quiet)
         beat.nodes = nodes
         beat.saved |= {event.node_id for event in happenings if isinstance(event, SaveEnded)}
-        if summary.mark and not self._prepares:
-            marked_node = chosen.voter if chosen else facts.node_id
+        if summary.mark and not self._is_in_setup:
+            marked_node = choice.voter if choice else facts.node_id
             beat.marks[marked_node] = summary.mark
             first_word, _, _ = summary.mark.partition(" ")
             self.words.setdefault(first_word, self.last)
@@ -415,9 +418,9 @@ class Recording:
 
     def _track(self, happening: Any) -> None:
         """Track leaders, learned slots, pending client requests and violated invariants."""
-        match getattr(happening, "event", happening):
+        match getattr(happening, "event", happening):  # unwrap the event that a node reports
             case LeaderChanged(leader):
-                self.has_leader[happening.node_id] = leader.number > 0
+                self.has_leader[happening.node_id] = leader.number > 0  # ballot 0 means no leader
             case EntryChosen(slot, proposal):
                 self.learned[happening.node_id, slot] = proposal.id
             case Broke(invariant):
@@ -439,11 +442,11 @@ class Recording:
             case _:
                 pass
 
-    def _look(self) -> dict[str, Any]:
+    def _node_views(self) -> dict[str, Any]:
         look = view_of_log_node if self.is_log else view_of
         return {name: look(server) for name, server in self.player.servers.items()}
 
-    def _joins(self, happenings: Sequence[TraceEvent]) -> int:
+    def _max_merged_rank(self, happenings: Sequence[TraceEvent]) -> int:
         """Return the highest rank at which this step is merged into the previous beat.
 
         A node's message to itself gets its own beat only if it decides something.
@@ -462,43 +465,45 @@ class Recording:
             return
         sender = envelope.sender.node_id
         recipient = envelope.recipient
-        lost = 0 if self._story else self.beats[-1].lost
+        earlier_losses = 0 if self._story else self.beats[-1].lost
         text = f"A message from {sender} to {recipient} is lost."
         if self.has_time:  # give no count, since hidden heartbeats may be lost too
             text = "Messages are lost."
-        elif lost:
-            text = f"{lost + 1} messages are lost."
+        elif earlier_losses:
+            text = f"{earlier_losses + 1} messages are lost."
         # While time passes, messages to a crashed node are lost repeatedly.
         is_cut = (sender, recipient) in self.player.cut
-        is_usual = is_cut or not self.player.servers[recipient].is_up
-        shares_beat = lost > 0 or (self.has_time and is_usual)
+        is_expected = is_cut or not self.player.servers[recipient].is_up
+        shares_beat = earlier_losses > 0 or (self.has_time and is_expected)
         summary = Caption(text, rank=2)
-        beat = self._add(line, summary, joins=summary.rank if shares_beat else 0)
-        if lost or beat.caption is summary:
-            beat.lost = lost + 1
+        beat = self._add(line, summary, max_merged_rank=summary.rank if shares_beat else 0)
+        if earlier_losses or beat.caption is summary:
+            beat.lost = earlier_losses + 1
             beat.caption = summary
 
-    def _add(self, line: str, summary: Caption, joins: int = 0, *, is_quiet: bool = False) -> Beat:
+    def _add(
+        self, line: str, summary: Caption, max_merged_rank: int = 0, *, is_quiet: bool = False
+    ) -> Beat:
         """Add a step, and return its beat.
 
-        The step is merged into the last beat unless its rank exceeds `joins`. Consecutive messages
-        that change nothing also share a beat.
+        The step is merged into the last beat unless its rank exceeds `max_merged_rank`.
+        Consecutive messages that change nothing also share a beat.
         """
         self._steps.append(line)
         beat = self.beats[-1]
         story = self._story
         is_empty = self.last > 0 and beat.caption is NOTHING_NEW
         stays_quiet = is_quiet and beat.is_quiet
-        deserves_beat = summary.rank > joins and not is_empty and not stays_quiet
-        may_add_beat = not self._keeps_pace and not self._prepares
+        deserves_beat = summary.rank > max_merged_rank and not is_empty and not stays_quiet
+        may_add_beat = not self._is_replay and not self._is_in_setup
         if may_add_beat and (story or deserves_beat):
             beat = Beat(summary if summary.text else NOTHING_NEW, beat.nodes, beat.cut, story)
             beat.is_quiet = is_quiet
             self._story = None
             self.beats.append(beat)
-        elif not self._prepares:
+        elif not self._is_in_setup:
             beat.is_quiet = stays_quiet
-            wins_tie = self._keeps_pace and summary.rank == beat.caption.rank
+            wins_tie = self._is_replay and summary.rank == beat.caption.rank
             if stays_quiet or wins_tie or summary.rank > beat.caption.rank:
                 beat.caption = summary
         beat.steps += 1
@@ -525,14 +530,14 @@ class Recording:
             if isinstance(envelope.message, CHATTER):
                 continue
             if isinstance(event, Left):
-                id = len(self.letters)
-                self._newest[envelope] = id
-                self.letters.append(Letter(id, envelope, at))
-                self._in_flight[envelope] = (*copies, id)
+                letter_id = len(self.letters)
+                self._newest[envelope] = letter_id
+                self.letters.append(Letter(letter_id, envelope, at))
+                self._in_flight[envelope] = (*copies, letter_id)
                 continue
             # Take the oldest copy in flight. If there is none, the newest one is duplicated.
-            id = copies[0] if copies else self._newest[envelope]
-            letter = self.letters[id]
+            letter_id = copies[0] if copies else self._newest[envelope]
+            letter = self.letters[letter_id]
             self._in_flight[envelope] = copies[1:]
             if isinstance(event, Arrived):
                 self.letters[letter.id] = replace(letter, arrived=(*letter.arrived, at))

@@ -43,7 +43,7 @@ class FailureSearch:
         if run.has_time:
             raise MisuseError("the search needs nodes without timers: start over")
         steps: list[Any] = []
-        for line in run.steps_until(at)[1:]:
+        for line in run.steps_until(at)[1:]:  # the first line only creates the cluster
             step = commands.parse(line)
             if isinstance(step, KNOWN):
                 steps.append(step)
@@ -79,7 +79,7 @@ class FailureSearch:
 
 def _bounds(run: Recording, steps: list[Any]) -> tuple[Bounds, str | None]:
     """Return the search bounds, and the ID of the invariant to violate (None for any)."""
-    base = Bounds(run.cluster, (), ballots=1, hints=False)
+    base = Bounds(run.cluster, proposals=(), ballots=1, hints=False)
     invariant = None
     if run.cluster.breaks and not run.own_code:
         rule = rule_of(run.cluster.breaks)

@@ -70,6 +70,7 @@ class VoteCount:
         """Whether a node has learned that something is chosen."""
 
         self._values: dict[tuple[int, ProposalID], str] = {}
+        """The proposed value, by slot and ballot."""
 
     def copied(self) -> VoteCount:
         """Return an independent copy."""

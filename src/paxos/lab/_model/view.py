@@ -53,13 +53,14 @@ class View(NamedTuple):
 def view_of(server: Server) -> View:
     """Return the view of a single-decision node."""
     disk = server.acknowledged
-    is_first = server.identity.incarnation == FIRST_INCARNATION
+    is_first_disk = server.identity.incarnation == FIRST_INCARNATION
     saved_vote = _if_any(disk.accepted)
-    if server.process is None:
-        return View(disk, is_first, disk.promised, saved_vote, has_stopped=server.has_stopped)
+    if server.process is None:  # the node is down
+        return View(disk, is_first_disk, disk.promised, saved_vote, has_stopped=server.has_stopped)
     node = plain_node(server.process.machine.node)
     proposer = node.proposer
     ballot = node.proposer.ballot
+    # In phase 2, the supporters are the voters. In phase 1, they are those who have promised.
     supporters = {voter for voter, vote in node.learner.votes if vote.id == ballot}
     has_voted = saved_vote is not None and saved_vote.id == ballot
     supports_itself = has_voted
@@ -70,9 +71,9 @@ def view_of(server: Server) -> View:
         supporters.add(node.node_id)
     return View(
         disk,
-        is_first,
-        node.promised,
-        _if_any(node.acceptor.accepted),
+        is_first_disk,
+        promised=node.promised,
+        vote=_if_any(node.acceptor.accepted),
         is_up=True,
         is_saving=server.is_saving,
         knows=_if_any(node.learner.chosen),
@@ -128,16 +129,17 @@ def view_of_log_node(server: Server) -> LogView:
     """Return the view of a log node."""
     disk = server.acknowledged
     service = service_of(server)
-    if service is None:
+    if service is None:  # the node is down
         votes = enumerate(disk.votes, disk.first)
         return LogView(disk.promised, _cells(votes, disk.chosen_below), disk.chosen_below)
     log = service.node.log
-    known = [_if_any(node.learner.chosen) or node.acceptor.accepted for node in log.slots.nodes]
+    # For each slot, the chosen proposal if the node knows it, or else its own vote.
+    proposals = [_if_any(node.learner.chosen) or node.acceptor.accepted for node in log.slots.nodes]
     snapshot = store_of(server).archive.store.snapshot
     values = sorted(service.replica.machine.values.items())
     return LogView(
         log.promised,
-        _cells(enumerate(known, log.slots.first), log.chosen_below),
+        _cells(enumerate(proposals, log.slots.first), log.chosen_below),
         log.chosen_below,
         is_up=True,
         is_saving=server.is_saving,

@@ -124,18 +124,22 @@ def caption(facts: StepFacts) -> Caption:
         return _chosen(facts, facts.chosen)
     if facts.broke is not None:
         text = _false_belief(facts, facts.broke) or text_of_broken(facts.broke)
-        return Caption(text, 3, "breaks a rule")
+        return Caption(text, rank=3, mark="breaks a rule")
     for event in facts.happenings[1:]:  # the first one is the step's own command
         if isinstance(event, Commanded):
-            return Caption(f"In the middle of this step: {event.command}.", 3, "interrupted")
-    action = _event(facts) or _asks(facts)
-    if action is not None:
-        return action
+            return Caption(
+                f"In the middle of this step: {event.command}.", rank=3, mark="interrupted"
+            )
+    event_or_request = _event(facts) or _asks(facts)
+    if event_or_request is not None:
+        return event_or_request
     if facts.is_over and facts.first(EnvelopeRefused) is None:
         are_all_up = all(view.is_up for view in facts.after.values())
         who = "All nodes" if are_all_up else "All running nodes"
         value = facts.after[facts.node_id].knows.value
-        return Caption(f"{who} know that {value} is chosen. What still arrives changes nothing.", 1)
+        return Caption(
+            f"{who} know that {value} is chosen. What still arrives changes nothing.", rank=1
+        )
     if isinstance(facts.command, commands.Deliver):
         return _heard(facts, facts.command.envelope)
     return caption_of_fault(facts)
@@ -179,17 +183,21 @@ def _event(facts: StepFacts) -> Caption | None:
     for happening in facts.happenings:
         match happening:
             case Told(node, Stopped(error)):
-                return Caption(f"{node} halts: {_clause(error)}.", 3, "stops")
+                return Caption(f"{node} halts: {_clause(error)}.", rank=3, mark="stops")
             case Told(node, ValueChosen(chosen)):
-                others = any(view.knows for name, view in facts.before.items() if name != node)
-                also = ", too" if others else ""
+                is_known_elsewhere = any(
+                    view.knows for name, view in facts.before.items() if name != node
+                )
+                suffix = ", too" if is_known_elsewhere else ""
                 if facts.first(Chosen):
-                    also = ", and tells the others"
-                return Caption(f"Now {node} knows that {chosen.value} is chosen{also}.", 3, "knows")
+                    suffix = ", and tells the others"
+                return Caption(
+                    f"Now {node} knows that {chosen.value} is chosen{suffix}.", rank=3, mark="knows"
+                )
             case Told(node, LeadershipAcquired(id)) if facts.first(Accept) is None:
-                return Caption(f"{node} leads with ballot {id}.", 2, "leads")
+                return Caption(f"{node} leads with ballot {id}.", rank=2, mark="leads")
             case Told(node, LeadershipLost(_, reason)):
-                return Caption(f"{node} no longer leads: {reason}.", 3, "resigns")
+                return Caption(f"{node} no longer leads: {reason}.", rank=3, mark="resigns")
             case _:
                 pass
     return None
@@ -208,7 +216,9 @@ def _asks(facts: StepFacts) -> Caption | None:
         return None
     if facts.is_repeat:
         text = f"{node} asks again{request}"
-        return Caption(text, 1) if facts.run.has_time else Caption(text, 2, "asks again")
+        if facts.run.has_time:  # with timers, a retransmission is routine
+            return Caption(text, rank=1)
+        return Caption(text, rank=2, mark="asks again")
     if accept:
         return _asks_for_votes(facts, accept.proposal.value)
     subject = node
@@ -216,7 +226,7 @@ def _asks(facts: StepFacts) -> Caption | None:
         subject = f"{node} wants {facts.after[node].wants}. So it"
     elif facts.run.has_time and not facts.run.has_leader.get(node):
         subject = f"{node} sees no leader. So it"
-    return Caption(f"{subject} asks{request}", 2, "asks")
+    return Caption(f"{subject} asks{request}", rank=2, mark="asks")
 
 
 def _chosen(facts: StepFacts, choice: Choice) -> Caption:
@@ -231,37 +241,40 @@ def _chosen(facts: StepFacts, choice: Choice) -> Caption:
         so = "it was chosen before, and stays chosen."
     else:
         so = f"it is chosen{'' if facts.run.tally.is_known else ', and no node knows it yet'}."
-    return Caption(f"{have(choice.voters)} voted for {value}: {so}", 3, f"votes {value}")
+    return Caption(f"{have(choice.voters)} voted for {value}: {so}", rank=3, mark=f"votes {value}")
 
 
 def _asks_for_votes(facts: StepFacts, value: str) -> Caption:
     """Describe a proposer's first Accept in a ballot, and why it carries this value."""
     node = facts.node_id
-    breaks = facts.run.cluster.breaks
+    removed_rule = facts.run.cluster.breaks
     before = facts.before[node]
     wants = facts.after[node].wants
     mark = f"proposes {value}"
-    not_its_own = "" if wants in (None, value) else f", not {wants}"
-    if not_its_own and breaks:
-        return Caption(f"{node} proposes {value}{not_its_own}.", 3, mark)
+    contrast = "" if wants in (None, value) else f", not {wants}"
+    if contrast and removed_rule:
+        return Caption(f"{node} proposes {value}{contrast}.", rank=3, mark=mark)
     if before.phase is Phase.LEADING:
-        return Caption(f"{node} leads, and asks for votes for {value}.", 3, mark)
+        return Caption(f"{node} leads, and asks for votes for {value}.", rank=3, mark=mark)
     supporters = set(before.supporters)
     last_promise = facts.first(Arrived)
     if last_promise:
         supporters.add(last_promise.envelope.sender.node_id)
     promisers = sorted(supporters)
-    if not breaks:
-        reason = _must_propose(facts, promisers, value, not_its_own)
+    if not removed_rule:
+        reason = _must_propose(facts, promisers, value, contrast)
         if reason:
-            return Caption(reason, 3, f"must propose {value}")
-    return Caption(f"{names(promisers)} said yes. So {node} asks for votes for {value}.", 3, mark)
+            return Caption(reason, rank=3, mark=f"must propose {value}")
+    return Caption(
+        f"{names(promisers)} said yes. So {node} asks for votes for {value}.", rank=3, mark=mark
+    )
 
 
-def _must_propose(facts: StepFacts, promisers: list[str], value: str, not_its_own: str) -> str:
+def _must_propose(facts: StepFacts, promisers: list[str], value: str, contrast: str) -> str:
     """Name the vote that constrains a proposer: the reported one with the highest ballot.
 
-    Empty if no vote constrains it.
+    Empty if no vote constrains it. `contrast` is a clause such as ", not tea" if the proposer
+    wanted another value, or else empty.
     """
     node_id = facts.node_id
     ballot = facts.first(Accept).proposal.id
@@ -272,9 +285,9 @@ def _must_propose(facts: StepFacts, promisers: list[str], value: str, not_its_ow
             votes[name] = vote
     highest = max((vote.id for vote in votes.values()), default=None)
     voters = [name for name, vote in votes.items() if vote.id == highest and vote.value == value]
-    conclusion = f"So {node_id} must propose {value}{not_its_own}."
+    conclusion = f"So {node_id} must propose {value}{contrast}."
     if not voters:  # they have voted again since, or lost their disks
-        if not_its_own:
+        if contrast:
             return f"{node_id} has learned of a vote for {value}. {conclusion}"
         return ""
 
@@ -284,9 +297,9 @@ def _must_propose(facts: StepFacts, promisers: list[str], value: str, not_its_ow
         whose = "its own" if voter == node_id else f"{voter}'s"
         comparison = f"{whose} for {value} in {highest} is from the highest ballot"
         return f"Of the votes that {node_id} knows, {comparison}. {conclusion}"
-    reported = "voted" if voter == node_id else f"told {node_id} of its vote"
-    why = f"{voter} {reported} for {value} in {highest}, so {value} may be chosen already."
-    return f"{why} {node_id} must propose it{not_its_own}."
+    verb = "voted" if voter == node_id else f"told {node_id} of its vote"
+    why = f"{voter} {verb} for {value} in {highest}, so {value} may be chosen already."
+    return f"{why} {node_id} must propose it{contrast}."
 
 
 def _heard(facts: StepFacts, envelope: Envelope[Message[str]]) -> Caption:
@@ -299,7 +312,7 @@ def _heard(facts: StepFacts, envelope: Envelope[Message[str]]) -> Caption:
             why = f": {refused.reason}"
         else:  # a scenario delivers only genuine envelopes, so only the incarnation can be wrong
             why = ", which lost its disk and forgot its promises"
-        return Caption(f"{node} ignores {sender}{why}.", 2, "ignores")
+        return Caption(f"{node} ignores {sender}{why}.", rank=2, mark="ignores")
     reaction = _answer(facts, sender) or _changes(facts, sender, envelope.message)
     if reaction is not None:
         return reaction
@@ -307,8 +320,8 @@ def _heard(facts: StepFacts, envelope: Envelope[Message[str]]) -> Caption:
         return Caption("")
     knows = facts.after[node].knows
     if knows:
-        return Caption(f"Nothing new for {node}: it knows that {knows.value} is chosen.", 1)
-    return Caption(f"{node} receives {sender}'s message, and nothing changes.", 1)
+        return Caption(f"Nothing new for {node}: it knows that {knows.value} is chosen.", rank=1)
+    return Caption(f"{node} receives {sender}'s message, and nothing changes.", rank=1)
 
 
 def _changes(facts: StepFacts, sender: str, message: Message[str]) -> Caption | None:
@@ -318,22 +331,24 @@ def _changes(facts: StepFacts, sender: str, message: Message[str]) -> Caption | 
     after = facts.after[node]
     match message:
         case Prepare() | Accept() if facts.first(SaveBegan):
-            return Caption(f"{node} saves its answer before it sends it.", 2, "saves")
+            return Caption(f"{node} saves its answer before it sends it.", rank=2, mark="saves")
         case Promise() | Accepted():
             text = _counts(facts, sender, message)
-            return Caption(text, 1) if text else None
+            return Caption(text, rank=1) if text else None
         case Nack(id, promised) if id == before.ballot and before.phase is not Phase.IDLE:
             if after.phase is Phase.IDLE:
                 who = "it" if sender == node else sender
                 text = f"{node} gives up ballot {id}: {who} has promised {promised}."
-                return Caption(text, 2, "gives up")
+                return Caption(text, rank=2, mark="gives up")
             who = f"{node} itself" if sender == node else sender
             is_phase1 = after.phase is Phase.PREPARING
             size = enough(facts.run.cluster.real_quorums, is_phase1=is_phase1)
             hope = f"But {size} are enough" if size else "But the others can form a quorum"
-            return Caption(f"{who} has promised {promised}. {hope}, so {node} does not give up.", 2)
+            return Caption(
+                f"{who} has promised {promised}. {hope}, so {node} does not give up.", rank=2
+            )
         case Request(value) if after.wants == value and before.wants != value:
-            return Caption(f"{node} will propose {value} for {sender}.", 2)
+            return Caption(f"{node} will propose {value} for {sender}.", rank=2)
         case _:
             return None
 
@@ -346,19 +361,19 @@ def _counts(facts: StepFacts, sender: str, reply: Promise[str] | Accepted[str]) 
     after = facts.after[node]
     supporters = after.supporters
     is_phase1 = after.phase is Phase.PREPARING
-    lacks = missing(facts.run.cluster.real_quorums, supporters, is_phase1=is_phase1)
+    missing_count = missing(facts.run.cluster.real_quorums, supporters, is_phase1=is_phase1)
     noun = "yes" if is_promise else "vote"
-    is_new = supporters != before.supporters
-    if is_new and lacks and is_promise and is_phase1:
-        return _progress(node, supporters, lacks, "promises")
-    if is_new and not lacks and not after.knows:
+    has_new_supporter = supporters != before.supporters
+    if has_new_supporter and missing_count and is_promise and is_phase1:
+        return _progress(node, supporters, missing_count, "promises")
+    if has_new_supporter and not missing_count and not after.knows:
         return f"{sender}'s {noun} is the last one that {node} needs."
     if sender == node and node in supporters:
         return f"{node} counts its own {noun}."
     if is_promise and ballot_of(reply) == before.ballot and before.phase is Phase.LEADING:
         return f"{sender}'s yes comes late: {node} had enough, and has asked for votes."
-    if is_new and lacks and after.proposes and not is_promise:
-        return _progress(node, supporters, lacks, "votes")
+    if has_new_supporter and missing_count and after.proposes and not is_promise:
+        return _progress(node, supporters, missing_count, "votes")
     return ""
 
 
@@ -385,25 +400,32 @@ def _answer(facts: StepFacts, sender: str = "") -> Caption | None:  # noqa: C901
                 text = f"{node} sends its vote for {proposal.value} again."
                 return Caption(text, repeat_rank, repeat_mark)
             case Promise(id) if is_own:
-                return Caption(f"{node} says yes to its own ballot {id}.", 1)
+                return Caption(f"{node} says yes to its own ballot {id}.", rank=1)
             case Promise(id, vote):
+                # The tally also has the votes that a node has forgotten.
                 has_voted = any(voter == node for _, voter in facts.run.tally.votes)
                 report = ". It remembers no vote" if has_voted else ". It has not voted yet"
                 if vote is not NOTHING_ACCEPTED:
                     report = f", and reports: in {vote.id}, it voted for {vote.value}"
-                return Caption(f"{node} says yes to ballot {id}{report}.", 2, "promises")
+                return Caption(f"{node} says yes to ballot {id}{report}.", rank=2, mark="promises")
             case Accepted(proposal):
-                return Caption(f"{node} votes for {proposal.value}.", 2, f"votes {proposal.value}")
-            case Nack(id, promised):
-                what = f"its own ballot {id}" if is_own else f"ballot {id}"
                 return Caption(
-                    f"{node} says no to {what}: it has promised {promised}.", 2, "says no"
+                    f"{node} votes for {proposal.value}.", rank=2, mark=f"votes {proposal.value}"
+                )
+            case Nack(id, promised):
+                which_ballot = f"its own ballot {id}" if is_own else f"ballot {id}"
+                return Caption(
+                    f"{node} says no to {which_ballot}: it has promised {promised}.",
+                    rank=2,
+                    mark="says no",
                 )
             case Chosen(proposal) if not is_own:
-                return Caption(f"{node} answers {sender}: {proposal.value} is chosen.", 2, "tells")
+                return Caption(
+                    f"{node} answers {sender}: {proposal.value} is chosen.", rank=2, mark="tells"
+                )
             case Request(value):
-                asked = names(sorted({sent.recipient for sent in facts.left}))
-                return Caption(f"{node} asks {asked} to propose {value}.", 2, "asks")
+                recipients = names(sorted({sent.recipient for sent in facts.left}))
+                return Caption(f"{node} asks {recipients} to propose {value}.", rank=2, mark="asks")
             case _:
                 pass
     return None
@@ -428,7 +450,7 @@ def caption_of_fault(facts: StepFacts) -> Caption:
     match facts.command:
         case command if type(command) in DISKS:
             text, mark = DISKS[type(command)]
-            return Caption(text.format(node), 2, mark)
+            return Caption(text.format(node), rank=2, mark=mark)
         case commands.Crash() if after:
             if facts.run.cluster.breaks:  # a removed rule may make it lose saved state
                 kept = ""
@@ -436,16 +458,16 @@ def caption_of_fault(facts: StepFacts) -> Caption:
                 kept = " It was saving, and perhaps that is on its disk."
             else:
                 kept = f" Its disk keeps {_memory(after.disk)}."
-            return Caption(f"{node} has crashed.{kept}", 2, "crashes")
+            return Caption(f"{node} has crashed.{kept}", rank=2, mark="crashes")
         case commands.Restart():
             return _restart(facts)
         case commands.ProposeValue(_, value):
             outcome = "and waits"
             if after and after.knows:
                 outcome = f"but it knows that {after.knows.value} is chosen"
-            return Caption(f"{node} is asked for {value}, {outcome}.", 2, "is asked")
+            return Caption(f"{node} is asked for {value}, {outcome}.", rank=2, mark="is asked")
         case commands.Persist():
-            return Caption(f"{node} has saved its state.", 1)
+            return Caption(f"{node} has saved its state.", rank=1)
         case _:
             return Caption("")
 
@@ -455,9 +477,11 @@ def _restart(facts: StepFacts) -> Caption:
     node = facts.node_id
     failed = facts.first(StayedDown)
     if failed:
-        return Caption(f"{node} does not start: {_clause(failed.error)}.", 2, "stays down")
+        return Caption(
+            f"{node} does not start: {_clause(failed.error)}.", rank=2, mark="stays down"
+        )
     kept = _memory(facts.first(Restarted).state)
-    return Caption(f"{node} is back. Its disk has kept {kept}.", 2, "restarts")
+    return Caption(f"{node} is back. Its disk has kept {kept}.", rank=2, mark="restarts")
 
 
 def _memory(disk: DurableState[str]) -> str:
@@ -477,8 +501,8 @@ def caption_of_links(before: frozenset[Link], after: frozenset[Link]) -> Caption
     ]
     verb = "cut" if after - before else "restored"
     if len(cables) == 1:
-        return Caption(f"The link {cables[0]} is {verb}.", 2)
-    return Caption(f"These links are {verb}: {', '.join(cables)}.", 2)
+        return Caption(f"The link {cables[0]} is {verb}.", rank=2)
+    return Caption(f"These links are {verb}: {', '.join(cables)}.", rank=2)
 
 
 def names(names: Sequence[str]) -> str:

@@ -56,10 +56,10 @@ def new_word(run: Recording, at: int) -> str:
     if at > 0 and starts_second_ballot:
         lower, higher = sorted(ballots[:2])
         return f"{higher} is higher than {lower}: the number counts first, then the name."
-    words = _explanations(run)
+    explanations = _explanations(run)
     for word, first_beat in run.words.items():
-        if first_beat == at and word in words:
-            return words[word]
+        if first_beat == at and word in explanations:
+            return explanations[word]
     if at == 0:
         return ""
     if run.is_log:
@@ -179,8 +179,8 @@ def what_to_try(run: Recording, at: int) -> Child:
         return _without_a_rule(run)
     if run.has_time or run.own_code or not run.tally.ballots:
         return None
-    up = [view for view in run.beats[at].nodes.values() if view.is_up]
-    if up and all(view.knows for view in up):
+    running_views = [view for view in run.beats[at].nodes.values() if view.is_up]
+    if running_views and all(view.knows for view in running_views):
         lessons = button("Take lesson 2", "lesson 1")
         rules = button("Break a rule", "open rules", cls="danger")
         return ["Nothing can change it anymore. That was lesson 1. ", lessons, " ", rules]
@@ -251,23 +251,29 @@ def _remedy(run: Recording, found: Needs) -> Child:
 
 def _suggest_ballot(run: Recording) -> Child:
     """Suggest a second ballot. After that, suggest letting all nodes learn the decision."""
-    name, propose = _next_proposer(run)
+    name, propose_button = _next_proposer(run)
     if not _is_chosen(run):
-        if propose is None:
+        if propose_button is None:
             return None
         newest = max(run.tally.ballots)
-        return [f"{newest.node_id} has left ballot {newest}, but others can start one. ", propose]
-    if propose and len(run.tally.ballots) == 1:
-        size = enough(run.cluster.real_quorums, is_phase1=False) or "A quorum of"
-        return [f"{size} votes in one ballot decide. Can that still change? ", propose]
+        return [
+            f"{newest.node_id} has left ballot {newest}, but others can start one. ",
+            propose_button,
+        ]
+    if propose_button and len(run.tally.ballots) == 1:
+        quorum_size = enough(run.cluster.real_quorums, is_phase1=False) or "A quorum of"
+        return [
+            f"{quorum_size} votes in one ballot decide. Can that still change? ",
+            propose_button,
+        ]
     if run.deliverable():
         return ["Let them find out. ", button("Deliver everything", "play")]
     remedy = after_a_loss(run)
     if remedy:
         return remedy
-    if propose is None:
+    if propose_button is None:
         return None
-    return [f"{name} does not know it, and finds out if it asks for a value. ", propose]
+    return [f"{name} does not know it, and finds out if it asks for a value. ", propose_button]
 
 
 def _next_proposer(run: Recording) -> tuple[str, Html | None]:
@@ -300,12 +306,12 @@ def _without_a_rule(run: Recording) -> Child:
 
 def _in_a_log(run: Recording) -> Child:
     """Guide the reader from the first entry to a leader crash and a client retry."""
-    lost = [question for question, is_lost in run.unanswered.items() if is_lost]
+    lost_requests = [question for question, is_lost in run.unanswered.items() if is_lost]
     nodes = run.beats[-1].nodes
     leaders = [name for name, view in nodes.items() if view.is_up and view.leads]
     leader = leaders[0] if leaders else None
-    if lost and leader:
-        call = lost[-1].call
+    if lost_requests and leader:
+        call = lost_requests[-1].call
         request = " ".join(words_of_call(call))
         retry = button(f"Let it ask {leader}", f"act ask {leader} {request}")
         client = f"The client of \u201c{say_call(call)}\u201d"
