@@ -259,7 +259,7 @@ class Heartbeats(Immutable):
         if answer.follows == self.ballot:
             previous_expiry = answers.get(sender, expires_at)
             answers[sender] = max(expires_at, previous_expiry)
-        elif is_asking:
+        elif is_asking:  # the member has a leader, so its earlier yes no longer counts
             answers.pop(sender, None)
         state = self.count(answers)
 
