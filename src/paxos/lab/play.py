@@ -62,7 +62,7 @@ class Page(PageState):
             self.plays = False
         if verb not in ("look", "guess", "say", "drop", "terms"):
             self.asked = ""
-            self.guess = -1
+            self.guess = -1  # no guess
         try:
             if not hasattr(self, f"do_{verb}"):
                 raise MisuseError(f"the lab has no action {verb!r}")
@@ -73,6 +73,7 @@ class Page(PageState):
             if isinstance(error, OwnCodeError):  # the step is half applied, so replay the run
                 _cache.pop(self.run, None)
                 self.at = self.recording.last
+        # Keep the beat that is shown within the run.
         self.at = max(0, min(self.at, self.recording.last))
 
     # Opening a run.
@@ -80,8 +81,8 @@ class Page(PageState):
     def do_start(self, name: str, _: str = "") -> None:
         """Open a story, a lesson or a new cluster by its link name. By default, start over."""
         if not name:
-            own = self.recording.own_code
-            self._begin(f"{FRESH.strip()} breaks={own}" if own else FRESH)
+            own_code = self.recording.own_code
+            self._begin(f"{FRESH.strip()} breaks={own_code}" if own_code else FRESH)
             return
         kind, _, argument = name.partition("-")
         if name == "log":
@@ -92,7 +93,7 @@ class Page(PageState):
                 raise MisuseError(f"there is no lesson {number}")
             self._begin(LESSONS[number - 1].start, settles=True)
             self.lesson = number - 1
-        elif kind == "without":
+        elif kind == "without":  # a new cluster that drops the named rule
             rule = rule_of(argument)
             option = f"breaks={rule.id}"
             if rule.is_of_a_log:
@@ -101,10 +102,11 @@ class Page(PageState):
                 self._begin(f"{FRESH.strip()} {option}")
         else:
             self._begin(story(name))
+            # Rewind the story, and play it unless it has no steps.
             self.plays = self.at > 0
             self.at = 0
         self.name = name
-        self.home = self.at
+        self.home = self.at  # the beat at which the link opens
 
     def do_lesson(self, index: str, _: str) -> None:
         """Open a lesson."""
@@ -116,34 +118,34 @@ class Page(PageState):
 
     def do_cluster(self, _: str, fields: str) -> None:
         """Start a cluster from the dialog's fields: its kind, its size, and both quorum sizes."""
-        found = re.fullmatch(r"(node|log) ([1-7]) (\d) (\d)", fields)
-        if found is None:
+        parsed = re.fullmatch(r"(node|log) ([1-7]) (\d) (\d)", fields)
+        if parsed is None:
             raise MisuseError(f"{fields!r} is not a cluster: choose one in the dialog")
         self.dialog = ""
-        kind = found[1]
-        count = int(found[2])
-        phase1 = int(found[3])  # 0 stands for a majority
-        phase2 = int(found[4])
-        majority = count // 2 + 1
-        promises = phase1 or majority
-        votes = phase2 or majority
-        options = f"phase1={promises} phase2={votes}" if phase1 or phase2 else ""
-        if max(promises, votes) > count:
+        kind = parsed[1]
+        node_count = int(parsed[2])
+        phase1 = int(parsed[3])  # 0 stands for a majority
+        phase2 = int(parsed[4])
+        majority = node_count // 2 + 1
+        promises_needed = phase1 or majority
+        votes_needed = phase2 or majority
+        options = f"phase1={promises_needed} phase2={votes_needed}" if phase1 or phase2 else ""
+        if max(promises_needed, votes_needed) > node_count:
             raise MisuseError(
-                f"A quorum cannot be larger than the cluster: choose at most {count}."
+                f"A quorum cannot be larger than the cluster: choose at most {node_count}."
             )
-        if promises + votes <= count:
+        if promises_needed + votes_needed <= node_count:  # the quorums need not intersect
             if kind == "log":
                 raise MisuseError(
-                    f"In a log, the two quorum sizes must add up to more than {count}."
+                    f"In a log, the two quorum sizes must add up to more than {node_count}."
                 )
             options += " breaks=quorums-meet"
         if kind == "log":
-            self._begin(_new_log(NODES[:count], options))
+            self._begin(_new_log(NODES[:node_count], options))
             return
-        sizes = f"Phase 1 needs {promises} of them, and phase 2 needs {votes}."
-        opening = f"cluster node {' '.join(NODES[:count])} {options}"
-        self._begin(f"# {count} nodes must agree on one value. {sizes}\n{opening}")
+        sizes = f"Phase 1 needs {promises_needed} of them, and phase 2 needs {votes_needed}."
+        opening = f"cluster node {' '.join(NODES[:node_count])} {options}"
+        self._begin(f"# {node_count} nodes must agree on one value. {sizes}\n{opening}")
 
     def do_lecture(self, place: str, _: str = "") -> None:
         """Open one story of the lecture, paused. The summary follows the last story."""
@@ -171,6 +173,8 @@ class Page(PageState):
 
     def do_link(self, _: str, link: str) -> None:
         """Open a link: see `PageState.link`. Punctuation after it is ignored."""
+        # A link has the form `#NAME.STEP.PACKED_RUN`. A lecture also has a playlist and a
+        # position: `#lecture+NAME+NAME.POSITION.STEP.PACKED_RUN`.
         words = link.lstrip("#").rstrip(".,;:!?)]>'\"").split(".")
         name = "" if words[0].isdecimal() else words.pop(0)
         kind, *playlist = name.split("+")

@@ -69,17 +69,17 @@ class _Handler(BaseHTTPRequestHandler):
     def do_POST(self) -> None:
         """Handle a click."""
         length = self.headers.get("Content-Length", "")
-        if not self._is_own_host():
+        if not self._is_own_host():  # it has sent the refusal
             return
         if self.headers.get("Origin") != self._origin:
             self._refuse(HTTPStatus.FORBIDDEN, b"cross-origin requests are not allowed")
         elif not length.isdecimal() or int(length) > MAX_BYTES:
             self._refuse(HTTPStatus.REQUEST_ENTITY_TOO_LARGE, b"this run is too long")
         else:
-            question = self.rfile.read(int(length))
+            body = self.rfile.read(int(length))
             try:
                 with _one_at_a_time:
-                    page = answer(question)
+                    page = answer(body)
             except (msgspec.MsgspecError, ValueError) as error:
                 self._send(HTTPStatus.BAD_REQUEST, "text/plain", str(error).encode())
             else:

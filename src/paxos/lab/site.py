@@ -139,23 +139,24 @@ def first_answers() -> str:
     for width in WIDTHS:
         # Each entry has an action, the page's state as JSON, and the depth of the click.
         pending = [("link", "null", 0)]
+        # Starting at the maximum depth precomputes only the page that each link opens.
         pending += [(f"link{name}", "null", DEPTH) for name in _short_links()]
         while pending:
             action, state, depth = pending.pop()
-            question = f"{width} {action} {state}"
-            if question in answers:
+            click_key = f"{width} {action} {state}"
+            if click_key in answers:
                 continue
             verb, hash_sign, fragment = action.partition("#")
             value = hash_sign + fragment
             click = {"do": verb, "value": value, "state": json.loads(state), "width": width}
             page = answer(json.dumps(click))
-            answers[question] = pages.setdefault(page, len(pages))
+            answers[click_key] = pages.setdefault(page, len(pages))
             response = json.loads(page)
             next_state = json.dumps(response["state"], separators=(",", ":"), ensure_ascii=False)
             for next_action, next_depth in _next_clicks(response["html"], action, depth):
                 pending.append((next_action, next_state, next_depth))
-    known = {"narrow": NARROW, "widths": WIDTHS, "answers": answers, "pages": [*pages]}
-    return json.dumps(known, separators=(",", ":"), ensure_ascii=False)
+    precomputed = {"narrow": NARROW, "widths": WIDTHS, "answers": answers, "pages": [*pages]}
+    return json.dumps(precomputed, separators=(",", ":"), ensure_ascii=False)
 
 
 def _short_links() -> list[str]:

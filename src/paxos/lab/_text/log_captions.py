@@ -28,64 +28,70 @@ PRECEDENCE: tuple[type[Any], ...] = (
 )
 """The events and messages that a caption can be about, most important first."""
 
+NOTABLE = 2
+"""The `Caption.rank` of a step that is worth its own beat."""
+
+DECISIVE = 3
+"""The highest `Caption.rank`."""
+
 
 def log_caption(facts: StepFacts) -> Caption:
     """Return the sentence of a step."""
     if (choice := facts.chosen) is not None:
         _, value, slot = choice.candidate
-        so = "was chosen before, and keeps its entry" if choice.earlier else "is chosen"
-        text = f"{have(choice.voters)} voted. Slot {slot} {so}: {value}."
-        return Caption(text, 3, f"votes for slot {slot}")
+        outcome = "was chosen before, and keeps its entry" if choice.earlier else "is chosen"
+        text = f"{have(choice.voters)} voted. Slot {slot} {outcome}: {value}."
+        return Caption(text, DECISIVE, f"votes for slot {slot}")
     if facts.broke is not None:
-        return Caption(text_of_broken(facts.broke, is_log=True), 3, "breaks a rule")
-    for found in map(facts.first, PRECEDENCE):
-        if found is None:
+        return Caption(text_of_broken(facts.broke, is_log=True), DECISIVE, "breaks a rule")
+    for happening in map(facts.first, PRECEDENCE):
+        if happening is None:
             continue
-        caption = _event(facts, found) or _message(facts, found)
+        caption = _event_caption(facts, happening) or _message_caption(facts, happening)
         if caption is not None:
             return caption
     if isinstance(facts.command, CallNode):
-        return _asked(facts, facts.command.call)
+        return _request_caption(facts, facts.command.call)
     return caption_of_fault(facts)
 
 
-def _event(facts: StepFacts, event: Any) -> Caption | None:  # noqa: C901, PLR0912 - a long match
+def _event_caption(facts: StepFacts, event: Any) -> Caption | None:  # noqa: C901, PLR0912 - a match
     """Describe an event at a node, or return None if it needs no caption."""
     node = facts.node_id
     match event:
         case StayedDown(_, error):
-            return Caption(f"{node} cannot start: {error}", 3, "stops")
+            return Caption(f"{node} cannot start: {error}", DECISIVE, "stops")
         case Restarted():
-            return Caption(f"{node} is back, with what its disk has kept.", 3, "restarts")
+            return Caption(f"{node} is back, with what its disk has kept.", DECISIVE, "restarts")
         case Crashed() if pending := _pending(facts):
             return _crash_with_clients(node, pending)
         case Crashed(_, "stop"):
-            return Caption(f"{node} has stopped.", 3, "stops")
+            return Caption(f"{node} has stopped.", DECISIVE, "stops")
         case Crashed():
-            return Caption(f"{node} has crashed.", 3, "crashes")
+            return Caption(f"{node} has crashed.", DECISIVE, "crashes")
         case TookOn(applied_below=end):
             return Caption(
-                f"{node} loads a snapshot of all slots below {end}.", 3, "loads snapshot"
+                f"{node} loads a snapshot of all slots below {end}.", DECISIVE, "loads snapshot"
             )
         case LeadershipLost(_, reason):
-            return Caption(f"{node} no longer leads: {reason}.", 3, "resigns")
+            return Caption(f"{node} no longer leads: {reason}.", DECISIVE, "resigns")
         case LeadershipAcquired(id):
-            return Caption(f"{node} leads with ballot {id}.", 3, "leads")
+            return Caption(f"{node} leads with ballot {id}.", DECISIVE, "leads")
         case MembersChanged(slot=slot, configuration=configuration):
-            who = names([member.node_id for member in configuration.members])
+            members = names([member.node_id for member in configuration.members])
             return Caption(
-                f"{node} knows the members from slot {slot} on: {who}.", 2, "new members"
+                f"{node} knows the members from slot {slot} on: {members}.", NOTABLE, "new members"
             )
         case EntryChosen(slot, proposal):
             text = f"Now {node} knows slot {slot}: {say_entry(proposal.value)}"
-            return Caption(text + _after_applying(facts), 2, "knows")
+            return Caption(text + _after_applying(facts), NOTABLE, "knows")
         case Replied(reply=calls.Answered(outcome=outcome)):
             answer = decode_answer(outcome.answer) if outcome.verdict is Verdict.ANSWERED else None
-            what = "" if answer is None else f": {answer}"
-            return Caption(f"{node} answers its client{what}.", 2, "answers")
+            suffix = "" if answer is None else f": {answer}"
+            return Caption(f"{node} answers its client{suffix}.", NOTABLE, "answers")
         case Replied(reply=calls.NotLeader(_, leader)):
-            who = f"ask {leader}" if leader else "nobody leads"
-            return Caption(f"{node} tells its client: {who}.", 2, "answers")
+            hint = f"ask {leader}" if leader else "nobody leads"
+            return Caption(f"{node} tells its client: {hint}.", NOTABLE, "answers")
         case _:
             return None
 
@@ -96,42 +102,44 @@ def _crash_with_clients(node: str, pending: list[calls.LogCall]) -> Caption:
     request = writes[0] if writes else pending[0]
     outcome = "cannot know whether it is written" if writes else "gets no answer"
     text = f"{node} has crashed. The client of “{say_call(request)}” {outcome}."
-    return Caption(text, 3, "crashes")
+    return Caption(text, DECISIVE, "crashes")
 
 
-def _message(facts: StepFacts, message: Any) -> Caption | None:
+def _message_caption(facts: StepFacts, message: Any) -> Caption | None:
     """Describe a message that a node sends, or return None if it needs no caption."""
     node = facts.node_id
     match message:
         case log.PrepareFrom(id, slot) if not facts.before[node].leads:
-            who = node if facts.run.has_leader.get(node) else f"{node} sees no leader. So it"
-            text = f"{who} asks, for every slot from {slot} on: may I begin ballot {id}?"
-            return Caption(text, 2, "asks")
+            subject = node if facts.run.has_leader.get(node) else f"{node} sees no leader. So it"
+            text = f"{subject} asks, for every slot from {slot} on: may I begin ballot {id}?"
+            return Caption(text, NOTABLE, "asks")
         case log.PromiseFrom(id, first, _, _, accepted):
             votes = [f"{say_entry(vote.value)} in slot {slot}" for slot, vote in accepted]
             report = f", and reports its votes: {names(votes)}" if votes else ""
             text = f"{node} says yes to ballot {id}, for every slot from {first} on{report}."
-            return Caption(text, 2, "promises")
+            return Caption(text, NOTABLE, "promises")
         case log.AcceptIn(slot, proposal):
-            asks = f"{node} asks for votes for slot {slot}"
+            asks_for_votes = f"{node} asks for votes for slot {slot}"
             mark = f"proposes slot {slot}"
             if isinstance(facts.command, CallNode):
                 request = say_request(facts.command.call)
-                return Caption(f"A client asks {node}: {request} So {asks}.", 2, mark)
-            return Caption(f"{asks}: {say_entry(proposal.value)}.", 2, mark)
+                return Caption(
+                    f"A client asks {node}: {request} So {asks_for_votes}.", NOTABLE, mark
+                )
+            return Caption(f"{asks_for_votes}: {say_entry(proposal.value)}.", NOTABLE, mark)
         case log.AcceptedIn(slot):
-            return Caption(f"{node} votes for slot {slot}.", 2, f"votes for slot {slot}")
+            return Caption(f"{node} votes for slot {slot}.", NOTABLE, f"votes for slot {slot}")
         case Nack(id, promise):
             return Caption(
-                f"{node} says no to ballot {id}: it has promised {promise}.", 2, "says no"
+                f"{node} says no to ballot {id}: it has promised {promise}.", NOTABLE, "says no"
             )
         case log.ReadFrom():
             return _allows_read(facts, message)
         case log.Learn(slot):
             text = f"{node} does not know slot {slot}, and asks for it."
-            return Caption(text, 2, f"lacks slot {slot}")
+            return Caption(text, NOTABLE, f"lacks slot {slot}")
         case log.Decisions():
-            return Caption(f"{node} sends what another node has missed.", 2, "sends entries")
+            return Caption(f"{node} sends what another node has missed.", NOTABLE, "sends entries")
         case _:
             return None
 
@@ -144,7 +152,9 @@ def _allows_read(facts: StepFacts, message: log.ReadFrom) -> Caption:
     if slot > 0:
         readiness = "It does" if facts.after[reader].below >= slot else "It does not yet"
         when = f"if it knows slot {slot - 1}. {readiness}"
-    return Caption(f"{facts.node_id} still leads. {reader} may answer {when}.", 2, "allows a read")
+    return Caption(
+        f"{facts.node_id} still leads. {reader} may answer {when}.", NOTABLE, "allows a read"
+    )
 
 
 def _pending(facts: StepFacts) -> list[calls.LogCall]:
@@ -164,21 +174,22 @@ def _after_applying(facts: StepFacts) -> str:
     return ", and answers its client." if answers else "."
 
 
-def _asked(facts: StepFacts, asked: calls.LogCall) -> Caption:
+def _request_caption(facts: StepFacts, asked: calls.LogCall) -> Caption:
     """Describe a client's request, and why it does not get a slot now."""
     node = facts.node_id
     view = facts.after[facts.node_id]
     open_slots = len([cell for cell in view.cells if not cell.is_known])
     replied = facts.first(Replied)
-    why = ""
+    explanation = ""
     if replied is not None and isinstance(replied.reply, calls.Declined):
-        why = f" {node} declines: {replied.reply.reason}."
+        explanation = f" {node} declines: {replied.reply.reason}."
     elif asked in _pending(facts):
-        why = " Another client has just asked for the same, so one slot is enough."
+        explanation = " Another client has just asked for the same, so one slot is enough."
     elif facts.first(log.AskToRead):
-        why = f" {node} first asks {facts.left[0].recipient}, the leader, which slots it must know."
+        leader = facts.left[0].recipient  # `left` has the envelopes that the node sent
+        explanation = f" {node} first asks {leader}, the leader, which slots it must know."
     elif facts.first(log.Confirm):
-        why = f" {node} first makes sure that it still leads."
+        explanation = f" {node} first makes sure that it still leads."
     elif view.leads and open_slots >= facts.run.cluster.window:
-        why = f" It waits: {open_slots} slots are open, and the pipeline is full."
-    return Caption(f"A client asks {node}: {say_request(asked)}{why}", 2, "is asked")
+        explanation = f" It waits: {open_slots} slots are open, and the pipeline is full."
+    return Caption(f"A client asks {node}: {say_request(asked)}{explanation}", NOTABLE, "is asked")

@@ -129,7 +129,7 @@ def says(message: Any) -> str:  # noqa: C901, PLR0912 - one case for each messag
             return f"I follow {follows}." if follows.number else "I hear no leader."
         case log.PrepareFrom(id, slot):
             return f"May I begin {id}, from slot {slot} on?"
-        case log.PromiseFrom(_, _, _, _, votes) if votes:
+        case log.PromiseFrom(accepted=votes) if votes:
             slot, vote = votes[0]
             more = f" and {len(votes) - 1} more" if len(votes) > 1 else ""
             return f"Yes. Slot {slot}: {say_entry(vote.value)}{more}."
@@ -140,8 +140,8 @@ def says(message: Any) -> str:  # noqa: C901, PLR0912 - one case for each messag
         case log.AcceptedIn(slot):
             return f"Slot {slot}: I vote for it."
         case log.ChosenBelow(_, slot):
-            few = {0: "Nothing is chosen yet.", 1: "Slot 0 is chosen."}
-            return few.get(slot, f"Slots 0 to {slot - 1} are chosen.")
+            special_cases = {0: "Nothing is chosen yet.", 1: "Slot 0 is chosen."}
+            return special_cases.get(slot, f"Slots 0 to {slot - 1} are chosen.")
         case log.Decisions(slot):
             return f"Here is slot {slot}, and more."
         case log.Learn(slot):
@@ -172,7 +172,9 @@ def says(message: Any) -> str:  # noqa: C901, PLR0912 - one case for each messag
 
 def message_text(message: Any, *, paper: bool) -> str:
     """Return a message as a person would say it, or as a paper would write it."""
-    match message if paper else None:  # None takes the last case
+    if not paper:
+        return says(message)
+    match message:
         case Prepare(id):
             return f"Prepare({id})"
         case Promise(id, vote):

@@ -76,17 +76,19 @@ def headline_of(run: Recording, at: int) -> str:
 
 def verdict(run: Recording) -> str:
     """Describe the end of a run that fails to make progress. Empty for any other run."""
-    breaks = run.cluster.breaks
+    dropped_rule = run.cluster.breaks
     nodes = run.beats[-1].nodes
-    if run.broken:
+    if run.broken:  # it violated a rule, which is not a lack of progress
         return ""
     if is_simulated(run):
+        # The title of a simulated run, which is the headline of beat 0, names its failure.
         _, _, failure = headline_of(run, 0).partition("is broken: ")
         return f"Stuck: {failure}"
-    if run.is_log or not breaks or run.own_code:
+    if run.is_log or not dropped_rule or run.own_code:
         return ""
+    # Judge only the stories that drop a rule which is needed for progress.
     is_rule_story = (run.beats[0].story or "").startswith(DROPPED)
-    if not is_rule_story or rule_of(breaks).breaks != "progress":
+    if not is_rule_story or rule_of(dropped_rule).breaks != "progress":
         return ""
     unaware = [name for name, view in nodes.items() if view.is_up and not view.knows]
     if not run.tally.chosen:
