@@ -88,10 +88,10 @@ class Configuration(Encodable):
         Raises:
             MisuseError: The number of members changes, and explicit sizes were not updated.
         """
-        known = {member.node_id: member.incarnation for member in self.members}
+        known_incarnations = {member.node_id: member.incarnation for member in self.members}
         new_members: list[Member] = []
         for member in members:
-            incarnation = member.incarnation or known.get(member.node_id, "")
+            incarnation = member.incarnation or known_incarnations.get(member.node_id, "")
             new_members.append(Member(member.node_id, incarnation, member.address))
         changed = Configuration.of(new_members)
 

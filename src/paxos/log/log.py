@@ -105,6 +105,8 @@ class Log(Immutable, Generic[C]):
         quorums = configurations.at(start).quorums
         blank = Node[Entry[C]].recover(identity, quorums, durable)
 
+        # Adopt the configurations first, so that each vote is restored into a slot with the
+        # right members.
         slots = Slots(limits, blank, configurations, chosen_below=start, first=start)
         log = cls(slots, LogProposer())
         slots = log._with_configurations(configurations).slots
@@ -244,6 +246,7 @@ class Log(Immutable, Generic[C]):
         Each slot in memory handles the Prepare separately. If one has accepted a value under this
         same ID, the Prepare is a duplicate, and gets no reply, as in single-decree Paxos.
         """
+        # The blank node stands for all slots that no message has mentioned yet.
         acceptor, reply = self.slots.blank.acceptor.receive_prepare(Prepare(prepare.id))
         if isinstance(reply, Nack):
             return LogStep(self, self.to(sender, reply))
@@ -260,17 +263,17 @@ class Log(Immutable, Generic[C]):
                 accepted.append((slot, vote))
 
         # The page ends at the first vote that does not fit into it.
-        count = self.slots.limits.how_many([vote.value for _, vote in accepted])
+        page_length = self.slots.limits.how_many([vote.value for _, vote in accepted])
         end = EVERY_LATER_SLOT
-        if count < len(accepted):
-            end, _ = accepted[count]
-        page = PromiseFrom(prepare.id, start, end, self.chosen_below, tuple(accepted[:count]))
+        if page_length < len(accepted):
+            end, _ = accepted[page_length]
+        page = PromiseFrom(prepare.id, start, end, self.chosen_below, tuple(accepted[:page_length]))
         return LogStep(log, log.to(sender, page))
 
     def _receive_accept(self, sender: str, accept: AcceptIn[C]) -> LogStep[Self, C]:
         """Vote. Notify a proposer that is behind, and catch up from one that is far ahead."""
         slot = accept.slot
-        if slot < self.slots.first:
+        if slot < self.slots.first:  # chosen, and no longer in memory
             return LogStep(self, self.to(sender, self._progress_report()))
         if slot >= self.slots.window_start + self.slots.limits.reach:
             return self.ask_to_learn(sender)
@@ -363,7 +366,7 @@ class Log(Immutable, Generic[C]):
 
     def send_again(self) -> LogStep[Self, C]:
         """Retransmit unanswered messages, and announce which slots are chosen."""
-        log = replace(self, learning=None)
+        log = replace(self, learning=None)  # so that it may ask for decisions again
         slots = self.slots
         if not slots.has_ballot:
             return LogStep(log)
@@ -430,7 +433,7 @@ class Log(Immutable, Generic[C]):
         if not isinstance(proposal, Proposal) or proposal.id != vote.id:
             return LogStep(self)
         learner, _ = node.learner.receive_accepted(sender, Accepted(proposal))
-        if learner is node.learner:
+        if learner is node.learner:  # the vote changed nothing
             return LogStep(self)
 
         step = node.learn(learner)
@@ -458,8 +461,8 @@ class Log(Immutable, Generic[C]):
         """
         proposer = self.proposer.having_heard(self.slots, sender, slot)
         log = self if proposer is self.proposer else replace(self, proposer=proposer)
-        if slot > self.chosen_below:
-            log = replace(log, learning=None)
+        if slot > self.chosen_below:  # the sender is ahead
+            log = replace(log, learning=None)  # ask even if a request is outstanding
             return log._learn_from(sender.node_id, slot)
         if not 0 <= slot < self.chosen_below:
             return LogStep(log)
@@ -478,18 +481,18 @@ class Log(Immutable, Generic[C]):
     def _receive_decisions(self, sender: str, message: Decisions[C]) -> LogStep[Self, C]:
         """Learn as many of these decisions as fit into memory, and request more."""
         slots = self.slots
-        limit = slots.window_start + slots.limits.reach
-        highest = self.promised
+        memory_end = slots.window_start + slots.limits.reach
+        highest_id = self.promised
         for slot, proposal in enumerate(message.proposals, message.slot):
-            if slots.chosen_below <= slot < limit:
+            if slots.chosen_below <= slot < memory_end:
                 node = _having_learned(slots.at(slot), proposal)
                 slots = slots.put(slot, node)
-                highest = max(highest, proposal.id)
+                highest_id = max(highest_id, proposal.id)
 
         log = self
         if slots is not self.slots:
             # A decision goes to disk like a vote, and also promises (see `LogState.promised`).
-            log = replace(self, slots=slots)._promise(highest)
+            log = replace(self, slots=slots)._promise(highest_id)
         step = log._advance()
         return then(step, step.node._learn_from(sender, message.chosen_below))
 
@@ -508,7 +511,7 @@ class Log(Immutable, Generic[C]):
         is_change_pending = len(configurations.steps) > 1
         if is_change_chosen or is_change_pending:
             log = log._with_configurations(configurations)
-            step = then(step, log._start_removal(self))
+            step = then(step, log._start_removal(before=self))
             log = step.node
 
         if log.proposer.leads:
@@ -567,7 +570,7 @@ class Log(Immutable, Generic[C]):
         old_window_end = self.chosen_below + self.slots.limits.window
         log = replace(log, slots=log.slots.with_new_members(old_window_end))
 
-        step = log._start_removal(self)
+        step = log._start_removal(before=self)
         step = then(step, step.node._advance())
         return then(step, step.node._lead_or_wait())
 

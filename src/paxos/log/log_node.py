@@ -203,7 +203,7 @@ class LogNode(Immutable, Generic[C]):
         sender = envelope.sender.node_id
         message = envelope.message
         match message:
-            case AcceptIn() | AcceptedIn():  # first, because each failed case takes time
+            case AcceptIn() | AcceptedIn():  # the most frequent messages come first
                 return state._receive_for_log(envelope.sender, message, now)
             case Heartbeat():
                 return state._receive_heartbeat(sender, message, now)
@@ -274,6 +274,7 @@ class LogNode(Immutable, Generic[C]):
         has_reached_target = slot >= target_slot - log.slots.limits.window
         is_in_time = learner in earlier_progress and now < deadline
         if is_in_time:
+            # `EVERY_LATER_SLOT` marks the node as caught up, however far the log advances.
             progress = EVERY_LATER_SLOT if has_reached_target else earlier_progress[learner]
             proposer = log.proposer.having_heard(log.slots, learner, progress)
             log = replace(log, proposer=proposer)
@@ -283,8 +284,8 @@ class LogNode(Immutable, Generic[C]):
 
         # Keep targets only for the nodes that the proposer still tracks.
         node_ids = [identity.node_id for identity, _ in log.proposer.learners]
-        kept = tuple((node_id, targets[node_id]) for node_id in node_ids)
-        return replace(step, node=replace(step.node, log=log, targets=kept))
+        kept_targets = tuple((node_id, targets[node_id]) for node_id in node_ids)
+        return replace(step, node=replace(step.node, log=log, targets=kept_targets))
 
     def _without_silent_learners(self, now: float) -> Self:
         """Forget nodes that are silent or too slow, so that they cannot become members now."""
@@ -301,7 +302,8 @@ class LogNode(Immutable, Generic[C]):
         heartbeats = self.heartbeats
         is_persisting = heartbeats.persist_due < NEVER
         if is_persisting and not heartbeats.size_allowance:
-            # Weighing takes time, so it is done only for a persist that lasts until a heartbeat.
+            # A large persist is allowed more time. Computing its size is costly, so that is done
+            # only if the persist is still in flight when a heartbeat arrives.
             heartbeats = heartbeats.allow_for_size(log.slots.weight)
 
         reaction = heartbeats.receive_heartbeat(message, log.promised, now)
@@ -315,7 +317,7 @@ class LogNode(Immutable, Generic[C]):
         log = replace(step.node.log, learning=None)  # so that it may ask for decisions again
         state = replace(step.node, log=log)
         step = replace(step, node=state)
-        if state.asking:
+        if state.asking:  # reads are waiting for the leader's confirmation
             step = then(step, state._ask_to_read_again(sender, now))
         return step
 
@@ -381,20 +383,20 @@ class LogNode(Immutable, Generic[C]):
         if self.log.is_member or heartbeats.leads:
             state = self._without_silent_learners(now)
             step = state._apply_reaction(heartbeats.tick(now))
-            naming = step.node.log.name_disks()
-            step = then(step, step.node._apply_log_step(naming, now))
+            incarnations_step = step.node.log.name_disks()
+            step = then(step, step.node._apply_log_step(incarnations_step, now))
             return _and_send(step, step.node._confirm_requests())
 
         # A non-voting node does not ask to lead. It requests missed entries from all members.
         if now < heartbeats.deadline:
             return LogStep(self)
-        waiting = heartbeats.hold_back(now + heartbeats.timeout, followed=NOBODY)
+        held_back = heartbeats.hold_back(now + heartbeats.timeout, followed=NOBODY)
         state = replace(self, log=replace(self.log, learning=None))
-        step = state._apply_reaction(Reaction(waiting))
+        step = state._apply_reaction(Reaction(held_back))
         log = step.node.log
-        learning = log.ask_to_learn(*log.voters)
-        state = replace(step.node, log=learning.node)
-        return then(step, LogStep(state, learning.messages))
+        learn_step = log.ask_to_learn(*log.voters)
+        state = replace(step.node, log=learn_step.node)
+        return then(step, LogStep(state, learn_step.messages))
 
     def _transfer(self, node_id: str) -> LogStep[Self, C]:
         if not self.heartbeats.leads or node_id not in self.log.voters:
@@ -417,12 +419,12 @@ class LogNode(Immutable, Generic[C]):
         if not self.log.is_member or request.id != self.heartbeats.follows(now):
             return LogStep(self)
         if self.log.chosen_below < request.slot:
-            learning = self.log.ask_to_learn(request.id.node_id)
-            state = replace(self, log=learning.node, handover=request)
-            return LogStep(state, learning.messages)
+            learn_step = self.log.ask_to_learn(request.id.node_id)
+            state = replace(self, log=learn_step.node, handover=request)
+            return LogStep(state, learn_step.messages)
         state = replace(self, handover=None)
         reaction = self.heartbeats.take_over(now)
-        if not reaction.challenge:
+        if not reaction.challenge:  # the election does not call for a new ballot
             return LogStep(state)
         log = self.log.take_over_from(request.id)
         return replace(state, log=log)._apply_reaction(reaction)
@@ -543,25 +545,26 @@ class LogNode(Immutable, Generic[C]):
         """
         log = self.log
         reads = self.reads
-        steps = log.configurations.steps
-        quorums = tuple([configuration.quorums for _, configuration in steps])
+        configuration_steps = log.configurations.steps
+        quorums = tuple([configuration.quorums for _, configuration in configuration_steps])
         if reads.is_open and reads.quorums != quorums:  # the members have changed
             reads = reads.begin_again()
+        # Without leases, waiting reads need a new round, and only one may be open at a time.
         if reads.is_open and self.leases.terms is None:
             return LogStep(self)
         if not reads.waiting or not log.knows_what_was_accepted:
             return LogStep(self)
 
-        slot = max(log.slots.end, log.chosen_below)
-        configurations = (configuration for _, configuration in steps)
+        read_slot = max(log.slots.end, log.chosen_below)
+        configurations = (configuration for _, configuration in configuration_steps)
         if self.leases.holds(log.ballot, configurations, now):
             reads, readers = reads.release()
-            return replace(self, reads=reads)._answer_readers(readers, slot)
+            return replace(self, reads=reads)._answer_readers(readers, read_slot)
         if reads.is_open:
             return LogStep(self)
 
         # Start a round. The leader confirms its own round without a message.
-        reads = reads.begin(quorums, slot)
+        reads = reads.begin(quorums, read_slot)
         leases = self.leases.ask(log.ballot, now)
         state = replace(self, reads=reads, leases=leases)
         state, own_answer = state._confirmation(Confirm(log.ballot, reads.last_round), now)

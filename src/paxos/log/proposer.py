@@ -136,16 +136,16 @@ class LogProposer(Immutable, Generic[C]):
         A page that extends beyond the window is truncated, because the members of later slots are
         not known yet.
         """
-        limit = slots.chosen_below + slots.limits.window
+        window_end = slots.chosen_below + slots.limits.window
         end = page.end
         for slot, _ in page.accepted:
-            if slot >= limit:
+            if slot >= window_end:
                 end = min(end, slot)
         if page.slot >= end:
             return ProposerStep(self, slots)
 
         step = self.lead_or_wait(slots.receive_promise(sender, page, end))
-        if end >= min(limit, EVERY_LATER_SLOT):
+        if end >= min(window_end, EVERY_LATER_SLOT):  # the window needs no further page
             return step
         next_page = step.proposer._ask_for_promise(step.slots, sender)
         return replace(step, messages=step.messages + next_page)
@@ -229,8 +229,8 @@ class LogProposer(Immutable, Generic[C]):
             proposer, refused = self._without_refused_changes(slots)
 
         messages: tuple[Envelope[LogMessage[C]], ...] = ()
-        end = slots.window_start + slots.limits.window
-        while proposer._may_propose(slots, end):
+        window_end = slots.window_start + slots.limits.window
+        while proposer._may_propose(slots, window_end):
             slot = proposer.next_slot
             node = slots.at(slot)
             weight = 0  # of a slot that is already chosen
@@ -246,6 +246,7 @@ class LogProposer(Immutable, Generic[C]):
                     entry, proposer = proposer._next_entry(slots, slot)
                     if entry is None:
                         break
+                    # The commands of the entry weigh as much as the queue has lost.
                     weight = ENTRY_WEIGHT + queue_weight_before - proposer.queue_weight
                     slot_proposer, _ = node.proposer.propose(entry)
                     node = replace(node, proposer=slot_proposer)
@@ -355,12 +356,12 @@ class LogProposer(Immutable, Generic[C]):
         if are_all_recorded or self.changes or not self.may_change(slots):
             return ProposerStep(self, slots)
 
-        own = slots.blank.identity
-        seen = dict(slots.blank.incarnations)
-        seen[own.node_id] = own.incarnation
+        identity = slots.blank.identity
+        seen_incarnations = dict(slots.blank.incarnations)
+        seen_incarnations[identity.node_id] = identity.incarnation
         members: list[Member] = []
         for member in newest.members:
-            incarnation = member.incarnation or seen.get(member.node_id, "")
+            incarnation = member.incarnation or seen_incarnations.get(member.node_id, "")
             members.append(Member(member.node_id, incarnation, member.address))
         if tuple(members) == newest.members:
             return ProposerStep(self, slots)

@@ -379,6 +379,7 @@ class Slots(Immutable, Generic[C]):
             if proposer is not node.proposer:
                 slots = slots.put(slot, replace(node, proposer=proposer))
 
+        # Only a page without an end also covers the slots that `blank` represents.
         blank = self.blank
         if end == EVERY_LATER_SLOT:
             promise = Promise[Entry[C]](page.id, NOTHING_ACCEPTED)
@@ -432,14 +433,15 @@ class Slots(Immutable, Generic[C]):
         had lost its data directory. Open slots may depend on that promise, so the ballot ends.
         """
         members = self.configurations.members
-        replaced = [member.node_id for member in members if self.has_another_disk(member)]
+        replaced_ids = [member.node_id for member in members if self.has_another_disk(member)]
         member_disks = {(member.node_id, member.incarnation) for member in members}
         for node_id, seen in self.blank.incarnations:
-            is_unknown_disk = node_id in replaced and (node_id, seen) not in member_disks
-            if is_unknown_disk and self.promises.end_of(node_id) > 0:
+            is_unknown_disk = node_id in replaced_ids and (node_id, seen) not in member_disks
+            if is_unknown_disk and self.promises.end_of(node_id) > 0:  # it has promised
                 return self.abandon()
-        kept = tuple([member for member, _, _ in self.promises.ranges if member not in replaced])
-        return replace(self, promises=self.promises.of_members(kept))
+        ranges = self.promises.ranges
+        kept_ids = tuple([member for member, _, _ in ranges if member not in replaced_ids])
+        return replace(self, promises=self.promises.of_members(kept_ids))
 
     def has_another_disk(self, member: Member) -> bool:
         """Whether this node ID was seen, or was a member, with another incarnation.
@@ -526,11 +528,12 @@ def records_since(saved: LogState[C], state: LogState[C]) -> tuple[Record[C], ..
     records: list[Record[C]] = []
     if (state.ballot, state.promised) != (saved.ballot, saved.promised):
         records.append(PromiseRecord(state.ballot, state.promised))
-    earlier = saved.votes_from(state.first, len(state.votes))
+    saved_votes = saved.votes_from(state.first, len(state.votes))
     for index, vote in enumerate(state.votes):
-        if vote is earlier[index] or vote is NOTHING_ACCEPTED:  # faster than comparing entries
+        # Checking identity first is faster than comparing entries.
+        if vote is saved_votes[index] or vote is NOTHING_ACCEPTED:
             continue
-        if vote != earlier[index]:
+        if vote != saved_votes[index]:
             records.append(VoteRecord(state.first + index, vote))
     has_new_members = saved.chosen_below < state.configurations.start
     has_advanced = state.chosen_below > saved.chosen_below
