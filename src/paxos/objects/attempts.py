@@ -37,7 +37,11 @@ class Attempt:
         backoff: float,
         original: ObjectClient | None = None,
     ) -> None:
-        """`cluster` is the transaction's own copy of the `original`, whose timeout it changes."""
+        """Start one run of a transaction's function.
+
+        `cluster` is a private copy of the client `original`, so that its timeout can be changed.
+        `backoff` is the longest wait after a conflict, in seconds.
+        """
         self._cluster = cluster
         self._original = cluster if original is None else original
         self._holding = holding
@@ -72,6 +76,7 @@ class Attempt:
             try:
                 self.unknown_fields.check()
             except MisuseError as refusal:
+                # Treat it like an error of the function: raise it only if the reads were valid.
                 if await self.end(refusal):
                     raise
                 return False
@@ -88,14 +93,14 @@ class Attempt:
                 draft.commit(), self._holding, self._overwritten, removes=True
             )
         else:
-            is_final = isinstance(error, UnknownOutcomeError) or not self._has_read
-            is_valid = is_final or await cluster.read(draft.validation())
+            skips_validation = isinstance(error, UnknownOutcomeError) or not self._has_read
+            is_valid = skips_validation or await cluster.read(draft.validation())
         if is_valid:
             return True
-        left = self._deadline - asyncio.get_running_loop().time()
-        if left <= 0:
+        time_left = self._deadline - asyncio.get_running_loop().time()
+        if time_left <= 0:
             raise TimeoutError("the transaction timed out after conflicts: nothing was written")
-        await asyncio.sleep(min(left, cluster.client.rng.random() * self._backoff))
+        await asyncio.sleep(min(time_left, cluster.client.rng.random() * self._backoff))
         return False
 
     def next(self) -> Attempt:

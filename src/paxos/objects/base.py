@@ -122,7 +122,7 @@ class SharedObject:
         *,
         stale: bool = False,
     ) -> list[R]:
-        """Return one result for each key, from a query that answers for the first keys it gets."""
+        """Return one result for each key, in several requests if the query answers only some."""
         empty_call = query(self.name, self.kind, [])
         room = self._room_in(empty_call)
         results: list[R] = []
@@ -185,6 +185,7 @@ class SharedObject:
 
         A batch is decoded lazily, so a value that cannot be decoded fails only when it is reached.
         """
+        # The reader does no I/O. Each step is either I/O to perform, or a list of updates.
         steps = self._reader(prefix).watch()
         step = next(steps)
         while True:

@@ -91,6 +91,7 @@ class ObjectClient:
         :meta private:
         """
 
+        # Until this loop time, assume that an older node answers, which lacks `first_in_line`.
         self._older_node_until = 0.0
         self.locks = Locks(self, self._session_ttl)
         self.poller = ChangePoller(self._changes_of)
@@ -116,9 +117,11 @@ class ObjectClient:
             timeout = DEFAULT_TIMEOUT
         try:
             return await self.client.call(call, timeout=timeout)
-        except UnknownCommandError as unknown:  # the machine may have just been added
-            node = await self.client.node_info(timeout=timeout)
-            if node.machine != EmptyMachine.machine_name:
+        except UnknownCommandError as unknown:
+            # If the log has no state machine yet, ours may have just been added to the nodes.
+            # Activate its first version, and try again.
+            node_info = await self.client.node_info(timeout=timeout)
+            if node_info.machine != EmptyMachine.machine_name:
                 raise
             try:
                 await self.client.activate_version(1, timeout=timeout)
@@ -190,6 +193,7 @@ class ObjectClient:
         try:
             answer = await self.client.submit(payload, timeout, priority)
         except UnknownCommandError:
+            # Activate the newest version of this command, but at least version 2, and resend it.
             command = getattr(Objects, call.name)
             await self._activate_objects(max(command.newest, 2))
             answer = await self.client.submit(payload, self.timeout, priority)
@@ -214,22 +218,23 @@ class ObjectClient:
         self.client.check_loop()
         lease = self.locks.lease
         overwrite = lease.begin_overwrite(places)
-        if overwrite is None:
+        if overwrite is None:  # no ephemeral key is affected
             return await self.change(call, holding, sized_as=sized_as)
-        now = asyncio.get_running_loop().time
+        clock = asyncio.get_running_loop().time
         has_changed = False
         may_have_removed = False
         try:
             timeout = await self.call_timeout()
-            deadline = now() + timeout
-            await lease.wait_for_turn(overwrite, deadline - now())
+            deadline = clock() + timeout
+            await lease.wait_for_turn(overwrite, deadline - clock())
             try:
-                time_left = max(0.0, deadline - now())
+                time_left = max(0.0, deadline - clock())
                 result = await self.change(call, holding, sized_as=sized_as, timeout=time_left)
             except (asyncio.CancelledError, UnknownOutcomeError, RequestError):
                 may_have_removed = removes
                 raise
             had_no_effect = cast("object", result) is False
+            # `delete` returns False for a missing object, whose keys must not be restored either.
             has_changed = not had_no_effect or call.name == Objects.delete.name
             return result
         finally:
@@ -269,6 +274,7 @@ class ObjectClient:
             return await self._read(call, stale=stale)
         except (UnknownCommandError, MalformedCommandError, OlderNodeError):
             query = getattr(Objects, call.name)
+            # Activating a later version cannot help a query that version 2 already knows.
             if query.is_known(call.payload, 2):
                 raise
         needed_version = 3 if query.is_known(call.payload, 3) else 4
@@ -302,6 +308,7 @@ class ObjectClient:
             return await self.client.ask_when_changed(query, known, timeout=timeout)
         except UnknownCommandError:
             await self._check_no_objects()
+        # No object exists yet, so an empty store gives the right result.
         result = Objects().query(call.payload)
         if result != known:
             return result
@@ -411,7 +418,7 @@ class ObjectClient:
         Then it raises `RefusedError`, which names the nodes that are down or run older code.
         """
         loop = asyncio.get_running_loop()
-        version = version_of(needed, 1)
+        version = version_of(objects=needed, own=1)
         deadline = loop.time() + self.timeout
         while True:
             try:
@@ -420,7 +427,7 @@ class ObjectClient:
                 self.refusal = str(error).replace(str(version), version_text(version))
                 if loop.time() >= deadline:
                     raise RefusedError(self.refusal) from error
-            except UnknownOutcomeError as error:  # that is not the outcome of the caller's command
+            except UnknownOutcomeError as error:  # the caller's own command had no effect
                 raise UnreachableError(
                     "nothing was done: the leader did not answer the request to activate "
                     f"version {version_text(version)}"

@@ -206,12 +206,12 @@ class ObjectCluster(ObjectClient):
         attempt = await Attempt.first(self, function, timeout, holding)
         while True:
             try:
-                running = function(Transaction(attempt))
-                if not isawaitable(running):
+                awaitable = function(Transaction(attempt))
+                if not isawaitable(awaitable):
                     raise MisuseError("`transact` takes an async function")
-                result = await running
+                result = await awaitable
             except Exception as error:
-                if await attempt.end(error):
+                if await attempt.end(error):  # False after a conflict: run the function again
                     raise
             else:
                 if await attempt.end():
@@ -486,8 +486,10 @@ async def join(
         )
     timeout = check_seconds(timeout)
     settings = cluster if isinstance(cluster, Cluster) else read_cluster_file(Path(cluster))
-    parent = Path() if isinstance(cluster, Cluster) else Path(cluster).parent
-    directory = data_dir_of(settings, node, parent) if data_dir is None else Path(data_dir)
+    cluster_file_dir = Path() if isinstance(cluster, Cluster) else Path(cluster).parent
+    directory = (
+        data_dir_of(settings, node, cluster_file_dir) if data_dir is None else Path(data_dir)
+    )
     with cancel_on_sigterm():
         async with running_node(
             settings,

@@ -186,16 +186,17 @@ def with_objects(own: type[TypedStateMachine] = EmptyMachine) -> type[MachineWit
     """
     if isinstance(own, TypedStateMachine):
         raise MisuseError(f"pass the state machine's class, not an instance: {own!r:.100}")
+    # The machine must undo its own failed commands, as a `TypedStateMachine` does.
     if not getattr(own, "undoes_failures", False):
         raise MisuseError(f"derive {own.__name__} from TypedStateMachine to use it with objects")
-    body = {
+    class_attributes = {
         "make": own,
         "version": version_of(Objects.version, own.version),
         "machine_name": name_of(own()),
         "snapshot_is_stable": get_hook(own, "snapshot_is_stable"),
         "__doc__": own.__doc__,
     }
-    return type(own.__name__, (MachineWithObjects,), body)
+    return type(own.__name__, (MachineWithObjects,), class_attributes)
 
 
 # Earlier releases used these names.

@@ -61,12 +61,13 @@ class Dict(SharedObject, Generic[K, V]):
             DecodeError: This client cannot decode the value.
         """
         stored_key = await self._stored_key(key, stale=stale)
-        found = await self._get(stored_key, stale=stale)
-        if found is None:
+        data = await self._get(stored_key, stale=stale)
+        if data is None:
             return default
-        value = decode_value(self.name, key, self._value, found)
-        if unknown := unknown_fields_of(self._cluster):
-            unknown.read(self.name, stored_key, self._value, found, value)
+        value = decode_value(self.name, key, self._value, data)
+        # A transaction remembers the fields that this code does not know, to write them back.
+        if unknown_fields := unknown_fields_of(self._cluster):
+            unknown_fields.read(self.name, stored_key, self._value, data, value)
         return value
 
     async def get_many(self, keys: Iterable[K], *, stale: bool = False) -> dict[K, V]:
@@ -84,17 +85,19 @@ class Dict(SharedObject, Generic[K, V]):
         """
         wanted = _distinct(keys)
         stored_keys = [await self._stored_key(key, stale=stale) async for key in paced(wanted)]
-        unknown = unknown_fields_of(self._cluster)
-        if unknown:  # a transaction reads single keys
-            found = [await self._get(stored_key) for stored_key in stored_keys]
+        unknown_fields = unknown_fields_of(self._cluster)
+        if unknown_fields:  # only in a transaction, which reads one key at a time
+            encoded_values = [await self._get(stored_key) for stored_key in stored_keys]
         else:
-            found = await self._ask_about(Objects.get_many.call, stored_keys, stale=stale)
+            encoded_values = await self._ask_about(Objects.get_many.call, stored_keys, stale=stale)
         values: dict[K, V] = {}
-        async for key, stored_key, data in paced(zip(wanted, stored_keys, found, strict=True)):
+        async for key, stored_key, data in paced(
+            zip(wanted, stored_keys, encoded_values, strict=True)
+        ):
             if data is not None:
                 values[key] = decode_value(self.name, key, self._value, data)
-                if unknown:
-                    unknown.read(self.name, stored_key, self._value, data, values[key])
+                if unknown_fields:
+                    unknown_fields.read(self.name, stored_key, self._value, data, values[key])
         return values
 
     async def set(
@@ -128,8 +131,8 @@ class Dict(SharedObject, Generic[K, V]):
         lifetime = lifetime_of(ttl, holding, ephemeral=ephemeral, keep_ttl=keep_ttl)
         data = self._value.encode(value)
         stored_key = await self._stored_key(key, to_store=True)
-        if unknown := unknown_fields_of(self._cluster):
-            data = unknown.write(self.name, stored_key, self._value, data, value)
+        if unknown_fields := unknown_fields_of(self._cluster):  # only in a transaction
+            data = unknown_fields.write(self.name, stored_key, self._value, data, value)
         entry = (self.name, self.kind, stored_key, data)
         if lifetime.is_ephemeral:
             await self._cluster.locks.write_key(KeyWrite(*entry))
@@ -177,33 +180,35 @@ class Dict(SharedObject, Generic[K, V]):
         lifetime = lifetime_of(ttl, holding, ephemeral=ephemeral, keep_ttl=keep_ttl)
         if new is None and (lifetime.ttl or lifetime.is_ephemeral):
             raise MisuseError("`new` is None, which removes the key: omit `ttl` and `ephemeral`")
-        before = None if old is None else self._value.encode(old, to_store=False)
-        after = None if new is None else self._value.encode(new)
+        old_data = None if old is None else self._value.encode(old, to_store=False)
+        new_data = None if new is None else self._value.encode(new)
         stored_key = await self._stored_key(key, to_store=new is not None)
-        if unknown := unknown_fields_of(self._cluster):  # only in a transaction
-            found = await self._get(stored_key)
-            if not self._matches(found, before, old):
-                found = before  # the write fails, but its options are still checked
+        if unknown_fields := unknown_fields_of(self._cluster):  # only in a transaction
+            current = await self._get(stored_key)
+            if not self._matches(current, old_data, old):
+                current = old_data  # the write fails, but its options are still checked
             elif keep_unknown:
-                after = unknown.swap(self.name, stored_key, self._value, found, after, new)
+                new_data = unknown_fields.swap(
+                    self.name, stored_key, self._value, current, new_data, new
+                )
             else:
-                unknown.forget(self.name, stored_key)
-            return await self._replace(stored_key, found, after, holding, lifetime)
+                unknown_fields.forget(self.name, stored_key)
+            return await self._replace(stored_key, current, new_data, holding, lifetime)
 
         # The node compares bytes. If they differ but the values are equal, retry with its bytes.
-        expected = before
-        written = after
+        expected = old_data
+        written = new_data
         while not await self._replace(stored_key, expected, written, holding, lifetime):
-            if before is None or self._value.is_exact:
+            if old_data is None or self._value.is_exact:  # no other bytes can match
                 return False
             expected = await self._get(stored_key)
-            if expected is None or not self._matches(expected, before, old):
+            if expected is None or not self._matches(expected, old_data, old):
                 return False
-            if keep_unknown and after is not None:
-                unknown = UnknownFields()
-                unknown.read(self.name, stored_key, self._value, expected, old)
-                written = unknown.write(self.name, stored_key, self._value, after, new)
-                unknown.check()
+            if keep_unknown and new_data is not None:
+                unknown_fields = UnknownFields()
+                unknown_fields.read(self.name, stored_key, self._value, expected, old)
+                written = unknown_fields.write(self.name, stored_key, self._value, new_data, new)
+                unknown_fields.check()
         return True
 
     @overload
@@ -264,7 +269,7 @@ class Dict(SharedObject, Generic[K, V]):
         stored_key = await self._stored_key(key, to_store=True)
         call = Objects.increment.call(self.name, self.kind, stored_key, amount, lifetime.ttl, limit)
         total = await self._write(call, holding, stored_key)
-        return None if total is False else total
+        return None if total is False else total  # False means that `limit` was exceeded
 
     async def set_ttl(
         self, key: K, ttl: float | timedelta | None, *, holding: HeldLock | None = None
@@ -312,7 +317,10 @@ class Dict(SharedObject, Generic[K, V]):
         holding: HeldLock | None,
         lifetime: Lifetime,
     ) -> bool:
-        """Change a key from exactly these bytes to those. Return whether it had them."""
+        """Change a key from exactly `before` to `after`, and return whether it had `before`.
+
+        None stands for a missing key.
+        """
         if after is not None and lifetime.is_ephemeral:
             write = KeyWrite(self.name, self.kind, stored_key, after, is_swap=True, expected=before)
             return await self._cluster.locks.write_key(write)
@@ -328,6 +336,7 @@ class Dict(SharedObject, Generic[K, V]):
         if before is not None and not self._cluster.fits(call, holding):
             # `swap` sends only a hash of the old value. It is the fallback, as older nodes lack it.
             call = Objects.swap.call(self.name, self.kind, stored_key, digest_of(before), after)
+        # If the value stays the same, bypass `_write`, so that an ephemeral key stays maintained.
         if before == after:
             return await self._cluster.change(call, holding, sized_as=put)
         return await self._write(call, holding, stored_key, removes=after is None, sized_as=put)
@@ -354,23 +363,24 @@ class Dict(SharedObject, Generic[K, V]):
         stored_key = await self._stored_key(key)
         if not self._value.is_exact:
             # Fail before the removal, because putting an entry back loses its TTL or owner.
-            found = await self._get(stored_key)
-            if found:
-                decode_value(self.name, key, self._value, found)
+            data = await self._get(stored_key)
+            if data:
+                decode_value(self.name, key, self._value, data)
 
         call = Objects.remove.call(self.name, self.kind, stored_key)
-        found = await self._write(call, holding, stored_key, removes=True)
-        if found is None:
+        data = await self._write(call, holding, stored_key, removes=True)
+        if data is None:
             return default
         try:
-            value = decode_value(self.name, key, self._value, found)
+            value = decode_value(self.name, key, self._value, data)
         except DecodeError:
-            restore = Objects.replace.call(self.name, self.kind, stored_key, None, found)
+            # Put the entry back, provided that the key is still missing (None).
+            restore = Objects.replace.call(self.name, self.kind, stored_key, None, data)
             await self._cluster.change(restore, sized_as=call)
             raise
-        if unknown := unknown_fields_of(self._cluster):
-            unknown.read(self.name, stored_key, self._value, found, value)
-            unknown.remove(self.name, stored_key)
+        if unknown_fields := unknown_fields_of(self._cluster):  # only in a transaction
+            unknown_fields.read(self.name, stored_key, self._value, data, value)
+            unknown_fields.remove(self.name, stored_key)
         return value
 
     async def copy(

@@ -82,12 +82,13 @@ class Consumer(Generic[V]):
                     try:
                         delivery = await self._decode(taken)
                     except _RequeuedError:
-                        pass
+                        pass  # leave the block normally, which acknowledges the item
                     else:
                         yield delivery
                         return
             except _SkipError:
                 continue
+            # The item could not be decoded. Pause after each pass through a queue of such items.
             if await self._has_requeued_all():
                 if _now() >= deadline:
                     raise TimeoutError(f"the queue {self.name!r} has no item that can be decoded")
@@ -107,10 +108,12 @@ class Consumer(Generic[V]):
             async with taking as taken:
                 with suppress(_RequeuedError):
                     item, attempt = await self._decode(taken)
+                    # The job now owns the item, so leaving this block does not end the claim.
                     taken.hold.has_handle = True
                     return ReceivedJob(locks, taken.hold, item, attempt)
         except (_SkipError, LockLostError):
             return None
+        # The item could not be decoded. Pause after each pass through a queue of such items.
         if await self._has_requeued_all():
             self.resume_at = _now() + UNREADABLE_DELAY
         return None
@@ -183,6 +186,7 @@ class Receiver(Generic[V]):
             has_skipped = False
             for consumer in ready:
                 self._mark_served(consumer)
+                # Wait only at the last queue, so that an empty one does not hold up the others.
                 max_wait = self._max_wait() if consumer is ready[-1] else 0.0
                 try:
                     job = await consumer.try_receive(_time_until(self._deadline), max_wait)
@@ -213,6 +217,7 @@ class Receiver(Generic[V]):
     async def _wait_until_ready(self) -> list[Consumer[V]]:
         """Return the consumers whose queues have items. There may be none after the deadline."""
         while True:
+            # Skip the consumers that are pausing after items that could not be decoded.
             active: list[Consumer[V]] = []
             wake_at = self._deadline
             for consumer in self._consumers:
@@ -221,13 +226,13 @@ class Receiver(Generic[V]):
                 else:
                     wake_at = min(wake_at, consumer.resume_at)
             call = Objects.ready_queues.call([(queue.name, queue.kind) for queue in active])
-            indexes = await self._read(call)
-            if indexes or _now() >= self._deadline:
+            ready_indexes = await self._read(call)
+            if ready_indexes or _now() >= self._deadline:
                 break
-            indexes = await self._poll(call, wake_at)
-            if indexes:
+            ready_indexes = await self._poll(call, wake_at)
+            if ready_indexes:
                 break
-        return [active[index] for index in indexes]
+        return [active[index] for index in ready_indexes]
 
     async def _read(self, call: Call[list[int]]) -> list[int]:
         """Read which queues have items, through any outage that ends before the deadline."""

@@ -246,6 +246,7 @@ class EphemeralKeys:
             ephemeral, _ = self._to_write.popitem(last=False)
             write = ephemeral.next_write
             if self._swap_to_check(ephemeral, lease):
+                # The swap must wait for a restore of its key, which goes first in line.
                 self._to_restore[ephemeral] = None
                 self._to_restore.move_to_end(ephemeral, last=False)
             elif isinstance(write, KeyWrite) and not write.is_in_flight and now < write.deadline:
@@ -255,6 +256,7 @@ class EphemeralKeys:
             if swap := self._swap_to_check(ephemeral, lease):
                 orders += self._restore(ephemeral, lease, swap)
             elif ephemeral.under != lease and self._may_restore(ephemeral):
+                # The key has not been set under this lease yet.
                 orders += self._restore(ephemeral, lease)
         return orders
 
@@ -291,15 +293,16 @@ class EphemeralKeys:
     # Callers' writes.
 
     def _send(self, ephemeral: Ephemeral, write: KeyWrite, lease: int) -> PendingCall:
+        """Return the call for a caller's write. A result of None means that the lease has ended."""
         write.is_in_flight = True
         self._in_flight += 1
 
-        def landed() -> None:
+        def end_flight() -> None:
             write.is_in_flight = False
             self._in_flight -= 1
 
         def answered(is_set: bool | None, _now: float) -> None:
-            landed()
+            end_flight()
             write.result = is_set
             if is_set:
                 ephemeral.kind = write.kind
@@ -312,16 +315,23 @@ class EphemeralKeys:
                 self._end(ephemeral, write)
 
         def failed(_now: float) -> None:
-            landed()
+            end_flight()
             write.is_unclear = True
             self._may_have_written(ephemeral, write, lease)
             self._end(ephemeral, write)
 
         def refused(_refusal: Refusal, _now: float) -> None:
-            landed()
+            end_flight()
             self._end(ephemeral, write)
 
-        return PendingCall(write.command(lease), answered, failed, write, refused, write.deadline)
+        return PendingCall(
+            write.command(lease),
+            answered,
+            failed,
+            about=write,
+            refused=refused,
+            deadline=write.deadline,
+        )
 
     def _may_have_written(self, ephemeral: Ephemeral, write: KeyWrite, lease: int) -> None:
         """Keep a key whose write has an unknown outcome, in case the log has applied it.
@@ -349,7 +359,8 @@ class EphemeralKeys:
         place = ephemeral.name, ephemeral.kind, ephemeral.key
         earlier = [*ephemeral.leases]
         has_put_again = lease != self._lease_without_put_again
-        # `put_under` recognizes a key by its value, and sets any key that is missing.
+        # Older nodes lack `put_again`. The fallback, `put_under`, recognizes a key by its value
+        # and sets any key that is missing, so it may only get a value that the log has confirmed.
         value = ephemeral.value if has_put_again else ephemeral.confirmed
         if value is None:
             ephemeral.disown()
@@ -370,10 +381,11 @@ class EphemeralKeys:
         lease: int,
         swap: KeyWrite | None,
     ) -> PendingCall:
+        """Return the call for a restore. `swap` is the write that waits for its result, if any."""
         ephemeral.is_restoring = True
         self._in_flight += 1
 
-        def landed() -> None:
+        def end_flight() -> None:
             ephemeral.is_restoring = False
             self._in_flight -= 1
             self._advance(ephemeral)
@@ -386,14 +398,14 @@ class EphemeralKeys:
                 self._fail_swap(ephemeral, swap)
             elif value != ephemeral.value:  # `put_under` may recognize the newer value
                 ephemeral.confirmed = ephemeral.value
-            else:
+            else:  # another write has displaced the key
                 ephemeral.disown()
-            landed()
+            end_flight()
 
         def failed(now: float) -> None:
             ephemeral.may_be_under(lease)
             self._restore_at = now + RETRY_DELAY
-            landed()
+            end_flight()
 
         def refused(refusal: Refusal, now: float) -> None:
             if refusal is Refusal.PERMANENT:
@@ -402,9 +414,9 @@ class EphemeralKeys:
                 self._lease_without_put_again = lease
             else:
                 self._restore_at = now + RETRY_DELAY
-            landed()
+            end_flight()
 
-        return PendingCall(call, answered, failed, swap or ephemeral, refused)
+        return PendingCall(call, answered, failed, about=swap or ephemeral, refused=refused)
 
     def _fail_swap(self, ephemeral: Ephemeral, swap: KeyWrite | None) -> None:
         """End the swap that waited for a restore, if any: the key has a different value."""

@@ -132,6 +132,7 @@ def canonical(value: object) -> object:
     if isinstance(value, Enum):
         return value
     if isinstance(value, time) and value.utcoffset():
+        # Only a datetime can be converted to UTC, so attach an arbitrary date.
         on_any_day = datetime.combine(date(2000, 1, 2), value)
         return on_any_day.astimezone(UTC).timetz()
     if isinstance(value, Decimal):

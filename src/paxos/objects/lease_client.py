@@ -179,6 +179,8 @@ class LeaseClient:
         self._length_ms = int(max(duration * MARGIN, duration + grace) * 1000)
         self._process = process
         self._identify_at = NEVER
+        """When to record the process in the log. `-NEVER`, here and elsewhere, means at once."""
+
         self._rng = rng
         self._is_opening = False
         self._is_renewing = False
@@ -187,7 +189,7 @@ class LeaseClient:
 
         self._requests: dict[int, LockRequest] = {}
         self._next_claim = 1
-        self._releases: dict[Release, None] = {}
+        self._releases: dict[Release, None] = {}  # an ordered set
         self._polled_under = 0
         """The lease of the long poll that is in flight, or 0. One poll covers all claims."""
 
@@ -264,8 +266,8 @@ class LeaseClient:
         waiting = [request for request in self._requests.values() if not request.token]
         to_claim = [request for request in waiting if self._should_claim(request, now)]
         orders += [self._claim(request, now) for request in to_claim]
-        is_polling = self._polled_under == self.lease or now < self._poll_at
-        if not is_polling and any(request.in_line for request in waiting):
+        may_poll = self._polled_under != self.lease and now >= self._poll_at
+        if may_poll and any(request.in_line for request in waiting):
             orders.append(self._poll())
         return orders + self.keys.orders(self.lease, now)
 
@@ -310,14 +312,14 @@ class LeaseClient:
     # The lease.
 
     def _open(self, now: float) -> PendingCall:
-        lease = self._rng.getrandbits(62) + 1
+        lease = self._rng.getrandbits(62) + 1  # 0 stands for no lease
         self._is_opening = True
 
         def answered(_: None, received_at: float) -> None:
             self._is_opening = False
-            if received_at < now + self._duration:
+            if received_at < now + self._duration:  # otherwise, the lease has already expired
                 self.lease = lease
-                self._identify_at = -NEVER
+                self._identify_at = -NEVER  # at once
                 self.keys.restore_all()
                 self._extend(now)
 
@@ -344,21 +346,22 @@ class LeaseClient:
     def _renew(self, now: float) -> PendingCall:
         lease = self.lease
         self._is_renewing = True
-        known = self._claims_to_renew()
+        held_tokens = self._claims_to_renew()
+        # The log drops the claims below this number that the renewal does not name.
         drop_below = self._next_claim
-        if len(known) > MAX_RENEWED:  # check only the locks, and drop nothing
-            known = self._lock_tokens()
+        if len(held_tokens) > MAX_RENEWED:  # check only the locks, and drop nothing
+            held_tokens = self._lock_tokens()
             drop_below = 0
 
         def answered(tokens: list[int | None] | None, _: float) -> None:
             if lease != self.lease:
                 return
             self._is_renewing = False
-            if tokens is None:
+            if tokens is None:  # the log no longer has the lease
                 self._end_lease()
                 return
             self._extend(now)
-            for (number, held_token), token in zip(known.items(), tokens, strict=True):
+            for (number, held_token), token in zip(held_tokens.items(), tokens, strict=True):
                 self._check_token(number, held_token, token)
 
         def failed(received_at: float) -> None:
@@ -366,7 +369,7 @@ class LeaseClient:
                 self._is_renewing = False
                 self._next_call = received_at + RETRY_DELAY
 
-        call = Objects.renew.call(lease, drop_below, [*known])
+        call = Objects.renew.call(lease, drop_below, [*held_tokens])
         return PendingCall(call, answered, failed)
 
     def _check_token(self, number: int, held_token: int, token_in_log: int | None) -> None:
@@ -421,12 +424,25 @@ class LeaseClient:
     # Locks.
 
     def _claim(self, request: LockRequest, sent_at: float) -> PendingCall:
+        """Return the call that claims a lock or an item.
+
+        Its result is the token, 0 while the claim waits, or None if the lease has ended.
+        """
         lease = self.lease
-        request.lease = lease
-        request.claimed_under = lease
+        request.lease = lease  # the log may have the claim from now on
+        request.claimed_under = lease  # reset once the call is no longer in flight
+
+        def end_flight() -> None:
+            if request.claimed_under == lease:
+                request.claimed_under = 0
+            if request.lease != lease and not (request.is_lost or request.is_finishing):
+                # An earlier release may have overtaken this claim, so release it again.
+                if request.number not in self._requests:
+                    request.may_be_released = True
+                self._add_release(self._release_of(request, lease, was_held=False))
 
         def answered(token: int | None, now: float) -> None:
-            ended()
+            end_flight()
             if lease != self.lease or request.number not in self._requests:
                 return
             if token is None:
@@ -436,19 +452,10 @@ class LeaseClient:
                 request.is_busy = not token and sent_at >= request.deadline
 
         def failed(now: float) -> None:
-            ended()
+            end_flight()
             request.claim_at = now + RETRY_DELAY
 
-        def ended() -> None:
-            if request.claimed_under == lease:
-                request.claimed_under = 0
-            if request.lease != lease and not (request.is_lost or request.is_finishing):
-                # An earlier release may have overtaken this claim, so release it again.
-                if request.number not in self._requests:
-                    request.may_be_released = True
-                self._add_release(self._release_of(request, lease, was_held=False))
-
-        return PendingCall(request.claim(lease, request.number), answered, failed, request)
+        return PendingCall(request.claim(lease, request.number), answered, failed, about=request)
 
     def _poll(self) -> PendingCall:
         """Return a long poll for the tokens of all claims of the lease.
@@ -462,7 +469,7 @@ class LeaseClient:
             if lease != self.lease:
                 return
             self._polled_under = 0
-            if tokens is None:
+            if tokens is None:  # the log no longer has the lease
                 self._end_lease()
                 return
             for number, request in self._requests.items():
@@ -525,16 +532,16 @@ class LeaseClient:
         first result. A separate command could not tell whether the first one had found the claim.
         """
         request = release.request
-        release.send_at = NEVER
+        release.send_at = NEVER  # not again while it is in flight
 
         def answered(was_found: bool, _now: float) -> None:
             self._end_release(release)
-            if release.call.name == Objects.finish.name:
+            if release.call.name == Objects.finish.name:  # an acknowledgment
                 self._requests.pop(request.number, None)
                 request.is_acknowledged = was_found
                 request.is_lost = not was_found
             elif release.was_held and not was_found and not request.may_be_released:
-                request.is_lost = True
+                request.is_lost = True  # the claim was gone before this client released it
 
         def failed(now: float) -> None:
             request.may_be_released = True
@@ -547,7 +554,9 @@ class LeaseClient:
             else:
                 self._retry_release(release, now)
 
-        return PendingCall(release.call, answered, failed, release, refused, NEVER)
+        return PendingCall(
+            release.call, answered, failed, about=release, refused=refused, deadline=NEVER
+        )
 
 
 # Earlier releases used these names.

@@ -31,11 +31,13 @@ class ChangeIndex:
         """The number of changes in the history."""
 
         self._numbers = defaultdict[str, list[int]](list)
+        """The numbers of the changes of each object, in ascending order."""
+
         self._dropped: OrderedDict[str, int] = OrderedDict()
         """For each object, a number above which none of its changes has been dropped."""
 
         self._horizon = 0
-        """The same number for all objects that are not in `_dropped`."""
+        """Like a value of `_dropped`, but shared by all objects that are not listed there."""
 
         self._searches: OrderedDict[tuple[str, bytes], tuple[int, int]] = OrderedDict()
         """By object and prefix, a range `(start, end]` of change numbers that has no match."""

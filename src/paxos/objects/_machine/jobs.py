@@ -62,6 +62,7 @@ class JobStore(TimerStore):
         if taken.retry is not None:  # it has been counted already
             return taken.attempts
         if is_spent(taken, retry):
+            # Releasing a spent item applies its `retry`, which dead-letters it.
             items[number] = replace(taken, retry=retry)
             self.release(lease, number)
             return None

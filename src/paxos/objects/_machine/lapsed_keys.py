@@ -54,6 +54,7 @@ class LapsedKeyStore(TimerStore):
         if key in stored.leased and stored.entries[key] == value:
             self._own(stored, name, key, lease)  # watchers see no change
             return True
+        # With no earlier leases listed, `put_under` sets the key unconditionally.
         return self.put_under(name, kind, key, value, lease, [])
 
     def _last_owner(self, stored: Stored, name: str, key: bytes) -> int | None:

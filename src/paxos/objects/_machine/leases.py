@@ -104,9 +104,10 @@ class LeaseStore(ObjectStore):
         current = stored.entries.get(key)
         owner = stored.leased.get(key)
         is_own = current == value and owner in {lease, *earlier}
+        # Only a restore lists `earlier` leases. A key of an ended lease counts as missing.
         if earlier and current is not None and not is_own and owner not in self.ended:
             return False
-        if not (earlier and is_own):
+        if not (earlier and is_own):  # restoring an intact key changes only its lease
             self._set(stored, name, key, value)
         self._own(stored, name, key, lease)
         return True
@@ -182,20 +183,20 @@ class LeaseStore(ObjectStore):
         self, kind: str, limit: int, lock: str, lease: int, number: int, note: str
     ) -> int | None:
         """Like `claim`, but for a lock that allows up to `limit` concurrent holders."""
-        found = self.leases.get(lease)
-        if found is None:
+        lease_record = self.leases.get(lease)
+        if lease_record is None:
             return None
-        if number not in found.claims:
-            line = self.locks.get(lock)
-            if line and line[0].kind != kind:
-                raise CommandError(f"{lock!r} is in use as a {line[0].kind}, not as a {kind}")
+        if number not in lease_record.claims:
+            wait_queue = self.locks.get(lock)
+            if wait_queue and wait_queue[0].kind != kind:
+                raise CommandError(f"{lock!r} is in use as a {wait_queue[0].kind}, not as a {kind}")
             ticket = 0
             if self.active_version >= BOUNDED:
-                ticket = line[-1].ticket + 1 if line else 1
-                found.tickets[number] = ticket
-            found.claims[number] = lock
+                ticket = wait_queue[-1].ticket + 1 if wait_queue else 1
+                lease_record.tickets[number] = ticket
+            lease_record.claims[number] = lock
             self._touched.add(lease)
-            claim = QueuedClaim(lease, number, note, 0, ticket, kind, limit)
+            claim = QueuedClaim(lease, number, note, token=0, ticket=ticket, kind=kind, limit=limit)
             self.locks.setdefault(lock, []).append(claim)
             self._grant(lock)
         return self.token_of(lease, number)
@@ -286,16 +287,17 @@ class LeaseStore(ObjectStore):
         """End leases, with all claims and keys that depend on them."""
         if self.active_version >= BOUNDED:  # all at once, so that none of them is granted a lock
             self._drop({lease: [*self.leases[lease].claims] for lease in leases})
-        unindexed = self._keys_of_version_2(leases)
+        unindexed_keys = self._keys_of_version_2(leases)
         for lease in leases:
+            # Earlier versions drop the claims here, one lease at a time.
             self._drop({lease: [*self.leases[lease].claims]})
-            ended = self.leases.pop(lease)
-            for name in ended.objects:
-                for key in unindexed.get((name, lease), ()):
+            lease_record = self.leases.pop(lease)
+            for name in lease_record.objects:
+                for key in unindexed_keys.get((name, lease), ()):
                     if key in self.objects[name].leased:
                         self._set(self.objects[name], name, key, None)
             self._touched.add(lease)
-            if lease in self.owned:
+            if lease in self.owned:  # `_remove_keys` removes its indexed keys in batches
                 self.ended[lease] = None
         self._remove_keys(self.max_removed)
 
@@ -352,17 +354,18 @@ class LeaseStore(ObjectStore):
 
     def _drop(self, claims: dict[int, list[int]]) -> None:
         """Drop these claims, listed by lease, and pass what they held to the next waiters."""
-        locks: dict[str, None] = {}
-        items: list[Taken] = []
+        affected_locks: dict[str, None] = {}  # an ordered set
+        taken_items: list[Taken] = []
         for lease, numbers in claims.items():
-            for number in dict.fromkeys(numbers):
-                locks[self._dequeue(lease, number)] = None
+            for number in dict.fromkeys(numbers):  # without duplicates
+                affected_locks[self._dequeue(lease, number)] = None
                 taken = self.leases[lease].taken.pop(number, None)
                 if taken is not None:
-                    items.append(taken)
-        for taken in sorted(items, key=_TOKEN, reverse=True):  # this keeps their order in the queue
+                    taken_items.append(taken)
+        # Put back the most recently taken item first, which keeps their order in the queue.
+        for taken in sorted(taken_items, key=_TOKEN, reverse=True):
             self._put_back(taken)
-        for lock in locks:
+        for lock in affected_locks:
             if lock not in self.locks:
                 continue
             if self.locks[lock]:

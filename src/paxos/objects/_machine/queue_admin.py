@@ -158,17 +158,18 @@ class QueueAdminStore(JobStore, GrantTimeStore):
 
         Also yield None after each lease, so that leases without items count as work too.
         """
-        position = len(self.leases) if end is None else min(end.leases, len(self.leases))
-        for lease in islice(reversed(self.leases), len(self.leases) - position, None):
+        # Walk backward through the leases and their items, skipping those after the cursor.
+        leases_left = len(self.leases) if end is None else min(end.leases, len(self.leases))
+        for lease in islice(reversed(self.leases), len(self.leases) - leases_left, None):
             taken = self.leases[lease].taken
-            left = len(taken)
+            items_left = len(taken)
             if end is not None and lease == end.lease:
-                left = min(end.items, left)
-            for number in islice(reversed(taken), len(taken) - left, None):
-                yield HeldCursor(position, lease, left), number
-                left -= 1
-            yield HeldCursor(position, lease, 0), None
-            position -= 1
+                items_left = min(end.items, items_left)
+            for number in islice(reversed(taken), len(taken) - items_left, None):
+                yield HeldCursor(leases_left, lease, items_left), number
+                items_left -= 1
+            yield HeldCursor(leases_left, lease, 0), None
+            leases_left -= 1
 
     def _numbers_below(self, queue: Stored, name: str, end: int) -> Iterator[int]:
         """Yield a queue's numbers in reverse. Gaps are skipped, unless `end` is inside one."""

@@ -211,20 +211,20 @@ class ObjectStore(TypedStateMachine):
         """
         is_first_page = start == 0
         if is_first_page:
-            found = self._lookup(name, kind)
-            if found is None:
-                return Page(self.last, 0, [])
-            number = found.changed
-            scanned, page = self._scan(found.entries.items(), prefix)
-            if scanned == len(found.entries):  # an object that fits into one page needs no view
-                return Page(number, 0, page)
+            stored = self._lookup(name, kind)
+            if stored is None:
+                return Page(self.last, start=0, entries=[])
+            number = stored.changed
+            scanned, page = self._scan(stored.entries.items(), prefix)
+            if scanned == len(stored.entries):  # an object that fits into one page needs no view
+                return Page(number, start=0, entries=page)
         else:
-            found = self.objects.get(name)
+            stored = self.objects.get(name)
 
         # A missing view can be created only while the object is unchanged since `number`.
         entries = None
-        if found is not None and found.changed == number:
-            entries = found.entries
+        if stored is not None and stored.changed == number:
+            entries = stored.entries
         view = self._views.use(name, number, entries)
         if view is None:
             return None
@@ -238,7 +238,7 @@ class ObjectStore(TypedStateMachine):
         if next_start < len(view.keys):
             return Page(number, next_start, page)
         self._views.leave(name, number)
-        return Page(number, 0, page)
+        return Page(number, start=0, entries=page)  # a start of 0 marks the last page
 
     @query
     def page(self, name: str, kind: str, end: int | None, number: int) -> Page | None:
@@ -252,13 +252,13 @@ class ObjectStore(TypedStateMachine):
         """
         if number > self.last:
             return None
-        found = self._lookup(name, kind)
-        entries: dict[bytes, bytes] = {} if found is None else found.entries
+        stored = self._lookup(name, kind)
+        entries: dict[bytes, bytes] = {} if stored is None else stored.entries
         end = len(entries) if end is None else min(end, len(entries))
         skipped = len(entries) - end
-        before = islice(reversed(entries.items()), skipped, None)
-        page = self._page((size_of("", *entry), entry) for entry in before)
-        return Page(self.last, end - len(page), page)
+        remaining = islice(reversed(entries.items()), skipped, None)
+        page = self._page((size_of("", *entry), entry) for entry in remaining)
+        return Page(self.last, start=end - len(page), entries=page)
 
     @query
     def since(
@@ -271,20 +271,20 @@ class ObjectStore(TypedStateMachine):
         the watcher stays within the history. It is encoded as a removal of the empty key, which no
         dict or set has.
         """
-        found = self._lookup(name, kind)
+        stored = self._lookup(name, kind)
         if number > self.last:
             return None
-        if found is not None and max(found.changed, found.dropped) <= number:
+        if stored is not None and max(stored.changed, stored.dropped) <= number:
             return []
 
         index = self._current_index()
-        searched = index.searched(name, prefix, number)
-        dropped = self._dropped if found is None else found.dropped
+        searched_through = index.searched(name, prefix, number)
+        dropped = self._dropped if stored is None else stored.dropped
         # Both are upper bounds for the latest dropped change, so either can rule out a gap.
-        if searched < dropped and searched < index.dropped(name):
+        if searched_through < dropped and searched_through < index.dropped(name):
             return None
 
-        numbers = index.numbers_after(name, searched)
+        numbers = index.numbers_after(name, searched_through)
         later = (self.changes[later_number] for later_number in numbers)
         wanted = (change for change in later if has_prefix(change.key, prefix))
         changes = self._page((_change_size(change), change) for change in wanted)
@@ -293,8 +293,8 @@ class ObjectStore(TypedStateMachine):
 
         index.note_searched(name, prefix, number)
         max_lag = min(MAX_SEARCHED, len(self.changes) // 2)
-        if found is not None and number < self.last - max_lag:
-            return [RawChange(self.last, name, b"", None)]  # the progress notification
+        if stored is not None and number < self.last - max_lag:
+            return [RawChange(self.last, name, key=b"", value=None)]  # the progress notification
         return []
 
     @query
@@ -306,15 +306,15 @@ class ObjectStore(TypedStateMachine):
         updates: dict[int, list[RawChange] | None] = {}
         room = self.page_bytes
         for index, watch in enumerate(watched):
-            found = self.objects.get(watch.name)
-            if found is not None and found.changed <= watch.number and found.kind == watch.kind:
-                continue  # the fast path
+            stored = self.objects.get(watch.name)
+            if stored is not None and stored.changed <= watch.number and stored.kind == watch.kind:
+                continue  # unchanged, so skip the search
             changes = self._changes_of(watch)
             if changes is not None:
                 room -= sum(map(_change_size, changes))
             if updates and room < 0:
                 break
-            if changes != []:
+            if changes != []:  # None is reported too
                 updates[index] = changes
         return updates
 
@@ -410,6 +410,8 @@ class ObjectStore(TypedStateMachine):
         self.changes[number] = RawChange(number, name, key, value)
         self.change_bytes += size_of(name, key, value)
 
+        # The history is replicated, so its limits depend on the active version. From version 4
+        # on, it may exceed `max_changes` by a fraction, so that it is trimmed in batches.
         max_bytes = self.max_change_bytes
         if self.active_version >= 3:
             max_bytes *= HISTORY_GROWTH

@@ -61,14 +61,14 @@ class SuspectStore(JobStore, GrantTimeStore):
         taken = self._taken_by(lease).get(number)
         suspect = None if taken is None else self._find_suspect(taken)
         if taken is not None and suspect is not None:
-            is_last = taken.attempts + 1 == retry.max_attempts
+            is_last_attempt = taken.attempts + 1 == retry.max_attempts
             for other_number, other in self.running_suspects.get(lease, {}).items():
-                if is_last or other.is_last:
+                if is_last_attempt or other.is_last:
                     self._postpone(lease, number, other_number)
                     return None
             self._forget_suspect(suspect)
             running = self.running_suspects.setdefault(lease, {})
-            running[number] = RunningSuspect(is_last, suspect.had_neighbors)
+            running[number] = RunningSuspect(is_last_attempt, suspect.had_neighbors)
         return super().attempt(lease, number, retry)
 
     def _find_suspect(self, taken: Taken) -> Suspect | None:

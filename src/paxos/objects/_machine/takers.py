@@ -8,6 +8,9 @@ from collections.abc import Mapping
 
 from paxos.objects.records import LockLease
 
+SPARE_ROOM = 1024
+"""How many entries the index may gain, beyond one per lease, before it is discarded."""
+
 
 class Takers:
     """Counts the items in progress of one queue, without visiting the leases of other clients."""
@@ -29,17 +32,17 @@ class Takers:
             self._leases = None
 
     def count(self, queue: str, leases: Mapping[int, LockLease]) -> int:
-        """Return how many items these leases, which are all that exist, have from this queue."""
+        """Return how many items of this queue are taken. `leases` must be all that exist."""
         if self._leases is None:
             self._leases = _by_queue(leases)
-            self._room = len(leases) + 1024
+            self._room = len(leases) + SPARE_ROOM
         total = 0
         takers = self._leases.get(queue, {})
         for lease in [*takers]:
             items = leases[lease].taken.values() if lease in leases else ()
-            count = sum(item.queue == queue for item in items)
-            total += count
-            if not count:
+            taken_count = sum(item.queue == queue for item in items)
+            total += taken_count
+            if not taken_count:
                 del takers[lease]
                 self._room += 1
         if not takers:

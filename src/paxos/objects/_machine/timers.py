@@ -83,6 +83,8 @@ class TimerStore(LeaseStore):
     def elapse(self, seen: int, passed: int, timers_set: int) -> bool:
         """Advance the log time, or return False if it has advanced since the caller saw it.
 
+        `seen` is the log time that the caller saw, and `passed` is how much to add to it.
+
         This starts the countdowns of the timers up to the number `timers_set`, and fires those that
         are due. It handles at most `max_removed` of each, and leaves the rest to later ticks.
         """

@@ -33,7 +33,7 @@ class TransactionStore(ObjectStore):
         if not self.is_current(reads):
             return False
         for name, (kind, _) in reads.items():
-            self._lookup(name, kind)
+            self._lookup(name, kind)  # raises if the object has another type
         try:
             for write in writes:
                 self.apply(write)
