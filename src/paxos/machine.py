@@ -287,7 +287,7 @@ class Machine(Generic[N, D, V]):
             self._now = now
             self._step(input)
         finally:
-            self._entry.append(None)
+            self._entry.append(None)  # release the lock that `_enter` took
 
     def ready(self) -> Ready[D, V]:
         """Collect the effects to perform now. The result is empty if there is nothing to do."""
@@ -307,7 +307,7 @@ class Machine(Generic[N, D, V]):
             self._events = ()
             return ready
         finally:
-            self._entry.append(None)
+            self._entry.append(None)  # release the lock that `_enter` took
 
     def persisted(self, now: float | None = None) -> None:
         """Report that the persist of the last `Ready` is on stable storage.
@@ -328,7 +328,7 @@ class Machine(Generic[N, D, V]):
                 self._now = max(self._now, now)
             self._step(PersistEnded())
         finally:
-            self._entry.append(None)
+            self._entry.append(None)  # release the lock that `_enter` took
 
     def failed(self, error: FaultError) -> None:
         """Report that a persist or the storage has failed. The machine stops permanently."""
@@ -339,7 +339,7 @@ class Machine(Generic[N, D, V]):
             self._step(PersistFailed())
             self._stop(error)
         finally:
-            self._entry.append(None)
+            self._entry.append(None)  # release the lock that `_enter` took
 
     def snapshot(self) -> Snapshot[N, D]:
         """Return the whole state as one immutable value, so that a simulator can return to it."""

@@ -343,8 +343,8 @@ def flaw_in(message: Any, kinds: tuple[type, ...]) -> str | None:
     except TypeError as error:
         return f"{error}: values must be hashable"
     for name, is_id in _fields_with_proposals(cast("Any", type(message))):
-        part = getattr(message, name)
-        flaw = _flaw_in_id(part) if is_id else _flaw_in_proposals(part)
+        field_value = getattr(message, name)
+        flaw = _flaw_in_id(field_value) if is_id else _flaw_in_proposals(field_value)
         if flaw is not None:
             return flaw
     return None
@@ -359,9 +359,10 @@ def _flaw_in_id(id: object) -> str | None:
 
 
 def _flaw_in_proposals(part: Any) -> str | None:
+    """Return why a field that holds proposals is invalid, or None if it is valid."""
     match part:
         case Proposal(id, value):
-            if value != value:  # noqa: PLR0124 - NaN is not itself, and would look like damage
+            if value != value:  # noqa: PLR0124 - NaN would look like data corruption
                 return f"{value!r} does not equal itself"
             return _flaw_in_id(id)
         case Absent.NOTHING_ACCEPTED:

@@ -281,6 +281,7 @@ class Learner(Immutable, Generic[V]):
         for other in votes.values():
             if other.id == vote.id:
                 _check_same_value(other, vote)
+        # Only each member's latest vote is kept, so ignore a duplicate or an older one.
         if sender in votes and votes[sender].id >= vote.id:
             return self, None
         votes[sender] = vote
