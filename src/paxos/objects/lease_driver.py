@@ -86,6 +86,8 @@ class LeaseDriver:
     async def write_key(self, write: KeyWrite) -> bool:
         """Set an ephemeral key, and return whether the log accepted it."""
         place = write.name, write.kind, write.key
+        # Check the size of this command, and of the one that sets the key again under a later
+        # lease. `LARGEST` stands for lease numbers, which are not known yet.
         self._cluster.check_size(write.command(LARGEST))
         self._cluster.check_size(Objects.put_under.call(*place, write.value, LARGEST, [LARGEST]))
         timeout = await self._cluster.call_timeout()
@@ -93,16 +95,16 @@ class LeaseDriver:
             raise MisuseError(CLOSED)
         loop = asyncio.get_running_loop()
         write.deadline = loop.time() + timeout
-        ended: asyncio.Future[PaxosError | None] = loop.create_future()
-        self._writes[write] = ended
+        outcome: asyncio.Future[PaxosError | None] = loop.create_future()
+        self._writes[write] = outcome
         self._holder.keys.write(write)
         try:
             self.step_soon()
             # A call that this write waits for fails first, and then explains the delay.
-            await asyncio.wait([ended], timeout=timeout + RETRY_DELAY)
-            if not ended.done() and self._holder.keys.withdraw(write):
+            await asyncio.wait([outcome], timeout=timeout + RETRY_DELAY)
+            if not outcome.done() and self._holder.keys.withdraw(write):
                 raise self._not_sent()
-            error = await ended
+            error = await outcome
         finally:
             del self._writes[write]
             self._holder.keys.withdraw(write)
@@ -194,9 +196,9 @@ class LeaseDriver:
         """Abandon all calls, and end the lease unless a lock is still held."""
         self.is_closed = True
         self._fail_unsent_writes(MisuseError(CLOSED))
-        unknown = "the cluster was closed before the reply arrived: the key may have been set"
+        message = "the cluster was closed before the reply arrived: the key may have been set"
         for write in self._writes:
-            self._end_write(write, UnknownOutcomeError(unknown))
+            self._end_write(write, UnknownOutcomeError(message))
         self.step()
         tasks = list(self.calls)
         if self._poller is not None:
@@ -204,11 +206,11 @@ class LeaseDriver:
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
-        end = self._holder.end()
-        if end is not None:
+        end_lease = self._holder.end()
+        if end_lease is not None:
             with suppress(PaxosError):  # the lease will expire instead
-                payload = self._cluster.marked(end).payload
-                await self._cluster.client.submit(payload, RELEASE_TIMEOUT, priority_of(end))
+                payload = self._cluster.marked(end_lease).payload
+                await self._cluster.client.submit(payload, RELEASE_TIMEOUT, priority_of(end_lease))
 
     # Calls.
 
@@ -223,18 +225,20 @@ class LeaseDriver:
             task.add_done_callback(self.calls.discard)
 
     async def _perform(self, order: PendingCall) -> None:
-        now = asyncio.get_running_loop().time
+        """Send a call, and report its outcome to the holder."""
+        clock = asyncio.get_running_loop().time
         try:
             result = await self._call(order)
         except PaxosError as error:
+            # `failed` means that the call may have been applied, and `refuse` that it was not.
             if isinstance(error, UnknownOutcomeError | RequestError):
-                order.failed(now())
+                order.failed(clock())
             else:
-                order.refuse(_refusal_of(error), now())
+                order.refuse(_refusal_of(error), clock())
             self._report(order, error)
         else:
             self._last_fault = None
-            order.answered(result, now())
+            order.answered(result, clock())
             if isinstance(order.about, KeyWrite) and order.about.has_ended:
                 self._end_write(order.about, None)
         self.step_soon()
@@ -280,10 +284,10 @@ class LeaseDriver:
         Waiters for locks and items keep waiting through a fault.
         """
         name = order.call.name
-        about = order.about
+        about = order.about  # the lock request or key write that waits for this call, if any
         has_fallback = name == Objects.put_again.name and isinstance(error, UnknownCommandError)
         if name == Objects.identify.name or has_fallback:
-            return
+            return  # identifying is optional, and an unsupported `put_again` has a fallback
         if isinstance(error, FaultError):
             self._last_fault = error
         if isinstance(about, KeyWrite) and name != Objects.put_again.name:
@@ -291,7 +295,7 @@ class LeaseDriver:
         elif isinstance(error, FaultError | RequestError):
             log.warning("%s failed: %s", name, error)
         else:
-            if about is None:
+            if about is None:  # one of the lease's own calls, which every write depends on
                 self._fail_unsent_writes(error)
             if not self._on_error(error, about):
                 log.warning("%s failed: %s", name, error)

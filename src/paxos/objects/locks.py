@@ -103,6 +103,8 @@ class Locks:
 
         self._limits = {LOCK: MAX_LOCKS, ITEM: MAX_LOCKS, JOB: MAX_JOBS}
         self._slots = {what: asyncio.Semaphore(limit) for what, limit in self._limits.items()}
+        """The free capacity for each category of claim. These are unrelated to log slots."""
+
         self._waiting: dict[LockRequest, asyncio.Future[None]] = {}
         """The requests that wait to be granted."""
 
@@ -110,7 +112,11 @@ class Locks:
         """The requests that wait for the answer to their release or acknowledgment."""
 
         self._blocks: dict[LockRequest, Hold] = {}
+        """What is held by a running `async with` block."""
+
         self._handles: dict[LockRequest, Hold] = {}
+        """What has outlived its block, and is held by a handle."""
+
         self._waits: dict[asyncio.Timeout, None] = {}
         """The timeouts of the blocks of `waiting_until`."""
 
@@ -164,19 +170,20 @@ class Locks:
             note = "" if server is None else server.identity.node_id
         check_text("the name of a lock", lock)
         check_text("a note", note)
+        # `LARGEST` stands for the lease and the claim number, which are not known yet.
         self._cluster.check_size(claim_of(lock, note, terms, LARGEST, LARGEST))
         check_on_lost(on_lost)
         self._check_usable()
         timeout = check_seconds(timeout, is_strict=terms != PLAIN)
-        is_semaphore = 1 < terms.limit < READ.limit
+        is_semaphore = 1 < terms.limit < READ.limit  # a read lock's limit is nearly infinite
         if timeout is None and not is_semaphore and self._is_in_block_of(lock):
             log.warning(
                 "the lock %r is not reentrant, and the caller already holds it: "
                 "remove the nested block",
                 lock,
             )
-        want = partial(self._holder.want, lock, note, terms)
-        return self._holding(want, timeout, LOCK, on_lost)
+        make_request = partial(self._holder.want, lock, note, terms)
+        return self._holding(make_request, timeout, LOCK, on_lost)
 
     def _is_in_block_of(self, lock: str) -> bool:
         """Whether the calling task or thread is inside a block that holds this lock."""
@@ -211,21 +218,24 @@ class Locks:
         `max_wait` shortens the wait at an empty queue, but not the wait for a slow cluster.
         """
         self._check_usable()
-        now = asyncio.get_running_loop().time
-        deadline = NEVER if timeout is None else now() + timeout
+        clock = asyncio.get_running_loop().time
+        deadline = NEVER if timeout is None else clock() + timeout
+        # A shutdown refunds the attempt of a block that it interrupts. There is nothing to refund
+        # without `retry`, and the job of a handle runs after this block.
         is_shutdown = None if retry is None or for_handle else observe_shutdown()
 
         def make_request() -> LockRequest:
             request = self._holder.take(queue, kind, retry)
-            request.deadline = now() + max_wait
+            request.deadline = clock() + max_wait
             return request
 
-        async with self._holding(make_request, timeout, JOB if for_handle else ITEM) as hold:
+        category = JOB if for_handle else ITEM
+        async with self._holding(make_request, timeout, category) as hold:
             request = hold.request
             request.is_refundable = retry is not None  # unless the block starts and fails
-            limit = None if timeout is None else max(deadline, now()) + CONFIRM_TIMEOUT
+            fetch_deadline = None if timeout is None else max(deadline, clock()) + CONFIRM_TIMEOUT
             try:
-                async with asyncio.timeout_at(limit):
+                async with asyncio.timeout_at(fetch_deadline):
                     taken = await self._fetch_item(hold, retry)
             except TimeoutError:
                 raise self.unavailable(f"{hold.what} {queue!r}") from None
@@ -269,7 +279,7 @@ class Locks:
     async def release(self, hold: Hold, *, delay: int = 0, has_failed: bool = False) -> None:
         """Give back what a handle holds. An item is ready again after `delay` milliseconds."""
         request = hold.request
-        if hold.is_returned or request.is_finishing:
+        if hold.is_returned or request.is_finishing:  # already released or acknowledged
             return
         if request not in self._handles:  # it was lost
             hold.is_returned = True
@@ -356,11 +366,14 @@ class Locks:
         what: str,
         on_lost: OnLost = None,
     ) -> AsyncGenerator[Hold]:
-        """Wait for a lock or an item, and give it back on exit, unless a handle takes over."""
+        """Wait for a lock or an item, and give it back on exit, unless a handle takes over.
+
+        `what` is the category of the claim: `LOCK`, `ITEM` or `JOB`.
+        """
         if self._slots[what].locked():
             timeout = await self._wait_for_slot(what, timeout)
         else:
-            await self._slots[what].acquire()
+            await self._slots[what].acquire()  # returns at once
         is_reachable = True
         request = make_request()
         try:
@@ -371,7 +384,9 @@ class Locks:
                 self._check_usable()
                 self._handles[request] = hold
         except UnavailableError:
-            is_reachable = request.is_there  # true if the block raised the error
+            # `is_there` means that the request was granted, so the error came from the block.
+            # Otherwise the cluster is not responding, and waiting for the release is pointless.
+            is_reachable = request.is_there
             raise
         finally:
             self._waiting.pop(request, None)
@@ -379,53 +394,59 @@ class Locks:
             if request not in self._handles:
                 self._give_back(request, what)
                 self.lease.step()
-                if request.releases and is_reachable and not request.is_lost:
+                has_pending_release = request.releases > 0
+                if has_pending_release and is_reachable and not request.is_lost:
                     await self._wait_for_release(request, RELEASE_TIMEOUT)
         if request.is_lost and not request.is_acknowledged:  # the release did not find the claim
             raise self._report_loss(hold)
 
-    async def _wait_for_slot(self, what: str, timeout: float | None) -> float | None:
+    async def _wait_for_slot(self, category: str, timeout: float | None) -> float | None:
         """Wait until this client is below its limit of claims. Return the remaining timeout.
 
         The wait always has a limit, because the other claims may depend on this one.
         """
-        now = asyncio.get_running_loop().time
-        deadline = now() + (self._cluster.timeout if timeout is None else timeout)
+        clock = asyncio.get_running_loop().time
+        deadline = clock() + (self._cluster.timeout if timeout is None else timeout)
         try:
             async with asyncio.timeout_at(deadline):
-                await self._slots[what].acquire()
+                await self._slots[category].acquire()
         except TimeoutError:
-            claims = "locks" if what == LOCK else "queue items"
+            claims = "locks" if category == LOCK else "queue items"
             raise OverloadedError(
-                f"this client already holds or waits for {self._limits[what]} {claims}, which is "
-                "the limit: retry later, or spread the work over more clients"
+                f"this client already holds or waits for {self._limits[category]} {claims}, which "
+                "is the limit: retry later, or spread the work over more clients"
             ) from None
         if self._is_closing:
-            self._slots[what].release()
+            self._slots[category].release()
             raise MisuseError(CLOSED)
-        return None if timeout is None else max(0.0, deadline - now())
+        return None if timeout is None else max(0.0, deadline - clock())
 
-    async def _wait_for_grant(self, request: LockRequest, timeout: float | None, what: str) -> None:
+    async def _wait_for_grant(
+        self, request: LockRequest, timeout: float | None, description: str
+    ) -> None:
         """Wait for a lock or an item. A plain `TimeoutError` means the log confirmed it is busy."""
         loop = asyncio.get_running_loop()
-        granted: asyncio.Future[None] = loop.create_future()
-        self._waiting[request] = granted
+        decided: asyncio.Future[None] = loop.create_future()
+        self._waiting[request] = decided
         if timeout is not None:
             request.deadline = min(request.deadline, loop.time() + timeout)
         self.lease.step()
         if timeout:
-            await asyncio.wait([granted], timeout=timeout)
+            await asyncio.wait([decided], timeout=timeout)
             self.lease.step()
         try:
+            # `decided` completes when the request is granted, or the log confirms that it is busy.
             async with asyncio.timeout(None if timeout is None else CONFIRM_TIMEOUT):
-                await granted
+                await decided
         except TimeoutError:
-            if not request.is_there:  # otherwise, only `_identify` is late
-                raise self.unavailable(what) from None
+            # `is_there` means that it was granted. In that case, only the optional call that
+            # records this client's host and process ID is late.
+            if not request.is_there:
+                raise self.unavailable(description) from None
         if self._is_closing:
             raise MisuseError(CLOSED)
         if not request.is_there:
-            raise TimeoutError(f"{what} was not granted in time")
+            raise TimeoutError(f"{description} was not granted in time")
 
     async def _wait_for_release(self, request: LockRequest, timeout: float | None) -> None:
         """Wait for the answer to a release or an acknowledgment, which continues in any case."""
@@ -447,15 +468,16 @@ class Locks:
 
     @asynccontextmanager
     async def _guarding(
-        self, request: LockRequest, what: str, on_lost: OnLost
+        self, request: LockRequest, category: str, on_lost: OnLost
     ) -> AsyncGenerator[Hold]:
         """Cancel the block when the lock is lost, and raise `LockLostError`."""
         thread = CALLING_THREAD.get()
         self._clock = asyncio.get_running_loop().time
         must_stop = partial(self._must_stop, request, thread)
-        held = HeldLock(request.lock, request.token, must_stop, what)
+        held = HeldLock(request.lock, request.token, must_stop, category)
+        # `_update` postpones this timeout when the lease is renewed, and fires it after a loss.
         guard = asyncio.timeout_at(self._holder.good_until)
-        hold = Hold(request, held, what, guard, asyncio.current_task(), thread, on_lost)
+        hold = Hold(request, held, category, guard, asyncio.current_task(), thread, on_lost)
         try:
             async with guard:
                 self._blocks[request] = hold
@@ -536,6 +558,7 @@ class Locks:
         The lock of a block that is still running afterward is not released. It expires.
         """
         if cancel_holders:
+            # The first round lets the tasks clean up. The second interrupts those that still run.
             await self._cancel_holders(closer, interrupt_cleanup=False)
             await self._cancel_holders(closer, interrupt_cleanup=True)
         await self._return_handles()
@@ -565,19 +588,20 @@ class Locks:
             if self._handles and is_answering:
                 last = batch[-1].request
                 await self._wait_for_release(last, RELEASE_TIMEOUT)
-                is_answering = not last.releases
+                is_answering = last.releases == 0  # none of its releases is still unanswered
 
     def _update(self, now: float) -> None:
         """Wake the waiters, and cancel the blocks that have lost their locks."""
         is_closed = self.lease.is_closed
         for answered, request in self._ending.items():
-            has_ended = is_closed or request.is_lost or not request.releases
+            has_ended = is_closed or request.is_lost or request.releases == 0
             if has_ended and not answered.done():
                 answered.set_result(None)
         if is_closed:
-            self._fail_waiters(MisuseError(CLOSED), None)
+            self._fail_waiters(MisuseError(CLOSED), about=None)
             return
         for request, granted in self._waiting.items():
+            # `is_there` means granted. The waiter also waits until the log has its process ID.
             is_granted = request.is_there and not self._holder.is_identifying
             if (is_granted or request.is_busy) and not granted.done():
                 granted.set_result(None)

@@ -58,15 +58,16 @@ class Objects(
         Tokens and change numbers continue from `position`, so none from the old log is reused.
         """
         self.locks.clear()  # first, so that no waiter is granted a lock
-        taken: list[Taken] = []
+        taken_items: list[Taken] = []
         for lease in self.leases.values():
-            taken += lease.taken.values()
-        for item in sorted(taken, key=lambda item: item.token, reverse=True):
+            taken_items += lease.taken.values()
+        # Each item returns to the front of its queue, so start with the one that was taken last.
+        for item in sorted(taken_items, key=lambda item: item.token, reverse=True):
             self._put_back(item)
         for lease in self.leases.values():
             lease.taken.clear()
         self._end(*self.leases)
-        while self.ended:
+        while self.ended:  # the ended leases whose keys have yet to be removed
             self._remove_keys(self.max_removed)
         self.lapsed_keys.clear()
         self.expired_leases.clear()
@@ -75,6 +76,7 @@ class Objects(
         self._touched.add_all()  # every watcher must read its object again, even a missing one
         self.last = max(self.last, position)
         self.token = max(self.token, position)
+        # Record that each object's history has been dropped, up to the latest change number.
         for stored in self.objects.values():
             stored.changed = self.last
             stored.dropped = self.last

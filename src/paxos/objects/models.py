@@ -75,20 +75,20 @@ def as_record(declared: inspect.Type, value: Any) -> tuple[inspect.Type, Any]:
 
     Return the type together with the part of `value` that it describes.
     """
-    known: object = value
-    cls = _model_in(declared)
+    inspected: object = value  # narrowing `value` itself would give its items an unknown type
+    model_class = _model_in(declared)
     if declared is _BY_VALUE:
-        if isinstance(known, dict):
+        if isinstance(inspected, dict):
             return inspect.DictType(inspect.AnyType(), _BY_VALUE), value
-        if isinstance(known, list | tuple):
+        if isinstance(inspected, list | tuple):
             return inspect.ListType(_BY_VALUE), value
-        if is_model_class(type(known)):
-            cls = type(known)
-    if cls is None:
+        if is_model_class(type(inspected)):
+            model_class = type(inspected)
+    if model_class is None:
         return declared, value
-    record = _record_type(cls)
-    if getattr(cls, _IS_ROOT):
-        root_type = record.fields[0].type
+    record = _record_type(model_class)
+    if getattr(model_class, _IS_ROOT):
+        root_type = record.fields[0].type  # a root model has only the field `root`
         return as_record(root_type, getattr(value, "root", None))
     return record, value
 

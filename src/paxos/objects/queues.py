@@ -76,7 +76,8 @@ class Queue(SharedObject, Generic[V]):
                 raise MisuseError("`max_attempts` requires `dead_letters`: name another queue")
             if type(max_attempts) is not int or not 0 < max_attempts <= LARGEST:
                 raise MisuseError(f"`max_attempts` must be a positive int: {max_attempts!r:.100}")
-        self._retry = None if max_attempts is None else Retry(0, max_attempts, dead_letters)
+        delay = 0  # in milliseconds
+        self._retry = None if max_attempts is None else Retry(delay, max_attempts, dead_letters)
         if retry_delay is not None:
             delay = milliseconds("retry_delay", retry_delay, may_be_zero=True)
             self._retry = Retry(delay, max_attempts, dead_letters)
@@ -97,12 +98,18 @@ class Queue(SharedObject, Generic[V]):
             MisuseError: The item is too large, or would not be read back intact.
         """
         data = self._item.encode(item)
-        wait = 0 if delay is None else milliseconds("delay", delay, may_be_zero=True)
-        if unknown := unknown_fields_of(self._cluster):
-            data = unknown.write(self.name, None, self._item, data, item)
-        call = Objects.append.call(self.name, self.kind, data)
-        later = Objects.append_later.call(self.name, self.kind, data, wait) if wait else call
-        await self._cluster.change(later, holding, sized_as=call)
+        delay_ms = 0 if delay is None else milliseconds("delay", delay, may_be_zero=True)
+        # If the item was read with fields that this code does not know, keep them.
+        if unknown_fields := unknown_fields_of(self._cluster):
+            data = unknown_fields.write(
+                self.name, key=None, coder=self._item, data=data, value=item
+            )
+        append_now = Objects.append.call(self.name, self.kind, data)
+        command = append_now
+        if delay_ms:
+            command = Objects.append_later.call(self.name, self.kind, data, delay_ms)
+        # The size limit of an item is the same with and without a delay.
+        await self._cluster.change(command, holding, sized_as=append_now)
 
     async def pop(self, *, holding: HeldLock | None = None) -> V | None:
         """Remove and return the first item, or return None if the queue is empty.
@@ -116,16 +123,17 @@ class Queue(SharedObject, Generic[V]):
         Raises:
             DecodeError: This client cannot decode the item. It is moved to the end of the queue.
         """
+        # If the queue may well be empty, find out with a read, which adds nothing to the log.
         if holding is None and not self._has_popped and not await self.size():
             return None
-        found = await self._cluster.change(Objects.pop_first.call(self.name, self.kind), holding)
-        self._has_popped = found is not None
-        if found is None:
+        data = await self._cluster.change(Objects.pop_first.call(self.name, self.kind), holding)
+        self._has_popped = data is not None
+        if data is None:
             return None
         try:
-            return decode_item(self.name, self._item, found)
+            return decode_item(self.name, self._item, data)
         except MisuseError as error:
-            await self._consumer(self._retry).requeue(found, error)
+            await self._consumer(self._retry).requeue(data, error)
             raise
 
     def take(self, *, timeout: Timeout = None) -> AbstractAsyncContextManager[V]:
@@ -227,8 +235,10 @@ class Queue(SharedObject, Generic[V]):
                 default, the first one is raised.
         """
         jobs: list[JobInfo[V]] = []
-        found: list[JobInfo[Any]] = await read_jobs(self._cluster, self.name, self.kind, state)
-        async for job in paced(found):
+        encoded_jobs: list[JobInfo[Any]] = await read_jobs(
+            self._cluster, self.name, self.kind, state
+        )
+        async for job in paced(encoded_jobs):
             try:
                 jobs.append(replace(job, item=decode_item(self.name, self._item, job.item)))
             except DecodeError as error:

@@ -67,23 +67,23 @@ class ObjectReader:
 
     def watch(self) -> Steps[NoReturn]:
         """Yield every entry, and then every change. After a gap, yield the differences."""
-        known = Entries()
+        reported = Entries()  # what the user has been told so far
         attempt = 0
         while True:
             entries = yield from self._read(attempt, follows=True)
             if entries is None:
-                attempt = (attempt + 1) % MAX_TRIES
+                attempt = (attempt + 1) % MAX_TRIES  # `_read` picks its method by this number
                 yield RETRY_DELAY
                 continue
             attempt = 0
 
-            for updates in _differences(known, entries):
+            for updates in _differences(reported, entries):
                 if updates is None:  # use the pause to keep up with the node's history
                     yield from self._follow()
                 else:
                     yield updates
-            known = entries
-            yield from self._stream_changes(known)
+            reported = entries
+            yield from self._stream_changes(reported)
 
     def _stream_changes(self, entries: Entries) -> Steps[None]:
         """Apply and yield the backlog, and then each new change, until some have been dropped."""
@@ -101,7 +101,7 @@ class ObjectReader:
         if attempt >= MAX_TRIES // 2 and not self._prefix:  # the node keeps evicting the view
             return (yield from self._read_live())
         entries = Entries()
-        page = Page(number=0, start=0, entries=[])
+        page = Page(number=0, start=0, entries=[])  # a placeholder that requests the first page
         while True:
             is_first = page.start == 0
             result = yield Objects.view.call(
@@ -118,19 +118,21 @@ class ObjectReader:
             entries.update(page.entries)
             if page.start == 0:  # this was the last page
                 return entries
-            yield 0.0
+            yield 0.0  # let other tasks run
             if follows:
                 yield from self._follow()
 
     def _read_live(self) -> Steps[Entries | None]:
         """Read pages of the live object, and apply the changes made since the first page."""
+        # Pages are read backward. The last two arguments are the position at which the page ends
+        # (None for the object's end), and a change number that the node must have applied.
         page: Page | None = yield Objects.page.call(self._name, self._kind, None, 0)
         pages: list[Page] = []
         self._number = 0 if page is None else page.number
         self._backlog = []
         while page is not None:
             pages.append(page)
-            while self._number < page.number:
+            while self._number < page.number:  # collect the changes up to this page
                 changes = yield from self._follow()
                 if changes is None:
                     return None

@@ -78,7 +78,8 @@ class Coder(Generic[T]):
         """
         must_keep_type = is_key and (self._has_any or self._has_models)
         try:
-            decoded = self._decoder.decode(_encode(value))  # 1 may become 1.0
+            # The round trip checks the type, and normalizes the value: 1 may become 1.0.
+            decoded = self._decoder.decode(_encode(value))
             if not to_store or is_preserved(value, decoded, converts=not must_keep_type):
                 return _encode(decoded)
         except RecursionError:
@@ -263,21 +264,21 @@ def _types_in(info: inspect.Type) -> list[inspect.Type]:
 def _describe(info: Any) -> str:
     """Describe a type. Constraints and fields are omitted, so that they can change."""
     match info:
-        case inspect.Metadata(type=inside):
-            return _describe(inside)
+        case inspect.Metadata(type=annotated_type):
+            return _describe(annotated_type)
         case inspect.CustomType(cls=cls) if not is_model_class(cls):
             raise TypeError(
                 f"make {cls.__name__} a msgspec.Struct or a dataclass, or a Pydantic model"
             )
         case inspect.UnionType(types=types):
-            return _union({_describe(member) for member in types})
+            return _union({_describe(alternative) for alternative in types})
         case inspect.LiteralType(values=values):
             return _union({type(value).__name__ for value in values})
         case inspect.TupleType(item_types=types):
             items = ", ".join(_describe(item) for item in types)
             return f"tuple[{items}]"
-        case inspect.VarTupleType(item_type=inside):
-            return f"tuple[{_describe(inside)}, ...]"
+        case inspect.VarTupleType(item_type=item_type):
+            return f"tuple[{_describe(item_type)}, ...]"
         case inspect.DictType(key_type=key, value_type=value):
             return f"dict[{_describe(key)}, {_describe(value)}]"
         case inspect.AnyType():

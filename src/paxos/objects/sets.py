@@ -51,6 +51,8 @@ class Set(SharedObject, Generic[V]):
         """
         lifetime = lifetime_of(ttl, keep_ttl=keep_ttl)
         key = await self._stored_key(item, to_store=True)
+        # A set is stored as a dict whose values are all the placeholder `THERE`. Without a TTL,
+        # adding is a compare-and-set from None, which means that the key is missing.
         call = Objects.replace.call(self.name, self.kind, key, None, THERE)
         if lifetime != PERMANENT:
             command = Objects.put_keeping if lifetime.keeps_ttl else Objects.put_for

@@ -53,8 +53,9 @@ def observe_shutdown() -> Callable[[BaseException], bool]:
     If the signal arrives after this call, any exception counts, because cleanup code or a
     terminated subprocess may raise anything. After an earlier signal, only a cancellation counts.
     """
-    numbers = signal.SIGINT, signal.SIGTERM
-    handlers = [_observe(number) for number in numbers]  # a handler may uninstall itself
+    signal_numbers = signal.SIGINT, signal.SIGTERM
+    # Look up the handlers now, because a handler may uninstall itself when it runs.
+    handlers = [_observe(number) for number in signal_numbers]
 
     def has_signal_arrived() -> bool:
         return any(_was_called(handler) for handler in handlers)
@@ -63,7 +64,7 @@ def observe_shutdown() -> Callable[[BaseException], bool]:
 
     def is_shutdown(error: BaseException) -> bool:
         cause = error.__cause__ or error
-        if is_from_signal(cause, *numbers) or is_raised_by(cause, handlers):
+        if is_from_signal(cause, *signal_numbers) or is_raised_by(cause, handlers):
             return True
         if arrived_before and not isinstance(error, asyncio.CancelledError):
             return False

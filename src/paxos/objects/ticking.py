@@ -130,18 +130,20 @@ class Ticker:
 
     def due(self, objects: Objects, now: float) -> Call[Any] | None:
         """Return a tick to submit, or None if it is too early."""
-        elapsed = self.elapsed(objects, now)
-        has_reached_deadline = elapsed > 0 and self._since + elapsed >= self._next_deadline(objects)
-        if elapsed < interval(objects) * 1000 and not has_reached_deadline:
+        elapsed_ms = self.elapsed(objects, now)
+        at_deadline = elapsed_ms > 0 and self._since + elapsed_ms >= self._next_deadline(objects)
+        if elapsed_ms < interval(objects) * 1000 and not at_deadline:
             return None
         # A leader that was paused must not expire the leases that nobody could renew meanwhile.
-        longest = int((_lull(objects) - TICK) * 1000) + LONGEST_TICK
-        passed = min(elapsed, longest)
-        if objects.active_version < BOUNDED:
-            return Objects.tick.call(self._seen, passed)
-        tick = self._seen, passed, objects.timers_set
+        max_advance_ms = int((_lull(objects) - TICK) * 1000) + LONGEST_TICK
+        advance_ms = min(elapsed_ms, max_advance_ms)
+        if objects.active_version < BOUNDED:  # before the version that introduced timers
+            return Objects.tick.call(self._seen, advance_ms)
+        # The log time that this tick starts from, its length, and the number of the newest timer.
+        tick = self._seen, advance_ms, objects.timers_set
         waits = self.waits(now)
-        self._sent = {(tick, tuple(waits)): self._since + elapsed}
+        # If this tick is applied, `elapsed` counts from when it was measured, which is now.
+        self._sent = {(tick, tuple(waits)): self._since + elapsed_ms}
         if waits:
             return Objects.elapse_after.call(*tick, waits)
         return Objects.elapse.call(*tick)
@@ -155,10 +157,11 @@ class Ticker:
 
     def _sample(self, objects: Objects, clock: int) -> None:
         """Record the time at which this node first sees new timers."""
-        newest = islice(reversed(objects.starting.items()), objects.max_removed)
+        # `starting` has the timers whose countdown has not started. `max_removed` bounds the work.
+        newest_timers = islice(reversed(objects.starting.items()), objects.max_removed)
         delays: list[int] = []
-        for (kind, _, _), (number, delay) in newest:
-            if number <= self._sampled:
+        for (kind, _, _), (timer_number, delay) in newest_timers:
+            if timer_number <= self._sampled:
                 break
             if kind != LEASE:
                 delays.append(delay)
@@ -166,7 +169,7 @@ class Ticker:
         if not delays:
             return
         due_at = clock + min(delays) + RESOLUTION
-        if len(self._samples) == MAX_SAMPLES:
+        if len(self._samples) == MAX_SAMPLES:  # merge with the latest sample
             due_at = min(due_at, self._samples.pop().due_at)
         self._samples.append(_Sample(objects.timers_set, clock, due_at))
 

@@ -84,7 +84,10 @@ class UnknownFields:
         data: bytes | None,
         value: object,
     ) -> bytes | None:
-        """Like `write`, for a key that the caller has not read. None means that it is missing."""
+        """Like `write`, for a key that the caller has not read.
+
+        `found` is the stored encoding, and `data` is the new one. None means a missing key.
+        """
         if found is not None:
             self.read(name, key, coder, found, coder.decode(found))
         if data is None:
@@ -110,7 +113,7 @@ class UnknownFields:
         if not coder.has_records and not self._has_unknown:  # `Any` can hold a record too
             return data
         if self._has_unknown:
-            old = None
+            old = None  # the parsed value that was in this place
             if key is not None and (name, key) in self._stored:
                 old = self._replace(name, self._stored[name, key])
             elif key is not None and key in self._removed:
@@ -175,7 +178,7 @@ class UnknownFields:
             return new.data
         old = self._origin(new) or old
         if old is None or not _is_alike(old, new):
-            old = ValueNode(b"")
+            old = ValueNode(b"")  # no origin: an empty node has no fields to keep
             self._new_classes.add(new.cls)
 
         if isinstance(new.type, inspect.CollectionType):
@@ -184,10 +187,10 @@ class UnknownFields:
             values = self._merge_by_place(new.children, old.children)
             keys = self._merge_by_place(new.keys, old.keys)
             return encoded.map_of(zip(keys.values(), values.values(), strict=True))
-        slots = self._merge_by_place(new.children, old.children)
+        merged_fields = self._merge_by_place(new.children, old.children)
         if old.unknown:
-            self._lost[_fields_of(old)] -= 1
-        return _encode_record(new, slots, old)
+            self._lost[_fields_of(old)] -= 1  # they are written again, so they are not lost
+        return _encode_record(new, merged_fields, old)
 
     def _merge_by_place(
         self, new: dict[Hashable, ValueNode], old: dict[Hashable, ValueNode]
@@ -208,6 +211,7 @@ class UnknownFields:
 
     def _match_items(self, new: ValueNode, old: ValueNode) -> list[ValueNode | None]:
         """Return for each item of a list or set the old item that it equals, or None."""
+        # Items are compared by `known`: their contents without the unknown fields.
         candidates = self._items_not_reused(new, old)
         matches: list[ValueNode | None] = []
         for item in new.children.values():
@@ -216,7 +220,8 @@ class UnknownFields:
             else:
                 matches.append(None)
 
-        # If only some of several equal items remain, nothing says which.
+        # If only some of several equal items remain, and their stored bytes differ, the match is a
+        # guess. Count such an item as new, so that `check` refuses to lose unknown fields.
         for item, match in zip(new.children.values(), matches, strict=True):
             if match is None:
                 continue

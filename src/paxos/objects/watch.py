@@ -72,7 +72,7 @@ class ChangePoller:
     async def _poll(self, group: Group) -> None:
         """Poll for these watchers. Those without changes join the next poll."""
         try:
-            found = await self._fetch(list(group.values()))
+            changes_by_index = await self._fetch(list(group.values()))
         except PaxosError as error:
             for waiter in group:
                 if not waiter.done():
@@ -81,8 +81,8 @@ class ChangePoller:
         for index, waiter in enumerate(group):
             if waiter.done():
                 continue  # it was cancelled
-            if index in found:
-                waiter.set_result(found[index])
+            if index in changes_by_index:
+                waiter.set_result(changes_by_index[index])
             else:
                 self._pending[waiter] = group[waiter]
         if self._pending:
