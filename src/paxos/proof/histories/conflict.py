@@ -73,27 +73,28 @@ def find_conflict(
 ) -> Conflict:
     """Return the conflict in a partition for which the search has found no order."""
     shrinking = _Shrinking(model, len(operations), failed.states, watch)
-    cut = shrinking.cut(operations, failed)
-    returns = [op for op in cut if op.known]
-    last = max(returns, key=lambda op: op.returned or 0)
-    core, rest, minimal = shrinking.shrink(cut)
-    needs = {model.needs(op) for op in core}
+    failing_prefix = shrinking.cut(operations, failed)
+    completed = [op for op in failing_prefix if op.known]
+    impossible = max(completed, key=lambda op: op.due)  # the last one to return
+    needed, weakened, is_minimal = shrinking.shrink(failing_prefix)
+    needed_states = {model.needs(op) for op in needed}
 
     # Without the last response, the prefix has a valid order. Find the state that it leads to.
-    earlier = [replace(op, returned=None) if op == last else op for op in cut]
-    limit = 2 * len(earlier) + EFFORT // MAX_STOPPED  # see `EXTRA_STATES` for the first term
-    before = order(model, earlier, limit, watch)
+    valid_prefix = [replace(op, returned=None) if op == impossible else op for op in failing_prefix]
+    # A search without backtracking visits up to two configurations per operation.
+    limit = 2 * len(valid_prefix) + EFFORT // MAX_STOPPED
+    prefix_ordering = order(model, valid_prefix, limit, watch)
     state: State = Hint.VARIES
-    if before.possible:
-        state = reduce(model.step, before.order, model.initial)
+    if prefix_ordering.possible:
+        state = reduce(model.step, prefix_ordering.order, model.initial)
     return Conflict(
         partition=partition,
-        operations=tuple(sorted(core, key=lambda op: op.invoked)),
-        helpers=tuple(op for op in rest if model.makes(op) in needs),
-        minimal=minimal,
-        prefix=len(returns) - 1,
+        operations=tuple(sorted(needed, key=lambda op: op.invoked)),
+        helpers=tuple(op for op in weakened if model.makes(op) in needed_states),
+        minimal=is_minimal,
+        prefix=len(completed) - 1,
         state=state,
-        impossible=last,
+        impossible=impossible,
     )
 
 
@@ -141,21 +142,21 @@ class _Shrinking:
 
         This is cheap, because distant operations are weakened and refusals are left out.
         """
-        _, others = split_refusals(self._model, operations)
+        _, non_refusals = split_refusals(self._model, operations)
         radius = NEAR
-        last = len(returns) - 1
-        while radius <= last:
-            since = returns[max(0, start - radius)]
-            end = min(start + radius, last)
+        last_index = len(returns) - 1
+        while radius <= last_index:
+            window_start = returns[max(0, start - radius)]
+            end = min(start + radius, last_index)
             relaxed: list[Operation] = []
-            for operation in others:
-                kept = operation if operation.due >= since else self._weakened(operation)
+            for operation in non_refusals:
+                kept = operation if operation.due >= window_start else self._weakened(operation)
                 if kept is not None:
                     relaxed.append(kept)
             if self._has_no_order(_until(relaxed, returns[end])):
                 return self._first(relaxed, returns, start, end)
             radius *= 4
-        return last
+        return last_index
 
     def _first(
         self, operations: Sequence[Operation], returns: Sequence[int], low: int, high: int
@@ -170,45 +171,46 @@ class _Shrinking:
     ) -> tuple[list[Operation], list[Operation], bool]:
         """Return the needed operations, the weakened others, and whether the result is minimal."""
         self._unsure = False
-        core = [op for op in operations if op.known]
-        rest = [op for op in operations if not op.known]
+        # Only completed operations can be weakened. The others already have an unknown outcome.
+        completed = [op for op in operations if op.known]
+        unknown = [op for op in operations if not op.known]
 
         # First try to weaken all distant operations at once.
-        near, far = self._split(core)
-        weaker = self._all_weakened(far)
-        if far and self._has_no_order([*near, *rest, *weaker]):
-            core = near
-            rest = [*rest, *weaker]
+        near, far = self._split(completed)
+        weakened = self._all_weakened(far)
+        if far and self._has_no_order([*near, *unknown, *weakened]):
+            completed = near
+            unknown = [*unknown, *weakened]
 
         # If states depend on earlier ones, as with appends, dropping reads first is faster.
         reads: list[Operation] = []
-        others = core
-        if any(self._model.makes(op) is Hint.VARIES for op in core):
-            reads = [op for op in core if self._weakened(op) is None]
-            others = [op for op in core if self._weakened(op) is not None]
-        reads, _ = self._needed(reads, [*others, *rest])
-        others, weaker = self._needed(others, [*reads, *rest])
+        writes = completed  # includes the reads, unless they are separated below
+        if any(self._model.makes(op) is Hint.VARIES for op in completed):
+            reads = [op for op in completed if self._weakened(op) is None]
+            writes = [op for op in completed if self._weakened(op) is not None]
+        reads, _ = self._needed(reads, [*writes, *unknown])
+        writes, weakened = self._needed(writes, [*reads, *unknown])
         is_minimal = not self._unsure
-        return reads + others, rest + weaker, is_minimal
+        return reads + writes, unknown + weakened, is_minimal
 
     def _needed(
         self, core: list[Operation], others: Sequence[Operation]
     ) -> tuple[list[Operation], list[Operation]]:
         """Weaken `core` in ever smaller chunks. Return the needed and the weakened operations."""
-        size = len(core)
-        rest = list[Operation]()
-        while size:
-            at = 0
-            while at < len(core):
-                weaker = self._all_weakened(core[at : at + size])
-                kept = core[:at] + core[at + size :]
-                if self._has_no_order([*kept, *others, *rest, *weaker]):
+        chunk_size = len(core)
+        weakened = list[Operation]()
+        while chunk_size:
+            start = 0
+            while start < len(core):
+                weakened_chunk = self._all_weakened(core[start : start + chunk_size])
+                kept = core[:start] + core[start + chunk_size :]
+                if self._has_no_order([*kept, *others, *weakened, *weakened_chunk]):
                     core = kept
-                    rest += weaker
+                    weakened += weakened_chunk
                 else:
-                    at += size
-            size //= 2
-        return core, rest
+                    start += chunk_size
+            chunk_size //= 2
+        return core, weakened
 
     def _split(self, core: Sequence[Operation]) -> tuple[list[Operation], list[Operation]]:
         """Split the operations into those that are near or related to the last one, and the rest.
@@ -216,14 +218,14 @@ class _Shrinking:
         Most conflicts involve only recent operations and the write of a value that they need.
         """
         model = self._model
-        last = max(core, key=lambda op: op.returned or 0)
-        need = model.needs(last)
-        start = core[-NEAR:][0].invoked
+        last = max(core, key=lambda op: op.returned or 0)  # all have returned: `or 0` is for typing
+        needed_state = model.needs(last)
+        near_from = core[-NEAR:][0].invoked  # the earliest of the last `NEAR` operations
         near = list[Operation]()
         far = list[Operation]()
         for op in core:
-            related = need in (model.needs(op), model.makes(op))
-            if op.invoked >= start or related:
+            is_related = needed_state in (model.needs(op), model.makes(op))
+            if op.invoked >= near_from or is_related:
                 near.append(op)
             else:
                 far.append(op)

@@ -23,35 +23,35 @@ def read_objects(text: str) -> Iterator[tuple[int, object]]:
         RecursionError: The text is nested too deeply.
     """
     read_json = json.JSONDecoder().raw_decode
-    lines = 0
-    at = 0
+    line_number = 0
+    offset = 0
     while True:
-        between = BETWEEN.match(text, at)
-        start = at if between is None else between.end()
+        separators = BETWEEN.match(text, offset)
+        start = offset if separators is None else separators.end()
         if start == len(text):
             return
-        lines += text.count("\n", at, start)
+        line_number += text.count("\n", offset, start)
         read = _read_edn if IS_EDN.match(text, start) else read_json
-        found, at = read(text, start)
-        yield lines, found
-        lines += text.count("\n", start, at)
+        value, offset = read(text, start)
+        yield line_number, value
+        line_number += text.count("\n", start, offset)
 
 
 def _read_edn(text: str, start: int) -> tuple[object, int]:
     """Return the map or list at `start`, and the offset of its end."""
     items = list[object]()
-    at = start + 1
-    while token := TOKEN.match(text, at):
+    offset = start + 1
+    while token := TOKEN.match(text, offset):
         word = token[1]
-        at = token.end()
-        if word == "}":
+        offset = token.end()
+        if word == "}":  # the items of a map alternate between keys and values
             keys = map(str, items[::2])
             values = items[1::2]
-            return dict(zip(keys, values, strict=False)), at
+            return dict(zip(keys, values, strict=False)), offset
         if word in ("]", ")"):
-            return items, at
+            return items, offset
         if word in ("{", "[", "("):
-            item, at = _read_edn(text, token.start(1))
+            item, offset = _read_edn(text, token.start(1))
         else:
             item = _read_word(word)
         items.append(item)

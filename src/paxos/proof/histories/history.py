@@ -155,17 +155,18 @@ def _read_events(file: BinaryIO, ignored: set[str]) -> Iterator[tuple[int, Event
     """Yield each event with its line number. Add the names of unknown fields to `ignored`."""
     decode: Callable[[bytes], Event] = msgspec.json.Decoder(Event).decode
     lines = iter(partial(file.readline, MAX_LINE_BYTES + 1), b"")
-    for number, raw in enumerate(lines, start=1):
-        line = raw.removeprefix(BOM_UTF8) if number == 1 else raw
+    for line_number, raw in enumerate(lines, start=1):
+        line = raw.removeprefix(BOM_UTF8) if line_number == 1 else raw
+        # A JSON array may have all its events on one line, so the limit does not apply to it.
         if len(line) > MAX_LINE_BYTES and not line.lstrip().startswith(b"["):
             remedy = "record a hash of a long value"
-            raise HistoryError(number, f"more than {MAX_LINE_BYTES} bytes: {remedy}")
+            raise HistoryError(line_number, f"more than {MAX_LINE_BYTES} bytes: {remedy}")
         if not line.strip():
             continue
         try:
-            yield number, decode(line)
+            yield line_number, decode(line)
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
-            if number == 1 and _is_header(line):
+            if line_number == 1 and _is_header(line):
                 continue
             # This is not our format, so read the rest as a JSON array or as EDN.
             content = bytearray(line)
@@ -174,35 +175,37 @@ def _read_events(file: BinaryIO, ignored: set[str]) -> Iterator[tuple[int, Event
                 if not piece:
                     break
                 content += piece
-            yield from _read_foreign(number, content, ignored)
+            yield from _read_foreign(line_number, content, ignored)
             return
 
 
-def _read_foreign(first: int, content: bytearray, ignored: set[str]) -> Iterator[tuple[int, Event]]:
+def _read_foreign(
+    first_line: int, content: bytearray, ignored: set[str]
+) -> Iterator[tuple[int, Event]]:
     """Yield the events in the rest of a file that is not in our format.
 
     An event that starts on the same line as another one gets the next line number.
     """
     if len(content) > MAX_FOREIGN_BYTES:
         problem = "too large to read as an array: write one event per line"
-        raise HistoryError(first, f"{problem}. {_USAGE}")
-    number = first - 1
+        raise HistoryError(first_line, f"{problem}. {_USAGE}")
+    line_number = first_line - 1
     try:
-        for lines, found in read_objects(content.decode()):
-            number = max(number + 1, first + lines)
-            yield number, _foreign_event(found, ignored)
+        for line_offset, value in read_objects(content.decode()):
+            line_number = max(line_number + 1, first_line + line_offset)
+            yield line_number, _foreign_event(value, ignored)
     except JSONDecodeError as error:
-        number = first + error.lineno - 1
+        line_number = first_line + error.lineno - 1
         problem = error.msg
     except UnicodeDecodeError as error:
-        number = first + content.count(b"\n", 0, error.start)
+        line_number = first_line + content.count(b"\n", 0, error.start)
         problem = "not UTF-8"
     except (ValueError, RecursionError) as error:  # msgspec's errors are ValueErrors
-        number = max(number, first)
+        line_number = max(line_number, first_line)
         problem = str(error)
     else:
         return
-    raise HistoryError(number, f"invalid event: {problem}. {_USAGE}")
+    raise HistoryError(line_number, f"invalid event: {problem}. {_USAGE}")
 
 
 def _foreign_event(found: object, ignored: set[str]) -> Event:
@@ -255,61 +258,71 @@ def _is_header(line: bytes) -> bool:
 
 def _paired(events: Iterable[tuple[int, Event]]) -> History:
     """Match responses to invocations, given the events with their positions."""
-    operations: dict[int, Operation] = {}
+    operations: dict[int, Operation] = {}  # by the position of their invocation
     # The open operation of each process, or None if its last one ended with `info`.
     in_flight: dict[int | str, Operation | None] = {}
     failed = 0
-    time = -math.inf
+    previous_time = -math.inf
     back_in_time = None
-    for number, event in events:
+    for position, event in events:
         process = event.process
-        opened = in_flight.get(event.process)
+        pending = in_flight.get(event.process)
         if event.time is not None:
-            if not back_in_time and event.time < time:
-                back_in_time = number
-            time = event.time
+            if not back_in_time and event.time < previous_time:
+                back_in_time = position
+            previous_time = event.time
         if event.type == "invoke":
-            operation = _invoked(number, event, in_flight)
-            operations[number] = operation
+            operation = _invoked(position, event, in_flight)
+            operations[position] = operation
             in_flight[process] = operation
             if len(operations) + failed > MAX_OPERATIONS:
                 remedy = "check the history in parts, by key"
-                raise HistoryError(number, f"more than {MAX_OPERATIONS} operations: {remedy}")
-        elif opened is not None:
-            _check_same(number, event, opened)
+                raise HistoryError(position, f"more than {MAX_OPERATIONS} operations: {remedy}")
+        elif pending is not None:
+            _check_same(position, event, pending)
             if event.type == "info":
                 in_flight[process] = None
             elif event.type == "ok":
                 del in_flight[process]
-                operations[opened.invoked] = replace(opened, output=_value(event), returned=number)
+                operations[pending.invoked] = replace(
+                    pending, output=_value(event), returned=position
+                )
             else:
                 del in_flight[process]
-                del operations[opened.invoked]  # a failed operation had no effect
+                del operations[pending.invoked]  # a failed operation had no effect
                 failed += 1
         elif (process, event.type) != ("nemesis", "info"):  # Jepsen's record of its faults
             problem = f"process {process!r} has no pending operation for this {event.type!r}"
             remedy = "each response needs an invoke by the same process; leave out other lines"
-            raise HistoryError(number, f"{problem}: {remedy}")
+            raise HistoryError(position, f"{problem}: {remedy}")
     return History(tuple(operations.values()), failed, back_in_time=back_in_time)
 
 
-def _invoked(number: int, event: Event, in_flight: dict[int | str, Operation | None]) -> Operation:
+def _invoked(
+    position: int, event: Event, in_flight: dict[int | str, Operation | None]
+) -> Operation:
     """Check an invocation, and return its operation, whose outcome is still unknown."""
     process = event.process
     if event.f is None:
-        raise HistoryError(number, 'an invoke event needs an "f" field that names its operation')
+        raise HistoryError(position, 'an invoke event needs an "f" field that names its operation')
     if process not in in_flight:
         return Operation(
-            process, event.f, _value(event), Missing.NO_ANSWER, number, None, event.key
+            process=process,
+            f=event.f,
+            input=_value(event),
+            output=Missing.NO_ANSWER,
+            invoked=position,
+            returned=None,
+            key=event.key,
         )
-    opened = in_flight[process]
-    if opened is None:
+    pending = in_flight[process]
+    if pending is None:
         problem = "ended with an unknown outcome (info), so its operation may still take effect"
         remedy = "continue under a new process name"
     else:
-        problem = f"is still waiting for the response to line {opened.invoked}"
+        problem = f"is still waiting for the response to line {pending.invoked}"
         remedy = "a process runs one operation at a time"
-    raise HistoryError(number, f"process {process!r} {problem}: {remedy}")
+    raise HistoryError(position, f"process {process!r} {problem}: {remedy}")
 
 
 def _check_same(number: int, event: Event, operation: Operation) -> None:

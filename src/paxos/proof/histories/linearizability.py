@@ -75,25 +75,25 @@ def check_history(
         if complaint is not None:
             raise HistoryError(operation.invoked, complaint)
         partitions.setdefault(model.partition(operation), []).append(operation)
-    found = _orders(model, partitions, max_states, watch)
-    failing = [name for name, result in found.items() if result.possible is False]
-    failing.sort(key=lambda name: found[name].states)
-    unknown = [name for name, result in found.items() if result.possible is None]
+    orderings = _orders(model, partitions, max_states, watch)
+    failing = [name for name, result in orderings.items() if result.possible is False]
+    failing.sort(key=lambda name: orderings[name].states)  # the easiest to explain first
+    unknown = [name for name, result in orderings.items() if result.possible is None]
     conflict: Conflict | None = None
     verdict: bool | None = None if unknown else True
     if failing:
         verdict = False
         name = failing[0]
-        conflict = find_conflict(model, name, partitions[name], found[name], watch)
+        conflict = find_conflict(model, name, partitions[name], orderings[name], watch)
     return Linearizability(
-        verdict,
-        len(history.operations),
-        len(partitions),
-        sum(result.states for result in found.values()),
-        tuple(failing),
-        conflict,
-        tuple(unknown),
-        found[unknown[0]].stopped if unknown else None,
+        linearizable=verdict,
+        operations=len(history.operations),
+        partitions=len(partitions),
+        states=sum(result.states for result in orderings.values()),
+        failing=tuple(failing),
+        conflict=conflict,
+        unknown=tuple(unknown),
+        stopped=orderings[unknown[0]].stopped if unknown else None,
     )
 
 
@@ -106,7 +106,7 @@ def _orders(
     hard partitions no longer matter. Each retry starts from scratch, because keeping many searches
     would take too much memory.
     """
-    found: dict[object, Ordering] = {}
+    orderings: dict[object, Ordering] = {}
     waiting = deque((name, 1) for name in partitions)  # each with the factor of its limit
     has_failure = False
     while waiting:
@@ -119,10 +119,10 @@ def _orders(
         first_limit = FIRST_STATES + 2 * len(operations)
         limit = min(max_states, factor * first_limit)
         result = order(model, operations, limit, watch)
-        found[name] = result
+        orderings[name] = result
         if result.possible is False:
             has_failure = True
         reached_limit = result.possible is None and result.states == limit
         if reached_limit and limit < max_states:
             waiting.append((name, 4 * factor))
-    return found
+    return orderings

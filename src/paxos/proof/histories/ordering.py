@@ -142,6 +142,7 @@ class _Search:
                 unknown.append(operation)
         self.operations = known + _useful(model, known, unknown)
         self.known = len(known)
+        """The number of known operations, which is also the index of the first unknown one."""
         self.needs = [model.needs(op) for op in self.operations]
         self.makes = [model.makes(op) for op in self.operations]
         self.wants = [
@@ -159,7 +160,7 @@ class _Search:
         self.later = 0
         self.unknown_taken = 0
         """The operations ordered so far: all known ones below `first`, those in the bit set
-        `later`, and the unknown ones in the bit set `unknown_taken`.
+        `later` (counted from `first`), and the unknown ones in the bit set `unknown_taken`.
         """
         self.seen: set[tuple[int, int, int, State]] = set()
         self.first_used: dict[tuple[int, int, State], int] = {}
@@ -168,8 +169,11 @@ class _Search:
         """The latest return event that the search has failed to get past so far."""
         self.least = self.remaining
         """The smallest number of known operations that have remained unordered so far."""
-        self.stack = [_Frame(-1, Hint.IMPOSSIBLE, model.initial, self._linearized())]
-        self._expand(self.stack[0])
+        root = _Frame(
+            taken=-1, before=Hint.IMPOSSIBLE, state=model.initial, linearized=self._linearized()
+        )
+        self.stack = [root]
+        self._expand(root)
 
     def _link(self) -> None:
         """Build the linked list of invocations and returns."""
@@ -231,26 +235,31 @@ class _Search:
                 if not stack:
                     return Ordering(False, states=len(seen), blocked=self.furthest)
                 continue
-            following = self._take(frame, frame.choices.pop())
-            stack.append(following)
-            kind = self.classify(following.state)
-            if kind is Hint.IMPOSSIBLE or self._is_dead_end(following):
-                continue
-            self._expand(following)
-            configuration = (self.first, self.later, self.unknown_taken, kind)
-            used = self.first_used.setdefault((self.first, self.later, kind), self.unknown_taken)
+            next_frame = self._take(frame, frame.choices.pop())
+            stack.append(next_frame)
+            state_class = self.classify(next_frame.state)  # rule G
+            if state_class is Hint.IMPOSSIBLE or self._is_dead_end(next_frame):
+                continue  # the new frame has no choices, so the next iteration undoes it
+            self._expand(next_frame)
+            configuration = (self.first, self.later, self.unknown_taken, state_class)
+            earlier_taken = self.first_used.setdefault(
+                (self.first, self.later, state_class), self.unknown_taken
+            )
             # Rule H: an earlier path got here with a proper subset of these unknown operations.
-            is_dominated = used != self.unknown_taken and (used & self.unknown_taken) == used
+            is_dominated = (
+                earlier_taken != self.unknown_taken
+                and (earlier_taken & self.unknown_taken) == earlier_taken
+            )
             if configuration in seen or is_dominated:
-                following.close()
+                next_frame.close()
                 continue
             seen.add(configuration)
-            self._settle()
+            self._settle()  # rule D
             if len(seen) >= next_watch:
                 next_watch = len(seen) + WATCH_EVERY
-                stopped = watch(len(seen)) if watch is not None else None
-                if stopped is not None:
-                    return Ordering(None, states=len(seen), stopped=stopped)
+                stop_reason = watch(len(seen)) if watch is not None else None
+                if stop_reason is not None:
+                    return Ordering(None, states=len(seen), stopped=stop_reason)
             if self.remaining < self.least:
                 self.least = self.remaining
                 last_progress = len(seen)
@@ -298,11 +307,11 @@ class _Search:
         makes = self.makes
         step = self.model.step
         possible: list[int] = []
-        at = self.after[0]
-        while at:
-            i = self.owner[at]
-            if at == self.return_at[i]:
-                frame.blocker = i
+        entry = self.after[0]  # walk the linked list, which ends at its head, entry 0
+        while entry:
+            i = self.owner[entry]
+            if entry == self.return_at[i]:
+                frame.blocker = i  # the unordered operation that returns first
                 break
             need = needs[i]
             fits = need is Hint.ANY or need is Hint.VARIES or need == state
@@ -312,7 +321,7 @@ class _Search:
                     frame.absorbed.append(i)
                 else:
                     possible.append(i)
-            at = self.after[at]
+            entry = self.after[entry]
         if not self.remaining or self._cannot_reach(state):
             return
         # Choices are tried from the end, so the operation that returns first is tried first.
@@ -336,7 +345,7 @@ class _Search:
 
     def _unknown_choices(self, frame: _Frame) -> list[int]:
         """Return the unknown operations that a possible next operation needs (rule C)."""
-        found: list[int] = []
+        choices: list[int] = []
         wanted = [need for i in self._minimal(frame.blocker) for need in self.wants[i]]
         seen_needs: set[State] = {Hint.ANY}
         seen_groups: set[int] = set()
@@ -352,10 +361,10 @@ class _Search:
                 i = self._next_of(group, frame.blocker)
                 if i < 0:  # no operation of this group can come next
                     continue
-                wanted += self.wants[i]
+                wanted += self.wants[i]  # it may need another unknown operation before it
                 if self._is_useful(frame.state, i):
-                    found.append(i)
-        return found
+                    choices.append(i)
+        return choices
 
     def _is_useful(self, state: State, i: int) -> bool:
         """Whether an unknown operation is possible in this state, and passes rule G."""
@@ -435,7 +444,7 @@ class _Search:
         need = self.needs[i]
         self.all_needs[need] -= 1
         self.all_makes[self.makes[i]] -= 1
-        if i >= self.known:
+        if i >= self.known:  # an unknown operation, which is not in the list
             self.used[self.group_of[i]] += 1
             self.unknown_taken |= 1 << (i - self.known)
             return
@@ -443,9 +452,9 @@ class _Search:
         self.remaining -= 1
         before = self.before
         after = self.after
-        for at in (self.return_at[i], self.call_at[i]):  # this order keeps `after` valid
-            left = before[at]
-            right = after[at]
+        for entry in (self.return_at[i], self.call_at[i]):  # this order keeps `after` valid
+            left = before[entry]
+            right = after[entry]
             after[left] = right
             before[right] = left
         if i != self.first:
@@ -464,18 +473,19 @@ class _Search:
         need = self.needs[i]
         self.all_needs[need] += 1
         self.all_makes[self.makes[i]] += 1
-        if i >= self.known:
+        if i >= self.known:  # an unknown operation, which is not in the list
             self.used[self.group_of[i]] -= 1
             return
         self.known_needs[need] += 1
         self.remaining += 1
         before = self.before
         after = self.after
-        for at in (self.call_at[i], self.return_at[i]):
-            left = before[at]
-            right = after[at]
-            after[left] = at
-            before[right] = at
+        # A removed entry still points to its neighbors. Relink in the reverse order of removal.
+        for entry in (self.call_at[i], self.return_at[i]):
+            left = before[entry]
+            right = after[entry]
+            after[left] = entry
+            before[right] = entry
 
 
 def _deadlines(model: Model, operations: Sequence[Operation]) -> list[int]:
@@ -499,16 +509,16 @@ def _useful(model: Model, known: list[Operation], unknown: list[Operation]) -> l
     The others neither enable nor prevent an order. A read-only operation can be ignored. So can one
     that makes a state that no operation needs, provided that no operation has varying hints.
     """
-    left = [op for op in unknown if model.makes(op) is not Hint.SAME]
-    while True:
-        candidates = [*known, *left]
+    remaining = [op for op in unknown if model.makes(op) is not Hint.SAME]
+    while True:  # dropping one operation may make another one useless
+        candidates = [*known, *remaining]
         needs = {model.needs(op) for op in candidates}
         if Hint.VARIES in needs or any(model.makes(op) is Hint.VARIES for op in candidates):
-            return left
-        useful = [op for op in left if model.makes(op) in needs]
-        if len(useful) == len(left):
-            return left
-        left = useful
+            return remaining
+        useful = [op for op in remaining if model.makes(op) in needs]
+        if len(useful) == len(remaining):
+            return remaining
+        remaining = useful
 
 
 # A *refusal* is an operation that changes nothing and only shows what the state was not, typically
@@ -534,9 +544,9 @@ def put_refusals_in(
     model: Model, order: Sequence[Operation], refusals: Iterable[Operation]
 ) -> tuple[Operation, ...] | None:
     """Insert each refusal into an order as early as possible. Return None if one does not fit."""
-    known = (op for op in refusals if op.known)
-    waiting = deque(sorted(known, key=lambda op: op.invoked))
-    complete: list[Operation] = []
+    known_refusals = (op for op in refusals if op.known)
+    waiting = deque(sorted(known_refusals, key=lambda op: op.invoked))
+    merged: list[Operation] = []
     state = model.initial
     overdue = NEVER  # the earliest return among the refusals that did not fit
     # For each index in the order, the earliest return among the operations from there on.
@@ -549,14 +559,14 @@ def put_refusals_in(
             if overdue < step.invoked:
                 return None
             state = model.step(state, step)
-            complete.append(step)
-        at = 0
+            merged.append(step)
+        index = 0
         overdue = NEVER
-        while at < len(waiting) and waiting[at].invoked < min(first_return, overdue):
-            if model.step(state, waiting[at]) is Hint.IMPOSSIBLE:
-                overdue = min(overdue, waiting[at].due)
-                at += 1
+        while index < len(waiting) and waiting[index].invoked < min(first_return, overdue):
+            if model.step(state, waiting[index]) is Hint.IMPOSSIBLE:
+                overdue = min(overdue, waiting[index].due)
+                index += 1
             else:
-                complete.append(waiting[at])
-                del waiting[at]
-    return None if waiting else tuple(complete)
+                merged.append(waiting[index])
+                del waiting[index]
+    return None if waiting else tuple(merged)

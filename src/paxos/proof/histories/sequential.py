@@ -118,7 +118,7 @@ class Register(Model):
                 return _appended(state, operation)
             case "delete":
                 return None
-            case _:
+            case _:  # a write
                 return operation.input
 
     def needs(self, operation: Operation) -> State:
@@ -187,14 +187,17 @@ class KeyValue(Register):
         has_numbers = any(isinstance(self.makes(op), int) for op in operations)
         if has_numbers or type(self).step is not KeyValue.step:  # merging would be unsound
             return super().classifier(operations)
-        named = (_pair(op)[0] if self.names[op.f] == "cas" else op.output for op in operations)
-        seen = sorted({value for value in named if isinstance(value, str)})
+        # The value that each cas expects, and the output of every other operation.
+        observed = (_pair(op)[0] if self.names[op.f] == "cas" else op.output for op in operations)
+        sorted_strings = sorted({value for value in observed if isinstance(value, str)})
 
         def classify(state: State) -> State:
             if not isinstance(state, str):
                 return state
-            at = bisect_left(seen, state)
-            return state if at < len(seen) and seen[at].startswith(state) else Hint.UNSEEN
+            # If any string starts with `state`, the first one that is not below it does.
+            index = bisect_left(sorted_strings, state)
+            is_prefix = index < len(sorted_strings) and sorted_strings[index].startswith(state)
+            return state if is_prefix else Hint.UNSEEN
 
         return classify
 
@@ -266,14 +269,14 @@ class QueueModel(Model):
 
     def classifier(self, operations: Sequence[Operation]) -> Callable[[State], State]:
         """Rule out queues whose order contradicts the pops, and merge items that no pop returns."""
-        if type(self).step is not QueueModel.step:
+        if type(self).step is not QueueModel.step:  # a subclass may not be first in, first out
             return super().classifier(operations)
         puts = Counter(op.input for op in operations if op.f == "put")
         pops = [op for op in operations if op.f == "pop"]
         popped = Counter(op.output for op in pops if op.known and op.output is not None)
         if not popped <= puts:  # some item is popped more often than it is put
             return lambda _: Hint.IMPOSSIBLE
-        returned = {op.output for op in pops}
+        returned_items = {op.output for op in pops}
         # The pop of each item that is put only once.
         only_pop = {op.output: op for op in pops if op.known and puts[op.output] == 1}
         unanswered = (op.invoked for op in pops if op.output is Missing.NO_ANSWER)
@@ -287,17 +290,17 @@ class QueueModel(Model):
                     if pop.due < earliest:
                         return Hint.IMPOSSIBLE
                     earliest = max(earliest, pop.invoked)
-                elif item not in returned:
+                elif item not in returned_items:  # only a pop without a response can remove it
                     earliest = max(earliest, first_unanswered)
-            return tuple(item if item in returned else None for item in _parts(state))
+            return tuple(item if item in returned_items else None for item in _parts(state))
 
         return classify
 
     def complaint(self, operation: Operation) -> str | None:
         answer = operation.output
-        is_value = _is_value(operation.input)
+        is_valid_input = _is_value(operation.input)
         match operation.f:
-            case "put" if operation.input is None or not is_value:
+            case "put" if operation.input is None or not is_valid_input:
                 return "a put needs an item as its value: a string or a whole number"
             case "put" if answer not in (Missing.NO_ANSWER, Missing.NO_VALUE, operation.input):
                 return "the ok of a put has a different value than its invoke: leave it out"
@@ -358,11 +361,11 @@ def _register_complaint(name: str, operation: Operation) -> str | None:
     f = operation.f
     given = operation.input
     answer = operation.output
-    is_empty = given in (None, Missing.NO_VALUE)
+    is_input_empty = given in (None, Missing.NO_VALUE)
     match name:
-        case "read" if not is_empty:
+        case "read" if not is_input_empty:
             return f"the invoke of a {f} takes no value: put the result in the ok event"
-        case "delete" if not is_empty:
+        case "delete" if not is_input_empty:
             return f"a {f} takes no value: leave it out"
         case "cas" if not _is_pair(given):
             return f"{f} needs a pair as its value: [expected, new]"
@@ -371,8 +374,8 @@ def _register_complaint(name: str, operation: Operation) -> str | None:
         case "write" if not _is_value(given):
             return f"a {f} needs a value: a string, a whole number or null"
         case "read" if answer is not Missing.NO_ANSWER and not _is_value(answer):
-            right = "a string, a whole number, or null for nothing"
-            return f"the ok of a {f} needs the value that was read: {right}"
+            valid_values = "a string, a whole number, or null for nothing"
+            return f"the ok of a {f} needs the value that was read: {valid_values}"
         case _:
             has_result = name == "read" or (name == "cas" and isinstance(answer, bool))
             if has_result or answer in (*SILENT, None, given):  # a response may repeat the input

@@ -108,28 +108,29 @@ class Audit:
         self.tests_none = False
         """Whether the code uses `is None`, so that a value of `None` needs its own paths."""
 
-        self._classes = [base for kind in breakage.classes for base in kind.__mro__]
+        self._classes = [base for cls in breakage.classes for base in cls.__mro__]
         self._seen: set[FunctionType] = set()
-        for real, modeled in FIELDS.items():
-            _check_fields(breakage.part(real), modeled)
-        for real in ROLES:
-            self._check_library_class(real)
+        for library_class, modeled_fields in FIELDS.items():
+            _check_fields(breakage.part(library_class), modeled_fields)
+        for library_class in ROLES:
+            self._check_library_class(library_class)
         self._check_library_class(Quorums)
         self._check_data_types()
+        # An `is None` in these methods must not set the flag, because a restart always tries None.
         tests_none = self.tests_none
         for name in NODE_METHODS:
             self._check_attribute(vars(Node)[name], f"Node.{name}")
-        self.tests_none = tests_none  # a restart always tries `None`
+        self.tests_none = tests_none
 
-        for real in CLASSES:
-            replacements = [kind for kind in breakage.classes if issubclass(kind, real)]
+        for library_class in CLASSES:
+            replacements = [cls for cls in breakage.classes if issubclass(cls, library_class)]
             if len(replacements) > 1:
-                names = " and ".join(kind.__name__ for kind in replacements)
+                names = " and ".join(cls.__name__ for cls in replacements)
                 raise NotModeledError(f"{names} replace the same class: name one of them")
-            for kind in replacements:
-                self._check_replacement(kind, real)
-        for real in ROLES:
-            _check_steps(breakage.part(real), real)
+            for cls in replacements:
+                self._check_replacement(cls, library_class)
+        for library_class in ROLES:
+            _check_steps(breakage.part(library_class), library_class)
 
     def _check_library_class(self, real: type) -> None:
         for name, attribute in vars(real).items():
@@ -168,22 +169,22 @@ class Audit:
         elif type(attribute) is not MemberDescriptorType:
             self._check_object(attribute, place)
 
-    def _check_object(self, found: Any, place: str) -> None:
+    def _check_object(self, value: Any, place: str) -> None:
         """Check something that the code can reach from outside a call."""
-        found = typing.get_origin(found) or found
-        if any(found is allowed for allowed in (*ALLOWED, *self._classes)):
+        value = typing.get_origin(value) or value  # `Proposal[V]` counts as `Proposal`
+        if any(value is allowed for allowed in (*ALLOWED, *self._classes)):
             return
-        if found is None or has_type(found, bool, int, float, str, bytes, Absent, Phase):
+        if value is None or has_type(value, bool, int, float, str, bytes, Absent, Phase):
             return
-        if _is_exception(found):
+        if _is_exception(value):
             return
-        if has_type(found, Proposal):
-            found = (found.id, found.value)
-        if has_type(found, tuple, ProposalID):
-            for part in found:
+        if has_type(value, Proposal):
+            value = (value.id, value.value)
+        if has_type(value, tuple, ProposalID):
+            for part in value:
                 self._check_object(part, place)
-        elif has_type(found, FunctionType) and not vars(found):
-            self._check_function(found)
+        elif has_type(value, FunctionType) and not vars(value):  # attributes could keep state
+            self._check_function(value)
         else:
             raise NotModeledError(
                 f"{place} is not modeled: it could keep state, or tell a symbol from a value"
@@ -213,9 +214,9 @@ class Audit:
         elif isinstance(node, ast.Try):
             _check_handlers(node, source)
 
-        found = source.resolve(node)
-        if found is not _UNKNOWN:
-            self._check_object(found, f"{ast.unparse(node)} {source.place(node)}")
+        outside_object = source.resolve(node)
+        if outside_object is not _UNKNOWN:
+            self._check_object(outside_object, f"{ast.unparse(node)} {source.place(node)}")
             return
         for child in _children_to_check(node, source):
             self._check_syntax(child, source)
@@ -352,10 +353,10 @@ class _Source:
         code = function.__code__
         linecache.checkcache(code.co_filename)
         text = "".join(linecache.getlines(code.co_filename))
-        found = _functions_in(text).get((code.co_name, code.co_firstlineno), [])
-        if len(found) != 1:
+        bodies = _functions_in(text).get((code.co_name, code.co_firstlineno), [])
+        if len(bodies) != 1:
             raise NotModeledError(f"the source of {function.__qualname__} cannot be found")
-        self.body = found[0]
+        self.body = bodies[0]
 
         self._outside: dict[str, object] = {}
         self._locals: set[str] = set()
@@ -371,8 +372,8 @@ class _Source:
 
         # Python renames `__private` names, so the bytecode may use a name that the source lacks.
         nodes = [node for statement in self.body for node in ast.walk(statement)]
-        written = {node.id for node in nodes if isinstance(node, ast.Name)}
-        mangled = self._outside.keys() - written - {"__class__"}
+        names_in_source = {node.id for node in nodes if isinstance(node, ast.Name)}
+        mangled = self._outside.keys() - names_in_source - {"__class__"}
         if mangled:
             name = min(mangled)
             raise NotModeledError(f"{function.__qualname__} uses {name}, which its source hides")

@@ -82,8 +82,8 @@ def describe(
             ids.append(id)
 
     # Prefer a solution with small numbers, and then fix every variable at its value.
-    value = variable("value", "any")
-    has_real_ids = for_all([value], not_(before.proposed(NO_ID, value)))
+    any_value = variable("value", "any")
+    has_real_ids = for_all([any_value], not_(before.proposed(NO_ID, any_value)))
     _wish(solver, "variable", [has_real_ids, *_small_variables(variables, ids, members)])
     solution = {name: solver.evaluate(name) for name in variables}
     for name, number in solution.items():
@@ -93,9 +93,10 @@ def describe(
             solver.assume(equal(name, integer(number)))
 
     # The lemmas hold for all IDs and values, so they still hold without those that no variable has.
-    solver.is_satisfiable()
+    solver.is_satisfiable()  # solve again, so that `evaluate` has a solution to read
     writer = _Writer(solver, members)
     writer.include([*ids, *_ballots_and_promises(transition.after)], variables)
+    # Prefer a solution in which few messages were sent.
     absences: list[str] = []
     for relation in before.relations:
         absences += [not_(relation.has(*row)) for row in writer.possible_rows(relation)]
@@ -116,10 +117,11 @@ def _small_variables(
     variables: Sequence[Term], ids: Sequence[ID], members: Sequence[str]
 ) -> Iterator[Term]:
     """Yield the constraints that make an example easy to read, the most important first."""
+    # Terms are text, so "0" is the number 0. As a node, it is the empty node ID.
     for id in ids:
         yield or_(id.equals(NO_ID), and_(less("0", id.number), less("0", id.node)))
     for value in _of_kind("value", variables):
-        yield and_(less(NONE, value), at_most(value, "2"))
+        yield and_(less(NONE, value), at_most(value, "2"))  # at most two values, and not None
     for node in _of_kind("node", variables):
         yield or_(equal(node, "0"), *(equal(node, node_named(member)) for member in members))
     for limit in ("3", "2", "1", "0"):
@@ -224,9 +226,9 @@ class _Writer:
         replies = {"promised": proposer.promised_by, "refused": proposer.refused_by}
         for verb, flags in replies.items():
             pairs = zip(self._members, flags, strict=True)
-            listed = [member for member, flag in pairs if self._evaluate(flag)]
-            if listed:
-                parts.append(f"{verb} by {'+'.join(listed)}")
+            repliers = [member for member, flag in pairs if self._evaluate(flag)]
+            if repliers:
+                parts.append(f"{verb} by {'+'.join(repliers)}")
         proposals = {"adopted": proposer.adopted, "proposal": proposer.proposal}
         for name, maybe in proposals.items():
             if self._evaluate(maybe.exists):

@@ -82,7 +82,7 @@ def any_of_all(conjunctions: Iterable[Sequence[Term]]) -> Term:
 
     Paths share their beginnings. Writing each beginning once keeps the formula small.
     """
-    endings: dict[Term, list[Sequence[Term]]] = {}
+    endings: dict[Term, list[Sequence[Term]]] = {}  # the rest of each sequence, by its first term
     for terms in conjunctions:
         if not terms:
             return TRUE

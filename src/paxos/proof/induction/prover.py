@@ -132,9 +132,11 @@ def prove(
 
 def _prove(quorums: Quorums, breakage: Breakage, settings: Settings, paths: dict[str, int]) -> None:
     """Run the proof, and record each step's number of paths in `paths`. Raise if it fails."""
-    covered = Breakage(tuple(kind for kind in breakage.classes if is_covered(kind)))
-    others = [kind for kind in breakage.classes if kind not in covered.classes]
-    if covered.classes or not others:  # a violation says more than the error below
+    covered = Breakage(tuple(cls for cls in breakage.classes if is_covered(cls)))
+    uncovered = [cls for cls in breakage.classes if cls not in covered.classes]
+    # Check the covered classes even if there are uncovered ones, because a violation in them is
+    # more informative than the error below.
+    if covered.classes or not uncovered:
         induction = _Induction(quorums, covered, settings)
         induction.check_base_case()
         induction.check_theorems()
@@ -142,9 +144,9 @@ def _prove(quorums: Quorums, breakage: Breakage, settings: Settings, paths: dict
             paths[name] = induction.check_step(name)
             if settings.on_step is not None:
                 settings.on_step(name, paths[name])
-    if others:
+    if uncovered:
         raise NotModeledError(
-            f"{others[0].__name__} changes code that the proof does not cover. It covers the "
+            f"{uncovered[0].__name__} changes code that the proof does not cover. It covers the "
             "roles, Quorums, Node.durable and Node.recover"
         )
 
@@ -217,7 +219,7 @@ class _Induction:
         self._assumed: set[Term] = set()
 
         # What is true by construction: names are ordered and distinct, and a phase is a Phase.
-        names = ["0", *map(node_named, quorums.members)]
+        names = ["0", *map(node_named, quorums.members)]  # "0" is the empty node ID
         for lower, higher in pairwise(names):
             self._solver.assume(less(lower, higher))
         proposer_nodes = [proposer.node for proposer in self._state.proposers]
@@ -251,16 +253,16 @@ class _Induction:
         """Check that a step preserves every lemma, and return its number of paths."""
         runs = self._runs_of(name)
         completed = [run for run in runs if run.is_complete]
-        outcomes: defaultdict[State, list[_Run]] = defaultdict(list)
+        runs_by_outcome: defaultdict[State, list[_Run]] = defaultdict(list)
         for run in completed:
-            outcomes[run.transition.after].append(run)
+            runs_by_outcome[run.transition.after].append(run)
 
         for lemma in self._settings.lemmas:
             goal = _Goal(Failure(Cause.VIOLATION, name, lemma))
-            for after, leading_there in outcomes.items():
+            for after, runs_to_outcome in runs_by_outcome.items():
                 for formula in lemma.formulas(after):
                     if formula not in self._assumed:  # otherwise the step does not affect it
-                        goal.require(formula, leading_there)
+                        goal.require(formula, runs_to_outcome)
             self._check(goal, self._state)
         self._check_obligations(name, completed)
         self._check_impossible(name, [run for run in runs if not run.is_complete])

@@ -131,9 +131,9 @@ class Roles:
             return self.value(state.value) if path.branch(state.has_value) else NO_VALUE
 
         def phase() -> Phase:
-            chosen = path.choose(tuple(Phase))
-            path.assume(state.is_in(chosen))
-            return chosen
+            current = path.choose(tuple(Phase))  # forks the path for each phase
+            path.assume(state.is_in(current))
+            return current
 
         proposer: Proposer[Any] = self._deferring(Proposer)(
             node_id=self.node_id(state),
@@ -153,11 +153,11 @@ class Roles:
         """Return a learner."""
 
         def votes() -> object:
-            counted: list[tuple[str, Proposal[Any]]] = []
+            counted_votes: list[tuple[str, Proposal[Any]]] = []
             for member, vote in zip(self.path.members, state.votes, strict=True):
                 if self.path.branch(vote.exists):
-                    counted.append((member, self.proposal(vote.id, vote.value)))
-            return tuple(counted)
+                    counted_votes.append((member, self.proposal(vote.id, vote.value)))
+            return tuple(counted_votes)
 
         learner: Learner[Any] = self._deferring(Learner)(
             quorums=self.quorums,
@@ -222,7 +222,7 @@ class Roles:
     def proposer_state(self, proposer: object, before: ProposerState) -> ProposerState:
         """Return the state of a proposer."""
         path = self.path
-        fields = self.fields(proposer, Proposer)
+        fields = self.fields(proposer, Proposer)  # omits deferred fields, which have not changed
         if node_term(path, fields["node_id"]) != before.node:
             path.refuse("it changes its node ID")
         # The new state omits these two fields, so they are converted only to check their types.
@@ -263,12 +263,14 @@ class Roles:
 
         Deferred fields are omitted.
         """
-        kind = self.class_for(real)
-        if not has_type(role, kind, _deferring(kind)):
-            refuse_object(self.path, role, f"an instance of {kind.__name__}, from type(self)(...)")
+        expected = self.class_for(real)
+        if not has_type(role, expected, _deferring(expected)):
+            refuse_object(
+                self.path, role, f"an instance of {expected.__name__}, from type(self)(...)"
+            )
         fields: dict[str, Any] = {}
         for name in role.__struct_fields__:
-            field = object.__getattribute__(role, name)
+            field = object.__getattribute__(role, name)  # `getattr` would resolve a deferred field
             if type(field) is not Deferred:
                 fields[name] = field
         if fields.get("quorums", self.quorums) is not self.quorums:

@@ -36,6 +36,7 @@ class Solver:
         self._run("(set-option :produce-unsat-cores true)")
         self._run(f"(set-option :timeout {milliseconds})")
         for relation in relations:
+            # A relation is a function that says whether it contains a row of `width` integers.
             self._run(f"(declare-fun {relation.name} ({'Int ' * relation.width}) Bool)")
 
     def assume(self, fact: Term) -> None:

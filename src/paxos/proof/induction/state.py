@@ -247,8 +247,9 @@ def arbitrary_state(quorums: Quorums) -> State:
 
 def initial_state(quorums: Quorums) -> State:
     """Return the state before any node has started."""
-    state = arbitrary_state(quorums)
+    state = arbitrary_state(quorums)  # supplies the quorums and the proposers' node IDs
     size = len(quorums.members)
+    # A relation without a name is empty. In its width, an ID counts as 2, and a value as 1.
     acceptor = AcceptorState(
         promised=NO_ID,
         accepted=NOTHING,
@@ -269,14 +270,14 @@ def initial_state(quorums: Quorums) -> State:
         highest_seen=NO_ID,
         saved="0",
     )
-    learner = LearnerState((NOTHING,) * size, NOTHING)
+    learner = LearnerState(votes=(NOTHING,) * size, chosen=NOTHING)
     return State(
-        state.phase2_quorums,
-        (acceptor,) * size,
-        idle,
-        idle._replace(node=state.other_proposer.node),
-        learner,
-        learner,
+        phase2_quorums=state.phase2_quorums,
+        acceptors=(acceptor,) * size,
+        proposer=idle,
+        other_proposer=idle._replace(node=state.other_proposer.node),
+        learner=learner,
+        other_learner=learner,
         requests=Relation(None, width=1),
         accepts=Relation(None, width=3),
         announcements=Relation(None, width=3),

@@ -193,9 +193,9 @@ class Transition:
             id = id_term(self._path, message.id)
             names_ballot = and_(id.equals(after.ballot), not_(id.equals(NO_ID)))
             self.obligations.append((PREPARE_NAMES_BALLOT, names_ballot))
-        else:
-            sent = self._roles.proposal_terms(message.proposal)
-            accepts = self.after.accepts.adding(*sent.id, sent.value)
+        else:  # an Accept
+            proposal = self._roles.proposal_terms(message.proposal)
+            accepts = self.after.accepts.adding(*proposal.id, proposal.value)
             self.after = self.after._replace(accepts=accepts)
 
     # Learners.
@@ -271,11 +271,11 @@ class Transition:
         newer_acceptor = AcceptorState.named("newer")
         self._path.assume(self._advances(older_acceptor, newer_acceptor))
 
-        saved = self._before.proposer.saved
+        saved_ballot_number = self._before.proposer.saved
         older_proposer = self._earlier_proposer("older")
         newer_proposer = self._earlier_proposer("newer")
-        self._path.assume(equal(older_proposer.ballot.number, saved))
-        self._path.assume(at_most(saved, newer_proposer.ballot.number))
+        self._path.assume(equal(older_proposer.ballot.number, saved_ballot_number))
+        self._path.assume(at_most(saved_ballot_number, newer_proposer.ballot.number))
 
         older = self._durable(older_proposer, older_acceptor)
         newer = self._durable(newer_proposer, newer_acceptor)

@@ -58,28 +58,29 @@ def adopt(named: str, parts: Parts = (*WITH_HEARTBEATS, Log, LogProposer)) -> st
     Raises:
         MisuseError: The file cannot be imported, or no class derives from one of `parts`.
     """
-    found = re.fullmatch(r"(.+\.py)(?::(\w+))?", named)
-    if found is None:
+    parsed = re.fullmatch(r"(.+\.py)(?::(\w+))?", named)
+    if parsed is None:
         raise MisuseError(f"{named!r} does not name a class: write it as my.py:MyAcceptor")
-    module = imported(Path(found[1]))
-    defined = [cls for cls in vars(module).values() if isinstance(cls, type)]
-    own = [cls for cls in defined if cls.__module__ == module.__name__]
-    classes = [cls for cls in own if found[2] in (None, cls.__name__)]
-    if not classes:
-        raise MisuseError(f"{found[1]} defines no class {found[2] or ''}".rstrip())
-    fitting = tuple(cls for cls in classes if issubclass(cls, parts))
-    if not fitting:
-        ours = ", ".join(cls.__name__ for cls in parts)
+    file, class_name = parsed.groups()  # the class name is None if it was omitted
+    module = imported(Path(file))
+    all_classes = [cls for cls in vars(module).values() if isinstance(cls, type)]
+    defined_here = [cls for cls in all_classes if cls.__module__ == module.__name__]
+    selected = [cls for cls in defined_here if class_name in (None, cls.__name__)]
+    if not selected:
+        raise MisuseError(f"{file} defines no class {class_name or ''}".rstrip())
+    replacements = tuple(cls for cls in selected if issubclass(cls, parts))
+    if not replacements:
+        library_classes = ", ".join(cls.__name__ for cls in parts)
         raise MisuseError(
-            f"{classes[0].__name__} replaces no library class. Derive it from one of {ours}, "
-            "as in `class MyAcceptor(Acceptor):`"
+            f"{selected[0].__name__} replaces no library class. Derive it from one of "
+            f"{library_classes}, as in `class MyAcceptor(Acceptor):`"
         )
-    for cls in fitting:
+    for cls in replacements:
         _check_overrides(cls)
-    name = "+".join(cls.__name__ for cls in fitting)
-    for known, replaceable in (MUTANTS, WITH_HEARTBEATS), (LOG_MUTANTS, OF_A_LOG):
-        if any(issubclass(cls, replaceable) for cls in fitting):
-            known[name] = Breakage(fitting)
+    name = "+".join(cls.__name__ for cls in replacements)
+    for registry, replaceable in (MUTANTS, WITH_HEARTBEATS), (LOG_MUTANTS, OF_A_LOG):
+        if any(issubclass(cls, replaceable) for cls in replacements):
+            registry[name] = Breakage(replacements)
     return name
 
 

@@ -64,20 +64,21 @@ def parse(text: str, name: str) -> list[tuple[str, tuple[Rule, ...]]]:
     return [(chapter, tuple(rules)) for chapter, rules in chapters]
 
 
-def _rule(rule_id: str, body: str, name: str, line: int) -> Rule:
+def _rule(rule_id: str, body: str, file_name: str, line: int) -> Rule:
     """Parse the text below a rule's heading. The text starts at `line`."""
     fields: dict[str, str] = {}
     paragraphs = re.finditer(r"(?:.+\n)+", body)
     place = ""
     for example, pattern in PARTS.items():
         paragraph = next(paragraphs, None)
-        at = line + body.count("\n", 0, paragraph.start() if paragraph else len(body))
-        place = f"{name}:{at}: {rule_id}"
-        found = re.fullmatch(pattern, _join_lines(paragraph[0]) if paragraph else "", re.DOTALL)
-        if found is None:
+        line_number = line + body.count("\n", 0, paragraph.start() if paragraph else len(body))
+        place = f"{file_name}:{line_number}: {rule_id}"
+        parsed = re.fullmatch(pattern, _join_lines(paragraph[0]) if paragraph else "", re.DOTALL)
+        if parsed is None:
             raise MisuseError(f"{place} needs a paragraph like this: {example}")
-        fields |= found.groupdict()
+        fields |= parsed.groupdict()
     facts = _facts(fields["facts"], place)
+    # Strip the number from each answer.
     answers = tuple(answer.partition(" ")[2] for answer in fields["answers"].split("\n"))
     beliefs = tuple(
         (fact.removeprefix("Contradicts "), text)
@@ -89,7 +90,12 @@ def _rule(rule_id: str, body: str, name: str, line: int) -> Rule:
         rule=fields["rule"],
         source=fields["source"],
         story=fields["story"],
-        lesson=Lesson(fields["question"], answers, int(fields["right"]) - 1, fields["why"]),
+        lesson=Lesson(
+            question=fields["question"],
+            answers=answers,
+            right=int(fields["right"]) - 1,  # the file counts from 1
+            why=fields["why"],
+        ),
         breaks=OUTCOMES[facts["Breaks"]],
         found_by=FoundBy(facts["Found by"]),
         test=facts["Test"].strip("`"),
@@ -98,7 +104,7 @@ def _rule(rule_id: str, body: str, name: str, line: int) -> Rule:
         bounds=_arguments(facts.get("Bounds", "").strip("`"), place),
         beliefs=beliefs,
         note=facts.get("Note", ""),
-        way=_way(body),
+        way=_way(body),  # the explorer's path to a violation
         reported_as=facts.get("Reported as", "").strip("`"),
     )
 

@@ -132,21 +132,21 @@ class ClusterModel:
         quorums = self.own_quorums
         if quorums is None:
             return None
-        name = type(quorums).__name__
+        class_name = type(quorums).__name__
         if len(self.node_ids) > MAX_CHECKED:
-            raise MisuseError(f"{name} can be checked for at most {MAX_CHECKED} nodes")
+            raise MisuseError(f"{class_name} can be checked for at most {MAX_CHECKED} nodes")
         try:
-            phase1 = list(filter(quorums.has_phase1, _subsets(self.node_ids)))
-            phase2 = set(filter(quorums.has_phase2, _subsets(self.node_ids)))
+            phase1_quorums = list(filter(quorums.has_phase1, _subsets(self.node_ids)))
+            phase2_quorums = set(filter(quorums.has_phase2, _subsets(self.node_ids)))
         except Exception as error:
-            raise MisuseError(f"{name} fails: {text_of_error(error)}") from error
-        if not (phase1 and phase2):
+            raise MisuseError(f"{class_name} fails: {text_of_error(error)}") from error
+        if not (phase1_quorums and phase2_quorums):
             nodes = ", ".join(self.members)
-            raise MisuseError(f"{name} has no quorums among {nodes}: pass --nodes, or fix it")
-        for promisers in phase1:
+            raise MisuseError(f"{class_name} has no quorums among {nodes}: pass --nodes, or fix it")
+        for promisers in phase1_quorums:
             others = [node for node in self.node_ids if node not in promisers]
             for voters in _subsets(others):
-                if voters in phase2:
+                if voters in phase2_quorums:
                     return promisers, voters
         return None
 
@@ -158,7 +158,9 @@ class ClusterModel:
         self, identity: Identity, state: DurableState[str] | None = None, now: float = 0.0
     ) -> AnyMachine:
         """Start a node's machine at time `now`, from the durable `state` if there is one."""
-        breakage = self.breakage  # replaces each class with its mutant, if it has one
+        # Where there is a mutant, `part` returns it instead of a class, and `made_part` and
+        # `with_roles` convert existing objects to it.
+        breakage = self.breakage
         quorums = self.quorums
         node_class = breakage.part(Node[str])
         node = breakage.with_roles(node_class.recover(identity, quorums, state))

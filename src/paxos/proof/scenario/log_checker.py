@@ -43,7 +43,7 @@ def too_early(sender: str, message: Any, disk: LogState[Any]) -> str | None:
             return f"{sender} binds itself to {id}, and its disk holds a promise of {disk.promised}"
         case AcceptedIn(slot, id):
             votes = [(slot, id)]
-        case PromiseFrom(_, _, _, _, accepted):
+        case PromiseFrom(accepted=accepted):
             votes = [(slot, proposal.id) for slot, proposal in accepted]
         case SavedBelow(slot) if disk.chosen_below < slot:
             known = f"knows it below {disk.chosen_below}"
@@ -52,6 +52,7 @@ def too_early(sender: str, message: Any, disk: LogState[Any]) -> str | None:
             return None
     for slot, id in votes:
         vote = disk.vote(slot)
+        # The disk no longer stores the slots below `first`.
         if slot >= disk.first and (vote is NOTHING_ACCEPTED or vote.id < id):
             return f"{sender} votes for {id} in slot {slot}, and its disk holds no such vote"
     return None
@@ -111,12 +112,12 @@ class Witness:
     def check_message(self, sender: Identity, message: Any) -> None:
         """Check a message as it is sent."""
         node_id = sender.node_id
-        page = message
+        promise = message  # stays `Any`: the match would narrow it to an unknown type argument
         match message:
             case PrepareFrom(id) if id.node_id != node_id:
                 self._report("one-value-an-id", f"{node_id} prepares {id}")
             case PromiseFrom():
-                self._promise((node_id, sender.incarnation), page)
+                self._promise((node_id, sender.incarnation), promise)
             case AcceptIn(slot, proposal):
                 self._accept(node_id, slot, proposal)
             case AcceptedIn(slot, id):
@@ -126,7 +127,7 @@ class Witness:
             case SavedBelow(slot):
                 self._below(node_id, slot, NO_PROPOSAL)
             case Decisions(first, proposals):
-                self.reached.add("taught")
+                self.reached.add("taught")  # coverage: a node has sent chosen entries to another
                 for slot, proposal in enumerate(proposals, first):
                     self.check_chosen(node_id, slot, proposal)
             case _:
@@ -139,7 +140,7 @@ class Witness:
         same (P2b in *Paxos Made Simple*).
         """
         chosen = self._slots[slot].chosen
-        self.reached.add("learns-what-is-chosen")
+        self.reached.add("learns-what-is-chosen")  # the run has exercised this invariant
         if chosen is None or chosen.value != proposal.value or proposal.id < chosen.id:
             self._report(
                 "learns-what-is-chosen",
@@ -159,7 +160,10 @@ class Witness:
             )
 
     def _promise(self, voter: Voter, page: PromiseFrom[Any]) -> None:
-        """Check that a promise omits no vote, and reports only proposals that were made."""
+        """Check that a promise omits no vote, and reports only proposals that were made.
+
+        A promise may be sent in pages, each of which covers a range of slots.
+        """
         history = self._voters[voter]
         node_id, _ = voter
         if page.id < history.promised:
@@ -168,17 +172,17 @@ class Witness:
             )
         history.promised = max(history.promised, page.id)
         for slot, proposal in page.accepted:
-            known = self._slots[slot].proposed.get(proposal.id)
-            if known is None or known.value != proposal.value:
+            proposed = self._slots[slot].proposed.get(proposal.id)
+            if proposed is None or proposed.value != proposal.value:
                 sentence = f"{node_id} tells of {proposal} in slot {slot}, and nobody proposed that"
                 self._report("one-value-an-id", sentence)
-        accepted = {slot: proposal.id for slot, proposal in page.accepted}
-        for slot, voted in history.voted.items():
-            if page.slot <= slot < page.end and accepted.get(slot, NO_PROPOSAL) < voted:
+        reported_ids = {slot: proposal.id for slot, proposal in page.accepted}
+        for slot, voted_id in history.voted.items():
+            if page.slot <= slot < page.end and reported_ids.get(slot, NO_PROPOSAL) < voted_id:
                 self._report(
                     "promise-tells-all",
-                    f"in slot {slot}, {node_id} voted for {voted}, and its promise of {page.id}"
-                    " does not tell of it",
+                    f"in slot {slot}, {node_id} voted for {voted_id}, and its promise of"
+                    f" {page.id} does not tell of it",
                 )
         self._promises[page.id].append((voter, page))
         if page.accepted:
@@ -198,6 +202,7 @@ class Witness:
                 self._report("one-value-an-id", sentence)
             return
         record.proposed[proposal.id] = proposal
+        # Record which invariants this proposal exercises. These are not violations.
         if slot >= self._window:
             self.reached.add("within-the-window")
         if value == NO_OP:
@@ -219,14 +224,14 @@ class Witness:
         quorums = self.configurations.at(slot).quorums
         proposed = self._slots[slot].proposed
         reports: dict[str, ProposalID] = {}  # the vote in this slot that each promise reports
-        for voter, page in self._promises[proposal.id]:
-            if page.slot <= slot < page.end and self._is_member(slot, voter):
+        for voter, promise in self._promises[proposal.id]:
+            if promise.slot <= slot < promise.end and self._is_member(slot, voter):
                 node_id, _ = voter
-                votes = (vote.id for voted_slot, vote in page.accepted if voted_slot == slot)
+                votes = (vote.id for voted_slot, vote in promise.accepted if voted_slot == slot)
                 reports[node_id] = next(votes, NO_PROPOSAL)
         # Some quorum must report no vote at all, or none above a vote for the proposed value.
-        known = [id for id in reports.values() if id in proposed]
-        for_this_value = [id for id in known if proposed[id].value == proposal.value]
+        proposed_ids = [id for id in reports.values() if id in proposed]
+        for_this_value = [id for id in proposed_ids if proposed[id].value == proposal.value]
         for bound in (NO_PROPOSAL, *for_this_value):
             within_bound = [node_id for node_id, id in reports.items() if id <= bound]
             if quorums.has_phase1(within_bound):
@@ -234,13 +239,13 @@ class Witness:
                     self.reached.add("promises-allow-it")
                 return
         if quorums.has_phase1(list(reports)):
-            what = f"{sender} proposes {text_of_entry(proposal.value)} in slot {slot}"
-            why = "what was promised demands another value"
+            action = f"{sender} proposes {text_of_entry(proposal.value)} in slot {slot}"
+            reason = "what was promised demands another value"
         else:
-            what = f"{sender} proposes in slot {slot}"
-            who = " and ".join(reports)
-            why = f"{who} alone promised it" if who else "nobody promised it"
-        self._report("promises-allow-it", f"{what} under {proposal.id}, and {why}")
+            action = f"{sender} proposes in slot {slot}"
+            promisers = " and ".join(reports)
+            reason = f"{promisers} alone promised it" if promisers else "nobody promised it"
+        self._report("promises-allow-it", f"{action} under {proposal.id}, and {reason}")
 
     def _accepted(self, voter: Voter, slot: int, id: ProposalID) -> None:
         said = self._voters[voter]
@@ -297,7 +302,7 @@ class Witness:
                 f"{sender} says that slot {self.chosen_below} is chosen, and no quorum voted there",
             )
             return
-        for slot in range(self._compared[ballot], below):
+        for slot in range(self._compared[ballot], below):  # skip those compared earlier
             record = self._slots[slot]
             proposal = record.proposed.get(ballot)
             if proposal is None or record.chosen is None:

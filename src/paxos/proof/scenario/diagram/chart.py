@@ -133,8 +133,14 @@ class Chart:
         """The invariant violations, each with the index of its event."""
 
         self._copies = defaultdict[Envelope[Message[str]], list[Arrow]](list)
+        """The transmissions of each message, oldest first."""
+
         self._persists: dict[str, Bar] = {}
+        """The disk write that is in progress at each node."""
+
         self._disks: dict[str, DurableState[str]] = {}
+        """The last known contents of each node's disk."""
+
         for place, happening in enumerate(self.happenings):
             if isinstance(happening, Broke):
                 self.breaches.append((place, happening))
@@ -144,7 +150,7 @@ class Chart:
                 self._read_disk(place, happening)
             if note := _note(place, happening):
                 self.notes.append(note)
-        self.arrows.sort(key=lambda arrow: arrow.left)
+        self.arrows.sort(key=lambda arrow: arrow.left)  # by when they left their senders
 
     def step_at(self, place: int) -> ChartStep:
         """Return the step that contains the event with this index."""
@@ -157,15 +163,15 @@ class Chart:
         in_flight = (arrow for arrow in copies if arrow.arrived is None and arrow.lost is None)
         oldest = next(in_flight, None)
         if isinstance(event, Left):
-            copies.append(Arrow(envelope, place))
+            copies.append(Arrow(envelope, left=place))
             self.arrows.append(copies[-1])
         elif isinstance(event, Lost):
             if oldest is not None:
                 oldest.lost = place  # it may be sent again
         elif oldest is not None:
             oldest.arrived = place
-        elif copies:
-            self.arrows.append(Arrow(envelope, copies[-1].left, place, again=True))
+        elif copies:  # none is in flight, so this arrival is a duplicate
+            self.arrows.append(Arrow(envelope, left=copies[-1].left, arrived=place, again=True))
         else:
             raise MisuseError(f"{envelope} arrives but was never sent: pass the whole run")
 
@@ -195,23 +201,33 @@ def _note(place: int, happening: TraceEvent) -> Remark | None:
             if is_fault or isinstance(command, commands.Free):
                 text = f"disk: {text}"
             kind = "trouble" if is_fault else ""
-            return Remark(place, node_id, text, kind, str(command))
+            return Remark(place, node_id, text, kind, full=str(command))
         case Told(node_id, ValueChosen(chosen) as event):
-            return Remark(place, node_id, f"chosen {text_of_proposal(chosen)}", "knows", str(event))
+            text = f"chosen {text_of_proposal(chosen)}"
+            return Remark(place, node_id, text, kind="knows", full=str(event))
         case Told(node_id, event):
             kind = "trouble" if isinstance(event, EnvelopeRefused | Stopped) else ""
             summary, _, _ = str(event).partition(":")
-            return Remark(place, node_id, summary, kind, str(event))
+            return Remark(place, node_id, summary, kind, full=str(event))
         case SaveFailed(node_id, error):
-            return Remark(place, node_id, "disk fails", "trouble", str(error))
+            return Remark(place, node_id, "disk fails", kind="trouble", full=str(error))
         case Crashed(node_id, cause):
             text = f"crash: {cause}"
-            return Remark(place, node_id, text, "crash", text)
+            return Remark(place, node_id, text, kind="crash", full=text)
         case Restarted(node_id, state):
-            found = f"finds {text_of_durable(state)}"
-            return Remark(place, node_id, "restart", "restart", f"restarts and {found}", found)
+            disk_summary = f"finds {text_of_durable(state)}"
+            return Remark(
+                place,
+                node_id,
+                "restart",
+                kind="restart",
+                full=f"restarts and {disk_summary}",
+                detail=disk_summary,
+            )
         case StayedDown(node_id, error):
-            return Remark(place, node_id, "stays down", "trouble", str(error), str(error))
+            return Remark(
+                place, node_id, "stays down", kind="trouble", full=str(error), detail=str(error)
+            )
         case _:
             return None
 

@@ -63,12 +63,12 @@ def _notes(chart: Chart) -> Iterator[tuple[int, str]]:
     """Yield the event index and the Mermaid line of each note."""
     first = _column(chart, chart.columns[0])
     last = _column(chart, chart.columns[-1])
-    everywhere = first if first == last else f"{first},{last}"
-    for bar in chart.bars:
-        if bar.fate != DONE:
-            column = _column(chart, bar.node_id)
-            text = f"persist {bar.fate}: {bar.text}"
-            yield bar.began, f"Note over {column}: {_escaped(text)}"
+    all_columns = first if first == last else f"{first},{last}"
+    for disk_write in chart.bars:
+        if disk_write.fate != DONE:
+            column = _column(chart, disk_write.node_id)
+            text = f"persist {disk_write.fate}: {disk_write.text}"
+            yield disk_write.began, f"Note over {column}: {_escaped(text)}"
     for note in chart.notes:
         column = _column(chart, note.node_id)
         text = note.text
@@ -77,11 +77,11 @@ def _notes(chart: Chart) -> Iterator[tuple[int, str]]:
         yield note.place, f"Note over {column}: {_escaped(text)}"
     for place, happening in enumerate(chart.happenings):
         if isinstance(happening, TimePassed):
-            yield place, f"Note over {everywhere}: {happening.now:g} s"
+            yield place, f"Note over {all_columns}: {happening.now:g} s"
     for place, breach in chart.breaches:
         step = chart.step_at(place)
         text = f"✕ step {step.label} breaks {breach.invariant}: {breach.sentence}"
-        yield place, f"Note over {everywhere}: {_escaped(text)}"
+        yield place, f"Note over {all_columns}: {_escaped(text)}"
 
 
 def _column(chart: Chart, node_id: str) -> str:

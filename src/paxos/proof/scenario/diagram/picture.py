@@ -222,33 +222,34 @@ class _Drawing:
             line = f'<path class="life" d="M{x} {y:g}H{picture.width}"/>'
             badge = f'<circle cx="{x}" cy="{y:g}" r="{self.badge}"/>'
             text = _text(label, x, y + picture.font * _BASELINE)
-            inside = _tooltip(name) + line + badge + text
+            markup = _tooltip(name) + line + badge + text
             css = "lane no-vote" if name in picture.non_voters else "lane"
-            yield self._group(f"lane-{name}", css, _NO_STEP, inside)
+            yield self._group(f"lane-{name}", css, _NO_STEP, markup)
         for name, crash, restart in picture.outages:
             start = self.x(crash)
             end = picture.width if restart is None else self.x(restart)
             if end - start > _MIN_OUTAGE_WIDTH:
                 path = f"M{start:.0f} {self.y[name]:g}H{end:.0f}"
-                inside = f'<path class="gap" d="{path}"/><path class="dots" d="{path}"/>'
-                yield self._group(f"outage-{name}-{crash}", "outage", crash, inside)
+                markup = f'<path class="gap" d="{path}"/><path class="dots" d="{path}"/>'
+                yield self._group(f"outage-{name}-{crash}", "outage", crash, markup)
 
     def _phase_of_steps(self) -> dict[int, tuple[ProposalID, int]]:
         """Return the ballot of each step that sends or delivers a message, and its phase then."""
         arrows = [arrow for arrow in self.picture.arrows if arrow.phase]
-        ballots: dict[int, ProposalID] = {}
+        ballot_of_step: dict[int, ProposalID] = {}
         for arrow in arrows:
             if arrow.fate == "arrived":
-                ballots[arrow.end] = ballot_of(arrow.message)
+                ballot_of_step[arrow.end] = ballot_of(arrow.message)
         proposed_at: dict[ProposalID, int] = {}
         for arrow in arrows:
             ballot = ballot_of(arrow.message)
-            ballots[arrow.sent] = ballot  # what a step sends counts more than what it delivers
+            # What a step sends counts more than what it delivers.
+            ballot_of_step[arrow.sent] = ballot
             if arrow.phase == 2:
                 proposed_at.setdefault(ballot, arrow.sent)
         phases: dict[int, tuple[ProposalID, int]] = {}
-        for step, ballot in ballots.items():
-            if step:
+        for step, ballot in ballot_of_step.items():
+            if step:  # steps count from 1, so step 0 gets no phase
                 has_proposed = ballot in proposed_at and proposed_at[ballot] <= step
                 phases[step] = (ballot, 2 if has_proposed else 1)
         return phases
@@ -261,19 +262,20 @@ class _Drawing:
         height = picture.height - top - FOOT
         for (ballot, phase), group in groupby(sorted(phases), key=lambda step: phases[step]):
             steps = list(group)
+            # The band extends half a step to each side, less a pixel to separate it from the next.
             left = self.x(steps[0] - 0.5) + 1
             right = self.x(steps[-1] + 0.5) - 1
             width = right - left
-            inside = _tooltip(f"ballot {ballot}, phase {phase}")
-            inside += (
+            markup = _tooltip(f"ballot {ballot}, phase {phase}")
+            markup += (
                 f'<rect x="{left:.0f}" y="{top}" width="{max(0, width):.0f}" height="{height}"/>'
             )
-            inside += f'<path d="M{left:.0f} {top}H{right:.0f}"/>'
+            markup += f'<path d="M{left:.0f} {top}H{right:.0f}"/>'
             label = self._phase_label(ballot, phase, width)
             center = (left + right) / 2
-            inside += _text(label, center, HEAD - 12)
+            markup += _text(label, center, HEAD - 12)
             css = f"phase p{phase} {self._color(ballot)}"
-            yield self._group(f"phase-{steps[0]}", css, steps[0], inside)
+            yield self._group(f"phase-{steps[0]}", css, steps[0], markup)
 
     def _phase_label(self, ballot: ProposalID, phase: int, room: float) -> str:
         """Return the longest name of a phase that fits, or nothing."""
@@ -285,18 +287,20 @@ class _Drawing:
     def _milestones(self) -> Iterator[str]:
         """Draw a vertical line for each milestone, and place the labels from right to left."""
         picture = self.picture
-        size = min(picture.font, _MAX_MILESTONE_FONT)
+        font_size = min(picture.font, _MAX_MILESTONE_FONT)
         top = picture.height - FOOT + 4
         spacing = _BADGE_PADDING + _BADGE_GAP
-        needed = sum(width_of(milestone.label, size) + spacing for milestone in picture.milestones)
-        is_crowded = needed > picture.width or len(picture.milestones) > _MAX_FULL_MILESTONES
+        total_width = sum(
+            width_of(milestone.label, font_size) + spacing for milestone in picture.milestones
+        )
+        is_crowded = total_width > picture.width or len(picture.milestones) > _MAX_FULL_MILESTONES
         limit = picture.width - 1.0  # the next badge must end left of this
-        reserved = 0 if is_crowded else needed  # space for the labels further left
+        reserved = 0 if is_crowded else total_width  # space for the labels further left
         numbered = list(enumerate(sorted(picture.milestones)))
         for number, milestone in reversed(numbered):
             label = milestone.short_label if is_crowded else milestone.label
             x = self.x(milestone.step)
-            width = width_of(label, size) + _BADGE_PADDING
+            width = width_of(label, font_size) + _BADGE_PADDING
 
             # Center the badge on its line, unless it or the remaining badges need more room.
             preferred_right = max(x + width / 2, width, reserved - _BADGE_GAP)
@@ -317,11 +321,11 @@ class _Drawing:
                     f'<rect x="{left:.0f}" y="{top}" width="{width:.0f}"'
                     f' height="{_BADGE_HEIGHT}" rx="{_BADGE_CORNER}"/>'
                 )
-                baseline = top + _BADGE_HEIGHT / 2 + size * _BASELINE
-                badge += _text(label, right - width / 2, baseline, size=size)
-            inside = f'{_tooltip(milestone.label)}<path d="{line}"/>{badge}'
+                baseline = top + _BADGE_HEIGHT / 2 + font_size * _BASELINE
+                badge += _text(label, right - width / 2, baseline, size=font_size)
+            markup = f'{_tooltip(milestone.label)}<path d="{line}"/>{badge}'
             css = "milestone bad" if milestone.is_bad else "milestone"
-            yield self._group(f"milestone-{number}", css, milestone.step, inside)
+            yield self._group(f"milestone-{number}", css, milestone.step, markup)
 
     def _arrow(self, arrow: PictureArrow) -> str:
         """Draw a whole arrow for a message that arrived, and a stub for any other."""
@@ -329,17 +333,17 @@ class _Drawing:
         y1 = self.y[arrow.sender]
         x2 = self.x(arrow.end)
         y2 = self.y[arrow.recipient]
-        rows = abs(y2 - y1) / self.picture.row
+        rows_spanned = abs(y2 - y1) / self.picture.row
         gap = self.radius + 2  # between the tip and the center of the recipient's dot
         if arrow.fate != "arrived":
             # A stub is half a row long. Stubs to different nodes fan out, within the picture.
-            slant = _STUB_SLANT * (rows - 1)
+            slant = _STUB_SLANT * (rows_spanned - 1)
             x2 = min(x1 + 3 + slant, self.picture.width - 6)
             y2 = y1 + math.copysign(self.picture.row * 0.5, y2 - y1)
             gap = 0
         control_x = (x1 + x2) / 2
         control_y = (y1 + y2) / 2
-        crosses_a_lane = rows > 1.5
+        crosses_a_lane = rows_spanned > 1.5
         if crosses_a_lane and arrow.fate == "arrived":
             control_x += min(self.pitch / 3, _MAX_BEND)  # bend around the dots of other nodes
 
@@ -363,15 +367,15 @@ class _Drawing:
             tip = f"M{_point(tip_x, tip_y)}L{one_wing}L{other_wing}Z"
         shaft = f"M{_point(x1, y1)}Q{_point(control_x, control_y)} {_point(base_x, base_y)}"
 
-        inside = _tooltip(f"{arrow.sender} \u2192 {arrow.recipient}: {arrow.label} ({arrow.fate})")
-        inside += f'<path class="shaft" d="{shaft}"/><path class="tip" d="{tip}"/>'
+        markup = _tooltip(f"{arrow.sender} \u2192 {arrow.recipient}: {arrow.label} ({arrow.fate})")
+        markup += f'<path class="shaft" d="{shaft}"/><path class="tip" d="{tip}"/>'
         color = self._color(ballot_of(arrow.message))
         density = " dense" if self.is_dense else ""
         return self._group(
             f"{arrow.fate}-{arrow.key}",
             f"arrow {arrow.fate} p{arrow.phase}{density} {color}",
             arrow.end,
-            inside,
+            markup,
             data_label=shortened(arrow.label, _MAX_DATA_LABEL_EMS, size=1),
             data_from=arrow.sender,
             data_to=arrow.recipient,
@@ -392,7 +396,9 @@ class _Drawing:
     def _labels(self, marks: list[PictureMark]) -> dict[PictureMark, str]:
         """Place the labels. The current step and important events get the first choice."""
         picture = self.picture
-        pull = defaultdict[tuple[str, int], float](float)  # > 0 if a dot's arrows are below it
+        # For each dot (a node and a step), the sum of the vertical distances to the other ends of
+        # its arrows. It is positive if they are mostly below the dot.
+        pull = defaultdict[tuple[str, int], float](float)
         for arrow in picture.arrows:
             down = self.y[arrow.recipient] - self.y[arrow.sender]
             pull[arrow.sender, arrow.sent] += down
@@ -401,7 +407,7 @@ class _Drawing:
         def rank(mark: PictureMark) -> tuple[bool, bool]:
             return mark.step != picture.current, mark.kind not in IMPORTANT
 
-        taken: list[tuple[float, ...]] = []  # the center and the half width of each label
+        taken: list[tuple[float, ...]] = []  # the x, y and half width of each label so far
         labels: dict[PictureMark, str] = {}
         for mark in sorted(marks, key=rank):
             # Put the label opposite the arrows, or above a dot that has none.
@@ -418,50 +424,53 @@ class _Drawing:
         marks = [mark for mark in picture.marks if mark.step >= picture.first]
         labels = self._labels(marks)
         for mark in marks:
-            inside = f'{_tooltip(mark.tooltip or mark.label)}<circle r="{self.radius:.1f}"/>'
+            markup = f'{_tooltip(mark.tooltip or mark.label)}<circle r="{self.radius:.1f}"/>'
             if mark.kind in GLYPHS and self.radius > _MIN_RADIUS_FOR_GLYPH:
-                inside += f'<path class="glyph" d="{GLYPHS[mark.kind]}"/>'
+                markup += f'<path class="glyph" d="{GLYPHS[mark.kind]}"/>'
             if mark.saves and (self.pitch > _MIN_PITCH_FOR_DISK or mark.step == picture.current):
-                inside += f'<path class="disk" d="{DISK}">{_tooltip("disk write")}</path>'
+                markup += f'<path class="disk" d="{DISK}">{_tooltip("disk write")}</path>'
             yield self._group(
                 f"mark-{mark.node_id}-{mark.step}",
                 f"mark {mark.kind} {self._color(mark.ballot)}",
                 mark.step,
-                inside + labels[mark],
+                markup + labels[mark],
                 transform=f"translate({self.x(mark.step):.1f} {self.y[mark.node_id]:g})",
                 data_node=mark.node_id,
             )
 
     def _label(self, mark: PictureMark, above: bool, taken: list[tuple[float, ...]]) -> str:
-        """Return the longest form of a label that fits above or below its dot, or nothing."""
-        size = self.picture.font
+        """Return the longest form of a label that fits above or below its dot, or nothing.
+
+        `above` is the preferred side. The label must avoid those in `taken`, and is added to it.
+        """
+        font_size = self.picture.font
         x = self.x(mark.step)
         y = self.y[mark.node_id]
         if self.is_dense and mark.step != self.picture.current and mark.kind not in FAULTS:
             return ""
-        baseline_above = -self.radius - 0.45 * size
-        baseline_below = self.radius + 1.1 * size
+        baseline_above = -self.radius - 0.45 * font_size
+        baseline_below = self.radius + 1.1 * font_size
         offsets = [baseline_above, baseline_below]
         if not above:
             offsets.reverse()
-        line_height = 1.25 * size
-        long_label = shortened(mark.label, _MAX_LABEL_EMS * size, size)
+        line_height = 1.25 * font_size
+        long_label = shortened(mark.label, _MAX_LABEL_EMS * font_size, font_size)
         first_word, _, _ = mark.label.partition(" ")
         for label in (long_label, first_word[:_MAX_WORD_LENGTH]):
             if not label:
                 continue
-            half = width_of(label, size) / 2 + 3
-            leftmost = self.left - 6 + half
-            rightmost = self.picture.width - half
+            half_width = width_of(label, font_size) / 2 + 3
+            leftmost = self.left - 6 + half_width
+            rightmost = self.picture.width - half_width
             center = max(leftmost, min(x, rightmost))
             for offset in offsets:
                 overlaps = (
-                    abs(center - other_x) < half + other_half
+                    abs(center - other_x) < half_width + other_half_width
                     and abs(y + offset - other_y) < line_height
-                    for other_x, other_y, other_half in taken
+                    for other_x, other_y, other_half_width in taken
                 )
                 if not any(overlaps):
-                    taken.append((center, y + offset, half))
+                    taken.append((center, y + offset, half_width))
                     return _text(label, center - x, offset)
         return ""
 

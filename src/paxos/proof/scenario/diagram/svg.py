@@ -40,29 +40,31 @@ def svg(cluster: ClusterModel, happenings: Iterable[TraceEvent], title: str) -> 
     step_of: list[int] = []  # the number of each event's step
     for number, step in enumerate(chart.steps, 1):
         step_of += [number] * (step.end - step.first)
-    sent = {ballot_of(arrow.envelope.message) for arrow in chart.arrows} - {NO_PROPOSAL}
-    ballots = {ballot: place for place, ballot in enumerate(sorted(sent))}
-    steps = len(chart.steps)
-    width = max(_MIN_WIDTH, _MARGINS + STEP_WIDTH * steps)
-    picture = Picture(chart.columns, ballots, steps, width, row=_ROW_HEIGHT, font=_FONT_SIZE)
+    sent_ballots = {ballot_of(arrow.envelope.message) for arrow in chart.arrows} - {NO_PROPOSAL}
+    ballots = {ballot: place for place, ballot in enumerate(sorted(sent_ballots))}
+    step_count = len(chart.steps)
+    width = max(_MIN_WIDTH, _MARGINS + STEP_WIDTH * step_count)
+    picture = Picture(chart.columns, ballots, step_count, width, row=_ROW_HEIGHT, font=_FONT_SIZE)
     picture.non_voters = cluster.proposers
 
     saved: set[tuple[str, int]] = set()  # the node and the step of each completed disk write
     for bar in chart.bars:
         if bar.fate == DONE:
-            saved.add((bar.node_id, step_of[bar.ended or 0]))
+            saved.add((bar.node_id, step_of[bar.ended or 0]))  # `ended` is set if it is done
     _add_notes(picture, chart, step_of, saved)
     _add_arrows(picture, chart, step_of, saved)
     marked = {(mark.node_id, mark.step) for mark in picture.marks}
-    for node_id, at in sorted(saved - marked):
-        picture.marks.append(PictureMark(node_id, at, "saves", saves=True))
+    for node_id, step_number in sorted(saved - marked):
+        picture.marks.append(PictureMark(node_id, step_number, "saves", saves=True))
 
     picture.milestones += _decisions(chart, step_of)
     first_broken_at: dict[str, int] = {}
     for place, breach in reversed(chart.breaches):  # an earlier violation replaces a later one
         first_broken_at[breach.invariant] = step_of[place]
-    for name, at in first_broken_at.items():
-        picture.milestones.append(Milestone(at, f"breaks {name}", name, is_bad=True))
+    for invariant, step_number in first_broken_at.items():
+        picture.milestones.append(
+            Milestone(step_number, f"breaks {invariant}", invariant, is_bad=True)
+        )
 
     notes = [
         f"Step {chart.step_at(place).label} breaks {breach.invariant}: {breach.sentence}."
@@ -83,20 +85,20 @@ def _add_notes(
     picture: Picture, chart: Chart, step_of: list[int], saved: set[tuple[str, int]]
 ) -> None:
     """Add a mark for each note, and an outage from each crash to the next restart."""
-    down: dict[str, int] = {}  # the index of each outage that has not ended
+    open_outages: dict[str, int] = {}  # for each node that is down, an index into `outages`
     for note in chart.notes:
         node = note.node_id
-        at = step_of[note.place]
-        saves = (node, at) in saved
-        mark = PictureMark(node, at, note.text, note.kind, saves=saves, tooltip=note.full)
+        step = step_of[note.place]
+        saves = (node, step) in saved
+        mark = PictureMark(node, step, note.text, note.kind, saves=saves, tooltip=note.full)
         picture.marks.append(mark)
-        if note.kind == "crash" and node not in down:
-            down[node] = len(picture.outages)
-            picture.outages.append((node, at, None))
-        elif note.kind == "restart" and node in down:
-            index = down.pop(node)
+        if note.kind == "crash" and node not in open_outages:
+            open_outages[node] = len(picture.outages)
+            picture.outages.append((node, step, None))
+        elif note.kind == "restart" and node in open_outages:
+            index = open_outages.pop(node)
             _, crashed_at, _ = picture.outages[index]
-            picture.outages[index] = (node, crashed_at, at)
+            picture.outages[index] = (node, crashed_at, step)
 
 
 def _add_arrows(
@@ -111,14 +113,24 @@ def _add_arrows(
         if arrow.again:
             label += ", again"
         start = step_of[arrow.left]
+        # An arrow ends at its arrival or its loss. One that is in flight ends where it started.
         end = step_of[arrow.arrived or arrow.lost or arrow.left]
-        drawn = PictureArrow(f"{number}", sender, recipient, start, end, "waiting", message, label)
+        drawn = PictureArrow(
+            key=f"{number}",
+            sender=sender,
+            recipient=recipient,
+            sent=start,
+            end=end,
+            fate="waiting",
+            message=message,
+            label=label,
+        )
         if arrow.arrived:
             drawn = drawn._replace(fate="arrived")
             kind = "promise" if drawn.phase == 1 else ""
             saves = (recipient, end) in saved
             picture.marks.append(
-                PictureMark(recipient, end, label, kind, ballot_of(message), saves)
+                PictureMark(recipient, end, label, kind, ballot=ballot_of(message), saves=saves)
             )
         elif arrow.lost:
             drawn = drawn._replace(fate="lost")
