@@ -293,8 +293,8 @@ def text_of_node(whole: AnyNode) -> str:
     if proposer.value is not NO_VALUE:
         parts.append(f"wants {text_of_value(proposer.value)}")
     if proposer.phase is Phase.PREPARING:
-        heard = " ".join(proposer.promised_by) or "nobody yet"
-        parts.append(f"prepares {proposer.ballot}, promised by {heard}")
+        promisers = " ".join(proposer.promised_by) or "nobody yet"
+        parts.append(f"prepares {proposer.ballot}, promised by {promisers}")
     elif proposer.proposal is not NO_VALUE:
         parts.append(f"proposes {text_of_proposal(proposer.proposal)}")
     elif proposer.phase is Phase.LEADING:
