@@ -160,7 +160,8 @@ def run_campaign(
     summary = Summary(options=options)
     requests = _requests(options, seeds)
     try:
-        for tally in _results(requests, executor, 2 * parallel):
+        max_in_flight = 2 * parallel  # so that each worker has its next chunk waiting
+        for tally in _results(requests, executor, max_in_flight):
             summary.add(tally)
             progress(summary)
             if until_failure and summary.failures:
@@ -174,7 +175,7 @@ def run_campaign(
         summary.interrupted = True
         summary.lost = str(error)
     if until_failure:
-        del summary.failures[1:]
+        del summary.failures[1:]  # keep only the first failure
     return summary
 
 
@@ -229,12 +230,13 @@ def dask_workers(address: str) -> Generator[tuple[Executor, int]]:
         except TimeoutError as error:
             remedy = f"start one with `dask worker {address}`"
             raise FaultError(f"the scheduler at {address} has no workers: {remedy}") from error
-        ended = Event()
-        Thread(target=_close_without_workers, args=[client, ended], daemon=True).start()
+        campaign_ended = Event()
+        Thread(target=_close_without_workers, args=[client, campaign_ended], daemon=True).start()
         try:
+            # With `pure=False`, Dask runs every task instead of reusing an identical one's result.
             yield client.get_executor(pure=False), sum(client.nthreads().values())
         finally:
-            ended.set()
+            campaign_ended.set()
 
 
 def _close_without_workers(client: Any, ended: Event) -> None:
@@ -266,14 +268,19 @@ def answer(request: str) -> str:
     options = make_options(task.fewest, task.most, task.faults, task.kind, task.breaks, task.own)
     tally = Tally()
     for seed in range(task.first, task.first + task.count):
-        run = simulate(seed, options)
-        counts = Tally(runs=1, effects=run.effects, busiest=run.effects, slowest=run.took)
-        counts.reached = dict.fromkeys(run.reached, 1)
-        counts.happened = {fault.label: 1 for fault, times in run.happened.items() if times}
-        if run.broken is not None:
-            sentence = run.broken.sentence[:MAX_SENTENCE]
-            counts.failures = [Failure(seed, run.broken.invariant, sentence, run.effects)]
-        tally.add(counts)
+        outcome = simulate(seed, options)
+        run_tally = Tally(
+            runs=1, effects=outcome.effects, busiest=outcome.effects, slowest=outcome.took
+        )
+        # A tally counts runs, so each invariant or fault counts at most once per run.
+        run_tally.reached = dict.fromkeys(outcome.reached, 1)
+        run_tally.happened = {fault.label: 1 for fault, times in outcome.happened.items() if times}
+        if outcome.broken is not None:
+            sentence = outcome.broken.sentence[:MAX_SENTENCE]
+            run_tally.failures = [
+                Failure(seed, outcome.broken.invariant, sentence, outcome.effects)
+            ]
+        tally.add(run_tally)
     return msgspec.json.encode(tally).decode()
 
 

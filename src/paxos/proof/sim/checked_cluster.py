@@ -45,14 +45,14 @@ class CheckedStage(Stage):
         """Start the cluster. Events go to `listen`, then the checkers, then the `observers`."""
         self.nodes = nodes_of(cluster)
         self.leaders = Leaders(self, cluster.timing.window, verdicts)
-        checker = LogChecker if isinstance(cluster, LogCluster) else DecisionChecker
-        self.checker = checker(self, self.leaders, verdicts)
+        checker_class = LogChecker if isinstance(cluster, LogCluster) else DecisionChecker
+        self.checker = checker_class(self, self.leaders, verdicts)
         self._listen = listen
         self._observers = defaultdict[type, list[Callable[..., object]]](list)
         for observer in (self.leaders, *self.checker.observers, *observers):
             observer_class: type = type(observer)
-            for kind, name in _subscriptions(observer_class):
-                self._observers[kind].append(getattr(observer, name))
+            for event_type, method_name in _subscriptions(observer_class):
+                self._observers[event_type].append(getattr(observer, method_name))
         super().__init__(self.nodes, self._report)
 
     def _report(self, event: TraceEvent) -> None:

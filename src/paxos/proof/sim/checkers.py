@@ -108,27 +108,27 @@ class Leaders:
     def check(self, node_id: str, quorums: Quorums, deadline: float | None, timeout: float) -> None:
         """Check a node after a command. `timeout` is its election timeout, which may adapt."""
         leading = self._nodes[node_id]
-        reading = self._reading(node_id)
+        node_now = self._reading(node_id)  # the time on the node's own clock
         if leading.ballot == NO_PROPOSAL:
-            return
+            return  # the node does not lead
         leading.timeout = max(leading.timeout, min(timeout, MAX_TIMEOUT_WINDOWS * self._window))
         if leading.quorums is not quorums and leading.quorums != quorums:
             leading.quorums = quorums
-            leading.since = reading  # new members get a full timeout
-        if deadline is not None and deadline <= reading:
+            leading.since = node_now  # new members get a full timeout
+        if deadline is not None and deadline <= node_now:
             return  # it will step down at its next tick
-        began = self._persist_began(node_id)
-        leads = f"{node_id} leads with {leading.ballot}"
+        persist_began = self._persist_began(node_id)
+        subject = f"{node_id} leads with {leading.ballot}"
         # A leader must step down if its disk hangs, or if no quorum answers it.
-        allowed = self._window + leading.disk_lag + self.bulk_time
-        if began is not None and began + allowed <= reading:
-            sentence = f"{leads}, and its persist began {reading - began:.3f} s ago"
+        max_persist_time = self._window + leading.disk_lag + self.bulk_time
+        if persist_began is not None and persist_began + max_persist_time <= node_now:
+            sentence = f"{subject}, and its persist began {node_now - persist_began:.3f} s ago"
             self._verdicts.report("leader-can-commit", sentence)
         timeout = leading.timeout
-        followers = [name for name, at in leading.answered.items() if at > reading - timeout]
-        if leading.since + timeout <= reading and not quorums.has_phase2(followers):
+        followers = [name for name, at in leading.answered.items() if at > node_now - timeout]
+        if leading.since + timeout <= node_now and not quorums.has_phase2(followers):
             names = ", ".join(sorted(followers)) or "nobody"
-            sentence = f"{leads}, and within {timeout} s only {names} answered that it follows"
+            sentence = f"{subject}, and within {timeout} s only {names} answered that it follows"
             self._verdicts.report("leader-can-commit", sentence)
 
 

@@ -42,9 +42,10 @@ class Stage:
         """The pending `amid` commands, each with the effect count at which it is due."""
 
         self._handlers: dict[type, Callable[[Any], None]] = {}
-        for kind in KINDS:  # each command is performed by the method named after its first word
-            verb = kind.form.split()[0].replace("-", "_")
-            self._handlers[kind] = getattr(self, f"_{verb}")
+        # Each command is performed by the method that is named after its first word.
+        for command_class in KINDS:
+            verb = command_class.form.split()[0].replace("-", "_")
+            self._handlers[command_class] = getattr(self, f"_{verb}")
         self.servers: dict[str, Server] = {}
         for node_id in self.cluster.node_ids:
             self.servers[node_id] = Server(self.cluster.identity(node_id), self.around)
@@ -244,6 +245,7 @@ class Stage:
         node_id = command.node_id
         server = self.known(command.node_id)
         ending = command.ending
+        # `opening` is the write to interrupt while a node that is down opens its store.
         if command.opening is not None:
             if server.is_up:
                 raise MisuseError(

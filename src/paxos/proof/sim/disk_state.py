@@ -145,20 +145,20 @@ class SimulatedFile(NamedTuple):
             return self
         sectors = list(self.sectors)
         end = offset + len(data)
-        needed = (end + SECTOR_BYTES - 1) // SECTOR_BYTES
-        sectors.extend([settled(_ZEROS)] * (needed - len(sectors)))
+        sectors_needed = (end + SECTOR_BYTES - 1) // SECTOR_BYTES
+        sectors.extend([settled(_ZEROS)] * (sectors_needed - len(sectors)))
         at = offset
         while at < end:
-            number, start = divmod(at, SECTOR_BYTES)
+            sector_index, start_in_sector = divmod(at, SECTOR_BYTES)
             written = at - offset
-            room = SECTOR_BYTES - start
+            room = SECTOR_BYTES - start_in_sector
             piece = data[written : written + room]
-            cell = sectors[number]
+            cell = sectors[sector_index]
             at += len(piece)
             if len(piece) < SECTOR_BYTES:  # keep the rest of the sector
                 before = cell.cached
-                piece = before[:start] + piece + before[start + len(piece) :]
-            sectors[number] = cell.write(piece)
+                piece = before[:start_in_sector] + piece + before[start_in_sector + len(piece) :]
+            sectors[sector_index] = cell.write(piece)
         size = self.size if end <= self.size.cached else self.size.write(end)
         return SimulatedFile(tuple(sectors), size)
 
@@ -325,18 +325,19 @@ class DiskState(NamedTuple):
         survives, all do, all but one do, only one does, or a prefix or suffix does. The remaining
         cases are random, and may repeat.
         """
-        open_cells = [cell for cell in self._cells() if not cell.is_settled]
-        if prod(len(cell.on_disk) for cell in open_cells) <= at_most:
+        unsynced_cells = [cell for cell in self._cells() if not cell.is_settled]
+        if prod(len(cell.on_disk) for cell in unsynced_cells) <= at_most:
             yield from self.power_cuts()
             return
-        count = len(open_cells)
+        count = len(unsynced_cells)
+        # A pattern says, for each unsynced cell, whether it survives.
         patterns = [[False] * count, [True] * count]
-        cells = range(count)
-        for pivot in cells:
-            all_but_one = [cell != pivot for cell in cells]
-            only_one = [cell == pivot for cell in cells]
-            prefix = [cell <= pivot for cell in cells]
-            suffix = [cell >= pivot for cell in cells]
+        indexes = range(count)
+        for pivot in indexes:
+            all_but_one = [index != pivot for index in indexes]
+            only_one = [index == pivot for index in indexes]
+            prefix = [index <= pivot for index in indexes]
+            suffix = [index >= pivot for index in indexes]
             patterns += [all_but_one, only_one, prefix, suffix]
         for pattern in patterns[:at_most]:
             yield self.power_cut(Mixture(pattern))

@@ -77,7 +77,8 @@ def find(seed: int, options: SimOptions, replays: int = MAX_REPLAYS) -> Finding:
     if broken is None:
         raise MisuseError(f"seed {seed} violates no invariant: there is nothing to shrink")
     failure = Failure(seed, broken.invariant, broken.sentence, outcome.effects)
-    line = replay_line(seed, options)
+    replay_command = replay_line(seed, options)
+    # The result is None if replaying the commands alone does not reproduce the violation.
     case = replay(cluster, commands, broken.invariant)
     if case is None and isinstance(options, LogSimOptions):
         return _find_parts(options, failure, outcome.plan)
@@ -89,35 +90,39 @@ def find(seed: int, options: SimOptions, replays: int = MAX_REPLAYS) -> Finding:
         cluster = case.cluster
         commands = case.commands
         broken = case.broken
-    text = _scenario(cluster, commands, broken, f"{heading} of: {line}")
-    return Finding(failure, line, len(commands), len(outcome.commands), text)
+    text = _scenario(cluster, commands, broken, f"{heading} of: {replay_command}")
+    return Finding(
+        failure, replay_command, steps=len(commands), was=len(outcome.commands), text=text
+    )
 
 
 def _find_parts(options: LogSimOptions, failure: Failure, plan: LogPlan) -> Finding:
     """Shrink a timing-dependent failure of a log by removing faults from its plan."""
-    kept = options.parts
+    kept = options.parts  # the numbers of the plan's parts, counted from 1, or None for all
     if kept is None:
         kept = tuple(range(1, len(plan.parts) + 1))
     original_count = len(kept)
-    size = len(kept)
+    chunk_size = len(kept)
     runs_left = MAX_RUNS
-    while size:  # remove chunks of parts, working backward
+    while chunk_size:  # remove chunks of parts, working backward
         # The last chunk may be partial, in which case `first` is negative.
-        for first in range(len(kept) - size, -size, -size):
+        for first in range(len(kept) - chunk_size, -chunk_size, -chunk_size):
             runs_left -= 1
             if runs_left <= 0:
                 break
-            fewer = kept[: max(first, 0)] + kept[first + size :]
+            fewer = kept[: max(first, 0)] + kept[first + chunk_size :]
             broken = simulate(failure.seed, replace(options, parts=fewer)).broken
             if broken is not None and broken.invariant == failure.invariant:
                 kept = fewer
-        size //= 2
+        chunk_size //= 2
     options = replace(options, parts=kept)
-    line = replay_line(failure.seed, options)
-    about = f"It depends on timing. Of {original_count} parts, {len(kept)} are enough: {line}"
-    parts = [str(part)[:WIDTH] for part in draw_log_plan(failure.seed, options).parts]
-    text = _scenario(plan.cluster, (), failure, about, *parts)
-    return Finding(failure, line, len(kept), original_count, text)
+    replay_command = replay_line(failure.seed, options)
+    heading = (
+        f"It depends on timing. Of {original_count} parts, {len(kept)} are enough: {replay_command}"
+    )
+    part_descriptions = [str(part)[:WIDTH] for part in draw_log_plan(failure.seed, options).parts]
+    text = _scenario(plan.cluster, (), failure, heading, *part_descriptions)
+    return Finding(failure, replay_command, steps=len(kept), was=original_count, text=text)
 
 
 def _scenario(
@@ -176,17 +181,17 @@ def shrink(case: Case, replays: int = MAX_REPLAYS) -> Case:
         case = shorter or case
         return shorter is not None
 
-    before = None
-    while before != case:
-        before = case
-        size = len(case.commands) // 2
-        while size:  # remove chunks of commands, working backward
+    previous_case = None
+    while previous_case != case:  # repeat until a whole pass changes nothing
+        previous_case = case
+        chunk_size = len(case.commands) // 2
+        while chunk_size:  # remove chunks of commands, working backward
             end = len(case.commands)
             while end > 0:
-                begin = max(0, end - size)
+                begin = max(0, end - chunk_size)
                 improves(case.cluster, case.commands[:begin] + case.commands[end:])
                 end = min(begin, len(case.commands))
-            size //= 2
+            chunk_size //= 2
         for node_id in reversed(case.cluster.node_ids):  # remove nodes, with their commands
             rest = [command for command in case.commands if node_id not in command.about]
             for cluster in _without(case.cluster, node_id):

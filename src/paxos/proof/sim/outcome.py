@@ -75,25 +75,25 @@ def simulate(
         plan = draw_plan(seed, options)
     run = Run(plan)
     driver = LogWorkload(run, plan) if isinstance(plan, LogPlan) else Application(run, plan)
-    broken = run.verdicts.broken
+    violations = run.verdicts.broken  # the checkers append to this list during the run
     try:
         run.begin(driver, listen)
         run.time.run_until(run.plan.lasts)
-        if not broken:
+        if not violations:
             driver.check_progress()
     except Exception as error:  # noqa: BLE001 - any exception is a violation
-        broken.append(surprise(error))
+        violations.append(surprise(error))
     if run.stage.effects > 1000:  # only a busy run counts as a test of this claim
         run.verdicts.reach("talk-ends")
-    log = driver if isinstance(driver, LogWorkload) else None
+    log_workload = driver if isinstance(driver, LogWorkload) else None
     return RunOutcome(
         plan=run.plan,
         commands=tuple(run.commands),
         effects=run.stage.effects,
-        broken=broken[0] if broken else None,
+        broken=violations[0] if violations else None,
         reached=run.stage.checker.reached,
         happened=run.time.happened,
         took=run.took,
-        histories=dict(log.histories.events) if log else {},
-        slots=log.members.checker.witness.chosen_below if log else None,
+        histories=dict(log_workload.histories.events) if log_workload else {},
+        slots=log_workload.members.checker.witness.chosen_below if log_workload else None,
     )

@@ -233,21 +233,21 @@ def draw_plan(seed: int, options: SimOptions) -> Plan:
     rng = rng_for(seed, "faults")
     is_storm = cluster.kind is Kind.NODE and rng.random() < 0.5
     faults = _draw_kinds(rng, options.faults, is_storm=is_storm)
-    lasts = instant(WINDOW * rng.choice((2, 4, 8)) * rng.uniform(0.5, 1.5))
+    duration = instant(WINDOW * rng.choice((2, 4, 8)) * rng.uniform(0.5, 1.5))
     nodes = cluster.node_ids
-    periods = _draw_storm(rng, faults) if is_storm else draw_periods(rng, nodes, faults, lasts)
+    periods = _draw_storm(rng, faults) if is_storm else draw_periods(rng, nodes, faults, duration)
     drifts = draw_drifts(rng, nodes, faults)
-    rot = _draw_rot(rng, cluster, faults, lasts)
-    injections = (*drifts, *rot, *draw_transient_faults(rng, nodes, faults, lasts))
+    rot = _draw_rot(rng, cluster, faults, duration)
+    injections = (*drifts, *rot, *draw_transient_faults(rng, nodes, faults, duration))
     rotten = [planned.node for planned in rot]
     healed = _draw_healed(rng, cluster, faults, rotten)
     if Fault.OPENING in options.faults and not is_storm:
-        crashes = tuple(draw_crashes_in_openings(rng_for(seed, "openings"), nodes, lasts))
+        crashes = tuple(draw_crashes_in_openings(rng_for(seed, "openings"), nodes, duration))
         if crashes:
             faults += (Fault.OPENING,)
             injections += crashes
     rng = rng_for(seed, "values")
-    requests = _draw_requests(rng, cluster, lasts, is_storm=is_storm)
+    requests = _draw_requests(rng, cluster, duration, is_storm=is_storm)
     resend_interval = instant(WINDOW * rng.uniform(0.1, 1.0))
     retry = rng.choice((0.0, 0.05, 0.1))
     unhealthy: dict[str, Outage] = {}
@@ -266,7 +266,7 @@ def draw_plan(seed: int, options: SimOptions) -> Plan:
         resend_interval=resend_interval,
         retry=retry,
         impatient=Fault.KILL in faults and not is_storm,
-        lasts=lasts,
+        lasts=duration,
         healed=healed,
         unhealthy=unhealthy,
         afterwards=late_proposers,
@@ -284,17 +284,17 @@ def rng_for(seed: int, purpose: str) -> random.Random:
 
 def _draw_cluster(rng: random.Random, seed: int, options: SimOptions) -> ClusterModel:
     """Generate a cluster. Some have flexible quorums, or a proposer that is not a member."""
-    total = rng.randint(options.fewest, options.most)
+    member_count = rng.randint(options.fewest, options.most)
     kind = rng.choice(tuple(Kind)) if options.kind is None else Kind(options.kind)
     phase1 = phase2 = None
-    if rng.random() < 0.4:
-        phase1 = rng.randint(1, total)
-        phase2 = rng.randint(total + 1 - phase1, total)
-    names = string.ascii_uppercase[: total + 1]
+    if rng.random() < 0.4:  # flexible quorums, with sizes that make them intersect
+        phase1 = rng.randint(1, member_count)
+        phase2 = rng.randint(member_count + 1 - phase1, member_count)
+    names = string.ascii_uppercase[: member_count + 1]  # one extra, for a nonmember proposer
     return ClusterModel(
-        members=tuple(names[:total]),
+        members=tuple(names[:member_count]),
         kind=kind,
-        proposers=tuple(names[total:]) if rng.random() < 0.15 else (),
+        proposers=tuple(names[member_count:]) if rng.random() < 0.15 else (),
         phase1=phase1,
         phase2=phase2,
         breaks=options.breaks,
@@ -340,23 +340,23 @@ def draw_periods(
 ) -> tuple[Period, ...]:
     """Generate periods of bad conditions, mixed with good ones that allow some progress."""
     periods: list[Period] = []
-    cuts = [fault for fault in faults if fault in CUTS]
+    cut_faults = [fault for fault in faults if fault in CUTS]
     cluster_wide_probability = rng.choice((0.4, 0.7, 1.0))
     mean_length = WINDOW * rng.choice((0.5, 1.0, 2.0))
     at = 0.0
     while at < lasts:
-        active = [
+        active_faults = [
             fault
             for fault in faults
             if fault not in CLUSTER_WIDE or rng.random() < cluster_wide_probability
         ]
-        conditions = _draw_conditions(rng, active, nodes, types)
+        conditions = _draw_conditions(rng, active_faults, nodes, types)
         cut: Fault | None = None
-        links: tuple[Link, ...] = ()
-        if cuts and rng.random() < 0.6:
-            cut = rng.choice(cuts)
-            links = _draw_links(rng, cut, nodes)
-        periods.append(Period(at, conditions, cut, links))
+        cut_links: tuple[Link, ...] = ()
+        if cut_faults and rng.random() < 0.6:
+            cut = rng.choice(cut_faults)
+            cut_links = _draw_links(rng, cut, nodes)
+        periods.append(Period(at, conditions, cut, cut_links))
         at = instant(at + mean_length * rng.uniform(0.5, 1.5))
     return tuple(periods)
 
@@ -365,15 +365,15 @@ def _draw_conditions(
     rng: random.Random, faults: Sequence[Fault], nodes: Sequence[str], types: Sequence[type]
 ) -> Conditions:
     """Generate the behavior of the network and the disks for one period. Times are in seconds."""
-    slowest = rng.choice((0.005, 0.02, 0.1))
+    max_latency = rng.choice((0.005, 0.02, 0.1))
     if Fault.REORDER in faults:
-        slowest = rng.choice((0.03, 0.1, 0.3))
-    sync = (0.001, rng.choice((0.002, 0.01, 0.03)))
+        max_latency = rng.choice((0.03, 0.1, 0.3))
+    sync_time_range = (0.001, rng.choice((0.002, 0.01, 0.03)))
     if Fault.SLOW in faults:
-        sync = rng.choice(((0.1, 0.25), (WINDOW, 5 * WINDOW)))
+        sync_time_range = rng.choice(((0.1, 0.25), (WINDOW, 5 * WINDOW)))
     return Conditions(
-        latency=(0.001, slowest),
-        sync=sync,
+        latency=(0.001, max_latency),
+        sync=sync_time_range,
         in_order=Fault.REORDER not in faults,
         repeats=rng.choice((0.05, 0.2, 0.5)) if Fault.REPEAT in faults else 0.0,
         loss=_draw_probabilities(rng, types) if Fault.LOSS in faults else {},
@@ -419,8 +419,8 @@ def draw_transient_faults(
     if not transient:
         return
     faults_per_window = rng.choice((0.3, 1.0, 3.0))
-    total = 1 + int(lasts / WINDOW * faults_per_window)
-    for _ in range(total):
+    fault_count = 1 + int(lasts / WINDOW * faults_per_window)
+    for _ in range(fault_count):
         fault = rng.choice(transient)
         node = rng.choice(nodes)
         is_triggered_by_effect = fault is Fault.TEAR or rng.random() < 0.6
@@ -438,8 +438,10 @@ def draw_transient_faults(
             ending = rng.choice(POWER_CUTS)
         else:
             ending = rng.choice(KILLS)
-        ahead = instant(WINDOW * rng.uniform(0.5, 5.0)) if fault is Fault.JUMP else 0.0
-        yield Injection(fault, node, at, effect, duration, ending, ahead=ahead)
+        clock_jump = instant(WINDOW * rng.uniform(0.5, 5.0)) if fault is Fault.JUMP else 0.0
+        yield Injection(
+            fault, node, at=at, effect=effect, lasts=duration, ending=ending, ahead=clock_jump
+        )
 
 
 def draw_crashes_in_openings(
@@ -488,19 +490,19 @@ def _draw_links(rng: random.Random, fault: Fault, nodes: Sequence[str]) -> tuple
     if len(nodes) < 2:
         return ()
     shuffled = rng.sample(nodes, len(nodes))
-    half = rng.randint(1, len(nodes) - 1)
+    split = rng.randint(1, len(nodes) - 1)
     match fault:
         case Fault.ONE_WAY:
             return ((shuffled[0], shuffled[1]),)
         case Fault.LINK:
             return between(shuffled[:1], shuffled[1:2])
         case Fault.PARTITION:
-            return between(shuffled[:half], shuffled[half:])
+            return between(shuffled[:split], shuffled[split:])
         case Fault.BRIDGE:  # the first node still reaches both sides
-            return between(shuffled[1:half], shuffled[half:])
+            return between(shuffled[1:split], shuffled[split:])
         case _:
-            share = rng.choice((0.2, 0.5, 0.8))
-            return tuple(link for link in permutations(nodes, 2) if rng.random() < share)
+            cut_probability = rng.choice((0.2, 0.5, 0.8))
+            return tuple(link for link in permutations(nodes, 2) if rng.random() < cut_probability)
 
 
 def between(some: Sequence[str], others: Sequence[str]) -> tuple[Link, ...]:
@@ -524,22 +526,22 @@ def _draw_requests(
 ) -> tuple[ValueRequest, ...]:
     """Generate the proposal requests. Nodes without heartbeats need many, as they never retry."""
     nodes = cluster.node_ids
-    until = lasts
+    latest_time = lasts
     if not is_storm:
         nodes = tuple(rng.sample(nodes, rng.randint(1, len(nodes))))
     if cluster.kind is Kind.NODE:
         interval = 0.05 if is_storm else rng.choice((0.05, 0.1, 0.3))
-        total = 1 + int(lasts / interval)
+        request_count = 1 + int(lasts / interval)
     else:
-        total = rng.randint(1, 2 * len(nodes))
-        until = lasts * rng.choice((0.1, 0.5, 1.0))
+        request_count = rng.randint(1, 2 * len(nodes))
+        latest_time = lasts * rng.choice((0.1, 0.5, 1.0))
     values = VALUES[: rng.randint(1, len(VALUES))]
     requests: list[ValueRequest] = []
-    for _ in range(total):
+    for _ in range(request_count):
         node = rng.choice(nodes)
         own_value = VALUES[nodes.index(node) % len(VALUES)]
         value = own_value if is_storm else rng.choice(values)
-        requests.append(ValueRequest(draw_time(rng, until), node, value))
+        requests.append(ValueRequest(draw_time(rng, latest_time), node, value))
     return tuple(requests)
 
 

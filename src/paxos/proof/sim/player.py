@@ -72,22 +72,23 @@ def play(text: str) -> Player:
             number.
     """
     blocks = parse(text)
-    first = next((line for block in blocks for line in block.commands), None)
-    if first is None:
+    opening_line = next((line for block in blocks for line in block.commands), None)
+    if opening_line is None:
         raise MisuseError("there is no command in this scenario: begin with cluster node A B C")
-    cluster = numbered(first, lambda line: parse_opening(line.text))
+    # The first command describes the cluster. `numbered` adds the line number to any error.
+    cluster = numbered(opening_line, lambda line: parse_opening(line.text))
     player = Player(cluster)
 
     def output_of(line: Line) -> list[str]:
-        if line == first:
+        if line == opening_line:
             return [_text_of_cluster(cluster)]
         return [] if player.has_failed else player.perform_or_fail(line.text)
 
-    played: list[Block] = []
+    transcript_blocks: list[Block] = []
     for block in blocks:
         if not player.has_failed:
-            played += rewrite([block], output_of)
-    player.text = render(played)
+            transcript_blocks += rewrite([block], output_of)
+    player.text = render(transcript_blocks)
     return player
 
 
@@ -204,8 +205,8 @@ class Player:
             The lines of output, up to any exception. If the command changes nothing, the only line
                 starts with "no effect".
         """
-        first = len(self.commands)
-        before = self._state()
+        commands_before = len(self.commands)
+        state_before = self._state()
         try:
             output = self.perform(line)
         except MisuseError:
@@ -213,11 +214,11 @@ class Player:
         except Exception as error:  # noqa: BLE001 - the transcript shows it in context
             self.has_failed = True
             self._break(surprise(error))
-            steps = [str(command) for command in self.commands[first:]]
+            steps = [str(command) for command in self.commands[commands_before:]]
             if steps == [line]:  # only a macro needs its steps listed
                 steps = []
             return [*steps, *self._narrator.take()]
-        if not output and self._state() == before:
+        if not output and self._state() == state_before:
             return [f"{NO_EFFECT} {line}"]
         return output
 
@@ -289,14 +290,14 @@ class Player:
             return journal.lines
         end = self.now + seconds
         while True:
-            due = {node_id: self._due(server) for node_id, server in self.servers.items()}
-            at = commands.At(min(*due.values(), end))
-            self._step(at)
-            journal.time = str(at)
-            if min(due.values()) > end:
+            deadlines = {node_id: self._due(server) for node_id, server in self.servers.items()}
+            advance_clock = commands.At(min(*deadlines.values(), end))
+            self._step(advance_clock)
+            journal.time = str(advance_clock)
+            if min(deadlines.values()) > end:
                 return journal.lines
-            for node_id, deadline in due.items():
-                if deadline == at.seconds:
+            for node_id, deadline in deadlines.items():
+                if deadline == advance_clock.seconds:
                     self._journaled(journal, commands.TickNode(node_id))
             self._deliver_all(journal)
 

@@ -95,7 +95,7 @@ class Run:
 
         self._stopping: set[str] = set()
         self._fault_actions: tuple[Action, ...] = ()
-        self._at_effects: list[Injection] = []
+        self._faults_at_effects: list[Injection] = []
         self._rng = rng_for(plan.seed, "interrupts")
         self._interrupt_interval = self._rng.choice(BETWEEN_INTERRUPTS)
         self._next_interrupt = 0.0
@@ -116,6 +116,7 @@ class Run:
             self.time.put(period.at, self.time.begin_period, period)
         own_actions = (self._inject, self.restart, self.time.free, self._regain_handles)
         driver_actions = driver.begin()
+        # These are the scheduled actions that `heal` cancels.
         self._fault_actions = (*own_actions, *driver_actions)
         for node_id in cluster.node_ids:
             self.do(node_id, commands.Hang(node_id))  # the timeline decides when persists end
@@ -123,10 +124,13 @@ class Run:
             if planned.at is not None:
                 self.time.put(planned.at, self._inject, planned)
         # The other faults are triggered by the number of effects, and not by the time.
-        at_effects = [planned for planned in reversed(self.plan.injections) if planned.at is None]
-        self._at_effects = sorted(at_effects, key=lambda planned: planned.effect)
+        effect_triggered = [
+            planned for planned in reversed(self.plan.injections) if planned.at is None
+        ]
+        self._faults_at_effects = sorted(effect_triggered, key=lambda planned: planned.effect)
         for node_id in cluster.node_ids:
             self._wake(node_id)
+        # A server calls `ring` between two effects, when the alarm goes off.
         self.stage.around.ring = self._interrupt
         self._set_alarm()
 
@@ -137,19 +141,20 @@ class Run:
 
     def heal(self, down: Sequence[str] = ()) -> None:
         """End all faults, and restart all nodes except those in `down`."""
-        self._at_effects.clear()
+        self._faults_at_effects.clear()
         self.time.calm(self._fault_actions)
         for node_id, server in self.stage.servers.items():
             self.time.schedules[node_id].paused_until = 0.0
             self.time.free(node_id)
-            if server.disk.refused is not None:
+            if server.disk.refused is not None:  # the node is out of file handles
                 self._regain_handles(node_id)
-            if server.clock.rate != 1.0:
+            if server.clock.rate != 1.0:  # the liveness limits allow for a drift of 10%
                 self._set_clock(node_id, round(self.time.rng.uniform(0.9, 1.1), 3))
         for node_id, server in self.stage.servers.items():
             disk = server.disk
-            is_broken = disk.fault is not None or disk.taken_by_a_write is not None
-            if is_broken or server.has_failed or node_id in self._stopping | self.lost:
+            # `taken_by_a_write` limits the bytes that each write stores.
+            is_disk_faulty = disk.fault is not None or disk.taken_by_a_write is not None
+            if is_disk_faulty or server.has_failed or node_id in self._stopping | self.lost:
                 self.crash(node_id)
             if node_id not in down:
                 self.restart(node_id)
@@ -262,11 +267,11 @@ class Run:
 
         If `faults` is not empty, only those kinds are considered.
         """
-        for planned in self._at_effects:
+        for planned in self._faults_at_effects:
             if planned.effect > self.stage.effects:
                 break
             if (not faults or planned.fault in faults) and self._can_inject(planned, node_id):
-                self._at_effects.remove(planned)
+                self._faults_at_effects.remove(planned)
                 return planned
         return None
 
@@ -276,7 +281,7 @@ class Run:
         effects = self.stage.effects
         if self._next_interrupt <= effects:
             self._next_interrupt = effects + self._interrupt_interval * self._rng.uniform(0.1, 1.9)
-        later = [planned.effect for planned in self._at_effects if planned.effect > effects]
+        later = [planned.effect for planned in self._faults_at_effects if planned.effect > effects]
         self.stage.around.alarm = min([self._next_interrupt, *later])
 
     def _interrupt(self, node_id: str) -> None:
@@ -317,16 +322,16 @@ class Run:
         if planned.at_leader:
             node_id = self.stage.leaders.newest or node_id
         fault = planned.fault
-        over_at = round(self.time.now + planned.lasts, 6)
+        ends_at = round(self.time.now + planned.lasts, 6)
         schedule = self.time.schedules[node_id]
         if fault is Fault.PAUSE:
-            schedule.paused_until = max(schedule.paused_until, over_at)
+            schedule.paused_until = max(schedule.paused_until, ends_at)
         elif fault is Fault.HANG:
             schedule.hangs = True
-            self.time.put(over_at, self.time.free, node_id)
+            self.time.put(ends_at, self.time.free, node_id)
         elif fault is Fault.NO_HANDLES:
             self.do(node_id, SetHandles(node_id, "none"))
-            self.time.put(over_at, self._regain_handles, node_id)
+            self.time.put(ends_at, self._regain_handles, node_id)
         elif fault is Fault.DRIFT:
             self._set_clock(node_id, planned.rate)
             self.time.happened[fault] += 1
@@ -339,7 +344,7 @@ class Run:
             self._damage_disk(node_id, planned)
         else:
             self._end(node_id, planned)
-            self.time.put(over_at, self.restart, node_id)
+            self.time.put(ends_at, self.restart, node_id)
 
     def _end(self, node_id: str, planned: Injection) -> None:
         """Inject a fault after which the process must restart."""
@@ -351,7 +356,7 @@ class Run:
         elif fault is Fault.OPENING:  # crash the node, then crash it again during startup
             self.crash(node_id)
             if node_id not in self.rotten:  # otherwise, opening fails before any write
-                self.do(node_id, commands.Crash(node_id, planned.ending, planned.write))
+                self.do(node_id, commands.Crash(node_id, planned.ending, opening=planned.write))
                 self.time.happened[fault] += 1
         elif fault is Fault.STOP:
             if self.process(node_id) is not None:
@@ -373,9 +378,10 @@ class Run:
             self.time.happened[Fault.WIPE] += 1
             return
         try:
-            self.do(node_id, commands.Rot(node_id, planned.step or 0))
+            nth_sector = planned.step or 0  # for bit rot, `step` selects the sector
+            self.do(node_id, commands.Rot(node_id, nth_sector))
         except MisuseError:  # a crash discarded the data that was synced last
-            self.commands.pop()
+            self.commands.pop()  # `do` has already recorded the impossible command
         else:
             self.rotten.add(node_id)
         self.time.put(self.time.now, self.restart, node_id)
@@ -401,6 +407,7 @@ class Run:
         """Kill a node's process if it has one, and cut the power if `ending` says so."""
         server = self.stage.servers[node_id]
         if ending is commands.Ending.POWER_TORN and not server.can_be_torn:
+            # Nothing is unsynced, so this becomes a plain power cut.
             fault = Fault.POWER
             ending = commands.Ending.POWER_OLD
         if server.is_up or ending.is_power_cut:

@@ -244,7 +244,7 @@ class Server(World[State]):
         except StorageError as error:
             self._end(error)
         except _CrashedError:
-            pass
+            pass  # a fault killed the process between two effects
 
     def finish_hung_work(self) -> None:
         """Complete any disk work that was held up by a hang."""
@@ -281,7 +281,8 @@ class Server(World[State]):
                 self.cut_off = ()
         except FaultError as error:
             done = JobDone(job, error=error)
-        if done.error or isinstance(work, CloseStore):  # may be partly saved
+        if done.error or isinstance(work, CloseStore):
+            # The work was not acknowledged, but some of it may have reached the disk.
             self.cut_off += (work,)
         self.acknowledged = self.memory.state
         self.repair_disk()
@@ -444,9 +445,12 @@ class Server(World[State]):
         """
         with self._dry_run() as record:
             self._open()
-        write_calls = [index for index, method in enumerate(record.methods) if method == "write_at"]
-        if write <= len(write_calls):
-            completed_calls = write_calls[write - 1]
+        # The dry run has recorded every disk call, and the disk's states along the way.
+        write_indexes = [
+            index for index, method in enumerate(record.methods) if method == "write_at"
+        ]
+        if write <= len(write_indexes):
+            completed_calls = write_indexes[write - 1]
             if ending is not Ending.KILL_UNWRITTEN:
                 completed_calls += 1  # the write itself
             history = zip(record.moments, record.after, strict=True)

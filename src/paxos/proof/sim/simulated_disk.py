@@ -180,16 +180,20 @@ class SimulatedDisk:
         """
         if self.newest is None:
             raise MisuseError("nothing was ever synced on this disk: save something first")
-        number, written = self.newest
-        file = self.state.files[number] if number < len(self.state.files) else SimulatedFile()
-        sectors = [sector for sector in written if sector < len(file.sectors)]
-        if not sectors:
+        file_number, synced_sectors = self.newest
+        file = (
+            self.state.files[file_number]
+            if file_number < len(self.state.files)
+            else SimulatedFile()
+        )
+        surviving_sectors = [sector for sector in synced_sectors if sector < len(file.sectors)]
+        if not surviving_sectors:
             raise MisuseError("a crash discarded the last synced data: save something first")
-        sector = sectors[nth % len(sectors)]
+        sector = surviving_sectors[nth % len(surviving_sectors)]
         first_byte = file.sectors[sector].cached[0]
         flipped = bytes([first_byte ^ 0xFF])
         damaged = file.damage(sector * SECTOR_BYTES, flipped)
-        self._set_state(self.state.with_file(number, damaged))
+        self._set_state(self.state.with_file(file_number, damaged))
 
     def make_dir(self, path: Path) -> None:
         """Create a directory, unless it exists."""

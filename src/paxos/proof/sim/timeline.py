@@ -82,13 +82,13 @@ class Timeline:
         `done` is evaluated at the start, and then whenever `changes` is incremented.
         """
         queue = self._queue
-        changes = -1
+        changes_seen = -1  # differs from any count, so that `done` is evaluated at the start
         while not self._is_over():
-            if changes != self.changes:
-                changes = self.changes
+            if changes_seen != self.changes:
+                changes_seen = self.changes
                 if done():
                     return True
-            if not queue or queue[0][0] > until:
+            if not queue or queue[0][0] > until:  # the time of the earliest event
                 break
             self.now, _, action, args = heapq.heappop(queue)
             action(*args)
@@ -113,11 +113,11 @@ class Timeline:
         self._is_calm = True
         self.network.set_conditions(CALM)
         self.network.latest.clear()  # new messages may overtake those in flight
-        old = sorted(self._queue)
+        scheduled = sorted(self._queue)
         self._queue[:] = []
-        pauses = {schedule.paused_until for schedule in self.schedules.values()}
-        for planned, _, action, args in old:
-            at = self.now if planned in pauses else planned  # pauses end at once
+        pause_ends = {schedule.paused_until for schedule in self.schedules.values()}
+        for planned_at, _, action, args in scheduled:
+            at = self.now if planned_at in pause_ends else planned_at  # pauses end at once
             if action == self.arrive:
                 if self.rng.random() < 0.5:
                     self.put_in(self.rng.uniform(*CALM.latency), action, *args)
@@ -241,16 +241,18 @@ class Network:
         """Return a message's arrival times: none if it is lost, and two if it is duplicated."""
         conditions = self.conditions
         rng = self._rng
-        kind = type(cast("object", envelope.message))
+        message_type = type(cast("object", envelope.message))
         link = (envelope.sender.node_id, envelope.recipient)
-        loss = max(conditions.loss.get(kind, 0.0), conditions.bad_links.get(link, 0.0))
+        loss_probability = max(
+            conditions.loss.get(message_type, 0.0), conditions.bad_links.get(link, 0.0)
+        )
         copies = 2 if conditions.repeats and rng.random() < conditions.repeats else 1
         arrivals: list[float] = []
         for _ in range(copies):
-            if loss and rng.random() < loss:
+            if loss_probability and rng.random() < loss_probability:
                 self._happened[Fault.LOSS] += 1
             else:
-                arrivals.append(self._arrival(link, now, conditions.late.get(kind, 0.0)))
+                arrivals.append(self._arrival(link, now, conditions.late.get(message_type, 0.0)))
         if len(arrivals) > 1:
             self._happened[Fault.REPEAT] += 1
         return arrivals
@@ -261,12 +263,12 @@ class Network:
         rng = self._rng
         low, high = conditions.latency
         at: float = now + low * (high / low) ** rng.random()  # log-uniform
-        latest = self.latest.get(link, 0.0)
+        latest_arrival = self.latest.get(link, 0.0)
         if conditions.in_order:
-            at = max(at, latest)
-        elif at < latest:
+            at = max(at, latest_arrival)
+        elif at < latest_arrival:
             self._happened[Fault.REORDER] += 1
-        self.latest[link] = max(at, latest)
+        self.latest[link] = max(at, latest_arrival)
         if late and rng.random() < late:
             # A delayed message does not hold up later ones, as if it took another route.
             at += rng.uniform(*conditions.delay)

@@ -146,6 +146,7 @@ class Application:
         run.heal(down)
         for node_id, outage in plan.unhealthy.items():
             run.inject_permanent(node_id, outage)
+        # These nodes propose new values after the faults have ended.
         for number, node_id in enumerate(plan.afterwards):
             self.propose(node_id, f"late{number}")
         was_decided = self._all_know()
@@ -207,6 +208,7 @@ class Application:
         if not ended():
             self.restart(node_id)
         self.propose(node_id, f"last{node_id}")
+        # Wait for one election timeout, with a tick after each third of it.
         for _ in range(3):
             if run.time.run_until(run.time.now + self._window / 3, ended):
                 return

@@ -83,6 +83,7 @@ class Calls:
         # Commands carry no call numbers, so the reply gets its number back here.
         number = call.number
         self._next_callback = lambda reply: callback(replace(reply, number=number))
+        # The node collects calls for `plan.turn` seconds. The first call starts that turn.
         if node_id not in self._batching:
             self._batching.add(node_id)
             self._run.put_for(node_id, self.plan.turn, self._end_turn, node_id)
@@ -140,8 +141,9 @@ class ClientTransport:
         self._time = calls.time
         self._rng = rng
         self._profile = profile or calls.plan.profile
-        addresses = {node_id: node_id for node_id in members}
-        self._caller = calls.plan.cluster.breakage.part(Caller)(
+        addresses = {node_id: node_id for node_id in members}  # a node's ID is also its address
+        caller_class = calls.plan.cluster.breakage.part(Caller)  # `Caller`, or a mutant of it
+        self._caller = caller_class(
             addresses, rng.choice(members), pinned=False, silence=self._profile.silence, rng=rng
         )
         self._callbacks: dict[PendingOperation, Action | None] = {}
@@ -211,7 +213,8 @@ class ClientTransport:
             self._end(operation)
         if now < caller.deadline < self._wakes_at:
             self._wakes_at = caller.deadline
-            at = math.floor(caller.deadline * 1e6 + 1) / 1e6  # never before the deadline
+            # Use the next whole microsecond, so that the timer never fires early.
+            at = math.floor(caller.deadline * 1e6 + 1) / 1e6
             self._time.put(at, self._wake)
 
     def _wake(self) -> None:
@@ -271,7 +274,7 @@ class ClientTransport:
         def arrive() -> None:
             node_id = connection.node_id
             if connection.is_rejected or self._calls.run_of(node_id) != connection.process:
-                return
+                return  # rejected, or the process that accepted the connection is gone
             self._calls.ask(node_id, call, send_reply, connection.number)
 
         self._travel(connection, _TO_NODE, arrive)

@@ -238,19 +238,19 @@ class LogChecker(Checker):
         if question not in self.waiting:
             self._verdicts.report("calls-are-answered", f"{node_id} answers again: {reply}")
             return
-        _, needed, rounds = self.waiting.pop(question)
+        _, applied_below_at_call, rounds_at_call = self.waiting.pop(question)
         match question.call, reply:
             case calls.Submit(_, data), calls.NotLeader() | calls.Overloaded() | calls.Declined():
                 self.ledger.refused(data)
             case calls.Ask(query=query, stale=False), calls.Answered() if query.startswith(WATCHED):
                 pass  # a long poll's reply does not say which slots it reflects
             case calls.Ask(stale=False), calls.Answered(_, outcome):
-                self.ledger.read(node_id, outcome.sequence, needed)
+                self.ledger.read(node_id, outcome.sequence, applied_below_at_call)
                 service = service_of(self._stage.servers[node_id])
                 if service is None or not service.leads:
                     self._verdicts.reach("reads-are-fresh")
-                elif self._cluster.lease and service.node.reads.last_round == rounds:
-                    self._verdicts.reach("leases-hold")
+                elif self._cluster.lease and service.node.reads.last_round == rounds_at_call:
+                    self._verdicts.reach("leases-hold")  # answered without a new read round
             case _, calls.Unclear():
                 self._verdicts.reach("calls-are-answered")
             case _:
@@ -315,14 +315,14 @@ class Ledger:
             sentence = f"{node_id} applies slot {slot}, and {applied.expected} is next"
             self._verdicts.report("in-order", sentence)
             return
-        if slot == self.applied_below:
+        if slot == self.applied_below:  # no node has applied this slot before
             self.applied_below = slot + 1
             if isinstance(entry, Commands):
-                self._applied_first(slot, entry, applied.outcomes)
+                self._check_first_application(slot, entry, applied.outcomes)
         first_digest = self._digests.setdefault(slot + 1, applied.digest)
         if first_digest != applied.digest:
-            other = f"with another outcome than the first node that did: {applied.outcomes}"
-            sentence = f"{node_id} has applied slot {slot}, {entry}, {other}"
+            difference = f"with another outcome than the first node that did: {applied.outcomes}"
+            sentence = f"{node_id} has applied slot {slot}, {entry}, {difference}"
             self._verdicts.report("same-state", sentence)
 
     def on_restored(self, on: commands.TookOn) -> None:
@@ -350,10 +350,13 @@ class Ledger:
             sentence = f"{node_id} answers a read from slot {slot}, and {before}"
             self._verdicts.report("reads-are-fresh", sentence)
 
-    def _applied_first(self, slot: int, entry: Commands[bytes], outcomes: list[Outcome]) -> None:
+    def _check_first_application(
+        self, slot: int, entry: Commands[bytes], outcomes: list[Outcome]
+    ) -> None:
         """Check, when the first node applies a slot, that no command takes effect too often."""
         for data in entry.commands:
-            # A new cluster's leader proposes the activations that record its origin on its own.
+            # Skip the activations that no client submitted: a new cluster's leader proposes
+            # them on its own, to record the cluster's origin.
             if self.asked[data] or not isinstance(decode_request(data), ActivateVersion):
                 self._chosen[data] += 1
                 self._check_count(data)

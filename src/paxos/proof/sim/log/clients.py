@@ -52,7 +52,10 @@ class SimulatedClient:
         self._profile = calls.plan.profile
         self._histories = histories
         self._lanes = [f"{self.prefix}{number}.{lane}.0" for lane in range(self._profile.pipeline)]
-        """The client's process names in the history that have no operation in flight."""
+        """The client's process names in the history that have no operation in flight.
+
+        Each name has the form `CLIENT.LANE.GENERATION`.
+        """
 
         self._values = (f"{'abcdefgh'[number]}{serial}" for serial in count(1))
         """An endless supply of values that no other client writes."""
@@ -76,6 +79,7 @@ class SimulatedClient:
         """Start an operation, and record its invocation `event` and its completion."""
 
         def ended() -> None:
+            # The status "fail" means no effect, and "info" means that the outcome is unknown.
             process = event.process
             if isinstance(operation.reply, Answered):
                 status, value = read(operation.reply.outcome)
@@ -166,7 +170,12 @@ class SimulatedObjectClient(SimulatedClient):
     prefix = "user"
 
     def _draw(self, process: str) -> None:
-        draws = (self._of_the_dict, self._of_the_dict, self._of_the_counter, self._of_the_queue)
+        draws = (
+            self._draw_dict_task,
+            self._draw_dict_task,
+            self._draw_counter_task,
+            self._draw_queue_task,
+        )
         task = self._rng.choice(draws)()
         event = Event(process, "invoke", task.f, task.key, task.value)
 
@@ -175,12 +184,12 @@ class SimulatedObjectClient(SimulatedClient):
 
         self._invoke(task.model, event, operation_of(task.call), read)
 
-    def _of_the_dict(self) -> Task:
+    def _draw_dict_task(self) -> Task:
         """Draw an operation on one of the two keys of the shared dict."""
         key = f"k{self._rng.randrange(2)}"
-        place = f"{DICT[0]}/{key}"
-        raw = _encode(key)
-        before = self._seen.get(key)
+        history_key = f"{DICT[0]}/{key}"
+        encoded_key = _encode(key)
+        last_seen = self._seen.get(key)
         match self._rng.choice(("get", "get", "put", "cas", "delete")):
             case "get":
 
@@ -188,20 +197,24 @@ class SimulatedObjectClient(SimulatedClient):
                     self._seen[key] = _text(answer)
                     return self._seen[key]
 
-                return Task("kv", "get", place, UNSET, Objects.get.call(*DICT, raw), read)
+                return Task(
+                    "kv", "get", history_key, UNSET, Objects.get.call(*DICT, encoded_key), read
+                )
             case "put":
                 item = next(self._values)
-                call = Objects.put.call(*DICT, raw, _encode(item))
-                return Task("kv", "put", place, item, call)
+                call = Objects.put.call(*DICT, encoded_key, _encode(item))
+                return Task("kv", "put", history_key, item, call)
             case "cas":
                 item = next(self._values)
-                old = None if before is None else _encode(before)
-                replaced = Objects.replace.call(*DICT, raw, old, _encode(item))
-                return Task("kv", "cas", place, (before, item), replaced, _only_false)
+                expected = None if last_seen is None else _encode(last_seen)
+                cas_call = Objects.replace.call(*DICT, encoded_key, expected, _encode(item))
+                return Task("kv", "cas", history_key, (last_seen, item), cas_call, _only_false)
             case _:
-                return Task("kv", "delete", place, UNSET, Objects.remove.call(*DICT, raw))
+                return Task(
+                    "kv", "delete", history_key, UNSET, Objects.remove.call(*DICT, encoded_key)
+                )
 
-    def _of_the_counter(self) -> Task:
+    def _draw_counter_task(self) -> Task:
         name, _ = COUNTER
         if self._rng.random() < 0.3:
             call = Objects.get.call(*COUNTER, ONLY)
@@ -209,7 +222,7 @@ class SimulatedObjectClient(SimulatedClient):
         amount = self._rng.randint(-2, 5)
         return Task("counter", "add", name, amount, Objects.add.call(*COUNTER, amount), int)
 
-    def _of_the_queue(self) -> Task:
+    def _draw_queue_task(self) -> Task:
         name, _ = QUEUE
         if self._rng.random() < 0.5:
             return Task("queue", "pop", name, UNSET, Objects.pop_first.call(*QUEUE), _text)

@@ -232,11 +232,11 @@ def _parse_call(words: Sequence[str]) -> LogCall:
         case ["members", *rest]:
             return _parse_members(rest)
         case ["transfer", node_id, *_]:
-            return calls.AskForTransfer(0, parse_node_id(node_id))
+            return calls.AskForTransfer(number=0, node_id=parse_node_id(node_id))
         case ["activate", version, *_]:
-            return calls.AskToActivate(0, int(version))
+            return calls.AskToActivate(number=0, version=int(version))
         case ["status", *_]:
-            return calls.AskLogStatus(0)
+            return calls.AskLogStatus(number=0)
         case ["open", number, *_]:
             return _submit(sessions.OpenSession(int(number)))
         case ["close", session, *_]:
@@ -272,19 +272,19 @@ def _parse_ask(words: Sequence[str]) -> LogCall:
     if is_stale:
         words = words[:-1]
     operation, key, *values = words
-    if operation in ("look", "object"):
-        ask = bytes.fromhex(values[0])
-    elif operation == "fill":
+    if operation in ("look", "object"):  # a query or a command, already encoded, in hex
+        payload = bytes.fromhex(values[0])
+    elif operation == "fill":  # a put of a long value, of which only the length is given
         filler = _dots(int(values[0]))
-        ask = encode_ask(KeyValueAsk("put", key, filler))
+        payload = encode_ask(KeyValueAsk("put", key, filler))
     else:
-        given = [None if value == NONE else parse_value(value) for value in values]
-        ask = encode_ask(KeyValueAsk(operation, key, *given))
+        arguments = [None if value == NONE else parse_value(value) for value in values]
+        payload = encode_ask(KeyValueAsk(operation, key, *arguments))
     if is_read and not session_words:
-        return calls.Ask(0, ask, is_stale)
+        return calls.Ask(number=0, query=payload, stale=is_stale)
     session, sequence, below = session_words or (NONE, "0", "0")
     session_id = None if session == NONE else _session(session)
-    return _submit(sessions.ClientRequest(session_id, int(sequence), int(below), ask))
+    return _submit(sessions.ClientRequest(session_id, int(sequence), int(below), payload))
 
 
 def _dots(count: int) -> str:

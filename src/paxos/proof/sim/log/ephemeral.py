@@ -126,16 +126,16 @@ class EphemeralKeys(Activity):
         name, arguments, outcome = call
         if name not in {"put", "remove", "put_under", "put_again"}:
             return
-        _, _, key, *rest = arguments
+        _dict_name, _kind, key, *rest = arguments
         if key not in KEYS:
             return
         result = msgpack.decode(outcome.answer)
         if name == "put":
             value = rest[0]
-            self._written[key] = Stored(value, None)
+            self._written[key] = Stored(value, lease=None)
         elif name == "remove" and result:
-            self._written[key] = Stored(None, None)
-        elif result:
+            self._written[key] = Stored(value=None, lease=None)
+        elif result:  # a `put_under` or `put_again` that took effect
             value, lease = rest[:2]
             if name == "put_again":
                 self._check_restore(key, value)

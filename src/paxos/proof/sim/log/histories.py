@@ -55,24 +55,29 @@ def flaw_in_order(
 
     `positions` says where each operation took effect, by the line of its invocation.
     """
-    unplaced = dict(positions)
+    unmatched_positions = dict(positions)
     ordered = list[tuple[Position, int, Operation]]()
     for operation in operations:
         if operation.invoked in positions:
-            ordered.append((unplaced.pop(operation.invoked), operation.invoked, operation))
-        elif operation.known:
+            ordered.append(
+                (unmatched_positions.pop(operation.invoked), operation.invoked, operation)
+            )
+        elif operation.known:  # the client saw its outcome
             return f"{_describe(operation)} was acknowledged, but never applied"
-    if unplaced:
-        line = next(iter(unplaced))
-        slot, _ = unplaced[line]
+    if unmatched_positions:
+        line = next(iter(unmatched_positions))
+        slot, _ = unmatched_positions[line]
         return f"the operation of line {line} was reported as failed, but applied in slot {slot}"
     states: dict[object, State] = {}
-    newest: Operation | None = None
+    last_invoked: Operation | None = None
+    # In log order, check each operation against real time, and then against the model.
     for (slot, _), _, operation in sorted(ordered):
-        if newest is None or operation.invoked > newest.invoked:
-            newest = operation
-        elif operation.due < newest.invoked:
-            return f"{_describe(operation)} took effect after {_describe(newest)}, a later call"
+        if last_invoked is None or operation.invoked > last_invoked.invoked:
+            last_invoked = operation
+        elif operation.due < last_invoked.invoked:
+            return (
+                f"{_describe(operation)} took effect after {_describe(last_invoked)}, a later call"
+            )
         partition = model.partition(operation)
         before = states.get(partition, model.initial)
         after = model.step(before, operation)

@@ -161,14 +161,18 @@ def machine_of(
 def _with_objects(
     own: type[RecordMachine], objects: type[Objects], changes: int, *, is_checked: bool
 ) -> type[Any]:
-    """Return a state machine with objects enabled from slot 0, as in a newly created log."""
+    """Return a state machine with objects enabled from slot 0, as in a newly created log.
+
+    `changes` is how many changes are retained for watchers, or 0 for the default. With
+    `is_checked`, the objects trust none of their methods.
+    """
     combined: Any = with_objects(own)
     settings: dict[str, object] = {}
     if changes:
         settings |= {"max_changes": changes, "page_items": 2, "page_bytes": 200}
     if is_checked:
         settings["_trusted_methods"] = frozenset[str]()
-    if settings:
+    if settings:  # override these class attributes in a subclass
         objects = type(objects.__name__, (objects,), settings)
 
     def initialize(self: Any) -> None:

@@ -61,7 +61,7 @@ class LockChecker(ClockObserver):
     def __init__(self, time: Timeline, verdicts: Verdicts) -> None:
         self._time = time
         self._verdicts = verdicts
-        self._inside = defaultdict[str, list[Holding]](list)
+        self._holders_by_lock = defaultdict[str, list[Holding]](list)
         """The processes that acquired each lock, and may still believe that they hold it."""
 
         self._tokens: dict[int, Holding] = {}
@@ -76,22 +76,23 @@ class LockChecker(ClockObserver):
         self._time.changes += 1
         lock = holding.lock
         token = holding.token
-        first = self._tokens.setdefault(token, holding)
-        if first is not holding:
-            sentence = f"token {token} was granted twice, for {first.lock!r} and {lock!r}"
+        first_grant = self._tokens.setdefault(token, holding)
+        if first_grant is not holding:
+            sentence = f"token {token} was granted twice, for {first_grant.lock!r} and {lock!r}"
             self._verdicts.report("tokens-rise", sentence)
-        others = [other for other in self._inside[lock] if other.is_held()]
-        # With a slow clock, it may enter after its lease has expired and others have succeeded it.
+        others = [other for other in self._holders_by_lock[lock] if other.is_held()]
+        # A process with a slow clock may enter after its lease has expired and others have
+        # succeeded it. In that case, only the holders of lower tokens count as its rivals.
         token_bound = math.inf if self._may_rely_on(holding) else token
         reliable = [other for other in others if self._may_rely_on(other)]
         rivals = [other for other in reliable if other.token < token_bound]
-        together = [holding, *rivals]
-        if len(together) > min(holder.limit for holder in together):
-            tokens = " and ".join(f"token {holder.token}" for holder in together)
+        simultaneous = [holding, *rivals]
+        if len(simultaneous) > min(holder.limit for holder in simultaneous):
+            tokens = " and ".join(f"token {holder.token}" for holder in simultaneous)
             self._verdicts.report("locks-exclude", f"{lock!r} is held with {tokens}")
         if len(self._tokens) > 1 and not others:
             self._verdicts.reach("locks-exclude")
-        self._inside[lock] = [*others, holding]
+        self._holders_by_lock[lock] = [*others, holding]
 
     def writes(self, holding: Holding) -> None:
         """Deliver a write to an external resource that rejects stale fencing tokens.

@@ -52,7 +52,7 @@ class Administrator:
         self._notes: dict[str, bytes] = {}
         """The peer disk positions that each node has saved in its own data directory."""
 
-        self._with_copies: Sequence[str] = ()
+        self._nodes_on_copies: Sequence[str] = ()
         """The nodes that currently have a stale data directory, whether they are up or down."""
 
     @property
@@ -106,42 +106,48 @@ class Administrator:
             return
         node_id = leader or rng.choice(up)
         node = self._run.node(node_id)
-        if what in PUT_BACK:  # the first name stands for one node, and the second for two
+        if what in PUT_BACK:
+            # Restore stale data directories: one for the first name in `PUT_BACK`, or else two.
             count = min(PUT_BACK.index(what) + 1, len(self._plan.node_ids))
             if not self._put_back(rng.sample(self._plan.node_ids, count)):
-                self._run.time.put_in(0.1, self.act, what)
+                self._run.time.put_in(0.1, self.act, what)  # not safe yet, so retry
         elif what == "transfer":
             if node is not None:
-                self._ask(node_id, calls.AskForTransfer(0, rng.choice(node.log.voters)))
+                successor = rng.choice(node.log.voters)
+                self._ask(node_id, calls.AskForTransfer(number=0, node_id=successor))
         elif what == "activate":  # an unsupported version, requested in both ways
             version = KeyValueMachine.version + 1
-            self._ask(node_id, calls.AskToActivate(0, version))
-            self._ask(node_id, calls.Submit(0, encode_request(ActivateVersion(version, 0))))
+            self._ask(node_id, calls.AskToActivate(number=0, version=version))
+            request = encode_request(ActivateVersion(version, number=0))
+            self._ask(node_id, calls.Submit(number=0, request=request))
         elif what == "several":
             for _ in range(rng.randint(2, 3)):
                 self._change(node_id, "shuffle")
         else:
             self._change(node_id, what)
 
-    def _change(self, node_id: str, what: str) -> None:
+    def _change(self, node_id: str, change: str) -> None:
         """Request a membership change, unless the new members might never form a quorum."""
         node = self._run.node(node_id)
         if node is None:
             return
         configurations = [node.log.configurations.newest, *node.log.open_changes]
         latest: Configuration = configurations[-1]
-        names = self._draw([member.node_id for member in latest.members], what)
+        names = self._draw([member.node_id for member in latest.members], change)
         if not names:
             return
         total = len(names)
         phase1 = 0
         phase2 = 0
-        if self._rng.random() < 0.2:
+        if self._rng.random() < 0.2:  # flexible quorums, with sizes that make them intersect
             phase1 = self._rng.randint(1, total)
             phase2 = self._rng.randint(total + 1 - phase1, total)
         servers = self._run.stage.servers
-        members = tuple((name, servers[name].identity.incarnation, "") for name in sorted(names))
-        wanted = [Member(*member) for member in members]
+        # Each member is a node ID, an incarnation and an empty address.
+        member_fields = tuple(
+            (name, servers[name].identity.incarnation, "") for name in sorted(names)
+        )
+        wanted = [Member(*member) for member in member_fields]
         try:
             configuration = latest.with_members(wanted, phase1=phase1, phase2=phase2)
         except MisuseError:
@@ -150,10 +156,13 @@ class Administrator:
             return
         self.asked.append(configuration)
         # The request names the members that it replaces: the latest, possibly older ones, or none.
-        seen = self._rng.choice((latest, node.log.configurations.newest, None))
-        before = () if seen is None else seen.members
-        instead_of = tuple((m.node_id, m.incarnation, m.address) for m in before)
-        self._ask(node_id, calls.ForceMembers(0, members, instead_of, phase1, phase2))
+        expected = self._rng.choice((latest, node.log.configurations.newest, None))
+        expected_members = () if expected is None else expected.members
+        instead_of = tuple((m.node_id, m.incarnation, m.address) for m in expected_members)
+        request = calls.ForceMembers(
+            number=0, members=member_fields, instead_of=instead_of, phase1=phase1, phase2=phase2
+        )
+        self._ask(node_id, request)
 
     def _draw(self, members: list[str], change: str) -> list[str]:
         """Return the members after a random change of this kind, or [] if it is impossible."""
@@ -171,7 +180,7 @@ class Administrator:
                 removed = rng.choice(lost or members)
                 remaining = [name for name in members if name != removed]
                 return [*remaining, rng.choice(spares)]
-            case "renew":
+            case "renew":  # replace all members at once
                 return spares
             case "shuffle" if available:
                 fewest = min(2, len(available))
@@ -203,13 +212,14 @@ class Administrator:
         run = self._run
         rng = self._rng
         is_alone = len(nodes) == 1
+        # For each node, the backups that every other member would detect as stale.
         stale_backups = [self.noticed(node_id) for node_id in nodes]
         damaged = run.lost | run.rotten
-        if self._with_copies or not all(stale_backups) or not damaged.isdisjoint(nodes):
+        if self._nodes_on_copies or not all(stale_backups) or not damaged.isdisjoint(nodes):
             return False
         if is_alone and not self.may_lose(nodes[0]):
             return False
-        self._with_copies = nodes
+        self._nodes_on_copies = nodes
         run.time.network.partitioned = {*permutations(nodes, 2)}
         for node_id, backups in zip(nodes, stale_backups, strict=True):
             run.do(node_id, PutBack(node_id, rng.choice(backups)))
@@ -235,7 +245,7 @@ class Administrator:
         """Shut down the stale nodes. If `resumes`, restart them from their own data directories."""
         for node_id in nodes:
             self._run.crash(node_id)
-        self._with_copies = ()
+        self._nodes_on_copies = ()
         self._run.time.network.partitioned.clear()
         if not resumes:
             return

@@ -45,7 +45,7 @@ class LogNarrator(Narrator):
                 self._refusals.add(event)  # report each only once, as a real node does
                 self._lines.append(f"{node_id} refuses the older copy of {other}")
             case trace.Replied():
-                if self._has_explained:
+                if self._has_explained:  # an event has followed the pending replies: print them
                     self._end_answers()
                 self._results.append(_text_of_answer(event))
             case trace.Told(node_id, log_event):
@@ -111,10 +111,10 @@ def _short(word: str) -> str:
 def _text_of_reply(call: calls.LogCall, reply: calls.LogReply) -> str:
     match reply:
         case calls.Answered(_, outcome) if outcome.verdict is Verdict.ANSWERED:
-            is_of_objects = words_of_call(call)[0] in ("look", "object")
+            is_object_call = words_of_call(call)[0] in ("look", "object")
             if not outcome.answer:
                 return "nothing new"
-            decode = msgpack.decode if is_of_objects else decode_answer
+            decode = msgpack.decode if is_object_call else decode_answer
             answer: object = decode(outcome.answer)
             return "done" if answer is None else _short(str(answer))
         case calls.Answered(_, outcome):

@@ -126,7 +126,7 @@ class LogNodes(Nodes):
         self._openings = 0
         """How often a store was opened, which gives each process a unique run number."""
 
-        self._of_copies: dict[int, tuple[int, AnyEnvelope]] = {}
+        self._sent_from_copies: dict[int, tuple[int, AnyEnvelope]] = {}
         """The messages sent by nodes that run from stale copies, by `id()`."""
 
     def fresh_disk(self, identity: Identity) -> DiskState:
@@ -143,7 +143,7 @@ class LogNodes(Nodes):
             position = Position(len(server.backups), memory, memory.archive.store.synced)
             self._positions[server.identity, server.copy] = position
         if server.copy:
-            self._of_copies[id(envelope)] = server.copy, envelope
+            self._sent_from_copies[id(envelope)] = server.copy, envelope
 
     def find(self, delivery: Arrive | LoseNewest) -> AnyEnvelope:
         link = delivery.link
@@ -169,6 +169,7 @@ class LogNodes(Nodes):
         message = envelope.message
         service = service_of(server)
         if isinstance(message, Refusal):
+            # Each start adds a backup, so their count is the number of the current process.
             if message.run != len(server.backups):  # addressed to an earlier process
                 server.watch(trace.Lost(envelope))
                 return
@@ -194,7 +195,7 @@ class LogNodes(Nodes):
                 yield outbox.PartReceived(sender, KNOWS_ORIGINS)
         if not isinstance(message, calls.Part):
             yield envelope
-        elif message is not REPORT:
+        elif message is not REPORT:  # a report carries only the disk position
             yield outbox.PartReceived(sender, message)
 
     def reports(self, server: Server) -> Iterator[AnyEnvelope]:
@@ -213,8 +214,9 @@ class LogNodes(Nodes):
             return None
         service = service_of(server)
         disks.is_member = service is not None and service.node.log.is_member
-        copy, _ = self._of_copies.get(id(envelope), (0, envelope))
-        position = self._positions[sender, copy]
+        # The stale copy that the sender ran from, or 0 for its own data directory.
+        copy_number, _ = self._sent_from_copies.get(id(envelope), (0, envelope))
+        position = self._positions[sender, copy_number]
         own_synced = store_of(server).archive.store.synced
         try:
             for piece in position.memory.reports_to(server.node_id, position.synced):
@@ -222,6 +224,7 @@ class LogNodes(Nodes):
         except MalformedError as error:
             return Refusal(position.start, str(error))
         finally:
+            # Whether or not the sender is refused, save the peers' positions if that is due.
             note = disks.due_note(server.now())
             if note is not None:
                 server.work(note)
@@ -240,19 +243,24 @@ class LogMemory:
         self.cluster = cluster
         self.identity = identity
         self._run = run
-        broken = cluster.breakage
+        breakage = cluster.breakage
         node_id = identity.node_id
         store = open_log_store(
-            data_dir_of(node_id), cluster=identity.cluster, node_id=node_id, disk=broken.disk(disk)
+            data_dir_of(node_id),
+            cluster=identity.cluster,
+            node_id=node_id,
+            disk=breakage.disk(disk),
         )
         page_bytes = sizes_of(cluster).page
-        self.archive = broken.part(Archive)(store, kept=cluster.keep, page_bytes=page_bytes)
+        self.archive = breakage.part(Archive)(store, kept=cluster.keep, page_bytes=page_bytes)
         self.peer_disks: PeerDisks | None = None
         """The peers' disk positions, if rollback detection is enabled."""
 
         if cluster.notes:
-            own = node_id, identity.incarnation
-            self.peer_disks = broken.part(PeerDisks)(store.note(), own, interval=cluster.notes)
+            own_identity = node_id, identity.incarnation
+            self.peer_disks = breakage.part(PeerDisks)(
+                store.note(), own_identity, interval=cluster.notes
+            )
             if cluster.lineages:
                 self._start_run(self.peer_disks)
 
@@ -281,13 +289,15 @@ class LogMemory:
         """Start a service. Raises `StorageError` if its store turns out to be damaged."""
         cluster = self.cluster
         store = self.archive.store
-        broken = self.cluster.breakage
+        breakage = self.cluster.breakage
         sizes = sizes_of(cluster)
-        mutant: Any = broken.part(Replica[KeyValueMachine])
-        # Replicas are compared, so one that checks everything exposes a wrongly trusted command.
+        # `breakage.part` returns the given class, or the mutant that replaces it in this run.
+        replica_class: Any = breakage.part(Replica[KeyValueMachine])
+        # Node B trusts no method of the objects. Replicas are compared, so a method that the
+        # others trust wrongly shows up as a difference.
         is_checked = self.identity.node_id == "B"
-        replica = _watched(mutant)(
-            machine_of(cluster.typed, broken, cluster.changes, is_checked=is_checked),
+        replica = _watched(replica_class)(
+            machine_of(cluster.typed, breakage, cluster.changes, is_checked=is_checked),
             limits=session_limits(cluster),
             window=store.window,
         )
@@ -307,10 +317,12 @@ class LogMemory:
             self.identity, store.state, limits=limits, timing=cluster.timing, now=now,
             lease=cluster.terms,
         )  # fmt: skip
-        service: Any = broken.part(LogService[KeyValueMachine])
-        service_class: type[LogService[Any]] = service if cluster.adaptive else _fixed(service)
+        adaptive_class: Any = breakage.part(LogService[KeyValueMachine])
+        service_class: type[LogService[Any]] = (
+            adaptive_class if cluster.adaptive else _fixed(adaptive_class)
+        )
         return service_class(
-            broken.part(LogMachine[bytes])(log_node_without(broken, node), now),
+            breakage.part(LogMachine[bytes])(log_node_without(breakage, node), now),
             replica,
             store,
             value_bytes=sizes.value,
@@ -320,7 +332,7 @@ class LogMemory:
             piece_bytes=cluster.piece,
             disks=self.peer_disks,
             origin=new_origin(self.identity.node_id, EPOCH + now) if cluster.origins else None,
-            thrifty=broken.part(Thrifty)(node.log, cluster.thrifty),
+            thrifty=breakage.part(Thrifty)(node.log, cluster.thrifty),
         )
 
 
@@ -423,7 +435,7 @@ def _fresh_disk(
     identity: Identity, initial: Configurations, window: int, sizes: Sizes
 ) -> DiskState:
     disk = SimulatedDisk()
-    name = f"{identity.node_id}/{identity.incarnation}"
+    name = f"{identity.node_id}/{identity.incarnation}"  # hashed into a repeatable secret
     create_log_store(
         data_dir_of(identity.node_id),
         Owner(identity.cluster, identity.node_id, identity.incarnation),

@@ -98,21 +98,31 @@ class OverloadPhase:
         self._acknowledged = 0
         self._is_over = False
 
-        first = len(driver.sharing.programs)
-        numbers = range(first, first + overload.writers + 1)
-        rates = (1.0,) * numbers.stop
+        # Add the writers and the one light client, numbered after the existing programs.
+        first_number = len(driver.sharing.programs)
+        program_numbers = range(first_number, first_number + overload.writers + 1)
+        clock_rates = (1.0,) * program_numbers.stop  # indexed by program number
         sharing = Sharing(
-            programs=len(numbers),
+            programs=len(program_numbers),
             locks=0,
             length=self._timeout,
-            rates=rates,
+            rates=clock_rates,
             pauses=0.0,
             deaths=0.0,
         )
         profile = real_profile(plan, self._timeout)
+        no_activities = ()
         self._programs = [
-            Program(number, sharing, driver.calls, driver.sharing.checker, (), profile, members)
-            for number in numbers
+            Program(
+                number,
+                sharing,
+                driver.calls,
+                driver.sharing.checker,
+                no_activities,
+                profile,
+                members,
+            )
+            for number in program_numbers
         ]
         self._blocks: list[LockedBlock] = []
 

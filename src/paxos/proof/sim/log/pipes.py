@@ -147,7 +147,7 @@ class Pipes:
         if time.now < connection.flush_at or not self._is_open(connection):
             return
         if time.waits(sender, self._flush, connection):
-            return
+            return  # the sender is paused, and flushes when it resumes
         connection.flush_at = NEVER
         while connection.pipe.writable_at <= time.now:
             bodies = connection.queue.take(self._clock_of(sender))
@@ -197,6 +197,7 @@ class Pipes:
         sender, recipient = connection.link
         reverse = self._connections.get((recipient, sender))
         if not connection.is_accepted and reverse is not None:
+            # The sender has a new connection, so its earlier replies may have been lost.
             reverse.queue.allow_repeats()
         connection.is_accepted = True
         reassembler = connection.reassembler
@@ -205,7 +206,7 @@ class Pipes:
         if reassembler.is_receiving_promise and self._run.process(recipient) is not None:
             self._run.do(recipient, MovePromise(recipient))
         for body in reassembler.take_acknowledgments():
-            # It shares the bandwidth with the recipient's own connection, if there is one.
+            # An acknowledgment shares the bandwidth of the reverse connection, if there is one.
             pipe = Pipe(self._hardware) if reverse is None else reverse.pipe
             latency = self._time.network.stream_latency((recipient, sender))
             arrival = pipe.write(body, latency, self._time.now)

@@ -212,17 +212,17 @@ def draw_log_plan(seed: int, options: LogSimOptions, mutants: Breakage = UNBROKE
     """Generate the plan for a seed. The same seed and options always give the same plan."""
     rng = cluster_plan.rng_for(seed, "log")
     fault_probability = rng.choice((0.05, 0.2, 0.4, 0.6))
-    own_rngs = {fault: cluster_plan.rng_for(seed, fault.label) for fault in WITH_OWN_RNG}
+    separate_rngs = {fault: cluster_plan.rng_for(seed, fault.label) for fault in WITH_OWN_RNG}
     enabled: list[Fault] = []
     for fault in options.faults:
-        fault_rng = own_rngs.get(fault, rng)
+        fault_rng = separate_rngs.get(fault, rng)
         if fault_rng.random() < fault_probability:
             enabled.append(fault)
     faults = tuple(enabled)
     bad_commands = 0.1 if Fault.BAD_COMMAND in faults else 0.0
     profile = _draw(ClientProfile, rng, bad_commands=bad_commands)
     cluster = _draw_cluster(rng, seed, replace(options, faults=faults), profile.clients, mutants)
-    lasts = cluster_plan.instant(WINDOW * rng.choice((4, 8, 12)) * rng.uniform(0.5, 1.5))
+    duration = cluster_plan.instant(WINDOW * rng.choice((4, 8, 12)) * rng.uniform(0.5, 1.5))
     plan = LogPlan(
         seed=seed,
         cluster=cluster,
@@ -230,12 +230,13 @@ def draw_log_plan(seed: int, options: LogSimOptions, mutants: Breakage = UNBROKE
         hang_ups=rng.choice((0.0, 0.0, 0.001, 0.02)),
         retires=rng.random() < 0.5,
         faults=faults,
-        periods=cluster_plan.draw_periods(rng, cluster.node_ids, faults, lasts, MESSAGE_TYPES),
-        injections=tuple(_draw_faults(rng, cluster, faults, lasts)),
-        turns=tuple(_draw_turns(rng, seed, faults, lasts)),
+        periods=cluster_plan.draw_periods(rng, cluster.node_ids, faults, duration, MESSAGE_TYPES),
+        injections=tuple(_draw_faults(rng, cluster, faults, duration)),
+        turns=tuple(_draw_turns(rng, seed, faults, duration)),
         profile=profile,
-        lasts=lasts,
+        lasts=duration,
     )
+    # Each of these features has its own generator, so its draws do not affect the others.
     rng = cluster_plan.rng_for(seed, "sharing")
     if rng.random() <= SHARE_WITH_OBJECTS:
         plan = _with_objects(rng, plan)
@@ -243,6 +244,7 @@ def draw_log_plan(seed: int, options: LogSimOptions, mutants: Breakage = UNBROKE
     plan = _with_hardware(cluster_plan.rng_for(seed, "throughput"), plan)
     if options.parts is None:
         return plan
+    # A shrunk run keeps only the parts with these numbers.
     selected = [part for number, part in enumerate(plan.parts, 1) if number in options.parts]
     return _with_parts(plan, selected)
 
@@ -265,14 +267,14 @@ def _with_objects(rng: random.Random, plan: LogPlan) -> LogPlan:
         unusual_rate = round(rng.uniform(0.3, 3.0), 3)
         rates.append(rng.choice((usual_rate, usual_rate, unusual_rate)))
     sharing = _draw(Sharing, rng, rates=tuple(rates))
-    stretch = STRETCH if sharing.length > 0.5 else STRETCH / 2
-    parts = [
+    stretch = STRETCH if sharing.length > 0.5 else STRETCH / 2  # `length` is the lease TTL
+    stretched_parts = [
         part if part.at is None else replace(part, at=cluster_plan.instant(stretch * part.at))
         for part in plan.parts
     ]
     max_changes = (0, 2, 4, 16)[plan.seed % 4]  # 0 keeps the default
     return replace(
-        _with_parts(plan, parts),
+        _with_parts(plan, stretched_parts),
         cluster=replace(plan.cluster, typed=WITH_OBJECTS, changes=max_changes),
         profile=replace(plan.profile, pace=PACE_WITH_OBJECTS),
         lasts=cluster_plan.instant(stretch * plan.lasts),
@@ -343,20 +345,20 @@ def _draw_cluster(
     run at half to double speed, and all others are within 10%. So no clock is more than (1 + drift)
     / (1 - drift) times as fast as another.
     """
-    total = rng.randint(options.fewest, options.most)
+    member_count = rng.randint(options.fewest, options.most)
     faults = options.faults
-    phase1 = 0 if rng.random() < 0.7 else rng.randint(1, total)  # 0 means majorities
+    phase1 = 0 if rng.random() < 0.7 else rng.randint(1, member_count)  # 0 means majorities
     lease = WINDOW * rng.choice((0.5, 0.9, 1.0)) if rng.random() < 0.3 else 0.0
-    spares = rng.choice((0, 1, 2, 3))
+    spare_count = rng.choice((0, 1, 2, 3))
     if Fault.WIPE in faults:
-        spares = max(spares, 1)  # to replace a wiped node
+        spare_count = max(spare_count, 1)  # to replace a wiped node
     return LogCluster(
-        members=tuple(string.ascii_uppercase[:total]),
-        spares=tuple(SPARES[:spares]),
+        members=tuple(string.ascii_uppercase[:member_count]),
+        spares=tuple(SPARES[:spare_count]),
         breaks=options.breaks,
         seed=seed,
         phase1=phase1,
-        phase2=rng.randint(total + 1 - phase1, total) if phase1 else 0,
+        phase2=rng.randint(member_count + 1 - phase1, member_count) if phase1 else 0,
         disks=rng.randint(0, 1),
         window=rng.choice((1, 2, 3, 4, 8)),
         batch=rng.choice((1, 2, 4)),
@@ -370,8 +372,8 @@ def _draw_cluster(
         keep=rng.choice((0, 0, 4, 20)),
         piece=rng.choice((64, 256, 4096)),
         waiting=rng.choice((2, 8, 8192, 8192)),
-        typed=cluster_plan.rng_for(seed, "machine").randint(0, 1),
-        notes=0.1 if Fault.STALE_DATA_DIR in faults else 0.0,
+        typed=cluster_plan.rng_for(seed, "machine").randint(0, 1),  # the kind of state machine
+        notes=0.1 if Fault.STALE_DATA_DIR in faults else 0.0,  # 0 disables rollback detection
         thrifty=cluster_plan.rng_for(seed, "thrifty").choice((0.0, 0.0, 0.01, 0.04)),
         adaptive=1,
         mutants=mutants,
@@ -393,7 +395,8 @@ def _draw_faults(
         for _ in range(rng.randint(1, 2)):
             at = cluster_plan.draw_time(rng, lasts)
             injections.append(cluster_plan.Injection(fault, rng.choice(nodes), at))
-    injections += cluster_plan.draw_transient_faults(rng, nodes, faults, lasts, (1.0, 3.5))
+    effect_exponents = (1.0, 3.5)  # triggered after 10 to about 3,000 effects
+    injections += cluster_plan.draw_transient_faults(rng, nodes, faults, lasts, effect_exponents)
     if Fault.OPENING in faults:
         injections += cluster_plan.draw_crashes_in_openings(rng, nodes, lasts)
     for planned in injections:

@@ -200,26 +200,27 @@ class Program:
 
     def _update(self, block: LockedBlock, now: float) -> None:
         """Enter a block once it has its lock. Leave it when it is done or has lost the lock."""
-        wanted = block.wanted
-        good_until = self.holder.good_until
+        request = block.wanted
+        lease_good_until = self.holder.good_until
+        # The request gets a token when it is granted, and the block when it is entered.
         has_entered = block.token > 0
-        expires_at = block.good_until if has_entered else good_until
-        has_expired = bool(wanted.token) and now >= expires_at
+        expires_at = block.good_until if has_entered else lease_good_until
+        has_expired = bool(request.token) and now >= expires_at
         must_acknowledge = has_entered and block.item is not None and not block.fails
         is_due = self._time.now >= block.leave_at or (self._is_draining and has_entered)
         is_done = is_due and not must_acknowledge
-        has_ended = wanted.is_lost or wanted.is_acknowledged
+        has_ended = request.is_lost or request.is_acknowledged
         if is_done or has_ended or has_expired:
             self._leave(block)
         elif has_entered:
-            block.good_until = good_until
+            block.good_until = lease_good_until
             if is_due:
-                self.holder.acknowledge(wanted)
-        elif wanted.token and not block.lock and not block.is_asking:
-            self._ask_for_item(block)
-        elif wanted.token and block.lock:
-            block.token = wanted.token
-            block.good_until = good_until
+                self.holder.acknowledge(request)
+        elif request.token and not block.lock and not block.is_asking:
+            self._ask_for_item(block)  # a block for a queue item has no lock name until then
+        elif request.token and block.lock:
+            block.token = request.token
+            block.good_until = lease_good_until
             self._checker.enters(block)
             self._write(block)
 
@@ -260,13 +261,14 @@ class Program:
 
     def _ask_for_item(self, block: LockedBlock) -> None:
         """Fetch the taken item and record an attempt in the log, before the block starts."""
-        wanted = block.wanted
+        request = block.wanted
+        # The first call fetches the item. With a retry policy, a second one records the attempt.
         is_attempt = bool(block.item and block.retry)
-        wanted.is_refundable = is_attempt
+        request.is_refundable = is_attempt
 
         def answered(result: Any, now: float) -> None:
             block.is_asking = False
-            is_lost = not wanted.token or now >= self.holder.good_until
+            is_lost = not request.token or now >= self.holder.good_until
             if result is None or is_lost:  # the process may have paused in the meantime
                 self._leave(block)
                 return
@@ -277,10 +279,10 @@ class Program:
                 block.fails = self._rng.random() < 0.6 and may_fail
                 block.lock = f"item {block.item}"
                 is_graceful_shutdown = self._rng.random() < 0.2
-                wanted.is_refundable = wanted.is_refundable and is_graceful_shutdown
+                request.is_refundable = request.is_refundable and is_graceful_shutdown
 
         block.is_asking = True
-        claim = self.holder.lease, wanted.number
+        claim = self.holder.lease, request.number
         call = Objects.attempt.call(*claim, RETRY) if is_attempt else Objects.item.call(*claim)
         self.send(PendingCall(call, answered, block.stop_asking))
 
@@ -306,7 +308,7 @@ class Program:
                 self._tokens = answer
             pending.answered(pending.call.decode(answer), now)
         elif reply is None and operation.problem is not Problem.UNKNOWN:
-            pending.refuse(Refusal.TEMPORARY, now)
+            pending.refuse(Refusal.TEMPORARY, now)  # the call is known to have had no effect
         else:
             pending.failed(now)
         self._turn()

@@ -73,7 +73,7 @@ class RateLimits(Activity, ClockObserver):
         """Compare the results of the increments, the stored counts and the readings."""
         for call in calls:
             if call.name == Objects.increment.name:
-                _, _, user, *_ = call.arguments
+                _, _, user, *_ = call.arguments  # after the dict's name and type
                 self._follow(user, msgpack.decode(call.outcome.answer))
         dict_name, _ = HITS
         entries = entries_of(objects, dict_name)
@@ -85,6 +85,7 @@ class RateLimits(Activity, ClockObserver):
                 self._check_deadline(user, deadline)
             else:
                 self._report(user, f"has {_count_of(entries[user])} hits that were not admitted")
+        # A reading must match one of the user's counts from index `since` on.
         for user, hits, since in self._readings:
             counts = self._history[user][since:]
             if hits not in counts:

@@ -69,14 +69,14 @@ class SharedObjectsWorkload:
         self._time = Tickers(run, calls)
         self.checker = LockChecker(run.time, run.verdicts)
         self.activities: list[Activity] = []
-        for kind in ACTIVITIES:
-            rng = rng_for(plan.seed, kind.__name__)
+        for activity_class in ACTIVITIES:
+            rng = rng_for(plan.seed, activity_class.__name__)
             if rng.random() < 0.5:
-                self.activities.append(kind(run.time, run.verdicts, rng))
+                self.activities.append(activity_class(run.time, run.verdicts, rng))
         if has_extra_activities(plan):
-            for kind in EXTRA_ACTIVITIES:
-                rng = rng_for(plan.seed, kind.__name__)
-                self.activities.append(kind(run.time, run.verdicts, rng))
+            for activity_class in EXTRA_ACTIVITIES:
+                rng = rng_for(plan.seed, activity_class.__name__)
+                self.activities.append(activity_class(run.time, run.verdicts, rng))
         self.activities.append(Tasks(run.time, run.verdicts, rng_for(plan.seed, "tasks")))
         self._applied_below = 0
         self._objects = Objects()
@@ -114,14 +114,18 @@ class SharedObjectsWorkload:
         if not connected:
             return True
         acquirer = connected[0]
-        blocks = [acquirer.want(f"lock {n}", float("inf")) for n in range(self._sharing.locks)]
+        blocks = [
+            acquirer.want(f"lock {n}", lengths=float("inf")) for n in range(self._sharing.locks)
+        ]
 
         def holds_all_locks() -> bool:
             return all(block.token for block in blocks)
 
         if not self._run.within("lock", WINDOWS_TO_LOCK, holds_all_locks):
-            taken = ", ".join(repr(block.lock) for block in blocks if not block.token)
-            sentence = f"cannot acquire {taken} within {WINDOWS_TO_LOCK:.0f} election timeouts"
+            unavailable = ", ".join(repr(block.lock) for block in blocks if not block.token)
+            sentence = (
+                f"cannot acquire {unavailable} within {WINDOWS_TO_LOCK:.0f} election timeouts"
+            )
             self._run.verdicts.report("locks-come-free", sentence)
             return False
         self._run.verdicts.reach("locks-come-free")
@@ -167,6 +171,7 @@ class SharedObjectsWorkload:
         for request, outcome in zip(requests, applied.outcomes, strict=False):
             if outcome.repeated or outcome.verdict not in (Verdict.ANSWERED, Verdict.REJECTED):
                 continue
+            # A call on a shared object is `MARK`, followed by its name and arguments.
             if isinstance(request, ClientRequest) and request.command[:1] == MARK:
                 name, *arguments = msgpack.decode(request.command[1:])
                 calls.append(AppliedCall(name, arguments, outcome))

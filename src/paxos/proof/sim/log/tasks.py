@@ -33,7 +33,7 @@ class Tasks(Activity):
         """The attempts that count against each item."""
 
         self._shared_crashes = Counter[bytes]()
-        """How many of an item's attempts it may get back: those in a crash beside other jobs."""
+        """How many attempts each item may get back, because other jobs ran in the same crash."""
 
         self._started: dict[int, set[bytes]] = {}
         """The items whose attempts each lease has been running during the current slot."""
@@ -143,11 +143,11 @@ class Tasks(Activity):
         """Update the model. These commands return None, False or 0 if they have no effect."""
         name, arguments, outcome = call
         if name == Objects.append_later.name:
-            _, _, item, delay = arguments
+            _queue_name, _kind, item, delay = arguments
             self._ready_at[item] = self._now + delay
             self._attempts[item] = set()
         elif name == Objects.append.name and arguments[0] == DEAD:
-            _, _, item = arguments
+            _queue_name, _kind, item = arguments
             self._ready_at[item] = 0
             # A dead letter has used up its attempts. Placeholders stand for their claims.
             self._attempts[item] = {(0, number) for number in range(MAX_ATTEMPTS)}

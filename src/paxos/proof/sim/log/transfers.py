@@ -31,7 +31,8 @@ class Transfers(Activity):
         holder = program.holder
         steps = self._transact(is_audit=self.rng.random() < 0.3)
 
-        def resume(answer: object = None, _: float = 0.0) -> None:
+        def resume(answer: object = None, _now: float = 0.0) -> None:
+            """Pass the last call's answer to the transaction, and send its next call."""
             try:
                 call = steps.send(answer)
             except StopIteration:
@@ -50,10 +51,10 @@ class Transfers(Activity):
         balances = dict[bytes, int]()
         # An audit reads all three accounts, and a transfer moves one unit between two of them.
         for account in self.rng.sample(ACCOUNTS, 3 if is_audit else 2):
-            get = Objects.get.call(*BANK, account)
-            stored = yield get
+            get_call = Objects.get.call(*BANK, account)
+            stored = yield get_call
             transaction.load(*BANK, account, stored)
-            encoded = transaction.run(get)
+            encoded = transaction.run(get_call)
             balances[account] = msgpack.decode(encoded) if encoded else 0
         if is_audit:
             last_call = transaction.validation()
@@ -65,8 +66,8 @@ class Transfers(Activity):
             last_call = transaction.commit()
         is_valid = yield last_call
         if not is_valid:
-            self.verdicts.reach(self.claim)
-        elif is_audit and sum(balances.values()) != 0:
+            self.verdicts.reach(self.claim)  # a conflict was detected
+        elif is_audit and sum(balances.values()) != 0:  # transfers keep the total at 0
             self.verdicts.report(self.claim, f"an audit reads the balances {[*balances.values()]}")
 
     def applied(self, calls: list[AppliedCall], objects: Objects) -> None:

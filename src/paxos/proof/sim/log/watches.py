@@ -49,6 +49,7 @@ class Watches(Activity):
                     else:
                         copy[key] = value
                 step = steps.send(None)
+            # A watcher that waits for more changes must match the dict as of its last change.
             if isinstance(step, Watched) and self._states.get(step.number, copy) != copy:
                 actual = f"{self._states[step.number]} after change {step.number}"
                 self.verdicts.report(self.claim, f"a watcher has {copy}, but the dict was {actual}")
@@ -70,16 +71,17 @@ class Watches(Activity):
         if isinstance(step, Watched):
 
             def answered(changes: dict[int, list[RawChange] | None], _: float) -> None:
-                if not changes:
+                if not changes:  # nothing has changed, so poll again
                     self._perform(program, holder, step, resume)
                     return
-                self._check_changes(step.number, changes[0])
-                resume(changes[0])
+                dict_changes = changes[0]  # keyed by index, and only one object is watched
+                self._check_changes(step.number, dict_changes)
+                resume(dict_changes)
 
             program.send(PendingCall(Objects.news.call([step]), answered, retry), unless=NO_CHANGES)
         elif isinstance(step, Call):
             program.send(PendingCall(step, lambda answer, _: resume(answer), retry))
-        elif isinstance(step, float):
+        elif isinstance(step, float):  # a delay in seconds
             self.time.put_in(step, resume, None)
 
     def _check_changes(self, after: int, changes: list[RawChange] | None) -> None:

@@ -226,9 +226,9 @@ class LogHealing:
         if sharing is not None and not sharing.check_progress(self._healthy_members()):
             return
         if not self._run.within("apply", WINDOWS_TO_APPLY, self._all_have_applied):
-            behind = {n: self._applied(n) for n in self._healthy_members()}
-            who = f"some members have not applied {self._written} slots: {behind}"
-            self._miss(f"{who}, {WINDOWS_TO_APPLY:.0f} election timeouts after the write")
+            applied_by_node = {member: self._applied(member) for member in self._healthy_members()}
+            problem = f"some members have not applied {self._written} slots: {applied_by_node}"
+            self._miss(f"{problem}, {WINDOWS_TO_APPLY:.0f} election timeouts after the write")
             return
         self._run.verdicts.reach("progress")
         self._check_answers()
