@@ -151,7 +151,11 @@ class BootstrapModel:
         return tuple(dict.fromkeys(step for step in steps if step is not None))
 
     def _after_answers(self, number: int, replies: tuple[int, ...]) -> tuple[str, NodeState] | None:
-        """Return the step that a node takes after it receives these replies."""
+        """Return the step that a node takes after it receives these replies, if any.
+
+        `number` and `replies` are numbers of node states: the node's own, and those in which its
+        peers replied.
+        """
         node = self._nodes[number]
         bootstrapper = self._bootstrapper(node.record, file_of(node.record.initial_members))
         answers = [self._nodes[reply].answer for reply in replies]

@@ -99,25 +99,28 @@ def _with_persists(table: Table, actions: list[Action]) -> list[Action]:
     model = table.model
     encoding = table.encoding
     start = table.start()
-    nodes = {node_id: encoding.local(start, at) for at, node_id in enumerate(encoding.node_ids)}
+    local_states = {
+        node_id: encoding.local(start, index) for index, node_id in enumerate(encoding.node_ids)
+    }
     _, crashes, _ = encoding.counters(start)
     commands = list[Action]()
     for action in actions:
         if isinstance(action, CRASHES):
             crashes += 1
-        at_once = crashes >= model.bounds.crashes and not model.bounds.slow_disks
+        # Once no crash is left, the search completes each persist at once, unless disks are slow.
+        persists_at_once = crashes >= model.bounds.crashes and not model.bounds.slow_disks
         node_id = model.node_of(action)
         step = action
-        while True:
-            before = nodes[node_id]
+        while True:  # perform the action, then each persist that follows from it
+            before = local_states[node_id]
             effect = model.effect(before, step, at_once=False)
             if effect is None:
                 break
             commands.append(step)
-            nodes[node_id] = effect.local
+            local_states[node_id] = effect.local
             disk_was_free = isinstance(step, Persist) or not is_saving(before)
             began_persist = disk_was_free and is_saving(effect.local)
-            if not (at_once and began_persist):
+            if not (persists_at_once and began_persist):
                 break
             step = Persist(node_id)
     return commands

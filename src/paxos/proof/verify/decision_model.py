@@ -143,10 +143,10 @@ class DecisionModel(NodeModel):
     def __init__(self, bounds: Bounds) -> None:
         self.bounds = bounds
         cluster = bounds.cluster
-        is_plain = cluster.kind is Kind.NODE
+        has_no_heartbeats = cluster.kind is Kind.NODE
         self._disjoint = cluster.disjoint_quorums
         self._incarnations = tuple(sorted((name, FIRST_INCARNATION) for name in cluster.members))
-        self.may_reply = bounds.hints or not is_plain
+        self.may_reply = bounds.hints or not has_no_heartbeats
         self.machine = type(cluster.start(cluster.identity(bounds.node_ids[0])))
 
         # Assume that the applications proposed their values before anything else happened.
@@ -160,11 +160,13 @@ class DecisionModel(NodeModel):
         # Renaming a node must not change any other string in a state.
         values = [value for _, value in bounds.proposals]
         other_strings = {CLUSTER_NAME, FIRST_INCARNATION, *values}
-        are_alike = is_plain and other_strings.isdisjoint(voters) and not cluster.own_quorums
+        are_alike = (
+            has_no_heartbeats and other_strings.isdisjoint(voters) and not cluster.own_quorums
+        )
         self.alike = voters if are_alike and len(voters) > 2 else ()
 
         self.always = {invariant.id: invariant.always for invariant in INVARIANTS}
-        if is_plain and self._disjoint is None:
+        if has_no_heartbeats and self._disjoint is None:
             self.always[DECIDES] = ALWAYS_WHEN_QUIET
 
         # Leave out the coverage conditions that these bounds rule out.
@@ -173,11 +175,13 @@ class DecisionModel(NodeModel):
             "persist-lost": not bounds.crashes,
             "group-commit": not (bounds.crashes or bounds.slow_disks),
             "adopted": bounds.ballots < 2,
-            "leadership-lost": is_plain,
+            "leadership-lost": has_no_heartbeats,
             "vote-kept": not (bounds.crashes and bounds.restarts),
         }
-        known = {invariant.id: invariant.sometimes for invariant in INVARIANTS} | SOMETIMES
-        self.sometimes = {id: sentence for id, sentence in known.items() if not impossible.get(id)}
+        descriptions = {invariant.id: invariant.sometimes for invariant in INVARIANTS} | SOMETIMES
+        self.sometimes = {
+            id: sentence for id, sentence in descriptions.items() if not impossible.get(id)
+        }
 
     def choices(self, node_id: str, local: Running) -> list[Action]:
         node: AnyNode = local.snapshot.node
@@ -256,7 +260,9 @@ class DecisionModel(NodeModel):
         node = plain_node(step.node)
         events = cast("list[Event[str]]", step.events)
         messages: list[Message[str]] = [sending.envelope.message for sending in step.sent]
-        wrong = [stopped(node.node_id, event) for event in events if isinstance(event, Stopped)]
+        violations = [
+            stopped(node.node_id, event) for event in events if isinstance(event, Stopped)
+        ]
 
         reached = [SHOWN_BY[type(event)] for event in events if type(event) in SHOWN_BY]
         accepts = [message for message in messages if isinstance(message, Accept)]
@@ -284,8 +290,8 @@ class DecisionModel(NodeModel):
                     f"{node.node_id} says that {claim.value!r} is chosen under {claim.id}, "
                     "and has not learned that itself"
                 )
-                wrong.append(Violation("learns-what-is-chosen", sentence))
-        return Effect(step.after, tuple(step.sent), tuple(facts), tuple(reached), tuple(wrong))
+                violations.append(Violation("learns-what-is-chosen", sentence))
+        return Effect(step.after, tuple(step.sent), tuple(facts), tuple(reached), tuple(violations))
 
     # Liveness. Paxos does not guarantee progress while proposers duel. But if no node starts a
     # higher ballot, the highest one must finish. And once any node knows a decision, all members
@@ -297,22 +303,22 @@ class DecisionModel(NodeModel):
         cluster = self.bounds.cluster
         if cluster.kind is Kind.HEARTBEAT or self._disjoint:
             return None  # progress depends on timers, or on messages that are never delivered
-        highest = NO_PROPOSAL
+        highest_ballot = NO_PROPOSAL
         running = list[Node[str]]()
         for node_id, local in zip(bounds.node_ids, nodes, strict=True):
             if isinstance(local, Running):
-                highest = max(highest, self.ballot_of(local))
+                highest_ballot = max(highest_ballot, self.ballot_of(local))
                 if local.snapshot.stopped is None:
                     running.append(local.snapshot.node)
             elif local.durable.ballot:
-                highest = max(highest, ProposalID(local.durable.ballot, node_id))
-        is_known = any(node.chosen is not NOTHING_CHOSEN for node in running)
+                highest_ballot = max(highest_ballot, ProposalID(local.durable.ballot, node_id))
+        is_decision_known = any(node.chosen is not NOTHING_CHOSEN for node in running)
         must_know: list[Node[str]] = []
         running_ids = [node.node_id for node in running]
-        if has_quorums(cluster.real_quorums, running_ids) and not is_known:
+        if has_quorums(cluster.real_quorums, running_ids) and not is_decision_known:
             # The proposer counts votes itself, but a node that has decided sends none.
-            must_know = [node for node in running if _still_runs(node.proposer, highest)]
-        if bounds.hints and (must_know or is_known):
+            must_know = [node for node in running if _still_runs(node.proposer, highest_ballot)]
+        if bounds.hints and (must_know or is_decision_known):
             # With hints, the decision reaches every member, and every node that began a ballot.
             must_know = [
                 node
@@ -320,8 +326,10 @@ class DecisionModel(NodeModel):
                 if node.node_id in cluster.members or node.proposer.ballot != NO_PROPOSAL
             ]
         for node in must_know:
-            if highest != NO_PROPOSAL and node.chosen is NOTHING_CHOSEN:
-                return f"no ballot exceeds {highest}, but {node.node_id} knows of no decision"
+            if highest_ballot != NO_PROPOSAL and node.chosen is NOTHING_CHOSEN:
+                return (
+                    f"no ballot exceeds {highest_ballot}, but {node.node_id} knows of no decision"
+                )
         return None
 
 

@@ -31,13 +31,13 @@ class StateEncoding:
 
     def __init__(self, node_ids: tuple[str, ...], remember: Callable[[int, Fact], None]) -> None:
         """Start with nothing numbered. `remember` is called with each new fact and its bit."""
-        nodes = range(len(node_ids))
+        node_indexes = range(len(node_ids))
         self.node_ids = node_ids
         self.met_local: Callable[[int, int], None] = lambda node, number: None
         self.met_bit: Callable[[int, Deliver | Fact], None] = lambda bit, of: None
         """Callbacks for each new local state, message and fact. They may number further ones."""
 
-        self.shifts = [node * LOCAL_BITS for node in nodes]
+        self.shifts = [node * LOCAL_BITS for node in node_indexes]
         self.counters_at = len(node_ids) * LOCAL_BITS
         counters_width = 3 * COUNTER_BITS  # ballots, crashes and timeouts
         self.base = self.counters_at + counters_width
@@ -48,12 +48,12 @@ class StateEncoding:
         self.keymasks = [(LOCAL_MASK << shift) | counters_mask for shift in self.shifts]
         """For each node, a mask of the bits of a state on which its moves depend."""
 
-        self.messages: list[list[tuple[int, int]]] = [[] for _ in nodes]
+        self.messages: list[list[tuple[int, int]]] = [[] for _ in node_indexes]
         """For each node, the messages sent to it, as pairs of bit and delivery action number."""
 
         self.actions = Numbered[Action]()
         self.bits = Numbered[Deliver | Fact]()
-        self.locals = [Numbered[Local]() for _ in nodes]
+        self.locals = [Numbered[Local]() for _ in node_indexes]
         self._remember = remember
 
     def number_of(self, node: int, local: Local) -> int:

@@ -88,25 +88,27 @@ class Explored(Generic[AnyBounds, AnyCounterexample]):
         table = search.table
         model = table.model
         violation = None if search.broken is None else search.broken.violation
-        stopped = search.stopped
-        if not stopped:
-            stopped = None if violation else model.bounds.left_out
+        why_incomplete = search.stopped
+        if not why_incomplete:
+            why_incomplete = None if violation else model.bounds.left_out
 
         sentences = dict(model.always)
         for invariant in (NO_CONFLICT, NO_ERROR):
             sentences[invariant.id] = invariant.always
         invariants: list[Always] = []
-        for id, text in sentences.items():
-            if table.judge.only in (None, id):
-                holds = violation is None or violation.invariant != id
-                invariants.append(Always(id, text, holds))
+        for claim_id, description in sentences.items():
+            # `judge.only` names the only invariant that was checked, or is None for all.
+            if table.judge.only in (None, claim_id):
+                holds = violation is None or violation.invariant != claim_id
+                invariants.append(Always(claim_id, description, holds))
         coverage = [
-            Sometimes(id, text, id in table.reached) for id, text in model.sometimes.items()
+            Sometimes(claim_id, description, claim_id in table.reached)
+            for claim_id, description in model.sometimes.items()
         ]
         return cls(
             bounds=model.bounds,
             progress=search.progress,
-            stopped=stopped,
+            stopped=why_incomplete,
             local_states=sum(len(states) for states in table.encoding.locals),
             messages=len(table.encoding.bits),
             steps=table.steps,

@@ -103,12 +103,12 @@ def projected(search: Search) -> tuple[SpecGraph, int]:
     """Return the reached states of the specification with their successors, and the depth."""
     table = search.table
     graph = SpecGraph()
-    known = dict[SpecState, SpecState]()
+    canonical = dict[SpecState, SpecState]()
 
     def interned(state: int) -> SpecState:
         """Project a state. Equal projections share one object, to save memory."""
         projection = _state(table, state)
-        return known.setdefault(projection, projection)
+        return canonical.setdefault(projection, projection)
 
     project = Computed[int, SpecState](interned)
     for state in search.seen:
@@ -118,7 +118,7 @@ def projected(search: Search) -> tuple[SpecGraph, int]:
     # Measure the depth by a breadth-first search.
     frontier = {project[table.start()]}
     seen = set[SpecState]()
-    depth = -1
+    depth = -1  # the first pass visits only the initial state, which has depth 0
     while frontier:
         seen |= frontier
         reached = set[SpecState]()

@@ -92,20 +92,20 @@ class BareLog(Immutable):
             case Envelope():
                 return self._receive(input)
             case Append(commands):
-                return self._followed(log.append(commands))
+                return self._with_follow_up(log.append(commands))
             case ChangeMembers(configuration):
-                return self._followed(log.change_members(configuration))
+                return self._with_follow_up(log.change_members(configuration))
             case BeginBallot():
-                return self._followed(log.prepare())
+                return self._with_follow_up(log.prepare())
             case Tick() if not log.is_member and log.phase is Phase.IDLE:
                 # Like `LogNode`, a nonvoting node asks all members for what it missed.
-                return self._followed(log.ask_to_learn(*log.voters))
+                return self._with_follow_up(log.ask_to_learn(*log.voters))
             case Tick():
-                return self._followed(log.send_again())
+                return self._with_follow_up(log.send_again())
             case PersistBegan():
                 return LogStep(type(self)(log.persist_began()))
             case PersistEnded():
-                return self._followed(log.persist_ended())
+                return self._with_follow_up(log.persist_ended())
             case _:
                 return LogStep(self)
 
@@ -114,9 +114,9 @@ class BareLog(Immutable):
         if admitted.events:
             return LogStep(self, (), admitted.events)
         step = admitted.node.handle(envelope.sender, envelope.message)
-        return self._followed(step)
+        return self._with_follow_up(step)
 
-    def _followed(self, step: LogStep[Log[str], str]) -> LogStep[Self, str]:
+    def _with_follow_up(self, step: LogStep[Log[str], str]) -> LogStep[Self, str]:
         """Apply the follow-up that `LogNode` performs after each step of its log."""
         log = step.node
         events = step.events

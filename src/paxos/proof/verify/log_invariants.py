@@ -112,28 +112,29 @@ class LogRulebook(Rulebook):
 
     def depends(self, new: AnyFact, old: AnyFact) -> bool:
         """Whether the verdict on a new fact may depend on this older one."""
-        message = about(new)
-        slot = int(old.message.slot)
+        new_message = about(new)
+        old_slot = int(old.message.slot)
         bounds = self._bounds
-        is_own = old.sender == getattr(new, "sender", None)
-        match message, old.message:
+        has_same_sender = old.sender == getattr(new, "sender", None)
+        # Each case either decides, or sets `first` and `last` to the slots of the new fact.
+        match new_message, old.message:
             case AcceptIn(_, proposal), PromiseFrom(id):
                 return bool(proposal.id == id)
             case _, PromiseFrom():
-                return isinstance(message, AcceptedIn) and is_own
+                return isinstance(new_message, AcceptedIn) and has_same_sender
             case ChosenBelow(_, below), _:
-                return slot < below
+                return old_slot < below
             case PromiseFrom(_, first, end), _:
-                return is_own and first <= slot < end
+                return has_same_sender and first <= old_slot < end
             case Decisions(first, proposals), _:
                 last = first + len(proposals) - 1
             case _:
-                first = last = int(message.slot)
-        if first <= slot <= last:
+                first = last = int(new_message.slot)
+        if first <= old_slot <= last:
             return True
         # Slots at least a window earlier determine the members, and whether a leader may propose.
-        earlier_slots_matter = bool(bounds.changes) or isinstance(message, AcceptIn)
-        return earlier_slots_matter and slot <= last - bounds.window
+        earlier_slots_matter = bool(bounds.changes) or isinstance(new_message, AcceptIn)
+        return earlier_slots_matter and old_slot <= last - bounds.window
 
     def too_early(self, sent: AnyFact) -> str | None:
         """Describe the violation if a message reports state that is not on its sender's disk."""

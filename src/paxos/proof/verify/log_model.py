@@ -124,17 +124,17 @@ class LogModel(NodeModel):
         """Return the descriptions of the coverage conditions that these bounds allow, by ID."""
         bounds = self.bounds
         has_learners = bool(self.bounds.who_is_taught)
-        initial = set(bounds.members)
-        later = [set(members) for members in bounds.changes]
+        initial_members = set(bounds.members)
+        memberships = [set(members) for members in bounds.changes]
         has_one_ballot = bounds.ballots < 2
-        is_narrow = min(bounds.slots, bounds.window) < 2
+        is_one_slot_at_a_time = min(bounds.slots, bounds.window) < 2
         impossible = {
             "agreement": has_one_ballot,
             "promise-kept": has_one_ballot,
             "promise-tells-all": has_one_ballot,
-            "promises-allow-it": has_one_ballot or is_narrow,
-            "validity": has_one_ballot or is_narrow,
-            "hole": has_one_ballot or is_narrow,
+            "promises-allow-it": has_one_ballot or is_one_slot_at_a_time,
+            "validity": has_one_ballot or is_one_slot_at_a_time,
+            "hole": has_one_ballot or is_one_slot_at_a_time,
             "chosen-below-is-chosen": not has_learners,
             "taught": not has_learners,
             "from-disk": not has_learners,
@@ -142,15 +142,16 @@ class LogModel(NodeModel):
             "persist-torn": not bounds.crashes,
             "group-commit": not bounds.crashes,
             "within-the-window": bounds.slots <= bounds.window,
-            "two-in-flight": is_narrow,
+            "two-in-flight": is_one_slot_at_a_time,
             "page-split": bounds.page >= bounds.slots or has_one_ballot,
             "vote-kept": not (bounds.crashes and bounds.restarts),
-            "changed": not later,
-            "newcomer": all(members <= initial for members in later),
-            "released": not has_learners or all(initial <= members for members in later),
+            "changed": not memberships,
+            "newcomer": all(members <= initial_members for members in memberships),
+            "released": not has_learners
+            or all(initial_members <= members for members in memberships),
         }
-        known = {invariant.id: invariant.sometimes for invariant in OF_A_LOG} | SOMETIMES
-        return {id: sentence for id, sentence in known.items() if not impossible.get(id)}
+        descriptions = {invariant.id: invariant.sometimes for invariant in OF_A_LOG} | SOMETIMES
+        return {id: sentence for id, sentence in descriptions.items() if not impossible.get(id)}
 
     def choices(self, node_id: str, local: Running) -> list[Action]:
         """Return what a node may be asked to do: resend, begin a ballot, append or reconfigure."""
@@ -167,12 +168,13 @@ class LogModel(NodeModel):
         if not log.leads:
             return actions
         proposer = log.proposer
-        waiting = len(proposer.queue) + len(proposer.changes)
-        next_free = max(proposer.next_slot, log.slots.end) + waiting
+        queued = len(proposer.queue) + len(proposer.changes)
+        next_free_slot = max(proposer.next_slot, log.slots.end) + queued
         commands = bounds.commands(node_id)
-        if commands and next_free < bounds.slots:
-            actions.append(AskNode(node_id, Append((commands[next_free],))))
-        if next_free + bounds.window <= bounds.slots:
+        if commands and next_free_slot < bounds.slots:
+            actions.append(AskNode(node_id, Append((commands[next_free_slot],))))
+        # A membership change takes effect one window later, which must be within the bounds.
+        if next_free_slot + bounds.window <= bounds.slots:
             for members in bounds.changes:
                 wanted = configuration(members)
                 if wanted != log.configurations.newest and wanted not in proposer.changes:
@@ -274,6 +276,7 @@ class LogModel(NodeModel):
         slots = log.slots
         if proposer.resent_below:
             proposer = replace(proposer, resent_below=0)
+        # In this case, the IDs that the node has seen cannot affect its next ballot.
         if self._is_last_number_known:
             seen = max(log.ballot, log.promised)
             nodes = tuple(_with_highest_seen(node, seen) for node in slots.nodes)
@@ -295,38 +298,38 @@ class LogModel(NodeModel):
 
     def observed(self, step: ModelStep) -> Effect:
         """Return the effect of a step, with its coverage conditions and the facts to check."""
-        old = log_of(step.before)
+        log_before = log_of(step.before)
         log = step.node.log
         disk = step.after.disk
         events: list[LogEvent[str]] = step.events
         sent = list(step.sent)
-        facts = _learned(old, log, events)
+        facts = _learned(log_before, log, events)
         reached = [SHOWN_BY[type(event)] for event in events if type(event) in SHOWN_BY]
         if any(fact.proposal.id.node_id != log.node_id for fact in facts):
             reached.append("taught")
-        wrong = list[Violation]()
-        reported = old.chosen_below
+        violations = list[Violation]()
+        reported_below = log_before.chosen_below
         for event in events:
             match event:
                 case EntryChosen():
-                    wrong += _out_of_order(log, reported, event)
-                    reported = event.slot + 1
+                    violations += _out_of_order(log, reported_below, event)
+                    reported_below = event.slot + 1
                 case EntriesWanted() if reply := disk.decisions(event.slot, self.bounds.page):
                     # Reply from the disk, as a server does if the slots are no longer in memory.
                     sent.append(Sending(Envelope(log.identity, event.recipient, reply), disk))
                 case Stopped():
-                    wrong.append(stopped(log.node_id, event))
+                    violations.append(stopped(log.node_id, event))
                 case EnvelopeRefused(sender, reason):
                     raise MisuseError(f"{log.node_id} refuses {sender}: {reason}")
                 case _:
                     pass
-        if reported < log.chosen_below and not wrong:
-            sentence = f"{log.node_id} is at slot {log.chosen_below}, but reported {reported}"
-            wrong.append(Violation(IN_ORDER.id, sentence))
+        if reported_below < log.chosen_below and not violations:
+            sentence = f"{log.node_id} is at slot {log.chosen_below}, but reported {reported_below}"
+            violations.append(Violation(IN_ORDER.id, sentence))
         for envelope, disk_when_sent in sent:
-            wrong += _unlearned_claims(log, disk_when_sent, envelope)
+            violations += _unlearned_claims(log, disk_when_sent, envelope)
             reached += self._shown_by(log, envelope.message)
-        return Effect(step.after, tuple(sent), facts, tuple(reached), tuple(wrong))
+        return Effect(step.after, tuple(sent), facts, tuple(reached), tuple(violations))
 
     def _shown_by(self, log: Log[str], message: LogMessage[str]) -> list[str]:
         match message:
@@ -354,23 +357,26 @@ class LogModel(NodeModel):
         logs = [log_of(local) for local in working]
         if DECIDES not in self.always or len(logs) < len(nodes):
             return None  # a node is down, has stopped, or waits for its disk forever
-        owner = max(logs, key=lambda log: log.ballot)
-        if owner.ballot == NO_PROPOSAL or owner.phase is Phase.IDLE:
+        ballot_owner = max(logs, key=lambda log: log.ballot)
+        if ballot_owner.ballot == NO_PROPOSAL or ballot_owner.phase is Phase.IDLE:
             return None
         last_known = max(_last_known_slot(log) for log in logs if log.is_member)
-        if last_known >= owner.chosen_below and owner.node_id not in bounds.who_is_taught:
+        if (
+            last_known >= ballot_owner.chosen_below
+            and ballot_owner.node_id not in bounds.who_is_taught
+        ):
             return None  # a member would reply with the decision, which is not delivered
         for log in logs:
             voting_end = log.slots.window_start + log.slots.limits.reach
             can_catch_up = log.node_id in bounds.who_is_taught
-            if log.is_member and not can_catch_up and owner.slots.end > voting_end:
+            if log.is_member and not can_catch_up and ballot_owner.slots.end > voting_end:
                 return None  # that member is too far behind to vote
-        why = f"no ballot exceeds {owner.ballot}, but "
-        if not owner.leads:
-            return f"{why}{owner.node_id} does not lead"
-        for slot in range(owner.chosen_below, owner.proposer.next_slot):
-            if owner.slots.at(slot).learner.chosen is NOTHING_CHOSEN:
-                return f"{why}{owner.node_id} knows no decision in slot {slot}"
+        prefix = f"no ballot exceeds {ballot_owner.ballot}, but "
+        if not ballot_owner.leads:
+            return f"{prefix}{ballot_owner.node_id} does not lead"
+        for slot in range(ballot_owner.chosen_below, ballot_owner.proposer.next_slot):
+            if ballot_owner.slots.at(slot).learner.chosen is NOTHING_CHOSEN:
+                return f"{prefix}{ballot_owner.node_id} knows no decision in slot {slot}"
         return None
 
 
