@@ -229,7 +229,7 @@ class NodeModel(ABC):
             effect = self._effect(local, action, at_once=at_once)
             _check_hashable(effect)
         except Exception as error:  # noqa: BLE001 - reported with the steps that led to it
-            wrong = f"{self.node_of(action)} fails: {text_of_error(error)}"
+            problem = f"{self.node_of(action)} fails: {text_of_error(error)}"
         else:
             if effect is None:
                 return None
@@ -240,8 +240,9 @@ class NodeModel(ABC):
                     flaws.append(flaw)
             if not flaws:
                 return effect
-            wrong = f"{self.node_of(action)} sends an invalid message: {flaws[0]}"
-        return Effect(local, wrong=(Violation(NO_ERROR.id, wrong),))
+            problem = f"{self.node_of(action)} sends an invalid message: {flaws[0]}"
+        violation = Violation(NO_ERROR.id, problem)
+        return Effect(local, wrong=(violation,))
 
     def _effect(self, local: Local, action: Action, *, at_once: bool) -> Effect | None:
         """Like `effect`, but without checking the result or catching exceptions."""
@@ -252,16 +253,17 @@ class NodeModel(ABC):
         if isinstance(action, CRASHES):
             return self.crashed(local, action)
         effect = self._stepped(local, action, at_once=at_once)
-        delivered = [sending for sending in effect.sent if self.is_delivered(sending.envelope)]
-        if len(delivered) < len(effect.sent):
-            effect = effect._replace(sent=tuple(delivered))
+        deliverable = [sending for sending in effect.sent if self.is_delivered(sending.envelope)]
+        if len(deliverable) < len(effect.sent):
+            effect = effect._replace(sent=tuple(deliverable))
         if isinstance(effect.local, Down) or effect.local is local:
             return effect
-        before = self.ballot_of(local)
-        after = self.ballot_of(effect.local)
-        if self.bounds.number is not None and after.number > self.bounds.number:
+        old_ballot = self.ballot_of(local)
+        new_ballot = self.ballot_of(effect.local)
+        max_ballot_number = self.bounds.number
+        if max_ballot_number is not None and new_ballot.number > max_ballot_number:
             return None
-        if after != before:
+        if new_ballot != old_ballot:
             return effect._replace(ballots=1)  # a new ballot counts toward the bounds
         return effect
 
@@ -291,12 +293,13 @@ class NodeModel(ABC):
     ) -> Effect:
         """Perform the machine's effects, and return the `Effect` of the whole action.
 
-        `before` is the node before the action. `saved` holds the messages that waited for a persist
-        that has just completed.
+        `before` is the node before the action. `local` is the same, unless the action completes a
+        persist. In that case, its disk has the new data, and `saved` holds the messages that waited
+        for the persist.
         """
         world = _World(self, machine, local, at_once)
-        completed = None if saved is None else Save(None, saved)
-        perform(machine, world, completed)
+        completed_save = None if saved is None else Save(state=None, then_send=saved)
+        perform(machine, world, completed_save)
         snapshot = machine.snapshot()
         after = world.node
         if after is not local or snapshot != local.snapshot:

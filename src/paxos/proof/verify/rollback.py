@@ -126,16 +126,18 @@ class RollbackModel:
             elif after != (sender, peer):
                 yield event, _with(_with(state, at, after[0]), to, after[1])
 
-    def _steps_of(self, state: RollbackState, at: int) -> Iterator[tuple[str, RollbackState]]:
-        """Yield the writes, restarts and copies of one directory."""
+    def _steps_of(self, state: RollbackState, position: int) -> Iterator[tuple[str, RollbackState]]:
+        """Yield the writes, restarts and copies of the directory at this position in the state."""
         indexes, writes, restarts, active = state
-        directory = self._directories[indexes[at]]
-        nodes = len(self._bounds.nodes)
-        active = min(max(active, directory.node + 2), nodes)  # the next node may act from now on
+        directory = self._directories[indexes[position]]
+        node_count = len(self._bounds.nodes)
+        # Once a node has acted, the next one may act too. `active` is a count, not an index.
+        next_node = directory.node + 1
+        active = min(max(active, next_node + 1), node_count)
         if writes and not directory.memory.is_retired:
             written = directory._replace(batches=(*directory.batches, directory.run))
-            counted = RollbackState(indexes, writes - 1, restarts, active)
-            yield f"{directory.name} writes", _with(counted, at, self._number(written))
+            after_write = RollbackState(indexes, writes - 1, restarts, active)
+            yield f"{directory.name} writes", _with(after_write, position, self._number(written))
         # The records in memory may or may not have reached the disk.
         possible_disks = [directory.saved]
         if directory.memory != directory.saved:
@@ -146,17 +148,19 @@ class RollbackModel:
                 subject += " saves its records, and"
             if restarts:
                 restarted = self._start(directory, directory.run + 1, saved)
-                counted = RollbackState(indexes, writes, restarts - 1, active)
-                yield f"{subject} restarts", _with(counted, at, restarted)
-            copies = len(indexes) - nodes
-            if copies < self._bounds.copies:
-                node_id = directory.name[0]
-                name = f"{node_id}{copies + 1}"
+                after_restart = RollbackState(indexes, writes, restarts - 1, active)
+                yield f"{subject} restarts", _with(after_restart, position, restarted)
+            copy_count = len(indexes) - node_count
+            if copy_count < self._bounds.copies:
+                node_id = directory.name[
+                    0
+                ]  # a directory is named A, and a copy of it A1, for example
+                name = f"{node_id}{copy_count + 1}"
                 first_run = 1 + len(indexes) * self._runs  # each directory has its own run numbers
                 copy = self._start(directory._replace(name=name), first_run, saved)
-                grown = RollbackState((*indexes, copy), writes, restarts, active)
+                with_copy = RollbackState((*indexes, copy), writes, restarts, active)
                 original = self._number(directory._replace(saved=saved))
-                yield f"{subject} is copied to {name}", _with(grown, at, original)
+                yield f"{subject} is copied to {name}", _with(with_copy, position, original)
 
     def _load(self, directory: DataDir, knowledge: Knowledge) -> PeerDisks:
         return self._detector(knowledge.note, (directory.name[0], "disk"))
@@ -173,39 +177,43 @@ class RollbackModel:
         saved = saved._replace(note=self._load(directory, saved).start(run, began).note)
         return self._number(directory._replace(run=run, began=began, memory=saved, saved=saved))
 
-    def _after_contact(self, first: int, second: int) -> tuple[str, tuple[int, int] | str]:
+    def _after_contact(
+        self, sender_index: int, peer_index: int
+    ) -> tuple[str, tuple[int, int] | str]:
         """Deliver a report and the reply. Return both directories, or the violated property."""
-        sender = self._directories[first]
-        peer = self._directories[second]
+        sender = self._directories[sender_index]
+        peer = self._directories[peer_index]
         event = f"{sender.name} reports to {peer.name}"
-        sending = self._running(sender)
-        receiving = self._running(peer)
-        reason = ""
-        if sender.memory.is_retired and not sending.is_outdated:
+        sender_detector = self._running(sender)
+        peer_detector = self._running(peer)
+        if sender.memory.is_retired and not sender_detector.is_outdated:
+            # The detector was rebuilt from its note, as after a restart, and has forgotten.
             return f"{sender.name} restarts", f"{sender.name} votes again, although it has retired"
         if sender.node == peer.node or sender.memory.is_retired:
-            return event, (first, second)
+            return event, (sender_index, peer_index)  # no report is sent
         # A directory's name starts with the ID of its node.
         sender_id = sender.name[0]
         peer_id = peer.name[0]
+        refusal = ""
         try:
-            for piece in sending.report(peer_id, len(sender.batches)):
-                receiving.receive(sender_id, "disk", piece, len(peer.batches))
+            for piece in sender_detector.report(peer_id, len(sender.batches)):
+                # Copies keep the incarnation of their original, so all use the same: "disk".
+                peer_detector.receive(sender_id, "disk", piece, len(peer.batches))
         except MalformedError as error:
-            reason = str(error)
-        job = sending.refused(reason)
-        is_refused = bool(reason)
-        retires = job is not None
+            refusal = str(error)
+        retirement = sender_detector.refused(refusal)
+        is_refused = bool(refusal)
+        retires = retirement is not None
         violation = self._violation(sender, peer, is_refused, retires)
         if violation:
             return event, violation
-        if job is not None:
-            saved = Knowledge(job.note, sender.memory.recorded, is_retired=True)
+        if retirement is not None:
+            saved = Knowledge(retirement.note, sender.memory.recorded, is_retired=True)
             sender = sender._replace(memory=saved, saved=saved)
         recorded = list(peer.memory.recorded)
         if not is_refused:
             recorded[sender.node] = _recorded_after_report(sender, recorded[sender.node])
-        memory = peer.memory._replace(note=receiving.note(), recorded=tuple(recorded))
+        memory = peer.memory._replace(note=peer_detector.note(), recorded=tuple(recorded))
         peer = peer._replace(memory=memory)
         return event, (self._number(sender), self._number(peer))
 

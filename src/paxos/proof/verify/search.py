@@ -81,26 +81,28 @@ class Search:
 
     def parts(self) -> Iterator[None]:
         """Search like `run`, but yield after every `look_after` states."""
-        start = self.named(self.table.with_replies(self.table.start()))
+        initial = self.table.with_replies(self.table.start())
+        start = self.named(initial)  # its canonical form
         self.seen = {start}
         self.levels = [[start]]
         while self.levels[-1]:
             self.progress.depth = len(self.levels) - 1
             level = self.levels[-1]
-            found = list[int]()
-            self.levels.append(found)
-            for at in range(0, len(level), self.look_after):
-                memory = peak_bytes() + growth_ahead(self.seen, NEW_PER_STATE * self.look_after)
-                self.progress.frontier = len(level) - at + len(found)
-                self.progress.bytes = max(self.progress.bytes, memory)
+            next_level = list[int]()
+            self.levels.append(next_level)
+            for offset in range(0, len(level), self.look_after):
+                expected_states = NEW_PER_STATE * self.look_after
+                expected_bytes = peak_bytes() + growth_ahead(self.seen, more=expected_states)
+                self.progress.frontier = len(level) - offset + len(next_level)
+                self.progress.bytes = max(self.progress.bytes, expected_bytes)
                 self.stopped = self.watch(self.progress)
                 if self.stopped is not None:
                     return
-                found += self._expand(level[at : at + self.look_after])
+                next_level += self._expand(level[offset : offset + self.look_after])
                 if self.broken is not None:
                     return
                 yield
-        self.levels.pop()
+        self.levels.pop()  # the last level is empty
         self.progress.frontier = 0
 
     def _expand(self, states: list[int]) -> list[int]:  # noqa: C901 - inlined for speed
@@ -108,20 +110,21 @@ class Search:
         table = self.table
         seen = self.seen
         canonical = None if self.symmetry is None else self.symmetry.canonical
-        moves_of = list(enumerate(table.moves))
+        moves_of_nodes = list(enumerate(table.moves))
         keymasks = table.encoding.keymasks
         with_replies = table.with_replies
-        found: list[int] = []
+        new_states: list[int] = []
         transitions = 0
         for state in states:
-            is_quiet = True
-            for node, known in moves_of:
-                for move in known[state & keymasks[node]]:
-                    delta, sent, judgement, is_duty, _, _ = move
-                    new = (state + delta) | sent
+            is_quiet = True  # until we find a move that a fair run must take
+            for node, moves_by_key in moves_of_nodes:
+                # A node's key is the part of the state on which its moves depend.
+                for move in moves_by_key[state & keymasks[node]]:
+                    delta, sent, judgement, is_duty, _actions, _is_reply = move
+                    successor = (state + delta) | sent
                     # Skip a self-loop, unless it always violates an invariant or exists only to
                     # be checked. `Table.successors` has the same condition, not inlined.
-                    if new == state and (
+                    if successor == state and (
                         judgement is None or (judgement.wrong is None and (delta or sent))
                     ):
                         continue
@@ -132,24 +135,24 @@ class Search:
                         violation = table.judge.violation(judgement, state)
                         if violation is not None:
                             self.broken = BrokenStep(state, move, violation)
-                            return found
-                    if new in seen:
+                            return new_states
+                    if successor in seen:  # a shortcut: skip the replies and the renaming
                         continue
-                    new = with_replies(new)
+                    successor = with_replies(successor)
                     if canonical is not None:
-                        new = canonical(new)
-                    if new not in seen:
-                        seen.add(new)
-                        found.append(new)
+                        successor = canonical(successor)
+                    if successor not in seen:
+                        seen.add(successor)
+                        new_states.append(successor)
             if is_quiet:
                 violation = table.undecided(state)
                 if violation is not None:
                     self.broken = BrokenStep(state, None, violation)
-                    return found
+                    return new_states
                 self.progress.quiet += 1
         self.progress.transitions += transitions
         self.progress.states = len(seen)
-        return found
+        return new_states
 
     def named(self, state: int) -> int:
         """Return the canonical form of `state`, which is the same under any renaming of nodes."""

@@ -92,9 +92,13 @@ class Symmetry:
         self._table = table
         self._encoding = encoding
         self._free = [node_ids.index(name) for name in names]
+        """The indexes of the interchangeable nodes. A node's *place* is its position here."""
+
         self._fixed = [node for node in range(len(node_ids)) if node not in self._free]
+        """The indexes of the other nodes, which are never renamed."""
+
         places = range(len(names))
-        self._exchanges = [_exchange(places, one, one + 1) for one in places[:-1]]
+        self._exchanges = [_exchange(places, place, place + 1) for place in places[:-1]]
         """The renamings that swap two adjacent nodes. Together they generate every permutation."""
 
         self._renamings = Computed(partial(self._renaming, names))
@@ -103,8 +107,12 @@ class Symmetry:
         """Caches of the renamed local states, messages and facts, for each renaming."""
 
         self._removals = [Renaming({name: ""}, node_ids) for name in names]
+        """For each place, a renaming that erases its name, to detect values that mention it."""
+
         self._fixed_mask = sum(LOCAL_MASK << encoding.shifts[node] for node in self._fixed)
         self._piece_masks = [LOCAL_MASK << encoding.shifts[node] for node in self._free]
+        """For each place, the bits of its piece. They grow as messages and facts are found."""
+
         self._as_first = [Computed(partial(self._moved, place, 0)) for place in places]
         """For each interchangeable node, a cache of its pieces, renamed to the first such node."""
 
@@ -114,6 +122,7 @@ class Symmetry:
         self._least = Computed(self._least_image)
         """A cache for `_least_image`."""
 
+        # The encoding calls these whenever it numbers a new local state, message or fact.
         encoding.met_local = self._met_local
         encoding.met_bit = self._met_bit
 
@@ -205,18 +214,18 @@ class Symmetry:
         seen = set(todo)
         while todo:
             step = todo.pop()
-            node, local, number, at_once = step
-            for order in self._exchanges:
-                rename = self._renamings[order]
-                new_action = actions.number(rename(actions[number]))
-                new_node, new_local = self._local_image(order, node, local)
-                image = (new_node, new_local, new_action, at_once)
-                if self._outcome(step, order) != self._outcome(image):
+            node, local, action, at_once = step
+            for exchange in self._exchanges:
+                rename = self._renamings[exchange]
+                new_action = actions.number(rename(actions[action]))
+                new_node, new_local = self._local_image(exchange, node, local)
+                renamed_step = (new_node, new_local, new_action, at_once)
+                if self._outcome(step, exchange) != self._outcome(renamed_step):
                     node_id = self._encoding.node_ids[node]
                     raise NamesMatterError(f"{node_id} behaves differently when nodes are renamed")
-                if image not in seen:
-                    seen.add(image)
-                    todo.append(image)
+                if renamed_step not in seen:
+                    seen.add(renamed_step)
+                    todo.append(renamed_step)
 
     def _outcome(self, asked: Question, order: Order | None = None) -> object:
         """Return the result of a step, renamed by `order` if that is given."""

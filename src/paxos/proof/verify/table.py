@@ -130,18 +130,23 @@ class Table:
         self.own_actions = cache(self._own_actions)
         """A cache of `OwnActions`, keyed by node index and local state."""
 
-        self._unnoticed = cache(lambda *where: Computed(partial(self._unnoticed_by, *where)))
+        # The next two caches have two levels: call one with all arguments of its method except the
+        # action number, and index the result with that number.
+        self._unnoticed = cache(lambda *args: Computed(partial(self._unnoticed_by, *args)))
         """A cache of the local states that a node's deferred steps lead to, by action number."""
 
-        self._ends = cache(lambda *where: Computed(partial(self._moves_by, *where)))
+        self._ends = cache(lambda *args: Computed(partial(self._moves_by, *args)))
         """A cache of the moves at the end of a path, by the number of their last action."""
 
         self._ends_from = cache(self._ends_after)
         """A cache of the local states that a node can reach by deferred steps."""
 
         self.results: dict[Question, StepResult | None] = {}
+        """A cache for `result`."""
 
         self._replies = [Computed(partial(self._sent_at_once, node)) for node in nodes]
+        """For each node, a cache of the bits of the replies that it sends at once, by key."""
+
         self._may_reply = model.may_reply and not model.bounds.every_step
 
     def start(self) -> int:
@@ -149,22 +154,23 @@ class Table:
         state = 0
         encoding = self.encoding
         for node, node_id in enumerate(encoding.node_ids):
-            effect = self.model.effect(Down(None), Restart(node_id), at_once=True)
-            if effect is None or effect.wrong:
+            # The first start is modeled as a restart from an empty disk.
+            effect = self.model.effect(Down(durable=None), Restart(node_id), at_once=True)
+            if effect is None or effect.wrong:  # forbidden by a bound, or has violations
                 why = "" if effect is None else f": {effect.wrong[0].sentence}"
                 raise MisuseError(f"{node_id} does not start{why}")
             state += encoding.number_of(node, effect.local) << encoding.shifts[node]
         for action in self._after:
             node = encoding.node_ids.index(self.model.node_of(action))
             local = self._local(node, state)
-            number = encoding.actions.number(action)
+            action_number = encoding.actions.number(action)
             at_once = True
-            result = self.result((node, local, number, at_once))
+            result = self.result((node, local, action_number, at_once))
             if result is None:
                 raise MisuseError(f"the bounds do not allow {action}")
             state += (result.local - local) << encoding.shifts[node]
-            state += result.counted
-            state |= result.sent
+            state += result.counted  # the counters of ballots, crashes and timeouts
+            state |= result.sent  # the bits of the new messages and facts
         return state
 
     def successors(self, state: int) -> Iterator[tuple[int, Move]]:
@@ -199,33 +205,33 @@ class Table:
         )
 
     def _redundant(self, node: int, key: int, moves: list[Move]) -> set[object]:
-        """Return the moves whose result is also reachable by another move plus deferred steps.
+        """Find the moves whose result is also reachable by another move plus deferred steps.
 
-        If both moves send the same messages and check the same facts, everything that is possible
-        after the omitted move is possible after the other.
+        Return their keys (`Move.what`). If both moves send the same messages and check the same
+        facts, everything that is possible after the omitted move is possible after the other.
         """
         # Group the moves that differ only in the local state that they lead to.
-        alike: dict[object, list[tuple[int, Move]]] = {}
+        groups: dict[object, list[tuple[int, Move]]] = {}
         for move in moves:
             if not (move.only_tells or move.is_wrong):
-                after = self._local(node, key + move.delta)
-                counted = move.delta - (after << self.encoding.shifts[node])
-                visible_effect = (move.sent, counted, move.judgement)
-                alike.setdefault(visible_effect, []).append((after, move))
-        left_out = set[object]()
+                new_local = self._local(node, key + move.delta)
+                delta_without_local = move.delta - (new_local << self.encoding.shifts[node])
+                visible_effect = (move.sent, delta_without_local, move.judgement)
+                groups.setdefault(visible_effect, []).append((new_local, move))
+        redundant = set[object]()
         keymasks = self.encoding.keymasks
-        for group in alike.values():
+        for group in groups.values():
             if len(group) == 1:
                 continue
             for _, move in group:
-                if move.what in left_out:
+                if move.what in redundant:  # otherwise, two moves could eliminate each other
                     continue
                 successor = (key + move.delta) | move.sent
                 reachable = self._ends_from(node, successor & keymasks[node])
-                for after, other in group:
-                    if other is not move and after in reachable:
-                        left_out.add(other.what)
-        return left_out
+                for new_local, other in group:
+                    if other is not move and new_local in reachable:
+                        redundant.add(other.what)
+        return redundant
 
     def _ends_after(self, node: int, key: int) -> frozenset[int]:
         return frozenset(path.local for path in self.paths(node, self._local(node, key), key))
@@ -243,16 +249,17 @@ class Table:
         comes first, the unnoticed step does not matter.
         """
         paths = {local: Path(local, ())}
-        left = self.bounds_left(key)
+        bounds_left = self.bounds_left(key)
+        # With `every_step`, nothing is deferred, so the empty path is the only one.
         todo = [] if self.model.bounds.every_step else [local]
         arriving = self.arriving(node, key)
         for before in todo:  # breadth first: the list grows during the loop
-            own = self.own_actions(node, before)
-            steps = self._unnoticed(node, before, left)
-            for number in (*sorted(own.duties + own.asks), *arriving):
-                for after in steps[number]:
+            own_actions = self.own_actions(node, before)
+            locals_after = self._unnoticed(node, before, bounds_left)
+            for action_number in (*sorted(own_actions.duties + own_actions.asks), *arriving):
+                for after in locals_after[action_number]:
                     if after not in paths:
-                        paths[after] = Path(after, (*paths[before].actions, number))
+                        paths[after] = Path(after, (*paths[before].actions, action_number))
                         todo.append(after)
         return list(paths.values())
 
@@ -287,24 +294,35 @@ class Table:
         return [move for number in numbers for move in moves[number]]
 
     def _moves_by(
-        self, node: int, local: int, path: Path, left: BoundsLeft, number: int
+        self, node: int, local: int, path: Path, left: BoundsLeft, action_number: int
     ) -> list[Move]:
         """Return the moves of an action at the end of a path, relative to the start of the path."""
         encoding = self.encoding
         moves = list[Move]()
-        for result in self._results(node, path.local, left, number):
+        for result in self._results(node, path.local, left, action_number):
             is_deferred = result.is_unnoticed and not self.model.bounds.every_step
-            is_allowed = left.ballot or not result.effect.ballots
+            starts_ballot = result.effect.ballots > 0
+            is_allowed = left.ballot or not starts_ballot
             if not is_allowed or (is_deferred and result.judgement is None):
                 continue
-            actions = tuple(encoding.actions[index] for index in (*path.actions, number))
+            actions = tuple(encoding.actions[index] for index in (*path.actions, action_number))
             if is_deferred:
-                move = Move(0, 0, result.judgement, is_duty=False, actions=actions, is_reply=False)
+                # The step stays deferred, but its facts need checking: add a move with no effect.
+                move = Move(
+                    delta=0,
+                    sent=0,
+                    judgement=result.judgement,
+                    is_duty=False,
+                    actions=actions,
+                    is_reply=False,
+                )
             else:
-                delta = ((result.local - local) << encoding.shifts[node]) + result.counted
+                local_delta = (result.local - local) << encoding.shifts[node]
+                delta = local_delta + result.counted  # also advances the counters of the bounds
                 is_duty = not any(isinstance(action, CHOICES) for action in actions)
                 is_reply = self._may_reply and not delta and self._are_hints(result)
                 move = Move(delta, result.sent, result.judgement, is_duty, actions, is_reply)
+            # Drop any other move that changes nothing, unless it always violates an invariant.
             if is_deferred or move.is_wrong or not move.only_tells:
                 self.reached.update(result.effect.reached)
                 moves.append(move)
@@ -382,27 +400,29 @@ class Table:
         """Encode an effect as the numbers and bits by which it changes a state."""
         encoding = self.encoding
         model = self.model
-        local = encoding.number_of(node, effect.local)
+        local_number = encoding.number_of(node, effect.local)
         facts = effect.facts
-        on_disk: list[Sent] = []
+        sent_with_disk: list[Sent] = []
         for envelope, disk in effect.sent:  # each message is a fact, too
             facts += (Sent(envelope.sender.node_id, envelope.message),)
-            on_disk.append(Sent(envelope.sender.node_id, envelope.message, disk))
-        bits = [encoding.bit_of(fact) if is_remembered(fact) else 0 for fact in facts]
-        sent = 0
-        for bit in bits:
-            sent |= bit
+            sent_with_disk.append(Sent(envelope.sender.node_id, envelope.message, disk))
+        fact_bits = [encoding.bit_of(fact) if is_remembered(fact) else 0 for fact in facts]
+        new_bits = 0
+        for bit in fact_bits:
+            new_bits |= bit
         for envelope, _ in effect.sent:
-            sent |= encoding.bit_of(Deliver(envelope))
-        judgement = self.judge.judgement(effect.wrong, on_disk, facts, bits)
-        counted = effect.ballots  # three counters, from the lowest bits: ballots, crashes, timeouts
+            new_bits |= encoding.bit_of(Deliver(envelope))
+        judgement = self.judge.judgement(effect.wrong, sent_with_disk, facts, fact_bits)
+        # A state has three counters. From the lowest bits, they are: ballots, crashes, timeouts.
+        counter_delta = effect.ballots
         if isinstance(action, CRASHES):
-            counted += 1 << COUNTER_BITS
+            counter_delta += 1 << COUNTER_BITS
         if isinstance(action, Timer):
-            counted += 1 << (2 * COUNTER_BITS)
-        is_unnoticed = not (sent or counted) and model.is_unnoticed(before, effect, judgement)
-        counted <<= encoding.counters_at
-        return StepResult(effect, local, sent, counted, judgement, is_unnoticed)
+            counter_delta += 1 << (2 * COUNTER_BITS)
+        is_local = not (new_bits or counter_delta)
+        is_unnoticed = is_local and model.is_unnoticed(before, effect, judgement)
+        counter_delta <<= encoding.counters_at
+        return StepResult(effect, local_number, new_bits, counter_delta, judgement, is_unnoticed)
 
     # Quiescent states: no delivery, persist or restart changes them in a way that others notice.
 

@@ -130,11 +130,12 @@ class StepJudge:
                 violations.append(Violation(DURABLE_FIRST.id, sentence))
         for violation in violations:
             is_checked = self.only in (None, violation.invariant)
-            if is_checked or violation.invariant == NO_ERROR.id:
+            if is_checked or violation.invariant == NO_ERROR.id:  # errors are always reported
                 return Judgement(wrong=violation)
         if facts not in self._judgements:
             if not any(self._judging[fact] for fact in facts):
-                return None
+                return None  # no invariant applies to these facts
+            # The verdict depends on some older facts, and on which of these are already in a state.
             concern = self._concern(facts, self._facts)
             for bit in bits:
                 concern |= bit
