@@ -260,7 +260,7 @@ class Cluster:
         if len(value) <= self.value_bytes:
             return
         sizes = f"has {len(value)} bytes, but this cluster allows {self.value_bytes}"
-        if not self.is_log:  # its limit cannot be raised
+        if not self.is_log:  # a single-decision cluster cannot raise its limit
             raise MisuseError(f"the value {sizes}. Propose a shorter one")
         remedy = "Send a smaller command"
         if len(value) <= LARGEST_COMMAND_BYTES:
@@ -401,12 +401,14 @@ def write_cluster_file(path: Path | str, cluster: Cluster) -> None:
     """
     weights = dict(cluster.quorums.weights)
     node_ids = cluster.addresses.keys()
-    if weights.keys() | cluster.joining != node_ids or cluster.binds.keys() - node_ids:
+    members_and_joiners = weights.keys() | cluster.joining
+    if members_and_joiners != node_ids or cluster.binds.keys() - node_ids:
         raise MisuseError(
             "`addresses` must list exactly the nodes in `quorums` and `joining`, and `binds` "
             "must be a subset of them"
         )
     data = msgspec.toml.encode(_file_of(cluster))
+    # Read it back, to detect any setting that the file would lose.
     if _parse(data, Path(path).parent) != cluster:
         raise MisuseError("cluster.toml has no option for some of these values, such as a seed")
     Path(path).write_bytes(data)
@@ -421,7 +423,7 @@ def _file_of(cluster: Cluster) -> _File:
         nodes[node_id] = _Node(
             address=str(address),
             bind=None if bind is None else str(bind),
-            weight=weights.get(node_id, 1),
+            weight=weights.get(node_id, 1),  # a joining node is not in the quorums
             joins=node_id in cluster.joining,
         )
     timing = cluster.timing
@@ -431,6 +433,7 @@ def _file_of(cluster: Cluster) -> _File:
         mode="log" if cluster.is_log else "decision",
         quorums=_Quorums(cluster.quorums.phase1, cluster.quorums.phase2),
         timing=_Timing(timing.interval, timing.window, timing.backoff),
+        # If `value_bytes` is a default, `older_value_bytes` keeps it out of the file.
         limits=_Limits(cluster.older_value_bytes, cluster.snapshot_entries, cluster.connections),
     )
     if cluster.lease is not None:
@@ -538,7 +541,7 @@ def _cluster(file: _File, directory: Path) -> Cluster:
             raise MisuseError(f"in [nodes.{node_id}], {error}") from error
         addresses[node_id] = address
         if not node.joins:
-            weights[node_id] = node.weight
+            weights[node_id] = node.weight  # only initial members are in the quorums
     _check_sections(file, weights)
     warn_of_unreachable(addresses)
     timing = Timing(file.timing.interval, file.timing.window, file.timing.backoff)

@@ -46,6 +46,7 @@ def find_cluster(
     settings = find_settings(cluster)
     if token is not None:
         return replace(settings, token_context=load_token(token, "`token`"))
+    # Without an explicit token, use the environment's, unless the caller has chosen credentials.
     is_url_with_files = settings.source is None and settings.tls is not None
     if isinstance(cluster, Cluster) or is_url_with_files or not settings.is_log:
         return settings
@@ -104,7 +105,7 @@ def _parse(url: str) -> Cluster:
     addresses: dict[str, Address] = {}
     for host in unquote(hosts).split(","):
         address = Address.written(host)
-        addresses[str(address)] = address
+        addresses[str(address)] = address  # a URL has no node IDs
     tls = _parse_tls_files(query) if query else None
     return Cluster(
         name=check_name(name),

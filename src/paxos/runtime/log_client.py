@@ -65,6 +65,9 @@ POLL_FALLBACK_PERIOD = 30.0
 
 NO_REASON = "the node gave no reason, so check its log"
 
+_UNNUMBERED = 0
+"""A placeholder for the number of a request, which `Caller` assigns."""
+
 log = logging.getLogger("paxos.runtime")
 
 R = TypeVar("R")
@@ -183,8 +186,12 @@ class LogClient:
         """The ID of the first cluster that this client reached, or an empty string before that."""
 
         self._caller: Caller | None = None
+        """The logic of retries and sessions, which does no I/O. None unless the client is open."""
+
         self._loop: asyncio.AbstractEventLoop | None = None
         self._answers: dict[PendingOperation, asyncio.Future[None]] = {}
+        """The future that wakes each operation's task. The result is in the operation itself."""
+
         self._connecting: asyncio.Task[None] | None = None
         self._connection: NodeConnection | None = None
         self._rotation = AddressRotation()
@@ -225,7 +232,7 @@ class LogClient:
         caller = self._caller
         self._caller = None
         if caller is not None:
-            close_session = caller.close()
+            close_session = caller.close()  # a last request, whose reply is not awaited
             if close_session is not None:
                 self._write([close_session])
         if self._timer is not None:
@@ -234,7 +241,8 @@ class LogClient:
         if self._connecting is not None:
             self._connecting.cancel()
             await asyncio.wait([self._connecting])
-        for operation, answer in self._answers.items():  # of tasks that outlive the block
+        # Fail the calls of any tasks that outlive the block.
+        for operation, answer in self._answers.items():
             if caller is not None and not answer.done():
                 caller.give_up(operation)
                 answer.set_result(None)
@@ -290,7 +298,7 @@ class LogClient:
         """
         if not self._is_upgraded:
             timeout = await self._check_release(command, timeout)
-        operation = PendingOperation(rpc.Submit(0, b""), command, priority=priority)
+        operation = PendingOperation(rpc.Submit(_UNNUMBERED, b""), command, priority=priority)
         reply = await self._execute(operation, timeout)
         return _outcome(reply).value()
 
@@ -313,7 +321,7 @@ class LogClient:
         self._cluster.require_value(query)
         if not self._is_upgraded:
             timeout = await self._check_release(query, timeout)
-        reply = await self._read(rpc.Ask(0, query, bool(stale)), timeout)
+        reply = await self._read(rpc.Ask(_UNNUMBERED, query, stale=bool(stale)), timeout)
         return _outcome(reply).value()
 
     async def watch(self, call: Call[R]) -> AsyncGenerator[R]:
@@ -342,16 +350,18 @@ class LogClient:
             self._cluster.require_value(query)
         loop = asyncio.get_running_loop()
         if loop.time() >= self._polls_until:
-            long_poll = rpc.Ask(0, when_changed(query, known), stale=False)
+            long_poll = rpc.Ask(_UNNUMBERED, when_changed(query, known), stale=False)
             with suppress(RefusedError):  # an earlier release: fall back to polling
                 reply = await self._read(long_poll, timeout)
                 outcome = _outcome(reply)
+                # A long poll reports its status in `sequence`. Older nodes leave that at 0.
                 if outcome.sequence == UNCHANGED:
                     return None
                 if outcome.sequence == CHANGED:
                     return outcome.value()
 
-        reply = await self._read(rpc.Ask(0, query, stale=False), timeout)
+        # The node does not support long polls, so run an ordinary query.
+        reply = await self._read(rpc.Ask(_UNNUMBERED, query, stale=False), timeout)
         answer = _outcome(reply).value()
         if loop.time() >= self._polls_until:
             self._polls_until = loop.time() + POLL_FALLBACK_PERIOD
@@ -395,9 +405,9 @@ class LogClient:
         """
         new_members = _member_fields(members)
         old_members = _member_fields(expected)
-        now = asyncio.get_running_loop().time
-        deadline = now() + timeout
-        request = rpc.AskForMembers(0, new_members, old_members, phase1, phase2)
+        clock = asyncio.get_running_loop().time
+        deadline = clock() + timeout
+        request = rpc.AskForMembers(_UNNUMBERED, new_members, old_members, phase1, phase2)
         try:
             await self._request(request, timeout)
         except AccessDeniedError:
@@ -405,19 +415,20 @@ class LogClient:
         except RefusedError:
             if not force:
                 raise
-            # Only now is the client connected to the leader, which may run an earlier release.
+            # An earlier release cannot decode `ForceMembers`. The ordinary request goes first,
+            # because it connects the client to the leader, whose release can then be checked.
             leader = await self.node_info(timeout=timeout)
             if not leader.knows_force_members:
                 raise
-            forced = rpc.ForceMembers(0, new_members, old_members, phase1, phase2)
-            await self._request(forced, deadline - now())
+            forced = rpc.ForceMembers(_UNNUMBERED, new_members, old_members, phase1, phase2)
+            await self._request(forced, deadline - clock())
 
     async def transfer_leadership(self, node_id: str, *, timeout: float = DEFAULT_TIMEOUT) -> None:
         """Ask the leader to transfer leadership to this member.
 
         This is best effort: another member may end up as the leader.
         """
-        await self._request(rpc.AskForTransfer(0, node_id), timeout, changes=False)
+        await self._request(rpc.AskForTransfer(_UNNUMBERED, node_id), timeout, changes=False)
 
     async def activate_version(self, version: int, *, timeout: float = DEFAULT_TIMEOUT) -> None:
         """Activate a command version, and return once it is active. The call is idempotent.
@@ -428,11 +439,11 @@ class LogClient:
         """
         if not 1 <= version <= MAX_NUMBER:
             raise MisuseError(f"{version} is not a valid command version: versions start at 1")
-        await self._request(rpc.AskToActivate(0, version), timeout)
+        await self._request(rpc.AskToActivate(_UNNUMBERED, version), timeout)
 
     async def status(self, *, timeout: float = DEFAULT_TIMEOUT) -> rpc.LogStatus:
         """Return the status of the node to which this client is connected."""
-        reply = await self._read(rpc.AskLogStatus(0), timeout)
+        reply = await self._read(rpc.AskLogStatus(_UNNUMBERED), timeout)
         return protocol.expected(rpc.LogStatus, reply)
 
     async def node_info(self, *, timeout: float = DEFAULT_TIMEOUT) -> NodeInfo:
@@ -452,7 +463,7 @@ class LogClient:
 
         `reader` is a random ID that must be the same for all parts.
         """
-        call = rpc.AskForSnapshot(0, reader, below, offset)
+        call = rpc.AskForSnapshot(_UNNUMBERED, reader, below, offset)
         reply = await self._read(call, timeout)
         return protocol.expected(rpc.SnapshotPart, reply)
 
@@ -474,14 +485,14 @@ class LogClient:
         """
         if len(payload) <= self._cluster.older_value_bytes + REQUEST_OVERHEAD:
             return timeout
-        now = asyncio.get_running_loop().time
-        deadline = now() + timeout
+        clock = asyncio.get_running_loop().time
+        deadline = clock() + timeout
         # Unlike `status`, this waits while the nodes are bootstrapping, as the call itself would.
-        node = await self.node_info(timeout=timeout)
-        if not node.library_version:
-            status = await self.status(timeout=deadline - now())
+        info = await self.node_info(timeout=timeout)
+        if not info.library_version:  # releases before 0.4.0 do not report one
+            status = await self.status(timeout=deadline - clock())
             raise RefusedError(self._cluster.needs_upgrade([status.node_id]))
-        return deadline - now()
+        return deadline - clock()
 
     async def _request(self, call: rpc.LogCall, timeout: float, *, changes: bool = True) -> None:
         """Send an administrative request to the leader.
@@ -514,15 +525,16 @@ class LogClient:
         operation.timeout = NEVER if timeout is None else timeout
         operation.deadline = loop.time() + operation.timeout
         timer = loop.call_later(operation.timeout, self._wake, operation)
-        answer = loop.create_future()
-        self._answers[operation] = answer
+        woken = loop.create_future()
+        self._answers[operation] = woken
         caller.begin(operation)
         self._perform_soon(is_alone=len(self._answers) == 1)
         try:
-            await answer
+            await woken
         finally:
             timer.cancel()
             del self._answers[operation]
+            # After a timeout or a cancellation, stop retrying, unless the client has closed.
             if self._caller is caller and not operation.has_ended:
                 caller.give_up(operation)
                 self._perform_soon()
@@ -631,14 +643,15 @@ class LogClient:
             connection = await self._dial(Address.parse(target))  # a node may have reported it
         except (OSError, MisuseError) as error:
             configured = [str(address) for address in self._cluster.addresses.values()]
+            # An address from a redirect may be private to the cluster, so ask for a relay next.
             self._needs_relay = target not in configured
-            self.lost(None, _why_not_connected(error, self._tls))
+            self.lost(connection=None, reason=_why_not_connected(error, self._tls))
             return
         if connection.transport is None or connection.transport.is_closing():  # lost already
-            self.lost(None)
+            self.lost(connection=None)
             return
         self._connection = connection
-        if self._caller is None:
+        if self._caller is None:  # the client was closed meanwhile
             self._hang_up()
             return
         handshake_class = wire.LogGuestHandshake if self._needs_relay else wire.LogClientHandshake

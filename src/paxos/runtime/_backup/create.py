@@ -91,7 +91,8 @@ async def create_backup(
         raise MisuseError("this is a single-decision cluster: only a log has backups")
     async with LogClient(cluster, tls=tls) as client:
         try:
-            below = await client.ask(APPLIED_BELOW, timeout=min(timeout, DEFAULT_TIMEOUT))
+            # This read is linearizable, so the slots below cover all acknowledged commands.
+            applied_below = await client.ask(APPLIED_BELOW, timeout=min(timeout, DEFAULT_TIMEOUT))
         except UnknownCommandError as error:
             raise MisuseError(
                 "this cluster runs an older version of the library without online backups: back "
@@ -103,35 +104,35 @@ async def create_backup(
                 "remaining data directory: `paxos backup --data-dir DIR FILE`"
             ) from error
         if node_id is None:
-            return await _fetch(client, cluster, file, below, timeout)
+            return await _fetch(client, cluster, file, applied_below, timeout)
     async with LogClient(cluster, node_id=node_id, pinned=True, tls=tls) as client:
-        return await _fetch(client, cluster, file, below, timeout)
+        return await _fetch(client, cluster, file, applied_below, timeout)
 
 
 async def _fetch(
     client: LogClient, cluster: Cluster, file: File, below: int, timeout: float
 ) -> LogBackup:
     """Stream a node's snapshot, which covers at least the slots before `below`, into a backup."""
-    reader = secrets.randbits(62)
+    reader_id = secrets.randbits(62)
     while True:
-        first = await client.snapshot_part(reader, below, 0, timeout=timeout)
-        description = decode_description(first.description)
+        first_part = await client.snapshot_part(reader_id, below, offset=0, timeout=timeout)
+        description = decode_description(first_part.description)
         status = await client.status()
         metadata = LogBackup(
             cluster=cluster.name,
             node_id=status.node_id,
-            machine=first.machine,
+            machine=first_part.machine,
             taken_at=int(time.time()),
             chosen_below=description.chosen_below,
             undecided=0,
             active_version=description.active_version,
             limits=description.limits,
         )
-        stream = without_sessions(_chunks(client, first, reader, below))
+        stream = without_sessions(_chunks(client, first_part, reader_id, below))
         try:
             return await asyncio.to_thread(write_stream, file, metadata, stream)
         except _ReplacedError as error:  # the connection was lost, or too slow: start again
-            if regular_path(file) is None:
+            if regular_path(file) is None:  # a stream or pipe cannot be rewound
                 raise BackupError(
                     "the node replaced its snapshot during the backup, so the output is "
                     "incomplete. Back up again; if the pipe's reader is slow, write to a file "
@@ -139,22 +140,24 @@ async def _fetch(
                 ) from error
 
 
-def _chunks(client: LogClient, first: SnapshotPart, reader: int, below: int) -> Iterator[bytes]:
+def _chunks(
+    client: LogClient, first_part: SnapshotPart, reader_id: int, below: int
+) -> Iterator[bytes]:
     """Return an iterator over a snapshot, for use outside the client's event loop thread."""
     loop = asyncio.get_running_loop()
-    expected = decode_description(first.description)
+    expected = decode_description(first_part.description)
     digest = Digest()
 
     def chunks() -> Iterator[bytes]:
-        part = first
+        part = first_part
         while True:
             digest.add(part.data)
             yield part.data
             if digest.size >= expected.size or not part.data:
                 break
-            request = client.snapshot_part(reader, below, digest.size)
+            request = client.snapshot_part(reader_id, below, offset=digest.size)
             part = asyncio.run_coroutine_threadsafe(request, loop).result()
-            if part.description != first.description:
+            if part.description != first_part.description:
                 raise _ReplacedError("the node has a newer snapshot")
         if digest.size != expected.size or digest.value() != expected.state_digest:
             raise BackupError("the node's snapshot does not match its digest: back up again")
@@ -205,15 +208,17 @@ def create_backup_from_dir(
         make = machine_for(store, Path(data_dir), make)
         limits = _limits_of(store) or sessions
         replica = Replica(make, limits=limits, window=store.window)
-        machine = name_of(replica.machine)
-        if store.machine not in {machine, ""}:
-            raise MisuseError(f"{data_dir} holds the state of {store.machine}, not of {machine}")
+        machine_name = name_of(replica.machine)
+        if store.machine not in {machine_name, ""}:  # empty if the node has never run
+            raise MisuseError(
+                f"{data_dir} holds the state of {store.machine}, not of {machine_name}"
+            )
         catch_up(replica, store, Archive(store).stored_chunks(CHUNK_BYTES))
         undecided = _apply_votes(replica, store.state)
         metadata = LogBackup(
             cluster=store.owner.cluster,
             node_id=store.owner.node_id,
-            machine=machine,
+            machine=machine_name,
             taken_at=int(time.time()),
             chosen_below=replica.applied_below,
             undecided=undecided,
@@ -239,8 +244,8 @@ def _apply_votes(replica: Replica[M], state: LogState[bytes]) -> int:
 
 
 @contextmanager
-def _copied(data_dir: Path, beside: Path | None) -> Generator[LogStore]:
-    """Open a copy of a data directory.
+def _copied(data_dir: Path, backup_path: Path | None) -> Generator[LogStore]:
+    """Open a copy of a data directory, next to `backup_path` or else in the temporary directory.
 
     A running node may replace its snapshot during the copy. In that case, copy again.
     """
@@ -251,10 +256,10 @@ def _copied(data_dir: Path, beside: Path | None) -> Generator[LogStore]:
     for attempt in range(1, MAX_COPIES + 1):
         with ExitStack() as stack:
             try:
-                parent = Path(gettempdir()) if beside is None else beside.parent
+                parent = Path(gettempdir()) if backup_path is None else backup_path.parent
                 scratch = stack.enter_context(scratch_dir(parent))
             except OSError as error:
-                place = "TMPDIR" if beside is None else beside.parent
+                place = "TMPDIR" if backup_path is None else backup_path.parent
                 raise BackupError(
                     f"cannot create a temporary copy of {data_dir} in {place}: {error.strerror}"
                 ) from error
@@ -264,6 +269,7 @@ def _copied(data_dir: Path, beside: Path | None) -> Generator[LogStore]:
             except (StorageError, FileNotFoundError) as error:
                 if attempt < MAX_COPIES and isinstance(error, (CorruptError, FileNotFoundError)):
                     continue
+                # Name the user's directory in the message, because the copy will be gone.
                 reason = str(error).replace(str(scratch), str(data_dir))
                 raise BackupError(f"no backup was written, because {reason}") from error
             with store:

@@ -119,7 +119,7 @@ def without_sessions(snapshot: Iterable[bytes]) -> Iterator[bytes]:
                 yield from chunks
                 return
             if len(buffer) < _PART.size + length:
-                break
+                break  # wait for the rest of this session part
             del buffer[: _PART.size + length]
 
 
@@ -205,6 +205,7 @@ def on_disk(file: File, near: Path) -> Generator[Path]:
         yield path
         return
     try:
+        # `near` may not exist yet, so use its closest ancestor that does.
         candidates = [near, *near.absolute().parents]
         existing_dir = next(directory for directory in candidates if directory.is_dir())
         with scratch_dir(existing_dir) as scratch:
@@ -274,7 +275,7 @@ def _read(path: object, file: IO[bytes], copy: IO[bytes] | None) -> LogBackup:
 
     # Only the trailer says where the state ends, so the last bytes are kept out of the digest.
     digest = Digest()
-    padding = Padding(head)
+    padding = Padding(head)  # `etcdctl snapshot save` needs padding after the trailer
     tail = b""
     while piece := file.read(_MAX_END_BYTES):
         if copy is not None:

@@ -16,16 +16,17 @@ def scratch_dir(parent: Path) -> Generator[Path]:
 
     Each directory has a lock file, which its owner holds. An empty lock file is not locked yet.
     """
-    for stale in parent.glob(f"{PREFIX}*.lock"):
-        with suppress(OSError), stale.open("r+b") as file:
-            if stale.stat().st_size and _try_lock(file):
-                _remove(stale)
+    for other_lock in parent.glob(f"{PREFIX}*.lock"):
+        with suppress(OSError), other_lock.open("r+b") as file:
+            # If it was locked once and we can lock it now, its owner is dead.
+            if other_lock.stat().st_size and _try_lock(file):
+                _remove(other_lock)
     lock_file = parent / f"{PREFIX}{token_hex(8)}.lock"
     directory = lock_file.with_suffix("")
     with lock_file.open("xb", buffering=0) as file:
         try:
             _try_lock(file)
-            file.write(b"\n")
+            file.write(b"\n")  # tells others that the lock was taken
             directory.mkdir(0o700)
             yield directory
         finally:

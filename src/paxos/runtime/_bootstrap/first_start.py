@@ -78,7 +78,7 @@ def prepare(
     proposes to start the log. Raises `MisuseError` if the directory is in use, and the errors of
     `durable.init`.
     """
-    owner = durable.Owner(cluster.name, cluster.require(node_id), secrets.token_hex(8))
+    owner = durable.Owner(cluster.name, cluster.require(node_id), incarnation=secrets.token_hex(8))
     record = BootstrapRecord(node_id, owner.incarnation, state=state, first_slot=first_slot)
     check_unused(data_dir, disk)
     if disk is None and not data_dir.absolute().parent.exists():
@@ -127,18 +127,20 @@ def _open(
         raise MisuseError(f"{data_dir} belongs to node {log_owner.node_id}, not {node_id}")
     owner = durable.inspect(bootstrap_dir, disk=disk).owner
     if owner is not None and (owner.cluster != cluster.name or owner.node_id != node_id):
-        forget_unjoined(data_dir, disk)
+        forget_unjoined(data_dir, disk)  # the record is from a start under another name
 
-    names = _names(data_dir, disk)
-    bootstrap_names = _names(bootstrap_dir, disk)
-    if durable.STATE_FILE in names:
+    entries = _names(data_dir, disk)
+    bootstrap_entries = _names(bootstrap_dir, disk)
+    has_log = durable.STATE_FILE in entries
+    has_record = durable.STATE_FILE in bootstrap_entries
+    if has_log:
         _discard_record(data_dir, disk)
         return None
     # With a record, any other files are parts of a restored log that a crash has left.
-    if durable.STATE_FILE not in bootstrap_names:
-        if names - {BOOTSTRAP_DIR}:
+    if not has_record:
+        if entries - {BOOTSTRAP_DIR}:
             return None  # opening the log will report the error
-        if bootstrap_names:
+        if bootstrap_entries:  # a restore was interrupted before it wrote the record
             raise MisuseError(f"{data_dir} is incomplete: run `paxos restore` again")
         if cluster.joining:
             raise MisuseError(
@@ -211,7 +213,7 @@ def _create_log(
 ) -> None:
     """Create the log. From then on, this node may vote."""
     owner = durable.Owner(cluster.name, record.node_id, record.incarnation(plan.round))
-    if plan.state:
+    if plan.state:  # the digest of a backup to restore
         begin_restored(data_dir, data_dir / BOOTSTRAP_DIR, owner, plan, cluster, make)
         return
     create_log_store(
@@ -287,17 +289,18 @@ async def bootstrap_log(
             join = partial(_join, cluster, node_id, data_dir, disk, is_bootstrapped=is_bootstrapped)
             await worker.run_blocking(join)
         return
-    store = await worker.run_blocking(partial(_open, cluster, node_id, data_dir, disk), _close)
-    if store is None:
+    open_record = partial(_open, cluster, node_id, data_dir, disk)
+    store = await worker.run_blocking(open_record, discard=_close)
+    if store is None:  # the log already exists
         return
     with store:
         record = decode_record(store.state)
         bootstrapper = Bootstrapper(record, cluster.initial_configuration)
         if bootstrapper.others:
             on_waiting()
-        await _agree(bootstrapper, cluster, tls, partial(_save, store, worker))
+        await _agree(bootstrapper, cluster, tls, save=partial(_save, store, worker))
         plan = bootstrapper.record.plan
-        assert plan is not None  # noqa: S101 - it votes in one
+        assert plan is not None  # noqa: S101 - `_agree` returns only once there is a plan
         members = ", ".join(member.node_id for member in plan.configuration.members)
         log.warning("%s: bootstrapping a new cluster with the initial members %s", node_id, members)
         create = partial(_create_log, cluster, bootstrapper.record, plan, data_dir, make, disk)
@@ -326,7 +329,7 @@ async def _agree(
     last_replies = dict(bootstrapper.replies)
     last_change = loop.time()
     requests: dict[str, asyncio.Task[Answer]] = {}
-    connecting = None if tls is None else tls.connecting
+    client_context = None if tls is None else tls.connecting
     server = BootstrapServer(
         cluster, lambda: bootstrapper.record, lambda: bootstrapper.not_ready_reason
     )
@@ -339,8 +342,8 @@ async def _agree(
                     continue
                 for node in bootstrapper.others:
                     if node.node_id not in requests:
-                        answer = _answer_of(cluster, node, connecting, bootstrapper.missed)
-                        requests[node.node_id] = asyncio.create_task(answer)
+                        poll = _answer_of(cluster, node, client_context, bootstrapper.missed)
+                        requests[node.node_id] = asyncio.create_task(poll)
                 await asyncio.wait(
                     requests.values(), timeout=WARN_AFTER, return_when=asyncio.FIRST_COMPLETED
                 )
@@ -348,6 +351,7 @@ async def _agree(
                 for node_id in answered:
                     request = requests.pop(node_id)
                     bootstrapper.receive(request.result())
+                # Say what this node is waiting for, but only once the replies stop changing.
                 if bootstrapper.replies != last_replies:
                     last_replies = dict(bootstrapper.replies)
                     last_change = loop.time()
@@ -396,17 +400,17 @@ async def require_unknown(cluster: Cluster, node_id: str) -> bool:
     except MisuseError as error:  # the certificates may not exist yet
         log.warning("%s cannot ask its peers whether it has run before: %s", node_id, error)
         return False
-    connecting = None if tls is None else tls.connecting
-    others = [
-        Member(other, "", str(address))
-        for other, address in cluster.addresses.items()
-        if other != node_id
+    client_context = None if tls is None else tls.connecting
+    peers = [
+        Member(peer_id, incarnation="", address=str(address))
+        for peer_id, address in cluster.addresses.items()
+        if peer_id != node_id
     ]
-    requests = [ask(cluster, peer, connecting) for peer in others]
+    requests = [ask(cluster, peer, client_context) for peer in peers]
     answers = await asyncio.gather(*requests, return_exceptions=True)
     is_bootstrapped = False
     for answer in answers:
-        if isinstance(answer, Voter):
+        if isinstance(answer, Voter):  # that peer has finished bootstrapping
             incarnations = dict(answer.members)
             known_incarnation = incarnations.get(node_id)
             if known_incarnation:
@@ -414,10 +418,10 @@ async def require_unknown(cluster: Cluster, node_id: str) -> bool:
                 raise MisuseError(reason)
             if answer.node_id in incarnations and node_id not in incarnations:
                 is_bootstrapped = True
-        elif isinstance(answer, BootstrapRecord):
+        elif isinstance(answer, BootstrapRecord):  # it is still bootstrapping
             _check_not_awaited(answer, cluster, node_id)
         elif not isinstance(answer, SilentError):
-            raise answer
+            raise answer  # an unexpected exception that `gather` has returned
     return is_bootstrapped
 
 

@@ -51,33 +51,34 @@ def begin_restored(
     because the state file is moved into place last. Raises `MisuseError` or `FaultError` if the
     backup is not the agreed one, or the machine cannot load it.
     """
-    with Directory(real_disk(), data_dir) as opened:
+    with Directory(real_disk(), data_dir) as directory:
         # The thread of an earlier, cancelled start may still be building the log.
-        if not opened.lock():
+        if not directory.lock():
             raise LockedError(data_dir, "another start of this node is still in progress")
         if (data_dir / STATE_FILE).exists():
-            return
-        unfinished = bootstrap_dir / UNFINISHED
+            return  # an earlier call has already created the log
+        build_dir = bootstrap_dir / UNFINISHED
         backup = bootstrap_dir / BACKUP
-        if unfinished.exists():
-            shutil.rmtree(unfinished)
+        if build_dir.exists():
+            shutil.rmtree(build_dir)
         create_log_store(
-            unfinished,
+            build_dir,
             owner,
             Configurations.fixed(plan.configuration),
             window=cluster.log_limits.window,
             secret=token_bytes(SECRET_BYTES),
         )
-        with open_log_store(unfinished) as store:
+        with open_log_store(build_dir) as store:
             _load(store, backup, plan, make)
         gc.collect()  # free the machine's reference cycles before the node loads the same state
-        for file in unfinished.iterdir():
+        # The state file makes the log valid, so move it only once the others are durable.
+        for file in build_dir.iterdir():
             if file.name not in {STATE_FILE, LOCK_FILE}:
                 file.replace(data_dir / file.name)
         sync_directory(data_dir)
-        (unfinished / STATE_FILE).replace(data_dir / STATE_FILE)
+        (build_dir / STATE_FILE).replace(data_dir / STATE_FILE)
         sync_directory(data_dir)
-        shutil.rmtree(unfinished)
+        shutil.rmtree(build_dir)
         backup.unlink()
 
 
@@ -85,32 +86,34 @@ def _load(store: LogStore, backup: Path, plan: BootstrapPlan, make: Make[StateMa
     """Install the state in this backup as the first snapshot of an empty log."""
     metadata = read_backup(backup)
     first_slot = plan.first_slot
-    if metadata.id != plan.state:
+    if metadata.id != plan.state:  # `state` identifies the agreed backup
         raise MisuseError(
             f"{backup} differs from the backup of the other members: restore it again"
         )
     make = adapted(make, metadata.machine)
     replica: Replica[StateMachine] = Replica(make, limits=metadata.limits, window=store.window)
-    machine = name_of(replica.machine)
-    if machine != metadata.machine:
-        raise OtherMachineError(backup, metadata.machine, machine)
+    machine_name = name_of(replica.machine)
+    if machine_name != metadata.machine:
+        raise OtherMachineError(backup, metadata.machine, machine_name)
     description = Description(
         chosen_below=first_slot,
         configurations=Configurations(((first_slot, plan.configuration),)),
         active_version=metadata.active_version,
         limits=metadata.limits,
-        log_digest=metadata.digest,
+        log_digest=metadata.digest,  # there are no entries yet, so start from the state's digest
         state_digest=metadata.digest,
         size=metadata.size,
     )
     replica.restore(description, BackupChunks(backup, metadata.size))
     on_new_cluster = get_hook(replica.machine, "on_new_cluster")
+    # Run the hook like a command, so that its changes become part of the snapshot.
     replica.machine.run_kept(partial(on_new_cluster, first_slot))
-    store.belong_to(machine)
+    store.belong_to(machine_name)
 
+    # Store the result in the same way as a snapshot that arrives from a peer.
     stream = replica.snapshot()
     incoming = store.begin_snapshot()
     for chunk in stream:
-        incoming.add(incoming.wanted, chunk)
+        incoming.add(offset=incoming.wanted, data=chunk)
     incoming.info = info_of(stream.description)
     store.install(incoming)

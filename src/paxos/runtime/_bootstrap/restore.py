@@ -64,14 +64,15 @@ def restore(
         forget_unjoined(data_dir)
         check_unused(data_dir)
         ancestry = [bootstrap_dir, *bootstrap_dir.parents]
-        missing = [directory for directory in ancestry if not directory.exists()]
+        new_dirs = [directory for directory in ancestry if not directory.exists()]
         try:
             bootstrap_dir.mkdir(parents=True, exist_ok=True)
             _copy(path, bootstrap_dir / BACKUP)
         except OSError as error:
             raise MisuseError(f"cannot create {data_dir}: {error.strerror}") from error
-        for directory in missing:
-            Directory.make(real_disk(), directory)  # syncs its name
+        for directory in new_dirs:
+            Directory.make(real_disk(), directory)  # it exists by now, but this syncs its entry
+        # Start above every slot that the old cluster could have used, even after the backup.
         first_slot = max(metadata.chosen_below + 1, int(clock()) * SLOTS_A_SECOND)
         prepare(cluster, node_id, data_dir, state=metadata.id, first_slot=first_slot)
     return metadata

@@ -77,23 +77,23 @@ def inspect_log(data_dir: Path) -> LogInspection | None:
     encoded_manifest = durable.inspect(data_dir).state
     if encoded_manifest is None or not is_of_a_log(encoded_manifest):
         return None
-    kept = _KeptRecords(data_dir)
+    replayed = _KeptRecords(data_dir)
     anchor = None
     state = None
     problem = None
-    report = write_ahead_log.inspect(data_dir, replay=kept.replay)
+    report = write_ahead_log.inspect(data_dir, replay=replayed.replay)
     if report.answer not in {durable.Answer.SOUND, durable.Answer.FRESH}:
-        problem = report.what
+        problem = report.what  # a description of what is wrong
     try:
         manifest = Manifest.decode(data_dir, encoded_manifest)
         anchor = decode_anchor(data_dir, manifest.label)
         if problem is None:
-            state = recovered(kept, anchor, kept.read).state
+            state = recovered(replayed, anchor, replayed.read).state
     except (CorruptError, ForeignError, MalformedError) as fault:
         problem = str(fault)
     owner = report.owner
     if problem is None and owner is not None:
-        disks = PeerDisks(report.note, (owner.node_id, owner.incarnation))
-        if disks.is_outdated:
+        peer_disks = PeerDisks(report.note, (owner.node_id, owner.incarnation))
+        if peer_disks.is_outdated:  # a peer has found that this directory was rolled back
             problem = f"its node {StaleDataError()}"
-    return LogInspection(report, anchor, state, problem, kept.records, kept.last)
+    return LogInspection(report, anchor, state, problem, replayed.records, replayed.last)

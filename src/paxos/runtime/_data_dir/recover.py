@@ -61,6 +61,7 @@ def recover(
     store = open_node_log(data_dir, cluster, disk)
     archive = Archive(store)
     try:
+        # A log without commands is not bound to a machine yet: see `_check_machine`.
         if _has_commands(store):
             make = machine_for(store, data_dir, make)
         replica: Replica[StateMachine] = Replica(
@@ -72,10 +73,11 @@ def recover(
                 log.warning(warning)
         catch_up(replica, store, archive.stored_chunks(CHUNK_BYTES))
         owner = store.owner
+        # Rollback detection identifies each run of a node by a random number, and 0 is reserved.
         peer_disks = PeerDisks(store.note(), (owner.node_id, owner.incarnation))
         run_number = 1 + secrets.randbits(62)
         try:
-            save_note = peer_disks.start(run_number, store.began)
+            save_note = peer_disks.start(run_number, began=store.began)
             save_note(archive)
         except FullError:  # a node must be able to start on a full disk
             peer_disks.start_failed()

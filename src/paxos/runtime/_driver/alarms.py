@@ -94,12 +94,14 @@ class EarlyWarnings:
         Either the host is overloaded, or the application blocks the event loop. A single stall is
         logged at INFO level if it was long enough for another node to take over.
         """
-        previous = self._cpu_time
+        cpu_at_last_wake = self._cpu_time
         self._cpu_time = thread_time()
-        cpu_used = self._cpu_time - previous
-        if late < self.window / 2 or cpu_used > late / 2:
+        cpu_used = self._cpu_time - cpu_at_last_wake
+        is_minor = late < self.window / 2
+        was_computing = cpu_used > late / 2
+        if is_minor or was_computing:
             return
-        if self._late_wakes.is_new(now):
+        if self._late_wakes.is_new(now):  # stalls have just become frequent
             log.warning(
                 "%s: this node stalled for %.1f s, and another node takes over after %g s. If your "
                 "application blocks the event loop (with time.sleep, for example), move that code "
@@ -118,19 +120,19 @@ class EarlyWarnings:
         is_low = False
         while True:
             with suppress(RuntimeError):  # the thread limit is reached: retry later
-                free, wanted = await disk.run_blocking(lambda: space_of(disk.data_dir))
-                if free < wanted and not is_low:
+                free, needed = await disk.run_blocking(lambda: space_of(disk.data_dir))
+                if free < needed and not is_low:
                     log.warning(
                         "%s: its disk is nearly full: %d MB are free, and the node may need %d "
                         "MB. Free some space, or stop the node and move its data directory to a "
                         "larger disk",
                         self._node_id,
                         free >> 20,
-                        wanted >> 20,
+                        needed >> 20,
                     )
                 # With a margin, space that hovers around the limit causes only one warning.
-                enough = 1.2 * wanted if is_low else wanted
-                is_low = free < enough
+                threshold = 1.2 * needed if is_low else needed
+                is_low = free < threshold
             await asyncio.sleep(CHECK_INTERVAL)
 
 
@@ -154,25 +156,27 @@ class ElectionWarnings:
         now: float,
     ) -> None:
         """Call this after each tick."""
-        previous = self._leader
+        previous_leader = self._leader
         self._leader = heartbeats.follows(now).node_id
         if self._leader:
             self._leaderless_since = NEVER
             return
-        own = heartbeats.node_id
+        own_id = heartbeats.node_id
         connected = [peer for peer, is_up in peers.connected.items() if is_up]
-        reachable = [own, *connected]
+        reachable = [own_id, *connected]
         quorums = heartbeats.quorums
         may_elect = quorums.has_phase1(reachable) and quorums.has_phase2(reachable)
-        if not may_elect or not quorums.is_member(own):
+        if not may_elect or not quorums.is_member(own_id):
             self._leaderless_since = NEVER
             return
         self._leaderless_since = min(self._leaderless_since, now)
-        if previous in reachable:
+        if previous_leader in reachable:  # a leader was just lost, although it is connected
             self._losses.append(now)
         if now < self._quiet_until:
             return
-        if now >= self._leaderless_since + max(LEADERLESS_TIMEOUT, 5 * heartbeats.timeout):
+        # With a long election timeout, allow time for several elections.
+        patience = max(LEADERLESS_TIMEOUT, 5 * heartbeats.timeout)
+        if now >= self._leaderless_since + patience:
             symptom = f"it has had none for {now - self._leaderless_since:.0f} s"
         elif len(self._losses) == TIMES and now < self._losses[0] + LOSS_SPAN:
             symptom = f"it has lost {TIMES} within {LOSS_SPAN:.0f} s"
@@ -180,7 +184,7 @@ class ElectionWarnings:
             return
         self._quiet_until = now + SPAN
         cause = _why_elections_fail(heartbeats, round_trips.latest, now)
-        log.warning("%s cannot keep a leader: %s, because %s", own, symptom, cause)
+        log.warning("%s cannot keep a leader: %s, because %s", own_id, symptom, cause)
 
 
 def _why_elections_fail(
@@ -188,21 +192,22 @@ def _why_elections_fail(
 ) -> str:
     """Return the most likely cause, and its remedy."""
     timeout = heartbeats.timeout
-    where = "under [timing] in all cluster files and restart all nodes"
-    if now >= heartbeats.persist_due or heartbeats.disk_lag:
+    how_to_apply = "under [timing] in all cluster files and restart all nodes"
+    is_save_overdue = now >= heartbeats.persist_due
+    if is_save_overdue or heartbeats.disk_lag:
         return "its disk is slow or hangs. Check the disk, or move the data directory to another"
-    slowest = max(round_trips, key=lambda peer: round_trips[peer], default=None)
-    if slowest is not None and round_trips[slowest] > timeout / 2:
-        seconds = round_trips[slowest]
+    slowest_peer = max(round_trips, key=lambda peer: round_trips[peer], default=None)
+    if slowest_peer is not None and round_trips[slowest_peer] > timeout / 2:
+        seconds = round_trips[slowest_peer]
         return (
-            f"the round trip to {slowest} takes {seconds:.1f} s, and the election timeout is "
+            f"the round trip to {slowest_peer} takes {seconds:.1f} s, and the election timeout is "
             f"{timeout:.1f} s. Move the nodes closer, or set window = {longer_window(seconds):g} "
-            f"{where}"
+            f"{how_to_apply}"
         )
     return (
         f"heartbeats or their replies are lost, or more than {timeout:.1f} s late. Look for packet "
         "loss, and for stalls or slow disks in the other nodes' logs, or set window = "
-        f"{longer_window(timeout):g} {where}"
+        f"{longer_window(timeout):g} {how_to_apply}"
     )
 
 

@@ -97,10 +97,18 @@ class DiskThread:
         self._closed = asyncio.Event()
         self._close_error: BaseException | None = None
         self._busy_since: float | None = None
+        """Since when the disk has worked without finishing a task, or None if it is idle."""
+
         self._ended_at = 0.0
+        """When the last task finished, in the event loop's time."""
+
         self._pending = 0
         self._tasks: queue.SimpleQueue[_Task | None] = queue.SimpleQueue()
+        """The work for the thread. None tells it to close the store and exit."""
+
         self._handoff = threading.Lock()
+        """Guards the state that both threads use, such as whether a task is still awaited."""
+
         self._is_quick = False
         self._sampled_tasks = 0
         self._sampled_seconds = 0.0
@@ -214,7 +222,7 @@ class DiskThread:
             with self._handoff:
                 task.seconds = seconds
                 is_awaited = task.is_awaited
-            if is_awaited:
+            if is_awaited:  # the event loop is blocked in `perform_soon`
                 task.ended.release()
             else:
                 _call_in_loop(self._loop, self._ended, task)
@@ -252,6 +260,7 @@ class InlineDisk(DiskThread):
         with self._handoff:
             now = perf_counter()
             hang_timeout, _ = self.on_hang
+            # Run inline only while the other thread is watching for a hang, and extend its watch.
             self.is_inline = now < self._watched_until
             self._watched_until = now + hang_timeout
         if self.is_inline:
@@ -259,8 +268,9 @@ class InlineDisk(DiskThread):
             task.seconds = task.run()
             with self._handoff:
                 self.is_inline = False
-            if not isinstance(task.error, NoHandleError):  # only the event loop can free one
-                self._pending += 1
+            # If no file descriptor was free, retry on the thread: only the event loop can free one.
+            if not isinstance(task.error, NoHandleError):
+                self._pending += 1  # `_note_end` subtracts it again
                 return self._has_succeeded(task)
         return super().perform_soon(work, done)
 

@@ -110,19 +110,20 @@ class AsyncioWorld(World[D], Generic[D, E]):
         jitter: Callable[[], float],
     ) -> None:
         """Create the node's components. Call `start` to run them."""
-        own = identity.node_id
-        tls = tls or cluster.load_tls(own)
+        node_id = identity.node_id
+        tls = tls or cluster.load_tls(node_id)
         if tls is not None:
-            tls = tls.of_node(own, cluster.addresses[own].host)
+            tls = tls.of_node(node_id, cluster.addresses[node_id].host)
         self.peers = Peers(
             identity, cluster.addresses, hooks, tasks, jitter, tls.connecting if tls else None
         )
-        self._connections = Connections(cluster, own, hooks, self.peers, tls, self._leader)
-        self._own = own
+        self._connections = Connections(cluster, node_id, hooks, self.peers, tls, self._leader)
+        self._own = node_id
         self.tls = tls
         self._service = service
         self._hooks = hooks
         self.disk = disk
+        # If a save blocks the event loop for an election timeout, send the clients elsewhere.
         disk.on_hang = (cluster.timing.window, self._connections.cut_off_clients)
         self._tasks = tasks
         self._loop = asyncio.get_running_loop()
@@ -133,10 +134,14 @@ class AsyncioWorld(World[D], Generic[D, E]):
         self.watchers: dict[Callable[[E], object], None] = {}  # ordered, unlike a set
         self._performing = False
         self._will_perform = False
+        """Whether a round of effects is scheduled for the next loop iteration."""
+
         self.is_closed = False
         self._closed: asyncio.Future[None] = self._loop.create_future()
         self._answered = 0
-        self._answered_last = 0
+        """How many replies the current round of effects has sent."""
+
+        self._last_round_replies = 0
         """How many replies the last round of effects sent, of the rounds that sent any."""
 
         self.replies: Counter[type] = Counter()
@@ -146,12 +151,16 @@ class AsyncioWorld(World[D], Generic[D, E]):
         """The requests of this loop iteration that the service has not received yet."""
 
         self._to_save: Save[D] | None = None
+        """A save on a fast disk, which `_perform` runs after the round's other effects."""
+
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = NEVER
         self._restoring: asyncio.Task[None] | None = None
         self._watching: list[asyncio.Task[None]] = []
+        """The tasks that monitor the certificates and the disk space."""
+
         self._may_stop = asyncio.Event()
-        self._alarms = EarlyWarnings(own, cluster.timing.window)
+        self._alarms = EarlyWarnings(node_id, cluster.timing.window)
         self._election_warnings = ElectionWarnings()
         self._info = log_once(log.info)
         self._warn = log_once(log.warning)
@@ -259,7 +268,7 @@ class AsyncioWorld(World[D], Generic[D, E]):
 
         If `is_alone` is set and only one client is active, perform the effects immediately.
         """
-        if is_alone and self._answered_last <= 1:
+        if is_alone and self._last_round_replies <= 1:
             self.feed(input)
             return
         if type(input) is Called and isinstance(input.call, BATCHED) and not self._performing:
@@ -289,6 +298,7 @@ class AsyncioWorld(World[D], Generic[D, E]):
                 self.fail(error)
 
     def _perform(self, saved: Save[D] | None = None) -> None:
+        """Perform the service's effects. `saved` is a save that has just completed, if any."""
         if self._performing:
             return  # the running `perform` will pick it up
         self._performing = True
@@ -298,7 +308,9 @@ class AsyncioWorld(World[D], Generic[D, E]):
                 save = self._to_save
                 self._to_save = None
                 work = partial(self._write, save.state)
-                if self.disk.perform_soon(work, partial(self._saved, save)):
+                # If the save is slow or fails, `_saved` takes over later.
+                is_saved = self.disk.perform_soon(work, partial(self._saved, save))
+                if is_saved:
                     self.peers.report_disk_soon()
                     perform(self._service, self, save)
         except Exception as error:  # noqa: BLE001 - raised where the server is awaited
@@ -306,7 +318,7 @@ class AsyncioWorld(World[D], Generic[D, E]):
         finally:
             self._performing = False
         if self._answered:
-            self._answered_last = self._answered
+            self._last_round_replies = self._answered
             self._answered = 0
         if self._service.may_stop:
             self._may_stop.set()
@@ -373,21 +385,22 @@ class AsyncioWorld(World[D], Generic[D, E]):
                 self._warn(f"{self._own}: waiting for a free file descriptor: {error}")
                 time.sleep(DESCRIPTOR_RETRY_DELAY)
 
-    def _saved(self, save: Save[D], _: object, error: BaseException | None) -> None:
+    def _saved(self, save: Save[D], _result: object, error: BaseException | None) -> None:
+        """Handle the end of a save, unless it has already succeeded within `_perform`."""
         if self.is_closed:
             self.late_failure = self.late_failure or error
         elif error is None:
-            took = self.disk.took
+            seconds = self.disk.took
             self.peers.report_disk_soon()
             self._perform(save)
-            if took > self._alarms.window:  # last, because the log handler may raise
-                self._alarms.saved_slowly(took, self._loop.time())
+            if seconds > self._alarms.window:  # last, because the log handler may raise
+                self._alarms.saved_slowly(seconds, self._loop.time())
         else:
             error = _as_peer_fault(error)
             if isinstance(error, FaultError):
                 self._service.failed(error)
                 self._perform()
-            else:
+            else:  # the service handles only faults
                 self.fail(error)
 
     def work(self, job: AnyJob) -> None:

@@ -124,7 +124,7 @@ async def serve_health(cluster: Cluster, node_id: str) -> AsyncGenerator[Health]
     Raises `MisuseError` if prometheus-client is not installed, or `AddressTakenError` if the port
     is in use.
     """
-    if cluster.http is None or node_id not in cluster.addresses:  # `serve_log` refuses the latter
+    if cluster.http is None or node_id not in cluster.addresses:  # `serve_log` reports a bad ID
         yield Health()
         return
     try:
@@ -137,7 +137,7 @@ async def serve_health(cluster: Cluster, node_id: str) -> AsyncGenerator[Health]
     address = cluster.http.at(cluster.bind(node_id))
     health = Health(Metrics)
     pages = _Pages(health.page)
-    listener = await _listen(address, node_id, pages.connected)
+    listener = await _listen(address, node_id, make_protocol=pages.connected)
     log.info("%s serves /livez, /readyz and /metrics at http://%s", node_id, address)
     try:
         yield health
@@ -149,10 +149,10 @@ async def serve_health(cluster: Cluster, node_id: str) -> AsyncGenerator[Health]
 
 
 async def _listen(
-    address: Address, node_id: str, connected: Callable[[], asyncio.BaseProtocol]
+    address: Address, node_id: str, make_protocol: Callable[[], asyncio.BaseProtocol]
 ) -> asyncio.Server:
     try:
-        return await listen_at(address, connected)
+        return await listen_at(address, make_protocol)
     except OSError as error:
         if error.errno == errno.EADDRINUSE:
             raise AddressTakenError(
@@ -197,7 +197,7 @@ class _Pages:
             del self._open[oldest]  # now, because many more may arrive before its task ends
             abort(oldest.transport)
         try:
-            with suppress(OSError, asyncio.IncompleteReadError):  # such as `TimeoutError`
+            with suppress(OSError, asyncio.IncompleteReadError):  # includes `TimeoutError`
                 async with asyncio.timeout(TIMEOUT):
                     writer.write(await self._answer(reader))
                     writer.close()

@@ -85,13 +85,14 @@ class Metrics(Collector):
     def _leadership(self) -> Iterator[Metric]:
         server = self._server
         status = server.status()
-        node = GaugeMetricFamily(
+        node_info = GaugeMetricFamily(
             "paxos_node_info",
             "The node's ID, cluster and command version.",
             labels=("cluster", "node", "version"),
         )
-        node.add_metric((server.identity.cluster, status.node_id, version_text(status.version)), 1)
-        yield node
+        labels = (server.identity.cluster, status.node_id, version_text(status.version))
+        node_info.add_metric(labels, value=1)  # by convention, an info metric is always 1
+        yield node_info
         yield from _lifecycle(is_starting=False, is_ready=not server.not_ready_reason())
         yield _gauge("paxos_leads", "Whether this node is the leader.", status.leads)
         has_leader = status.leads or bool(status.leader)
@@ -128,8 +129,8 @@ class Metrics(Collector):
             "Client requests that were rejected or have an unknown outcome.",
             labels=("reason",),
         )
-        for reason, reply in REFUSALS.items():
-            refused.add_metric((reason,), server.world.replies[reply])
+        for reason, reply_type in REFUSALS.items():
+            refused.add_metric((reason,), server.world.replies[reply_type])
         yield refused
 
     def _load(self) -> Iterator[Metric]:

@@ -56,6 +56,8 @@ class AcceptLoop:
         """Whether the last attempt to accept may have left connections in the backlog."""
 
         self._tls_turns = asyncio.Semaphore(TLS_HANDSHAKES_PER_ITERATION)
+        """Limits how many TLS handshakes start in one event loop iteration."""
+
         self._opening: dict[asyncio.Task[None], socket.socket] = {}
         """Accepted sockets whose protocols are not connected yet, by the task that opens them."""
 
@@ -116,7 +118,7 @@ class AcceptLoop:
 
     def _accept(self, listener: socket.socket) -> None:
         was_behind = self._is_behind
-        self._is_behind = True
+        self._is_behind = True  # until the backlog turns out to be empty
         for _ in range(ACCEPTS_PER_ITERATION):
             if not self._has_room:
                 self._pause()
@@ -133,6 +135,7 @@ class AcceptLoop:
                 self._loop.call_later(RETRY_DELAY, self.resume)
                 self._on_error(error)
                 return
+            # A client that had to wait in the backlog may have given up already.
             if was_behind and _has_hung_up(sock):
                 sock.close()
                 continue
@@ -152,10 +155,12 @@ class AcceptLoop:
                         tls = None
                     elif _has_hung_up(sock):
                         return
+                # From here on, the transport closes the socket.
                 self._handed_over.add(sock)
                 if tls is not None:
                     await self._loop.connect_accepted_socket(self._make_protocol, sock, ssl=tls)
                     return
+            # This is outside the timeout, because it must not be canceled: see `_plaintext`.
             self._plaintext.add(sock)
             await self._loop.connect_accepted_socket(self._make_protocol, sock)
 

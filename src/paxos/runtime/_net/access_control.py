@@ -41,7 +41,11 @@ class AccessControl:
         """The open connections of each token."""
 
         self._plaintext: set[Connection] = set()
+        """The open client connections without TLS."""
+
         self._plaintext_count = 0
+        """How many such connections there have been, including closed ones."""
+
         self._turns = Turns()
         self._timer: asyncio.TimerHandle | None = None
         self._last_problem = ""
@@ -115,7 +119,7 @@ class AccessControl:
 
     def _reload(self) -> None:
         """Revoke the tokens that were added to the list. A damaged list restores none."""
-        self.start()
+        self.start()  # schedules the next check
         version = self._file_version()
         if version == self._loaded_version:
             return

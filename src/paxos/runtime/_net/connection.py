@@ -82,6 +82,8 @@ class Connection(asyncio.Protocol):
         """The numbers of the pending requests that are long polls."""
 
         self._has_slot = False
+        """Whether this client has a place within the connection limit (not a slot of the log)."""
+
         self._is_turned_away = False
         """Whether the node had no slot for a request of this client."""
 
@@ -90,8 +92,14 @@ class Connection(asyncio.Protocol):
 
         self._is_log_client = False
         self._report_upload_at = NEVER
+        """When the next `SIGN_OF_LIFE` is due, while a request is arriving."""
+
         self._is_slow = False
+        """Whether the client reads its replies more slowly than they are written."""
+
         self._paused = False
+        """Whether reading from the transport is paused."""
+
         self.has_sent_one = False
         """Whether the last read contained exactly one frame."""
 
@@ -99,6 +107,8 @@ class Connection(asyncio.Protocol):
         """Whether this client has subscribed to events."""
 
         self._who = "a connection"
+        """The name of the other side in log messages."""
+
         self._relay: Relay | None = None
         self.peer: PeerHandshake | None = None
         """The remote handshake, if the other side is a node."""
@@ -107,6 +117,7 @@ class Connection(asyncio.Protocol):
         """What the client's token allows. Without a token, it has all rights."""
 
         self._on_frame: Callable[[bytes], None] = self._on_handshake
+        """Handles the next frame. The handshake decides what replaces it."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Wait for the handshake, unless the server rejects the connection."""
@@ -137,6 +148,7 @@ class Connection(asyncio.Protocol):
                 self._on_peer_frames(self.peer, self._frames.cut(data))
                 return
             self._receive(data)
+            # Unless the read was exactly one frame, a large request may still be arriving.
             if self._is_log_client and not self.has_sent_one:
                 self._report_slow_upload()
         except protocol.OtherProtocolError as fault:
@@ -175,6 +187,7 @@ class Connection(asyncio.Protocol):
         At a full node, a new client's requests decide whether it gets a slot. If none of those that
         arrive together does, the connection is closed.
         """
+        # The fast path. An `Ask` may be a long poll, which must be recorded below.
         if self._has_slot and not isinstance(call, rpc.Ask):
             return True
         need = need_of(call)
@@ -182,7 +195,7 @@ class Connection(asyncio.Protocol):
             self._is_turned_away = True
             if isinstance(call, rpc.Submit):
                 self._awaits_retry = not isinstance(call, rpc.TimedSubmit)
-            if call.number:
+            if call.number:  # a background request has the number 0, and is served anyway
                 self.reply(rpc.Overloaded(call.number))
                 return False
         if need is Need.WAIT:
@@ -204,14 +217,15 @@ class Connection(asyncio.Protocol):
         self._pending -= 1
         if self._polls and isinstance(reply, rpc.LogReply):
             self._polls.discard(reply.number)
-        if self._pending <= len(self._polls):
+        if self._pending <= len(self._polls):  # at most long polls are left
             self._report_activity()
         if self._is_slow and self._is_buffer_full:
+            # Limit the buffer's growth: drop events, and make the client retry to get a result.
             if isinstance(reply, decision_service.Happened):
                 return
             if isinstance(reply, rpc.Answered):
                 reply = rpc.Unclear(reply.number)
-        if self._pending and not self._replies:
+        if self._pending and not self._replies:  # the first reply of a batch
             self._loop.call_soon(self.flush)
         self._replies += self._connections.encode(reply)
         if not self._pending or len(self._replies) >= FLUSH_BYTES:
@@ -263,12 +277,14 @@ class Connection(asyncio.Protocol):
             return
         lone_frame = self._frames.only(data)
         self.has_sent_one = lone_frame is not None
+        # The fast path: handle a lone frame at once, if the time budget allows it.
         if lone_frame is not None and (self._connections.may_skip_budget or self._may_continue(0)):
             self._on_frame(lone_frame)
         else:
             if data:
                 self._backlog = self._frames.cut(data)
-            if not self._handle_backlog():
+            is_drained = self._handle_backlog()
+            if not is_drained:
                 return
         if self._is_turned_away and not (self._has_slot or self._awaits_retry):
             self.refuse(TOO_MANY)
@@ -315,10 +331,12 @@ class Connection(asyncio.Protocol):
                 return
         if isinstance(handshake, wire.LogClientHandshake):
             self._is_log_client = True
-            if not self._take_slot(Need.WAIT):  # `admit_call` decides
+            # Its need is still unknown, so try the lowest. `admit_call` tries again per request.
+            if not self._take_slot(Need.WAIT):
                 self._set_timer(FIRST_CALL_TIMEOUT, partial(self.refuse, TOO_MANY))
         elif not self._take_slot(Need.WORK):
             raise MalformedError(TOO_MANY)
+        # A guest is a client that cannot reach the leader, and asks this node to relay.
         if isinstance(handshake, wire.LogGuestHandshake) and self.transport is not None:
             self._relay = self._connections.relay_for(self.transport, self.grant)
         self._on_frame = self._relay.forward if self._relay else self._on_call

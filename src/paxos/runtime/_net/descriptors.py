@@ -36,6 +36,7 @@ def _is_tcp_socket_at(descriptor: int, addresses: Collection[tuple[str, int]]) -
     """
     if not NONBLOCK and os.get_blocking(descriptor):
         return False
+    # The arguments are the family (-1 to detect it), the type, the protocol and the descriptor.
     borrowed = _socket.socket(-1, socket.SOCK_STREAM | NONBLOCK, 0, descriptor)
     try:
         kind = borrowed.getsockopt(socket.SOL_SOCKET, socket.SO_TYPE)
@@ -44,4 +45,4 @@ def _is_tcp_socket_at(descriptor: int, addresses: Collection[tuple[str, int]]) -
         host, port = borrowed.getsockname()[:2]
         return (host, port) in addresses or (ANY_HOST[borrowed.family], port) in addresses
     finally:
-        borrowed.detach()
+        borrowed.detach()  # so that the descriptor stays open

@@ -108,7 +108,7 @@ async def connect(
     except ssl.SSLError as error:
         if tls is None or not allows_plaintext(tls) or error.reason not in NOT_TLS:
             raise
-    return await _connect(make, address, None, rotation)
+    return await _connect(make, address, None, rotation)  # retry without TLS
 
 
 async def _connect(
@@ -229,7 +229,7 @@ async def look_up(address: Address) -> Sequence[AddressInfo]:
     new_lookup = Future[Sequence[AddressInfo]]()
     new_lookup.set_running_or_notify_cancel()  # a cancelled task must not cancel it for the others
     lookup = _lookups.setdefault(address, new_lookup)
-    if lookup is new_lookup:
+    if lookup is new_lookup:  # no other task is resolving this name
         thread = threading.Thread(
             target=_look_up, args=(address, lookup), name="paxos look-up", daemon=True
         )

@@ -59,10 +59,10 @@ class Connections:
         self._leader = leader
         self._listener: asyncio.Server | None = None
         self._accept_loop = AcceptLoop(
-            lambda: Connection(self),
-            tls.listening if tls else None,
-            self._room,
-            self._cannot_accept,
+            make_protocol=lambda: Connection(self),
+            tls=tls.listening if tls else None,
+            room=self._room,
+            on_error=self._cannot_accept,
             allows_plaintext=cluster.allows_plaintext,
         )
         self._open: dict[Connection, None] = {}
@@ -72,7 +72,11 @@ class Connections:
         """The latest connection from each peer."""
 
         self.slots = ClientSlots[Connection]()
+        """The clients that hold a place within the connection limit."""
+
         self.turns = Turns()
+        """The time budget that all clients share in each event loop iteration."""
+
         self._announcement = b""
         self._uninformed: list[Connection] = []
         """The connections that have yet to get `_announcement`."""
@@ -172,11 +176,11 @@ class Connections:
         assert transport is not None  # noqa: S101 - a closed connection handles no frames
         if self.hooks.access is not None:
             _require_certificate(transport)
-        grant = grant_of(transport)
+        grant = grant_of(transport)  # None unless the other side has used a token
         if grant is not None and isinstance(handshake, PeerHandshake | wire.LogRelayHandshake):
             raise MalformedError(f"the token {grant.token_id} cannot act as a node")
         if isinstance(handshake, wire.LogRelayHandshake):
-            grant = handshake.grant
+            grant = handshake.grant  # a node relays a client, whose rights apply
         if not isinstance(handshake, PeerHandshake):
             self._admit_client(connection, transport, grant)
             return self.hooks.call_bytes

@@ -113,7 +113,7 @@ class Refusals:
 
     def log_failures(self, context: ssl.SSLContext) -> None:
         """Log failed TLS handshakes, which asyncio does not report."""
-        refused = partial(self.log, "a connection")
+        log_refusal = partial(self.log, "a connection")
         cluster = self._cluster
         node_id = self._node_id
 
@@ -125,11 +125,12 @@ class Refusals:
                     raise  # the handshake continues later
                 except ssl.SSLError as error:
                     if error.reason == "HTTP_REQUEST":
-                        refused(advice_for("HTTP", cluster, node_id))
+                        log_refusal(advice_for("HTTP", cluster, node_id))
                     else:
-                        refused(problem_of(error))
+                        log_refusal(problem_of(error))
                     raise
 
+        # The context creates an instance of this class for each connection.
         context.sslobject_class = Handshake
 
     def log(self, who: str, reason: str) -> None:
@@ -189,14 +190,14 @@ async def listen_at(
     start: Start = _start_serving,
 ) -> asyncio.Server:
     """Listen on an address. Forked children do not inherit the socket. Raises `OSError`."""
-    timeout = None if tls is None else HANDSHAKE_TIMEOUT
+    handshake_timeout = None if tls is None else HANDSHAKE_TIMEOUT
     listener = await asyncio.get_running_loop().create_server(
         connected,
         await _hosts(bind),
         bind.port,
         ssl=tls,
-        ssl_handshake_timeout=timeout,
-        start_serving=False,
+        ssl_handshake_timeout=handshake_timeout,
+        start_serving=False,  # `start` does that, once the socket options are set
     )
     _listeners.add(listener)
     try:

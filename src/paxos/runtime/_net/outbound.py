@@ -91,7 +91,10 @@ class Peers:
         """Nodes that are connected to this one."""
 
         self._is_disconnected = False
+        """Whether `disconnect_all` was called, so that no link may be created."""
+
         self._has_synced = False
+        """Whether the first sync has been reported to the peers."""
 
     @property
     def count(self) -> int:
@@ -116,16 +119,17 @@ class Peers:
 
         A non-member keeps its link as long as it is connected to this node.
         """
-        before = self._members
+        old_members = self._members
         self._members = members
-        if members == before:
+        if members == old_members:
             return
         for node_id, address in members.items():
-            if address and before.get(node_id) != address:
+            if address and old_members.get(node_id) != address:
                 self._add_address(node_id, address)
             if node_id != self._own.node_id and node_id in self._addresses:
                 self._link(node_id)
-        for node_id in self._links.keys() - members.keys() - self._connected_to_us:
+        unneeded = self._links.keys() - members.keys() - self._connected_to_us
+        for node_id in unneeded:
             self._unlink(node_id)
 
     def meet(self, node_id: str, address: str = "") -> None:
@@ -217,14 +221,14 @@ class Peers:
         """Record a reported address of a node. Raises `MisuseError` if it is invalid."""
         address = Address.parse(text)
         if node_id == self._own.node_id:
-            (own,) = self._addresses[node_id]
-            if address != own:
+            (configured,) = self._addresses[node_id]  # nothing is added for this node itself
+            if address != configured:
                 log.warning(
                     "the address of %s is %s in the member list, but %s in its cluster file. "
                     "Correct one of them",
                     node_id,
                     address,
-                    own,
+                    configured,
                 )
             return
         others = [known for known in self._addresses.get(node_id, ()) if known != address]
@@ -282,11 +286,15 @@ class Link:
         self._transport: asyncio.WriteTransport | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._awake = asyncio.Event()
+        """Set by `wake`, to end the delay before the next connection attempt."""
+
         self._blocked = asyncio.Event()
         """Set when the queue must wait for the transport's buffer to drain."""
 
         self._peer = peer
         self._addresses = deque([address])
+        """The peer's candidate addresses. The first is in use, or is tried next."""
+
         self._handshake = handshake
         self.first_messages: Callable[[], Sequence[bytes]] = lambda: ()
         """Returns the messages that follow the handshake on each connection."""
@@ -328,6 +336,7 @@ class Link:
                 transport.write(b"".join([protocol.frame(body) for body in bodies]))
             if not bodies or queue.is_empty:
                 break
+        # The queue may hold messages back until its deadline, so flush again then.
         if self._timer is None and not transport.is_closing() and queue.deadline < NEVER:
             self._timer = self._loop.call_at(queue.deadline, self._on_timer)
 
@@ -368,15 +377,16 @@ class Link:
                 log.debug("cannot reach %s", self)
                 if isinstance(error, ssl.SSLError):
                     self._warn(str(self))
-                self._addresses.rotate(-1)
+                self._addresses.rotate(-1)  # try the next address
             else:
+                # The default explanation once this connection ends. `_listen` may know better.
                 self._problem = "the peer closed the connection; check its log for the reason"
                 started = self._loop.time()
                 await self._use(reader, writer)
                 if self._loop.time() - started > LAST_RETRY:
                     delay = FIRST_RETRY  # only a lasting connection resets the backoff
-            share = 0.5 + self._jitter() / 2
-            await self._back_off(delay * share)
+            jitter_factor = 0.5 + self._jitter() / 2
+            await self._back_off(delay * jitter_factor)
             delay = min(2 * delay, LAST_RETRY)
 
     async def _back_off(self, seconds: float) -> None:
@@ -394,6 +404,7 @@ class Link:
             TCP_USER_TIMEOUT=int(CONNECT_TIMEOUT * 1000),
             TCP_NOTSENT_LOWAT=MAX_WRITE_BYTES,
         )
+        # This makes `drain` wait until the transport's buffer is completely empty.
         writer.transport.set_write_buffer_limits(high=0)
         first_frames = [protocol.frame(body) for body in self.first_messages()]
         writer.write(b"".join([self._handshake, *first_frames]))
@@ -402,6 +413,7 @@ class Link:
         self._transport = writer.transport
         reading = asyncio.create_task(self._listen(reader, queue))
         try:
+            # Senders call `flush` themselves. This loop resumes writing after a full buffer.
             while not reading.done():
                 self._blocked.clear()
                 self.flush()
@@ -446,12 +458,12 @@ class Link:
 
 async def report_lost(node_id: str, links: Mapping[str, Link]) -> None:
     """Log once when peers have been unreachable for a while. Never returns."""
-    down_before: set[str] = set()
+    down_at_last_check: set[str] = set()
     reported: set[str] = set()
     while True:
         await asyncio.sleep(LOST_TIMEOUT)
         down_now = {peer for peer, link in links.items() if not link.is_connected}
-        unreachable = down_before & down_now
+        unreachable = down_at_last_check & down_now
         if unreachable - reported:
             problems = "; ".join(str(links[peer]) for peer in sorted(unreachable))
             hint = ""
@@ -461,5 +473,5 @@ async def report_lost(node_id: str, links: Mapping[str, Link]) -> None:
                     "cluster.toml"
                 )
             log.warning("%s cannot reach %s%s", node_id, problems, hint)
-        down_before = down_now
+        down_at_last_check = down_now
         reported = unreachable

@@ -82,7 +82,7 @@ async def serve(
         SyncHungError: The disk still hangs when the block exits.
     """
     data_dir = Path(data_dir)
-    store = await off_the_loop(lambda: open_store(data_dir, cluster), durable.Store.close)
+    store = await off_the_loop(lambda: open_store(data_dir, cluster), discard=durable.Store.close)
     disk = DiskThread(store.close, data_dir)
 
     def save(state: DurableState[bytes]) -> None:
@@ -115,21 +115,22 @@ class NodeServer:
     ) -> None:
         """Use `serve` instead of calling this directly."""
         self.cluster = cluster
-        self.identity: Identity = machine.node.node.identity
+        heartbeat_node = machine.node  # wraps the Paxos node
+        self.identity: Identity = heartbeat_node.node.identity
         self._service = DecisionService(machine)
         self._chosen: asyncio.Future[Proposal[bytes]] = asyncio.get_running_loop().create_future()
-        own = self.identity
+        identity = self.identity
         handshake = protocol.encode(
-            protocol.PeerHandshake(own.cluster, own.node_id, own.incarnation)
+            protocol.PeerHandshake(identity.cluster, identity.node_id, identity.incarnation)
         )
-        members = dict.fromkeys(cluster.addresses, "")
+        members = dict.fromkeys(cluster.addresses, "")  # only a log reports its members' addresses
         max_frame_bytes = protocol.largest_frame(cluster.value_bytes)
         hooks = ServerHooks(
             save=save,
             handshake_to=lambda _: handshake,
             encode=encode_envelope,
             new_send_queue=partial(SendQueue, cluster.timing, probes=False),
-            disk_report=lambda _: (),
+            disk_report=lambda _: (),  # only a log has rollback detection
             decode_handshake=protocol.decode_handshake,
             hint='this node makes one decision: does its cluster.toml say mode = "log"?',
             admit=self._admit,
