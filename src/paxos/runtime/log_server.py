@@ -140,9 +140,10 @@ async def serve_log(
     data_dir = Path(data_dir)
     may_bootstrap = node_id is not None
     startup = Startup(cluster, data_dir, tls, disk, worker)
-    if node_id is None:
+    if node_id is None:  # resume an unfinished bootstrap, if the directory has one
         node_id = await startup.bootstrapping_node()
-    own_id = node_id or ""
+    # From here on, `node_id` is set only if the node may have to bootstrap.
+    own_id = node_id or ""  # empty if the ID is not known yet
     if node_id is None and cluster.http is not None:  # the HTTP port opens before the log does
         own_id = await startup.owner()
 
@@ -217,10 +218,16 @@ class LogServer(Embedding[M_co]):
         self._peer_disks = found.peer_disks
         self._note_timer: asyncio.TimerHandle | None = None
         self._known_to_clients = self._members()
+        """The members as of the start, or of the last change that was broadcast to clients."""
+
         self._removed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._reader: LogClient | None = None
+        """The client that `read_barrier` creates on its first call."""
+
         self._may_bootstrap = may_bootstrap
         self._helpers = AsyncExitStack()
+        """Closes helpers, such as `_reader`, when the block of `serve_log` exits."""
+
         self._access: AccessControl | None = None
         if cluster.access is not None:
             self._access = AccessControl(cluster.access, owner.node_id, self._members)
@@ -379,6 +386,7 @@ class LogServer(Embedding[M_co]):
             raise StoppedError("the node stopped before the outcome was known")
         if self._reader is None:
             self._reader = await self._helpers.enter_async_context(self.client(pinned=True))
+        # The result does not matter: a linearizable read waits until the replica has caught up.
         await self._reader.query(APPLIED_BELOW.payload, timeout=timeout)
 
     def status(self) -> LogStatus:
@@ -411,12 +419,12 @@ class LogServer(Embedding[M_co]):
 
     def _handshake_to(self, node_id: str) -> bytes:
         """Return the handshake for a peer, followed by the markers of what this node supports."""
-        own = self.identity
+        identity = self.identity
         handshake = wire.LogPeerHandshake(
-            cluster=own.cluster,
-            node_id=own.node_id,
-            incarnation=own.incarnation,
-            address=str(self.cluster.addresses[own.node_id]),
+            cluster=identity.cluster,
+            node_id=identity.node_id,
+            incarnation=identity.incarnation,
+            address=str(self.cluster.addresses[identity.node_id]),
             recipient=node_id,
             common=self._settings,
             version=self.replica.machine.version,
@@ -431,27 +439,29 @@ class LogServer(Embedding[M_co]):
         return [wire.part_body(piece) for piece in report]
 
     def _admit(self, peer: PeerHandshake) -> None:
+        """Accept a peer's handshake, or raise `MalformedError` with the reason to refuse it."""
         assert isinstance(peer, wire.LogPeerHandshake)  # noqa: S101 - from `decode_handshake`
-        node_id = peer.node_id
-        own = self.identity.node_id
-        if node_id == own:
-            raise MalformedError(f"the peer uses this node's own ID, {node_id}")
-        if peer.recipient != own:
-            raise MalformedError(f"this is {own}, not {peer.recipient}")
-        known_incarnation = dict(self.node.log.slots.blank.incarnations).get(node_id)
+        peer_id = peer.node_id
+        own_id = self.identity.node_id
+        if peer_id == own_id:
+            raise MalformedError(f"the peer uses this node's own ID, {peer_id}")
+        if peer.recipient != own_id:
+            raise MalformedError(f"this is {own_id}, not {peer.recipient}")
+        # The node of unused slots, `blank`, holds the incarnations that apply to all slots.
+        known_incarnation = dict(self.node.log.slots.blank.incarnations).get(peer_id)
         if known_incarnation is not None and known_incarnation != peer.incarnation:
-            raise MalformedError(lost_disk(node_id))
+            raise MalformedError(lost_disk(peer_id))
         differences = peer.common.differs_from(self._settings)
         if differences:
             raise MalformedError(
-                f"the settings of {node_id} and {own} differ: {differences}. Run the same program "
-                "with the same limits on all nodes"
+                f"the settings of {peer_id} and {own_id} differ: {differences}. Run the same "
+                "program with the same limits on all nodes"
             )
-        self._older.connected(node_id)
-        self.world.peers.meet(node_id, peer.address)
+        self._older.connected(peer_id)
+        self.world.peers.meet(peer_id, peer.address)
         if self._access is not None:
-            self._access.policy.peer_connected(node_id)
-        self.world.feed_soon(PeerConnected(node_id, peer.version))
+            self._access.policy.peer_connected(peer_id)
+        self.world.feed_soon(PeerConnected(peer_id, peer.version))
 
     def _on_frames(self, peer: PeerHandshake, bodies: Iterable[bytes]) -> None:
         inputs: list[ServiceInput] = []
@@ -464,6 +474,7 @@ class LogServer(Embedding[M_co]):
             elif kind == wire.PIECE:
                 part = wire.decode_part(body[1:])
                 self._record_marker(peer.node_id, part)
+                # Reports about disks use the same message as the pieces of a snapshot.
                 if isinstance(part, rpc.Piece) and is_report(part):
                     self._compare_disks(peer, part)
                 else:
@@ -518,13 +529,15 @@ class LogServer(Embedding[M_co]):
         if problem:
             client.reply(rpc.Declined(call.number, problem))
             return
+        # While this node may belong to a second cluster (see `Disputes`), it serves no commands or
+        # queries.
         dispute = self._dispute()
         if not dispute or not isinstance(call, rpc.Submit | rpc.Ask):
             self.world.feed_soon(Called(client, call), is_alone=client.has_sent_one)
         elif self.leads:
             client.reply(rpc.Declined(call.number, dispute))
         else:
-            client.reply(rpc.NotLeader(call.number, "", ""))
+            client.reply(rpc.NotLeader(call.number, node_id="", address=""))
 
     def _answer_unconfirmed(self, client: Connection, call: rpc.Ask) -> bool:
         """Answer a query that needs no leader. Return False for any other query."""

@@ -196,6 +196,8 @@ class Frames:
 
     def cut(self, data: bytes) -> Iterator[bytes]:
         """Yield each complete frame; keep the rest. Raises the errors of `length_of`."""
+        # An earlier call may have left an incomplete frame: in `_pieces`, with `_missing` bytes
+        # still to come, or in `_rest` if even its header was incomplete.
         if self._missing:  # join a large frame once, not with each of its pieces
             self._pieces.append(data)
             self._missing -= len(data)

@@ -104,7 +104,8 @@ class TLS:
         to_client = ssl.MemoryBIO()
         connecting = self.connecting.wrap_bio(to_client, to_server, server_hostname=self.host)
         listening = self.listening.wrap_bio(to_server, to_client, server_side=True)
-        for side in (connecting, listening) * 4:  # some elliptic curves need more steps
+        rounds = 4  # some elliptic curves need more steps than others
+        for side in (connecting, listening) * rounds:
             with suppress(ssl.SSLWantReadError):
                 ssl.SSLObject.do_handshake(side)  # the context's own class would log a failure
         return connecting.getpeercert() or {}, listening.getpeercert() or {}
@@ -146,10 +147,11 @@ def expiry_warning(tls: TLS, now: float) -> tuple[str, bool]:
     for certificate in _with_signers(tls, certificates):
         expiry = _expiry_of(certificate)
         lifetime = expiry - ssl.cert_time_to_seconds(certificate["notBefore"])
+        # For a short-lived certificate, warn only in the last tenth of its lifetime.
         if expiry - now < min(WARN_BEFORE, lifetime / 10):
             name = _name_in(certificate)
-            end = certificate["notAfter"]
-            return f"the certificate of {name} expires on {end}: renew it", False
+            expiry_date = certificate["notAfter"]
+            return f"the certificate of {name} expires on {expiry_date}: renew it", False
     return "", False
 
 
@@ -215,6 +217,7 @@ def client_certificate_hint(context: ssl.SSLContext | None) -> str:
     if not isinstance(context, _ReloadingContext):
         return ""
     try:
+        # Run a handshake in memory, in which only the client's certificate is verified.
         connecting = _read(ssl.PROTOCOL_TLS_CLIENT, context.files)
         connecting.check_hostname = False
         connecting.verify_mode = ssl.CERT_NONE
@@ -376,14 +379,14 @@ def _check_not_pipe(*paths: Path) -> None:
 def _read(protocol: int, files: TLSFiles) -> ssl.SSLContext:
     """Create a context from these files. Raises `MisuseError` for an unusable file."""
     _check_not_pipe(files.authority, files.certificate)
-    wrong_phrase = ""
+    phrase_problem = ""  # once OpenSSL has asked for a pass phrase, blame later errors on that
 
     def pass_phrase() -> str:
         if PHRASE_VARIABLE not in os.environ:
             reason = f"the key has a pass phrase. Set the environment variable {PHRASE_VARIABLE}"
             raise _unusable(files.key, reason)
-        nonlocal wrong_phrase
-        wrong_phrase = f"the key's pass phrase does not match {PHRASE_VARIABLE}"
+        nonlocal phrase_problem
+        phrase_problem = f"the key's pass phrase does not match {PHRASE_VARIABLE}"
         return os.environ[PHRASE_VARIABLE]
 
     @contextmanager
@@ -396,7 +399,7 @@ def _read(protocol: int, files: TLSFiles) -> ssl.SSLContext:
             elif (error.reason or "").endswith(("_TOO_SMALL", "_TOO_WEAK")):
                 reason = f"OpenSSL rejects it as too weak ({error.reason}). Generate a stronger one"
             else:
-                reason = wrong_phrase or f"the file must hold a {content} in PEM form"
+                reason = phrase_problem or f"the file must hold a {content} in PEM form"
             raise _unusable(path, reason) from error
         except OSError as error:
             raise _unusable(path, error.strerror) from error

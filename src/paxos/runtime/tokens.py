@@ -91,7 +91,7 @@ def load_token(token: str, source: str) -> TokenContext:
 def _context_for(encoded: str) -> TokenContext | None:
     """Return the context for a token without its prefix, or None if it is damaged."""
     try:
-        data = urlsafe_b64decode(encoded + "==")
+        data = urlsafe_b64decode(encoded + "==")  # restore the padding; any excess is ignored
         body = data[:-_CHECKSUM_BYTES]
         checksum = data[-_CHECKSUM_BYTES:]
         if checksum != _checksum(body):
@@ -103,6 +103,7 @@ def _context_for(encoded: str) -> TokenContext | None:
         context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # an intermediate CA is enough
         context.load_verify_locations(cadata=authorities)
         certificate_pem = ssl.DER_cert_to_PEM_cert(certificate)
+        # `ssl` cannot convert a key to PEM, but the format differs only in its label.
         key_pem = ssl.DER_cert_to_PEM_cert(key).replace("CERTIFICATE-", "PRIVATE KEY-")
         with _as_file(certificate_pem) as certificate_file, _as_file(key_pem) as key_file:
             context.load_cert_chain(certificate_file, key_file)
@@ -162,7 +163,7 @@ def read_revoked(path: Path) -> tuple[list[str], str]:
     """Return the IDs in a list of revoked tokens, and a message if anything could not be read."""
     try:
         with path.open("rb") as file:
-            data = file.read(MAX_LIST_BYTES + 1)
+            data = file.read(MAX_LIST_BYTES + 1)  # the extra byte reveals a file that is too long
     except OSError as error:
         return [], (
             f"cannot read the revoked tokens in {path}: {error.strerror}. Copy the file from "
@@ -175,7 +176,7 @@ def read_revoked(path: Path) -> tuple[list[str], str]:
         token_id = line.partition("#")[0].strip()
         if TOKEN_ID.fullmatch(token_id):
             token_ids.append(token_id)
-        elif token_id:  # it is not quoted, because it may be a token
+        elif token_id:  # do not quote the line, because it may be a secret token
             problem = f"line {number} of {path} is not a token ID: see `paxos tokens list`"
     if len(data) > MAX_LIST_BYTES:
         problem = f"{path} has more than {MAX_LIST_BYTES} bytes: replace the tokens' authority"

@@ -63,6 +63,7 @@ class WorkBudget:
         turn = asyncio.Event()
         self._waiters[turn] = None
         try:
+            # `_end_slice` wakes many waiters at once, and earlier ones may use up the new slice.
             while not (turn.is_set() and self.has_time()):
                 turn.clear()
                 await turn.wait()
