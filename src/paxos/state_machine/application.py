@@ -237,6 +237,7 @@ class MachineMethod(Generic[S, P, R]):
             return self
         method: Callable[P, R] = self.function.__get__(machine, owner)
         changes = getattr(machine, "__dict__", {}).get(Changes.KEY)
+        # Only a direct call of a command, as in a test, needs a transaction of its own.
         if changes is None or self.kind == "query" or changes.journal.is_open:
             return method
 
@@ -287,6 +288,7 @@ class MachineMethod(Generic[S, P, R]):
             if self.name not in machine._trusted_methods:  # pyright: ignore[reportPrivateUsage] - same module
                 run = changes.run if self.kind == "command" else changes.run_and_undo
                 return run(state, self._answer, (machine, arguments, changes.journal))
+            # A trusted method skips the checks, and a trusted query needs no transaction.
             function: Callable[..., R] = self.function
             values = (machine, *astuple(arguments))
             if self.kind == "command":
@@ -377,6 +379,7 @@ class _Operations:
                 return operation, arguments
         except (*UNREADABLE, KeyError):
             pass
+        # The call is invalid. If it starts with the name of an active method, blame the arguments.
         for method in self:
             # Skip the array header. A decoder's nesting limit could differ between nodes.
             if method.since <= active_version and payload[1:].startswith(method.encoded_name):
@@ -509,6 +512,7 @@ class TypedStateMachine(StateMachine):
 
         Unknown attributes are skipped if they are empty, and raise `MisuseError` otherwise.
         """
+        # Each chunk starts with a *head*, which encodes the name of its attribute.
         shapes = {shape.head: shape for shape in self._attributes.values()}
 
         def head_of(chunk: bytes) -> bytes | None:
@@ -546,17 +550,17 @@ def _checking_state(init: Callable[..., None]) -> Callable[..., None]:
 
 def _operations_of(cls: type) -> list[AnyMethod]:
     """Return the commands and queries of a class and its bases, ready to be called."""
-    found: dict[str, AnyMethod] = {}
+    operations: dict[str, AnyMethod] = {}
     for base in reversed(cls.__mro__):
         for name, member in vars(base).items():
             if isinstance(member, MachineMethod):
-                found[name] = member
-            elif name in found:
+                operations[name] = member
+            elif name in operations:
                 raise MisuseError(
-                    f"{cls.__qualname__}.{name} overrides a {found[name].kind}: "
-                    f"mark it with @{found[name].kind}, too"
+                    f"{cls.__qualname__}.{name} overrides a {operations[name].kind}: "
+                    f"mark it with @{operations[name].kind}, too"
                 )
-    for name, operation in found.items():
+    for name, operation in operations.items():
         if name != operation.name:
             raise MisuseError(
                 f"{cls.__qualname__}.{name}: the function has a different name, {operation.name}"
@@ -567,4 +571,4 @@ def _operations_of(cls: type) -> list[AnyMethod]:
                 "outside, and pass its result as an argument"
             )
         operation.resolve()
-    return list(found.values())
+    return list(operations.values())

@@ -199,7 +199,7 @@ class Replica(Generic[M]):
         """True until a command is applied after the cluster was created or restored."""
 
         self._clock = clock or _stopped_clock
-        self._unkept: dict[int, bytes] = {}
+        self._uncached_answers: dict[int, bytes] = {}
         """Results of the current entry that are too large to cache, by command index."""
 
         self._outcomes: list[Outcome] = []
@@ -249,26 +249,26 @@ class Replica(Generic[M]):
         """
         self._check_ready_to_apply(slot)
         outcomes: list[Outcome] = []
-        record: tuple[object, ...] = (self.digest, slot)
+        digest_input: tuple[object, ...] = (self.digest, slot)
         if isinstance(entry, Commands):
             outcomes = self._outcomes
-            if len(outcomes) < len(entry.commands):
+            if len(outcomes) < len(entry.commands):  # `apply_part` may have run some or all
                 self._run_commands(entry.commands)
             self._outcomes = []
             self._finisher = None
             self.is_blank = False
-            record = (*record, entry.commands, outcomes)
+            digest_input = (*digest_input, entry.commands, outcomes)
         elif isinstance(entry, Change):
             self._change(slot, entry)
-            record = (*record, entry.configuration)
-        self.digest = _hash(record)
+            digest_input = (*digest_input, entry.configuration)
+        self.digest = _hash(digest_input)
         self.applied_below = slot + 1
-        if not slot % SAVEPOINT_CHECK_INTERVAL:
+        if slot % SAVEPOINT_CHECK_INTERVAL == 0:
             self._shorten_savepoint(MAX_STEPS)
-        while self._unkept:  # send them once, without caching
-            place, answer = self._unkept.popitem()
-            outcome = outcomes[place]
-            outcomes[place] = Outcome(outcome.session, outcome.sequence, Verdict.ANSWERED, answer)
+        while self._uncached_answers:  # send them once, without caching
+            index, answer = self._uncached_answers.popitem()
+            outcome = outcomes[index]
+            outcomes[index] = Outcome(outcome.session, outcome.sequence, Verdict.ANSWERED, answer)
         return outcomes
 
     def apply_part(
@@ -304,6 +304,7 @@ class Replica(Generic[M]):
             outcome = self._apply_command(command)
             ended = clock()
             if ended >= started + SLOW:
+                # Name the client's command, or the request itself if it contains none.
                 call = getattr(decode_request(command), "command", command)
                 self._report_slow(self._where, "command", call, ended - started)
             started = ended
@@ -328,6 +329,7 @@ class Replica(Generic[M]):
             MachineError: The query raised an unexpected exception, or called `sys.exit`.
         """
         self._check_alive()
+        # A query has no session or sequence number, so its outcome starts with `None, 0`.
         if query == STATE_DIGESTS.payload:
             return Outcome(None, 0, Verdict.ANSWERED, _encode(self._state_digests()))
         if query == APPLIED_BELOW.payload:
@@ -360,12 +362,12 @@ class Replica(Generic[M]):
         self._check_alive()
         self._check_no_snapshot()
         self.finish_entry()
-        before = self._savepoint
-        step_count = 0 if before is None else len(before.steps)
-        ended = partial(self._on_snapshot_end, before, step_count)
+        savepoint = self._savepoint
+        step_count = 0 if savepoint is None else len(savepoint.steps)
+        on_end = partial(self._on_snapshot_end, savepoint, step_count)
         metadata = self._start_description()
-        keeps = before is not None
-        self._snapshot = SnapshotStream(self._stream(), metadata, ended, keeps=keeps)
+        keeps_chunks = savepoint is not None  # they become the next savepoint
+        self._snapshot = SnapshotStream(self._stream(), metadata, on_end, keeps=keeps_chunks)
         return self._snapshot
 
     def state_digest(self) -> bytes:
@@ -383,18 +385,21 @@ class Replica(Generic[M]):
 
         The keys are those of `digest_key`.
         """
-        found: dict[int, bytes] = {}
-        known = self.machine.version
+        digests: dict[int, bytes] = {}
+        code_version = self.machine.version
         newest = self._newest
         if newest is not None:
-            key = digest_key(newest.chosen_below, newest.size, newest.active_version, known)
-            found[key] = newest.state_digest
+            key = digest_key(newest.chosen_below, newest.size, newest.active_version, code_version)
+            digests[key] = newest.state_digest
+        # Hash the current state only if no snapshot or partly applied entry is in progress.
         is_at_rest = self._snapshot is None and self._finisher is None
         if is_at_rest and (newest is None or newest.size <= MAX_COMPARED):
             digest = digest_of(self._stream())
-            key = digest_key(self.applied_below, digest.size, self.machine.active_version, known)
-            found[key] = digest.value()
-        return found
+            key = digest_key(
+                self.applied_below, digest.size, self.machine.active_version, code_version
+            )
+            digests[key] = digest.value()
+        return digests
 
     def restore(self, description: Description, chunks: Iterable[bytes]) -> None:
         """Replace the state with that of a snapshot.
@@ -418,15 +423,15 @@ class Replica(Generic[M]):
         """
         self._check_alive()
         self._check_no_snapshot()
-        if iter(chunks) is chunks:
+        if iter(chunks) is chunks:  # an iterator, which can be read only once
             raise MisuseError(
                 "chunks are read more than once: pass a list or another re-iterable object"
             )
         self._check_fits(description)
-        found = digest_of(chunks)
-        if (found.size, found.value()) != (description.size, description.state_digest):
+        digest = digest_of(chunks)
+        if (digest.size, digest.value()) != (description.size, description.state_digest):
             raise SnapshotError(
-                f"the snapshot is damaged: wrong digest after reading {found.size} of "
+                f"the snapshot is damaged: wrong digest after reading {digest.size} of "
                 f"{description.size} bytes"
             )
         return self._load_snapshot(description, chunks)
@@ -446,6 +451,7 @@ class Replica(Generic[M]):
         self.digest = description.log_digest
         digest = restored.digest
         self._newest = replace(description, size=digest.size, state_digest=digest.value())
+        # The state is blank only if it comes straight from a backup, with no command run since.
         is_from_backup = self.applied_below >= RESTORED_FROM
         is_at_start = self.applied_below == self.configurations.start
         has_run = bool(self._sessions) or self.origin is not None
@@ -468,7 +474,7 @@ class Replica(Generic[M]):
         except MalformedError:
             # The result must not quote the error, whose text may change with msgspec.
             return Outcome(None, 0, Verdict.MALFORMED, b"this is no request")
-        if isinstance(request, ClientRequest):  # faster than a case
+        if isinstance(request, ClientRequest):  # the common request; `match` is slower
             return self._sessions.apply(request, self._run, self._is_cached)
         match request:
             case OpenSession(number):
@@ -476,8 +482,9 @@ class Replica(Generic[M]):
             case CloseSession(session):
                 return self._sessions.close(session)
             case ActivateVersion(version, number) if version >= BOOTSTRAP:
-                objects, position = divmod(version - BOOTSTRAP, MAX_POSITION)
-                self._sessions.origin = self.origin or Origin(number, position, objects)
+                # This is not a real version: it encodes the origin. Only the first one counts.
+                objects_version, position = divmod(version - BOOTSTRAP, MAX_POSITION)
+                self._sessions.origin = self.origin or Origin(number, position, objects_version)
                 return Outcome(None, number, Verdict.ACTIVATED)
             case _:
                 return self._activate(request)
@@ -501,8 +508,10 @@ class Replica(Generic[M]):
             if self._savepoint is not None:
                 self._savepoint.steps.append(command)
             if self.limits.answer_bytes < len(answer) <= MAX_VALUE_BYTES:
-                self._unkept[self._position.place] = answer
+                self._uncached_answers[self._position.place] = answer
             return answer
+        # The command failed unexpectedly. That can be its result only if it fails on every node.
+        # So retry once if stack or resources ran out, and stop this node if the cause is local.
         causes = causes_of(error, before=being_handled())
         reach = max(map(reach_of, causes))
         self._undo(causes)
@@ -620,12 +629,12 @@ class Replica(Generic[M]):
             machine.restore(machine_parts(chunks))
             digest = digest_of(_stream(sessions, machine))
             is_same = digest.value() == description.state_digest
-            is_whole = is_same or machine.has_converted(machine_parts(chunks))
+            is_lossless = is_same or machine.has_converted(machine_parts(chunks))
         except BaseException as error:
             if is_from_signal(error):
                 raise
             raise SnapshotError(f"the snapshot cannot be restored: {words(error)}") from error
-        if not is_whole:
+        if not is_lossless:
             raise SnapshotError("the restored machine's snapshot differs: check `restore`")
         savepoint = None
         if not machine.undoes_failures:

@@ -341,24 +341,25 @@ class Sessions:
 
         The result of a command that `is_exempt` is cached even if it exceeds `answer_bytes`.
         """
-        id = request.session
+        session_id = request.session
         sequence = request.sequence
-        if id is None:
+        if session_id is None:
             return answered(None, sequence, run, request.command, self.limits)
-        session = self._sessions.get(id)
+        session = self._sessions.get(session_id)
         if session is None:
-            return Outcome(id, sequence, Verdict.SESSION_EXPIRED)
-        self._sessions.move_to_end(id)
+            return Outcome(session_id, sequence, Verdict.SESSION_EXPIRED)
+        self._sessions.move_to_end(session_id)
+        # `session.first` is the lowest sequence number that the client has not acknowledged.
         if request.acknowledged_below > session.first:
             self._forget(session, request.acknowledged_below)
         if sequence < session.first:
-            return Outcome(id, sequence, Verdict.FORGOTTEN)
-        before = session.answers.get(sequence)
-        if before is not None:
-            return Outcome(id, sequence, before.verdict, before.answer, repeated=True)
+            return Outcome(session_id, sequence, Verdict.FORGOTTEN)
+        cached = session.answers.get(sequence)
+        if cached is not None:
+            return Outcome(session_id, sequence, cached.verdict, cached.answer, repeated=True)
         if sequence >= session.first + self.limits.window:
-            return Outcome(id, sequence, Verdict.TOO_FAR_AHEAD)
-        outcome = answered(id, sequence, run, request.command, self.limits, is_exempt)
+            return Outcome(session_id, sequence, Verdict.TOO_FAR_AHEAD)
+        outcome = answered(session_id, sequence, run, request.command, self.limits, is_exempt)
         self._keep(session, outcome)
         return outcome
 
@@ -379,10 +380,10 @@ class Sessions:
                 if part.startswith(ORIGIN_MARK):
                     sessions.origin = msgspec.msgpack.decode(part[1:], type=Origin)
                     continue
-                found = _parts.decode(part)
+                decoded_sessions = _parts.decode(part)
             except UNREADABLE as error:
                 raise MalformedError(f"invalid session data: {error}") from error
-            for session in found:
+            for session in decoded_sessions:
                 sessions._sessions[session.id] = session
                 sessions._opened_by[session.number] = session.id
                 sessions._kept += session.kept
@@ -402,20 +403,20 @@ class Sessions:
         The range may be much larger than the number of results, because a client can skip numbers.
         """
         answers = session.answers
-        gone: Iterable[int]
+        acknowledged: Iterable[int]
         if session.first + 1 == below:  # most clients have one request at a time
-            gone = (session.first,)
+            acknowledged = (session.first,)
         elif below - session.first <= len(answers):
-            gone = range(session.first, below)
+            acknowledged = range(session.first, below)
         else:
-            gone = [sequence for sequence in answers if sequence < below]
-        size = 0
-        for sequence in gone:
+            acknowledged = [sequence for sequence in answers if sequence < below]
+        freed_bytes = 0
+        for sequence in acknowledged:
             if sequence in answers:
-                size += len(answers.pop(sequence).answer) + ANSWER_OVERHEAD
+                freed_bytes += len(answers.pop(sequence).answer) + ANSWER_OVERHEAD
         session.first = below
-        session.kept -= size
-        self._kept -= size
+        session.kept -= freed_bytes
+        self._kept -= freed_bytes
 
     def _evict(self) -> None:
         """Evict the least recently used sessions until the rest are within the limits.
@@ -541,9 +542,9 @@ def answered(
         reason = type(error).__name__
         with suppress(Exception):  # a subclass may have a broken `__str__`
             reason = str(error)
-        max_bytes = max(limits.answer_bytes, 4 * MAX_REASON_LENGTH)
-        cut = reason.encode(errors="replace")[:max_bytes]
-        return Outcome(session, sequence, _verdict_of(error), cut)
+        max_bytes = max(limits.answer_bytes, 4 * MAX_REASON_LENGTH)  # 4 bytes per character
+        truncated_reason = reason.encode(errors="replace")[:max_bytes]
+        return Outcome(session, sequence, _verdict_of(error), truncated_reason)
     if len(answer) > limits.answer_bytes and not (is_exempt and is_exempt(command)):
         text = f"done, but the answer has {len(answer)} bytes, of {limits.answer_bytes} allowed"
         return Outcome(session, sequence, Verdict.TOO_LARGE, text.encode())

@@ -114,15 +114,18 @@ def decode_description(data: bytes) -> Description:
     if checksum != _checksum(content):
         raise MalformedError(f"{len(data)} bytes are not a snapshot description, or are damaged")
     try:
-        version, below, steps, active, limits, log, state, size = _descriptions.decode(content)
+        fields = _descriptions.decode(content)
     except (MisuseError, *UNREADABLE) as error:
         raise MalformedError(f"invalid snapshot description: {error}") from error
+    version, chosen_below, steps, active_version, limits, log_digest, state_digest, size = fields
     if version != DESCRIPTION_VERSION:
         raise MalformedError(
             f"unsupported snapshot version {version}: this library reads version "
             f"{DESCRIPTION_VERSION}"
         )
-    return Description(below, Configurations(steps), active, limits, log, state, size)
+    return Description(
+        chosen_below, Configurations(steps), active_version, limits, log_digest, state_digest, size
+    )
 
 
 class Digest:
@@ -291,7 +294,7 @@ class Savepoint(Generic[M]):
             if not is_same and not machine.has_converted(machine_parts(self._chunks)):
                 raise SnapshotError("the restored machine's snapshot differs: check `restore`")
         for step in self.steps:
-            if isinstance(step, int):
+            if isinstance(step, int):  # a version was activated; any other step is a command
                 machine.active_version = step
             else:
                 with suppress(CommandError):

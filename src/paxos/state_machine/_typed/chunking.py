@@ -45,27 +45,27 @@ def encode_lazily(
     view: View = {}
     splitter = _Splitter(view, version)
 
-    def close() -> None:
+    def drop_view() -> None:
         journal.views = tuple(other for other in journal.views if other is not view)
 
     def encode() -> Iterator[bytes]:
         for shape, value in attributes:
             head = shape.head
             for part in splitter.parts(shape, value, is_attribute=True):
-                yield head + _readable(shape, part, version)
-        closed()
+                yield head + _encode_restorable(shape, part, version)
+        finalizer()  # bound below, before this generator starts
 
-    journal.restore_order(inf)
+    journal.restore_order(max_keys=inf)
     journal.views += (view,)
     chunks = encode()
-    closed = finalize(chunks, close)  # also if the snapshot is abandoned
-    if stays:
+    finalizer = finalize(chunks, drop_view)  # also runs if the snapshot is abandoned
+    if stays:  # save in `view` what a command could change without calling a dict or list method
         for shape, value in attributes:
-            shape.visit(value, journal, None, None)
+            shape.visit(value, journal, parent=None, place=None)
     return chunks
 
 
-def _readable(shape: Shape, part: Any, version: int) -> bytes:
+def _encode_restorable(shape: Shape, part: Any, version: int) -> bytes:
     """Encode a part as it will be restored, and check that, before the log is trimmed.
 
     For example, an int that `heapq` has put into a list of floats is encoded as a float.
@@ -117,8 +117,8 @@ class _Splitter:
         self, shape: CollectionShape, keys: list[Any], values: list[Any]
     ) -> Iterator[Any]:
         """Yield these items of a dict or list as one part, or as several if they are too large."""
-        inside = shape.inside
-        if self._weight(inside, values) <= NESTED_ITEMS_PER_PART:
+        item_shape = shape.inside
+        if self._weight(item_shape, values) <= NESTED_ITEMS_PER_PART:
             part = shape.build(keys, values, self.view)
             if self._size([part]) <= PART_BYTES:
                 yield part
@@ -128,12 +128,13 @@ class _Splitter:
                 yield from self._split_items(shape, keys[:half], values[:half])
                 yield from self._split_items(shape, keys[half:], values[half:])
                 return
-        for place, value in enumerate(values):
-            if shape.is_dict and inside is not None:
-                for part in self.parts(inside, value):
-                    yield {keys[place]: part}
+        # The items have too many nested items, or a single item is too large: take one at a time.
+        for index, value in enumerate(values):
+            if shape.is_dict and item_shape is not None:
+                for part in self.parts(item_shape, value):
+                    yield {keys[index]: part}
             else:
-                yield shape.build(keys[place : place + 1], [value], self.view)
+                yield shape.build(keys[index : index + 1], [value], self.view)
 
     def _split_struct(self, shape: RecordShape, value: Any) -> Iterator[Any]:
         growing = self._growing(shape)
@@ -186,7 +187,7 @@ class _Splitter:
             value_shape = shape.of(value)
             if isinstance(value_shape, CollectionShape):
                 keys, items = value_shape.contents(value, self.view)
-                if len(items) > NESTED_ITEMS_PER_PART:  # copy it only once
+                if len(items) > NESTED_ITEMS_PER_PART:  # keep this large copy for later calls
                     self.view.setdefault(id(value), (value, (keys, items)))
                 weight += self._weight(value_shape.inside, items)
             elif isinstance(value_shape, RecordShape):
@@ -197,6 +198,7 @@ class _Splitter:
 
     def _size(self, values: Any) -> int:
         """Return the total length of the strings and bytes in these plain values."""
+        # `length_hint` is the length of a string or bytes, and 0 for a scalar without a length.
         if _SCALARS.issuperset(map(type, values)):
             return sum(map(length_hint, values))
         size = 0
@@ -208,7 +210,7 @@ class _Splitter:
             elif isinstance(value, list | tuple):
                 size += self._size(value)
             elif isinstance(value, Struct):
-                is_active = _active_fields(type(value), self.version)
+                is_active = _active_fields(type(value), self.version)  # one flag per field
                 size += self._size([*compress(astuple(value), is_active)])
             elif is_dataclass(value):
                 size += self._size([getattr(value, field.name) for field in fields(value)])

@@ -101,11 +101,11 @@ def type_of(data: bytes, declared: inspect.Type | None) -> inspect.Type | None:
         return type_of(data, declared.type)
     if isinstance(declared, inspect.UnionType):
         candidates = [type_of(data, member) for member in declared.types]
-        members = [member for member in candidates if member is not None]
-        if len(members) > 1:  # msgspec allows that only for tagged structs
-            slots = slots_of(data)
-            members = [member for member in members if _has_tag(slots, member)]
-        return members[0] if members else None
+        matches = [member for member in candidates if member is not None]
+        if len(matches) > 1:  # msgspec allows that only for tagged structs
+            encoded_fields = slots_of(data)
+            matches = [member for member in matches if _has_tag(encoded_fields, member)]
+        return matches[0] if matches else None
     if _is_array_type(declared):
         return declared if is_array(data) else None
     if isinstance(declared, Record | inspect.DictType):

@@ -2,6 +2,8 @@
 
 Code with other types may have written them. So the parts decide which fields of a struct were
 split, and defaults, length limits and `__post_init__` apply only to the joined value.
+
+A *slot* here is not a log slot, but the place of a field in an encoded record: see `encoded.Slot`.
 """
 
 from collections.abc import Iterator
@@ -38,14 +40,14 @@ def join_parts(declared: inspect.Type | None, parts: list[bytes]) -> bytes:
     """Return the encoding of the whole value. `declared` is None for an unknown field."""
     if len(parts) == 1:
         return parts[0]
-    member = encoded.type_of(parts[0], declared)
-    if isinstance(member, Record):
-        slots, split = _take_apart(member, parts)
-        fields = encoded.fields_by_slot(member)
+    actual_type = encoded.type_of(parts[0], declared)
+    if isinstance(actual_type, Record):
+        encoded_fields, split_fields = _take_apart(actual_type, parts)
+        fields = encoded.fields_by_slot(actual_type)
         types = {slot: field.type for slot, field in fields.items()}
-        for slot, pieces in split.items():
-            slots[slot] = join_parts(types.get(slot), pieces)
-        return encoded.record_of(slots)
+        for slot, pieces in split_fields.items():
+            encoded_fields[slot] = join_parts(types.get(slot), pieces)
+        return encoded.record_of(encoded_fields)
     if all(map(encoded.is_array, parts)):
         items: list[bytes] = []
         for part in parts:
@@ -53,12 +55,12 @@ def join_parts(declared: inspect.Type | None, parts: list[bytes]) -> bytes:
         return encoded.array_of(items)
     if not all(map(encoded.is_map, parts)):
         raise TypeError("only dicts, lists and structs can be split into parts")
-    inside = member.value_type if isinstance(member, inspect.DictType) else None
-    values: dict[bytes, list[bytes]] = {}
+    value_type = actual_type.value_type if isinstance(actual_type, inspect.DictType) else None
+    pieces_by_key: dict[bytes, list[bytes]] = {}
     for part in parts:
         for key, value in encoded.entries_of(part):
-            values.setdefault(key, []).append(value)
-    entries = [(key, join_parts(inside, pieces)) for key, pieces in values.items()]
+            pieces_by_key.setdefault(key, []).append(value)
+    entries = [(key, join_parts(value_type, pieces)) for key, pieces in pieces_by_key.items()]
     return encoded.map_of(entries)
 
 
@@ -103,20 +105,20 @@ def _only_key(part: bytes) -> bytes | None:
 
 def _decode_struct(shape: RecordShape, record: Record, parts: list[bytes]) -> Any:
     """Decode a struct with its dicts and lists left empty, and then fill them."""
-    slots, split = _take_apart(record, parts)
+    encoded_fields, split_fields = _take_apart(record, parts)
     fields = encoded.fields_by_slot(record)
     collections: dict[str, Any] = {}
-    for slot, pieces in split.items():
+    for slot, pieces in split_fields.items():
         field = fields.get(slot)
         if field is None:
-            slots[slot] = join_parts(None, pieces)
+            encoded_fields[slot] = join_parts(None, pieces)
         elif isinstance(shape.fields[field.name], CollectionShape):
             collections[field.name] = decode_parts(shape.fields[field.name], pieces)
             is_map = encoded.is_map(pieces[0])
-            slots[slot] = encoded.map_of([]) if is_map else encoded.array_of([])
+            encoded_fields[slot] = encoded.map_of([]) if is_map else encoded.array_of([])
         else:
-            slots[slot] = join_parts(field.type, pieces)
-    value = shape.codec.decode(encoded.record_of(slots))
+            encoded_fields[slot] = join_parts(field.type, pieces)
+    value = shape.codec.decode(encoded.record_of(encoded_fields))
     for name, collection in collections.items():
         shape.set(value, name, collection)
     return value
@@ -130,42 +132,42 @@ def _take_apart(
     Each part has a piece of one dict or list. The others are empty or omitted in that part, and
     all other fields are repeated.
     """
-    pieces: dict[Slot, list[bytes]] = {}
+    values_by_slot: dict[Slot, list[bytes]] = {}
     for part in parts:
         for slot, data in encoded.slots_of(part).items():
-            pieces.setdefault(slot, []).append(data)
-    slots: dict[Slot, bytes] = {}
-    split: dict[Slot, list[bytes]] = {}
-    for slot, values in pieces.items():
-        slots[slot] = values[0]
+            values_by_slot.setdefault(slot, []).append(data)
+    encoded_fields: dict[Slot, bytes] = {}
+    split_fields: dict[Slot, list[bytes]] = {}
+    for slot, values in values_by_slot.items():
+        encoded_fields[slot] = values[0]
         is_repeated = values.count(values[0]) == len(parts)
         if not is_repeated:
-            split[slot] = values
-    if not split:  # the pieces are equal too, as in a long list of zeros
-        slot = _only_collection(record, slots)
-        split[slot] = pieces[slot]
-    return slots, split
+            split_fields[slot] = values
+    if not split_fields:  # the pieces are equal too, as in a long list of zeros
+        slot = _only_collection(record, encoded_fields)
+        split_fields[slot] = values_by_slot[slot]
+    return encoded_fields, split_fields
 
 
-def _only_collection(record: Record, slots: dict[Slot, bytes]) -> Slot:
+def _only_collection(record: Record, encoded_fields: dict[Slot, bytes]) -> Slot:
     """Return the field that must have been split, if only one can have been."""
     fields = encoded.fields_by_slot(record)
     collections: list[Slot] = []
     splittable: list[Slot] = []
-    for slot in fields.keys() & slots.keys():
+    for slot in fields.keys() & encoded_fields.keys():
         declared = fields[slot].type
-        member = encoded.type_of(slots[slot], declared)
-        if isinstance(member, inspect.CollectionType | inspect.DictType):
+        actual_type = encoded.type_of(encoded_fields[slot], declared)
+        if isinstance(actual_type, inspect.CollectionType | inspect.DictType):
             collections.append(slot)
-        if isinstance(member, inspect.ListType | inspect.DictType) and not _is_union(declared):
+        if isinstance(actual_type, inspect.ListType | inspect.DictType) and not _is_union(declared):
             splittable.append(slot)
-    found = splittable or collections  # the field's type may have changed since
-    if len(found) != 1:
+    candidates = splittable or collections  # the field's type may have changed since
+    if len(candidates) != 1:
         raise MisuseError(
             f"the dicts and lists of {record.cls.__name__} differ from those in the snapshot: "
             "restore their earlier types"
         )
-    return found[0]
+    return candidates[0]
 
 
 def _is_union(declared: inspect.Type) -> bool:

@@ -60,7 +60,7 @@ def check_class_attributes(
             member = getattr_static(cls, name)
             if isfunction(member) and member not in functions:
                 functions.append(member)
-            if not hasattr(member, "__get__"):
+            if not hasattr(member, "__get__"):  # plain data, not a method or property
                 class_attributes.add(name)
         if not class_attributes:  # avoid parsing most functions
             continue
@@ -78,6 +78,7 @@ def warnings_of(machine: Any) -> Iterator[str]:
 
     For example, a module variable that a command changes is legal if it is a cache.
     """
+    # `machine` is a class. Only a typed machine has `_commands` and `_attributes`.
     commands: list[Any] = [*getattr(machine, "_commands", ())]
     attributes = getattr(machine, "_attributes", {}).values()
     versions = [command.since for command in commands]
@@ -161,7 +162,7 @@ def _changed_in(source: ast.AST) -> Iterator[ast.expr]:
     """Yield the names and attributes whose values are changed."""
     for node in ast.walk(source):
         changed: ast.expr
-        match node:
+        match node:  # the cases with `pass` bind `changed` in their patterns
             case ast.Attribute(ctx=ast.Store()):
                 changed = node
             case ast.Subscript(value=changed, ctx=ast.Store() | ast.Del()):
@@ -170,7 +171,7 @@ def _changed_in(source: ast.AST) -> Iterator[ast.expr]:
                 pass
             case _:
                 continue
-        while isinstance(changed, ast.Subscript):
+        while isinstance(changed, ast.Subscript):  # changing `a[i][j]` changes `a`
             changed = changed.value
         yield changed
 

@@ -89,7 +89,7 @@ def arguments_of(function: Callable[..., object]) -> tuple[type[Struct], Any]:
     """
     where = function.__qualname__
     hints = _hints(function, where)
-    parameters = list(signature(function).parameters.values())[1:]
+    parameters = list(signature(function).parameters.values())[1:]  # skip `self`
     fields: list[Any] = []
     for parameter in parameters:
         _check_parameter(parameter, hints, where)
@@ -111,18 +111,18 @@ def attributes_of(cls: type, base: type) -> dict[str, Shape]:
     Raises `MisuseError` for a type that cannot be in a snapshot, and for a missing initial value.
     """
     reserved = _hints(base, base.__qualname__)
-    found: dict[str, Shape] = {}
+    shapes: dict[str, Shape] = {}
     for name, annotation in _hints(cls, cls.__qualname__).items():
         if origin_of(annotation) is ClassVar:
             continue
         if name not in reserved:
-            found[name] = _attribute(cls, name, annotation)
+            shapes[name] = _attribute(cls, name, annotation)
         elif annotation != reserved[name]:
             raise MisuseError(
                 f"{cls.__qualname__}.{name} is reserved by {base.__name__}: to override it, "
                 "annotate it as ClassVar or not at all; otherwise use another name"
             )
-    return found
+    return shapes
 
 
 def _hints(annotated: Any, where: str) -> dict[str, Any]:
@@ -147,7 +147,7 @@ def _attribute(cls: type, name: str, annotation: Any) -> Shape:
     if name.startswith("__"):
         raise MisuseError(f"{where}: Python mangles names that start with __: rename it")
     _check_type(annotation, where, strict=False)
-    first = _first_value(cls, name, annotation, where)
+    first = _initial_value_factory(cls, name, annotation, where)
     return _shape(name, annotation, since=since_in(annotation), first=first)
 
 
@@ -165,7 +165,7 @@ def _shape(name: str, annotation: Any, **common: Any) -> Shape:
         common["codec"] = VersionedCodec(plain)
         return _collection_shape(collection_kind, annotation, info, common)
     common["codec"] = VersionedCodec(without_since(annotation))
-    if not _holds(info, _can_change):
+    if not _holds(info, _can_change):  # immutable throughout, so there is nothing to track
         return Shape(**common)
     if _is_opaque(info):
         return Shape(is_opaque=True, **common)
@@ -256,13 +256,13 @@ def _lengths(annotation: Any) -> tuple[int, float] | None:
     return minimum, maximum
 
 
-def _first_value(cls: type, name: str, annotation: Any, where: str) -> Callable[[], Any]:
+def _initial_value_factory(cls: type, name: str, annotation: Any, where: str) -> Callable[[], Any]:
     """Return a factory for the initial value, so that machines never share a mutable one."""
-    kind = kind_of(annotation)
+    collection_class = kind_of(annotation)
     if hasattr(cls, name):
         value = getattr(cls, name)
-    elif kind is not None:
-        value = kind()
+    elif collection_class is not None:
+        value = collection_class()
     else:
         raise MisuseError(f"{where}: give it an initial value, as in `{name}: int = 0`")
     decoder: msgspec.msgpack.Decoder[Any] = msgspec.msgpack.Decoder(annotation)
@@ -293,17 +293,17 @@ def _check_type(annotation: Any, where: str, *, strict: bool) -> None:
 
 
 def _check_recursively(
-    found: inspect.Type, where: str, strict: bool, enclosing: tuple[type, ...]
+    info: inspect.Type, where: str, strict: bool, enclosing: tuple[type, ...]
 ) -> None:
-    if isinstance(found, _UNORDERED):
+    if isinstance(info, _UNORDERED):
         raise MisuseError(
             f"{where}: a set has no order, so processes loop over it differently. Use "
             "`dict[..., None]`, which keeps the order of insertion, or a sorted list"
         )
-    if isinstance(found, _WITHOUT_SCHEMA):
+    if isinstance(info, _WITHOUT_SCHEMA):
         raise MisuseError(f"{where}: Any and custom classes have no schema: use a concrete type")
-    record: type | None = getattr(found, "cls", None)
-    if strict and record is not None and _skips_fields(found):
+    record: type | None = getattr(info, "cls", None)
+    if strict and record is not None and _skips_fields(info):
         raise MisuseError(
             f"{where}: make {record.__name__} a msgspec.Struct with forbid_unknown_fields=True, "
             "or a NamedTuple. Other types ignore unknown fields, so nodes of two versions would "
@@ -316,7 +316,7 @@ def _check_recursively(
                 "nodes: refer to other records by key"
             )
         enclosing = (*enclosing, record)
-    for child in _children(found):
+    for child in _children(info):
         _check_recursively(child, where, strict, enclosing)
 
 

@@ -82,7 +82,7 @@ class Shape(Struct, frozen=True, kw_only=True):
                 "leave it unchanged until the log has activated that version"
             )
         try:
-            if journal.disordered:
+            if journal.disordered:  # an undo has left keys out of order: reorder them if needed
                 return self.codec.decode(journal.encode(self.codec, part, journal.version))
             return self.codec.decode(self.codec.encode(part, journal.version))
         except _UNFIT as error:
@@ -288,11 +288,11 @@ class RecordShape(Shape, frozen=True, kw_only=True):
         before = self._values(value)
         attributes = value.__dict__.copy() if self.has_dict else None
         fields = self.tracked
-        if journal.views:
+        if journal.views:  # snapshots in progress need the original of everything mutable
             fields = self.mutable
             for view in journal.views:
                 view.setdefault(id(value), (value, before))
-        if journal.is_open:
+        if journal.is_open:  # before its fields are visited, to keep outer records first
             journal.records.append((self, value, before, attributes))
         if fields:  # faster than an empty loop
             for name, shape in fields.items():

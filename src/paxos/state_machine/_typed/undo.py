@@ -165,7 +165,7 @@ class Changes:
         For `is_trusted`, see `TypedStateMachine._trusted_methods`.
         """
         journal = self.journal
-        if journal.is_open:
+        if journal.is_open:  # a nested call is part of the outer transaction
             return run(*args)
         self._failed = []
         self._begin(state)
@@ -187,7 +187,7 @@ class Changes:
         except BaseException:
             if not is_settled:  # also after a `CommandError` from `__post_init__`
                 self._failed = journal.records
-                self._undo_all(state, SMALL_DICT)
+                self._undo_all(state, max_reordered=SMALL_DICT)
             raise
         finally:
             journal.close()
@@ -212,6 +212,7 @@ class Changes:
         self.run_and_undo(state, run)
 
     def _begin(self, state: State) -> None:
+        """Open the journal, and save the attributes whose changes would not be logged."""
         journal = self.journal
         if journal.unsettled or state != self._settled:
             try:
@@ -223,12 +224,12 @@ class Changes:
         journal.is_open = True
         try:
             for shape in self._eager:
-                if shape.is_opaque:
+                if shape.is_opaque:  # it cannot be tracked, so the command gets a copy
                     state[shape.name] = shape.check(state[shape.name], journal)
                 else:
                     shape.visit(state[shape.name], journal, state, shape.name)
         except BaseException:
-            self._undo_all(state, inf)
+            self._undo_all(state, max_reordered=inf)
             journal.close()
             raise
 
@@ -265,6 +266,8 @@ class Changes:
                 try:
                     check(value, *arguments)
                 except Exception:
+                    # An invalid value does not matter if the command has removed it again. Record
+                    # where the attributes were, so that `was_removed` notices a replaced one.
                     for name, attribute in self._settled.items():
                         journal.seen[id(attribute)] = (attribute, state, name)
                     if not journal.was_removed(value):  # if it has moved, its copy is checked
@@ -289,6 +292,7 @@ class Changes:
         self._settled = state.copy()
 
     def _undo_all(self, state: State, max_reordered: float) -> None:
+        """Undo the running command. Restore the order of dicts with up to `max_reordered` keys."""
         journal = self.journal
         journal.unsettled.clear()
         try:

@@ -216,28 +216,28 @@ def without_since(annotation: Any) -> Any:
 
 
 def _versions_in(annotation: Any) -> Iterator[int]:
-    """Yield the marks on all fields inside a type."""
-    for inside in get_args(annotation):
-        yield from _versions_in(inside)
+    """Yield the `Since` versions of all fields inside a type, and reject misplaced markers."""
+    for inner_type in get_args(annotation):
+        yield from _versions_in(inner_type)
     record = origin_of(annotation)
     if not _is_struct(record):
-        for name, inside in _hints_of(record).items():
-            if since_in(inside) > 1:
+        for name, inner_type in _hints_of(record).items():
+            if since_in(inner_type) > 1:
                 raise MisuseError(f"{record.__name__}.{name}: only Struct fields can have Since")
-            yield from _versions_in(inside)
+            yield from _versions_in(inner_type)
         return
     fields = fields_of(record)
-    for number, field in enumerate(fields):
+    for index, field in enumerate(fields):
         yield from _versions_in(field.type)
         since = since_in(field.type)
-        if since == 1:
+        if since == 1:  # the default for a field without a marker
             continue
         where = f"{record.__name__}.{field.name}"
         if field.required:
             raise MisuseError(f"{where}: give it a default, to be used for older snapshots")
-        if record is not annotation:
+        if record is not annotation:  # the annotation has type arguments, as in `Box[int]`
             raise MisuseError(f"{where}: a field of a generic type cannot have Since")
-        precedes_older_field = any(since_in(later.type) < since for later in fields[number:])
+        precedes_older_field = any(since_in(later.type) < since for later in fields[index:])
         if record.__struct_config__.array_like and precedes_older_field:
             raise MisuseError(f"{where}: in an array_like struct, new fields must come last")
         yield since
@@ -262,11 +262,12 @@ def _older_type(annotation: Any, version: int, *, strict: bool) -> Any:
     if max(_versions_in(annotation), default=1) <= version:
         return annotation
     origin: Any = get_origin(annotation)
-    inside = get_args(annotation)
+    arguments = get_args(annotation)
     if origin is Annotated:
-        return Annotated[(_older_type(inside[0], version, strict=strict), *inside[1:])]
-    if inside:
-        older = tuple(_older_type(item, version, strict=strict) for item in inside)
+        annotated_type, *metadata = arguments
+        return Annotated[(_older_type(annotated_type, version, strict=strict), *metadata)]
+    if arguments:
+        older = tuple(_older_type(item, version, strict=strict) for item in arguments)
         if origin in {Union, UnionType}:
             return Union[older]  # noqa: UP007 - `|` takes no tuple
         return origin[older]
