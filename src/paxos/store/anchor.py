@@ -101,10 +101,13 @@ def decode_anchor(path: Path, label: bytes) -> Anchor:
             path, f"this write-ahead log does not belong to a node ({error})"
         ) from error
     except MisuseError as error:
-        raise CorruptError(path, 0, f"invalid configuration: {error}") from error
+        offset = 0  # the damage is not in a particular sector
+        raise CorruptError(path, offset, f"invalid configuration: {error}") from error
     if version != ANCHOR_VERSION:
-        what = f"this log's records have format {version}, but this release reads {ANCHOR_VERSION}"
-        raise ForeignError(path, what)
+        reason = (
+            f"this log's records have format {version}, but this release reads {ANCHOR_VERSION}"
+        )
+        raise ForeignError(path, reason)
     configurations = Configurations(steps)
     snapshot = None
     if snapshot_fields is not None:

@@ -99,7 +99,8 @@ class Archive:
         if slot >= store.first_kept:
             if recipient in self._loans:
                 end = store.chosen_below
-                if end - slot <= store.tail(end, self._kept):
+                slots_behind = end - slot
+                if slots_behind <= store.tail(end, at_most=self._kept):
                     self._release(recipient)
             page = store.entries(slot, self._page_bytes)
             return Entries(slot, page, store.chosen_below)

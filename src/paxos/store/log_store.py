@@ -69,9 +69,9 @@ class SlotIndex:
         if index == len(self._positions):
             self._positions.append(position)
             self._lengths.append(length)
-        elif index >= 0:
+        elif index >= 0:  # a slot below `base` is no longer indexed
             missing = index + 1 - len(self._positions)
-            if missing > 0:
+            if missing > 0:  # zeros stand for slots without a vote
                 self._positions.extend([0] * missing)
                 self._lengths.extend([0] * missing)
             self._positions[index] = position
@@ -317,8 +317,8 @@ class LogStore:
         page: list[Proposal[Entry[bytes]]] = []
         page_bytes = 0
         end = min(slot + at_most, self._chosen_below)
-        for number in range(slot, end):
-            position, length = self._index.place(number)
+        for page_slot in range(slot, end):
+            position, length = self._index.place(page_slot)
             page_bytes += length
             if page and page_bytes > max_bytes:
                 break
@@ -423,16 +423,16 @@ class LogStore:
         if snapshot is None:
             return 0
         segments = self._log.segments
-        first = self._index.first_needed(segments, snapshot.chosen_below - keep)
-        if first == segments.start:
+        first_segment = self._index.first_needed(segments, snapshot.chosen_below - keep)
+        if first_segment == segments.start:
             return 0
-        first_kept = max(self.first_kept, self._index.highest_before(first) + 1)
+        first_kept = max(self.first_kept, self._index.highest_before(first_segment) + 1)
         anchor = replace(self._anchor, first_kept=first_kept)
-        self._log.commit(encode_anchor(anchor), first=first)
+        self._log.commit(encode_anchor(anchor), first=first_segment)
         self._anchor = anchor
         self._index.forget_below(first_kept)
-        self._index.forget_segments_before(first)
-        return first - segments.start
+        self._index.forget_segments_before(first_segment)
+        return first_segment - segments.start
 
     def tail(self, end: int, at_most: int) -> int:
         """Return how many slots before `end` to keep in the log after a snapshot covers them."""
@@ -491,6 +491,7 @@ class LogStore:
     ) -> None:
         """Append records with their encodings as one batch, and remember where each one is."""
         payload = b"".join([data for _, data in batch])
+        # A payload that does not fit starts a new segment, which needs a head.
         head = b"" if self._log.fits(payload) else self._head()
         position = self._log.append(payload, head, from_reserve=from_reserve)
         self.log_bytes += len(payload)
@@ -501,7 +502,7 @@ class LogStore:
                     self._index.put(slot, position + RECORD_HEADER_BYTES, length)
                 case PromiseRecord():
                     self._promise = data
-                case _:
+                case _:  # a `ChosenRecord`
                     self._marked_below = max(self._marked_below, record.below)
             position += len(data)
 

@@ -68,6 +68,7 @@ class Records:
     def replay(self, position: int, batch: bytes) -> None:
         """Collect the records of the next batch. Raises `CorruptError` if they are malformed."""
         try:
+            # `number` is a slot in a mark or a vote, and a ballot in a promise.
             for kind, number, start, length in record_headers(batch):
                 if kind == CHOSEN:
                     self.marked_below = max(self.marked_below, number)
@@ -75,7 +76,7 @@ class Records:
                     promised = decode_promised(batch[start : start + length])
                     self.ballot = max(self.ballot, number)
                     self.promised = max(self.promised, promised)
-                else:
+                else:  # a vote
                     if kind == VOTE_OF_CHANGE:
                         self.changes.add(len(self.slots))
                     self.slots.append(number)
@@ -98,11 +99,11 @@ def recovered(records: Records, anchor: Anchor, read: Read) -> Found:
     """Interpret the records of a log with this anchor. Raises `CorruptError`."""
     index = _index_of(records, anchor.first_kept)
     chosen_below = max(records.marked_below, anchor.snapshot_below)
-    hole = index.hole(chosen_below)
-    if hole is not None:
+    missing_slot = index.hole(chosen_below)
+    if missing_slot is not None:
         position = records.positions[-1] if records.positions else 0
-        what = f"all slots below {chosen_below} are chosen, but slot {hole} has no entry"
-        raise records.corrupt(position, what)
+        reason = f"all slots below {chosen_below} are chosen, but slot {missing_slot} has no entry"
+        raise records.corrupt(position, reason)
 
     promised = records.promised
     votes: list[Proposal[Entry[bytes]] | NothingAccepted] = []
