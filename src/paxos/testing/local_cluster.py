@@ -200,7 +200,7 @@ class AsyncLocalCluster(ObjectCluster):
         rng = self._rng((node, "start"))
         host = Host(node)
         self._hosts[node] = host
-        program = running_node(
+        node_context = running_node(
             self._own_settings,
             node,
             Path("/", node),
@@ -211,7 +211,7 @@ class AsyncLocalCluster(ObjectCluster):
             disk=self._disks[node],
             worker=VirtualDiskThread,
         )
-        block = TaskBlock(program)
+        block = TaskBlock(node_context)
         with on(host):
             cluster = await block.enter()
             self._running[node] = _RunningNode(block, cluster)
@@ -277,17 +277,18 @@ class AsyncLocalCluster(ObjectCluster):
         remaining_ms = milliseconds("seconds", seconds, may_be_zero=True)
         objects, _ = await self._log_clock()
         known_timers = objects.timers_set  # leases renewed from here on stay out of the jump
-        end = 0  # the log's time just after the jump
+        jump_end = 0  # the log's time just after the jump, or 0 until then
         while True:
             objects, uncounted_ms = await self._log_clock()
             if any(number <= known_timers for number, _ in objects.starting.values()):
-                await self._tick(objects, uncounted_ms, 0, known_timers)  # start these timers first
-            elif remaining_ms:
+                # Timers from before the jump must first start their countdown, which takes a tick.
+                await self._tick(objects, uncounted_ms, step_ms=0, known_timers=known_timers)
+            elif remaining_ms:  # jump, and retry if the leader's own tick came first
                 if await self._tick(objects, uncounted_ms, remaining_ms, known_timers):
                     remaining_ms = 0
-            else:  # finish each bucket that has a timer due by `end`
-                end = end or objects.now
-                if not _has_timer_due(objects, end):
+            else:  # fire the timers that are due by `jump_end`, one bucket of timers at a time
+                jump_end = jump_end or objects.now
+                if not _has_timer_due(objects, jump_end):
                     return
                 until_bucket_ms = objects.schedule[0] - objects.now
                 await self._tick(objects, uncounted_ms, until_bucket_ms, known_timers)
@@ -327,7 +328,7 @@ class AsyncLocalCluster(ObjectCluster):
                 known = ", ".join(sorted(names))
                 raise MisuseError(f"there is no node or client {given}, only {known}")
         if not others:
-            self._network.cuts.add(frozenset({name}))
+            self._network.cuts.add(frozenset({name}))  # a cut with one name isolates that host
         for other in others:
             self._network.cuts.add(frozenset({name, other}))
 
@@ -354,10 +355,10 @@ class AsyncLocalCluster(ObjectCluster):
         try:
             async with AsyncExitStack() as stack:
                 with on(host):  # tasks that the caller's block starts must not inherit the host
-                    program = connect(
+                    client_context = connect(
                         self._own_settings, session_ttl=session_ttl, rng=self._rng(name)
                     )
-                    objects = await stack.enter_async_context(program)
+                    objects = await stack.enter_async_context(client_context)
                 yield objects
         finally:
             del self._hosts[name]

@@ -216,12 +216,13 @@ class WriteAheadLogSuite(StoreSuite):
         self, state: DiskState, keep: int, labels: set[bytes], scenario: object, count: int = 12
     ) -> None:
         """Require one of these labels, and at least the newest `keep` of `count` batches."""
-        found: list[LogUnderTest] = []
+        opened: list[LogUnderTest] = []  # receives the log, because `attempt` drops the result
         disk = SimulatedDisk(state)
-        fault = self.attempt(f"{scenario}\nopen", lambda: found.append(self.open_log(disk)))
+        fault = self.attempt(f"{scenario}\nopen", lambda: opened.append(self.open_log(disk)))
         check(fault is None, f"{scenario}\nBut open raised {fault!r}")
-        label = found[0].label
-        batches = found[0].batches
+        log = opened[0]
+        label = log.label
+        batches = log.batches
         check(label in labels, f"{scenario}\nThe label is {label!r}")
         check(
             len(batches) >= keep, f"{scenario}\n{keep} batches must remain; {len(batches)} are left"

@@ -165,13 +165,14 @@ class StoreSuite(StoreBench):
         """
         crashes, acceptable = self._crashes_of_a_save(self.disk_with("x", "o"))
         for crash in crashes:
-            if crash.before is None:
+            if crash.before is None:  # a killed process, which leaves unsynced data in the cache
                 self._require_durable_after_open(crash.state, acceptable, crash)
         for failed in self._failing_saves(errno.EIO):
             if failed.fault is not None:
                 scenario = f"save raised {failed.fault!r}."
                 self._require_durable_after_open(failed.disk.state, self._old_or_new, scenario)
         for crash in self._crashes_of_create():
+            # Only if the process was killed, and late enough that the store exists.
             if crash.before is None and self.look(crash.state, crash) is not None:
                 self._require_durable_after_open(crash.state, self._initial, crash)
 
@@ -346,7 +347,7 @@ class StoreSuite(StoreBench):
             damaged = state.flip(path, offset)
             scenario = f"Bit rot changed byte {offset} of {path}."
             if self.require(damaged, expected, scenario, or_fault=True) is None:
-                continue
+                continue  # `open` did not tolerate this damage
             disk = SimulatedDisk(damaged)
             with disk.recorded() as record:
                 store = self.require_opened(disk, expected, scenario)
@@ -466,7 +467,7 @@ class StoreSuite(StoreBench):
             scenario = f"{where}, in run {run}:"
             with disk.recorded() as record:
                 store = self.require_opened(disk, acceptable, scenario)
-            if rng.random() < 0.2:
+            if rng.random() < 0.2:  # crash at some moment of the opening
                 _crash(disk, rng, record.moments)
                 continue
             acceptable = {store.state: "what open had returned"}
@@ -474,13 +475,14 @@ class StoreSuite(StoreBench):
                 state = b"%d of life %d" % (number, run)
                 store.save(state)
                 acceptable = {state: "acknowledged"}
-            if rng.random() < 0.2:
+            if rng.random() < 0.2:  # stop cleanly
                 store.close()
                 continue
-            last = self.filled(chr(ord("a") + run))
-            if self._crash_around_save(disk, partial(store.save, last), rng):
+            last_state = self.filled(chr(ord("a") + run))  # a different letter in each run
+            was_acknowledged = self._crash_around_save(disk, partial(store.save, last_state), rng)
+            if was_acknowledged:  # no earlier state may come back
                 acceptable = {}
-            acceptable[last] = "being saved when the previous run crashed"
+            acceptable[last_state] = "being saved when the previous run crashed"
 
     def _crash_around_save(
         self, disk: SimulatedDisk, save: Callable[[], None], rng: Random

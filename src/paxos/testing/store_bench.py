@@ -230,7 +230,11 @@ class StoreBench:
         error: int,
         subject_on: Callable[[SimulatedDisk], object] = lambda disk: disk,
     ) -> Iterator[Failed]:
-        """Repeat an action once for each disk call that it makes, with that call failing."""
+        """Repeat an action once for each disk call that it makes, with that call failing.
+
+        `error` is the call's `errno`. `subject_on` prepares the action's argument, such as an open
+        store, on a fresh disk in the state `before`. Its own disk calls never fail.
+        """
         healthy = SimulatedDisk(before)
         subject = subject_on(healthy)
         with healthy.recorded() as record:
@@ -272,6 +276,7 @@ def _mismatch(found: bytes | None, acceptable: Acceptable, *, or_fault: bool) ->
 def what_was_lost(before: DiskState, after: DiskState) -> str:
     """Describe the unsynced data that was lost in a power cut."""
     lost: list[str] = []
+    # `cached` is the value that a process sees, whether or not it has been synced.
     for path, cell in before.names:
         if after.lookup(path) != cell.cached:
             lost.append(f"the name {path}")

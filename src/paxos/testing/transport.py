@@ -64,19 +64,19 @@ __all__ = ["Endpoint", "Hear", "TransportSuite"]
 
 def messages(value_bytes: int) -> list[Message[bytes]]:
     """Return one message of each kind, covering the extremes of values and numbers."""
-    first = ProposalID(1, "A")
-    last = ProposalID(MAX_NUMBER, "C")
+    low_id = ProposalID(1, "A")
+    highest_id = ProposalID(MAX_NUMBER, "C")
     return [
-        Prepare(last),
-        Promise(first, NOTHING_ACCEPTED),
-        Promise(last, Proposal(first, b"")),
-        Accept(Proposal(first, bytes(range(256)))),
-        Accepted(Proposal(last, b"\0")),
-        Nack(first, last),
-        Chosen(Proposal(first, b"\xff" * value_bytes)),
+        Prepare(highest_id),
+        Promise(low_id, NOTHING_ACCEPTED),
+        Promise(highest_id, Proposal(low_id, b"")),
+        Accept(Proposal(low_id, bytes(range(256)))),
+        Accepted(Proposal(highest_id, b"\0")),
+        Nack(low_id, highest_id),
+        Chosen(Proposal(low_id, b"\xff" * value_bytes)),
         Request(b"a value"),
-        Heartbeat(NO_PROPOSAL, 0.1),
-        HeartbeatAnswer(first, 1e9),
+        Heartbeat(leading=NO_PROPOSAL, round=0.1),
+        HeartbeatAnswer(low_id, 1e9),
     ]
 
 
@@ -259,9 +259,9 @@ class TransportSuite(TransportBench):
 
         with no_files_left_open():
             async with self.network("AB") as network:
-                for count in range(12):
+                for loop_turns in range(12):  # cancel one step later each time
                     task = asyncio.create_task(run(network))
-                    await turns(count)
+                    await turns(loop_turns)
                     task.cancel()
                     with suppress(asyncio.CancelledError):
                         await task

@@ -124,7 +124,10 @@ class TransportBench:
                 writer.transport.abort()
 
     async def overhear(self, address: Address, meanwhile: Callable[[], None]) -> bytes:
-        """Listen at the address of a stopped node; return the first bytes that are sent to it."""
+        """Listen at the address of a stopped node; return the first bytes that are sent to it.
+
+        `meanwhile` is called repeatedly until then, and should send something to that node.
+        """
         heard: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
 
         async def listen(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -178,9 +181,9 @@ class TestedNetwork:
     ) -> AsyncGenerator[TestedNode]:
         """Run one node that knows these members (all, by default)."""
         identity = Identity(cluster, node_id, incarnation)
-        known = {member: self.addresses[member] for member in members or self.addresses}
+        addresses = {member: self.addresses[member] for member in members or self.addresses}
         heard: list[AnyEnvelope] = []
-        async with self.bench.start(identity, known, heard.append) as endpoint:
+        async with self.bench.start(identity, addresses, heard.append) as endpoint:
             node = TestedNode(identity, endpoint, heard)
             self.nodes.append(node)
             yield node
@@ -220,17 +223,17 @@ class TestedNetwork:
     ) -> None:
         """Send an envelope repeatedly until it arrives."""
         envelope = envelope or self.new_envelope(sender, recipient.node_id)
-        times = 0
+        send_count = 0
         try:
             async with asyncio.timeout(get_hook(self.bench, "time_limit")):
                 while envelope not in recipient.heard:
-                    times += 1
+                    send_count += 1
                     self.send(sender, envelope)
                     await self._wait_for_delivery(recipient)
-                    self.judge()
+                    self.judge()  # check everything that has arrived so far
         except TimeoutError as error:
             raise ContractError(
-                f"{sender.node_id} sent this envelope {times} times, but {recipient.node_id} "
+                f"{sender.node_id} sent this envelope {send_count} times, but {recipient.node_id} "
                 f"never received it: {envelope}"
             ) from error
 
@@ -286,7 +289,7 @@ def in_event_loop(test: Callable[P, Coroutine[Any, Any, None]]) -> Callable[P, N
 
     @functools.wraps(test)
     def run(*args: P.args, **kwargs: P.kwargs) -> None:
-        suite = args[0]
+        suite = args[0]  # the test method's `self`
         timeout = get_hook(suite, "time_limit")
         unhandled: list[str] = []
 

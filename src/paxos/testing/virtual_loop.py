@@ -47,6 +47,8 @@ class _Selector(selectors.DefaultSelector):
 
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
         """Return the ready events. If there are none, let virtual time advance."""
+        # A timeout of 0 means that callbacks are ready. Otherwise, the loop is idle, and can take a
+        # call that another thread has deferred.
         if timeout != 0 and self.take_call():
             return []
         events = super().select(0)
@@ -54,7 +56,7 @@ class _Selector(selectors.DefaultSelector):
             return events
         pace = self.pace()
         if timeout is None or pace is Pace.PAUSED:
-            return super().select(None)
+            return super().select(None)  # only a socket or another thread can wake the loop
         if pace is Pace.REAL_TIME:
             started = time.monotonic()
             events = super().select(timeout)

@@ -233,13 +233,21 @@ class Pipe(asyncio.Transport):
         self._context = copy_context()
         self._is_closing = False
         self._is_paused = False
+        """Whether reading is paused. Meanwhile, received data waits in `_unread`."""
+
         self._is_full = False
+        """Whether the unsent data exceeds `_high_water`, so that writing is paused."""
+
         self._unsent = deque[bytes]()
         self._unread = deque[bytes]()
         self._high_water = HIGH_WATER_BYTES
         self._loss_timer: asyncio.TimerHandle | None = None
+        """Ends the connection if its data cannot be sent for too long."""
+
         self._last_arrival = 0.0
-        network.pipes[self] = None
+        """When the latest delivery reaches the other end. Later ones must not overtake it."""
+
+        network.pipes[self] = None  # a dict serves as an ordered set
 
     @property
     def _is_cut(self) -> bool:
