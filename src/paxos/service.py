@@ -102,16 +102,16 @@ class World(Protocol[D]):
         These bypass the network. Override this method only to observe them, or to deliver them like
         all others.
         """
-        own: list[Envelope[Any]] = []
-        others: list[Envelope[Any]] = []
+        to_self: list[Envelope[Any]] = []
+        to_others: list[Envelope[Any]] = []
         for envelope in envelopes:
             if envelope.recipient == envelope.sender.node_id:
-                own.append(envelope)
+                to_self.append(envelope)
             else:
-                others.append(envelope)
-        if others:
-            self.send(others)
-        return own or ()
+                to_others.append(envelope)
+        if to_others:
+            self.send(to_others)
+        return to_self or ()
 
     def save(self, save: Save[D]) -> bool:
         """Write a state to stable storage, and return whether the write has already finished.
@@ -154,24 +154,24 @@ def perform(service: Service[Any, D], world: World[D], saved: Save[D] | None = N
         world: The I/O layer that performs the effects.
         saved: A save that has just finished, if any.
     """
-    own: deque[Envelope[Any]] = deque()  # the messages that the node has sent to itself
+    to_self: deque[Envelope[Any]] = deque()  # the messages that the node has sent to itself
     while True:
         if saved is not None:
-            own += world.route(saved.then_send)  # first, because other nodes wait for it
+            to_self += world.route(saved.then_send)  # first: other nodes wait for these
             service.persisted(world.now())
             saved = None
-        while own and service.outputs < ENOUGH_OUTPUTS and service.stopped is None:
-            service.receive(own.popleft(), world.now())
+        while to_self and service.outputs < ENOUGH_OUTPUTS and service.stopped is None:
+            service.receive(to_self.popleft(), world.now())
         ready = service.ready()
         if ready.is_empty:
             return
         if ready.send:
-            own += world.route(ready.send)
+            to_self += world.route(ready.send)
         if ready.persist is not None:
             save = Save(ready.persist, ready.send_after_persist)
-            saved = _save(service, world, save)
+            saved = _save(service, world, save)  # None unless it has finished already
         elif ready.send_after_persist:
-            own += world.route(ready.send_after_persist)
+            to_self += world.route(ready.send_after_persist)
         _perform_local_effects(world, ready)
 
 
