@@ -8,6 +8,7 @@ import pytest
 
 from paxos import MisuseError
 from paxos.runtime import LogClient, serve_log
+from paxos.runtime._data_dir.recover import OtherMachineError
 from paxos.state_machine import StateMachine, TypedStateMachine, name_of
 from runtime.event_loop import in_event_loop, until
 from runtime.log_loopback import Ledger, LogLoopback
@@ -29,7 +30,7 @@ async def test_a_log_is_not_opened_for_another_machine(log_of_one: LogLoopback) 
     async with log_of_one.serving("A"), log_of_one.client() as client:
         await client.call(Ledger.add.call("tea"))
     with pytest.raises(
-        MisuseError, match=r"state of Ledger, not of Orders: .* Ledger\. .*machine_name = .Ledger."
+        MisuseError, match=r"state of Ledger, not of Orders: start the node with Ledger$"
     ):
         async with serve_log(log_of_one.cluster, log_of_one.folder("A"), Orders):
             pass
@@ -119,3 +120,8 @@ async def test_a_machine_without_typed_methods_is_served(log_of_one: LogLoopback
 def test_a_name_that_does_not_fit_a_handshake_is_refused() -> None:
     with pytest.raises(MisuseError, match="set a machine_name of at most 64 characters"):
         name_of(type("M" * 65, (Orders,), {})())
+
+
+def test_the_error_for_another_machine_does_not_advise_taking_its_name(tmp_path):
+    error = OtherMachineError(tmp_path, found="KeyValues", wanted="Bank")
+    assert "machine_name" not in str(error)

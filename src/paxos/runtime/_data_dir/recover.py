@@ -31,12 +31,9 @@ class OtherMachineError(MisuseError):
     """A data directory holds the state of a different state machine."""
 
     def __init__(self, data_dir: Path, found: str, wanted: str) -> None:
-        hint = ""
-        if found.isidentifier():  # by default, a machine has the name of its class
-            hint = f'. Only if that class was renamed, set machine_name = "{found}" in it'
+        # Do not suggest `machine_name`: an unrelated class under that name would destroy the state.
         super().__init__(
-            f"{data_dir} holds the state of {found}, not of {wanted}: start the node with "
-            f"{found}{hint}"
+            f"{data_dir} holds the state of {found}, not of {wanted}: start the node with {found}"
         )
         self.found = found
 
