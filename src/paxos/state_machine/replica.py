@@ -304,9 +304,7 @@ class Replica(Generic[M]):
             outcome = self._apply_command(command)
             ended = clock()
             if ended >= started + SLOW:
-                # Name the client's command, or the request itself if it contains none.
-                call = getattr(decode_request(command), "command", command)
-                self._report_slow(self._where, "command", call, ended - started)
+                self._report_slow(self._where, "command", _call_in(command), ended - started)
             started = ended
             outcomes.append(outcome)
             if must_pause is not None and must_pause():
@@ -727,6 +725,15 @@ def _session_parts(chunks: Iterable[bytes]) -> Iterator[bytes]:
         if kind is not PartKind.SESSIONS:
             return
         yield part
+
+
+def _call_in(command: bytes) -> bytes:
+    """Return the call that a client's request contains, and any other command unchanged."""
+    with suppress(MalformedError):
+        request = decode_request(command)
+        if isinstance(request, ClientRequest):
+            return request.command
+    return command
 
 
 def _hash(record: object) -> bytes:
