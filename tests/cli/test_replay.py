@@ -198,3 +198,9 @@ def test_a_file_that_is_not_a_scenario_is_refused(
     path.write_bytes(content)
     assert main(["replay", str(path)]) == 1
     assert complaint in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("option", ["--svg", "--mermaid"])
+def test_a_diagram_of_a_log_is_refused(option, tmp_path, capsys):
+    assert main(["replay", "log-a-full-disk", option, str(tmp_path / "diagram")]) == 1
+    assert "diagrams show one decision, not a log" in capsys.readouterr().err

@@ -207,7 +207,7 @@ def write_diagrams(
     """Write diagrams of a run to the files given by `--svg` and `--mermaid`."""
     from paxos.proof.scenario import diagram  # noqa: PLC0415 - slow to import
 
-    if (options.svg or options.mermaid) and not hasattr(cluster, "kind"):
+    if (options.svg or options.mermaid) and cluster.kind == "log":
         raise MisuseError("diagrams show one decision, not a log: omit --svg and --mermaid")
     run = list(happenings)
     if options.svg is not None:
