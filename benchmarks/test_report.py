@@ -40,12 +40,23 @@ def reported(tmp_path: Path, *benchmarks: dict[str, Any]) -> tuple[int, str]:
 @pytest.mark.parametrize("group", ["commits", "reads", "faults", "beside etcd"])
 def test_the_page_has_a_place_for_each_table(tmp_path: Path, group: str) -> None:
     row = {"Clients": 16, "System": "log", "Ops/s": 4321.0, "p50 (ms)": 2.0}
-    _, page = reported(tmp_path, benchmark(group, rows=[row]), benchmark("saves", 0.001))
+    _, page = reported(tmp_path, benchmark(group, rows=[row]))
     assert "|      16 | log    | 4,321 |        2 |" in page
-    assert "| saves       | it      |      1,000 |       |" in page
     assert (
         f"Plain Paxos {paxos.__version__} on 2 cores (Some processor), Linux, Python 3.11" in page
     )
+
+
+def test_a_component_is_printed_with_its_rate(tmp_path, capsys):
+    reported(tmp_path, benchmark("saves", 0.001))
+    assert "| saves       | it      |      1,000 |       |" in capsys.readouterr().out
+
+
+def test_the_page_shows_a_figure_without_its_goal(tmp_path):
+    row = {"Measurement": "failover", "Result": report.against(0.5, 0.6)}
+    _, page = reported(tmp_path, benchmark("faults", rows=[row]))
+    assert "| failover    |    0.5 |" in page
+    assert "≥" not in page
 
 
 def test_unmeasured_tables_are_left_unchanged(tmp_path: Path) -> None:
@@ -58,11 +69,9 @@ def test_a_missed_goal_is_printed_and_exits_with_status_1(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], wanted: float, status: int
 ) -> None:
     base, other = benchmark("saves", 1.0, is_baseline=True), benchmark("saves", 2.0, wanted=wanted)
-    reached, page = reported(tmp_path, base, other)
+    reached, _ = reported(tmp_path, base, other)
     assert reached == status
     assert ("0.5 (≥ 0.6: missed)" in capsys.readouterr().out) == bool(status)
-    assert "|   0.5 |" in page
-    assert "≥" not in page
 
 
 def test_the_chart_has_a_line_for_each_system_and_a_point_for_each_row(tmp_path: Path) -> None:

@@ -95,7 +95,8 @@ def test_a_mutant_is_a_small_documented_subclass_of_one_real_class() -> None:
 
 
 def test_every_rule_has_a_mutant() -> None:
-    assert MUTANTS.keys() | LOG_MUTANTS.keys() == {rule.id for rule in RULES}
+    """`--with` registers more mutants, which other tests may have used."""
+    assert MUTANTS.keys() | LOG_MUTANTS.keys() >= {rule.id for rule in RULES}
 
 
 def test_every_mutant_overrides_a_member_of_its_real_class() -> None:
