@@ -25,6 +25,7 @@ MAX_DOTS = 3
 """The largest quorum for which a card has room to show each member."""
 
 NEXT_LETTER = ".letter .open:enabled"
+"""Selects a deliverable message. As `data_next`, it gets the focus if the element disappears."""
 
 
 def inbox(
@@ -35,8 +36,9 @@ def inbox(
     room: int,
     wanted: frozenset[int],
 ) -> Html:
-    """Return the messages to a node. Copies appear once, and those in `wanted` stand out.
+    """Return the messages to a node. Identical copies share a row.
 
+    `waiting` has the messages in flight to all nodes, and `wanted` the IDs of those to highlight.
     If they need more than `room` rows, the older ones shrink to stamps that show only the sender.
     """
     copies: dict[object, list[Letter]] = {}
@@ -51,11 +53,11 @@ def inbox(
         full_rows = room - 1  # the first row holds the stamps
         older = groups[: len(groups) - full_rows]
     stamps = [_letter(run, state, group, "stamp") for group in older[-MAX_STAMPS:]]
-    hidden = len(older) - MAX_STAMPS
-    more = f"+{hidden}" if hidden > 0 else ""
+    hidden_count = len(older) - MAX_STAMPS
+    hidden_label = f"+{hidden_count}" if hidden_count > 0 else ""
     rows: list[Html] = []
     if older:
-        rows.append(el("li", stamps, more, cls="older"))
+        rows.append(el("li", stamps, hidden_label, cls="older"))
     for group in groups[len(older) :]:
         kind = classes("letter", next=group[0].id in wanted)
         rows.append(_letter(run, state, group, kind))
@@ -63,7 +65,10 @@ def inbox(
 
 
 def _letter(run: Recording, state: PageState, copies: list[Letter], kind: str) -> Html:
-    """Return a message in flight: one button delivers it, and another drops it."""
+    """Return a message in flight: one button delivers it, and another drops it.
+
+    `kind` is its CSS class. A "stamp" is the short form: a deliver button that names the sender.
+    """
     letter = copies[0]
     sender, recipient = letter.ends
     deliver_command = run.line_of(letter, state.at)
@@ -91,10 +96,11 @@ def _letter(run: Recording, state: PageState, copies: list[Letter], kind: str) -
         disabled=not is_up,
         title=title,
     )
-    _verb, _, envelope = deliver_command.partition(" ")
+    # The `lose` command identifies a message with the same arguments as the delivery command.
+    _verb, _, message_arguments = deliver_command.partition(" ")
     drop = button(
         "✕",
-        f"act lose {envelope}",
+        f"act lose {message_arguments}",
         cls="lose",
         data_next=NEXT_LETTER,
         title="Drop this message",
@@ -110,15 +116,15 @@ def card(run: Recording, state: PageState, name: str) -> Html:
     verb = "Crash" if view.is_up else "Restart"
     action = f"act {verb.lower()} {name}"
     label = f"{verb} {name}"
-    power = button(verb, action, cls="power", data_next=".play", aria_label=label)
+    power_button = button(verb, action, cls="power", data_next=".play", aria_label=label)
     if run.is_log:
         facts = log_card(run, at, view, name)
-        knows = False
+        knows_decision = False
     else:
         facts = [_memory(run, state, name), _ballot(run, at, name)]
-        knows = bool(view.knows)
-    css = classes("card", knows=knows, down=not view.is_up)
-    return el("div", el("h2", name), facts, power, cls=css)
+        knows_decision = bool(view.knows)
+    css = classes("card", knows=knows_decision, down=not view.is_up)
+    return el("div", el("h2", name), facts, power_button, cls=css)
 
 
 def _memory(run: Recording, state: PageState, name: str) -> Html:
@@ -170,6 +176,7 @@ def _progress(run: Recording, at: int, name: str) -> Html:
     replies = "promises" if is_phase1 else "votes"
     count = f"{len(supporters)} of {len(dots)} {replies}"
     text: Child = count
+    # Nodes with timers retry by themselves.
     needs = None if run.has_time else needs_of(run, at, view.ballot)
     if needs is not None and needs.is_stuck:
         action = f"act {retry_command(run, at, name)}"
@@ -198,13 +205,14 @@ def slots_at(run: Recording, at: int) -> range:
 def log_card(run: Recording, at: int, view: LogView, name: str) -> list[Child]:
     """Return the log of a node, a box for each slot, and a field for its client."""
     cells: dict[int, SlotView] = {}
-    # The node has discarded the votes of some slots that it has applied.
+    # A node's `below` is the first slot that it has not learned. It may have discarded the slots
+    # before that one, so their values come from the global tally.
     for _, value, slot in up_to(at, run.tally.chosen):
         if slot < view.below and (name, slot) in run.learned:
             cells[slot] = SlotView(slot, value, run.learned[name, slot], is_known=True)
     for cell in view.cells:
         cells[cell.slot] = cell
-    # `below` is the first slot that a node has not learned.
+    # Each slot before this one has been learned by some node.
     known_below = max(node.below for node in run.beats[at].nodes.values())
     boxes = [_box(run, view, slot, cells.get(slot), known_below) for slot in slots_at(run, at)]
 

@@ -81,9 +81,10 @@ def _outages(run: Recording, at: int, name: str) -> Iterator[tuple[str, int, int
 
 
 def _marks(run: Recording, at: int, first: int, name: str, *, paper: bool) -> Iterator[PictureMark]:
-    """Yield a dot for each beat in which a node acts or saves.
+    """Yield a dot for each beat up to `at` in which a node acts or saves.
 
-    Beats before `first` are old: they are drawn compressed, and only sampled.
+    Beats before `first` are old: they are drawn compressed, and only sampled. With `paper`, the
+    labels use the terms of the Paxos paper.
     """
     sample_interval = first // MAX_OLD_STEPS + 1
     for step, beat in enumerate(run.beats[1 : at + 1], start=1):
@@ -94,7 +95,7 @@ def _marks(run: Recording, at: int, first: int, name: str, *, paper: bool) -> It
         if name not in beat.marks and not saves:
             continue
         view = beat.nodes[name]
-        label = beat.marks.get(name, "").replace("for slot", "slot")
+        label = beat.marks.get(name, "").replace("for slot", "slot")  # shorter, to save space
         first_word, _, _ = label.partition(" ")
         kind = KINDS.get(first_word, "")
         shows_proposal = paper and kind == "vote" and not run.is_log and view.proposes
@@ -122,7 +123,10 @@ def _silent_marks(picture: Picture) -> list[PictureMark]:
 
 
 def _arrows(run: Recording, at: int, first: int, *, paper: bool) -> Iterator[PictureArrow]:
-    """Yield each arrival and each loss of a message, and the messages in flight."""
+    """Yield each arrival and each loss of a message, and the messages in flight.
+
+    Only beats `first` through `at` are covered. With `paper`, labels use the Paxos paper's terms.
+    """
     visible = {*run.visible_nodes}
     for letter in run.letters:
         last_beat = max(letter.sent, *letter.arrived, letter.lost or 0)  # `lost` may be None
@@ -135,10 +139,10 @@ def _arrows(run: Recording, at: int, first: int, *, paper: bool) -> Iterator[Pic
         label = message_text(message, paper=paper)
         for step in letter.arrived:
             has_effect = recipient in run.beats[step].marks
-            is_old_news = isinstance(message, ChosenBelow) and not has_effect
-            if first <= step <= at and not is_old_news:
+            is_redundant_notice = isinstance(message, ChosenBelow) and not has_effect
+            if first <= step <= at and not is_redundant_notice:
                 key = f"{letter.id}-{step}"
-                redeliver = f"act {run.line_of(letter, at)}"
+                redeliver = f"act {run.line_of(letter, at)}"  # a click delivers it again
                 yield PictureArrow(key, *origin, step, "arrived", message, label, redeliver)
         if letter.lost is not None and first <= letter.lost <= at:
             yield PictureArrow(str(letter.id), *origin, letter.lost, "lost", message, label)
@@ -178,10 +182,11 @@ def parting(run: Recording, right: Recording) -> int | None:
 
 
 def side_by_side(run: Recording, state: PageState, width: int) -> Html:
-    """Draw both runs up to this beat, one above the other."""
+    """Draw a run that lacks a rule above the same steps with all rules, up to the current beat."""
     correct = run.with_all_rules()
     at = state.at
     diverges_at = parting(run, correct)
+    # With `own_code`, the run uses the reader's classes instead of lacking a rule.
     reference = "our code" if run.own_code else "the rule"
     row_count = 2 * len(run.visible_nodes)
     row_height = max(MIN_ROW, min(MAX_ROW, ROOM // row_count))
@@ -189,7 +194,7 @@ def side_by_side(run: Recording, state: PageState, width: int) -> Html:
     below = picture_of(correct, at, width, row_height, FONT, paper=state.paper)
     below.arrows = [arrow._replace(action="") for arrow in below.arrows]  # not clickable
     has_diverged = diverges_at is not None and diverges_at <= at
-    above.parting = diverges_at if has_diverged else None
+    above.parting = diverges_at if has_diverged else None  # drawn as a vertical line
     below.parting = above.parting
     caption = correct.beats[at].caption.text or "Nothing has happened yet."
     return el(

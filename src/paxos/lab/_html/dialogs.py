@@ -26,6 +26,7 @@ from paxos.proof.scenario.transcript import shipped
 def dialog(run: Recording, state: PageState, picture: Picture | None) -> Html | None:
     """Return the open dialog. `picture` is the one on the screen, if it is to be exported."""
     name, _, argument = state.dialog.partition(" ")
+    # Each dialog has a title and a function that renders it, so that only the open one is built.
     dialogs: dict[str, tuple[str, Callable[[], Child]]] = {
         "picture": ("Save the picture", lambda: _export(picture, run, state) if picture else None),
         "share": ("Share this run as an exercise", _share),
@@ -131,8 +132,9 @@ def _stories() -> Html:
     }
     stories_by_opening: dict[str, list[Html]] = {kind: [] for kind in titles_by_opening}
     for name, text in shipped().items():
-        is_numbered = name[:2].isdigit()
-        if name not in FIRST and (is_numbered or name.startswith("log-")):
+        is_numbered = name[:2].isdigit()  # such as "03-a-dead-proposers-value-lives"
+        is_introductory = name in FIRST
+        if not is_introductory and (is_numbered or name.startswith("log-")):
             kind = next(opening for opening in titles_by_opening if f"\n{opening} " in text)
             stories_by_opening[kind].append(_story(name))
     groups: list[Html] = []
@@ -213,7 +215,7 @@ def _about(rule: Rule, why: str) -> list[Html]:
 def _question(rule: Rule, state: PageState) -> Html:
     """Render a quiz question about a rule. The rule is revealed after the reader answers."""
     lesson = rule.lesson
-    has_answered = state.picked >= 0
+    has_answered = state.picked >= 0  # the index of the reader's answer, or -1
     answers: list[Html] = []
     for index, text in enumerate(lesson.answers):
         css = ""
@@ -227,7 +229,7 @@ def _question(rule: Rule, state: PageState) -> Html:
         footer = _solution(rule, state)
     else:
         all_text = " ".join([lesson.question, *lesson.answers])
-        footer = el("p", el("small", meanings(all_text)))
+        footer = el("p", el("small", meanings(all_text)))  # defines the terms that it uses
     question = el("p", lesson.question, cls="question")
     return el("div", question, answers, footer, cls="rules one", data_key=f"question-{rule.id}")
 

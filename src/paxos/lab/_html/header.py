@@ -58,10 +58,10 @@ class Narration(NamedTuple):
 
 def guide(run: Recording, state: PageState) -> Html:
     """Return the context, the task if there is one, the headline and the hint."""
-    command = parse(state.asked) if state.asked else None  # what the quiz asks about
-    if isinstance(command, Deliver):
-        headline, hint = _question(run, command, state.guess)
-        narration = Narration(headline, hint, "answers")
+    quiz_command = parse(state.asked) if state.asked else None  # the delivery to predict
+    if isinstance(quiz_command, Deliver):
+        headline, hint = _question(run, quiz_command, state.guess)
+        narration = Narration(headline, hint, kind="answers")
     else:
         narration = _narration(run, state)
     headline = narration.headline
@@ -69,9 +69,9 @@ def guide(run: Recording, state: PageState) -> Html:
     headline_element = el("p", headline, cls=classes("now", long=len(headline) > LONG))
     hint_element = el("p", narration.hint, cls=f"hint {narration.kind}")
     text = join([headline_element, hint_element])
-    if state.paper:  # translate only the text, not the markup
+    if state.paper:  # translate the text, but not the markup, into the Paxos paper's terms
         text = Html(_BETWEEN_TAGS.sub(lambda found: in_paper_terms(found[0]), text))
-    is_violation = any(at == state.at for at, _ in run.broken.values())
+    is_violation = any(violated_at == state.at for violated_at, _ in run.broken.values())
     is_bad = narration.is_stuck or is_violation
     return el(
         "section",
@@ -84,21 +84,28 @@ def guide(run: Recording, state: PageState) -> Html:
 
 
 def _narration(run: Recording, state: PageState) -> Narration:
-    """Return the headline of this step, and the hint below it."""
+    """Return the headline of this step, and the hint below it.
+
+    Outside the first screen and lessons, `state.note` (feedback on the last click) takes
+    precedence over a story's ending or comment. `state.is_trouble` means that it is an error.
+    """
     at = state.at
+    is_in_lesson = state.lesson >= 0
     trouble_css = classes(trouble=state.is_trouble)
     if state.is_home:
         return Narration(
             "Three computers must agree on one drink.", state.note or WELCOME, trouble_css
         )
     headline = headline_of(run, at)
-    if state.lesson >= 0 and not state.is_trouble:
-        hint, css = _in_a_lesson(run, state)
+    if is_in_lesson and not state.is_trouble:
+        hint, css = _lesson_hint(run, state)
         # `state.home` is the beat at which a lesson opens. Its setup needs no headline.
-        is_lesson_start = at == state.home and not css and state.lesson > 0
-        return Narration("" if is_lesson_start else headline, [state.note, " ", hint], css)
+        is_unfinished = not css
+        hides_headline = at == state.home and is_unfinished and state.lesson > 0
+        return Narration("" if hides_headline else headline, [state.note, " ", hint], css)
     is_narrated = is_story(state.name) and not run.cluster.breaks
-    to_try = None if state.beside or is_narrated else what_to_try(run, at)
+    is_comparing_runs = state.beside
+    to_try = None if is_comparing_runs or is_narrated else what_to_try(run, at)
     if state.note == ELSEWHERE:  # the quiz does not support this run
         return Narration(headline, [state.note, " ", button("Start the quiz", "quiz begin")])
     if state.note:
@@ -106,14 +113,15 @@ def _narration(run: Recording, state: PageState) -> Narration:
         return Narration(headline, [state.note, " ", suggestion], trouble_css)
     is_at_end = at > 0 and at == run.last
     if is_at_end and (is_story(state.name) or is_simulated(run)):
-        ending = verdict(run)
-        if ending:
-            return Narration(ending, _what_went_wrong(run), "story", is_stuck=True)
+        stuck_headline = verdict(run)  # empty unless the run fails to make progress
+        if stuck_headline:
+            return Narration(stuck_headline, _what_went_wrong(run), kind="story", is_stuck=True)
     is_at_start = at == 0 and run.last > 0
     if is_at_start and (run.broken or is_simulated(run)) and not state.lecture:
-        failure = min((step for step, _ in run.broken.values()), default=run.last)
-        to_try = button("Jump to the failure", f"go {failure}")
+        failure_beat = min((step for step, _ in run.broken.values()), default=run.last)
+        to_try = button("Jump to the failure", f"go {failure_beat}")
     story = story_of(run, at)
+    # If the story has no comment on this step, explain any term that is new here.
     comment = _comment(run, at, story) if story else new_word(run, at)
     next_story = _after_a_story(run, state) if is_narrated else None
     css = classes(story=bool(story), long=len(story) > LONG_STORY)
@@ -199,24 +207,31 @@ def _task(run: Recording, state: PageState) -> str:
     return first.removeprefix(EXERCISE) if first.startswith(EXERCISE) else ""
 
 
-def _in_a_lesson(run: Recording, state: PageState) -> tuple[Child, str]:
-    """Return the hint of a lesson and its class: solved, failed, or still open."""
+def _lesson_hint(run: Recording, state: PageState) -> tuple[Child, str]:
+    """Return the hint of a lesson, and its CSS class.
+
+    The class is "solved" after success, "trouble" after a failed attempt, "answers" while the
+    reader must still name the missing rule, and empty while the lesson is in progress.
+    """
     lesson = LESSONS[state.lesson]
+    opening_beat = state.home
     is_at_end = state.at == run.last
     if is_at_end and CONDITIONS[lesson.goal](run):
-        if is_secret(run, state):
-            wrong_guess = "Not that one. " if state.rule else ""
+        must_name_missing_rule = is_secret(run, state)
+        if must_name_missing_rule:
+            wrong_guess = "Not that one. " if state.rule else ""  # the rule that was picked
             question = el("b", wrong_guess, "Which rule is missing? ")
             rules = [button(text, f"rule {rule}") for rule, text in COURSE.suspects.items()]
             return [question, rules], "answers"
         return _success(state), "solved"
-    if is_at_end and state.at > state.home and CONDITIONS[lesson.missed_if](run):
+    if is_at_end and state.at > opening_beat and CONDITIONS[lesson.missed_if](run):
         return _failure(run, state), "trouble"
     if state.shows_hint:
         return [el("b", "Hint: "), lesson.hint], ""
-    if state.at == state.home and state.lesson > 0:  # at the start of any lesson but the first
+    if state.at == opening_beat and state.lesson > 0:  # at the start of any lesson but the first
         first_move = "Write at the leader" if run.is_log else "Propose a value"
         return f"{first_move}, click a message to deliver it, drop it with ✕, or crash a node.", ""
+    # Help with a ballot that is stuck, or else explain any term that is new in this step.
     advice = after_a_loss(run) if is_at_end else None
     return advice or new_word(run, state.at), ""
 

@@ -37,6 +37,7 @@ DOORS = (
     ("open rules", "Break a rule", "Get two values chosen."),
     ("lecture 1", "Give a lecture", "Large text, step by step."),
 )
+"""The first screen's links to the rest of the lab: an action, a title and a description."""
 
 MENU = {"Lessons": "lessons", "Stories": "stories", "Cluster": "cluster", "Glossary": "words"}
 """The dialogs that the header links to."""
@@ -52,14 +53,15 @@ def body(run: Recording, state: PageState, width: int) -> Html:
     elif state.lecture > len(state.stories):  # past the last story
         page_css = "summary"
         parts = [_summary(state)]
-    elif state.beside and run.cluster.breaks is not None:
+    elif state.beside and run.cluster.breaks is not None:  # compare with and without the rule
         margin = NARROW_MARGIN if width < NARROW else MARGIN
         room = min(width, WIDEST) - margin
         parts += [side_by_side(run, state, room), _controls(run, state)]
     else:
         page_css = classes(watching=is_story(state.name))
         parts += [_board(run, state, width), _controls(run, state), panels.below(run, state)]
-    if state.seeks:  # the page's script clicks this at once, which continues the search
+    is_searching_for_failure = state.seeks
+    if is_searching_for_failure:  # the page's script clicks this at once, to continue the search
         parts.append(el("i", hidden=True, data_do="seek", data_after=0))
     css = classes("page", page_css, log_page=run.is_log, lecture=bool(state.lecture))
     page_element = el("div", _header(state), parts, cls=css, data_key="page")
@@ -98,32 +100,38 @@ def demo() -> Recording:
 def _welcome(state: PageState, width: int) -> Html:
     """Return the first screen. The page's script reveals the demo's steps one by one."""
     run = demo()
-    proposals: list[Html] = []
+    propose_buttons: list[Html] = []
     for name in run.cluster.node_ids:
         drink = run.drink(name)
         label = [el("b", name), f" {drink.capitalize()}, please!"]
-        proposals.append(button(label, f"act propose {name} {drink}", data_next=board.NEXT_LETTER))
+        propose_buttons.append(
+            button(label, f"act propose {name} {drink}", data_next=board.NEXT_LETTER)
+        )
     controls = [
         el("button", "Pause", data_pause=True),
         button("Take over from here", f"demo {run.last}", cls="primary take"),
         el("span", "or start your own run:"),
     ]
-    door_buttons = [button([el("b", title), about], action) for action, title, about in DOORS]
-    code = button("See the code", "open code")
+    link_buttons = [
+        button([el("b", title), description], action) for action, title, description in DOORS
+    ]
+    code_button = button("See the code", "open code")
     about = "Every step here runs the real code of the Plain Paxos library. "
-    further_options = el("div", door_buttons, el("p", about, code, _quiz(state)), cls="doors")
+    further_options = el(
+        "div", link_buttons, el("p", about, code_button, _quiz(state)), cls="doors"
+    )
     stage = _demo_stage(run, state, width)
-    return el("main", stage, el("p", controls, proposals, cls="wishes"), further_options)
+    return el("main", stage, el("p", controls, propose_buttons, cls="wishes"), further_options)
 
 
 def _demo_stage(run: Recording, state: PageState, width: int) -> Html:
-    """Return the demo's ring, captions and picture."""
+    """Return the demo's ring of nodes, its captions and its timeline. All sizes are in pixels."""
     if width < NARROW:
-        room = width - NARROW_DEMO_MARGIN
-        picture = picture_of(run, run.last, room, row=52, font=12, paper=state.paper)
+        picture_width = width - NARROW_DEMO_MARGIN
+        picture = picture_of(run, run.last, picture_width, row=52, font=12, paper=state.paper)
     else:
-        room = min(width, WIDEST) - MARGIN - DEMO_RING
-        picture = picture_of(run, run.last, room, row=80, font=15, paper=state.paper)
+        picture_width = min(width, WIDEST) - MARGIN - DEMO_RING
+        picture = picture_of(run, run.last, picture_width, row=80, font=15, paper=state.paper)
     captions = [el("p", run.beats[at].story, data_step=at) for at in range(1, run.last + 1)]
     return el(
         "section",
@@ -161,7 +169,7 @@ def _picture(run: Recording, state: PageState, width: int) -> Picture:
         return picture_of(
             run, state.at, width - NARROW_MARGIN, row_height, font=12, paper=state.paper
         )
-    is_watching = is_story(state.name)
+    is_watching = is_story(state.name)  # a story shows no inboxes
     row_height = _row(run)
     nodes_width = LOG_CARD if run.is_log else CARD
     if not is_watching:
@@ -205,6 +213,7 @@ def _controls(run: Recording, state: PageState) -> Html:
     at = state.at
     last = run.last
     slider = el("input", type="range", min=0, max=last, value=at, data_do="go", aria_label="Step")
+    # A keyboard shortcut clicks the element that lists its key, so these two get hidden buttons.
     shortcuts = {"go 0": "Home", f"go {last}": "End"}
     shortcut_buttons = [
         el("button", hidden=True, data_do=action, data_keys=key)
@@ -212,7 +221,7 @@ def _controls(run: Recording, state: PageState) -> Html:
     ]
     take_over = button("Take over", "take", title="Deliver and drop messages yourself")
     timer = None
-    if state.plays:  # the page's script clicks this after the delay
+    if state.plays:  # during playback, the page's script clicks this after the delay, to advance
         timer = el("i", hidden=True, data_do="on", data_after=header.reading_time(run, at))
     return el(
         "section",
@@ -261,17 +270,19 @@ def _next_button(run: Recording, state: PageState) -> Html:
 
 def _play_button(run: Recording, state: PageState) -> Html:
     """Return the button that pauses, replays, or continues the run by itself."""
+    is_playing = state.plays
     can_play = True
-    if state.plays:
+    if is_playing:
         label = "Pause"
     elif state.at < run.last:
         label = "Play"
-    elif run.has_time:
+    elif run.has_time:  # the nodes have timers
         label = "Let time pass"
     else:
         label = "Deliver everything"
         can_play = bool(run.deliverable())
-    action = "pause" if state.plays else "play"
+    action = "pause" if is_playing else "play"
+    # `data_home` makes this a fallback for the keyboard focus, and `data_keys` is its shortcut.
     return button(
         label, action, cls="play primary", disabled=not can_play, data_home=True, data_keys="p"
     )

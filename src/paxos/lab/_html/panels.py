@@ -107,17 +107,18 @@ def _ballot(run: Recording, at: int, ballot: ProposalID) -> Iterator[Html]:
     for candidate in candidates:
         voters = run.tally.voters_of(candidate, at)
         css = ""
-        if quorums.has_phase2(voters):
+        if quorums.has_phase2(voters):  # they are a quorum of votes
             fate = " is chosen"
             css = "won"
         elif not quorums.has_phase2({*voters, *possible_voters}):
+            # If a rule is removed, a node may vote despite its promise, so claim less.
             failure = "has no quorum" if run.cluster.breaks else "cannot be chosen"
             fate = f" {failure} in {ballot}"
         elif candidate.value in chosen_values:
             fate = " again: it stays chosen"
         else:
             fate = " may be chosen, too" if chosen_values else " may still be chosen"
-        value = el("b", shortened(candidate.value, room=9, size=1))
+        value = el("b", shortened(candidate.value, room=9, size=1))  # at most 9 em wide
         yield row(voters, value, el("span", fate, cls=css))
 
 
@@ -126,7 +127,7 @@ def _slots(run: Recording, at: int) -> Html:
     slots = slots_at(run, at)
     proposed = up_to(at, run.tally.proposed)
     shown = [candidate for candidate in proposed if candidate.slot in slots]
-    ballots = sorted({candidate.id for candidate in shown})
+    ballots = sorted({candidate.id for candidate in shown})  # a candidate's ID is its ballot
     slot_headings = [el("th", f"slot {slot}") for slot in slots]
     rows = [el("tr", el("th", "ballot"), slot_headings)]
     for ballot in ballots[-MAX_BALLOTS:]:
@@ -173,7 +174,8 @@ def _dots(members: Iterable[str], voters: list[str], may: list[str]) -> Iterator
 def _script(run: Recording, at: int, *, is_secret: bool) -> Html:
     """Return the run as scenario commands. Clicking one jumps to its step.
 
-    A log's commands are hard to read, so its captions are shown instead.
+    A log's commands are hard to read, so its captions are shown instead. `is_secret` hides the
+    name of the removed rule, which the reader has to guess.
     """
     # Start two steps before the current one, or earlier if too few steps follow it.
     start = max(0, min(at - 2, len(run.beats) - MAX_STEPS))
@@ -181,7 +183,8 @@ def _script(run: Recording, at: int, *, is_secret: bool) -> Html:
     lines: list[Html] = []
     for beat_index in range(start, end):
         first_step = run.steps_of(beat_index)[0]
-        # If the missing rule is secret, cut it off. Otherwise keep the whole line.
+        # The opening line names the removed rule after " breaks=". Splitting at a newline instead
+        # keeps the whole line.
         separator = " breaks=" if is_secret else "\n"
         command, _, _ = first_step.partition(separator)
         shows_caption = run.is_log and beat_index > 0
@@ -206,7 +209,10 @@ def _unescaped(command: str) -> str:
 
 @lru_cache(maxsize=64)
 def ring(names: tuple[str, ...], cut: frozenset[Link], *, is_live: bool) -> Html:
-    """Draw the nodes as a ring, on which messages travel. If it is live, a click cuts a link."""
+    """Draw the nodes as a ring, on which messages travel. If it is live, a click cuts a link.
+
+    `cut` has the links that are already cut, as (sender, recipient) pairs.
+    """
     places = _places_on_ring(names)
     links: list[Html] = []
     for a, b in combinations(names, 2):
@@ -220,6 +226,7 @@ def ring(names: tuple[str, ...], cut: frozenset[Link], *, is_live: bool) -> Html
         else:
             links.append(wire)
     nodes = [_ring_node(name, x, y) for name, (x, y) in places.items()]
+    # The SVG's visible area: left, top, width and height. The demo's ring has wider margins.
     view_box = "0 0 340 300" if is_live else "-20 -6 380 306"
     return el("svg", links, nodes, viewBox=view_box, cls="ring", role="group", aria_label="Network")
 
@@ -290,6 +297,7 @@ def _log_tools(run: Recording, at: int) -> Html:
     # A membership change takes effect one window after its slot.
     members = run.tally.quorums_at(next_slot + run.cluster.window).members
     readers = [name for name in members[:MAX_READ_BUTTONS] if nodes[name].is_up]
+    # Map each button's label to its action. "ask A ..." sends a client request to node A.
     tools = {f"Read key tea at {name}": f"act ask {name} get tea" for name in readers}
     if leader:
         spares = [name for name in nodes if name not in members]
@@ -302,6 +310,7 @@ def _log_tools(run: Recording, at: int) -> Html:
             removed = followers[-1]
             without_removed = " ".join(member for member in members if member != removed)
             tools[f"Remove node {removed}"] = f"act ask {leader} members {without_removed}"
-        if run.cluster.snapshot <= MAX_SNAPSHOT_INTERVAL:
+        snapshot_interval = run.cluster.snapshot
+        if snapshot_interval <= MAX_SNAPSHOT_INTERVAL:
             tools["Write until a snapshot"] = f"snapshot {leader}"
     return el("p", buttons(tools), cls="tools")

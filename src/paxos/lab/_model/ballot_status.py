@@ -59,6 +59,7 @@ def needs_of(run: Recording, at: int, ballot: ProposalID) -> Needs | None:
     why_lost = why_lost_by(run, at, ballot)
     possible_voters = may_vote(run, at, ballot)
     letters = [letter for letter in run.letters if letter.ballot == ballot]
+    # A message from the proposer to itself needs no network, so its support is counted in advance.
     asks_itself = any(letter.is_own and letter.is_in_flight(at) for letter in letters)
     supporters = view.supporters
     if asks_itself and proposer in possible_voters:
@@ -66,8 +67,8 @@ def needs_of(run: Recording, at: int, ballot: ProposalID) -> Needs | None:
 
     request_type = Prepare if is_phase1 else Accept
     reply_type: type = Promise if is_phase1 else Accepted
-    if why_lost:
-        reply_type = Nack  # only a Nack triggers a higher ballot
+    if why_lost:  # the ballot cannot succeed, so the useful reply is one that ends it
+        reply_type = Nack
     replies: list[Letter] = []
     requests: list[Letter] = []
     for letter in run.deliverable(at):
@@ -77,14 +78,15 @@ def needs_of(run: Recording, at: int, ballot: ProposalID) -> Needs | None:
             continue
         if isinstance(letter.message, reply_type):
             replies.append(letter)
-        if isinstance(letter.message, request_type) and (why_lost or recipient in possible_voters):
+        may_get_useful_reply = bool(why_lost) or recipient in possible_voters
+        if isinstance(letter.message, request_type) and may_get_useful_reply:
             requests.append(letter)
-    lacks = missing(run.cluster.real_quorums, supporters, is_phase1=is_phase1)
+    missing_count = missing(run.cluster.real_quorums, supporters, is_phase1=is_phase1)
     return Needs(
         ballot,
         is_phase1,
         has=supporters,
-        lacks=lacks,
+        lacks=missing_count,
         answers=replies,
         questions=requests,
         why_lost=why_lost,
@@ -114,7 +116,11 @@ def may_vote(run: Recording, at: int, ballot: ProposalID) -> list[str]:
 
 
 def why_lost_by(run: Recording, at: int, ballot: ProposalID) -> str:
-    """Say which promises block a ballot. Empty if it can succeed, or if a rule is removed."""
+    """Say which higher promises keep a ballot from succeeding, as of beat `at`.
+
+    Empty if it can still succeed. Also empty if a rule is removed or a blocking node has lost its
+    disk, because then promises do not tell the whole story.
+    """
     quorums = run.cluster.real_quorums
     nodes = run.beats[at].nodes
     candidates = up_to(at, run.tally.proposed)

@@ -49,13 +49,14 @@ def possible_answers(run: Recording, line: str) -> dict[str, str]:
     if process is None or envelope.recipient == envelope.sender.node_id:
         return {}
     node: Node[str] = process.machine.node
+    # Nodes are immutable, so trying out the delivery does not change the run.
     answers = {_answer(node, envelope): ""}
     for rule in ROLE_RULES:
         with suppress(ConflictError):  # this mutant would halt
             mutant = _without(MUTANTS[rule], node)
             answers.setdefault(_answer(mutant, envelope), rule)
 
-    # Add the common mistakes of readers.
+    # Add the common mistakes of readers. `says` puts a message into words.
     outgoing = node.receive(envelope).messages
     reply = outgoing[0].message if outgoing else None
     if isinstance(reply, Accept):
@@ -71,7 +72,7 @@ def possible_answers(run: Recording, line: str) -> dict[str, str]:
     if isinstance(reply, Promise) and senders_value and is_first_promise:
         votes_early = Accepted(Proposal(reply.id, senders_value))
         answers.setdefault(says(votes_early), "quorum-of-promises")
-    if len(answers) == 1:
+    if len(answers) == 1:  # there is no wrong answer to offer
         return {}
     return dict(sorted(answers.items()))
 
@@ -134,10 +135,10 @@ def reason(run: Recording, command: Deliver, rule: str) -> str:
     """Explain why an answer that overlooks this rule is wrong."""
     if rule.startswith("adopts-"):
         # Play the step on a copy. If a vote constrains the proposer, the caption explains that.
-        after = run.until(run.last)
-        after.perform(str(command))
-        caption = after.beats[-1].caption
-        if caption.mark.startswith("must"):
+        run_copy = run.until(run.last)
+        run_copy.perform(str(command))
+        caption = run_copy.beats[-1].caption
+        if caption.mark.startswith("must"):  # the label is "must propose VALUE"
             return f"No. {caption.text}"
     sender = command.envelope.sender.node_id
     name = command.envelope.recipient

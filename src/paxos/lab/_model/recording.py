@@ -135,7 +135,7 @@ class Recording:
         """Start a cluster. `opening` is the first line of a scenario."""
         self.letters: list[Letter] = []
         self.words: dict[str, int] = {}
-        """The beat in which each word first starts a label."""
+        """The first beat in which each word, such as "votes", starts a label in the picture."""
 
         self.broken: dict[str, tuple[int, str]] = {}
         """The first beat and a description of each violated invariant."""
@@ -213,12 +213,12 @@ class Recording:
         `story` is the comment above the line. It starts a new part of the scenario.
         """
         first_step = len(self._steps)
-        cut_before = self.player.cut
+        cut_before = self.player.cut  # the network links that are cut
         if story is None and self._begins_part:
             story = ""
         if story is not None:
             self._is_in_setup = self.last == 0 and story.startswith(PREPARATION)
-            self._story = None if self._is_in_setup else story
+            self._story = None if self._is_in_setup else story  # kept for the next beat
         self._begins_part = False
         try:
             self.player.perform(line)
@@ -228,7 +228,8 @@ class Recording:
             raise OwnCodeError(f"{line} fails: {text_of_error(error)}") from error
         if self.player.cut != cut_before:
             self._add(line, caption_of_links(cut_before, self.player.cut))
-        if len(self._steps) == first_step and story:  # the comment describes the last beat
+        # The player has called `_listen` for each step. With none, the last beat gets the comment.
+        if len(self._steps) == first_step and story:
             self.beats[-1].story = self.beats[-1].story or story
             self._story = None
         if len(self._steps) > first_step:
@@ -251,6 +252,7 @@ class Recording:
 
     def with_all_rules(self) -> Recording:
         """Replay this run with all rules, beat by beat, skipping steps that become impossible."""
+        # The opening line names the removed rule as "breaks=RULE".
         replay = Recording(re.sub(r" breaks=\S+", "", self._steps[0]))
         replay._is_replay = True
         for at in range(len(self.beats)):
@@ -379,7 +381,8 @@ class Recording:
         before = self.beats[-1].nodes
         nodes = self._node_views()
         sent = _left(happenings)
-        choice = self.tally.count(happenings, self._disks_to_count(nodes), self.last + 1)
+        # Assume that the step gets a new beat. If it does not, `merge_into` corrects that below.
+        choice = self.tally.count(happenings, self._disks_to_count(nodes), at=self.last + 1)
         violations = [event for event in happenings if isinstance(event, Broke)]
         new_violation = next((v for v in violations if v.invariant not in self.broken), None)
         is_repeat = any(envelope in self._newest for envelope in sent)
@@ -391,7 +394,7 @@ class Recording:
         # A step that brings no news is only a detail (rank 1), which may share a beat.
         if summary.rank > 1 and not is_news:
             summary = Caption(summary.text, rank=1)
-        is_quiet = False
+        is_quiet = False  # whether the step only shows a message that changes nothing
         if summary.rank == 1 and not changes_nodes:
             is_decided = not self.is_log and facts.is_over
             is_quiet = is_decided or not sent
@@ -399,7 +402,7 @@ class Recording:
         beat = self._add(line, summary, self._max_merged_rank(happenings), is_quiet=is_quiet)
         beat.nodes = nodes
         beat.saved |= {event.node_id for event in happenings if isinstance(event, SaveEnded)}
-        if summary.mark and not self._is_in_setup:
+        if summary.mark and not self._is_in_setup:  # label the node's dot in the picture
             marked_node = choice.voter if choice else facts.node_id
             beat.marks[marked_node] = summary.mark
             first_word, _, _ = summary.mark.partition(" ")
@@ -423,10 +426,10 @@ class Recording:
                 self.has_leader[happening.node_id] = leader.number > 0  # ballot 0 means no leader
             case EntryChosen(slot, proposal):
                 self.learned[happening.node_id, slot] = proposal.id
-            case Broke(invariant):
+            case Broke(invariant):  # a violation
                 text = text_of_broken(happening, is_log=self.is_log)
                 self.broken.setdefault(invariant, (self.last, text))
-            case Heard() | Replied():
+            case Heard() | Replied():  # a node has received or answered a client request
                 # Forget this request, and any lost request that it retries.
                 question = happening.question
                 self.unanswered = {
@@ -435,9 +438,10 @@ class Recording:
                     if asked is not question and not (is_lost and asked.call == question.call)
                 }
                 if isinstance(happening, Heard):
-                    self.unanswered[question] = False
+                    self.unanswered[question] = False  # pending, and not lost
             case Crashed(node_id):
                 self.has_leader[node_id] = False
+                # The node's pending requests are lost.
                 self.unanswered |= {q: True for q in self.unanswered if q.node_id == node_id}
             case _:
                 pass
@@ -460,12 +464,12 @@ class Recording:
 
     def _lose(self, line: str, envelope: Envelope[Any]) -> None:
         """Add the loss of a message. Consecutive losses share a beat."""
-        if isinstance(envelope.message, CHATTER):
+        if isinstance(envelope.message, CHATTER):  # too frequent to show
             self._add(line, Caption(""))
             return
         sender = envelope.sender.node_id
         recipient = envelope.recipient
-        earlier_losses = 0 if self._story else self.beats[-1].lost
+        earlier_losses = 0 if self._story else self.beats[-1].lost  # a comment starts a new beat
         text = f"A message from {sender} to {recipient} is lost."
         if self.has_time:  # give no count, since hidden heartbeats may be lost too
             text = "Messages are lost."
@@ -475,7 +479,7 @@ class Recording:
         is_cut = (sender, recipient) in self.player.cut
         is_expected = is_cut or not self.player.servers[recipient].is_up
         shares_beat = earlier_losses > 0 or (self.has_time and is_expected)
-        summary = Caption(text, rank=2)
+        summary = Caption(text, rank=2)  # worth its own beat, unless it is merged here
         beat = self._add(line, summary, max_merged_rank=summary.rank if shares_beat else 0)
         if earlier_losses or beat.caption is summary:
             beat.lost = earlier_losses + 1
@@ -486,15 +490,16 @@ class Recording:
     ) -> Beat:
         """Add a step, and return its beat.
 
-        The step is merged into the last beat unless its rank exceeds `max_merged_rank`.
-        Consecutive messages that change nothing also share a beat.
+        The step joins the last beat unless it has a comment, or its caption's rank (importance)
+        exceeds `max_merged_rank`. Consecutive quiet steps, which change nothing, share a beat too.
+        A shared beat shows the caption with the highest rank, or the last one if it is quiet.
         """
         self._steps.append(line)
         beat = self.beats[-1]
         story = self._story
-        is_empty = self.last > 0 and beat.caption is NOTHING_NEW
+        can_reuse_beat = self.last > 0 and beat.caption is NOTHING_NEW
         stays_quiet = is_quiet and beat.is_quiet
-        deserves_beat = summary.rank > max_merged_rank and not is_empty and not stays_quiet
+        deserves_beat = summary.rank > max_merged_rank and not can_reuse_beat and not stays_quiet
         may_add_beat = not self._is_replay and not self._is_in_setup
         if may_add_beat and (story or deserves_beat):
             beat = Beat(summary if summary.text else NOTHING_NEW, beat.nodes, beat.cut, story)
@@ -526,19 +531,19 @@ class Recording:
             if not isinstance(event, Left | Arrived | Lost):
                 continue
             envelope = event.envelope
-            copies = self._in_flight.get(event.envelope, ())
-            if isinstance(envelope.message, CHATTER):
+            copy_ids = self._in_flight.get(event.envelope, ())
+            if isinstance(envelope.message, CHATTER):  # too frequent to show
                 continue
-            if isinstance(event, Left):
+            if isinstance(event, Left):  # it was sent
                 letter_id = len(self.letters)
                 self._newest[envelope] = letter_id
                 self.letters.append(Letter(letter_id, envelope, at))
-                self._in_flight[envelope] = (*copies, letter_id)
+                self._in_flight[envelope] = (*copy_ids, letter_id)
                 continue
             # Take the oldest copy in flight. If there is none, the newest one is duplicated.
-            letter_id = copies[0] if copies else self._newest[envelope]
+            letter_id = copy_ids[0] if copy_ids else self._newest[envelope]
             letter = self.letters[letter_id]
-            self._in_flight[envelope] = copies[1:]
+            self._in_flight[envelope] = copy_ids[1:]
             if isinstance(event, Arrived):
                 self.letters[letter.id] = replace(letter, arrived=(*letter.arrived, at))
             else:

@@ -45,12 +45,13 @@ class FailureSearch:
         steps: list[Any] = []
         for line in run.steps_until(at)[1:]:  # the first line only creates the cluster
             step = commands.parse(line)
-            if isinstance(step, KNOWN):
+            if isinstance(step, KNOWN):  # the explorer can replay it
                 steps.append(step)
             elif not isinstance(step, SKIPPED):
                 raise MisuseError(f"the search cannot start after “{line}”: go back first")
         bounds, invariant = _bounds(run, steps)
-        table = Table(DecisionModel(bounds), invariant, steps)
+        table = Table(DecisionModel(bounds), only=invariant, after=steps)
+        # `parts` is a generator that pauses after every `look_after` states.
         self._search = Search(table, look_after=STATES_PER_REQUEST)
         self._parts = self._search.parts()
         self.is_over = False
@@ -79,13 +80,14 @@ class FailureSearch:
 
 def _bounds(run: Recording, steps: list[Any]) -> tuple[Bounds, str | None]:
     """Return the search bounds, and the ID of the invariant to violate (None for any)."""
+    # Hints are Nacks and announcements of the decision, which would add many states.
     base = Bounds(run.cluster, proposals=(), ballots=1, hints=False)
     invariant = None
-    if run.cluster.breaks and not run.own_code:
+    if run.cluster.breaks and not run.own_code:  # one of the library's rules is removed
         rule = rule_of(run.cluster.breaks)
         invariant = invariant_of(rule)
         if rule.found_by is FoundBy.EXPLORER:
-            base = bounds_of(rule)
+            base = bounds_of(rule)  # known to be enough to find this rule's failure
             if not steps:
                 return _with_drinks(base), invariant
 
@@ -96,7 +98,7 @@ def _bounds(run: Recording, steps: list[Any]) -> tuple[Bounds, str | None]:
         base,
         cluster=run.cluster,
         proposals=_proposals(run, proposed, at_least=max(MIN_RIVALS, len(base.proposals))),
-        number=None,
+        number=None,  # no limit on ballot numbers
         ballots=max(MIN_RIVALS, base.ballots + len(proposed)),
         crashes=base.crashes + len(crashed),
     )

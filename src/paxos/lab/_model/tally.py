@@ -62,7 +62,11 @@ class VoteCount:
         """The index of each ballot in that order."""
 
         self.proposed: dict[Candidate, int] = {}
+        """The beat in which each candidate was first proposed."""
+
         self.votes: dict[Vote, int] = {}
+        """The beat in which each vote was cast."""
+
         self.chosen: dict[Candidate, int] = {}
         """The beat in which each chosen candidate reached a quorum."""
 
@@ -95,13 +99,13 @@ class VoteCount:
         """
         votes: list[Vote] = []
         for event in events:
-            if isinstance(event, Left):
+            if isinstance(event, Left):  # a node has sent a message
                 votes += self._read(event.envelope.sender, event.envelope.message, at)
                 continue
             reported = getattr(event, "event", None)  # what a node tells its application
             if isinstance(reported, MembersChanged):
                 self.configurations[reported.slot] = reported.configuration.quorums
-        for name, disk in disks.items():
+        for name, disk in disks.items():  # a disk may hold a vote that was never sent
             if disk.accepted is not NOTHING_ACCEPTED:
                 candidate = Candidate(disk.accepted.id, disk.accepted.value)
                 votes.append(Vote(candidate, name))
@@ -117,7 +121,7 @@ class VoteCount:
         if type(message) in (Prepare, Accept, PrepareFrom, AcceptIn):
             ballot = ballot_of(message)
             self.ballots.setdefault(ballot, at)
-            self.places.setdefault(ballot, len(self.places))
+            self.places.setdefault(ballot, len(self.places))  # number them in starting order
         proposed = proposal_in(message)
         if proposed is not None:
             self.proposed.setdefault(proposed, at)

@@ -52,9 +52,9 @@ class View(NamedTuple):
 
 def view_of(server: Server) -> View:
     """Return the view of a single-decision node."""
-    disk = server.acknowledged
+    disk = server.acknowledged  # the latest state that is known to be durable
     is_first_disk = server.identity.incarnation == FIRST_INCARNATION
-    saved_vote = _if_any(disk.accepted)
+    saved_vote = _if_any(disk.accepted)  # `_if_any` turns the "nothing" sentinels into None
     if server.process is None:  # the node is down
         return View(disk, is_first_disk, disk.promised, saved_vote, has_stopped=server.has_stopped)
     node = plain_node(server.process.machine.node)
@@ -62,6 +62,7 @@ def view_of(server: Server) -> View:
     ballot = node.proposer.ballot
     # In phase 2, the supporters are the voters. In phase 1, they are those who have promised.
     supporters = {voter for voter, vote in node.learner.votes if vote.id == ballot}
+    # The node's own vote or promise counts as soon as it is on disk.
     has_voted = saved_vote is not None and saved_vote.id == ballot
     supports_itself = has_voted
     if proposer.phase is Phase.PREPARING:
@@ -127,25 +128,26 @@ class LogView(NamedTuple):
 
 def view_of_log_node(server: Server) -> LogView:
     """Return the view of a log node."""
-    disk = server.acknowledged
+    disk = server.acknowledged  # the latest state that is known to be durable
     service = service_of(server)
     if service is None:  # the node is down
-        votes = enumerate(disk.votes, disk.first)
-        return LogView(disk.promised, _cells(votes, disk.chosen_below), disk.chosen_below)
+        votes_by_slot = enumerate(disk.votes, start=disk.first)
+        cells = _cells(votes_by_slot, disk.chosen_below)
+        return LogView(disk.promised, cells, below=disk.chosen_below)
     log = service.node.log
     # For each slot, the chosen proposal if the node knows it, or else its own vote.
     proposals = [_if_any(node.learner.chosen) or node.acceptor.accepted for node in log.slots.nodes]
     snapshot = store_of(server).archive.store.snapshot
-    values = sorted(service.replica.machine.values.items())
+    stored_items = sorted(service.replica.machine.values.items())
     return LogView(
-        log.promised,
-        _cells(enumerate(proposals, log.slots.first), log.chosen_below),
-        log.chosen_below,
+        promised=log.promised,
+        cells=_cells(enumerate(proposals, start=log.slots.first), log.chosen_below),
+        below=log.chosen_below,
         is_up=True,
         is_saving=server.is_saving,
         leads=service.node.heartbeats.leads,
         ballot=log.ballot,
-        holds=", ".join(f"{key} = {unpadded(str(value))}" for key, value in values),
+        holds=", ".join(f"{key} = {unpadded(str(value))}" for key, value in stored_items),
         snapshot_below=snapshot.chosen_below if snapshot else 0,
     )
 

@@ -55,13 +55,18 @@ from paxos.proof.sim.claims import OF_A_LOG
 if TYPE_CHECKING:
     from paxos.lab._model.recording import Recording
 
+DETAIL = 1
+NOTABLE = 2
+DECISIVE = 3
+"""The ranks of a caption, by importance. A detail may share its beat with other steps."""
+
 
 class Caption(NamedTuple):
     """A sentence about a step."""
 
     text: str
     rank: int = 0
-    """0: invisible. 1: a detail. 2: worth its own beat. 3: decisive."""
+    """0: invisible. 1: `DETAIL`. 2: `NOTABLE`, which is worth its own beat. 3: `DECISIVE`."""
 
     mark: str = ""
     """The label for the step's dot in the picture."""
@@ -122,26 +127,27 @@ def caption(facts: StepFacts) -> Caption:
     """Return the caption of a step. A decision takes precedence over its cause."""
     if facts.chosen is not None:
         return _chosen(facts, facts.chosen)
-    if facts.broke is not None:
+    if facts.broke is not None:  # the step violates an invariant
         text = _false_belief(facts, facts.broke) or text_of_broken(facts.broke)
-        return Caption(text, rank=3, mark="breaks a rule")
+        return Caption(text, DECISIVE, mark="breaks a rule")
     for event in facts.happenings[1:]:  # the first one is the step's own command
         if isinstance(event, Commanded):
             return Caption(
-                f"In the middle of this step: {event.command}.", rank=3, mark="interrupted"
+                f"In the middle of this step: {event.command}.", DECISIVE, mark="interrupted"
             )
-    event_or_request = _event(facts) or _asks(facts)
+    event_or_request = _caption_of_event(facts) or _asks(facts)
     if event_or_request is not None:
         return event_or_request
-    if facts.is_over and facts.first(EnvelopeRefused) is None:
+    arrives_after_decision = facts.is_over
+    if arrives_after_decision and facts.first(EnvelopeRefused) is None:
         are_all_up = all(view.is_up for view in facts.after.values())
         who = "All nodes" if are_all_up else "All running nodes"
         value = facts.after[facts.node_id].knows.value
         return Caption(
-            f"{who} know that {value} is chosen. What still arrives changes nothing.", rank=1
+            f"{who} know that {value} is chosen. What still arrives changes nothing.", DETAIL
         )
     if isinstance(facts.command, commands.Deliver):
-        return _heard(facts, facts.command.envelope)
+        return _caption_of_delivery(facts, facts.command.envelope)
     return caption_of_fault(facts)
 
 
@@ -178,47 +184,49 @@ SAID = {"prepares": "ballot", "promises": "promise", "votes": "vote"}
 ALWAYS = {invariant.id: invariant.always for invariant in (NO_CONFLICT, *INVARIANTS, *OF_A_LOG)}
 
 
-def _event(facts: StepFacts) -> Caption | None:
+def _caption_of_event(facts: StepFacts) -> Caption | None:
     """Describe an event that a node reports to its application."""
     for happening in facts.happenings:
         match happening:
             case Told(node, Stopped(error)):
-                return Caption(f"{node} halts: {_clause(error)}.", rank=3, mark="stops")
+                return Caption(f"{node} halts: {_clause(error)}.", DECISIVE, mark="stops")
             case Told(node, ValueChosen(chosen)):
                 is_known_elsewhere = any(
                     view.knows for name, view in facts.before.items() if name != node
                 )
                 suffix = ", too" if is_known_elsewhere else ""
-                if facts.first(Chosen):
+                if facts.first(Chosen):  # the node sends a Chosen message in this step
                     suffix = ", and tells the others"
                 return Caption(
-                    f"Now {node} knows that {chosen.value} is chosen{suffix}.", rank=3, mark="knows"
+                    f"Now {node} knows that {chosen.value} is chosen{suffix}.",
+                    DECISIVE,
+                    mark="knows",
                 )
+            # If the new leader also sends an Accept, the caption describes that instead.
             case Told(node, LeadershipAcquired(id)) if facts.first(Accept) is None:
-                return Caption(f"{node} leads with ballot {id}.", rank=2, mark="leads")
+                return Caption(f"{node} leads with ballot {id}.", NOTABLE, mark="leads")
             case Told(node, LeadershipLost(_, reason)):
-                return Caption(f"{node} no longer leads: {reason}.", rank=3, mark="resigns")
+                return Caption(f"{node} no longer leads: {reason}.", DECISIVE, mark="resigns")
             case _:
                 pass
     return None
 
 
 def _asks(facts: StepFacts) -> Caption | None:
-    """Describe a proposer's Prepare or Accept."""
+    """Describe the Prepare or Accept that a proposer sends in this step, or return None."""
     node = facts.node_id
     accept = facts.first(Accept)
     prepare = facts.first(Prepare)
-    if accept:
-        request = f" for votes for {accept.proposal.value}."
-    elif prepare:
-        request = f": may I begin ballot {prepare.id}?"
-    else:
+    if not accept and not prepare:
         return None
     if facts.is_repeat:
-        text = f"{node} asks again{request}"
+        if accept:
+            text = f"{node} asks again for votes for {accept.proposal.value}."
+        else:
+            text = f"{node} asks again: may I begin ballot {prepare.id}?"
         if facts.run.has_time:  # with timers, a retransmission is routine
-            return Caption(text, rank=1)
-        return Caption(text, rank=2, mark="asks again")
+            return Caption(text, DETAIL)
+        return Caption(text, NOTABLE, mark="asks again")
     if accept:
         return _asks_for_votes(facts, accept.proposal.value)
     subject = node
@@ -226,7 +234,7 @@ def _asks(facts: StepFacts) -> Caption | None:
         subject = f"{node} wants {facts.after[node].wants}. So it"
     elif facts.run.has_time and not facts.run.has_leader.get(node):
         subject = f"{node} sees no leader. So it"
-    return Caption(f"{subject} asks{request}", rank=2, mark="asks")
+    return Caption(f"{subject} asks: may I begin ballot {prepare.id}?", NOTABLE, mark="asks")
 
 
 def _chosen(facts: StepFacts, choice: Choice) -> Caption:
@@ -241,7 +249,9 @@ def _chosen(facts: StepFacts, choice: Choice) -> Caption:
         so = "it was chosen before, and stays chosen."
     else:
         so = f"it is chosen{'' if facts.run.tally.is_known else ', and no node knows it yet'}."
-    return Caption(f"{have(choice.voters)} voted for {value}: {so}", rank=3, mark=f"votes {value}")
+    return Caption(
+        f"{have(choice.voters)} voted for {value}: {so}", DECISIVE, mark=f"votes {value}"
+    )
 
 
 def _asks_for_votes(facts: StepFacts, value: str) -> Caption:
@@ -251,22 +261,23 @@ def _asks_for_votes(facts: StepFacts, value: str) -> Caption:
     before = facts.before[node]
     wants = facts.after[node].wants
     mark = f"proposes {value}"
+    # This clause is added if the proposer wanted another value.
     contrast = "" if wants in (None, value) else f", not {wants}"
     if contrast and removed_rule:
-        return Caption(f"{node} proposes {value}{contrast}.", rank=3, mark=mark)
-    if before.phase is Phase.LEADING:
-        return Caption(f"{node} leads, and asks for votes for {value}.", rank=3, mark=mark)
+        return Caption(f"{node} proposes {value}{contrast}.", DECISIVE, mark=mark)
+    if before.phase is Phase.LEADING:  # it completed phase 1 in an earlier step
+        return Caption(f"{node} leads, and asks for votes for {value}.", DECISIVE, mark=mark)
     supporters = set(before.supporters)
-    last_promise = facts.first(Arrived)
+    last_promise = facts.first(Arrived)  # its arrival in this step completes the quorum
     if last_promise:
         supporters.add(last_promise.envelope.sender.node_id)
     promisers = sorted(supporters)
     if not removed_rule:
         reason = _must_propose(facts, promisers, value, contrast)
         if reason:
-            return Caption(reason, rank=3, mark=f"must propose {value}")
+            return Caption(reason, DECISIVE, mark=f"must propose {value}")
     return Caption(
-        f"{names(promisers)} said yes. So {node} asks for votes for {value}.", rank=3, mark=mark
+        f"{names(promisers)} said yes. So {node} asks for votes for {value}.", DECISIVE, mark=mark
     )
 
 
@@ -286,7 +297,7 @@ def _must_propose(facts: StepFacts, promisers: list[str], value: str, contrast: 
     highest = max((vote.id for vote in votes.values()), default=None)
     voters = [name for name, vote in votes.items() if vote.id == highest and vote.value == value]
     conclusion = f"So {node_id} must propose {value}{contrast}."
-    if not voters:  # they have voted again since, or lost their disks
+    if not voters:  # nobody has voted, or the voters have since voted again or lost their disks
         if contrast:
             return f"{node_id} has learned of a vote for {value}. {conclusion}"
         return ""
@@ -302,7 +313,7 @@ def _must_propose(facts: StepFacts, promisers: list[str], value: str, contrast: 
     return f"{why} {node_id} must propose it{contrast}."
 
 
-def _heard(facts: StepFacts, envelope: Envelope[Message[str]]) -> Caption:
+def _caption_of_delivery(facts: StepFacts, envelope: Envelope[Message[str]]) -> Caption:
     """Describe how a node replies to a message, or what it learns from it."""
     sender = envelope.sender.node_id
     node = envelope.recipient
@@ -312,16 +323,17 @@ def _heard(facts: StepFacts, envelope: Envelope[Message[str]]) -> Caption:
             why = f": {refused.reason}"
         else:  # a scenario delivers only genuine envelopes, so only the incarnation can be wrong
             why = ", which lost its disk and forgot its promises"
-        return Caption(f"{node} ignores {sender}{why}.", rank=2, mark="ignores")
+        return Caption(f"{node} ignores {sender}{why}.", NOTABLE, mark="ignores")
+    # Describe the node's reply, or else how its state changes.
     reaction = _answer(facts, sender) or _changes(facts, sender, envelope.message)
     if reaction is not None:
         return reaction
     if isinstance(envelope.message, Heartbeat | HeartbeatAnswer):
-        return Caption("")
+        return Caption("")  # heartbeats are not shown
     knows = facts.after[node].knows
     if knows:
-        return Caption(f"Nothing new for {node}: it knows that {knows.value} is chosen.", rank=1)
-    return Caption(f"{node} receives {sender}'s message, and nothing changes.", rank=1)
+        return Caption(f"Nothing new for {node}: it knows that {knows.value} is chosen.", DETAIL)
+    return Caption(f"{node} receives {sender}'s message, and nothing changes.", DETAIL)
 
 
 def _changes(facts: StepFacts, sender: str, message: Message[str]) -> Caption | None:
@@ -331,24 +343,25 @@ def _changes(facts: StepFacts, sender: str, message: Message[str]) -> Caption | 
     after = facts.after[node]
     match message:
         case Prepare() | Accept() if facts.first(SaveBegan):
-            return Caption(f"{node} saves its answer before it sends it.", rank=2, mark="saves")
+            return Caption(f"{node} saves its answer before it sends it.", NOTABLE, mark="saves")
         case Promise() | Accepted():
             text = _counts(facts, sender, message)
-            return Caption(text, rank=1) if text else None
+            return Caption(text, DETAIL) if text else None
         case Nack(id, promised) if id == before.ballot and before.phase is not Phase.IDLE:
             if after.phase is Phase.IDLE:
                 who = "it" if sender == node else sender
                 text = f"{node} gives up ballot {id}: {who} has promised {promised}."
-                return Caption(text, rank=2, mark="gives up")
+                return Caption(text, NOTABLE, mark="gives up")
             who = f"{node} itself" if sender == node else sender
             is_phase1 = after.phase is Phase.PREPARING
+            # Such as "2 of 3", or empty if it matters which members reply.
             size = enough(facts.run.cluster.real_quorums, is_phase1=is_phase1)
-            hope = f"But {size} are enough" if size else "But the others can form a quorum"
+            reason = f"But {size} are enough" if size else "But the others can form a quorum"
             return Caption(
-                f"{who} has promised {promised}. {hope}, so {node} does not give up.", rank=2
+                f"{who} has promised {promised}. {reason}, so {node} does not give up.", NOTABLE
             )
         case Request(value) if after.wants == value and before.wants != value:
-            return Caption(f"{node} will propose {value} for {sender}.", rank=2)
+            return Caption(f"{node} will propose {value} for {sender}.", NOTABLE)
         case _:
             return None
 
@@ -362,7 +375,7 @@ def _counts(facts: StepFacts, sender: str, reply: Promise[str] | Accepted[str]) 
     supporters = after.supporters
     is_phase1 = after.phase is Phase.PREPARING
     missing_count = missing(facts.run.cluster.real_quorums, supporters, is_phase1=is_phase1)
-    noun = "yes" if is_promise else "vote"
+    noun = "yes" if is_promise else "vote"  # captions call a promise a "yes"
     has_new_supporter = supporters != before.supporters
     if has_new_supporter and missing_count and is_promise and is_phase1:
         return _progress(node, supporters, missing_count, "promises")
@@ -387,12 +400,12 @@ def _progress(node: str, supporters: frozenset[str], lacks: int, replies: str) -
 
 
 def _answer(facts: StepFacts, sender: str = "") -> Caption | None:  # noqa: C901 - one per reply
-    """Describe a node's reply, if it sent one."""
+    """Describe a node's reply, if it sent one. `sender` is empty if no message caused this step."""
     node = facts.node_id
-    is_own = facts.node_id == sender
-    repeat_rank = 1 if is_own else 2
+    is_own = facts.node_id == sender  # the node replies to its own message
+    repeat_rank = DETAIL if is_own else NOTABLE
     repeat_mark = "" if is_own else "repeats"
-    for envelope in facts.left:
+    for envelope in facts.left:  # the messages that the node sent
         match envelope.message:
             case Promise(id) if facts.is_repeat:
                 return Caption(f"{node} says yes to ballot {id} again.", repeat_rank, repeat_mark)
@@ -400,32 +413,34 @@ def _answer(facts: StepFacts, sender: str = "") -> Caption | None:  # noqa: C901
                 text = f"{node} sends its vote for {proposal.value} again."
                 return Caption(text, repeat_rank, repeat_mark)
             case Promise(id) if is_own:
-                return Caption(f"{node} says yes to its own ballot {id}.", rank=1)
+                return Caption(f"{node} says yes to its own ballot {id}.", DETAIL)
             case Promise(id, vote):
                 # The tally also has the votes that a node has forgotten.
                 has_voted = any(voter == node for _, voter in facts.run.tally.votes)
                 report = ". It remembers no vote" if has_voted else ". It has not voted yet"
                 if vote is not NOTHING_ACCEPTED:
                     report = f", and reports: in {vote.id}, it voted for {vote.value}"
-                return Caption(f"{node} says yes to ballot {id}{report}.", rank=2, mark="promises")
+                return Caption(f"{node} says yes to ballot {id}{report}.", NOTABLE, mark="promises")
             case Accepted(proposal):
                 return Caption(
-                    f"{node} votes for {proposal.value}.", rank=2, mark=f"votes {proposal.value}"
+                    f"{node} votes for {proposal.value}.", NOTABLE, mark=f"votes {proposal.value}"
                 )
             case Nack(id, promised):
                 which_ballot = f"its own ballot {id}" if is_own else f"ballot {id}"
                 return Caption(
                     f"{node} says no to {which_ballot}: it has promised {promised}.",
-                    rank=2,
+                    NOTABLE,
                     mark="says no",
                 )
             case Chosen(proposal) if not is_own:
                 return Caption(
-                    f"{node} answers {sender}: {proposal.value} is chosen.", rank=2, mark="tells"
+                    f"{node} answers {sender}: {proposal.value} is chosen.", NOTABLE, mark="tells"
                 )
             case Request(value):
                 recipients = names(sorted({sent.recipient for sent in facts.left}))
-                return Caption(f"{node} asks {recipients} to propose {value}.", rank=2, mark="asks")
+                return Caption(
+                    f"{node} asks {recipients} to propose {value}.", NOTABLE, mark="asks"
+                )
             case _:
                 pass
     return None
@@ -444,13 +459,13 @@ def caption_of_fault(facts: StepFacts) -> Caption:
     """Describe a command that acts on a node or its disk, such as a crash."""
     node = facts.node_id
     after = facts.after.get(facts.node_id)
-    answer = _answer(facts)
+    answer = _answer(facts)  # for example, a completed disk write releases a reply
     if answer is not None:
         return answer
     match facts.command:
         case command if type(command) in DISKS:
-            text, mark = DISKS[type(command)]
-            return Caption(text.format(node), rank=2, mark=mark)
+            template, mark = DISKS[type(command)]
+            return Caption(template.format(node), NOTABLE, mark=mark)
         case commands.Crash() if after:
             if facts.run.cluster.breaks:  # a removed rule may make it lose saved state
                 kept = ""
@@ -458,16 +473,16 @@ def caption_of_fault(facts: StepFacts) -> Caption:
                 kept = " It was saving, and perhaps that is on its disk."
             else:
                 kept = f" Its disk keeps {_memory(after.disk)}."
-            return Caption(f"{node} has crashed.{kept}", rank=2, mark="crashes")
+            return Caption(f"{node} has crashed.{kept}", NOTABLE, mark="crashes")
         case commands.Restart():
             return _restart(facts)
         case commands.ProposeValue(_, value):
             outcome = "and waits"
             if after and after.knows:
                 outcome = f"but it knows that {after.knows.value} is chosen"
-            return Caption(f"{node} is asked for {value}, {outcome}.", rank=2, mark="is asked")
+            return Caption(f"{node} is asked for {value}, {outcome}.", NOTABLE, mark="is asked")
         case commands.Persist():
-            return Caption(f"{node} has saved its state.", rank=1)
+            return Caption(f"{node} has saved its state.", DETAIL)
         case _:
             return Caption("")
 
@@ -478,10 +493,10 @@ def _restart(facts: StepFacts) -> Caption:
     failed = facts.first(StayedDown)
     if failed:
         return Caption(
-            f"{node} does not start: {_clause(failed.error)}.", rank=2, mark="stays down"
+            f"{node} does not start: {_clause(failed.error)}.", NOTABLE, mark="stays down"
         )
     kept = _memory(facts.first(Restarted).state)
-    return Caption(f"{node} is back. Its disk has kept {kept}.", rank=2, mark="restarts")
+    return Caption(f"{node} is back. Its disk has kept {kept}.", NOTABLE, mark="restarts")
 
 
 def _memory(disk: DurableState[str]) -> str:
@@ -501,8 +516,8 @@ def caption_of_links(before: frozenset[Link], after: frozenset[Link]) -> Caption
     ]
     verb = "cut" if after - before else "restored"
     if len(cables) == 1:
-        return Caption(f"The link {cables[0]} is {verb}.", rank=2)
-    return Caption(f"These links are {verb}: {', '.join(cables)}.", rank=2)
+        return Caption(f"The link {cables[0]} is {verb}.", NOTABLE)
+    return Caption(f"These links are {verb}: {', '.join(cables)}.", NOTABLE)
 
 
 def names(names: Sequence[str]) -> str:
