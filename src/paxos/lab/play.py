@@ -33,6 +33,15 @@ YOUR_TURN = "Your turn: click a message to deliver it, drop it with ✕, or cras
 
 QUIZ_IS_ON = "Quiz is on: before a message arrives, predict the reply."
 
+KEEPS_SEARCH = ("look", "seek")
+"""The verbs that let a search for a failure continue: a redraw, and the search's next slice."""
+
+KEEPS_PLAYBACK = ("look", "on", "terms")
+"""The verbs that let playback continue: a redraw, its next step, and a switch of terminology."""
+
+KEEPS_QUESTION = ("look", "guess", "say", "drop", "terms")
+"""The verbs that leave the quiz question open. `guess`, `say` and `drop` respond to it."""
+
 CACHE_SIZE = 4
 _cache: dict[str, Recording] = {}
 """An LRU cache of runs, by their packed text. Any other run is replayed."""
@@ -51,17 +60,20 @@ class Page(PageState):
         return _recording_of(self.run)
 
     def click(self, action: str, value: str) -> None:
-        """Apply a click. If that is impossible, say why in the note."""
+        """Apply a click, or say in the note why that is impossible.
+
+        `action` is a verb and its argument, and `value` is the text that the reader typed.
+        """
         verb, _, argument = action.partition(" ")
         self.note = ""
-        self.is_trouble = False
-        # Most clicks end a search, playback and a quiz question.
-        if verb not in ("look", "seek"):
-            self.seeks = False
-        if verb not in ("look", "on", "terms"):
-            self.plays = False
-        if verb not in ("look", "guess", "say", "drop", "terms"):
-            self.asked = ""
+        self.is_trouble = False  # the note is not an error message
+        # Most clicks interrupt whatever is in progress.
+        if verb not in KEEPS_SEARCH:
+            self.seeks = False  # stop the search for a failure
+        if verb not in KEEPS_PLAYBACK:
+            self.plays = False  # pause playback
+        if verb not in KEEPS_QUESTION:
+            self.asked = ""  # close the quiz question
             self.guess = -1  # no guess
         try:
             if not hasattr(self, f"do_{verb}"):
@@ -70,7 +82,9 @@ class Page(PageState):
         except MisuseError as error:
             self.note = str(error)
             self.is_trouble = True
-            if isinstance(error, OwnCodeError):  # the step is half applied, so replay the run
+            if isinstance(error, OwnCodeError):
+                # The user's code failed in the middle of a step. Evict the half-changed run, so
+                # that it is replayed.
                 _cache.pop(self.run, None)
                 self.at = self.recording.last
         # Keep the beat that is shown within the run.
@@ -81,6 +95,7 @@ class Page(PageState):
     def do_start(self, name: str, _: str = "") -> None:
         """Open a story, a lesson or a new cluster by its link name. By default, start over."""
         if not name:
+            # Keep running the user's own classes, if any. The option `breaks` names them.
             own_code = self.recording.own_code
             self._begin(f"{FRESH.strip()} breaks={own_code}" if own_code else FRESH)
             return
@@ -102,8 +117,9 @@ class Page(PageState):
                 self._begin(f"{FRESH.strip()} {option}")
         else:
             self._begin(story(name))
-            # Rewind the story, and play it unless it has no steps.
-            self.plays = self.at > 0
+            # Rewind the story, and start playback unless it has no steps.
+            has_steps = self.at > 0  # `_begin` shows the last beat
+            self.plays = has_steps
             self.at = 0
         self.name = name
         self.home = self.at  # the beat at which the link opens
@@ -124,12 +140,15 @@ class Page(PageState):
         self.dialog = ""
         kind = parsed[1]
         node_count = int(parsed[2])
-        phase1 = int(parsed[3])  # 0 stands for a majority
-        phase2 = int(parsed[4])
+        # A quorum size of 0 stands for a majority.
+        phase1_size = int(parsed[3])
+        phase2_size = int(parsed[4])
         majority = node_count // 2 + 1
-        promises_needed = phase1 or majority
-        votes_needed = phase2 or majority
-        options = f"phase1={promises_needed} phase2={votes_needed}" if phase1 or phase2 else ""
+        promises_needed = phase1_size or majority
+        votes_needed = phase2_size or majority
+        options = (
+            f"phase1={promises_needed} phase2={votes_needed}" if phase1_size or phase2_size else ""
+        )
         if max(promises_needed, votes_needed) > node_count:
             raise MisuseError(
                 f"A quorum cannot be larger than the cluster: choose at most {node_count}."
@@ -139,7 +158,7 @@ class Page(PageState):
                 raise MisuseError(
                     f"In a log, the two quorum sizes must add up to more than {node_count}."
                 )
-            options += " breaks=quorums-meet"
+            options += " breaks=quorums-meet"  # drop the rule that forbids such quorums
         if kind == "log":
             self._begin(_new_log(NODES[:node_count], options))
             return
@@ -175,22 +194,26 @@ class Page(PageState):
         """Open a link: see `PageState.link`. Punctuation after it is ignored."""
         # A link has the form `#NAME.STEP.PACKED_RUN`. A lecture also has a playlist and a
         # position: `#lecture+NAME+NAME.POSITION.STEP.PACKED_RUN`.
-        words = link.lstrip("#").rstrip(".,;:!?)]>'\"").split(".")
-        name = "" if words[0].isdecimal() else words.pop(0)
+        fragment = link.lstrip("#").rstrip(".,;:!?)]>'\"")
+        fields = fragment.split(".")
+        starts_with_step = fields[0].isdecimal()  # the name is optional
+        name = "" if starts_with_step else fields.pop(0)
         kind, *playlist = name.split("+")
         if kind == "lecture":
-            self.do_playlist("", " ".join(playlist))
-            self.do_lecture(words.pop(0) if words else "1")
+            self.do_playlist("", names=" ".join(playlist))
+            position = fields.pop(0) if fields else "1"
+            self.do_lecture(position)
         elif name:
             self.do_start(name)
-            self.plays = False
+            self.plays = False  # a link opens with playback paused
         else:
             self._begin(FRESH)
-        try:  # the remaining words are the step, and then the packed run
-            if len(words) > 1:
-                self._keep(played(unpack(words[1])))
-            if words:
-                self.at = int(words[0])
+        try:  # the remaining fields are the step, and then the packed run
+            if len(fields) > 1:
+                scenario = unpack(fields[1])
+                self._keep(played(scenario))  # replay it, and make it the page's run
+            if fields:
+                self.at = int(fields[0])
         except (MisuseError, ValueError, zlib.error) as error:
             self._begin(FRESH)
             why = f" ({error})" if isinstance(error, MisuseError) else ""

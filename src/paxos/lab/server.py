@@ -69,7 +69,7 @@ class _Handler(BaseHTTPRequestHandler):
     def do_POST(self) -> None:
         """Handle a click."""
         length = self.headers.get("Content-Length", "")
-        if not self._is_own_host():  # it has sent the refusal
+        if not self._is_own_host():  # that check has already sent an error response
             return
         if self.headers.get("Origin") != self._origin:
             self._refuse(HTTPStatus.FORBIDDEN, b"cross-origin requests are not allowed")

@@ -62,6 +62,7 @@ def write_site(directory: Path, report: Callable[[str], object]) -> None:
     """
     if directory.exists() and (not directory.is_dir() or any(directory.iterdir())):
         raise MisuseError(f"{directory} is not empty: choose a new directory")
+    # Build in a temporary directory, so that a failed download leaves no partial site behind.
     with TemporaryDirectory() as work:
         staging = Path(work) / "site"
         (staging / "packages").mkdir(parents=True)
@@ -69,6 +70,7 @@ def write_site(directory: Path, report: Callable[[str], object]) -> None:
         _download(Path(work), staging)
         report("precomputing the first pages ...")
         _write_page(staging)
+        # The page answers the first clicks from this file while Python is still loading.
         (staging / "first.bin").write_bytes(zlib.compress(first_answers().encode()))
         shutil.copytree(staging, directory, dirs_exist_ok=True)
 
@@ -134,28 +136,36 @@ def first_answers() -> str:
     They cover the first messages of free play, and every step of "Deliver everything" and of the
     two stories that the first screen links to.
     """
-    pages: dict[str, int] = {}  # the index of each distinct response
-    answers: dict[str, int] = {}  # the index of the response to each click
+    index_by_page: dict[str, int] = {}  # the index of each distinct response
+    index_by_click: dict[str, int] = {}  # the index of the response to each click
     for width in WIDTHS:
-        # Each entry has an action, the page's state as JSON, and the depth of the click.
+        # Each entry has an action, the page's state as JSON, and the click's depth, which counts
+        # toward `DEPTH`. Opening the site is the action `link`, with no state yet.
         pending = [("link", "null", 0)]
         # Starting at the maximum depth precomputes only the page that each link opens.
         pending += [(f"link{name}", "null", DEPTH) for name in _short_links()]
         while pending:
             action, state, depth = pending.pop()
             click_key = f"{width} {action} {state}"
-            if click_key in answers:
+            if click_key in index_by_click:
                 continue
+            # In `link#NAME`, the URL fragment is sent as the click's value.
             verb, hash_sign, fragment = action.partition("#")
             value = hash_sign + fragment
             click = {"do": verb, "value": value, "state": json.loads(state), "width": width}
             page = answer(json.dumps(click))
-            answers[click_key] = pages.setdefault(page, len(pages))
+            index_by_click[click_key] = index_by_page.setdefault(page, len(index_by_page))
             response = json.loads(page)
+            # The state is part of a key, so write it compactly, as the browser does.
             next_state = json.dumps(response["state"], separators=(",", ":"), ensure_ascii=False)
             for next_action, next_depth in _next_clicks(response["html"], action, depth):
                 pending.append((next_action, next_state, next_depth))
-    precomputed = {"narrow": NARROW, "widths": WIDTHS, "answers": answers, "pages": [*pages]}
+    precomputed = {
+        "narrow": NARROW,
+        "widths": WIDTHS,
+        "answers": index_by_click,
+        "pages": [*index_by_page],
+    }
     return json.dumps(precomputed, separators=(",", ":"), ensure_ascii=False)
 
 

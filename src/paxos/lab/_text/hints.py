@@ -50,8 +50,11 @@ HARM = "log-one-tea-is-paid-twice"
 
 
 def new_word(run: Recording, at: int) -> str:
-    """Explain the word that appears here for the first time, or the order of ballots."""
-    ballots = list(run.tally.ballots)
+    """Explain what the reader sees for the first time at beat `at`. Empty if nothing is new.
+
+    That may be the order of two ballots, a word in the picture's labels, or a surprising step.
+    """
+    ballots = list(run.tally.ballots)  # the tally maps each ballot to the beat in which it starts
     starts_second_ballot = len(ballots) > 1 and run.tally.ballots[ballots[1]] == at
     if at > 0 and starts_second_ballot:
         lower, higher = sorted(ballots[:2])
@@ -64,9 +67,15 @@ def new_word(run: Recording, at: int) -> str:
         return ""
     if run.is_log:
         return _promised_before(run, at)
-    hints = (_second_promise, _old_ballot, _vote_without_promise, _ignored_vote, _late_own_vote)
-    for hint in hints:
-        text = hint(run, at)
+    surprise_explainers = (
+        _second_promise,
+        _old_ballot,
+        _vote_without_promise,
+        _ignored_vote,
+        _late_own_vote,
+    )
+    for explain in surprise_explainers:
+        text = explain(run, at)
         if text:
             return text
     return ""
@@ -166,31 +175,41 @@ def _is_chosen(run: Recording) -> bool:
 
 
 def what_to_try(run: Recording, at: int) -> Child:
-    """Suggest the next click."""
+    """Suggest the next click, if beat `at` is the end of the run."""
     if at < run.last:
         return None
-    if run.is_log and not run.broken:
-        return _in_a_log(run)
+    has_violation = bool(run.broken)
+    if run.is_log and not has_violation:
+        return _suggest_log_step(run)
     if at == 0 and not run.deliverable():
         return [el("b", "Click Propose"), " at any node to start a ballot."]
     if at == 1 and run.deliverable():
         return [el("b", "Click a message"), " to deliver it, or its ✕ to drop it."]
-    if run.cluster.breaks and (run.broken or not run.own_code):
+    # `breaks` names either a dropped rule, or the user's own classes (`own_code`).
+    if run.cluster.breaks and (has_violation or not run.own_code):
         return _without_a_rule(run)
+    # The remaining hints follow a ballot that the reader drives: no timers, and the library's code.
     if run.has_time or run.own_code or not run.tally.ballots:
         return None
     running_views = [view for view in run.beats[at].nodes.values() if view.is_up]
-    if running_views and all(view.knows for view in running_views):
-        lessons = button("Take lesson 2", "lesson 1")
-        rules = button("Break a rule", "open rules", cls="danger")
-        return ["Nothing can change it anymore. That was lesson 1. ", lessons, " ", rules]
-    status = None if _is_chosen(run) else needs(run)
-    if status is None:
+    all_know_decision = all(view.knows for view in running_views)
+    if running_views and all_know_decision:
+        lesson_button = button("Take lesson 2", "lesson 1")  # the action counts lessons from 0
+        rule_button = button("Break a rule", "open rules", cls="danger")
+        return [
+            "Nothing can change it anymore. That was lesson 1. ",
+            lesson_button,
+            " ",
+            rule_button,
+        ]
+    ballot_status = None if _is_chosen(run) else needs(run)
+    if ballot_status is None:  # no ballot is waiting for replies
         return _suggest_ballot(run)
     has_just_learned = "knows" in run.beats[at].marks.values()
-    if has_just_learned and not status.is_stuck and not status.why_lost:
-        return f"{status.ballot.node_id} does not know it yet, and goes on with its ballot."
-    return advice(run, status)
+    can_still_succeed = not ballot_status.is_stuck and not ballot_status.why_lost
+    if has_just_learned and can_still_succeed:
+        return f"{ballot_status.ballot.node_id} does not know it yet, and goes on with its ballot."
+    return advice(run, ballot_status)
 
 
 def after_a_loss(run: Recording) -> Child:
@@ -251,7 +270,7 @@ def _remedy(run: Recording, found: Needs) -> Child:
 
 def _suggest_ballot(run: Recording) -> Child:
     """Suggest a second ballot. After that, suggest letting all nodes learn the decision."""
-    name, propose_button = _next_proposer(run)
+    next_proposer, propose_button = _next_proposer(run)  # no button if no node is left to propose
     if not _is_chosen(run):
         if propose_button is None:
             return None
@@ -261,6 +280,7 @@ def _suggest_ballot(run: Recording) -> Child:
             propose_button,
         ]
     if propose_button and len(run.tally.ballots) == 1:
+        # `enough` returns text such as "2 of 3", or nothing if it matters which nodes vote.
         quorum_size = enough(run.cluster.real_quorums, is_phase1=False) or "A quorum of"
         return [
             f"{quorum_size} votes in one ballot decide. Can that still change? ",
@@ -268,12 +288,15 @@ def _suggest_ballot(run: Recording) -> Child:
         ]
     if run.deliverable():
         return ["Let them find out. ", button("Deliver everything", "play")]
-    remedy = after_a_loss(run)
-    if remedy:
-        return remedy
+    advice_if_stuck = after_a_loss(run)
+    if advice_if_stuck:
+        return advice_if_stuck
     if propose_button is None:
         return None
-    return [f"{name} does not know it, and finds out if it asks for a value. ", propose_button]
+    return [
+        f"{next_proposer} does not know it, and finds out if it asks for a value. ",
+        propose_button,
+    ]
 
 
 def _next_proposer(run: Recording) -> tuple[str, Html | None]:
@@ -304,34 +327,38 @@ def _without_a_rule(run: Recording) -> Child:
     return [done, again] if run.broken else None
 
 
-def _in_a_log(run: Recording) -> Child:
+def _suggest_log_step(run: Recording) -> Child:
     """Guide the reader from the first entry to a leader crash and a client retry."""
+    # A request is lost if its node crashed before it answered.
     lost_requests = [question for question, is_lost in run.unanswered.items() if is_lost]
     nodes = run.beats[-1].nodes
     leaders = [name for name, view in nodes.items() if view.is_up and view.leads]
     leader = leaders[0] if leaders else None
     if lost_requests and leader:
         call = lost_requests[-1].call
-        request = " ".join(words_of_call(call))
-        retry = button(f"Let it ask {leader}", f"act ask {leader} {request}")
+        request_words = " ".join(words_of_call(call))
+        retry_button = button(f"Let it ask {leader}", f"act ask {leader} {request_words}")
         client = f"The client of \u201c{say_call(call)}\u201d"
-        return [f"{client} still has no answer, so it asks again. ", retry]
-    explanation = _written_twice(run)
-    if explanation:
-        return explanation
+        return [f"{client} still has no answer, so it asks again. ", retry_button]
+    duplicate_explanation = _written_twice(run)
+    if duplicate_explanation:
+        return duplicate_explanation
 
-    up = {name for name, view in nodes.items() if view.is_up}
-    down = sorted({*run.visible_nodes} - up)
-    restart = button(f"Restart {down[0]}", f"act restart {down[0]}") if down else None
-    newest_quorums = run.tally.quorums_at(max(run.tally.configurations))
-    if not has_quorums(newest_quorums, up):
-        return ["Too few nodes are up, so nothing can be chosen. ", restart]
+    up_nodes = {name for name, view in nodes.items() if view.is_up}
+    down_nodes = sorted({*run.visible_nodes} - up_nodes)
+    restart_button = (
+        button(f"Restart {down_nodes[0]}", f"act restart {down_nodes[0]}") if down_nodes else None
+    )
+    last_membership_slot = max(run.tally.configurations)
+    newest_quorums = run.tally.quorums_at(last_membership_slot)
+    if not has_quorums(newest_quorums, up_nodes):
+        return ["Too few nodes are up, so nothing can be chosen. ", restart_button]
     if leader is None:
         return "There is no leader. Let time pass: another node will take over."
     if run.deliverable():
         return "Click a message to deliver it, or let time pass."
-    if not has_quorums(newest_quorums, up - {leader}):
-        return ["Write more. If another node crashes, nothing can be chosen. ", restart]
+    if not has_quorums(newest_quorums, up_nodes - {leader}):
+        return ["Write more. If another node crashes, nothing can be chosen. ", restart_button]
     if run.tally.proposed:
         return f"Write more, or crash {leader} and let time pass."
     return f"Each place in the log is a slot. You are the client: write something at {leader}."

@@ -36,21 +36,22 @@ DECISIVE = 3
 
 
 def log_caption(facts: StepFacts) -> Caption:
-    """Return the sentence of a step."""
+    """Describe the most important thing that happens in a step of a log."""
     if (choice := facts.chosen) is not None:
         _, value, slot = choice.candidate
         outcome = "was chosen before, and keeps its entry" if choice.earlier else "is chosen"
         text = f"{have(choice.voters)} voted. Slot {slot} {outcome}: {value}."
-        return Caption(text, DECISIVE, f"votes for slot {slot}")
-    if facts.broke is not None:
-        return Caption(text_of_broken(facts.broke, is_log=True), DECISIVE, "breaks a rule")
-    for happening in map(facts.first, PRECEDENCE):
+        return Caption(text, DECISIVE, mark=f"votes for slot {slot}")
+    if facts.broke is not None:  # the step violates an invariant
+        return Caption(text_of_broken(facts.broke, is_log=True), DECISIVE, mark="breaks a rule")
+    for kind in PRECEDENCE:
+        happening = facts.first(kind)  # the step's first event or message of this type
         if happening is None:
             continue
         caption = _event_caption(facts, happening) or _message_caption(facts, happening)
         if caption is not None:
             return caption
-    if isinstance(facts.command, CallNode):
+    if isinstance(facts.command, CallNode):  # a client's request
         return _request_caption(facts, facts.command.call)
     return caption_of_fault(facts)
 
@@ -60,38 +61,44 @@ def _event_caption(facts: StepFacts, event: Any) -> Caption | None:  # noqa: C90
     node = facts.node_id
     match event:
         case StayedDown(_, error):
-            return Caption(f"{node} cannot start: {error}", DECISIVE, "stops")
+            return Caption(f"{node} cannot start: {error}", DECISIVE, mark="stops")
         case Restarted():
-            return Caption(f"{node} is back, with what its disk has kept.", DECISIVE, "restarts")
+            return Caption(
+                f"{node} is back, with what its disk has kept.", DECISIVE, mark="restarts"
+            )
         case Crashed() if pending := _pending(facts):
             return _crash_with_clients(node, pending)
-        case Crashed(_, "stop"):
-            return Caption(f"{node} has stopped.", DECISIVE, "stops")
+        case Crashed(_, "stop"):  # a graceful shutdown
+            return Caption(f"{node} has stopped.", DECISIVE, mark="stops")
         case Crashed():
-            return Caption(f"{node} has crashed.", DECISIVE, "crashes")
-        case TookOn(applied_below=end):
+            return Caption(f"{node} has crashed.", DECISIVE, mark="crashes")
+        case TookOn(applied_below=end):  # the node installed a snapshot
             return Caption(
-                f"{node} loads a snapshot of all slots below {end}.", DECISIVE, "loads snapshot"
+                f"{node} loads a snapshot of all slots below {end}.",
+                DECISIVE,
+                mark="loads snapshot",
             )
         case LeadershipLost(_, reason):
-            return Caption(f"{node} no longer leads: {reason}.", DECISIVE, "resigns")
+            return Caption(f"{node} no longer leads: {reason}.", DECISIVE, mark="resigns")
         case LeadershipAcquired(id):
-            return Caption(f"{node} leads with ballot {id}.", DECISIVE, "leads")
+            return Caption(f"{node} leads with ballot {id}.", DECISIVE, mark="leads")
         case MembersChanged(slot=slot, configuration=configuration):
             members = names([member.node_id for member in configuration.members])
             return Caption(
-                f"{node} knows the members from slot {slot} on: {members}.", NOTABLE, "new members"
+                f"{node} knows the members from slot {slot} on: {members}.",
+                NOTABLE,
+                mark="new members",
             )
         case EntryChosen(slot, proposal):
             text = f"Now {node} knows slot {slot}: {say_entry(proposal.value)}"
-            return Caption(text + _after_applying(facts), NOTABLE, "knows")
+            return Caption(text + _after_applying(facts), NOTABLE, mark="knows")
         case Replied(reply=calls.Answered(outcome=outcome)):
             answer = decode_answer(outcome.answer) if outcome.verdict is Verdict.ANSWERED else None
             suffix = "" if answer is None else f": {answer}"
-            return Caption(f"{node} answers its client{suffix}.", NOTABLE, "answers")
+            return Caption(f"{node} answers its client{suffix}.", NOTABLE, mark="answers")
         case Replied(reply=calls.NotLeader(_, leader)):
             hint = f"ask {leader}" if leader else "nobody leads"
-            return Caption(f"{node} tells its client: {hint}.", NOTABLE, "answers")
+            return Caption(f"{node} tells its client: {hint}.", NOTABLE, mark="answers")
         case _:
             return None
 
@@ -102,44 +109,49 @@ def _crash_with_clients(node: str, pending: list[calls.LogCall]) -> Caption:
     request = writes[0] if writes else pending[0]
     outcome = "cannot know whether it is written" if writes else "gets no answer"
     text = f"{node} has crashed. The client of “{say_call(request)}” {outcome}."
-    return Caption(text, DECISIVE, "crashes")
+    return Caption(text, DECISIVE, mark="crashes")
 
 
 def _message_caption(facts: StepFacts, message: Any) -> Caption | None:
     """Describe a message that a node sends, or return None if it needs no caption."""
     node = facts.node_id
     match message:
+        # If the node leads already, its `PrepareFrom` gets no caption.
         case log.PrepareFrom(id, slot) if not facts.before[node].leads:
             subject = node if facts.run.has_leader.get(node) else f"{node} sees no leader. So it"
             text = f"{subject} asks, for every slot from {slot} on: may I begin ballot {id}?"
-            return Caption(text, NOTABLE, "asks")
-        case log.PromiseFrom(id, first, _, _, accepted):
+            return Caption(text, NOTABLE, mark="asks")
+        case log.PromiseFrom(id, first_slot, _, _, accepted):
             votes = [f"{say_entry(vote.value)} in slot {slot}" for slot, vote in accepted]
             report = f", and reports its votes: {names(votes)}" if votes else ""
-            text = f"{node} says yes to ballot {id}, for every slot from {first} on{report}."
-            return Caption(text, NOTABLE, "promises")
+            text = f"{node} says yes to ballot {id}, for every slot from {first_slot} on{report}."
+            return Caption(text, NOTABLE, mark="promises")
         case log.AcceptIn(slot, proposal):
             asks_for_votes = f"{node} asks for votes for slot {slot}"
             mark = f"proposes slot {slot}"
             if isinstance(facts.command, CallNode):
                 request = say_request(facts.command.call)
                 return Caption(
-                    f"A client asks {node}: {request} So {asks_for_votes}.", NOTABLE, mark
+                    f"A client asks {node}: {request} So {asks_for_votes}.", NOTABLE, mark=mark
                 )
-            return Caption(f"{asks_for_votes}: {say_entry(proposal.value)}.", NOTABLE, mark)
+            return Caption(f"{asks_for_votes}: {say_entry(proposal.value)}.", NOTABLE, mark=mark)
         case log.AcceptedIn(slot):
-            return Caption(f"{node} votes for slot {slot}.", NOTABLE, f"votes for slot {slot}")
+            return Caption(f"{node} votes for slot {slot}.", NOTABLE, mark=f"votes for slot {slot}")
         case Nack(id, promise):
             return Caption(
-                f"{node} says no to ballot {id}: it has promised {promise}.", NOTABLE, "says no"
+                f"{node} says no to ballot {id}: it has promised {promise}.",
+                NOTABLE,
+                mark="says no",
             )
         case log.ReadFrom():
             return _allows_read(facts, message)
         case log.Learn(slot):
             text = f"{node} does not know slot {slot}, and asks for it."
-            return Caption(text, NOTABLE, f"lacks slot {slot}")
+            return Caption(text, NOTABLE, mark=f"lacks slot {slot}")
         case log.Decisions():
-            return Caption(f"{node} sends what another node has missed.", NOTABLE, "sends entries")
+            return Caption(
+                f"{node} sends what another node has missed.", NOTABLE, mark="sends entries"
+            )
         case _:
             return None
 
@@ -153,7 +165,7 @@ def _allows_read(facts: StepFacts, message: log.ReadFrom) -> Caption:
         readiness = "It does" if facts.after[reader].below >= slot else "It does not yet"
         when = f"if it knows slot {slot - 1}. {readiness}"
     return Caption(
-        f"{facts.node_id} still leads. {reader} may answer {when}.", NOTABLE, "allows a read"
+        f"{facts.node_id} still leads. {reader} may answer {when}.", NOTABLE, mark="allows a read"
     )
 
 
@@ -174,22 +186,25 @@ def _after_applying(facts: StepFacts) -> str:
     return ", and answers its client." if answers else "."
 
 
-def _request_caption(facts: StepFacts, asked: calls.LogCall) -> Caption:
+def _request_caption(facts: StepFacts, request: calls.LogCall) -> Caption:
     """Describe a client's request, and why it does not get a slot now."""
     node = facts.node_id
     view = facts.after[facts.node_id]
-    open_slots = len([cell for cell in view.cells if not cell.is_known])
+    # A cell is one slot of the node's log. It is open until the node knows what was chosen.
+    open_slot_count = len([cell for cell in view.cells if not cell.is_known])
     replied = facts.first(Replied)
     explanation = ""
     if replied is not None and isinstance(replied.reply, calls.Declined):
         explanation = f" {node} declines: {replied.reply.reason}."
-    elif asked in _pending(facts):
+    elif request in _pending(facts):
         explanation = " Another client has just asked for the same, so one slot is enough."
     elif facts.first(log.AskToRead):
         leader = facts.left[0].recipient  # `left` has the envelopes that the node sent
         explanation = f" {node} first asks {leader}, the leader, which slots it must know."
     elif facts.first(log.Confirm):
         explanation = f" {node} first makes sure that it still leads."
-    elif view.leads and open_slots >= facts.run.cluster.window:
-        explanation = f" It waits: {open_slots} slots are open, and the pipeline is full."
-    return Caption(f"A client asks {node}: {say_request(asked)}{explanation}", NOTABLE, "is asked")
+    elif view.leads and open_slot_count >= facts.run.cluster.window:
+        explanation = f" It waits: {open_slot_count} slots are open, and the pipeline is full."
+    return Caption(
+        f"A client asks {node}: {say_request(request)}{explanation}", NOTABLE, mark="is asked"
+    )

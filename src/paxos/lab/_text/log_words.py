@@ -123,7 +123,7 @@ def says(message: Any) -> str:  # noqa: C901, PLR0912 - one case for each messag
             return f"{proposal.value} is chosen!"
         case Request(value):
             return f"Please propose {value}."
-        case Heartbeat(leading):
+        case Heartbeat(leading):  # here and in the answer, ballot number 0 means no ballot
             return f"I lead with {leading}." if leading.number else "May I lead?"
         case HeartbeatAnswer(follows):
             return f"I follow {follows}." if follows.number else "I hear no leader."
@@ -152,7 +152,7 @@ def says(message: Any) -> str:  # noqa: C901, PLR0912 - one case for each messag
             return "Please lead from now on."
         case log.AskToRead():
             return "What must I know to answer?"
-        case log.ReadFrom(_, slot):
+        case log.ReadFrom(_, slot):  # the reader must know every slot below this one
             return f"Answer if you know slot {slot - 1}." if slot else "You may answer at once."
         case log.Confirm(id):
             return f"Is {id} still the highest ballot that you know?"
@@ -162,7 +162,7 @@ def says(message: Any) -> str:  # noqa: C901, PLR0912 - one case for each messag
             return f"I have the state below slot {slot}."
         case calls.Want(slot):
             return f"Send me the state below slot {slot}."
-        case calls.Piece(0):
+        case calls.Piece(0):  # not part of a snapshot: rollback detection reports a position
             return "I have saved more."
         case calls.Piece(slot):
             return f"Here is a part of the state below slot {slot}."
@@ -171,7 +171,7 @@ def says(message: Any) -> str:  # noqa: C901, PLR0912 - one case for each messag
 
 
 def message_text(message: Any, *, paper: bool) -> str:
-    """Return a message as a person would say it, or as a paper would write it."""
+    """Return a message in everyday English or, with `paper`, in the Paxos paper's terms."""
     if not paper:
         return says(message)
     match message:

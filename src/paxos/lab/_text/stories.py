@@ -84,10 +84,12 @@ def verdict(run: Recording) -> str:
         # The title of a simulated run, which is the headline of beat 0, names its failure.
         _, _, failure = headline_of(run, 0).partition("is broken: ")
         return f"Stuck: {failure}"
+    # With `own_code`, `breaks` names the user's classes instead of a rule.
     if run.is_log or not dropped_rule or run.own_code:
         return ""
     # Judge only the stories that drop a rule which is needed for progress.
-    is_rule_story = (run.beats[0].story or "").startswith(DROPPED)
+    opening_comment = run.beats[0].story or ""
+    is_rule_story = opening_comment.startswith(DROPPED)
     if not is_rule_story or rule_of(dropped_rule).breaks != "progress":
         return ""
     unaware = [name for name, view in nodes.items() if view.is_up and not view.knows]
