@@ -71,8 +71,8 @@ def find_conflict(
     failed: Ordering,
     watch: Watch | None = None,
 ) -> Conflict:
-    """Return the conflict in a partition for which the search has found no order."""
-    shrinking = _Shrinking(model, len(operations), failed.states, watch)
+    """Return the conflict in a partition, given the `failed` search that found no order for it."""
+    shrinking = _Shrinking(model, size=len(operations), states=failed.states, watch=watch)
     failing_prefix = shrinking.cut(operations, failed)
     completed = [op for op in failing_prefix if op.known]
     impossible = max(completed, key=lambda op: op.due)  # the last one to return
@@ -82,9 +82,10 @@ def find_conflict(
     # Without the last response, the prefix has a valid order. Find the state that it leads to.
     valid_prefix = [replace(op, returned=None) if op == impossible else op for op in failing_prefix]
     # A search without backtracking visits up to two configurations per operation.
-    limit = 2 * len(valid_prefix) + EFFORT // MAX_STOPPED
+    backtracking_allowance = EFFORT // MAX_STOPPED
+    limit = 2 * len(valid_prefix) + backtracking_allowance
     prefix_ordering = order(model, valid_prefix, limit, watch)
-    state: State = Hint.VARIES
+    state: State = Hint.VARIES  # stands for an unknown state, if the search is stopped
     if prefix_ordering.possible:
         state = reduce(model.step, prefix_ordering.order, model.initial)
     return Conflict(
@@ -140,7 +141,10 @@ class _Shrinking:
     ) -> int:
         """Return the index of a return near `start` that ends a prefix with no valid order.
 
-        This is cheap, because distant operations are weakened and refusals are left out.
+        `returns` has the sorted positions of all returns, and `start` is an index into it. The
+        window around `start` grows until it contains a conflict. If none does, return the last
+        index. This is cheap, because operations before the window are weakened, and refusals
+        (such as a failed cas) are left out.
         """
         _, non_refusals = split_refusals(self._model, operations)
         radius = NEAR
@@ -151,10 +155,10 @@ class _Shrinking:
             relaxed: list[Operation] = []
             for operation in non_refusals:
                 kept = operation if operation.due >= window_start else self._weakened(operation)
-                if kept is not None:
+                if kept is not None:  # weakening removes a read-only operation
                     relaxed.append(kept)
             if self._has_no_order(_until(relaxed, returns[end])):
-                return self._first(relaxed, returns, start, end)
+                return self._first(relaxed, returns, low=start, high=end)
             radius *= 4
         return last_index
 
@@ -170,7 +174,7 @@ class _Shrinking:
         self, operations: Sequence[Operation]
     ) -> tuple[list[Operation], list[Operation], bool]:
         """Return the needed operations, the weakened others, and whether the result is minimal."""
-        self._unsure = False
+        self._unsure = False  # set by any search that is skipped or inconclusive
         # Only completed operations can be weakened. The others already have an unknown outcome.
         completed = [op for op in operations if op.known]
         unknown = [op for op in operations if not op.known]
@@ -186,44 +190,50 @@ class _Shrinking:
         reads: list[Operation] = []
         writes = completed  # includes the reads, unless they are separated below
         if any(self._model.makes(op) is Hint.VARIES for op in completed):
+            # `_weakened` returns None for exactly the read-only operations.
             reads = [op for op in completed if self._weakened(op) is None]
             writes = [op for op in completed if self._weakened(op) is not None]
-        reads, _ = self._needed(reads, [*writes, *unknown])
-        writes, weakened = self._needed(writes, [*reads, *unknown])
+        reads, _ = self._needed(reads, others=[*writes, *unknown])
+        writes, weakened = self._needed(writes, others=[*reads, *unknown])
         is_minimal = not self._unsure
         return reads + writes, unknown + weakened, is_minimal
 
     def _needed(
-        self, core: list[Operation], others: Sequence[Operation]
+        self, candidates: list[Operation], others: Sequence[Operation]
     ) -> tuple[list[Operation], list[Operation]]:
-        """Weaken `core` in ever smaller chunks. Return the needed and the weakened operations."""
-        chunk_size = len(core)
+        """Weaken as many `candidates` as possible, in ever smaller chunks.
+
+        A chunk stays weakened if the history, which also includes `others`, still has no valid
+        order. Return the candidates that the conflict needs, and the weakened ones.
+        """
+        chunk_size = len(candidates)
         weakened = list[Operation]()
         while chunk_size:
             start = 0
-            while start < len(core):
-                weakened_chunk = self._all_weakened(core[start : start + chunk_size])
-                kept = core[:start] + core[start + chunk_size :]
+            while start < len(candidates):
+                weakened_chunk = self._all_weakened(candidates[start : start + chunk_size])
+                kept = candidates[:start] + candidates[start + chunk_size :]
                 if self._has_no_order([*kept, *others, *weakened, *weakened_chunk]):
-                    core = kept
+                    candidates = kept
                     weakened += weakened_chunk
                 else:
                     start += chunk_size
             chunk_size //= 2
-        return core, weakened
+        return candidates, weakened
 
-    def _split(self, core: Sequence[Operation]) -> tuple[list[Operation], list[Operation]]:
+    def _split(self, completed: Sequence[Operation]) -> tuple[list[Operation], list[Operation]]:
         """Split the operations into those that are near or related to the last one, and the rest.
 
         Most conflicts involve only recent operations and the write of a value that they need.
         """
         model = self._model
-        last = max(core, key=lambda op: op.returned or 0)  # all have returned: `or 0` is for typing
+        # All of them have returned, so `or 0` is only for the type checker.
+        last = max(completed, key=lambda op: op.returned or 0)
         needed_state = model.needs(last)
-        near_from = core[-NEAR:][0].invoked  # the earliest of the last `NEAR` operations
+        near_from = completed[-NEAR:][0].invoked  # the earliest of the last `NEAR` operations
         near = list[Operation]()
         far = list[Operation]()
-        for op in core:
+        for op in completed:
             is_related = needed_state in (model.needs(op), model.makes(op))
             if op.invoked >= near_from or is_related:
                 near.append(op)

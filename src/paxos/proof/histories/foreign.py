@@ -26,11 +26,13 @@ def read_objects(text: str) -> Iterator[tuple[int, object]]:
     line_number = 0
     offset = 0
     while True:
+        # Skip whitespace, commas, comments, tags, and the brackets of an enclosing array.
         separators = BETWEEN.match(text, offset)
         start = offset if separators is None else separators.end()
         if start == len(text):
             return
         line_number += text.count("\n", offset, start)
+        # An EDN map starts with a keyword, as in `{:type`.
         read = _read_edn if IS_EDN.match(text, start) else read_json
         value, offset = read(text, start)
         yield line_number, value
@@ -40,9 +42,9 @@ def read_objects(text: str) -> Iterator[tuple[int, object]]:
 def _read_edn(text: str, start: int) -> tuple[object, int]:
     """Return the map or list at `start`, and the offset of its end."""
     items = list[object]()
-    offset = start + 1
+    offset = start + 1  # skip the opening bracket
     while token := TOKEN.match(text, offset):
-        word = token[1]
+        word = token[1]  # the token without the whitespace and comments before it
         offset = token.end()
         if word == "}":  # the items of a map alternate between keys and values
             keys = map(str, items[::2])

@@ -154,6 +154,7 @@ def read_history(file: BinaryIO | Path | str) -> History:
 def _read_events(file: BinaryIO, ignored: set[str]) -> Iterator[tuple[int, Event]]:
     """Yield each event with its line number. Add the names of unknown fields to `ignored`."""
     decode: Callable[[bytes], Event] = msgspec.json.Decoder(Event).decode
+    # Read one byte more than the limit, to detect a long line without loading all of it.
     lines = iter(partial(file.readline, MAX_LINE_BYTES + 1), b"")
     for line_number, raw in enumerate(lines, start=1):
         line = raw.removeprefix(BOM_UTF8) if line_number == 1 else raw
@@ -184,7 +185,8 @@ def _read_foreign(
 ) -> Iterator[tuple[int, Event]]:
     """Yield the events in the rest of a file that is not in our format.
 
-    An event that starts on the same line as another one gets the next line number.
+    An event that starts on the same line as another one gets the next line number, because the
+    numbers also serve as the events' positions in the history.
     """
     if len(content) > MAX_FOREIGN_BYTES:
         problem = "too large to read as an array: write one event per line"
@@ -259,11 +261,12 @@ def _is_header(line: bytes) -> bool:
 def _paired(events: Iterable[tuple[int, Event]]) -> History:
     """Match responses to invocations, given the events with their positions."""
     operations: dict[int, Operation] = {}  # by the position of their invocation
-    # The open operation of each process, or None if its last one ended with `info`.
+    # The open operation of each process, or None if its last one ended with an unknown outcome,
+    # which is the event type `info`.
     in_flight: dict[int | str, Operation | None] = {}
-    failed = 0
+    failed_count = 0
     previous_time = -math.inf
-    back_in_time = None
+    back_in_time = None  # the position of the first event whose timestamp goes backward
     for position, event in events:
         process = event.process
         pending = in_flight.get(event.process)
@@ -275,7 +278,7 @@ def _paired(events: Iterable[tuple[int, Event]]) -> History:
             operation = _invoked(position, event, in_flight)
             operations[position] = operation
             in_flight[process] = operation
-            if len(operations) + failed > MAX_OPERATIONS:
+            if len(operations) + failed_count > MAX_OPERATIONS:
                 remedy = "check the history in parts, by key"
                 raise HistoryError(position, f"more than {MAX_OPERATIONS} operations: {remedy}")
         elif pending is not None:
@@ -287,15 +290,15 @@ def _paired(events: Iterable[tuple[int, Event]]) -> History:
                 operations[pending.invoked] = replace(
                     pending, output=_value(event), returned=position
                 )
-            else:
+            else:  # "fail"
                 del in_flight[process]
                 del operations[pending.invoked]  # a failed operation had no effect
-                failed += 1
+                failed_count += 1
         elif (process, event.type) != ("nemesis", "info"):  # Jepsen's record of its faults
             problem = f"process {process!r} has no pending operation for this {event.type!r}"
             remedy = "each response needs an invoke by the same process; leave out other lines"
             raise HistoryError(position, f"{problem}: {remedy}")
-    return History(tuple(operations.values()), failed, back_in_time=back_in_time)
+    return History(tuple(operations.values()), failed_count, back_in_time=back_in_time)
 
 
 def _invoked(
@@ -305,7 +308,7 @@ def _invoked(
     process = event.process
     if event.f is None:
         raise HistoryError(position, 'an invoke event needs an "f" field that names its operation')
-    if process not in in_flight:
+    if process not in in_flight:  # the process is free to start an operation
         return Operation(
             process=process,
             f=event.f,

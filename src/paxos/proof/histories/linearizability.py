@@ -75,12 +75,13 @@ def check_history(
         if complaint is not None:
             raise HistoryError(operation.invoked, complaint)
         partitions.setdefault(model.partition(operation), []).append(operation)
-    orderings = _orders(model, partitions, max_states, watch)
+    orderings = _search_partitions(model, partitions, max_states, watch)
+    # `possible` says whether a partition has a valid order. It is None if the search was stopped.
     failing = [name for name, result in orderings.items() if result.possible is False]
     failing.sort(key=lambda name: orderings[name].states)  # the easiest to explain first
-    unknown = [name for name, result in orderings.items() if result.possible is None]
+    undecided = [name for name, result in orderings.items() if result.possible is None]
     conflict: Conflict | None = None
-    verdict: bool | None = None if unknown else True
+    verdict: bool | None = None if undecided else True
     if failing:
         verdict = False
         name = failing[0]
@@ -92,12 +93,12 @@ def check_history(
         states=sum(result.states for result in orderings.values()),
         failing=tuple(failing),
         conflict=conflict,
-        unknown=tuple(unknown),
-        stopped=orderings[unknown[0]].stopped if unknown else None,
+        unknown=tuple(undecided),
+        stopped=orderings[undecided[0]].stopped if undecided else None,
     )
 
 
-def _orders(
+def _search_partitions(
     model: Model, partitions: dict[object, list[Operation]], max_states: int, watch: Watch | None
 ) -> dict[object, Ordering]:
     """Search each partition briefly, then retry the undecided ones with growing limits.
@@ -107,13 +108,14 @@ def _orders(
     would take too much memory.
     """
     orderings: dict[object, Ordering] = {}
-    waiting = deque((name, 1) for name in partitions)  # each with the factor of its limit
+    # Each entry has a partition's name, and the factor by which its first limit is multiplied.
+    waiting = deque((name, 1) for name in partitions)
     has_failure = False
     while waiting:
         name, factor = waiting.popleft()
         is_retry = factor > 1
         if has_failure and is_retry:
-            break
+            break  # retries are queued last, so every partition has had its first search
         operations = partitions[name]
         # A search without backtracking visits up to two configurations per operation.
         first_limit = FIRST_STATES + 2 * len(operations)

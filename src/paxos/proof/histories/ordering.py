@@ -140,7 +140,7 @@ class _Search:
                 self.due.append(deadline)
             else:
                 unknown.append(operation)
-        self.operations = known + _useful(model, known, unknown)
+        self.operations = known + _relevant_unknowns(model, known, unknown)
         self.known = len(known)
         """The number of known operations, which is also the index of the first unknown one."""
         self.needs = [model.needs(op) for op in self.operations]
@@ -149,8 +149,11 @@ class _Search:
             (need, Hint.VARIES) if result is Hint.VARIES else (need,)
             for need, result in zip(self.needs, self.makes, strict=True)
         ]
-        """For each operation, the states or hints that may have to precede it."""
+        """For each operation, what an earlier one may have to make for it: the state that it needs,
+        and also `VARIES` (any state) if its own result depends on the previous state.
+        """
         self.classify = model.classifier(self.operations)
+        """Maps indistinguishable states to the same value (rule G)."""
         refusals, _ = split_refusals(model, known)
         self.has_refusals = bool(refusals)
         self._link()
@@ -163,12 +166,14 @@ class _Search:
         `later` (counted from `first`), and the unknown ones in the bit set `unknown_taken`.
         """
         self.seen: set[tuple[int, int, int, State]] = set()
+        """The visited configurations: the three numbers above, and the classified state."""
         self.first_used: dict[tuple[int, int, State], int] = {}
         """For rule H: the unknown operations used when each configuration was first reached."""
         self.furthest = 0
         """The latest return event that the search has failed to get past so far."""
         self.least = self.remaining
         """The smallest number of known operations that have remained unordered so far."""
+        # The root takes no operation, so it has no index and no previous state.
         root = _Frame(
             taken=-1, before=Hint.IMPOSSIBLE, state=model.initial, linearized=self._linearized()
         )
@@ -230,6 +235,7 @@ class _Search:
         while self.remaining:
             frame = stack[-1]
             if not frame.choices and not self._queue_unknown(frame):
+                # No choice is left, so this path cannot get past the next return. Backtrack.
                 self.furthest = max(self.furthest, self.due[frame.blocker])
                 self._backtrack(stack.pop())
                 if not stack:
@@ -241,14 +247,15 @@ class _Search:
             if state_class is Hint.IMPOSSIBLE or self._is_dead_end(next_frame):
                 continue  # the new frame has no choices, so the next iteration undoes it
             self._expand(next_frame)
+            # The first three numbers encode the set of ordered operations: see `__init__`.
             configuration = (self.first, self.later, self.unknown_taken, state_class)
-            earlier_taken = self.first_used.setdefault(
+            earlier_unknown_bits = self.first_used.setdefault(
                 (self.first, self.later, state_class), self.unknown_taken
             )
             # Rule H: an earlier path got here with a proper subset of these unknown operations.
             is_dominated = (
-                earlier_taken != self.unknown_taken
-                and (earlier_taken & self.unknown_taken) == earlier_taken
+                earlier_unknown_bits != self.unknown_taken
+                and (earlier_unknown_bits & self.unknown_taken) == earlier_unknown_bits
             )
             if configuration in seen or is_dominated:
                 next_frame.close()
@@ -260,7 +267,7 @@ class _Search:
                 stop_reason = watch(len(seen)) if watch is not None else None
                 if stop_reason is not None:
                     return Ordering(None, states=len(seen), stopped=stop_reason)
-            if self.remaining < self.least:
+            if self.remaining < self.least:  # progress: no earlier path ordered this many
                 self.least = self.remaining
                 last_progress = len(seen)
             if len(seen) >= max_states or len(seen) - last_progress > max_fruitless:
@@ -283,14 +290,14 @@ class _Search:
         """Append operation `i` to the order."""
         linearized = self._linearized()
         state = self.model.step(frame.state, self.operations[i])
-        self._lift(i)
+        self._mark_ordered(i)
         return _Frame(i, frame.state, state, linearized, blocker=frame.blocker)
 
     def _backtrack(self, frame: _Frame) -> None:
         for i in reversed(frame.absorbed):
-            self._unlift(i)
+            self._mark_unordered(i)
         if frame.taken >= 0:
-            self._unlift(frame.taken)
+            self._mark_unordered(frame.taken)
         self.first, self.later, self.unknown_taken = frame.linearized
 
     # The possible next operations.
@@ -309,15 +316,15 @@ class _Search:
         possible: list[int] = []
         entry = self.after[0]  # walk the linked list, which ends at its head, entry 0
         while entry:
-            i = self.owner[entry]
+            i = self.owner[entry]  # the operation that this invocation or return belongs to
             if entry == self.return_at[i]:
                 frame.blocker = i  # the unordered operation that returns first
                 break
             need = needs[i]
-            fits = need is Hint.ANY or need is Hint.VARIES or need == state
-            if fits and step(state, operations[i]) is not Hint.IMPOSSIBLE:
-                if makes[i] is Hint.SAME:
-                    self._lift(i)
+            may_apply = need is Hint.ANY or need is Hint.VARIES or need == state
+            if may_apply and step(state, operations[i]) is not Hint.IMPOSSIBLE:
+                if makes[i] is Hint.SAME:  # read-only, so take it as part of this frame
+                    self._mark_ordered(i)
                     frame.absorbed.append(i)
                 else:
                     possible.append(i)
@@ -327,9 +334,9 @@ class _Search:
         # Choices are tried from the end, so the operation that returns first is tried first.
         possible.sort(key=self.return_at.__getitem__, reverse=True)
         frame.choices = possible
-        frame.unknown_later = bool(self.groups)
+        frame.unknown_later = bool(self.groups)  # any unknown operations are tried afterward
 
-    def _minimal(self, blocker: int) -> Iterator[int]:
+    def _next_candidates(self, blocker: int) -> Iterator[int]:
         """Yield the candidates for the next operation: those invoked before `blocker` returns."""
         at = self.after[0]
         while at != self.return_at[blocker]:
@@ -346,9 +353,10 @@ class _Search:
     def _unknown_choices(self, frame: _Frame) -> list[int]:
         """Return the unknown operations that a possible next operation needs (rule C)."""
         choices: list[int] = []
-        wanted = [need for i in self._minimal(frame.blocker) for need in self.wants[i]]
-        seen_needs: set[State] = {Hint.ANY}
-        seen_groups: set[int] = set()
+        # A worklist of needed states. `blocker` is the unordered operation that returns first.
+        wanted = [need for i in self._next_candidates(frame.blocker) for need in self.wants[i]]
+        seen_needs: set[State] = {Hint.ANY}  # every state satisfies `ANY`, so skip it
+        seen_groups: set[int] = set()  # a group holds unknown operations with equal requests
         while wanted:
             need = wanted.pop()
             if need in seen_needs:
@@ -439,7 +447,7 @@ class _Search:
 
     # The set of ordered operations.
 
-    def _lift(self, i: int) -> None:
+    def _mark_ordered(self, i: int) -> None:
         """Mark an operation as ordered, and remove it from the linked list."""
         need = self.needs[i]
         self.all_needs[need] -= 1
@@ -452,11 +460,14 @@ class _Search:
         self.remaining -= 1
         before = self.before
         after = self.after
-        for entry in (self.return_at[i], self.call_at[i]):  # this order keeps `after` valid
+        # Unlink the return first, so that the invocation's `after` still points into the list.
+        for entry in (self.return_at[i], self.call_at[i]):
             left = before[entry]
             right = after[entry]
             after[left] = right
             before[right] = left
+        # `first` is the lowest unordered operation. Bit k of `later` says whether operation
+        # `first + k` is ordered.
         if i != self.first:
             self.later |= 1 << (i - self.first)
             return
@@ -468,8 +479,8 @@ class _Search:
         self.first += 1 + skipped
         self.later = later >> skipped
 
-    def _unlift(self, i: int) -> None:
-        """Undo `_lift`. The caller restores the set of ordered operations from the frame."""
+    def _mark_unordered(self, i: int) -> None:
+        """Undo `_mark_ordered`. The caller restores the bit sets and `first` from the frame."""
         need = self.needs[i]
         self.all_needs[need] += 1
         self.all_makes[self.makes[i]] += 1
@@ -503,7 +514,9 @@ def _deadlines(model: Model, operations: Sequence[Operation]) -> list[int]:
     return due
 
 
-def _useful(model: Model, known: list[Operation], unknown: list[Operation]) -> list[Operation]:
+def _relevant_unknowns(
+    model: Model, known: list[Operation], unknown: list[Operation]
+) -> list[Operation]:
     """Return the unknown operations that may matter.
 
     The others neither enable nor prevent an order. A read-only operation can be ignored. So can one
@@ -548,23 +561,24 @@ def put_refusals_in(
     waiting = deque(sorted(known_refusals, key=lambda op: op.invoked))
     merged: list[Operation] = []
     state = model.initial
-    overdue = NEVER  # the earliest return among the refusals that did not fit
+    refusal_deadline = NEVER  # the earliest return among the refusals that have not fit yet
     # For each index in the order, the earliest return among the operations from there on.
     returns_backward = (op.due for op in reversed(order))
-    first_returns = list(accumulate(returns_backward, min, initial=NEVER))
-    first_returns.reverse()
+    earliest_returns = list(accumulate(returns_backward, min, initial=NEVER))
+    earliest_returns.reverse()
     # Try the waiting refusals before the first step, and again after each step.
-    for step, first_return in zip((None, *order), first_returns, strict=True):
+    for step, next_return in zip((None, *order), earliest_returns, strict=True):
         if step is not None:
-            if overdue < step.invoked:
-                return None
+            if refusal_deadline < step.invoked:
+                return None  # a refusal had to precede this step, but did not fit
             state = model.step(state, step)
             merged.append(step)
         index = 0
-        overdue = NEVER
-        while index < len(waiting) and waiting[index].invoked < min(first_return, overdue):
+        refusal_deadline = NEVER
+        # A refusal may go here only if it was invoked before every unplaced operation returned.
+        while index < len(waiting) and waiting[index].invoked < min(next_return, refusal_deadline):
             if model.step(state, waiting[index]) is Hint.IMPOSSIBLE:
-                overdue = min(overdue, waiting[index].due)
+                refusal_deadline = min(refusal_deadline, waiting[index].due)
                 index += 1
             else:
                 merged.append(waiting[index])

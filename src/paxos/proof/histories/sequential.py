@@ -111,7 +111,7 @@ class Register(Model):
                 return state if fits else Hint.IMPOSSIBLE
             case "cas":
                 expected, new = _pair(operation)
-                if operation.output is False:
+                if operation.output is False:  # the cas reported a mismatch
                     return state if state != expected else Hint.IMPOSSIBLE
                 return new if state == expected else Hint.IMPOSSIBLE
             case "append":
@@ -183,9 +183,14 @@ class KeyValue(Register):
         return isinstance(wanted, str) and isinstance(start, str) and wanted.startswith(start)
 
     def classifier(self, operations: Sequence[Operation]) -> Callable[[State], State]:
-        """Merge the strings that are not a prefix of any value that is read or expected."""
+        """Return a function that maps the strings that no operation can observe to `UNSEEN`.
+
+        Appends only extend a string, so it can be observed only if it is a prefix of a value that
+        is read or expected.
+        """
         has_numbers = any(isinstance(self.makes(op), int) for op in operations)
-        if has_numbers or type(self).step is not KeyValue.step:  # merging would be unsound
+        # The prefix argument holds only for strings, and only if no subclass overrides `step`.
+        if has_numbers or type(self).step is not KeyValue.step:
             return super().classifier(operations)
         # The value that each cas expects, and the output of every other operation.
         observed = (_pair(op)[0] if self.names[op.f] == "cas" else op.output for op in operations)
@@ -268,7 +273,11 @@ class QueueModel(Model):
         return Hint.SAME if operation.f == "pop" and operation.output is None else Hint.VARIES
 
     def classifier(self, operations: Sequence[Operation]) -> Callable[[State], State]:
-        """Rule out queues whose order contradicts the pops, and merge items that no pop returns."""
+        """Return a function that maps equivalent queues to the same state.
+
+        It maps a queue whose order contradicts the pops to `IMPOSSIBLE`. In any other queue, it
+        replaces the items that no pop returns with None, because nothing can tell them apart.
+        """
         if type(self).step is not QueueModel.step:  # a subclass may not be first in, first out
             return super().classifier(operations)
         puts = Counter(op.input for op in operations if op.f == "put")
@@ -279,6 +288,7 @@ class QueueModel(Model):
         returned_items = {op.output for op in pops}
         # The pop of each item that is put only once.
         only_pop = {op.output: op for op in pops if op.known and puts[op.output] == 1}
+        # The position at which the first pop without a response is invoked.
         unanswered = (op.invoked for op in pops if op.output is Missing.NO_ANSWER)
         first_unanswered = min(unanswered, default=NEVER)
 
@@ -287,7 +297,7 @@ class QueueModel(Model):
             for item in _parts(state):
                 pop = only_pop.get(item)
                 if pop is not None:
-                    if pop.due < earliest:
+                    if pop.due < earliest:  # it returned before the items ahead could be popped
                         return Hint.IMPOSSIBLE
                     earliest = max(earliest, pop.invoked)
                 elif item not in returned_items:  # only a pop without a response can remove it
@@ -358,26 +368,29 @@ def _is_pair(value: Hashable) -> bool:
 
 def _register_complaint(name: str, operation: Operation) -> str | None:
     """Describe what is wrong with an operation, if anything. `name` is its canonical name."""
-    f = operation.f
-    given = operation.input
+    recorded_name = operation.f
+    argument = operation.input
     answer = operation.output
-    is_input_empty = given in (None, Missing.NO_VALUE)
+    is_input_empty = argument in (None, Missing.NO_VALUE)
     match name:
         case "read" if not is_input_empty:
-            return f"the invoke of a {f} takes no value: put the result in the ok event"
+            return f"the invoke of a {recorded_name} takes no value: put the result in the ok event"
         case "delete" if not is_input_empty:
-            return f"a {f} takes no value: leave it out"
-        case "cas" if not _is_pair(given):
-            return f"{f} needs a pair as its value: [expected, new]"
-        case "append" if not isinstance(given, str):
-            return f"{f} needs a string as its value"
-        case "write" if not _is_value(given):
-            return f"a {f} needs a value: a string, a whole number or null"
+            return f"a {recorded_name} takes no value: leave it out"
+        case "cas" if not _is_pair(argument):
+            return f"{recorded_name} needs a pair as its value: [expected, new]"
+        case "append" if not isinstance(argument, str):
+            return f"{recorded_name} needs a string as its value"
+        case "write" if not _is_value(argument):
+            return f"a {recorded_name} needs a value: a string, a whole number or null"
         case "read" if answer is not Missing.NO_ANSWER and not _is_value(answer):
             valid_values = "a string, a whole number, or null for nothing"
-            return f"the ok of a {f} needs the value that was read: {valid_values}"
+            return f"the ok of a {recorded_name} needs the value that was read: {valid_values}"
         case _:
             has_result = name == "read" or (name == "cas" and isinstance(answer, bool))
-            if has_result or answer in (*SILENT, None, given):  # a response may repeat the input
+            # Any other response must be empty, or repeat the input.
+            if has_result or answer in (*SILENT, None, argument):
                 return None
-            return f"the ok of a {f} has a different value than its invoke: leave it out"
+            return (
+                f"the ok of a {recorded_name} has a different value than its invoke: leave it out"
+            )
