@@ -105,6 +105,13 @@ class Audit:
     """
 
     def __init__(self, breakage: Breakage) -> None:
+        """Audit the library's classes, and the replacements for them in `breakage`.
+
+        `breakage.part(cls)` is the class that the proof runs: a replacement, or else `cls` itself.
+
+        Raises:
+            NotModeledError: The code does something that the proof cannot follow.
+        """
         self.tests_none = False
         """Whether the code uses `is None`, so that a value of `None` needs its own paths."""
 
@@ -117,10 +124,10 @@ class Audit:
         self._check_library_class(Quorums)
         self._check_data_types()
         # An `is None` in these methods must not set the flag, because a restart always tries None.
-        tests_none = self.tests_none
+        saved_tests_none = self.tests_none
         for name in NODE_METHODS:
             self._check_attribute(vars(Node)[name], f"Node.{name}")
-        self.tests_none = tests_none
+        self.tests_none = saved_tests_none
 
         for library_class in CLASSES:
             replacements = [cls for cls in breakage.classes if issubclass(cls, library_class)]
@@ -170,7 +177,10 @@ class Audit:
             self._check_object(attribute, place)
 
     def _check_object(self, value: Any, place: str) -> None:
-        """Check something that the code can reach from outside a call."""
+        """Refuse an object from outside a call, such as a global, unless it is known to be safe.
+
+        `place` names the object in the error message.
+        """
         value = typing.get_origin(value) or value  # `Proposal[V]` counts as `Proposal`
         if any(value is allowed for allowed in (*ALLOWED, *self._classes)):
             return
@@ -179,7 +189,7 @@ class Audit:
         if _is_exception(value):
             return
         if has_type(value, Proposal):
-            value = (value.id, value.value)
+            value = (value.id, value.value)  # check its fields as a tuple, below
         if has_type(value, tuple, ProposalID):
             for part in value:
                 self._check_object(part, place)
@@ -214,6 +224,8 @@ class Audit:
         elif isinstance(node, ast.Try):
             _check_handlers(node, source)
 
+        # If the node names a global, a builtin or a closure variable, check that object instead of
+        # the node's children.
         outside_object = source.resolve(node)
         if outside_object is not _UNKNOWN:
             self._check_object(outside_object, f"{ast.unparse(node)} {source.place(node)}")
@@ -353,12 +365,13 @@ class _Source:
         code = function.__code__
         linecache.checkcache(code.co_filename)
         text = "".join(linecache.getlines(code.co_filename))
+        # Functions are identified by name and first line. Two lambdas on one line are ambiguous.
         bodies = _functions_in(text).get((code.co_name, code.co_firstlineno), [])
         if len(bodies) != 1:
             raise NotModeledError(f"the source of {function.__qualname__} cannot be found")
         self.body = bodies[0]
 
-        self._outside: dict[str, object] = {}
+        self._outside: dict[str, object] = {}  # the globals, builtins and closure variables in use
         self._locals: set[str] = set()
         namespace = vars(builtins) | function.__globals__
         for block in _code_blocks(code):
@@ -373,6 +386,7 @@ class _Source:
         # Python renames `__private` names, so the bytecode may use a name that the source lacks.
         nodes = [node for statement in self.body for node in ast.walk(statement)]
         names_in_source = {node.id for node in nodes if isinstance(node, ast.Name)}
+        # `__class__` is harmless: the compiler adds it for `super()`.
         mangled = self._outside.keys() - names_in_source - {"__class__"}
         if mangled:
             name = min(mangled)

@@ -73,7 +73,10 @@ class Example:
 def describe(
     solver: Solver, members: Sequence[str], before: State, transition: Transition
 ) -> Example:
-    """Describe a small solution of the solver's assumptions, which must have one."""
+    """Describe a small solution of the solver's assumptions, which must have one.
+
+    Terms are text, and a variable's name starts with its kind, such as `number.` or `flag.`.
+    """
     variables = solver.variables
     ids: list[ID] = []
     for number_variable in _of_kind("number", variables):
@@ -83,8 +86,11 @@ def describe(
 
     # Prefer a solution with small numbers, and then fix every variable at its value.
     any_value = variable("value", "any")
+    # Nothing was proposed with the empty ID, which stands for no ballot.
     has_real_ids = for_all([any_value], not_(before.proposed(NO_ID, any_value)))
-    _wish(solver, "variable", [has_real_ids, *_small_variables(variables, ids, members)])
+    _wish(
+        solver, label="variable", wishes=[has_real_ids, *_small_variables(variables, ids, members)]
+    )
     solution = {name: solver.evaluate(name) for name in variables}
     for name, number in solution.items():
         if kind_of(name) == "flag":
@@ -92,21 +98,23 @@ def describe(
         else:
             solver.assume(equal(name, integer(number)))
 
-    # The lemmas hold for all IDs and values, so they still hold without those that no variable has.
     solver.is_satisfiable()  # solve again, so that `evaluate` has a solution to read
     writer = _Writer(solver, members)
+    # Show only the messages whose IDs and values occur in the variables or in the new state. The
+    # lemmas hold for all IDs and values, so they still hold without the other messages.
     writer.include([*ids, *_ballots_and_promises(transition.after)], variables)
-    # Prefer a solution in which few messages were sent.
+    # Prefer a solution with few messages. A relation has one row for each message that was sent.
     absences: list[str] = []
     for relation in before.relations:
         absences += [not_(relation.has(*row)) for row in writer.possible_rows(relation)]
-    _wish(solver, "row", absences)
+    _wish(solver, label="row", wishes=absences)
 
     old = writer.state(before)
     new = writer.state(transition.after)
     arguments = tuple(writer.argument(argument) for argument in transition.arguments)
     changed = {name: text for name, text in new.items() if text != old.get(name)}
-    return Example(old, writer.actor(before, transition), arguments, changed)
+    actor = writer.actor(before, transition)
+    return Example(before=old, actor=actor, arguments=arguments, after=changed)
 
 
 def _ballots_and_promises(state: State) -> list[ID]:
@@ -118,15 +126,16 @@ def _small_variables(
 ) -> Iterator[Term]:
     """Yield the constraints that make an example easy to read, the most important first."""
     # Terms are text, so "0" is the number 0. As a node, it is the empty node ID.
-    for id in ids:
+    for id in ids:  # an ID is either empty, or has a positive number and a node
         yield or_(id.equals(NO_ID), and_(less("0", id.number), less("0", id.node)))
     for value in _of_kind("value", variables):
         yield and_(less(NONE, value), at_most(value, "2"))  # at most two values, and not None
     for node in _of_kind("node", variables):
         yield or_(equal(node, "0"), *(equal(node, node_named(member)) for member in members))
-    for limit in ("3", "2", "1", "0"):
+    for limit in ("3", "2", "1", "0"):  # tighter limits come later, so they are given up first
         for number in _of_kind("number", variables):
             yield at_most(number, limit)
+    # Prefer initial values, which the description mostly omits.
     for flag in _of_kind("flag", variables):
         yield not_(flag)
     for phase in _of_kind("phase", variables):
@@ -178,7 +187,7 @@ class _Writer:
             accepted = self._maybe(acceptor.accepted)
             lines[f"acceptor {member}"] = f"promised {promised}, accepted {accepted}"
         for proposer in state.proposers:
-            lines[f"proposer {self._node(proposer.node)}"] = self._proposer(proposer)
+            lines[f"proposer {self._node(proposer.node)}"] = self._describe_proposer(proposer)
         lines["learner"] = self._learner(state.learner)
         lines["requested"] = ", ".join(self._rows(state.requests))
         lines["Accept"] = ", ".join(self._rows(state.accepts))
@@ -214,9 +223,10 @@ class _Writer:
             return f"{type(argument).__name__}({', '.join(fields)})"
         return argument if isinstance(argument, str) else repr(argument)
 
-    def _proposer(self, proposer: ProposerState) -> str:
+    def _describe_proposer(self, proposer: ProposerState) -> str:
         """Describe a proposer, omitting the fields that still have their initial values."""
-        phase = tuple(Phase)[self._evaluate(proposer.phase)]
+        phase_index = self._evaluate(proposer.phase)
+        phase = tuple(Phase)[phase_index]
         parts = [phase.value]
         if not self._evaluate(proposer.ballot.equals(NO_ID)):
             parts.append(f"ballot {self._id(proposer.ballot)}")
@@ -224,15 +234,15 @@ class _Writer:
         if self._evaluate(proposer.has_value):
             parts.append(f"value {self._value(proposer.value)}")
         replies = {"promised": proposer.promised_by, "refused": proposer.refused_by}
-        for verb, flags in replies.items():
+        for verb, flags in replies.items():  # one flag for each member
             pairs = zip(self._members, flags, strict=True)
             repliers = [member for member, flag in pairs if self._evaluate(flag)]
             if repliers:
                 parts.append(f"{verb} by {'+'.join(repliers)}")
         proposals = {"adopted": proposer.adopted, "proposal": proposer.proposal}
-        for name, maybe in proposals.items():
-            if self._evaluate(maybe.exists):
-                parts.append(f"{name} {self._maybe(maybe)}")
+        for name, optional_proposal in proposals.items():
+            if self._evaluate(optional_proposal.exists):
+                parts.append(f"{name} {self._maybe(optional_proposal)}")
         if not self._evaluate(proposer.highest_seen.equals(NO_ID)):
             parts.append(f"highest seen {self._id(proposer.highest_seen)}")
         return ", ".join(parts)

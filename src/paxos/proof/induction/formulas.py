@@ -80,17 +80,19 @@ def _join(operator: str, terms: Iterable[Term], neutral: Term, decisive: Term) -
 def any_of_all(conjunctions: Iterable[Sequence[Term]]) -> Term:
     """Return the claim that all terms of at least one sequence hold.
 
-    Paths share their beginnings. Writing each beginning once keeps the formula small.
+    Each sequence has the conditions of one path through the code, so many start with the same
+    terms. Factoring those out keeps the formula small: (a and b) or (a and c) is a and (b or c).
     """
-    endings: dict[Term, list[Sequence[Term]]] = {}  # the rest of each sequence, by its first term
+    # The rest of each sequence, by its first term.
+    tails_by_first: dict[Term, list[Sequence[Term]]] = {}
     for terms in conjunctions:
         if not terms:
             return TRUE
-        endings.setdefault(terms[0], []).append(terms[1:])
-    cases = {first: any_of_all(rest) for first, rest in endings.items()}
+        tails_by_first.setdefault(terms[0], []).append(terms[1:])
+    tail_claims = {first: any_of_all(rest) for first, rest in tails_by_first.items()}
     parts: list[Term] = []
-    for first, rest in cases.items():
-        if cases.get(not_(first)) == rest:  # the same follows whether or not `first` holds
+    for first, rest in tail_claims.items():
+        if tail_claims.get(not_(first)) == rest:  # the same follows whether or not `first` holds
             parts.append(rest)
         else:
             parts.append(and_(first, rest))

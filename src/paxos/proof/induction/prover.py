@@ -115,23 +115,26 @@ def prove(
     Raises:
         MisuseError: Z3 is not installed, or a member's name is not alphanumeric.
     """
+    # Member names become part of the solver's variable names, and `NONMEMBER` is reserved.
     for member in quorums.members:
         if not (member.isascii() and member.isalnum()) or member == NONMEMBER:
             raise MisuseError(f"the proof cannot use {member!r} as a member: use A, B, C and so on")
-    paths: dict[str, int] = {}
+    # `_prove` fills this step by step, so it also shows how far a failed proof got.
+    path_counts: dict[str, int] = {}
     try:
-        _prove(quorums, breakage, settings or Settings(), paths)
+        _prove(quorums, breakage, settings or Settings(), path_counts)
     except _NotProvedError as error:
-        return Attempt(paths, error.failure)
+        return Attempt(path_counts, error.failure)
     except NotModeledError as error:
-        return Attempt(paths, Failure(Cause.UNSUPPORTED, detail=str(error)))
+        return Attempt(path_counts, Failure(Cause.UNSUPPORTED, detail=str(error)))
     except UndecidedError as error:
-        return Attempt(paths, Failure(Cause.UNDECIDED, detail=str(error)))
-    return Attempt(paths, None)
+        return Attempt(path_counts, Failure(Cause.UNDECIDED, detail=str(error)))
+    return Attempt(path_counts, failure=None)
 
 
 def _prove(quorums: Quorums, breakage: Breakage, settings: Settings, paths: dict[str, int]) -> None:
     """Run the proof, and record each step's number of paths in `paths`. Raise if it fails."""
+    # `breakage` has the classes that replace the library's. The proof covers only some of them.
     covered = Breakage(tuple(cls for cls in breakage.classes if is_covered(cls)))
     uncovered = [cls for cls in breakage.classes if cls not in covered.classes]
     # Check the covered classes even if there are uncovered ones, because a violation in them is
@@ -211,21 +214,22 @@ class _Induction:
         self._breakage = breakage
         self._settings = settings
         try:
+            # If `breakage` replaces `Quorums`, convert the quorums to that class.
             self._quorums = breakage.made_part(Quorums, quorums)
             self._state = arbitrary_state(self._quorums)
         except Exception as error:
             raise NotModeledError(f"its quorums raise {text_of_error(error)}") from error
         self._solver = Solver(self._state.relations, settings.timeout)
-        self._assumed: set[Term] = set()
+        self._assumed: set[Term] = set()  # the lemmas' formulas for the state before a step
 
         # What is true by construction: names are ordered and distinct, and a phase is a Phase.
         names = ["0", *map(node_named, quorums.members)]  # "0" is the empty node ID
         for lower, higher in pairwise(names):
             self._solver.assume(less(lower, higher))
         proposer_nodes = [proposer.node for proposer in self._state.proposers]
-        self._solver.assume(not_(equal(*proposer_nodes)))
+        self._solver.assume(not_(equal(*proposer_nodes)))  # the two proposers are different nodes
         for proposer in self._state.proposers:
-            self._solver.assume(less("0", proposer.node))
+            self._solver.assume(less("0", proposer.node))  # its node ID is not empty
             is_in_some_phase = or_(*(proposer.is_in(phase) for phase in PHASES))
             self._solver.assume(is_in_some_phase)
 
@@ -251,25 +255,29 @@ class _Induction:
 
     def check_step(self, name: str) -> int:
         """Check that a step preserves every lemma, and return its number of paths."""
-        runs = self._runs_of(name)
+        runs = self._runs_of(name)  # one for each path through the step's code
         completed = [run for run in runs if run.is_complete]
         runs_by_outcome: defaultdict[State, list[_Run]] = defaultdict(list)
         for run in completed:
             runs_by_outcome[run.transition.after].append(run)
 
         for lemma in self._settings.lemmas:
-            goal = _Goal(Failure(Cause.VIOLATION, name, lemma))
+            goal = _Goal(failure=Failure(Cause.VIOLATION, step=name, claim=lemma))
             for after, runs_to_outcome in runs_by_outcome.items():
                 for formula in lemma.formulas(after):
                     if formula not in self._assumed:  # otherwise the step does not affect it
                         goal.require(formula, runs_to_outcome)
-            self._check(goal, self._state)
-        self._check_obligations(name, completed)
+            self._check(goal, before=self._state)
+        self._check_obligations(name, completed)  # the claims about the step itself
         self._check_impossible(name, [run for run in runs if not run.is_complete])
         return len(runs)
 
     def _runs_of(self, name: str) -> list[_Run]:
-        """Run a step along all its paths."""
+        """Run a step on the symbolic state, once for each path through its code.
+
+        A path that raises or is not modeled is recorded with the reason. It fails the proof only if
+        `_check_impossible` cannot rule it out.
+        """
 
         def run(path: Path) -> _Run:
             roles = Roles(path, self._breakage, self._quorums, tries_none=self._audit.tests_none)
@@ -277,11 +285,14 @@ class _Induction:
             try:
                 STEPS[name](transition)
             except NotModeledError as error:
-                return _Run(path.facts, transition, path.unsupported or str(error), error)
+                reason = path.unsupported or str(error)
+                return _Run(path.facts, transition, reason=reason, error=error)
             except Exception as error:  # noqa: BLE001 - the path must be impossible
-                return _Run(path.facts, transition, f"it raises {type(error).__name__}", error)
-            return _Run(path.facts, transition, path.unsupported or "")
+                reason = f"it raises {type(error).__name__}"
+                return _Run(path.facts, transition, reason=reason, error=error)
+            return _Run(path.facts, transition, reason=path.unsupported or "")
 
+        # Take one path more than the limit, to detect that there are too many.
         runs = list(islice(all_paths(self._quorums.members, run), MAX_PATHS + 1))
         if len(runs) > MAX_PATHS:
             detail = f"it has more than {MAX_PATHS:,} paths"
@@ -318,7 +329,10 @@ class _Induction:
         self._check(goal, state)
 
     def _check(self, goal: _Goal, before: State) -> None:
-        """Return if the goal holds in every state that satisfies the assumptions."""
+        """Raise `_NotProvedError` unless the goal holds in every state that the assumptions allow.
+
+        `before` is the state before the step. It is used only to describe a counterexample.
+        """
         violation = goal.violation
         if violation == FALSE:
             return
