@@ -124,7 +124,10 @@ class Roles:
         return acceptor
 
     def proposer(self, state: ProposerState) -> Proposer[Any]:
-        """Return a proposer."""
+        """Build a real proposer from the terms in `state`.
+
+        A deferred field is computed when the code first reads it, because that may fork the path.
+        """
         path = self.path
 
         def value() -> object:
@@ -150,7 +153,10 @@ class Roles:
         return proposer
 
     def learner(self, state: LearnerState) -> Learner[Any]:
-        """Return a learner."""
+        """Build a real learner from the terms in `state`.
+
+        A deferred field is computed when the code first reads it, because that may fork the path.
+        """
 
         def votes() -> object:
             counted_votes: list[tuple[str, Proposal[Any]]] = []
@@ -220,12 +226,15 @@ class Roles:
         return after
 
     def proposer_state(self, proposer: object, before: ProposerState) -> ProposerState:
-        """Return the state of a proposer."""
+        """Convert a real proposer back into terms. Deferred fields stay as in `before`.
+
+        `path.refuse` and `refuse_object` reject code that the proof cannot model.
+        """
         path = self.path
         fields = self.fields(proposer, Proposer)  # omits deferred fields, which have not changed
         if node_term(path, fields["node_id"]) != before.node:
             path.refuse("it changes its node ID")
-        # The new state omits these two fields, so they are converted only to check their types.
+        # No lemma mentions these two fields, so they are converted only to check their types.
         id_term(path, fields["highest_seen"])
         if "refused_by" in fields:
             self._flags(fields["refused_by"], "refused_by")
@@ -261,12 +270,13 @@ class Roles:
     def fields(self, role: Any, real: type) -> dict[str, Any]:
         """Check the class and the quorums of a role or node, and return its fields.
 
-        Deferred fields are omitted.
+        `real` is the library class that `role` plays, which a mutant or a user's class may replace.
+        Deferred fields, which still stand for the state before the step, are omitted.
         """
-        expected = self.class_for(real)
-        if not has_type(role, expected, _deferring(expected)):
+        expected_class = self.class_for(real)
+        if not has_type(role, expected_class, _deferring(expected_class)):
             refuse_object(
-                self.path, role, f"an instance of {expected.__name__}, from type(self)(...)"
+                self.path, role, f"an instance of {expected_class.__name__}, from type(self)(...)"
             )
         fields: dict[str, Any] = {}
         for name in role.__struct_fields__:

@@ -20,7 +20,7 @@ class Solver:
     """A set of assumptions, about which the solver answers questions."""
 
     def __init__(self, relations: Iterable[Relation], timeout: float) -> None:
-        """`timeout` is the limit for each question, in seconds.
+        """Start Z3, and declare the relations. `timeout` limits each query, in seconds.
 
         Raises:
             MisuseError: Z3 is not installed.

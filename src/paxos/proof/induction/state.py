@@ -247,40 +247,40 @@ def arbitrary_state(quorums: Quorums) -> State:
 
 def initial_state(quorums: Quorums) -> State:
     """Return the state before any node has started."""
-    state = arbitrary_state(quorums)  # supplies the quorums and the proposers' node IDs
-    size = len(quorums.members)
+    arbitrary = arbitrary_state(quorums)  # supplies the quorums and the proposers' node IDs
+    member_count = len(quorums.members)
     # A relation without a name is empty. In its width, an ID counts as 2, and a value as 1.
     acceptor = AcceptorState(
         promised=NO_ID,
         accepted=NOTHING,
-        votes=Relation(None, width=3),
-        empty_promises=Relation(None, width=2),
-        promises=Relation(None, width=5),
+        votes=Relation(None, width=3),  # an ID and a value
+        empty_promises=Relation(None, width=2),  # the promised ID
+        promises=Relation(None, width=5),  # the promised ID, and a vote's ID and value
     )
-    idle = ProposerState(
-        node=state.proposer.node,
+    idle_proposer = ProposerState(
+        node=arbitrary.proposer.node,
         has_value=FALSE,
         value=NONE,
         ballot=NO_ID,
         phase=PHASES[Phase.IDLE],
-        promised_by=(FALSE,) * size,
+        promised_by=(FALSE,) * member_count,
         adopted=NOTHING,
         proposal=NOTHING,
-        refused_by=(FALSE,) * size,
+        refused_by=(FALSE,) * member_count,
         highest_seen=NO_ID,
-        saved="0",
+        saved="0",  # the ballot number on disk, as a term
     )
-    learner = LearnerState(votes=(NOTHING,) * size, chosen=NOTHING)
+    learner = LearnerState(votes=(NOTHING,) * member_count, chosen=NOTHING)
     return State(
-        phase2_quorums=state.phase2_quorums,
-        acceptors=(acceptor,) * size,
-        proposer=idle,
-        other_proposer=idle._replace(node=state.other_proposer.node),
+        phase2_quorums=arbitrary.phase2_quorums,
+        acceptors=(acceptor,) * member_count,
+        proposer=idle_proposer,
+        other_proposer=idle_proposer._replace(node=arbitrary.other_proposer.node),
         learner=learner,
         other_learner=learner,
-        requests=Relation(None, width=1),
-        accepts=Relation(None, width=3),
-        announcements=Relation(None, width=3),
+        requests=Relation(None, width=1),  # a value
+        accepts=Relation(None, width=3),  # an ID and a value
+        announcements=Relation(None, width=3),  # an ID and a value
     )
 
 

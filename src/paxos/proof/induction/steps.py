@@ -181,18 +181,23 @@ class Transition:
         return self._call("proposer", proposer, method, *arguments)
 
     def _update_proposer(self, proposer: object, message: Any = None, *allowed: type) -> None:
-        """Record the proposer's new state, and its message, whose type must be in `allowed`."""
+        """Record the proposer's new state, and its message, whose type must be in `allowed`.
+
+        An obligation is a named formula that the solver must prove about this step.
+        """
         before = self._before.proposer
         after = self._roles.proposer_state(proposer, before)
         self.after = self.after._replace(proposer=after)
-        advances = at_most(before.ballot.number, after.ballot.number)
-        self.obligations.append((DURABLE_STATE_ADVANCES, advances))
+        ballot_never_decreases = at_most(before.ballot.number, after.ballot.number)
+        self.obligations.append((DURABLE_STATE_ADVANCES, ballot_never_decreases))
         if not self._is_sent(message, *allowed):
             return
         if type(message) is Prepare:
-            id = id_term(self._path, message.id)
-            names_ballot = and_(id.equals(after.ballot), not_(id.equals(NO_ID)))
-            self.obligations.append((PREPARE_NAMES_BALLOT, names_ballot))
+            prepare_id = id_term(self._path, message.id)
+            is_for_current_ballot = and_(
+                prepare_id.equals(after.ballot), not_(prepare_id.equals(NO_ID))
+            )
+            self.obligations.append((PREPARE_NAMES_BALLOT, is_for_current_ballot))
         else:  # an Accept
             proposal = self._roles.proposal_terms(message.proposal)
             accepts = self.after.accepts.adding(*proposal.id, proposal.value)
@@ -266,7 +271,8 @@ class Transition:
         The older state is the last one that was saved. The newer one is any number of steps ahead,
         and no Prepare, Promise or vote has revealed it.
         """
-        self._roles.tries_none = True  # `Node.recover` itself uses `is None`
+        # Also try `None` as each value, because `Node.recover` itself uses `is None`.
+        self._roles.tries_none = True
         older_acceptor = self._choose_own_acceptor()
         newer_acceptor = AcceptorState.named("newer")
         self._path.assume(self._advances(older_acceptor, newer_acceptor))
@@ -281,6 +287,7 @@ class Transition:
         newer = self._durable(newer_proposer, newer_acceptor)
         mixture: dict[str, Any] = {}
         for name in DurableState.__struct_fields__:
+            # `choose` forks the path, so every combination of older and newer fields is checked.
             mixture[name] = getattr(self._path.choose((older, newer)), name)
         self._recover(DurableState[Any](**mixture))
 
