@@ -78,7 +78,9 @@ def adopt(named: str, parts: Parts = (*WITH_HEARTBEATS, Log, LogProposer)) -> st
     for cls in replacements:
         _check_overrides(cls)
     name = "+".join(cls.__name__ for cls in replacements)
-    for registry, replaceable in (MUTANTS, WITH_HEARTBEATS), (LOG_MUTANTS, OF_A_LOG):
+    # Single-decree clusters and logs have separate registries. A class may belong in both.
+    registries = ((MUTANTS, WITH_HEARTBEATS), (LOG_MUTANTS, OF_A_LOG))
+    for registry, replaceable in registries:
         if any(issubclass(cls, replaceable) for cls in replacements):
             registry[name] = Breakage(replacements)
     return name

@@ -68,22 +68,23 @@ def _rule(rule_id: str, body: str, file_name: str, line: int) -> Rule:
     """Parse the text below a rule's heading. The text starts at `line`."""
     fields: dict[str, str] = {}
     paragraphs = re.finditer(r"(?:.+\n)+", body)
-    place = ""
+    location = ""  # of the current paragraph, for error messages
     for example, pattern in PARTS.items():
         paragraph = next(paragraphs, None)
         line_number = line + body.count("\n", 0, paragraph.start() if paragraph else len(body))
-        place = f"{file_name}:{line_number}: {rule_id}"
+        location = f"{file_name}:{line_number}: {rule_id}"
         parsed = re.fullmatch(pattern, _join_lines(paragraph[0]) if paragraph else "", re.DOTALL)
         if parsed is None:
-            raise MisuseError(f"{place} needs a paragraph like this: {example}")
+            raise MisuseError(f"{location} needs a paragraph like this: {example}")
         fields |= parsed.groupdict()
-    facts = _facts(fields["facts"], place)
+    # The last paragraph is a list of "- Label: text" items, such as "- Breaks: ...".
+    facts = _facts(fields["facts"], location)
     # Strip the number from each answer.
     answers = tuple(answer.partition(" ")[2] for answer in fields["answers"].split("\n"))
-    beliefs = tuple(
-        (fact.removeprefix("Contradicts "), text)
-        for fact, text in facts.items()
-        if fact.startswith("Contradicts ")
+    misconceptions = tuple(
+        (label.removeprefix("Contradicts "), text)
+        for label, text in facts.items()
+        if label.startswith("Contradicts ")
     )
     return Rule(
         id=rule_id,
@@ -93,7 +94,7 @@ def _rule(rule_id: str, body: str, file_name: str, line: int) -> Rule:
         lesson=Lesson(
             question=fields["question"],
             answers=answers,
-            right=int(fields["right"]) - 1,  # the file counts from 1
+            right=int(fields["right"]) - 1,  # the correct answer's index; the file counts from 1
             why=fields["why"],
         ),
         breaks=OUTCOMES[facts["Breaks"]],
@@ -101,8 +102,8 @@ def _rule(rule_id: str, body: str, file_name: str, line: int) -> Rule:
         test=facts["Test"].strip("`"),
         classes=_classes(facts.get("Mutant", "")),
         log_classes=_classes(facts.get("Mutant of a log", "")),
-        bounds=_arguments(facts.get("Bounds", "").strip("`"), place),
-        beliefs=beliefs,
+        bounds=_arguments(facts.get("Bounds", "").strip("`"), location),
+        beliefs=misconceptions,
         note=facts.get("Note", ""),
         way=_way(body),  # the explorer's path to a violation
         reported_as=facts.get("Reported as", "").strip("`"),
