@@ -131,7 +131,7 @@ class ClusterModel:
         """
         quorums = self.own_quorums
         if quorums is None:
-            return None
+            return None  # neither a user's class nor deliberately broken quorums
         class_name = type(quorums).__name__
         if len(self.node_ids) > MAX_CHECKED:
             raise MisuseError(f"{class_name} can be checked for at most {MAX_CHECKED} nodes")
@@ -158,13 +158,14 @@ class ClusterModel:
         self, identity: Identity, state: DurableState[str] | None = None, now: float = 0.0
     ) -> AnyMachine:
         """Start a node's machine at time `now`, from the durable `state` if there is one."""
-        # Where there is a mutant, `part` returns it instead of a class, and `made_part` and
-        # `with_roles` convert existing objects to it.
+        # A breakage replaces library classes with mutants (deliberately broken subclasses) or a
+        # user's classes. `part` returns the class to use. `made_part` converts an existing object
+        # to that class, and `with_roles` converts the roles inside a node.
         breakage = self.breakage
         quorums = self.quorums
         node_class = breakage.part(Node[str])
         node = breakage.with_roles(node_class.recover(identity, quorums, state))
-        started: AnyNode = node
+        outer_node: AnyNode = node
         if self.kind is Kind.HEARTBEAT:
             timing = breakage.made_part(Timing, self.timing)
             heartbeat_class = breakage.part(HeartbeatNode[str])
@@ -172,9 +173,9 @@ class ClusterModel:
                 identity, quorums, state, timing=timing, now=now
             )
             heartbeats = breakage.made_part(Heartbeats, heartbeat_node.heartbeats)
-            started = replace(heartbeat_node, node=node, heartbeats=heartbeats)
+            outer_node = replace(heartbeat_node, node=node, heartbeats=heartbeats)
         machine_class = breakage.part(Machine[Any, DurableState[str], str])
-        return machine_class(started, now)
+        return machine_class(outer_node, now)
 
 
 def has_quorums(quorums: Quorums, nodes: Collection[str]) -> bool:

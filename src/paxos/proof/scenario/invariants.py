@@ -205,19 +205,20 @@ def _id_of(vote: Proposal[str] | NothingAccepted) -> ProposalID:
 
 def _durable_first(moment: Moment) -> str | None:
     """Describe the violation if a message reports state that is not on its sender's disk."""
+    # `moment.new` is the fact to check. Its `disk` is None if the sender's disk was not read.
     if not isinstance(moment.new, Sent) or moment.new.disk is None:
         return None
     sender = moment.new.sender
     disk = moment.new.disk
-    accepted = _id_of(disk.accepted)
-    promised = max(disk.promised, accepted)  # accepting implies promising
+    accepted_id = _id_of(disk.accepted)
+    promised_id = max(disk.promised, accepted_id)  # accepting implies promising
     match moment.new.message:
         case Prepare(id) if disk.ballot < id.number:
             return f"{sender} prepares {id} before its disk knows of it"
-        case Promise(id) if promised < id:
-            return f"{sender} promises {id}, and its disk holds a promise of {promised}"
-        case Accepted(proposal) if accepted < proposal.id:
-            held = "no vote" if accepted == NO_PROPOSAL else f"a vote for {accepted}"
+        case Promise(id) if promised_id < id:
+            return f"{sender} promises {id}, and its disk holds a promise of {promised_id}"
+        case Accepted(proposal) if accepted_id < proposal.id:
+            held = "no vote" if accepted_id == NO_PROPOSAL else f"a vote for {accepted_id}"
             return f"{sender} votes for {proposal.id}, and its disk holds {held}"
         case _:
             return None

@@ -42,18 +42,19 @@ def too_early(sender: str, message: Any, disk: LogState[Any]) -> str | None:
         case PromiseFrom(id) | AcceptedIn(_, id) if disk.promised < id:
             return f"{sender} binds itself to {id}, and its disk holds a promise of {disk.promised}"
         case AcceptedIn(slot, id):
-            votes = [(slot, id)]
+            reported_votes = [(slot, id)]
         case PromiseFrom(accepted=accepted):
-            votes = [(slot, proposal.id) for slot, proposal in accepted]
+            reported_votes = [(slot, proposal.id) for slot, proposal in accepted]
         case SavedBelow(slot) if disk.chosen_below < slot:
-            known = f"knows it below {disk.chosen_below}"
-            return f"{sender} says that its disk knows all below {slot} chosen, and it {known}"
+            claim = f"{sender} says that its disk knows all below {slot} chosen"
+            return f"{claim}, and it knows it below {disk.chosen_below}"
         case _:
             return None
-    for slot, id in votes:
-        vote = disk.vote(slot)
+    # Each vote that the message reports must be on disk, unless a higher one has replaced it.
+    for slot, id in reported_votes:
+        vote_on_disk = disk.vote(slot)
         # The disk no longer stores the slots below `first`.
-        if slot >= disk.first and (vote is NOTHING_ACCEPTED or vote.id < id):
+        if slot >= disk.first and (vote_on_disk is NOTHING_ACCEPTED or vote_on_disk.id < id):
             return f"{sender} votes for {id} in slot {slot}, and its disk holds no such vote"
     return None
 
@@ -101,31 +102,36 @@ class Witness:
         """The coverage conditions that the run has met."""
 
         self._window = window
+        """How many slots, starting at the first unchosen one, may have proposals."""
+
         self._report = report
         self._slots = defaultdict[int, _Slot](_Slot)
         self._promises = defaultdict[ProposalID, list[tuple[Voter, PromiseFrom[Any]]]](list)
         self._voters = defaultdict[Voter, _Voter](_Voter)
-        self._compared = defaultdict[ProposalID, int](int)
+        self._compared_below = defaultdict[ProposalID, int](int)
         """For each ballot, the slot below which its proposals are known to match the chosen ones.
         """
 
     def check_message(self, sender: Identity, message: Any) -> None:
         """Check a message as it is sent."""
         node_id = sender.node_id
-        promise = message  # stays `Any`: the match would narrow it to an unknown type argument
+        # For the type checker: `match` narrows `message` to a `PromiseFrom` with an unknown type
+        # argument, but this alias stays `Any`.
+        untyped_message = message
         match message:
             case PrepareFrom(id) if id.node_id != node_id:
                 self._report("one-value-an-id", f"{node_id} prepares {id}")
             case PromiseFrom():
-                self._promise((node_id, sender.incarnation), promise)
+                self._promise((node_id, sender.incarnation), untyped_message)
             case AcceptIn(slot, proposal):
                 self._accept(node_id, slot, proposal)
             case AcceptedIn(slot, id):
                 self._accepted((node_id, sender.incarnation), slot, id)
             case ChosenBelow(id, slot):
-                self._below(node_id, slot, id)
+                self._check_chosen_below(node_id, below=slot, ballot=id)
             case SavedBelow(slot):
-                self._below(node_id, slot, NO_PROPOSAL)
+                # This message makes no claim about the proposals of any ballot.
+                self._check_chosen_below(node_id, below=slot, ballot=NO_PROPOSAL)
             case Decisions(first, proposals):
                 self.reached.add("taught")  # coverage: a node has sent chosen entries to another
                 for slot, proposal in enumerate(proposals, first):
@@ -162,7 +168,7 @@ class Witness:
     def _promise(self, voter: Voter, page: PromiseFrom[Any]) -> None:
         """Check that a promise omits no vote, and reports only proposals that were made.
 
-        A promise may be sent in pages, each of which covers a range of slots.
+        A promise may be sent in pages, each of which covers the slots from `slot` up to `end`.
         """
         history = self._voters[voter]
         node_id, _ = voter
@@ -185,6 +191,7 @@ class Witness:
                     f" {page.id} does not tell of it",
                 )
         self._promises[page.id].append((voter, page))
+        # Record which cases this promise exercises. These are not violations.
         if page.accepted:
             self.reached.add("promise-tells-all")
         if page.end != EVERY_LATER_SLOT:
@@ -200,13 +207,14 @@ class Witness:
                 values = f"{text_of_entry(earlier.value)!r} and {text_of_entry(value)!r}"
                 sentence = f"in slot {slot}, {values} are proposed under one ID, {proposal.id}"
                 self._report("one-value-an-id", sentence)
-            return
+            return  # this ID was checked when it was first proposed in this slot
         record.proposed[proposal.id] = proposal
         # Record which invariants this proposal exercises. These are not violations.
         if slot >= self._window:
             self.reached.add("within-the-window")
         if value == NO_OP:
-            self.reached.add("validity")
+            self.reached.add("validity")  # a no-op is an entry that no client has proposed
+
         if proposal.id.node_id != sender:
             self._report("one-value-an-id", f"{sender} proposes under {proposal.id}")
         if slot >= self.chosen_below + self._window:
@@ -223,61 +231,64 @@ class Witness:
         """Check that the value is the highest vote that a phase-1 quorum reported, if any (P2c)."""
         quorums = self.configurations.at(slot).quorums
         proposed = self._slots[slot].proposed
-        reports: dict[str, ProposalID] = {}  # the vote in this slot that each promise reports
+        reported_ids: dict[str, ProposalID] = {}  # each promiser's vote in this slot
         for voter, promise in self._promises[proposal.id]:
             if promise.slot <= slot < promise.end and self._is_member(slot, voter):
                 node_id, _ = voter
                 votes = (vote.id for voted_slot, vote in promise.accepted if voted_slot == slot)
-                reports[node_id] = next(votes, NO_PROPOSAL)
+                reported_ids[node_id] = next(votes, NO_PROPOSAL)
         # Some quorum must report no vote at all, or none above a vote for the proposed value.
-        proposed_ids = [id for id in reports.values() if id in proposed]
-        for_this_value = [id for id in proposed_ids if proposed[id].value == proposal.value]
-        for bound in (NO_PROPOSAL, *for_this_value):
-            within_bound = [node_id for node_id, id in reports.items() if id <= bound]
-            if quorums.has_phase1(within_bound):
-                if slot > 0 and bound != NO_PROPOSAL:
-                    self.reached.add("promises-allow-it")
+        known_ids = [id for id in reported_ids.values() if id in proposed]
+        ids_with_this_value = [id for id in known_ids if proposed[id].value == proposal.value]
+        for highest_vote in (NO_PROPOSAL, *ids_with_this_value):
+            promisers_not_above = [
+                node_id for node_id, id in reported_ids.items() if id <= highest_vote
+            ]
+            if quorums.has_phase1(promisers_not_above):
+                if slot > 0 and highest_vote != NO_PROPOSAL:
+                    self.reached.add("promises-allow-it")  # coverage: a value was adopted
                 return
-        if quorums.has_phase1(list(reports)):
+        # No quorum allows this value. Report whether the value or the lack of a quorum is at fault.
+        if quorums.has_phase1(list(reported_ids)):
             action = f"{sender} proposes {text_of_entry(proposal.value)} in slot {slot}"
             reason = "what was promised demands another value"
         else:
             action = f"{sender} proposes in slot {slot}"
-            promisers = " and ".join(reports)
+            promisers = " and ".join(reported_ids)
             reason = f"{promisers} alone promised it" if promisers else "nobody promised it"
         self._report("promises-allow-it", f"{action} under {proposal.id}, and {reason}")
 
     def _accepted(self, voter: Voter, slot: int, id: ProposalID) -> None:
-        said = self._voters[voter]
-        found = self._slots[slot]
+        history = self._voters[voter]
+        record = self._slots[slot]
         self.reached.add("durable-first")
-        if said.promised > id:
-            sentence = f"{voter[0]} promised {said.promised}, and afterwards votes for {id}"
+        if history.promised > id:
+            sentence = f"{voter[0]} promised {history.promised}, and afterwards votes for {id}"
             self._report("promise-kept", f"in slot {slot}, {sentence}")
-        said.voted[slot] = max(id, said.voted.get(slot, NO_PROPOSAL))
-        found.votes[id].add(voter)
-        if len(found.votes[id]) > 1:
+        history.voted[slot] = max(id, history.voted.get(slot, NO_PROPOSAL))
+        record.votes[id].add(voter)
+        if len(record.votes[id]) > 1:
             self.reached.add("one-value-an-id")
-        if id in found.proposed:
+        if id in record.proposed:
             self._count(slot, id)
         else:
             self._report("one-value-an-id", f"{voter[0]} votes for {id}, that nobody proposed")
 
     def _count(self, slot: int, id: ProposalID) -> None:
         """Check whether an entry is now chosen, which may determine the members of later slots."""
-        found = self._slots[slot]
-        names = [voter[0] for voter in found.votes[id] if self._is_member(slot, voter)]
-        if not self.configurations.at(slot).quorums.has_phase2(names):
+        record = self._slots[slot]
+        member_voters = [voter[0] for voter in record.votes[id] if self._is_member(slot, voter)]
+        if not self.configurations.at(slot).quorums.has_phase2(member_voters):
             return
-        proposal = found.proposed[id]
-        before = found.chosen
-        if before is None:
-            found.chosen = proposal
+        proposal = record.proposed[id]
+        earlier_choice = record.chosen
+        if earlier_choice is None:
+            record.chosen = proposal
             self._advance()
-        elif before.id != id:
+        elif earlier_choice.id != id:
             self.reached.add("agreement")
-            found.chosen, other = sorted((before, proposal), key=lambda chosen: chosen.id)
-            self._agree(slot, found.chosen, other)
+            record.chosen, other = sorted((earlier_choice, proposal), key=lambda chosen: chosen.id)
+            self._agree(slot, record.chosen, other)
 
     def _advance(self) -> None:
         while (chosen := self._slots[self.chosen_below].chosen) is not None:
@@ -289,20 +300,20 @@ class Witness:
             if len(self.configurations.steps) > 1 and self.configurations.steps[1][0] <= slot:
                 self.reached.add("changed")
 
-    def _below(self, sender: str, below: int, ballot: ProposalID) -> None:
+    def _check_chosen_below(self, sender: str, below: int, ballot: ProposalID) -> None:
         """Check a claim that all slots below `below` are chosen.
 
         The claim also implies that the proposals of `ballot` in those slots have the chosen values.
         """
         if below > 0:
-            self.reached.add("chosen-below-is-chosen")
+            self.reached.add("chosen-below-is-chosen")  # coverage, not a violation
         if below > self.chosen_below:
             self._report(
                 "chosen-below-is-chosen",
                 f"{sender} says that slot {self.chosen_below} is chosen, and no quorum voted there",
             )
             return
-        for slot in range(self._compared[ballot], below):  # skip those compared earlier
+        for slot in range(self._compared_below[ballot], below):  # skip those compared earlier
             record = self._slots[slot]
             proposal = record.proposed.get(ballot)
             if proposal is None or record.chosen is None:
@@ -313,7 +324,7 @@ class Witness:
                     f"{sender} says that votes for {proposal.id} in slot {slot} are for what is"
                     f" chosen, and they are for {text_of_entry(proposal.value)}",
                 )
-        self._compared[ballot] = max(below, self._compared[ballot])
+        self._compared_below[ballot] = max(below, self._compared_below[ballot])
 
     def _is_member(self, slot: int, voter: Voter) -> bool:
         return self.configurations.at(slot).incarnation_of(voter[0]) in ("", voter[1])

@@ -285,7 +285,7 @@ def text_of_durable(state: DurableState[str], before: DurableState[str] | None =
 
 def text_of_node(whole: AnyNode) -> str:
     """Describe the state of a node: its promise, vote and proposal, and what it has learned."""
-    node = plain_node(whole)
+    node = plain_node(whole)  # `whole` may be a `HeartbeatNode` that wraps the Paxos node
     acceptor = node.acceptor
     proposer = node.proposer
     learner = node.learner
@@ -305,7 +305,7 @@ def text_of_node(whole: AnyNode) -> str:
     if learner.chosen is not NOTHING_CHOSEN:
         parts.append(f"knows that {text_of_proposal(learner.chosen)} is chosen")
     if isinstance(whole, HeartbeatNode):
-        parts.append(_text_of_stance(whole.heartbeats))
+        parts.append(_text_of_stance(whole.heartbeats))  # its view of who leads
     return ", ".join(parts)
 
 

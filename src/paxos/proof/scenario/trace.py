@@ -190,7 +190,7 @@ class Narrator:
     def __init__(self) -> None:
         self._lines: list[str] = []
         self._on_disk: dict[str, DurableState[str]] = {}
-        self._begun: dict[str, str] = {}
+        self._saves_in_progress: dict[str, str] = {}
         """A description of each node's in-flight persist."""
 
         self._noted: list[TraceEvent] = []
@@ -225,9 +225,10 @@ class Narrator:
         """Describe a persist: in one line if it completes immediately, otherwise in two."""
         node_id = event.node_id
         if isinstance(event, SaveBegan):
-            what = self._begun[node_id] = text_of_durable(event.state, self._on_disk.get(node_id))
+            what = text_of_durable(event.state, self._on_disk.get(node_id))
+            self._saves_in_progress[node_id] = what
             return f"{node_id} begins to save: {what}"
-        what = self._begun.pop(node_id)
+        what = self._saves_in_progress.pop(node_id)
         ends_at_once = self._lines[-1:] == [f"{node_id} begins to save: {what}"]
         if ends_at_once:
             self._lines.pop()
@@ -239,21 +240,21 @@ class Narrator:
     def _line(self, event: TraceEvent) -> str | None:  # noqa: C901 - a case for each event
         """Return the line that describes an event, or None if it has none."""
         match event:
-            case Left(envelope):
+            case Left(envelope):  # a message has left its sender
                 return text_of_envelope(envelope)
             case Lost(envelope):
                 return f"{text_of_envelope(envelope)} is lost"
-            case Told(node_id, reported):
+            case Told(node_id, reported):  # a node has reported an event to its application
                 return text_of_event(node_id, reported)
             case Crashed(node_id, how) if how.startswith("opening "):
                 return f"{node_id} is down again, amid opening its store"
             case Crashed(node_id):
-                unsaved = self._begun.pop(node_id, None)
+                unsaved = self._saves_in_progress.pop(node_id, None)
                 detail = f", amid saving: {unsaved}" if unsaved else ""
                 return f"{node_id} is down{detail}"
             case Damaged(node_id, "rot"):
                 return f"the newest state on the disk of {node_id} rots"
-            case Damaged(node_id):
+            case Damaged(node_id):  # the disk was wiped
                 self._on_disk.pop(node_id, None)
                 return f"the disk of {node_id} is lost, and a new one is made"
             case Restarted(node_id, state):

@@ -119,7 +119,7 @@ class Chart:
     """
 
     def __init__(self, cluster: ClusterModel, happenings: Iterable[TraceEvent]) -> None:
-        """Build the chart in one pass over the events."""
+        """Build the chart in one pass over the events. A `place` is an event's index."""
         self.cluster = cluster
         self.happenings = tuple(happenings)
         self.columns = cluster.proposers + cluster.members
@@ -128,6 +128,8 @@ class Chart:
         self.steps = _steps(self.happenings)
         self.arrows: list[Arrow] = []
         self.bars: list[Bar] = []
+        """The disk writes."""
+
         self.notes: list[Remark] = []
         self.breaches: list[tuple[int, Broke]] = []
         """The invariant violations, each with the index of its event."""
@@ -157,21 +159,28 @@ class Chart:
         return self.steps[bisect_right(self.steps, place, key=lambda step: step.first) - 1]
 
     def _read_message(self, place: int, event: Left | Arrived | Lost) -> None:
-        """Start an arrow, or end the oldest arrow of this message that is still in flight."""
+        """Start an arrow, or end the oldest arrow of this message that is still in flight.
+
+        `place` is the event's index. `Left` means that the message has left its sender.
+        """
         envelope = event.envelope
-        copies = self._copies[envelope]
-        in_flight = (arrow for arrow in copies if arrow.arrived is None and arrow.lost is None)
-        oldest = next(in_flight, None)
+        transmissions = self._copies[envelope]
+        in_flight = (
+            arrow for arrow in transmissions if arrow.arrived is None and arrow.lost is None
+        )
+        oldest_in_flight = next(in_flight, None)
         if isinstance(event, Left):
-            copies.append(Arrow(envelope, left=place))
-            self.arrows.append(copies[-1])
+            transmissions.append(Arrow(envelope, left=place))
+            self.arrows.append(transmissions[-1])
         elif isinstance(event, Lost):
-            if oldest is not None:
-                oldest.lost = place  # it may be sent again
-        elif oldest is not None:
-            oldest.arrived = place
-        elif copies:  # none is in flight, so this arrival is a duplicate
-            self.arrows.append(Arrow(envelope, left=copies[-1].left, arrived=place, again=True))
+            if oldest_in_flight is not None:
+                oldest_in_flight.lost = place
+        elif oldest_in_flight is not None:  # from here on, the event is an arrival
+            oldest_in_flight.arrived = place
+        elif transmissions:  # none is in flight, so this arrival is a duplicate
+            self.arrows.append(
+                Arrow(envelope, left=transmissions[-1].left, arrived=place, again=True)
+            )
         else:
             raise MisuseError(f"{envelope} arrives but was never sent: pass the whole run")
 
@@ -192,12 +201,16 @@ class Chart:
 
 
 def _note(place: int, happening: TraceEvent) -> Remark | None:
-    """Return the note for an event, or None if the diagram shows the event in another way."""
+    """Return the note for an event, or None if the diagram shows the event in another way.
+
+    `place` is the event's index. A note's `kind` is its CSS class, and `full` is its tooltip.
+    """
     match happening:
-        case Commanded(command) if isinstance(command, _NOTED):
+        case Commanded(command) if isinstance(command, _COMMANDS_WITH_NOTES):
             verb, node_id, *arguments = split_words(str(command))
             text = " ".join([verb, *arguments])
             is_fault = isinstance(command, _DISK_FAULTS)
+            # `free` is not a fault, but it also concerns the disk.
             if is_fault or isinstance(command, commands.Free):
                 text = f"disk: {text}"
             kind = "trouble" if is_fault else ""
@@ -205,7 +218,7 @@ def _note(place: int, happening: TraceEvent) -> Remark | None:
         case Told(node_id, ValueChosen(chosen) as event):
             text = f"chosen {text_of_proposal(chosen)}"
             return Remark(place, node_id, text, kind="knows", full=str(event))
-        case Told(node_id, event):
+        case Told(node_id, event):  # any other event that a node reports to its application
             kind = "trouble" if isinstance(event, EnvelopeRefused | Stopped) else ""
             summary, _, _ = str(event).partition(":")
             return Remark(place, node_id, summary, kind, full=str(event))
@@ -233,13 +246,21 @@ def _note(place: int, happening: TraceEvent) -> Remark | None:
 
 
 def _steps(happenings: tuple[TraceEvent, ...]) -> list[ChartStep]:
-    """Return the steps of a run. Consecutive commands that stall disks form one step."""
-    starts = [at for at, event in enumerate(happenings) if at == 0 or isinstance(event, Commanded)]
+    """Split a run into steps, each of which is a command and the events that it caused.
+
+    The startup of the nodes and `hang` commands (which stall a disk) get no number. Consecutive
+    steps without a number are merged.
+    """
+    starts = [
+        index
+        for index, event in enumerate(happenings)
+        if index == 0 or isinstance(event, Commanded)
+    ]
     steps = list[ChartStep]()
     numbers = count(1)
     for first, end in pairwise([*starts, len(happenings)]):
-        opening = happenings[first]
-        command = opening.command if isinstance(opening, Commanded) else None
+        first_event = happenings[first]
+        command = first_event.command if isinstance(first_event, Commanded) else None
         text = "all nodes start" if command is None else str(command)
         is_numbered = command is not None and not isinstance(command, commands.Hang)
         if is_numbered:
@@ -272,5 +293,5 @@ def label_of(message: Message[str]) -> str:
 
 _INPUTS = (commands.ProposeValue, commands.Timeout, commands.Timer, commands.TickNode)
 _DISK_FAULTS = (commands.Hang, commands.Fail, commands.Rot, commands.Wipe)
-_NOTED = (*_INPUTS, commands.SetClock, *_DISK_FAULTS, commands.Free)
+_COMMANDS_WITH_NOTES = (*_INPUTS, commands.SetClock, *_DISK_FAULTS, commands.Free)
 """The commands that get a note of their own."""

@@ -36,9 +36,10 @@ def mermaid(cluster: ClusterModel, happenings: Iterable[TraceEvent], title: str)
     chart = Chart(cluster, happenings)
     lines = [f"accTitle: {_escaped(title)}", f"title: {_escaped(title)}"]
     for node_id in chart.columns:
+        # Mermaid draws a participant as a box, and an actor (a nonmember) as a stick figure.
         kind = "participant" if node_id in cluster.members else "actor"
         lines.append(f"{kind} {_column(chart, node_id)} as {_escaped(node_id)}")
-    entries = [*_notes(chart), *_messages(chart)]
+    entries = [*_notes(chart), *_messages(chart)]  # pairs of an event index and a line
     entries.sort(key=itemgetter(0))  # by event index
     lines += [line for _, line in entries]
     return "\n    ".join(["sequenceDiagram", *lines]) + "\n"
@@ -65,7 +66,7 @@ def _notes(chart: Chart) -> Iterator[tuple[int, str]]:
     last = _column(chart, chart.columns[-1])
     all_columns = first if first == last else f"{first},{last}"
     for disk_write in chart.bars:
-        if disk_write.fate != DONE:
+        if disk_write.fate != DONE:  # only failed or unfinished writes get a note
             column = _column(chart, disk_write.node_id)
             text = f"persist {disk_write.fate}: {disk_write.text}"
             yield disk_write.began, f"Note over {column}: {_escaped(text)}"
@@ -75,13 +76,13 @@ def _notes(chart: Chart) -> Iterator[tuple[int, str]]:
         if note.detail:
             text += ": " + shortened(note.detail, _MAX_DETAIL_WIDTH, _FONT_SIZE)
         yield note.place, f"Note over {column}: {_escaped(text)}"
-    for place, happening in enumerate(chart.happenings):
+    for event_index, happening in enumerate(chart.happenings):
         if isinstance(happening, TimePassed):
-            yield place, f"Note over {all_columns}: {happening.now:g} s"
-    for place, breach in chart.breaches:
-        step = chart.step_at(place)
-        text = f"✕ step {step.label} breaks {breach.invariant}: {breach.sentence}"
-        yield place, f"Note over {all_columns}: {_escaped(text)}"
+            yield event_index, f"Note over {all_columns}: {happening.now:g} s"
+    for event_index, violation in chart.breaches:
+        step = chart.step_at(event_index)
+        text = f"✕ step {step.label} breaks {violation.invariant}: {violation.sentence}"
+        yield event_index, f"Note over {all_columns}: {_escaped(text)}"
 
 
 def _column(chart: Chart, node_id: str) -> str:

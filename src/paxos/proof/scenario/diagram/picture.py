@@ -179,10 +179,14 @@ class _Drawing:
     def __init__(self, picture: Picture) -> None:
         self.picture = picture
         self.badge = min(picture.font + 3, picture.row // 2 - 2)
+        """The radius of the circle around a node's name."""
+
         self.left = 2 * self.badge + 10
         room = picture.width - self.left - 1.5 * picture.font
         self.compressed = room / 5 if picture.first > 1 else 0
         self.pitch = (room - self.compressed) / max(1, picture.steps - picture.first + 1)
+        """The width of one step, in pixels."""
+
         self.is_dense = self.pitch < picture.font
         self.radius = max(4, min(picture.font * 0.62, self.pitch * 0.45))
         self.y = {name: HEAD + (i + 0.5) * picture.row for i, name in enumerate(picture.node_ids)}
@@ -217,33 +221,35 @@ class _Drawing:
         """Draw each node's name and line. The line is dotted while the node is down."""
         picture = self.picture
         for name, y in self.y.items():
-            x = self.badge + 2
+            x = self.badge + 2  # `badge` is the radius of the circle around the name
             label = shortened(name, 2 * self.badge, picture.font)
             line = f'<path class="life" d="M{x} {y:g}H{picture.width}"/>'
-            badge = f'<circle cx="{x}" cy="{y:g}" r="{self.badge}"/>'
+            circle = f'<circle cx="{x}" cy="{y:g}" r="{self.badge}"/>'
             text = _text(label, x, y + picture.font * _BASELINE)
-            markup = _tooltip(name) + line + badge + text
+            markup = _tooltip(name) + line + circle + text
             css = "lane no-vote" if name in picture.non_voters else "lane"
             yield self._group(f"lane-{name}", css, _NO_STEP, markup)
-        for name, crash, restart in picture.outages:
-            start = self.x(crash)
-            end = picture.width if restart is None else self.x(restart)
+        for name, crash_step, restart_step in picture.outages:
+            start = self.x(crash_step)
+            end = picture.width if restart_step is None else self.x(restart_step)
             if end - start > _MIN_OUTAGE_WIDTH:
                 path = f"M{start:.0f} {self.y[name]:g}H{end:.0f}"
+                # The first path hides the solid line, and the second draws dots in its place.
                 markup = f'<path class="gap" d="{path}"/><path class="dots" d="{path}"/>'
-                yield self._group(f"outage-{name}-{crash}", "outage", crash, markup)
+                yield self._group(f"outage-{name}-{crash_step}", "outage", crash_step, markup)
 
     def _phase_of_steps(self) -> dict[int, tuple[ProposalID, int]]:
         """Return the ballot of each step that sends or delivers a message, and its phase then."""
+        # Skip the messages that belong to neither phase, such as heartbeats. Their phase is 0.
         arrows = [arrow for arrow in self.picture.arrows if arrow.phase]
         ballot_of_step: dict[int, ProposalID] = {}
         for arrow in arrows:
             if arrow.fate == "arrived":
                 ballot_of_step[arrow.end] = ballot_of(arrow.message)
-        proposed_at: dict[ProposalID, int] = {}
+        proposed_at: dict[ProposalID, int] = {}  # the step at which each ballot enters phase 2
         for arrow in arrows:
             ballot = ballot_of(arrow.message)
-            # What a step sends counts more than what it delivers.
+            # If a step both delivers and sends, the ballot that it sends takes precedence.
             ballot_of_step[arrow.sent] = ballot
             if arrow.phase == 2:
                 proposed_at.setdefault(ballot, arrow.sent)
@@ -258,7 +264,7 @@ class _Drawing:
         """Shade consecutive steps that belong to the same phase of the same ballot."""
         picture = self.picture
         phases = self._phase_of_steps()
-        top = HEAD - 5
+        top = HEAD - 5  # `HEAD` and `FOOT` are the margins above and below the nodes, in pixels
         height = picture.height - top - FOOT
         for (ballot, phase), group in groupby(sorted(phases), key=lambda step: phases[step]):
             steps = list(group)
@@ -285,17 +291,20 @@ class _Drawing:
         return ""
 
     def _milestones(self) -> Iterator[str]:
-        """Draw a vertical line for each milestone, and place the labels from right to left."""
+        """Draw a vertical line for each milestone, and a badge (a rounded box) with its label.
+
+        The badges are placed from right to left. One that does not fit is omitted.
+        """
         picture = self.picture
         font_size = min(picture.font, _MAX_MILESTONE_FONT)
-        top = picture.height - FOOT + 4
+        badge_top = picture.height - FOOT + 4
         spacing = _BADGE_PADDING + _BADGE_GAP
         total_width = sum(
             width_of(milestone.label, font_size) + spacing for milestone in picture.milestones
         )
         is_crowded = total_width > picture.width or len(picture.milestones) > _MAX_FULL_MILESTONES
-        limit = picture.width - 1.0  # the next badge must end left of this
-        reserved = 0 if is_crowded else total_width  # space for the labels further left
+        max_right = picture.width - 1.0  # the next badge must end left of this
+        reserved_width = 0 if is_crowded else total_width  # space for the labels further left
         numbered = list(enumerate(sorted(picture.milestones)))
         for number, milestone in reversed(numbered):
             label = milestone.short_label if is_crowded else milestone.label
@@ -303,25 +312,25 @@ class _Drawing:
             width = width_of(label, font_size) + _BADGE_PADDING
 
             # Center the badge on its line, unless it or the remaining badges need more room.
-            preferred_right = max(x + width / 2, width, reserved - _BADGE_GAP)
-            right = min(limit, preferred_right)
-            reserved -= width + _BADGE_GAP
-            fits = right >= width
+            preferred_right = max(x + width / 2, width, reserved_width - _BADGE_GAP)
+            right = min(max_right, preferred_right)
+            reserved_width -= width + _BADGE_GAP
+            fits = right >= width  # its left edge is inside the picture
             is_near_line = right > x - width
 
-            line = f"M{x:.0f} {HEAD - 3}V{top - 5}"
+            line = f"M{x:.0f} {HEAD - 3}V{badge_top - 5}"
             badge = ""
             if fits and (is_near_line or not is_crowded):
                 left = right - width
-                limit = left - _BADGE_GAP
+                max_right = left - _BADGE_GAP
                 # The line ends on the badge, between its rounded corners.
-                foot = max(left + _BADGE_CORNER, min(x, right - _BADGE_CORNER))
-                line += f"L{foot:.0f} {top + 2}"
+                line_end_x = max(left + _BADGE_CORNER, min(x, right - _BADGE_CORNER))
+                line += f"L{line_end_x:.0f} {badge_top + 2}"
                 badge = (
-                    f'<rect x="{left:.0f}" y="{top}" width="{width:.0f}"'
+                    f'<rect x="{left:.0f}" y="{badge_top}" width="{width:.0f}"'
                     f' height="{_BADGE_HEIGHT}" rx="{_BADGE_CORNER}"/>'
                 )
-                baseline = top + _BADGE_HEIGHT / 2 + font_size * _BASELINE
+                baseline = badge_top + _BADGE_HEIGHT / 2 + font_size * _BASELINE
                 badge += _text(label, right - width / 2, baseline, size=font_size)
             markup = f'{_tooltip(milestone.label)}<path d="{line}"/>{badge}'
             css = "milestone bad" if milestone.is_bad else "milestone"
@@ -329,53 +338,56 @@ class _Drawing:
 
     def _arrow(self, arrow: PictureArrow) -> str:
         """Draw a whole arrow for a message that arrived, and a stub for any other."""
-        x1 = self.x(arrow.sent)
-        y1 = self.y[arrow.sender]
-        x2 = self.x(arrow.end)
-        y2 = self.y[arrow.recipient]
-        rows_spanned = abs(y2 - y1) / self.picture.row
+        start_x = self.x(arrow.sent)
+        start_y = self.y[arrow.sender]
+        end_x = self.x(arrow.end)
+        end_y = self.y[arrow.recipient]
+        rows_spanned = abs(end_y - start_y) / self.picture.row
         gap = self.radius + 2  # between the tip and the center of the recipient's dot
         if arrow.fate != "arrived":
             # A stub is half a row long. Stubs to different nodes fan out, within the picture.
             slant = _STUB_SLANT * (rows_spanned - 1)
-            x2 = min(x1 + 3 + slant, self.picture.width - 6)
-            y2 = y1 + math.copysign(self.picture.row * 0.5, y2 - y1)
+            end_x = min(start_x + 3 + slant, self.picture.width - 6)
+            end_y = start_y + math.copysign(self.picture.row * 0.5, end_y - start_y)
             gap = 0
-        control_x = (x1 + x2) / 2
-        control_y = (y1 + y2) / 2
-        crosses_a_lane = rows_spanned > 1.5
+        control_x = (start_x + end_x) / 2
+        control_y = (start_y + end_y) / 2
+        crosses_a_lane = rows_spanned > 1.5  # another node lies between the two
         if crosses_a_lane and arrow.fate == "arrived":
-            control_x += min(self.pitch / 3, _MAX_BEND)  # bend around the dots of other nodes
+            # Bend around the dots of other nodes, by at most a third of a step's width.
+            control_x += min(self.pitch / 3, _MAX_BEND)
 
         # The shaft is a quadratic curve, and the head points along its end.
-        angle = math.atan2(y2 - control_y, x2 - control_x)
-        dx = math.cos(angle)
-        dy = math.sin(angle)
+        angle = math.atan2(end_y - control_y, end_x - control_x)
+        direction_x = math.cos(angle)
+        direction_y = math.sin(angle)
         head_length = max(_MIN_ARROWHEAD, self.radius * 1.35)
-        tip_x = x2 - gap * dx
-        tip_y = y2 - gap * dy
-        base_x = tip_x - head_length * dx
-        base_y = tip_y - head_length * dy
+        tip_x = end_x - gap * direction_x
+        tip_y = end_y - gap * direction_y
+        base_x = tip_x - head_length * direction_x
+        base_y = tip_y - head_length * direction_y
         if arrow.fate == "lost":
             tip = f"M{tip_x - 4:.0f} {tip_y - 6:.0f}l8 8m0-8l-8 8"  # a cross
         else:
             half_head_width = head_length * 0.42
-            wing_x = half_head_width * dy
-            wing_y = half_head_width * dx
+            wing_x = half_head_width * direction_y
+            wing_y = half_head_width * direction_x
             one_wing = _point(base_x - wing_x, base_y + wing_y)
             other_wing = _point(base_x + wing_x, base_y - wing_y)
             tip = f"M{_point(tip_x, tip_y)}L{one_wing}L{other_wing}Z"
-        shaft = f"M{_point(x1, y1)}Q{_point(control_x, control_y)} {_point(base_x, base_y)}"
+        shaft = (
+            f"M{_point(start_x, start_y)}Q{_point(control_x, control_y)} {_point(base_x, base_y)}"
+        )
 
         markup = _tooltip(f"{arrow.sender} \u2192 {arrow.recipient}: {arrow.label} ({arrow.fate})")
         markup += f'<path class="shaft" d="{shaft}"/><path class="tip" d="{tip}"/>'
         color = self._color(ballot_of(arrow.message))
         density = " dense" if self.is_dense else ""
         return self._group(
-            f"{arrow.fate}-{arrow.key}",
-            f"arrow {arrow.fate} p{arrow.phase}{density} {color}",
-            arrow.end,
-            markup,
+            key=f"{arrow.fate}-{arrow.key}",
+            css=f"arrow {arrow.fate} p{arrow.phase}{density} {color}",
+            step=arrow.end,
+            inside=markup,
             data_label=shortened(arrow.label, _MAX_DATA_LABEL_EMS, size=1),
             data_from=arrow.sender,
             data_to=arrow.recipient,
@@ -394,58 +406,64 @@ class _Drawing:
         yield _text(label, self.left + self.compressed / 2, HEAD - 12)
 
     def _labels(self, marks: list[PictureMark]) -> dict[PictureMark, str]:
-        """Place the labels. The current step and important events get the first choice."""
+        """Return the SVG of each mark's label, which is empty if there is no room for it.
+
+        The labels of the current step are placed first, and then those of important events.
+        """
         picture = self.picture
         # For each dot (a node and a step), the sum of the vertical distances to the other ends of
         # its arrows. It is positive if they are mostly below the dot.
-        pull = defaultdict[tuple[str, int], float](float)
+        downward_pull = defaultdict[tuple[str, int], float](float)
         for arrow in picture.arrows:
-            down = self.y[arrow.recipient] - self.y[arrow.sender]
-            pull[arrow.sender, arrow.sent] += down
-            pull[arrow.recipient, arrow.end] -= down
+            distance_down = self.y[arrow.recipient] - self.y[arrow.sender]
+            downward_pull[arrow.sender, arrow.sent] += distance_down
+            downward_pull[arrow.recipient, arrow.end] -= distance_down
 
-        def rank(mark: PictureMark) -> tuple[bool, bool]:
-            return mark.step != picture.current, mark.kind not in IMPORTANT
+        def placement_order(mark: PictureMark) -> tuple[bool, bool]:
+            return mark.step != picture.current, mark.kind not in IMPORTANT  # False sorts first
 
-        taken: list[tuple[float, ...]] = []  # the x, y and half width of each label so far
+        placed_labels: list[tuple[float, ...]] = []  # the x, y and half width of each label so far
         labels: dict[PictureMark, str] = {}
-        for mark in sorted(marks, key=rank):
+        for mark in sorted(marks, key=placement_order):
             # Put the label opposite the arrows, or above a dot that has none.
             dot = (mark.node_id, mark.step)
-            above = dot not in pull or pull[dot] > 0
-            labels[mark] = self._label(mark, above, taken)
+            above = dot not in downward_pull or downward_pull[dot] > 0
+            labels[mark] = self._label(mark, above, placed_labels)
         return labels
 
     def _marks(self) -> Iterator[str]:
         """Draw a dot for each event."""
         picture = self.picture
         if picture.first > 1:
-            yield from self._ticks()
+            yield from self._ticks()  # the steps before `first` are compressed, and get no dots
         marks = [mark for mark in picture.marks if mark.step >= picture.first]
         labels = self._labels(marks)
         for mark in marks:
             markup = f'{_tooltip(mark.tooltip or mark.label)}<circle r="{self.radius:.1f}"/>'
             if mark.kind in GLYPHS and self.radius > _MIN_RADIUS_FOR_GLYPH:
                 markup += f'<path class="glyph" d="{GLYPHS[mark.kind]}"/>'
+            # Show a disk write as a cylinder if there is room, and always in the current step.
             if mark.saves and (self.pitch > _MIN_PITCH_FOR_DISK or mark.step == picture.current):
                 markup += f'<path class="disk" d="{DISK}">{_tooltip("disk write")}</path>'
             yield self._group(
-                f"mark-{mark.node_id}-{mark.step}",
-                f"mark {mark.kind} {self._color(mark.ballot)}",
-                mark.step,
-                markup + labels[mark],
+                key=f"mark-{mark.node_id}-{mark.step}",
+                css=f"mark {mark.kind} {self._color(mark.ballot)}",
+                step=mark.step,
+                inside=markup + labels[mark],
                 transform=f"translate({self.x(mark.step):.1f} {self.y[mark.node_id]:g})",
                 data_node=mark.node_id,
             )
 
-    def _label(self, mark: PictureMark, above: bool, taken: list[tuple[float, ...]]) -> str:
+    def _label(self, mark: PictureMark, above: bool, placed_labels: list[tuple[float, ...]]) -> str:
         """Return the longest form of a label that fits above or below its dot, or nothing.
 
-        `above` is the preferred side. The label must avoid those in `taken`, and is added to it.
+        `above` is the preferred side. `placed_labels` holds the x, y and half width of each earlier
+        label. This one must avoid them, and is then added. The returned SVG is relative to the dot.
         """
         font_size = self.picture.font
         x = self.x(mark.step)
         y = self.y[mark.node_id]
+        # When the steps are very close together, label only the current step and the faults.
         if self.is_dense and mark.step != self.picture.current and mark.kind not in FAULTS:
             return ""
         baseline_above = -self.radius - 0.45 * font_size
@@ -467,10 +485,10 @@ class _Drawing:
                 overlaps = (
                     abs(center - other_x) < half_width + other_half_width
                     and abs(y + offset - other_y) < line_height
-                    for other_x, other_y, other_half_width in taken
+                    for other_x, other_y, other_half_width in placed_labels
                 )
                 if not any(overlaps):
-                    taken.append((center, y + offset, half_width))
+                    placed_labels.append((center, y + offset, half_width))
                     return _text(label, center - x, offset)
         return ""
 

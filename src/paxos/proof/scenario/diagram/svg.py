@@ -41,34 +41,40 @@ def svg(cluster: ClusterModel, happenings: Iterable[TraceEvent], title: str) -> 
     for number, step in enumerate(chart.steps, 1):
         step_of += [number] * (step.end - step.first)
     sent_ballots = {ballot_of(arrow.envelope.message) for arrow in chart.arrows} - {NO_PROPOSAL}
-    ballots = {ballot: place for place, ballot in enumerate(sorted(sent_ballots))}
+    # A ballot's position among all ballots selects its color.
+    ballot_positions = {ballot: index for index, ballot in enumerate(sorted(sent_ballots))}
     step_count = len(chart.steps)
     width = max(_MIN_WIDTH, _MARGINS + STEP_WIDTH * step_count)
-    picture = Picture(chart.columns, ballots, step_count, width, row=_ROW_HEIGHT, font=_FONT_SIZE)
+    picture = Picture(
+        chart.columns, ballot_positions, step_count, width, row=_ROW_HEIGHT, font=_FONT_SIZE
+    )
     picture.non_voters = cluster.proposers
 
-    saved: set[tuple[str, int]] = set()  # the node and the step of each completed disk write
-    for bar in chart.bars:
-        if bar.fate == DONE:
-            saved.add((bar.node_id, step_of[bar.ended or 0]))  # `ended` is set if it is done
-    _add_notes(picture, chart, step_of, saved)
-    _add_arrows(picture, chart, step_of, saved)
-    marked = {(mark.node_id, mark.step) for mark in picture.marks}
-    for node_id, step_number in sorted(saved - marked):
+    saved_at: set[tuple[str, int]] = set()  # the node and the step of each completed disk write
+    for disk_write in chart.bars:
+        if disk_write.fate == DONE:
+            end_index = disk_write.ended or 0  # never None for a completed write
+            saved_at.add((disk_write.node_id, step_of[end_index]))
+    _add_notes(picture, chart, step_of, saved_at)
+    _add_arrows(picture, chart, step_of, saved_at)
+    # A disk write is drawn as part of a mark (a dot), so add one wherever there is none yet.
+    marked_at = {(mark.node_id, mark.step) for mark in picture.marks}
+    for node_id, step_number in sorted(saved_at - marked_at):
         picture.marks.append(PictureMark(node_id, step_number, "saves", saves=True))
 
     picture.milestones += _decisions(chart, step_of)
     first_broken_at: dict[str, int] = {}
-    for place, breach in reversed(chart.breaches):  # an earlier violation replaces a later one
-        first_broken_at[breach.invariant] = step_of[place]
+    # Go backward, so that an earlier violation replaces a later one.
+    for event_index, violation in reversed(chart.breaches):
+        first_broken_at[violation.invariant] = step_of[event_index]
     for invariant, step_number in first_broken_at.items():
         picture.milestones.append(
-            Milestone(step_number, f"breaks {invariant}", invariant, is_bad=True)
+            Milestone(step_number, f"breaks {invariant}", short_label=invariant, is_bad=True)
         )
 
     notes = [
-        f"Step {chart.step_at(place).label} breaks {breach.invariant}: {breach.sentence}."
-        for place, breach in chart.breaches
+        f"Step {chart.step_at(index).label} breaks {violation.invariant}: {violation.sentence}."
+        for index, violation in chart.breaches
     ]
     description = " ".join([_summary(chart), *notes])
     return picture.document(title, notes, description)
@@ -82,19 +88,23 @@ def _summary(chart: Chart) -> str:
 
 
 def _add_notes(
-    picture: Picture, chart: Chart, step_of: list[int], saved: set[tuple[str, int]]
+    picture: Picture, chart: Chart, step_of: list[int], saved_at: set[tuple[str, int]]
 ) -> None:
-    """Add a mark for each note, and an outage from each crash to the next restart."""
+    """Add a mark for each note, and an outage from each crash to the next restart.
+
+    `step_of` maps an event's index to its step number. `saved_at` holds the node and the step of
+    each completed disk write.
+    """
     open_outages: dict[str, int] = {}  # for each node that is down, an index into `outages`
     for note in chart.notes:
         node = note.node_id
         step = step_of[note.place]
-        saves = (node, step) in saved
+        saves = (node, step) in saved_at
         mark = PictureMark(node, step, note.text, note.kind, saves=saves, tooltip=note.full)
         picture.marks.append(mark)
         if note.kind == "crash" and node not in open_outages:
             open_outages[node] = len(picture.outages)
-            picture.outages.append((node, step, None))
+            picture.outages.append((node, step, None))  # None: it has not restarted yet
         elif note.kind == "restart" and node in open_outages:
             index = open_outages.pop(node)
             _, crashed_at, _ = picture.outages[index]
@@ -102,16 +112,21 @@ def _add_notes(
 
 
 def _add_arrows(
-    picture: Picture, chart: Chart, step_of: list[int], saved: set[tuple[str, int]]
+    picture: Picture, chart: Chart, step_of: list[int], saved_at: set[tuple[str, int]]
 ) -> None:
-    """Add an arrow for each message, and a mark where it arrives."""
+    """Add an arrow for each message, and a mark where it arrives.
+
+    `step_of` maps an event's index to its step number. `saved_at` holds the node and the step of
+    each completed disk write.
+    """
     for number, arrow in enumerate(chart.arrows):
         message = arrow.envelope.message
         sender = arrow.envelope.sender.node_id
         recipient = arrow.envelope.recipient
         label = label_of(message)
-        if arrow.again:
+        if arrow.again:  # a duplicate delivery
             label += ", again"
+        # `left`, `arrived` and `lost` are event indexes. The last two may be None.
         start = step_of[arrow.left]
         # An arrow ends at its arrival or its loss. One that is in flight ends where it started.
         end = step_of[arrow.arrived or arrow.lost or arrow.left]
@@ -127,8 +142,8 @@ def _add_arrows(
         )
         if arrow.arrived:
             drawn = drawn._replace(fate="arrived")
-            kind = "promise" if drawn.phase == 1 else ""
-            saves = (recipient, end) in saved
+            kind = "promise" if drawn.phase == 1 else ""  # the mark's CSS class
+            saves = (recipient, end) in saved_at
             picture.marks.append(
                 PictureMark(recipient, end, label, kind, ballot=ballot_of(message), saves=saves)
             )
@@ -148,6 +163,8 @@ def _decisions(chart: Chart, step: list[int]) -> Iterator[Milestone]:
             voters.setdefault(vote.proposal, set()).add(sender.node_id)
             value = vote.proposal.value
             if value not in chosen and chart.cluster.real_quorums.has_phase2(voters[vote.proposal]):
-                short = shortened(value, 10, 1)
-                yield Milestone(step[arrow.left], f"{short} is chosen", short, bool(chosen))
+                short = shortened(value, room=10, size=1)  # at most 10 ems wide
+                is_second_value = bool(chosen)
+                label = f"{short} is chosen"
+                yield Milestone(step[arrow.left], label, short_label=short, is_bad=is_second_value)
                 chosen.add(value)
