@@ -165,7 +165,8 @@ def run_campaign(
             summary.add(tally)
             progress(summary)
             if until_failure and summary.failures:
-                # Let the chunks in flight finish: they may contain a lower failing seed.
+                # Submit no more chunks, but let those in flight finish: they may contain a lower
+                # failing seed.
                 requests.close()
     except KeyboardInterrupt:
         summary.interrupted = True
@@ -173,7 +174,7 @@ def run_campaign(
         if not summary.runs:
             raise
         summary.interrupted = True
-        summary.lost = str(error)
+        summary.lost = str(error)  # why the workers were lost
     if until_failure:
         del summary.failures[1:]  # keep only the first failure
     return summary
@@ -231,6 +232,7 @@ def dask_workers(address: str) -> Generator[tuple[Executor, int]]:
             remedy = f"start one with `dask worker {address}`"
             raise FaultError(f"the scheduler at {address} has no workers: {remedy}") from error
         campaign_ended = Event()
+        # Close the client if all workers disappear, so that the campaign does not wait forever.
         Thread(target=_close_without_workers, args=[client, campaign_ended], daemon=True).start()
         try:
             # With `pure=False`, Dask runs every task instead of reusing an identical one's result.
@@ -265,21 +267,30 @@ def answer(request: str) -> str:
             f"this worker supports campaign format version {VERSION}, but got version "
             f"{task.version}: install the same version of plain-paxos on all hosts"
         )
-    options = make_options(task.fewest, task.most, task.faults, task.kind, task.breaks, task.own)
+    options = make_options(
+        fewest=task.fewest,  # the range of cluster sizes
+        most=task.most,
+        faults=task.faults,
+        kind=task.kind,
+        rule=task.breaks,  # the rule to break on purpose, if any
+        own=task.own,  # the user's replacements for library classes, if any
+    )
     tally = Tally()
     for seed in range(task.first, task.first + task.count):
         outcome = simulate(seed, options)
         run_tally = Tally(
-            runs=1, effects=outcome.effects, busiest=outcome.effects, slowest=outcome.took
+            runs=1,
+            effects=outcome.effects,
+            busiest=outcome.effects,  # the most effects in any one run
+            slowest=outcome.took,  # the time to reach each liveness goal
         )
         # A tally counts runs, so each invariant or fault counts at most once per run.
         run_tally.reached = dict.fromkeys(outcome.reached, 1)
         run_tally.happened = {fault.label: 1 for fault, times in outcome.happened.items() if times}
-        if outcome.broken is not None:
-            sentence = outcome.broken.sentence[:MAX_SENTENCE]
-            run_tally.failures = [
-                Failure(seed, outcome.broken.invariant, sentence, outcome.effects)
-            ]
+        violation = outcome.broken
+        if violation is not None:
+            sentence = violation.sentence[:MAX_SENTENCE]
+            run_tally.failures = [Failure(seed, violation.invariant, sentence, outcome.effects)]
         tally.add(run_tally)
     return msgspec.json.encode(tally).decode()
 

@@ -49,10 +49,13 @@ class CheckedStage(Stage):
         self.checker = checker_class(self, self.leaders, verdicts)
         self._listen = listen
         self._observers = defaultdict[type, list[Callable[..., object]]](list)
+        """For each event type, the `on_...` methods that subscribe to it."""
+
         for observer in (self.leaders, *self.checker.observers, *observers):
             observer_class: type = type(observer)
             for event_type, method_name in _subscriptions(observer_class):
                 self._observers[event_type].append(getattr(observer, method_name))
+        # This comes last because it starts the nodes, which already emit events.
         super().__init__(self.nodes, self._report)
 
     def _report(self, event: TraceEvent) -> None:

@@ -106,11 +106,16 @@ class Leaders:
         return [n for n, node in self._nodes.items() if NO_PROPOSAL != node.ballot < id]
 
     def check(self, node_id: str, quorums: Quorums, deadline: float | None, timeout: float) -> None:
-        """Check a node after a command. `timeout` is its election timeout, which may adapt."""
+        """Check, after a command, that a node leads only if it could get a value chosen.
+
+        `deadline` is when the node's next tick is due, or None if no tick can excuse it. `timeout`
+        is its current election timeout, which may adapt. `self._window` is the configured one.
+        """
         leading = self._nodes[node_id]
         node_now = self._reading(node_id)  # the time on the node's own clock
         if leading.ballot == NO_PROPOSAL:
             return  # the node does not lead
+        # Allow the longest timeout that the node has had with this ballot, up to a cap.
         leading.timeout = max(leading.timeout, min(timeout, MAX_TIMEOUT_WINDOWS * self._window))
         if leading.quorums is not quorums and leading.quorums != quorums:
             leading.quorums = quorums
@@ -119,16 +124,27 @@ class Leaders:
             return  # it will step down at its next tick
         persist_began = self._persist_began(node_id)
         subject = f"{node_id} leads with {leading.ballot}"
-        # A leader must step down if its disk hangs, or if no quorum answers it.
+
+        # A leader must step down if its disk hangs. A persist gets extra time after earlier slow
+        # ones (`disk_lag`), and for large values (`bulk_time`).
         max_persist_time = self._window + leading.disk_lag + self.bulk_time
         if persist_began is not None and persist_began + max_persist_time <= node_now:
             sentence = f"{subject}, and its persist began {node_now - persist_began:.3f} s ago"
             self._verdicts.report("leader-can-commit", sentence)
-        timeout = leading.timeout
-        followers = [name for name, at in leading.answered.items() if at > node_now - timeout]
-        if leading.since + timeout <= node_now and not quorums.has_phase2(followers):
+
+        # It must also step down if no quorum answers it.
+        max_silence = leading.timeout
+        followers = [
+            name
+            for name, answered_at in leading.answered.items()
+            if answered_at > node_now - max_silence
+        ]
+        has_led_for_a_timeout = leading.since + max_silence <= node_now
+        if has_led_for_a_timeout and not quorums.has_phase2(followers):
             names = ", ".join(sorted(followers)) or "nobody"
-            sentence = f"{subject}, and within {timeout} s only {names} answered that it follows"
+            sentence = (
+                f"{subject}, and within {max_silence} s only {names} answered that it follows"
+            )
             self._verdicts.report("leader-can-commit", sentence)
 
 

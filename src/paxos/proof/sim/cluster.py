@@ -38,12 +38,15 @@ class Stage:
         self.cluster = nodes.cluster
         self._watch = watch
         self.around = Surroundings(nodes, self.cluster.breakage.perform, watch)
+        """What all servers share, such as the count of effects (inputs and I/O operations)."""
+
         self._due: list[tuple[int, Instruction]] = []
-        """The pending `amid` commands, each with the effect count at which it is due."""
+        """The commands that `amid` has postponed, with the effect count at which each is due."""
 
         self._handlers: dict[type, Callable[[Any], None]] = {}
         # Each command is performed by the method that is named after its first word.
         for command_class in KINDS:
+            # `form` is the command's syntax, such as "crash NODE ...".
             verb = command_class.form.split()[0].replace("-", "_")
             self._handlers[command_class] = getattr(self, f"_{verb}")
         self.servers: dict[str, Server] = {}
@@ -242,6 +245,7 @@ class Stage:
     # The process.
 
     def _crash(self, command: commands.Crash) -> None:
+        """Kill a node's process or cut its power, as `command.ending` specifies."""
         node_id = command.node_id
         server = self.known(command.node_id)
         ending = command.ending
@@ -252,16 +256,18 @@ class Stage:
                     f"{node_id} is up, so it is not opening its store: crash it first"
                 )
             crash = partial(server.crash_while_opening, ending, command.opening, str(command))
-            if self._opens(command, crash):
+            store_is_usable = self._opens(command, open_store=crash)
+            if store_is_usable:
                 self._watch(trace.Crashed(node_id, command.how))
             return
+        # Only a running process can be killed, but the power can be cut on a node that is down.
         if not ending.is_power_cut and not server.is_up:
             raise MisuseError(f"{node_id} is down already ({server.why_down}): restart it first")
         if ending is Ending.POWER_TORN and not server.can_be_torn:
             problem = f"nothing on the disk of {node_id} is unsynced, so nothing can be torn"
             raise MisuseError(f"{problem}: hang it, and let it save first")
-        self._begin(command).end(ending, str(command), command.step)
-        self.around.effects += 1
+        self._begin(command).end(ending, why=str(command), step=command.step)
+        self.around.effects += 1  # a crash counts as an effect
         self._watch(trace.Crashed(node_id, command.how))
 
     def _opens(self, command: OfNode, open_store: Callable[[], None]) -> bool:

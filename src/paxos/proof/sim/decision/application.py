@@ -142,8 +142,10 @@ class Application:
         """Heal part of the cluster, and run until all liveness goals are met."""
         run = self._run
         plan = self.plan
-        down = [node_id for node_id, outage in plan.unhealthy.items() if outage is Outage.DOWN]
-        run.heal(down)
+        permanently_down = [
+            node_id for node_id, outage in plan.unhealthy.items() if outage is Outage.DOWN
+        ]
+        run.heal(permanently_down)  # these nodes are not restarted
         for node_id, outage in plan.unhealthy.items():
             run.inject_permanent(node_id, outage)
         # These nodes propose new values after the faults have ended.
@@ -155,7 +157,8 @@ class Application:
         else:
             self._check_by_asking()
         if not run.verdicts.broken and not was_decided:
-            run.verdicts.reach("progress")
+            run.verdicts.reach("progress")  # coverage: the decision was completed after healing
+        # If every node is healthy, all know the decision by now, so the messages must stop.
         if not run.verdicts.broken and not plan.unhealthy:
             self._check_silence()
 
@@ -181,18 +184,21 @@ class Application:
         Other nodes could learn that ballot from nacks, but would forget it when they restart.
         """
         run = self._run
+        election_timeout = self._window
         for node_id in sorted(self._healed, key=self._promised, reverse=True):
             began = run.time.now
-            knows = partial(self.knows, node_id)
-            while not run.verdicts.broken and not knows():
-                if run.time.now >= began + WINDOWS_FOR_ONE * self._window:
+            knows_decision = partial(self.knows, node_id)
+            while not run.verdicts.broken and not knows_decision():
+                if run.time.now >= began + WINDOWS_FOR_ONE * election_timeout:
                     sentence = f"{node_id} is undecided for {WINDOWS_FOR_ONE:.0f} election timeouts"
                     run.verdicts.report("progress", sentence)
                     return
                 self._ask(node_id)
-                run.time.run_until(run.time.now + self._window / 10, knows)
-            took = (run.time.now - began) / self._window
-            run.took["answer"] = max(took, run.took.get("answer", 0.0))
+                # Pause briefly before the next attempt.
+                run.time.run_until(run.time.now + election_timeout / 10, knows_decision)
+            timeouts_taken = (run.time.now - began) / election_timeout
+            # Record the longest time that any proposer took, for the run's statistics.
+            run.took["answer"] = max(timeouts_taken, run.took.get("answer", 0.0))
 
     def _ask(self, node_id: str) -> None:
         """Let a node run one ballot for at most one election timeout.
@@ -202,15 +208,15 @@ class Application:
         """
         run = self._run
 
-        def ended() -> bool:
+        def ballot_has_ended() -> bool:
             return self.knows(node_id) or self._is_idle(node_id)
 
-        if not ended():
-            self.restart(node_id)
+        if not ballot_has_ended():
+            self.restart(node_id)  # abandons the previous ballot
         self.propose(node_id, f"last{node_id}")
         # Wait for one election timeout, with a tick after each third of it.
         for _ in range(3):
-            if run.time.run_until(run.time.now + self._window / 3, ended):
+            if run.time.run_until(run.time.now + self._window / 3, ballot_has_ended):
                 return
             run.tick(node_id)
 
@@ -241,17 +247,24 @@ class Application:
         if self._all_know():
             return True
         nodes = {node_id: self._run.node(node_id) for node_id in self.plan.cluster.node_ids}
-        heartbeats = {
+        heartbeats_by_node = {
             node_id: node.heartbeats
             for node_id, node in nodes.items()
             if isinstance(node, HeartbeatNode)
         }
         quorums = self.plan.cluster.real_quorums
-        members = [node_id for node_id in self._healed if node_id in self.plan.cluster.members]
-        for candidate in heartbeats.values():
+        healed_members = [
+            node_id for node_id in self._healed if node_id in self.plan.cluster.members
+        ]
+        for candidate in heartbeats_by_node.values():
             if not candidate.leads:
                 continue
-            followers = [name for name in members if heartbeats[name].leader == candidate.ballot]
+            # A node's `leader` is the ballot that it follows.
+            followers = [
+                name
+                for name in healed_members
+                if heartbeats_by_node[name].leader == candidate.ballot
+            ]
             if quorums.has_phase2(followers):
                 return True
         return False
