@@ -143,6 +143,8 @@ class SimulatedFile(NamedTuple):
         """Return the file after an unsynced write at a byte offset, which may extend it."""
         if not data:
             return self
+        # Each sector, like the size, is a cell: it has the value that reads see (`cached`), and
+        # the values that a power cut could leave. A `settled` cell has nothing unsynced.
         sectors = list(self.sectors)
         end = offset + len(data)
         sectors_needed = (end + SECTOR_BYTES - 1) // SECTOR_BYTES
@@ -323,7 +325,7 @@ class DiskState(NamedTuple):
 
         The sample starts with the cases most likely to reveal a bug: none of the unsynced cells
         survives, all do, all but one do, only one does, or a prefix or suffix does. The remaining
-        cases are random, and may repeat.
+        cases are random, and may repeat. A cell is a sector, a directory entry or a file size.
         """
         unsynced_cells = [cell for cell in self._cells() if not cell.is_settled]
         if prod(len(cell.on_disk) for cell in unsynced_cells) <= at_most:

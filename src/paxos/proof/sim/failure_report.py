@@ -71,16 +71,17 @@ class Finding:
 def find(seed: int, options: SimOptions, replays: int = MAX_REPLAYS) -> Finding:
     """Rerun a failing seed, and shrink its run. Raises `MisuseError` if it does not fail."""
     outcome = simulate(seed, options)
-    broken = outcome.broken
+    violation = outcome.broken
     cluster = outcome.plan.cluster
     commands = outcome.commands
-    if broken is None:
+    if violation is None:
         raise MisuseError(f"seed {seed} violates no invariant: there is nothing to shrink")
-    failure = Failure(seed, broken.invariant, broken.sentence, outcome.effects)
+    failure = Failure(seed, violation.invariant, violation.sentence, outcome.effects)
     replay_command = replay_line(seed, options)
     # The result is None if replaying the commands alone does not reproduce the violation.
-    case = replay(cluster, commands, broken.invariant)
+    case = replay(cluster, commands, violation.invariant)
     if case is None and isinstance(options, LogSimOptions):
+        # Shrink the plan instead of the commands, and rerun the whole simulation each time.
         return _find_parts(options, failure, outcome.plan)
     if case is None:
         heading = f"It depends on timing, so these are all {len(commands)} commands"
@@ -89,15 +90,18 @@ def find(seed: int, options: SimOptions, replays: int = MAX_REPLAYS) -> Finding:
         heading = f"Shrunk from {len(commands)} commands"
         cluster = case.cluster
         commands = case.commands
-        broken = case.broken
-    text = _scenario(cluster, commands, broken, f"{heading} of: {replay_command}")
+        violation = case.broken
+    text = _scenario(cluster, commands, violation, f"{heading} of: {replay_command}")
     return Finding(
         failure, replay_command, steps=len(commands), was=len(outcome.commands), text=text
     )
 
 
 def _find_parts(options: LogSimOptions, failure: Failure, plan: LogPlan) -> Finding:
-    """Shrink a timing-dependent failure of a log by removing faults from its plan."""
+    """Shrink a timing-dependent failure of a log by removing parts from its plan.
+
+    A part is a period of network conditions, an injected fault or an administrative operation.
+    """
     kept = options.parts  # the numbers of the plan's parts, counted from 1, or None for all
     if kept is None:
         kept = tuple(range(1, len(plan.parts) + 1))
@@ -105,15 +109,15 @@ def _find_parts(options: LogSimOptions, failure: Failure, plan: LogPlan) -> Find
     chunk_size = len(kept)
     runs_left = MAX_RUNS
     while chunk_size:  # remove chunks of parts, working backward
-        # The last chunk may be partial, in which case `first` is negative.
-        for first in range(len(kept) - chunk_size, -chunk_size, -chunk_size):
+        # The chunk at the front may be partial, in which case `chunk_start` is negative.
+        for chunk_start in range(len(kept) - chunk_size, -chunk_size, -chunk_size):
             runs_left -= 1
             if runs_left <= 0:
                 break
-            fewer = kept[: max(first, 0)] + kept[first + chunk_size :]
-            broken = simulate(failure.seed, replace(options, parts=fewer)).broken
-            if broken is not None and broken.invariant == failure.invariant:
-                kept = fewer
+            candidate = kept[: max(chunk_start, 0)] + kept[chunk_start + chunk_size :]
+            violation = simulate(failure.seed, replace(options, parts=candidate)).broken
+            if violation is not None and violation.invariant == failure.invariant:
+                kept = candidate
         chunk_size //= 2
     options = replace(options, parts=kept)
     replay_command = replay_line(failure.seed, options)
@@ -121,7 +125,8 @@ def _find_parts(options: LogSimOptions, failure: Failure, plan: LogPlan) -> Find
         f"It depends on timing. Of {original_count} parts, {len(kept)} are enough: {replay_command}"
     )
     part_descriptions = [str(part)[:WIDTH] for part in draw_log_plan(failure.seed, options).parts]
-    text = _scenario(plan.cluster, (), failure, heading, *part_descriptions)
+    no_commands = ()  # the scenario only describes the parts, in its comment
+    text = _scenario(plan.cluster, no_commands, failure, heading, *part_descriptions)
     return Finding(failure, replay_command, steps=len(kept), was=original_count, text=text)
 
 
@@ -173,7 +178,7 @@ def replay(cluster: AnyCluster, commands: Sequence[Instruction], invariant: str)
 def shrink(case: Case, replays: int = MAX_REPLAYS) -> Case:
     """Return the shortest case with the same violation that `replays` attempts can find."""
 
-    def improves(cluster: AnyCluster, commands: Sequence[Instruction]) -> bool:
+    def keep_if_failing(cluster: AnyCluster, commands: Sequence[Instruction]) -> bool:
         """Replay a candidate, and keep it as `case` if it still violates the invariant."""
         nonlocal case, replays
         replays -= 1
@@ -189,19 +194,20 @@ def shrink(case: Case, replays: int = MAX_REPLAYS) -> Case:
             end = len(case.commands)
             while end > 0:
                 begin = max(0, end - chunk_size)
-                improves(case.cluster, case.commands[:begin] + case.commands[end:])
+                keep_if_failing(case.cluster, case.commands[:begin] + case.commands[end:])
                 end = min(begin, len(case.commands))
             chunk_size //= 2
         for node_id in reversed(case.cluster.node_ids):  # remove nodes, with their commands
-            rest = [command for command in case.commands if node_id not in command.about]
+            other_commands = [command for command in case.commands if node_id not in command.about]
+            # Take the first of the smaller clusters that still fails.
             for cluster in _without(case.cluster, node_id):
-                if improves(cluster, rest):
+                if keep_if_failing(cluster, other_commands):
                     break
         for index, command in enumerate(case.commands):  # turn crashes into plain kills
             if isinstance(command, Crash) and command.ending is not Ending.KILL_WRITTEN:
                 kill = replace(command, ending=Ending.KILL_WRITTEN, step=None)
                 simpler = (*case.commands[:index], kill, *case.commands[index + 1 :])
-                improves(case.cluster, simpler)
+                keep_if_failing(case.cluster, simpler)
     return case
 
 

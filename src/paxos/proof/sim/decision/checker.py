@@ -121,12 +121,13 @@ class FactChecker:
         for invariant in invariants:
             if not invariant.judges(fact):
                 continue
-            sentence = invariant.broken_by(moment)
-            if sentence and trace.Broke(invariant.id, sentence) not in already_reported:
-                verdicts.report(invariant.id, sentence)
+            violation = invariant.broken_by(moment)  # a description, if there is one
+            if violation and trace.Broke(invariant.id, violation) not in already_reported:
+                verdicts.report(invariant.id, violation)
+            # For coverage, record the first fact that really exercises the invariant.
             if invariant.id not in verdicts.reached and invariant.reached_by(moment):
                 verdicts.reach(invariant.id)
-        self._facts[fact] = None
+        self._facts[fact] = None  # the dict serves as an ordered set
 
 
 def _fact_in(event: trace.TraceEvent) -> Fact | None:

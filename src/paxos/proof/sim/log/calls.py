@@ -75,13 +75,17 @@ class Calls:
         callback: Callable[[LogReply], None] = ignore,
         connection: int = 0,
     ) -> None:
-        """Send a call to a node. `callback` receives the reply, if there is one."""
+        """Send a call to a node. `callback` receives the reply, if there is one.
+
+        `connection` is the number of the client connection that carries the call.
+        """
         if self._run.process(node_id) is None:
             return
         if self.time.waits(node_id, self.ask, node_id, call, callback, connection):
             return  # the node is paused, and the call is repeated when it resumes
-        # Commands carry no call numbers, so the reply gets its number back here.
         number = call.number
+        # `CallNode` is a scenario command, which carries no call number. So the call is sent with
+        # the number 0, and its reply gets the original number back here.
         self._next_callback = lambda reply: callback(replace(reply, number=number))
         # The node collects calls for `plan.turn` seconds. The first call starts that turn.
         if node_id not in self._batching:
@@ -143,12 +147,13 @@ class ClientTransport:
         self._profile = profile or calls.plan.profile
         addresses = {node_id: node_id for node_id in members}  # a node's ID is also its address
         caller_class = calls.plan.cluster.breakage.part(Caller)  # `Caller`, or a mutant of it
+        first_node = rng.choice(members)
         self._caller = caller_class(
-            addresses, rng.choice(members), pinned=False, silence=self._profile.silence, rng=rng
+            addresses, first_node, pinned=False, silence=self._profile.silence, rng=rng
         )
         self._callbacks: dict[PendingOperation, Action | None] = {}
         self._connection: ClientConnection | None = None
-        self._wakes_at = math.inf
+        self._wakes_at = math.inf  # when the earliest timer fires
         self._is_closed = False
         self._cluster_id = ""
         """The cluster ID that this client has pinned. Only nodes that know it serve the client."""
@@ -200,22 +205,23 @@ class ClientTransport:
             return
         now = self._time.now
         caller = self._caller
-        ready = caller.ready(now)
-        if ready.hang_up:
+        actions = caller.ready(now)
+        if actions.hang_up:
             self._connection = None
-        if ready.connect is not None:
-            self._put_soon(self._connect, ready.connect)
-        if ready.send and not self._cluster_id:
-            self._identify()
-        for call in ready.send:
+        if actions.connect is not None:
+            self._put_soon(self._connect, actions.connect)
+        if actions.send and not self._cluster_id:
+            self._identify()  # ask the node for its cluster ID
+        for call in actions.send:
             self._send(call)
-        for operation in ready.ended:
+        for operation in actions.ended:
             self._end(operation)
+        # Set a timer, unless one will already fire by the deadline.
         if now < caller.deadline < self._wakes_at:
             self._wakes_at = caller.deadline
             # Use the next whole microsecond, so that the timer never fires early.
-            at = math.floor(caller.deadline * 1e6 + 1) / 1e6
-            self._time.put(at, self._wake)
+            wake_time = math.floor(caller.deadline * 1e6 + 1) / 1e6
+            self._time.put(wake_time, self._wake)
 
     def _wake(self) -> None:
         self._wakes_at = math.inf
@@ -263,16 +269,17 @@ class ClientTransport:
         if connection is None:
             return
         if self._rng.random() < self._profile.loss:
-            self._put_soon(self._lost, connection)
+            self._put_soon(self._lost, connection)  # the connection breaks
             return
 
         def send_reply(reply: LogReply) -> None:
             if isinstance(reply, Answered) and self._rng.random() < self._profile.unread:
-                reply = Unclear(reply.number)
+                reply = Unclear(reply.number)  # the client was too slow to read the answer
             self._travel(connection, _TO_CLIENT, self._on_reply, connection, reply)
 
         def arrive() -> None:
             node_id = connection.node_id
+            # `run_of` identifies the node's current process.
             if connection.is_rejected or self._calls.run_of(node_id) != connection.process:
                 return  # rejected, or the process that accepted the connection is gone
             self._calls.ask(node_id, call, send_reply, connection.number)

@@ -68,6 +68,7 @@ class LogChecker(Checker):
         self._cluster = cast("LogCluster", stage.nodes.cluster)
         self.witness = Witness(self._cluster.initial, self._cluster.window, self._report_violation)
         if self._cluster.full_size:
+            # A real server's limits allow large values, so a persist may take longer.
             leaders.bulk_time = MAX_LAG * self._cluster.timing.window
         self.ledger = Ledger(verdicts)
         self.observers = [self, self.ledger]
@@ -88,7 +89,7 @@ class LogChecker(Checker):
         """Whether any disk was corrupted or replaced with a stale copy."""
 
         self._from_stale: dict[int, AnyEnvelope] = {}
-        """The undelivered messages of those nodes, by `id()`."""
+        """The undelivered messages of the nodes in `_stale`, by `id()`."""
 
         self._saved_below = defaultdict[str, int](int)
         """The highest `chosen_below` that each node has ever had on disk."""
@@ -231,7 +232,10 @@ class LogChecker(Checker):
         self.waiting[question] = self._stage.now, self.ledger.applied_below, rounds
 
     def on_replied(self, replied: trace.Replied[calls.LogCall, calls.LogReply]) -> None:
-        """Check a node's reply to a client call."""
+        """Check a node's reply to a client call.
+
+        `report` records a violation of an invariant, and `reach` that the run has exercised it.
+        """
         question = replied.question
         reply = replied.reply
         node_id = question.node_id
@@ -245,10 +249,11 @@ class LogChecker(Checker):
             case calls.Ask(query=query, stale=False), calls.Answered() if query.startswith(WATCHED):
                 pass  # a long poll's reply does not say which slots it reflects
             case calls.Ask(stale=False), calls.Answered(_, outcome):
+                # A query's `sequence` says how many slots its answer reflects.
                 self.ledger.read(node_id, outcome.sequence, applied_below_at_call)
                 service = service_of(self._stage.servers[node_id])
                 if service is None or not service.leads:
-                    self._verdicts.reach("reads-are-fresh")
+                    self._verdicts.reach("reads-are-fresh")  # answered by a node that does not lead
                 elif self._cluster.lease and service.node.reads.last_round == rounds_at_call:
                     self._verdicts.reach("leases-hold")  # answered without a new read round
             case _, calls.Unclear():
@@ -291,6 +296,7 @@ class Ledger:
         self.asked: Counter[bytes] = Counter()
         """How often each command was submitted to a node."""
 
+        # How often each command was refused by a node, and how often it was chosen in a slot.
         self._refused: Counter[bytes] = Counter()
         self._chosen: Counter[bytes] = Counter()
         self._digests = trace.Values[int, bytes]()
@@ -319,6 +325,7 @@ class Ledger:
             self.applied_below = slot + 1
             if isinstance(entry, Commands):
                 self._check_first_application(slot, entry, applied.outcomes)
+        # Nodes that have applied the same number of slots must have the same digest.
         first_digest = self._digests.setdefault(slot + 1, applied.digest)
         if first_digest != applied.digest:
             difference = f"with another outcome than the first node that did: {applied.outcomes}"
@@ -360,8 +367,9 @@ class Ledger:
             if self.asked[data] or not isinstance(decode_request(data), ActivateVersion):
                 self._chosen[data] += 1
                 self._check_count(data)
+        # Each request of a session may be applied in only one slot.
         for index, outcome in enumerate(outcomes):
-            if outcome.repeated:
+            if outcome.repeated:  # a retry that its session recognized, and did not apply again
                 self._verdicts.reach("exactly-once")
             elif outcome.verdict is Verdict.ANSWERED and outcome.session is not None:
                 request = outcome.session, outcome.sequence

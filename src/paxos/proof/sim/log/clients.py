@@ -46,6 +46,8 @@ class SimulatedClient:
         """Whether the client has stopped issuing new operations."""
 
         self.answers = 0
+        """How many of the client's operations have succeeded."""
+
         self.line = ClientTransport(calls, rng)
         self._rng = rng
         self._time = calls.time
@@ -54,11 +56,12 @@ class SimulatedClient:
         self._lanes = [f"{self.prefix}{number}.{lane}.0" for lane in range(self._profile.pipeline)]
         """The client's process names in the history that have no operation in flight.
 
-        Each name has the form `CLIENT.LANE.GENERATION`.
+        Each name has the form `CLIENT.LANE.GENERATION`. A lane runs one operation at a time, and
+        its generation increases after each operation whose outcome is unknown.
         """
 
         self._values = (f"{'abcdefgh'[number]}{serial}" for serial in count(1))
-        """An endless supply of values that no other client writes."""
+        """An endless supply of values that no other client writes: its own letter and a number."""
 
         self._seen: dict[str, str | None] = {}
         """The last value that this client saw for each key, so that a cas can succeed."""
@@ -76,7 +79,11 @@ class SimulatedClient:
     def _invoke(
         self, model: str, event: Event, operation: PendingOperation, read: Callable[[Outcome], Seen]
     ) -> None:
-        """Start an operation, and record its invocation `event` and its completion."""
+        """Start an operation, and record its invocation `event` and its completion.
+
+        Both go into the history of `model`. `read` converts an answer to the completion's status
+        and value.
+        """
 
         def ended() -> None:
             # The status "fail" means no effect, and "info" means that the outcome is unknown.
@@ -88,13 +95,13 @@ class SimulatedClient:
                 value = UNSET
             if status == "ok":
                 self.answers += 1
-                self._time.changes += 1
+                self._time.changes += 1  # makes `run_until` test its condition again
             self._histories.events[model].append(Event(process, status, value=value))
             next_process = str(process)
             if status == "info":  # the operation may still take effect, so use a new process name
                 lane, _, generation = next_process.rpartition(".")
                 next_process = f"{lane}.{int(generation) + 1}"
-            self._lanes.append(next_process)
+            self._lanes.append(next_process)  # free for the next operation
 
         self._histories.invoke(model, event, operation)
         self.line.begin(operation, ended)
@@ -117,6 +124,7 @@ class KeyValueClient(SimulatedClient):
         ask = encode_ask(KeyValueAsk(verb, key, value, expected))
 
         def read(outcome: Outcome) -> Seen:
+            """Return the completion's status and value, and remember what the key holds."""
             if verb == "fail" and outcome.verdict is Verdict.REJECTED:
                 self._time.happened[Fault.BAD_COMMAND] += 1
                 return "fail", UNSET  # its value must never become visible
@@ -133,6 +141,7 @@ class KeyValueClient(SimulatedClient):
         recorded_verb = "put" if verb == "fail" else verb
         argument = (expected, value) if verb == "cas" else (value or UNSET)
         event = Event(process, "invoke", recorded_verb, key, argument)
+        # Some gets bypass the log as queries. The others are logged like writes.
         is_query = verb == "get" and rng.random() < profile.reads
         self._invoke("kv", event, _operation(ask, is_query), read)
 
@@ -185,9 +194,10 @@ class SimulatedObjectClient(SimulatedClient):
         self._invoke(task.model, event, operation_of(task.call), read)
 
     def _draw_dict_task(self) -> Task:
-        """Draw an operation on one of the two keys of the shared dict."""
+        """Draw an operation on one of the two keys of the shared dict, for the "kv" history."""
         key = f"k{self._rng.randrange(2)}"
-        history_key = f"{DICT[0]}/{key}"
+        dict_name, _ = DICT
+        history_key = f"{dict_name}/{key}"
         encoded_key = _encode(key)
         last_seen = self._seen.get(key)
         match self._rng.choice(("get", "get", "put", "cas", "delete")):
@@ -197,22 +207,27 @@ class SimulatedObjectClient(SimulatedClient):
                     self._seen[key] = _text(answer)
                     return self._seen[key]
 
-                return Task(
-                    "kv", "get", history_key, UNSET, Objects.get.call(*DICT, encoded_key), read
-                )
+                get_call = Objects.get.call(*DICT, encoded_key)
+                return Task("kv", "get", history_key, value=UNSET, call=get_call, read=read)
             case "put":
                 item = next(self._values)
-                call = Objects.put.call(*DICT, encoded_key, _encode(item))
-                return Task("kv", "put", history_key, item, call)
+                put_call = Objects.put.call(*DICT, encoded_key, _encode(item))
+                return Task("kv", "put", history_key, value=item, call=put_call)
             case "cas":
                 item = next(self._values)
                 expected = None if last_seen is None else _encode(last_seen)
                 cas_call = Objects.replace.call(*DICT, encoded_key, expected, _encode(item))
-                return Task("kv", "cas", history_key, (last_seen, item), cas_call, _only_false)
-            case _:
                 return Task(
-                    "kv", "delete", history_key, UNSET, Objects.remove.call(*DICT, encoded_key)
+                    "kv",
+                    "cas",
+                    history_key,
+                    value=(last_seen, item),
+                    call=cas_call,
+                    read=_only_false,
                 )
+            case _:
+                remove_call = Objects.remove.call(*DICT, encoded_key)
+                return Task("kv", "delete", history_key, value=UNSET, call=remove_call)
 
     def _draw_counter_task(self) -> Task:
         name, _ = COUNTER

@@ -181,6 +181,7 @@ def words_of_call(call: LogCall) -> list[str]:
             words = ["members", *map(_name, members)]
             if phase1 or phase2:
                 words += [f"phase1={phase1}", f"phase2={phase2}"]
+            # In a scenario, a change is forced unless it asks for the check.
             if not isinstance(call, calls.ForceMembers):
                 words.append("check=quorum")
             if instead_of:
@@ -237,6 +238,7 @@ def _parse_call(words: Sequence[str]) -> LogCall:
             return calls.AskToActivate(number=0, version=int(version))
         case ["status", *_]:
             return calls.AskLogStatus(number=0)
+        # The next three are submitted as requests, which go through the log.
         case ["open", number, *_]:
             return _submit(sessions.OpenSession(int(number)))
         case ["close", session, *_]:
@@ -262,9 +264,13 @@ def _submit(request: sessions.Request) -> LogCall:
 
 
 def _parse_ask(words: Sequence[str]) -> LogCall:
-    """Parse `OPERATION KEY [VALUE ...] [stale] [in SESSION SEQUENCE BELOW]`."""
+    """Parse `OPERATION KEY [VALUE ...] [stale] [in SESSION SEQUENCE BELOW]`.
+
+    The words after `in` are fields of a `ClientRequest`. A read without them is a query, and
+    everything else is submitted to the log.
+    """
     session_words: Sequence[str] = ()
-    if len(words) > 4 and words[-4] == "in":
+    if len(words) > 4 and words[-4] == "in":  # ends with `in SESSION SEQUENCE BELOW`
         session_words = words[-3:]
         words = words[:-4]
     is_read = words[0] in ("get", "look")
@@ -282,7 +288,7 @@ def _parse_ask(words: Sequence[str]) -> LogCall:
         payload = encode_ask(KeyValueAsk(operation, key, *arguments))
     if is_read and not session_words:
         return calls.Ask(number=0, query=payload, stale=is_stale)
-    session, sequence, below = session_words or (NONE, "0", "0")
+    session, sequence, below = session_words or (NONE, "0", "0")  # by default, no session
     session_id = None if session == NONE else _session(session)
     return _submit(sessions.ClientRequest(session_id, int(sequence), int(below), payload))
 

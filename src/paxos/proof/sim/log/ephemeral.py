@@ -122,22 +122,26 @@ class EphemeralKeys(Activity):
             self.verdicts.reach(self.claim)
 
     def _follow(self, call: AppliedCall) -> None:
-        """Update the model if the call has written or removed one of `KEYS`."""
-        name, arguments, outcome = call
-        if name not in {"put", "remove", "put_under", "put_again"}:
+        """Update the model if the call has written or removed one of `KEYS`.
+
+        `put_under` sets a key that is removed when a lease ends. `put_again` restores such a key
+        under a new lease.
+        """
+        method, arguments, outcome = call
+        if method not in {"put", "remove", "put_under", "put_again"}:
             return
-        _dict_name, _kind, key, *rest = arguments
+        _dict_name, _kind, key, *other_arguments = arguments
         if key not in KEYS:
             return
         result = msgpack.decode(outcome.answer)
-        if name == "put":
-            value = rest[0]
+        if method == "put":
+            value = other_arguments[0]
             self._written[key] = Stored(value, lease=None)
-        elif name == "remove" and result:
+        elif method == "remove" and result:
             self._written[key] = Stored(value=None, lease=None)
         elif result:  # a `put_under` or `put_again` that took effect
-            value, lease = rest[:2]
-            if name == "put_again":
+            value, lease = other_arguments[:2]
+            if method == "put_again":
                 self._check_restore(key, value)
             self._written[key] = Stored(value, lease)
             self._applied.add(value)

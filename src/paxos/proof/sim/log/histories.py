@@ -56,25 +56,25 @@ def flaw_in_order(
     `positions` says where each operation took effect, by the line of its invocation.
     """
     unmatched_positions = dict(positions)
+    # Each applied operation, after its sort keys: its position, and the line of its invocation.
     ordered = list[tuple[Position, int, Operation]]()
     for operation in operations:
         if operation.invoked in positions:
-            ordered.append(
-                (unmatched_positions.pop(operation.invoked), operation.invoked, operation)
-            )
+            position = unmatched_positions.pop(operation.invoked)
+            ordered.append((position, operation.invoked, operation))
         elif operation.known:  # the client saw its outcome
             return f"{_describe(operation)} was acknowledged, but never applied"
-    if unmatched_positions:
+    if unmatched_positions:  # `operations` omits those that were reported as failed
         line = next(iter(unmatched_positions))
         slot, _ = unmatched_positions[line]
         return f"the operation of line {line} was reported as failed, but applied in slot {slot}"
-    states: dict[object, State] = {}
-    last_invoked: Operation | None = None
+    states: dict[object, State] = {}  # by partition of the model, such as a key
+    last_invoked: Operation | None = None  # of the operations checked so far
     # In log order, check each operation against real time, and then against the model.
     for (slot, _), _, operation in sorted(ordered):
         if last_invoked is None or operation.invoked > last_invoked.invoked:
             last_invoked = operation
-        elif operation.due < last_invoked.invoked:
+        elif operation.due < last_invoked.invoked:  # it returned before that one began
             return (
                 f"{_describe(operation)} took effect after {_describe(last_invoked)}, a later call"
             )

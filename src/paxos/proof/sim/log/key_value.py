@@ -66,7 +66,7 @@ def carry_out(values: dict[str, str], ask: KeyValueAsk) -> str | bool | None:
             if before == expected:
                 values[key] = value or ""
             return before == expected
-        case "fail":
+        case "fail":  # a deliberately bad command, whose write must never become visible
             values[key] = value or ""
             raise ArithmeticError("this command fails halfway through")
         case _:
@@ -159,16 +159,17 @@ def machine_of(
 
 @lru_cache
 def _with_objects(
-    own: type[RecordMachine], objects: type[Objects], changes: int, *, is_checked: bool
+    own_machine: type[RecordMachine], objects: type[Objects], changes: int, *, is_checked: bool
 ) -> type[Any]:
     """Return a state machine with objects enabled from slot 0, as in a newly created log.
 
     `changes` is how many changes are retained for watchers, or 0 for the default. With
-    `is_checked`, the objects trust none of their methods.
+    `is_checked`, the objects trust none of their methods. The result combines `own_machine` and
+    `objects`, and exposes the `values` of the former.
     """
-    combined: Any = with_objects(own)
+    combined: Any = with_objects(own_machine)
     settings: dict[str, object] = {}
-    if changes:
+    if changes:  # also make result pages small, so that short runs need several
         settings |= {"max_changes": changes, "page_items": 2, "page_bytes": 200}
     if is_checked:
         settings["_trusted_methods"] = frozenset[str]()

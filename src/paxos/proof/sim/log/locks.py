@@ -72,8 +72,8 @@ class LockChecker(ClockObserver):
         """For each lock, the highest exclusive token with which the log has accepted a write."""
 
     def enters(self, holding: Holding) -> None:
-        """Check a process that has just acquired a lock."""
-        self._time.changes += 1
+        """Check a process that has just acquired a lock: its token, and mutual exclusion."""
+        self._time.changes += 1  # makes `run_until` test its condition again
         lock = holding.lock
         token = holding.token
         first_grant = self._tokens.setdefault(token, holding)
@@ -87,9 +87,11 @@ class LockChecker(ClockObserver):
         reliable = [other for other in others if self._may_rely_on(other)]
         rivals = [other for other in reliable if other.token < token_bound]
         simultaneous = [holding, *rivals]
+        # `limit` is how many holders may share the lock. The strictest one applies.
         if len(simultaneous) > min(holder.limit for holder in simultaneous):
             tokens = " and ".join(f"token {holder.token}" for holder in simultaneous)
             self._verdicts.report("locks-exclude", f"{lock!r} is held with {tokens}")
+        # For coverage: this is not the first grant of the run, and the lock was free.
         if len(self._tokens) > 1 and not others:
             self._verdicts.reach("locks-exclude")
         self._holders_by_lock[lock] = [*others, holding]

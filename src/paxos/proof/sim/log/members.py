@@ -98,13 +98,16 @@ class Administrator:
     # Changes.
 
     def act(self, what: str) -> None:
-        """Request the change named `what`, if any node is up."""
+        """Request the change named `what`, if any node is up. See `Turn.what` for the names."""
         rng = self._rng
-        up = [node_id for node_id in self._plan.node_ids if self._run.process(node_id) is not None]
+        running_nodes = [
+            node_id for node_id in self._plan.node_ids if self._run.process(node_id) is not None
+        ]
+        # Usually ask the latest leader, and otherwise any running node.
         leader = self._run.stage.leaders.newest if rng.random() < 0.9 else None
-        if not up:
+        if not running_nodes:
             return
-        node_id = leader or rng.choice(up)
+        node_id = leader or rng.choice(running_nodes)
         node = self._run.node(node_id)
         if what in PUT_BACK:
             # Restore stale data directories: one for the first name in `PUT_BACK`, or else two.
@@ -120,7 +123,7 @@ class Administrator:
             self._ask(node_id, calls.AskToActivate(number=0, version=version))
             request = encode_request(ActivateVersion(version, number=0))
             self._ask(node_id, calls.Submit(number=0, request=request))
-        elif what == "several":
+        elif what == "several":  # overlapping changes, each to a random set of members
             for _ in range(rng.randint(2, 3)):
                 self._change(node_id, "shuffle")
         else:
@@ -131,25 +134,28 @@ class Administrator:
         node = self._run.node(node_id)
         if node is None:
             return
+        # Build on the last change that is still in progress at this node, if there is one.
         configurations = [node.log.configurations.newest, *node.log.open_changes]
         latest: Configuration = configurations[-1]
-        names = self._draw([member.node_id for member in latest.members], change)
-        if not names:
+        node_ids = self._draw([member.node_id for member in latest.members], change)
+        if not node_ids:
             return
-        total = len(names)
+        member_count = len(node_ids)
+        # The quorum sizes, where 0 means a majority.
         phase1 = 0
         phase2 = 0
         if self._rng.random() < 0.2:  # flexible quorums, with sizes that make them intersect
-            phase1 = self._rng.randint(1, total)
-            phase2 = self._rng.randint(total + 1 - phase1, total)
+            phase1 = self._rng.randint(1, member_count)
+            phase2 = self._rng.randint(member_count + 1 - phase1, member_count)
         servers = self._run.stage.servers
         # Each member is a node ID, an incarnation and an empty address.
         member_fields = tuple(
-            (name, servers[name].identity.incarnation, "") for name in sorted(names)
+            (member_id, servers[member_id].identity.incarnation, "")
+            for member_id in sorted(node_ids)
         )
-        wanted = [Member(*member) for member in member_fields]
+        new_members = [Member(*member) for member in member_fields]
         try:
-            configuration = latest.with_members(wanted, phase1=phase1, phase2=phase2)
+            configuration = latest.with_members(new_members, phase1=phase1, phase2=phase2)
         except MisuseError:
             return
         if self.runs_a_stale_node or not self.leaves_quorum(configuration):
@@ -167,17 +173,18 @@ class Administrator:
     def _draw(self, members: list[str], change: str) -> list[str]:
         """Return the members after a random change of this kind, or [] if it is impossible."""
         rng = self._rng
+        # A lost node no longer has its own disk. Lost members are the first to be removed.
         available = [name for name in self._plan.node_ids if name not in self._run.lost]
         spares = [name for name in available if name not in members]
-        lost = [name for name in members if name not in available]
+        lost_members = [name for name in members if name not in available]
         match change:
             case "add" if spares and len(members) < MAX_MEMBERS:
                 return [*members, rng.choice(spares)]
             case "remove" if len(members) > 1:
-                removed = rng.choice(lost or members)
+                removed = rng.choice(lost_members or members)
                 return [name for name in members if name != removed]
             case "replace" if spares:
-                removed = rng.choice(lost or members)
+                removed = rng.choice(lost_members or members)
                 remaining = [name for name in members if name != removed]
                 return [*remaining, rng.choice(spares)]
             case "renew":  # replace all members at once
@@ -211,16 +218,17 @@ class Administrator:
         """
         run = self._run
         rng = self._rng
-        is_alone = len(nodes) == 1
+        is_single_node = len(nodes) == 1
         # For each node, the backups that every other member would detect as stale.
         stale_backups = [self.noticed(node_id) for node_id in nodes]
-        damaged = run.lost | run.rotten
-        if self._nodes_on_copies or not all(stale_backups) or not damaged.isdisjoint(nodes):
+        damaged_nodes = run.lost | run.rotten
+        # No other stale copy may be in use, and each node needs a backup and an intact disk.
+        if self._nodes_on_copies or not all(stale_backups) or not damaged_nodes.isdisjoint(nodes):
             return False
-        if is_alone and not self.may_lose(nodes[0]):
+        if is_single_node and not self.may_lose(nodes[0]):
             return False
         self._nodes_on_copies = nodes
-        run.time.network.partitioned = {*permutations(nodes, 2)}
+        run.time.network.partitioned = {*permutations(nodes, 2)}  # cut the links between them
         for node_id, backups in zip(nodes, stale_backups, strict=True):
             run.do(node_id, PutBack(node_id, rng.choice(backups)))
             run.lost.add(node_id)
@@ -228,8 +236,9 @@ class Administrator:
             run.do(node_id, Restart(node_id))
         run.time.count(Fault.STALE_DATA_DIR, had_effect=self.runs_a_stale_node)
         self._reconnect(nodes)
-        resumes = rng.random() < 0.7 or not is_alone
-        run.time.put_in(rng.uniform(0.3, 2.0), self._end_copies, nodes, resumes)
+        # Later, shut the copies down. A single node sometimes stays lost for good.
+        resumes_from_own_directory = rng.random() < 0.7 or not is_single_node
+        run.time.put_in(rng.uniform(0.3, 2.0), self._end_copies, nodes, resumes_from_own_directory)
         return True
 
     def _reconnect(self, nodes: Sequence[str]) -> None:

@@ -37,7 +37,10 @@ class LogNarrator(Narrator):
         self._refusals: set[CopyRefused] = set()
 
     def __call__(self, event: object) -> None:
-        """Record an event."""
+        """Turn an event into transcript lines.
+
+        The lines for replies wait in `_results`, so that they follow the events that explain them.
+        """
         match event:
             case trace.Arrived(envelope) if envelope.sender.node_id != envelope.recipient:
                 self._arrival = _text_of_message(envelope.message)
@@ -48,11 +51,11 @@ class LogNarrator(Narrator):
                 if self._has_explained:  # an event has followed the pending replies: print them
                     self._end_answers()
                 self._results.append(_text_of_answer(event))
-            case trace.Told(node_id, log_event):
+            case trace.Told(node_id, log_event):  # a node reports an event of its log
                 self._has_explained = bool(self._results)
                 text = _text_of_event(node_id, cast("LogEvent[bytes]", log_event))
                 self._lines += text.splitlines()
-            case _ if type(event) in _LINES:
+            case _ if type(event) in _LINES:  # any other event that has a formatter
                 self._end_answers()
                 describe = _LINES[type(event)]
                 self._lines += describe(event).splitlines()
@@ -109,11 +112,13 @@ def _short(word: str) -> str:
 
 
 def _text_of_reply(call: calls.LogCall, reply: calls.LogReply) -> str:
+    """Describe the reply to a call in a few words."""
     match reply:
         case calls.Answered(_, outcome) if outcome.verdict is Verdict.ANSWERED:
+            # In a scenario, "look" is a query of the shared objects, and "object" is a command.
             is_object_call = words_of_call(call)[0] in ("look", "object")
             if not outcome.answer:
-                return "nothing new"
+                return "nothing new"  # a long poll whose result has not changed
             decode = msgpack.decode if is_object_call else decode_answer
             answer: object = decode(outcome.answer)
             return "done" if answer is None else _short(str(answer))

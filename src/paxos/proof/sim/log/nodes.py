@@ -164,6 +164,7 @@ class LogNodes(Nodes):
         """Yield the message, preceded by `PeerConnected` if the connection is new.
 
         As in the runtime, a node rejects a peer with a stale data directory, and notifies it.
+        Each `server.watch` records a trace event for the checker and the transcript.
         """
         sender = envelope.sender.node_id
         message = envelope.message
@@ -174,7 +175,7 @@ class LogNodes(Nodes):
                 server.watch(trace.Lost(envelope))
                 return
             server.watch(trace.Arrived(envelope))
-            if ACCUSATION in message.reason:
+            if ACCUSATION in message.reason:  # the peer says that this data directory is stale
                 process.is_refused = True
             yield outbox.RefusedByNode(sender, message.reason)
             return
@@ -191,8 +192,9 @@ class LogNodes(Nodes):
         if sender not in process.connected and service is not None:
             process.connected.add(sender)
             yield outbox.PeerConnected(sender, service.replica.machine.version)
-            if self._own.origins:
+            if self._own.origins:  # the peer announces that it supports cluster IDs
                 yield outbox.PartReceived(sender, KNOWS_ORIGINS)
+        # A `Part` is a message for the log service, as opposed to a Paxos message.
         if not isinstance(message, calls.Part):
             yield envelope
         elif message is not REPORT:  # a report carries only the disk position
@@ -207,10 +209,14 @@ class LogNodes(Nodes):
                     yield Envelope(server.identity, member.node_id, REPORT)
 
     def _refusal(self, server: Server, envelope: AnyEnvelope) -> Refusal | None:
-        """Return a refusal if the sender's data directory is known to be stale."""
+        """Return a refusal if the sender's data directory is known to be stale.
+
+        The sender's latest disk position goes to the recipient's `PeerDisks`, which raises
+        `MalformedError` if the sender's disk has gone back in time.
+        """
         disks = store_of(server).peer_disks
         sender = envelope.sender
-        if disks is None:
+        if disks is None:  # rollback detection is disabled
             return None
         service = service_of(server)
         disks.is_member = service is not None and service.node.log.is_member
@@ -240,9 +246,11 @@ class LogMemory:
     def __init__(
         self, cluster: LogCluster, identity: Identity, disk: SimulatedDisk, run: int
     ) -> None:
+        """Open a node's store. `run` is a unique number for the process that opens it."""
         self.cluster = cluster
         self.identity = identity
         self._run = run
+        # `breakage` substitutes deliberately broken classes, if this run has any.
         breakage = cluster.breakage
         node_id = identity.node_id
         store = open_log_store(
@@ -256,12 +264,12 @@ class LogMemory:
         self.peer_disks: PeerDisks | None = None
         """The peers' disk positions, if rollback detection is enabled."""
 
-        if cluster.notes:
+        if cluster.notes:  # the interval for saving the peers' positions in the store's note
             own_identity = node_id, identity.incarnation
             self.peer_disks = breakage.part(PeerDisks)(
                 store.note(), own_identity, interval=cluster.notes
             )
-            if cluster.lineages:
+            if cluster.lineages:  # record this run in the history of the data directory
                 self._start_run(self.peer_disks)
 
     def _start_run(self, disks: PeerDisks) -> None:
@@ -293,8 +301,8 @@ class LogMemory:
         sizes = sizes_of(cluster)
         # `breakage.part` returns the given class, or the mutant that replaces it in this run.
         replica_class: Any = breakage.part(Replica[KeyValueMachine])
-        # Node B trusts no method of the objects. Replicas are compared, so a method that the
-        # others trust wrongly shows up as a difference.
+        # The shared objects skip some checks for their trusted methods, except on node B. Replicas
+        # are compared, so a method that the others trust wrongly shows up as a difference.
         is_checked = self.identity.node_id == "B"
         replica = _watched(replica_class)(
             machine_of(cluster.typed, breakage, cluster.changes, is_checked=is_checked),
@@ -317,6 +325,7 @@ class LogMemory:
             self.identity, store.state, limits=limits, timing=cluster.timing, now=now,
             lease=cluster.terms,
         )  # fmt: skip
+        # Unless the cluster is adaptive, timeouts and admission ignore the measured delays.
         adaptive_class: Any = breakage.part(LogService[KeyValueMachine])
         service_class: type[LogService[Any]] = (
             adaptive_class if cluster.adaptive else _fixed(adaptive_class)
@@ -434,6 +443,7 @@ def _draw(*seed: object) -> float:
 def _fresh_disk(
     identity: Identity, initial: Configurations, window: int, sizes: Sizes
 ) -> DiskState:
+    """Return a disk that holds a newly created log store for this node."""
     disk = SimulatedDisk()
     name = f"{identity.node_id}/{identity.incarnation}"  # hashed into a repeatable secret
     create_log_store(

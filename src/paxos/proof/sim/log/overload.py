@@ -93,6 +93,7 @@ class OverloadPhase:
         self._overload = overload
         self._rng = rng_for(plan.seed, "overload")
         self._value_time = seconds_per_value(plan.hardware, overload.value_bytes)
+        # Allow enough time to commit several values, within fixed bounds.
         timeout = max(VALUES_PER_TIMEOUT * self._value_time, MIN_TIMEOUT)
         self._timeout = min(timeout, DEFAULT_TIMEOUT)
         self._acknowledged = 0
@@ -102,10 +103,11 @@ class OverloadPhase:
         first_number = len(driver.sharing.programs)
         program_numbers = range(first_number, first_number + overload.writers + 1)
         clock_rates = (1.0,) * program_numbers.stop  # indexed by program number
+        # These processes never pause or die, and have no locks to choose from at random.
         sharing = Sharing(
             programs=len(program_numbers),
             locks=0,
-            length=self._timeout,
+            length=self._timeout,  # the lease TTL
             rates=clock_rates,
             pauses=0.0,
             deaths=0.0,

@@ -150,15 +150,16 @@ class Pipes:
             return  # the sender is paused, and flushes when it resumes
         connection.flush_at = NEVER
         while connection.pipe.writable_at <= time.now:
-            bodies = connection.queue.take(self._clock_of(sender))
-            if not bodies:
+            frames = connection.queue.take(self._clock_of(sender))
+            if not frames:  # the queue releases nothing more for now
                 self._flush_at_deadline(connection)
                 return
             latency = time.network.stream_latency(connection.link)
-            for body in bodies:
-                connection.in_flight.append(body)
-                arrival = connection.pipe.write(body, latency, time.now)
+            for frame in frames:
+                connection.in_flight.append(frame)
+                arrival = connection.pipe.write(frame, latency, time.now)
                 time.put(arrival, self._receive, connection)
+        # The kernel's buffer is full, so continue when it has room.
         self._flush_at(connection, connection.pipe.writable_at)
 
     def _flush_at_deadline(self, connection: Connection) -> None:
@@ -193,16 +194,17 @@ class Pipes:
     def _receive(self, connection: Connection) -> None:
         """Read the oldest frame in flight."""
         if not self._arrives(connection, connection.link, self._receive):
-            return
+            return  # the connection is broken, or the recipient is paused and reads later
         sender, recipient = connection.link
         reverse = self._connections.get((recipient, sender))
         if not connection.is_accepted and reverse is not None:
             # The sender has a new connection, so its earlier replies may have been lost.
             reverse.queue.allow_repeats()
-        connection.is_accepted = True
+        connection.is_accepted = True  # the recipient has read a frame from it
         reassembler = connection.reassembler
         for body in reassembler.messages([connection.in_flight.popleft()]):
             self._run.deliver(connection.envelopes[body])
+        # Tell the recipient that a promise, which spans several frames, is still arriving.
         if reassembler.is_receiving_promise and self._run.process(recipient) is not None:
             self._run.do(recipient, MovePromise(recipient))
         for body in reassembler.take_acknowledgments():

@@ -212,6 +212,7 @@ def draw_log_plan(seed: int, options: LogSimOptions, mutants: Breakage = UNBROKE
     """Generate the plan for a seed. The same seed and options always give the same plan."""
     rng = cluster_plan.rng_for(seed, "log")
     fault_probability = rng.choice((0.05, 0.2, 0.4, 0.6))
+    # Some faults have their own generator, so that they do not affect the other draws.
     separate_rngs = {fault: cluster_plan.rng_for(seed, fault.label) for fault in WITH_OWN_RNG}
     enabled: list[Fault] = []
     for fault in options.faults:
@@ -219,20 +220,21 @@ def draw_log_plan(seed: int, options: LogSimOptions, mutants: Breakage = UNBROKE
         if fault_rng.random() < fault_probability:
             enabled.append(fault)
     faults = tuple(enabled)
-    bad_commands = 0.1 if Fault.BAD_COMMAND in faults else 0.0
-    profile = _draw(ClientProfile, rng, bad_commands=bad_commands)
+    bad_command_rate = 0.1 if Fault.BAD_COMMAND in faults else 0.0
+    profile = _draw(ClientProfile, rng, bad_commands=bad_command_rate)
     cluster = _draw_cluster(rng, seed, replace(options, faults=faults), profile.clients, mutants)
+    # `instant` rounds to whole microseconds.
     duration = cluster_plan.instant(WINDOW * rng.choice((4, 8, 12)) * rng.uniform(0.5, 1.5))
     plan = LogPlan(
         seed=seed,
         cluster=cluster,
-        turn=rng.choice((0.0, 0.0001, 0.002, 0.02)),
-        hang_ups=rng.choice((0.0, 0.0, 0.001, 0.02)),
-        retires=rng.random() < 0.5,
+        turn=rng.choice((0.0, 0.0001, 0.002, 0.02)),  # seconds for which a node batches calls
+        hang_ups=rng.choice((0.0, 0.0, 0.001, 0.02)),  # chance that a message breaks a connection
+        retires=rng.random() < 0.5,  # whether removed nodes are shut down
         faults=faults,
         periods=cluster_plan.draw_periods(rng, cluster.node_ids, faults, duration, MESSAGE_TYPES),
         injections=tuple(_draw_faults(rng, cluster, faults, duration)),
-        turns=tuple(_draw_turns(rng, seed, faults, duration)),
+        turns=tuple(_draw_turns(rng, seed, faults, duration)),  # the administrator's operations
         profile=profile,
         lasts=duration,
     )
@@ -268,11 +270,12 @@ def _with_objects(rng: random.Random, plan: LogPlan) -> LogPlan:
         rates.append(rng.choice((usual_rate, usual_rate, unusual_rate)))
     sharing = _draw(Sharing, rng, rates=tuple(rates))
     stretch = STRETCH if sharing.length > 0.5 else STRETCH / 2  # `length` is the lease TTL
+    # Spread the scheduled faults and operations over the longer run.
     stretched_parts = [
         part if part.at is None else replace(part, at=cluster_plan.instant(stretch * part.at))
         for part in plan.parts
     ]
-    max_changes = (0, 2, 4, 16)[plan.seed % 4]  # 0 keeps the default
+    max_changes = (0, 2, 4, 16)[plan.seed % 4]  # retained for watchers; 0 keeps the default
     return replace(
         _with_parts(plan, stretched_parts),
         cluster=replace(plan.cluster, typed=WITH_OBJECTS, changes=max_changes),
@@ -309,15 +312,15 @@ def with_default_limits(cluster: LogCluster) -> LogCluster:
     limits = Limits[bytes]()
     return replace(
         cluster,
-        adaptive=1,
-        full_size=1,
+        adaptive=1,  # a flag: timeouts and admission adapt to measured delays
+        full_size=1,  # a flag: real limits on the bytes in values, batches, queues and pages
         window=limits.window,
         batch=limits.batch,
         queue=limits.queue,
         page=limits.page,
         page_weight=limits.page_weight,
         sessions=DEFAULT_LIMITS.sessions,
-        snapshot=1000,
+        snapshot=1000,  # slots between two snapshots
         piece=CHUNK_BYTES,
         waiting=MAX_WAITING,
         thrifty=THRIFTY_DELAY,
@@ -344,6 +347,8 @@ def _draw_cluster(
     Some runs have leader leases, with a drift bound that the run's clocks respect. Drifting clocks
     run at half to double speed, and all others are within 10%. So no clock is more than (1 + drift)
     / (1 - drift) times as fast as another.
+
+    `LogCluster` documents the fields. A value that is listed twice is twice as likely.
     """
     member_count = rng.randint(options.fewest, options.most)
     faults = options.faults
@@ -358,8 +363,9 @@ def _draw_cluster(
         breaks=options.breaks,
         seed=seed,
         phase1=phase1,
+        # Large enough that the quorums of the two phases intersect.
         phase2=rng.randint(member_count + 1 - phase1, member_count) if phase1 else 0,
-        disks=rng.randint(0, 1),
+        disks=rng.randint(0, 1),  # whether the initial members know each other's disk IDs
         window=rng.choice((1, 2, 3, 4, 8)),
         batch=rng.choice((1, 2, 4)),
         queue=rng.choice((4, 32)),
@@ -386,6 +392,7 @@ def _draw_faults(
     """Generate the faults. A crash can follow any disk step, and some wait for a snapshot job.
 
     Pauses target the leader, which may then resume without knowing that it was deposed.
+    `lasts` is the duration of the run in seconds.
     """
     nodes = cluster.node_ids
     injections = cluster_plan.draw_drifts(rng, nodes, faults)
@@ -404,13 +411,15 @@ def _draw_faults(
             continue  # a jump exceeds any drift bound
         step = rng.randrange(1 << 16)  # a crash takes it modulo the number of disk steps
         at_leader = planned.fault is Fault.PAUSE
+        # A fault without a time is triggered by a count of effects, so it can be postponed.
         can_wait_for_job = planned.at is None and planned.fault in DURING_INSTALL
         waits_for_job = can_wait_for_job and rng.random() < 0.5
         yield replace(planned, step=step, at_leader=at_leader, amid_a_job=waits_for_job)
     if Fault.NO_HANDLES in faults:
         rng = cluster_plan.rng_for(cluster.seed, "handles")
+        durations = (0.2, 1.0, 4.0)  # in multiples of `WINDOW`
         for _ in range(rng.randint(1, 4)):
-            yield cluster_plan.draw_fault(rng, Fault.NO_HANDLES, nodes, lasts, (0.2, 1.0, 4.0))
+            yield cluster_plan.draw_fault(rng, Fault.NO_HANDLES, nodes, lasts, windows=durations)
 
 
 def _draw_turns(

@@ -94,6 +94,7 @@ class Program:
         self._rng = rng_for(self._plan.seed, f"program {self.number}")
         self._clock = Clock()
         rate = self._sharing.rates[self.number]
+        # From time 0 on, the clock runs at its own rate, starting from an arbitrary reading.
         self._clock.set(0.0, rate=rate, reading=self._rng.uniform(0.0, 1e4))
         self._paused_until = 0.0
         self._is_draining = False
@@ -119,18 +120,20 @@ class Program:
         sharing = self._sharing
         rng = self._rng
         time = self._time
+        # `pauses` and `deaths` are probabilities per step. Times are rounded to microseconds.
         if not self.is_stopped and rng.random() < sharing.pauses:
             self._paused_until = round(time.now + rng.uniform(0.0, MAX_PAUSE), 6)
         if not self.is_stopped and rng.random() < sharing.deaths:
             self._die()
-        time.put(max(round(time.now + RETRY_DELAY, 6), self._paused_until), self.act)
+        next_step_at = max(round(time.now + RETRY_DELAY, 6), self._paused_until)
+        time.put(next_step_at, self.act)
         if time.now < self._paused_until:
             return
         if not self.is_stopped:
             self._want_at_random()
             for activity in self._activities:
                 activity.act(self)
-        self._turn()
+        self._turn()  # update the critical sections, and send the lease client's calls
 
     def _want_at_random(self) -> None:
         """Sometimes request a plain lock or a queue item, unless the process has two."""
@@ -199,26 +202,31 @@ class Program:
         self.line.begin(operation, ended)
 
     def _update(self, block: LockedBlock, now: float) -> None:
-        """Enter a block once it has its lock. Leave it when it is done or has lost the lock."""
+        """Enter a block once it has its lock. Leave it when it is done or has lost the lock.
+
+        A block is a critical section. `now` and the lease deadlines are on the process's own
+        clock, while `leave_at` is in simulated time.
+        """
         request = block.wanted
         lease_good_until = self.holder.good_until
         # The request gets a token when it is granted, and the block when it is entered.
         has_entered = block.token > 0
         expires_at = block.good_until if has_entered else lease_good_until
         has_expired = bool(request.token) and now >= expires_at
+        # A block that finishes its queue item stays until the log has its acknowledgment.
         must_acknowledge = has_entered and block.item is not None and not block.fails
-        is_due = self._time.now >= block.leave_at or (self._is_draining and has_entered)
-        is_done = is_due and not must_acknowledge
+        is_time_to_leave = self._time.now >= block.leave_at or (self._is_draining and has_entered)
+        is_done = is_time_to_leave and not must_acknowledge
         has_ended = request.is_lost or request.is_acknowledged
         if is_done or has_ended or has_expired:
             self._leave(block)
         elif has_entered:
             block.good_until = lease_good_until
-            if is_due:
+            if is_time_to_leave:
                 self.holder.acknowledge(request)
         elif request.token and not block.lock and not block.is_asking:
-            self._ask_for_item(block)  # a block for a queue item has no lock name until then
-        elif request.token and block.lock:
+            self._ask_for_item(block)  # a queue item was granted, and fetching it sets `lock`
+        elif request.token and block.lock:  # granted, so enter the block
             block.token = request.token
             block.good_until = lease_good_until
             self._checker.enters(block)
@@ -263,8 +271,9 @@ class Program:
         """Fetch the taken item and record an attempt in the log, before the block starts."""
         request = block.wanted
         # The first call fetches the item. With a retry policy, a second one records the attempt.
-        is_attempt = bool(block.item and block.retry)
-        request.is_refundable = is_attempt
+        records_attempt = bool(block.item and block.retry)
+        # A refundable attempt is not counted against the item if the request is given back.
+        request.is_refundable = records_attempt
 
         def answered(result: Any, now: float) -> None:
             block.is_asking = False
@@ -273,17 +282,22 @@ class Program:
                 self._leave(block)
                 return
             block.item = block.item or msgpack.decode(result, type=str)
-            is_ready = is_attempt or not block.retry  # otherwise, the attempt is recorded next
+            is_ready = records_attempt or not block.retry  # otherwise, the attempt is recorded next
             if is_ready:
-                may_fail = is_attempt or not self.is_stopped
+                may_fail = records_attempt or not self.is_stopped
+                # Decide now whether the block will return its item to the queue unfinished.
                 block.fails = self._rng.random() < 0.6 and may_fail
                 block.lock = f"item {block.item}"
                 is_graceful_shutdown = self._rng.random() < 0.2
                 request.is_refundable = request.is_refundable and is_graceful_shutdown
 
         block.is_asking = True
-        claim = self.holder.lease, request.number
-        call = Objects.attempt.call(*claim, RETRY) if is_attempt else Objects.item.call(*claim)
+        lease_and_request = self.holder.lease, request.number
+        call = (
+            Objects.attempt.call(*lease_and_request, RETRY)
+            if records_attempt
+            else Objects.item.call(*lease_and_request)
+        )
         self.send(PendingCall(call, answered, block.stop_asking))
 
     # Replies.
@@ -292,23 +306,28 @@ class Program:
         self,
         holder: LeaseClient,
         pending: PendingCall,
-        unless: bytes | None,
+        known_answer: bytes | None,
         operation: PendingOperation,
     ) -> None:
-        """Pass a reply to its call. A long poll's answer is `unless` if nothing has changed."""
+        """Pass the result of an operation to the callbacks of its `pending` call.
+
+        For a long poll, `known_answer` is the result that the process already has. It is None for
+        all other calls.
+        """
         if holder is not self.holder:
             return  # that process has died
         now = self._clock.reading(self._time.now)
         reply = operation.reply
         if isinstance(reply, Answered) and reply.outcome.verdict is Verdict.ANSWERED:
             answer = reply.outcome.answer
-            if unless is not None and reply.outcome.sequence != CHANGED:
-                answer = unless
+            # In a long poll's outcome, `sequence` is a flag that says whether the result changed.
+            if known_answer is not None and reply.outcome.sequence != CHANGED:
+                answer = known_answer
             if pending.call.name == Objects.tokens.name:
-                self._tokens = answer
+                self._tokens = answer  # the next long poll waits for a different result
             pending.answered(pending.call.decode(answer), now)
         elif reply is None and operation.problem is not Problem.UNKNOWN:
             pending.refuse(Refusal.TEMPORARY, now)  # the call is known to have had no effect
         else:
             pending.failed(now)
-        self._turn()
+        self._turn()  # act on the result at once

@@ -70,7 +70,10 @@ class RateLimits(Activity, ClockObserver):
         program.send(PendingCall(Objects.get_many.call(*HITS, USERS), answered, _ignore_failure))
 
     def applied(self, calls: list[AppliedCall], objects: Objects) -> None:
-        """Compare the results of the increments, the stored counts and the readings."""
+        """After a slot, check its increments, the stored counts and the clients' readings.
+
+        `_history` is the model: every count that each user has had, with the current one last.
+        """
         for call in calls:
             if call.name == Objects.increment.name:
                 _, _, user, *_ = call.arguments  # after the dict's name and type
@@ -78,9 +81,10 @@ class RateLimits(Activity, ClockObserver):
         dict_name, _ = HITS
         entries = entries_of(objects, dict_name)
         for user in USERS:
-            if user not in entries:
+            if user not in entries:  # the key has expired, or was never set
                 self._close_window(user)
             elif _count_of(entries[user]) == self._history[user][-1]:
+                # `KEY` marks the deadlines that belong to the keys of dicts.
                 deadline = objects.deadlines.get((KEY, dict_name, user))
                 self._check_deadline(user, deadline)
             else:
