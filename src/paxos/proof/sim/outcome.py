@@ -17,6 +17,9 @@ from paxos.proof.sim.log.workload import LogWorkload
 from paxos.proof.sim.plan import Plan, SimOptions, draw_plan
 from paxos.proof.sim.run import Run
 
+_BUSY_RUN_EFFECTS = 1000
+"""A run with more effects than this counts as a test of the invariant that messages die down."""
+
 
 @dataclass(frozen=True)
 class RunOutcome:
@@ -78,13 +81,14 @@ def simulate(
     violations = run.verdicts.broken  # the checkers append to this list during the run
     try:
         run.begin(driver, listen)
-        run.time.run_until(run.plan.lasts)
+        run.time.run_until(run.plan.lasts)  # the phase with faults
         if not violations:
             driver.check_progress()
     except Exception as error:  # noqa: BLE001 - any exception is a violation
-        violations.append(surprise(error))
-    if run.stage.effects > 1000:  # only a busy run counts as a test of this claim
-        run.verdicts.reach("talk-ends")
+        unexpected_exception = surprise(error)
+        violations.append(unexpected_exception)
+    if run.stage.effects > _BUSY_RUN_EFFECTS:
+        run.verdicts.reach("talk-ends")  # record that this run has exercised the invariant
     log_workload = driver if isinstance(driver, LogWorkload) else None
     return RunOutcome(
         plan=run.plan,

@@ -231,16 +231,20 @@ def draw_plan(seed: int, options: SimOptions) -> Plan:
     """Generate the plan for a seed. The same seed and options always give the same plan."""
     cluster = _draw_cluster(rng_for(seed, "cluster"), seed, options)
     rng = rng_for(seed, "faults")
+    # A storm is a run with a very unreliable network, and with many competing proposals.
+    # Only plain nodes (`Kind.NODE`), which have no heartbeats, get storms.
     is_storm = cluster.kind is Kind.NODE and rng.random() < 0.5
     faults = _draw_kinds(rng, options.faults, is_storm=is_storm)
     duration = instant(WINDOW * rng.choice((2, 4, 8)) * rng.uniform(0.5, 1.5))
     nodes = cluster.node_ids
     periods = _draw_storm(rng, faults) if is_storm else draw_periods(rng, nodes, faults, duration)
     drifts = draw_drifts(rng, nodes, faults)
-    rot = _draw_rot(rng, cluster, faults, duration)
+    rot = _draw_rot(rng, cluster, faults, duration)  # bit rot on disks
     injections = (*drifts, *rot, *draw_transient_faults(rng, nodes, faults, duration))
-    rotten = [planned.node for planned in rot]
-    healed = _draw_healed(rng, cluster, faults, rotten)
+    corrupt_nodes = [planned.node for planned in rot]
+    # The nodes that are healthy after the last fault. Each other node gets a permanent outage.
+    healed = _draw_healed(rng, cluster, faults, corrupt_nodes)
+    # `OPENING` is a crash while a starting node opens its store.
     if Fault.OPENING in options.faults and not is_storm:
         crashes = tuple(draw_crashes_in_openings(rng_for(seed, "openings"), nodes, duration))
         if crashes:
@@ -249,11 +253,12 @@ def draw_plan(seed: int, options: SimOptions) -> Plan:
     rng = rng_for(seed, "values")
     requests = _draw_requests(rng, cluster, duration, is_storm=is_storm)
     resend_interval = instant(WINDOW * rng.uniform(0.1, 1.0))
-    retry = rng.choice((0.0, 0.05, 0.1))
+    max_retry_delay = rng.choice((0.0, 0.05, 0.1))
     unhealthy: dict[str, Outage] = {}
     for node in nodes:
         if node not in healed:
-            unhealthy[node] = Outage.DOWN if node in rotten else rng.choice(tuple(Outage))
+            unhealthy[node] = Outage.DOWN if node in corrupt_nodes else rng.choice(tuple(Outage))
+    # After the last fault, none, one or all of the healthy nodes are asked to propose.
     one_healed = (rng.choice(healed),)
     late_proposers = rng.choice(((), one_healed, healed))
     return Plan(
@@ -264,8 +269,8 @@ def draw_plan(seed: int, options: SimOptions) -> Plan:
         injections=injections,
         requests=requests,
         resend_interval=resend_interval,
-        retry=retry,
-        impatient=Fault.KILL in faults and not is_storm,
+        retry=max_retry_delay,
+        impatient=Fault.KILL in faults and not is_storm,  # restart a node to propose again
         lasts=duration,
         healed=healed,
         unhealthy=unhealthy,
@@ -338,13 +343,18 @@ def draw_periods(
     lasts: float,
     types: Sequence[type] = MESSAGES,
 ) -> tuple[Period, ...]:
-    """Generate periods of bad conditions, mixed with good ones that allow some progress."""
+    """Generate periods of bad conditions, mixed with good ones that allow some progress.
+
+    The periods cover `lasts` seconds. `types` lists the message types that may be lost or delayed.
+    A cut is a fault that disconnects links, such as a partition.
+    """
     periods: list[Period] = []
     cut_faults = [fault for fault in faults if fault in CUTS]
     cluster_wide_probability = rng.choice((0.4, 0.7, 1.0))
     mean_length = WINDOW * rng.choice((0.5, 1.0, 2.0))
     at = 0.0
     while at < lasts:
+        # Cluster-wide faults, such as message loss, are active in only some of the periods.
         active_faults = [
             fault
             for fault in faults
@@ -413,7 +423,9 @@ def draw_transient_faults(
 ) -> Iterator[Injection]:
     """Generate transient faults.
 
-    `effects` is the range of effect counts that trigger them, as powers of ten.
+    Each starts either at a time within `lasts` seconds, or once the nodes have performed a certain
+    number of effects. `effects` is the range of that number, as powers of ten. `WINDOW` is the
+    election timeout.
     """
     transient = [fault for fault in faults if fault in TRANSIENT]
     if not transient:
@@ -429,9 +441,10 @@ def draw_transient_faults(
             effect = int(10.0 ** rng.uniform(*effects))
         else:
             at = draw_time(rng, lasts)
-            effect = 0
+            effect = 0  # unused
         mean_duration = WINDOW * rng.choice((0.0, 0.2, 1.0, 4.0))
         duration = instant(mean_duration * rng.uniform(0.5, 1.5))
+        # `ending` says what happens to the write in flight. It matters only for a crash.
         if fault is Fault.TEAR:
             ending = Ending.POWER_TORN
         elif fault is Fault.POWER:
@@ -486,7 +499,7 @@ def _needed(cluster: ClusterModel) -> int:
 
 
 def _draw_links(rng: random.Random, fault: Fault, nodes: Sequence[str]) -> tuple[Link, ...]:
-    """Return the links that this fault cuts."""
+    """Return the links that this fault cuts, as pairs of sender and recipient."""
     if len(nodes) < 2:
         return ()
     shuffled = rng.sample(nodes, len(nodes))
@@ -500,7 +513,7 @@ def _draw_links(rng: random.Random, fault: Fault, nodes: Sequence[str]) -> tuple
             return between(shuffled[:split], shuffled[split:])
         case Fault.BRIDGE:  # the first node still reaches both sides
             return between(shuffled[1:split], shuffled[split:])
-        case _:
+        case _:  # `Fault.PARTIAL` cuts each direction of each link independently
             cut_probability = rng.choice((0.2, 0.5, 0.8))
             return tuple(link for link in permutations(nodes, 2) if rng.random() < cut_probability)
 
@@ -524,12 +537,16 @@ def _draw_healed(
 def _draw_requests(
     rng: random.Random, cluster: ClusterModel, lasts: float, *, is_storm: bool
 ) -> tuple[ValueRequest, ...]:
-    """Generate the proposal requests. Nodes without heartbeats need many, as they never retry."""
+    """Generate the proposal requests. Nodes without heartbeats need many, as they never retry.
+
+    All requests come within `lasts` seconds. In a storm (a run with a very unreliable network), any
+    node may propose, and always proposes its own value. Otherwise, a random subset of them does.
+    """
     nodes = cluster.node_ids
     latest_time = lasts
     if not is_storm:
         nodes = tuple(rng.sample(nodes, rng.randint(1, len(nodes))))
-    if cluster.kind is Kind.NODE:
+    if cluster.kind is Kind.NODE:  # no heartbeats
         interval = 0.05 if is_storm else rng.choice((0.05, 0.1, 0.3))
         request_count = 1 + int(lasts / interval)
     else:

@@ -84,6 +84,7 @@ def play(text: str) -> Player:
             return [_text_of_cluster(cluster)]
         return [] if player.has_failed else player.perform_or_fail(line.text)
 
+    # A block is a group of commands with their output. `rewrite` replaces that output.
     transcript_blocks: list[Block] = []
     for block in blocks:
         if not player.has_failed:
@@ -114,7 +115,11 @@ class Player:
         """The primitive commands performed so far, with macros such as `run` expanded."""
 
         self.happenings: list[TraceEvent] = []
+        """All trace events so far."""
+
         self.broken: list[Broken] = []
+        """The invariant violations so far."""
+
         self.has_failed = False
         """Whether a node has raised an unexpected exception."""
 
@@ -126,11 +131,14 @@ class Player:
         """The number of messages that nodes have sent, plus the calls that they have received."""
 
         self._cut: set[Link] = set()
+        """The links that are currently disconnected."""
+
+        # A log and a single-decree cluster differ in their commands ("forms") and their output.
         is_log = isinstance(cluster, LogCluster)
         self._forms = of_a_log.FORMS if is_log else commands.FORMS
         self._narrator = LogNarrator() if is_log else Narrator()
         self._describe = text_of_log_server if is_log else text_of_server
-        self._stage = CheckedStage(cluster, Verdicts(self._break), listen=self._watch)
+        self._stage = CheckedStage(cluster, Verdicts(self._record_violation), listen=self._watch)
 
     def __deepcopy__(self, memo: dict[int, Any]) -> Player:
         """Return an independent copy of the player, without a listener."""
@@ -184,7 +192,8 @@ class Player:
             case commands.RunUntilQuiet(seconds):
                 return self._run(seconds)
             case commands.DeliverAll(node_id):
-                return self._deliver_all(_Journal(), self._stage.known(node_id).node_id).lines
+                server = self._stage.known(node_id)  # rejects an unknown node
+                return self._deliver_all(_Journal(), server.node_id).lines
             case commands.Cut() | commands.Isolate() | commands.ConnectOnly() | commands.Heal():
                 self._cut = self._cut_after(command)
                 return []
@@ -195,7 +204,7 @@ class Player:
             case commands.Show(shown):
                 names = list(self.servers) if shown is None else [shown]
                 return [self._describe(self._stage.known(name)) for name in names]
-            case _:
+            case _:  # a primitive command
                 return self._step(command)
 
     def perform_or_fail(self, line: str) -> list[str]:
@@ -213,11 +222,12 @@ class Player:
             raise
         except Exception as error:  # noqa: BLE001 - the transcript shows it in context
             self.has_failed = True
-            self._break(surprise(error))
+            self._record_violation(surprise(error))
             steps = [str(command) for command in self.commands[commands_before:]]
             if steps == [line]:  # only a macro needs its steps listed
                 steps = []
-            return [*steps, *self._narrator.take()]
+            output_before_error = self._narrator.take()
+            return [*steps, *output_before_error]
         if not output and self._state() == state_before:
             return [f"{NO_EFFECT} {line}"]
         return output
@@ -277,7 +287,7 @@ class Player:
         elif isinstance(event, trace.Arrived | Lost) and event.envelope in self._undelivered:
             self._undelivered.remove(event.envelope)
 
-    def _break(self, broke: Broke) -> None:
+    def _record_violation(self, broke: Broke) -> None:
         self._watch(broke)
         self.broken.append(Broken(broke.invariant, broke.sentence, len(self.commands) - 1))
 
@@ -293,7 +303,7 @@ class Player:
             deadlines = {node_id: self._due(server) for node_id, server in self.servers.items()}
             advance_clock = commands.At(min(*deadlines.values(), end))
             self._step(advance_clock)
-            journal.time = str(advance_clock)
+            journal.time = str(advance_clock)  # printed only if a visible step follows
             if min(deadlines.values()) > end:
                 return journal.lines
             for node_id, deadline in deadlines.items():

@@ -94,15 +94,23 @@ class Run:
         """Nodes that are permanently down."""
 
         self._stopping: set[str] = set()
+        """Nodes that were asked to shut down cleanly."""
+
         self._fault_actions: tuple[Action, ...] = ()
+        """The kinds of scheduled actions that `heal` cancels."""
+
         self._faults_at_effects: list[Injection] = []
+        """The pending faults that are triggered by the number of effects, instead of the time."""
+
+        # An interrupt is a crash, a tick or a message that comes between two effects of a node.
+        # The interval and `_next_interrupt` are measured in effects.
         self._rng = rng_for(plan.seed, "interrupts")
         self._interrupt_interval = self._rng.choice(BETWEEN_INTERRUPTS)
         self._next_interrupt = 0.0
         self._began = 0, 0
         """The index of the current command, and the effect count when it started."""
 
-        self._driver: Driver
+        self._driver: Driver  # set by `begin`
 
     def begin(self, driver: Driver, listen: Callable[[TraceEvent], object] | None = None) -> None:
         """Start all nodes, and schedule the faults and the workload.
@@ -145,14 +153,14 @@ class Run:
         self.time.calm(self._fault_actions)
         for node_id, server in self.stage.servers.items():
             self.time.schedules[node_id].paused_until = 0.0
-            self.time.free(node_id)
+            self.time.free(node_id)  # resume a hung disk
             if server.disk.refused is not None:  # the node is out of file handles
                 self._regain_handles(node_id)
             if server.clock.rate != 1.0:  # the liveness limits allow for a drift of 10%
                 self._set_clock(node_id, round(self.time.rng.uniform(0.9, 1.1), 3))
         for node_id, server in self.stage.servers.items():
             disk = server.disk
-            # `taken_by_a_write` limits the bytes that each write stores.
+            # `taken_by_a_write` is set if the disk makes short writes.
             is_disk_faulty = disk.fault is not None or disk.taken_by_a_write is not None
             if is_disk_faulty or server.has_failed or node_id in self._stopping | self.lost:
                 self.crash(node_id)
@@ -328,8 +336,8 @@ class Run:
             schedule.paused_until = max(schedule.paused_until, ends_at)
         elif fault is Fault.HANG:
             schedule.hangs = True
-            self.time.put(ends_at, self.time.free, node_id)
-        elif fault is Fault.NO_HANDLES:
+            self.time.put(ends_at, self.time.free, node_id)  # `free` resumes the hung disk
+        elif fault is Fault.NO_HANDLES:  # the process runs out of file handles
             self.do(node_id, SetHandles(node_id, "none"))
             self.time.put(ends_at, self._regain_handles, node_id)
         elif fault is Fault.DRIFT:
@@ -337,6 +345,7 @@ class Run:
             self.time.happened[fault] += 1
         elif fault is Fault.JUMP:
             clock = self.stage.servers[node_id].clock
+            # Add the jump to the clock's current offset from the simulated time.
             ahead = clock.reading(self.time.now) - self.time.now + planned.ahead
             self._set_clock(node_id, clock.rate, round(ahead, 6))
             self.time.happened[fault] += 1
@@ -350,12 +359,12 @@ class Run:
         """Inject a fault after which the process must restart."""
         fault = planned.fault
         server = self.stage.servers[node_id]
-        if fault in FAILURES:
+        if fault in FAILURES:  # disk errors that make a persist fail
             self.time.count(fault, had_effect=server.is_saving)
             self.do(node_id, commands.Fail(node_id, fault.label))
         elif fault is Fault.OPENING:  # crash the node, then crash it again during startup
             self.crash(node_id)
-            if node_id not in self.rotten:  # otherwise, opening fails before any write
+            if node_id not in self.rotten:  # a corrupt store fails to open before any write
                 self.do(node_id, commands.Crash(node_id, planned.ending, opening=planned.write))
                 self.time.happened[fault] += 1
         elif fault is Fault.STOP:
@@ -369,8 +378,10 @@ class Run:
     def _damage_disk(self, node_id: str, planned: Injection) -> None:
         """Crash a node, so that it cannot overwrite the damage, and then damage its disk."""
         disk = self.stage.servers[node_id].disk
-        if disk.newest is None or node_id in self.lost or not self._driver.may_lose(node_id):
-            return  # `newest` is None if a mutant has never synced anything
+        has_never_synced = disk.newest is None  # which happens with a mutant
+        # `may_lose` tells whether quorums would remain without this node's disk.
+        if has_never_synced or node_id in self.lost or not self._driver.may_lose(node_id):
+            return
         self.crash(node_id, ending=commands.Ending.KILL_UNWRITTEN)
         if planned.fault is Fault.WIPE:
             self.do(node_id, commands.Wipe(node_id))
@@ -404,7 +415,11 @@ class Run:
         ending: commands.Ending = commands.Ending.KILL_WRITTEN,
         step: int | None = None,
     ) -> None:
-        """Kill a node's process if it has one, and cut the power if `ending` says so."""
+        """Kill a node's process if it has one, and cut the power if `ending` says so.
+
+        `fault` is the kind of fault to count in the run's statistics, if any. `step` is the last
+        step of the current disk work that completes before the crash.
+        """
         server = self.stage.servers[node_id]
         if ending is commands.Ending.POWER_TORN and not server.can_be_torn:
             # Nothing is unsynced, so this becomes a plain power cut.

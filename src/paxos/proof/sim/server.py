@@ -124,7 +124,7 @@ class Server(World[State]):
     """A simulated server. It owns a clock and a disk, and is the `World` of its node's process."""
 
     def __init__(self, identity: Identity, around: Surroundings) -> None:
-        """Create a server whose node has never run."""
+        """Create a server whose node has never run. `around` is shared by the whole cluster."""
         self.identity = identity
         self.clock = Clock()
         self.disk = SimulatedDisk(around.nodes.fresh_disk(identity))
@@ -134,7 +134,7 @@ class Server(World[State]):
         self.process: Process | None = None
         """The node's process, or None while the node is down."""
 
-        self.acknowledged: Any = around.nodes.nothing
+        self.acknowledged: Any = around.nodes.nothing  # the state of an empty store
         """The latest state that the store has acknowledged as durable."""
 
         self.cut_off: tuple[Work, ...] = ()
@@ -163,6 +163,8 @@ class Server(World[State]):
 
         self.why_down = "it was never started"
         self.watch = around.watch
+        """The callback that receives each trace event."""
+
         self._around = around
         self._settled: tuple[DiskState | None, bool] = None, True
         """The last disk state examined, and its cached `is_settled`."""
@@ -237,7 +239,7 @@ class Server(World[State]):
         try:
             for item in inputs:
                 if process.machine.stopped is None:
-                    self._around.effects += 1
+                    self._around.effects += 1  # the cluster's effect count includes inputs
                     process.machine.receive(item, self.now())
             if at_once and process is not self._performing:  # not in a nested call
                 self._perform(process, from_disk=from_disk)
@@ -285,12 +287,12 @@ class Server(World[State]):
             # The work was not acknowledged, but some of it may have reached the disk.
             self.cut_off += (work,)
         self.acknowledged = self.memory.state
-        self.repair_disk()
+        self.repair_disk()  # an injected failure affects only one piece of work
         process.unreported.append(done)
-        process.has_begun = False
+        process.has_begun = False  # refers to the next work in the queue
         self._begin_work(process)
         if process.is_closed and not process.works:
-            self._end(None)
+            self._end(error=None)  # a clean exit
 
     # The `World` interface.
 
@@ -374,7 +376,10 @@ class Server(World[State]):
                 self.watch(trace.JobBegan(self.node_id, work))
 
     def _report_work(self, process: Process) -> Save[State] | None:
-        """Report the oldest completed disk work to the node. Return it if it is a save."""
+        """Report the oldest completed disk work to the node, completing one first if necessary.
+
+        A successful save is returned instead, for the caller to report.
+        """
         if not process.unreported:
             self.finish_work()
         if process.is_closed:
@@ -393,7 +398,9 @@ class Server(World[State]):
         else:
             self.watch(trace.SaveEnded(self.node_id, work.state))
             process.asked_to_save_at = None
-            self.route(tuple(self._around.nodes.reports(self)))
+            # After a save, a log's node may tell its peers how far its disk has been written.
+            position_reports = tuple(self._around.nodes.reports(self))
+            self.route(position_reports)
             return work
         return None
 
@@ -453,29 +460,32 @@ class Server(World[State]):
             completed_calls = write_indexes[write - 1]
             if ending is not Ending.KILL_UNWRITTEN:
                 completed_calls += 1  # the write itself
+            # Pair each state of the disk with the number of calls that had started by then.
             history = zip(record.moments, record.after, strict=True)
             states_before_crash = [state for state, calls in history if calls <= completed_calls]
             self.disk.state = states_before_crash[-1]
-        self.cut_off += (Save(self.acknowledged, ()),)  # opening rewrites the state that it read
+        # Opening rewrites the state that it read, so the crash has interrupted a save of it.
+        self.cut_off += (Save(self.acknowledged, ()),)
         self.end(ending, why)
 
     def end(self, ending: Ending, why: str, step: int | None = None) -> None:
         """Kill the process or cut the power, and update the disk accordingly.
 
         `step` is the last completed step of the current disk work, modulo the number of steps. By
-        default, everything is written and nothing is synced.
+        default, everything is written and nothing is synced. `why` explains why the node is down.
         """
         if self.process is not None and self.process.works:
             work = self.process.works[0]
-            self.cut_off += (work,)
+            self.cut_off += (work,)  # interrupted work may have been partly written
             if ending is not Ending.KILL_UNWRITTEN:
                 self._do_partly(work, step)
         if ending.is_power_cut:
+            # `_survivor` selects which of the unsynced data is on the disk afterward.
             self.disk.power_cut(_survivor(ending, step))
         self.disk.kill()
         self.process = None
         self.why_down = why
-        self.has_stopped = False
+        self.has_stopped = False  # true only for a process that exits on its own
 
     def break_disk(self, failure: str) -> None:
         """Make the next disk call fail. `Fail` describes the kinds of failure."""

@@ -123,9 +123,9 @@ class SimulatedDisk:
         self.newest: tuple[int, tuple[int, ...]] | None = None
         """The file number and the sectors of the most recent file sync."""
 
-        self._record: Record | None = None
+        self._record: Record | None = None  # the recording in progress
         self._handles: dict[int, _Handle] = {}
-        self._locks: dict[int, bool] = {}
+        self._locks: dict[int, bool] = {}  # for each handle with a lock, whether it is shared
         self._next_handle = 0
 
     @contextmanager
@@ -184,7 +184,7 @@ class SimulatedDisk:
         file = (
             self.state.files[file_number]
             if file_number < len(self.state.files)
-            else SimulatedFile()
+            else SimulatedFile()  # the file is gone, so no sector survives
         )
         surviving_sectors = [sector for sector in synced_sectors if sector < len(file.sectors)]
         if not surviving_sectors:

@@ -111,8 +111,9 @@ class Timeline:
         Each message in flight either arrives promptly or is lost.
         """
         self._is_calm = True
-        self.network.set_conditions(CALM)
+        self.network.set_conditions(CALM)  # low latency, and no faults
         self.network.latest.clear()  # new messages may overtake those in flight
+        # Empty the queue, and put back only the events that should still happen.
         scheduled = sorted(self._queue)
         self._queue[:] = []
         pause_ends = {schedule.paused_until for schedule in self.schedules.values()}
@@ -121,7 +122,7 @@ class Timeline:
             if action == self.arrive:
                 if self.rng.random() < 0.5:
                     self.put_in(self.rng.uniform(*CALM.latency), action, *args)
-            elif action == self._end_work:
+            elif action == self._end_work:  # disk work no longer takes long
                 prompt_end = round(self.now + self.rng.uniform(*CALM.sync), 6)
                 self.put(min(at, prompt_end), action, *args)
             elif action != self.begin_period and action not in fault_actions:
@@ -246,13 +247,15 @@ class Network:
         loss_probability = max(
             conditions.loss.get(message_type, 0.0), conditions.bad_links.get(link, 0.0)
         )
-        copies = 2 if conditions.repeats and rng.random() < conditions.repeats else 1
+        is_duplicated = conditions.repeats and rng.random() < conditions.repeats
+        copies = 2 if is_duplicated else 1
         arrivals: list[float] = []
         for _ in range(copies):
             if loss_probability and rng.random() < loss_probability:
                 self._happened[Fault.LOSS] += 1
             else:
-                arrivals.append(self._arrival(link, now, conditions.late.get(message_type, 0.0)))
+                delay_probability = conditions.late.get(message_type, 0.0)
+                arrivals.append(self._arrival(link, now, delay_probability))
         if len(arrivals) > 1:
             self._happened[Fault.REPEAT] += 1
         return arrivals

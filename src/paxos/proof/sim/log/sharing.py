@@ -61,12 +61,17 @@ class SharedObjectsWorkload:
     """The clients of a log's shared objects. `LogWorkload` drives them."""
 
     def __init__(self, driver: LogWorkload, sharing: Sharing) -> None:
+        """Draw this run's activities, create its clients, and register them with `driver`.
+
+        An activity uses and checks one feature of the objects. A `Program` is a client process that
+        competes for locks, and performs the activities.
+        """
         run = driver.run
         plan = driver.plan
         calls = driver.calls
         self._run = run
         self._sharing = sharing
-        self._time = Tickers(run, calls)
+        self._time = Tickers(run, calls)  # one ticker per node, and not the run's timeline
         self.checker = LockChecker(run.time, run.verdicts)
         self.activities: list[Activity] = []
         for activity_class in ACTIVITIES:
@@ -87,6 +92,7 @@ class SharedObjectsWorkload:
             for number in range(sharing.programs)
         ]
         self._idle_client = IdleClient(sharing, calls, self.checker)
+        # Two more clients call the objects directly, and record their histories.
         rng = rng_for(plan.seed, "users")
         driver.clients += [SimulatedObjectClient(n, rng, calls, driver.histories) for n in range(2)]
         driver.observers += [self, self.checker, *self.activities]
@@ -101,12 +107,14 @@ class SharedObjectsWorkload:
         """Release all locks, and return whether one process can then acquire each of them.
 
         `healthy` lists the healthy members. The check is skipped if no process knows any of them.
+        Finally, each activity must reach its own liveness goal.
         """
         for program in (*self.programs, self._idle_client):
             program.stop()
 
         def knows_healthy_member(program: Program) -> bool:
-            return not program.line.known.isdisjoint(healthy)
+            known_nodes = program.line.known
+            return not known_nodes.isdisjoint(healthy)
 
         if knows_healthy_member(self._idle_client) and not self._idle_claims_end():
             return False
@@ -114,15 +122,19 @@ class SharedObjectsWorkload:
         if not connected:
             return True
         acquirer = connected[0]
-        blocks = [
+        # Request every lock, to hold it forever. `lengths` is the holding time, in lease TTLs.
+        lock_requests = [
             acquirer.want(f"lock {n}", lengths=float("inf")) for n in range(self._sharing.locks)
         ]
 
         def holds_all_locks() -> bool:
-            return all(block.token for block in blocks)
+            # `token` is the fencing token, which is 0 until the process has the lock.
+            return all(request.token for request in lock_requests)
 
         if not self._run.within("lock", WINDOWS_TO_LOCK, holds_all_locks):
-            unavailable = ", ".join(repr(block.lock) for block in blocks if not block.token)
+            unavailable = ", ".join(
+                repr(request.lock) for request in lock_requests if not request.token
+            )
             sentence = (
                 f"cannot acquire {unavailable} within {WINDOWS_TO_LOCK:.0f} election timeouts"
             )
@@ -161,7 +173,7 @@ class SharedObjectsWorkload:
         if applied.slot < self._applied_below:
             return
         self._applied_below = applied.slot + 1
-        self._run.time.changes += 1
+        self._run.time.changes += 1  # makes the timeline reevaluate the goal that it waits for
         server = self._run.stage.servers[applied.node_id]
         machine: Any = store_of(server).replica.machine
         self._objects = machine.objects
@@ -169,6 +181,7 @@ class SharedObjectsWorkload:
         commands = applied.entry.commands if isinstance(applied.entry, Commands) else ()
         requests = map(decode_request, commands)
         for request, outcome in zip(requests, applied.outcomes, strict=False):
+            # Skip duplicates, and outcomes that hold neither a command's result nor its error.
             if outcome.repeated or outcome.verdict not in (Verdict.ANSWERED, Verdict.REJECTED):
                 continue
             # A call on a shared object is `MARK`, followed by its name and arguments.

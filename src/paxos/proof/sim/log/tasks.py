@@ -26,6 +26,7 @@ class Tasks(Activity):
     claim = "items-are-kept"
 
     def set_up(self) -> None:
+        """Start with an empty model of the queue. A claim is a worker's hold on one item."""
         self._ready_at: dict[bytes, int] = {}
         """The earliest log time at which each unfinished item may be ready."""
 
@@ -33,7 +34,10 @@ class Tasks(Activity):
         """The attempts that count against each item."""
 
         self._shared_crashes = Counter[bytes]()
-        """How many attempts each item may get back, because other jobs ran in the same crash."""
+        """For each item, how many attempts were lost in a crash along with other jobs' attempts.
+
+        The queue may refund these, because any of those jobs could have caused the crash.
+        """
 
         self._started: dict[int, set[bytes]] = {}
         """The items whose attempts each lease has been running during the current slot."""
@@ -48,6 +52,7 @@ class Tasks(Activity):
         """How many dead letters the current slot has moved back."""
 
         self._now = 0
+        """The log time after the previous slot."""
 
     def act(self, program: Program) -> None:
         """Put an item, sometimes with a delay, or rarely cancel one."""
@@ -140,25 +145,29 @@ class Tasks(Activity):
             self.verdicts.report(self.claim, f"item {msgpack.decode(items[0])} is {problem}")
 
     def _follow(self, call: AppliedCall) -> None:
-        """Update the model. These commands return None, False or 0 if they have no effect."""
+        """Update the model of the queue for one applied command.
+
+        The decoded `outcome.answer` is None, False or 0 if the command had no effect.
+        """
         name, arguments, outcome = call
         if name == Objects.append_later.name:
             _queue_name, _kind, item, delay = arguments
             self._ready_at[item] = self._now + delay
             self._attempts[item] = set()
-        elif name == Objects.append.name and arguments[0] == DEAD:
+        elif name == Objects.append.name and arguments[0] == DEAD:  # the dead-letter queue
             _queue_name, _kind, item = arguments
-            self._ready_at[item] = 0
-            # A dead letter has used up its attempts. Placeholders stand for their claims.
+            self._ready_at[item] = 0  # ready at once
+            # A dead letter has used up its attempts. Made-up claim IDs represent them.
             self._attempts[item] = {(0, number) for number in range(MAX_ATTEMPTS)}
         elif name == Objects.cancel.name and msgpack.decode(outcome.answer):
             checksum = arguments[-1]
             self._ready_at = {
                 item: at for item, at in self._ready_at.items() if checksum_of(item) != checksum
             }
-        elif name == Objects.move.name:
+        elif name == Objects.move.name:  # requeues dead letters, and returns how many
             self._requeued += msgpack.decode(outcome.answer)
         elif name in {"attempt", "refund", "return_later", "finish"}:
+            # These commands act on the item that a claim holds.
             lease, claim_number, *_ = arguments
             claim = lease, claim_number
             if claim in self._held and msgpack.decode(outcome.answer):

@@ -28,7 +28,7 @@ class Transfers(Activity):
 
     def act(self, program: Program) -> None:
         """Start a transaction, unless the process is in one. A conflict or a failure ends it."""
-        holder = program.holder
+        holder = program.holder  # the lease client, which identifies the process
         steps = self._transact(is_audit=self.rng.random() < 0.3)
 
         def resume(answer: object = None, _now: float = 0.0) -> None:
@@ -38,7 +38,9 @@ class Transfers(Activity):
             except StopIteration:
                 self._busy.discard(holder)
             else:
-                pending = PendingCall(call, resume, lambda _: self._busy.discard(holder))
+                pending = PendingCall(
+                    call, answered=resume, failed=lambda _now: self._busy.discard(holder)
+                )
                 self.time.put_in(self.rng.uniform(0.0, 0.1), program.send, pending)
 
         if holder not in self._busy:
@@ -46,12 +48,16 @@ class Transfers(Activity):
             resume()
 
     def _transact(self, *, is_audit: bool) -> Generator[Call[Any], Any, None]:
-        """Yield the calls of one transaction, and receive their results."""
+        """Yield the calls of one transaction, and receive their results.
+
+        `BANK` is the name and type of the shared dict, and `self.claim` is the invariant's ID.
+        """
         transaction = TransactionBuffer()
         balances = dict[bytes, int]()
         # An audit reads all three accounts, and a transfer moves one unit between two of them.
         for account in self.rng.sample(ACCOUNTS, 3 if is_audit else 2):
             get_call = Objects.get.call(*BANK, account)
+            # Fetch the value from the cluster, and then read it through the transaction.
             stored = yield get_call
             transaction.load(*BANK, account, stored)
             encoded = transaction.run(get_call)
@@ -59,7 +65,7 @@ class Transfers(Activity):
         if is_audit:
             last_call = transaction.validation()
         else:
-            payer, payee = balances
+            payer, payee = balances  # its two keys
             for account, amount in ((payer, -1), (payee, 1)):
                 new_balance = msgpack.encode(balances[account] + amount)
                 transaction.run(Objects.put.call(*BANK, account, new_balance))

@@ -32,15 +32,17 @@ class Watches(Activity):
         """The contents of the dict after each slot, keyed by the number of its latest change."""
 
     def act(self, program: Program) -> None:
-        """Start a watch, at most once per process."""
-        if program.number >= WATCHERS or program.holder in self._copies or self.rng.random() > 0.2:
+        """Sometimes start a watch, at most once per process. Only `WATCHERS` programs watch."""
+        is_watching = program.holder in self._copies
+        if program.number >= WATCHERS or is_watching or self.rng.random() > 0.2:
             return
-        holder = program.holder
+        holder = program.holder  # the lease client, which identifies the process
         steps = ObjectReader(*DICT).watch()
         copy = Entries()
         self._copies[holder] = copy
 
         def resume(answer: object = None) -> None:
+            """Pass the last step's answer to the watch, update the copy, and do the next step."""
             step = steps.send(answer)
             while isinstance(step, list):  # changes to apply; any other step needs I/O
                 for key, value in step:
@@ -49,11 +51,12 @@ class Watches(Activity):
                     else:
                         copy[key] = value
                 step = steps.send(None)
-            # A watcher that waits for more changes must match the dict as of its last change.
+            # `Watched` means that the watcher waits for the changes after number `step.number`.
+            # Its copy must match the dict as of that change, if that state was recorded.
             if isinstance(step, Watched) and self._states.get(step.number, copy) != copy:
                 actual = f"{self._states[step.number]} after change {step.number}"
                 self.verdicts.report(self.claim, f"a watcher has {copy}, but the dict was {actual}")
-            self.time.changes += 1
+            self.time.changes += 1  # makes the timeline reevaluate the goal that it waits for
             self._perform(program, holder, step, resume)
 
         resume()
@@ -66,9 +69,9 @@ class Watches(Activity):
         def retry(_: float) -> None:
             self.time.put_in(RETRY_DELAY, self._perform, program, holder, step, resume)
 
-        if program.holder is not holder:
+        if program.holder is not holder:  # each new process has a new lease client
             return
-        if isinstance(step, Watched):
+        if isinstance(step, Watched):  # wait for the changes after number `step.number`
 
             def answered(changes: dict[int, list[RawChange] | None], _: float) -> None:
                 if not changes:  # nothing has changed, so poll again
@@ -78,9 +81,11 @@ class Watches(Activity):
                 self._check_changes(step.number, dict_changes)
                 resume(dict_changes)
 
-            program.send(PendingCall(Objects.news.call([step]), answered, retry), unless=NO_CHANGES)
+            # Long-poll until the result differs from `NO_CHANGES`.
+            poll = PendingCall(Objects.news.call([step]), answered, failed=retry)
+            program.send(poll, unless=NO_CHANGES)
         elif isinstance(step, Call):
-            program.send(PendingCall(step, lambda answer, _: resume(answer), retry))
+            program.send(PendingCall(step, lambda answer, _: resume(answer), failed=retry))
         elif isinstance(step, float):  # a delay in seconds
             self.time.put_in(step, resume, None)
 

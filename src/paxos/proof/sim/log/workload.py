@@ -70,14 +70,19 @@ class LogWorkload:
         self.time = run.time
         self.histories = Histories()
         self.hang_ups = plan.hang_ups
+        """The probability that a message between two nodes breaks their connection."""
+
         self.calls = Calls(run, plan)
         self.members = Administrator(run, plan, self.calls)
         self.may_lose = self.members.may_lose
+        """Takes a node ID, and tells whether quorums would remain if that node lost its disk."""
+
         self.observers: list[object] = [self, self.calls, self.members]
         rng = rng_for(plan.seed, "clients")
         self.clients: list[SimulatedClient] = [
             KeyValueClient(n, rng, self.calls, self.histories) for n in range(plan.profile.clients)
         ]
+        # `pipes` models the connections between nodes, and `sharing` uses the shared objects.
         self.pipes = None if plan.hardware is None else Pipes(run, plan.hardware)
         if self.pipes is not None:
             self.observers.append(self.pipes)
@@ -209,12 +214,14 @@ class LogHealing:
 
     def check_progress(self) -> None:
         """Run until all liveness goals are met. Exceeding a limit is a violation."""
-        self._driver.hang_ups = 0.0
+        self._driver.hang_ups = 0.0  # stop breaking connections
         self._run.heal()
-        self._draw_unhealthy()
-        self._write()
+        self._draw_unhealthy()  # permanent faults, at nodes that the quorums do not need
+        self._write()  # keeps retrying, and sets `_written` once a write is acknowledged
         if not self._run.within("write", WINDOWS_TO_WRITE, lambda: self._written is not None):
-            self._miss(f"no write is acknowledged within {WINDOWS_TO_WRITE:.0f} election timeouts")
+            self._report_no_progress(
+                f"no write is acknowledged within {WINDOWS_TO_WRITE:.0f} election timeouts"
+            )
             return
         if not self._run.within("client", WINDOWS_TO_REPLY, self._clients_get_replies()):
             sentence = f"a client gets no reply within {WINDOWS_TO_REPLY:.0f} election timeouts"
@@ -228,14 +235,16 @@ class LogHealing:
         if not self._run.within("apply", WINDOWS_TO_APPLY, self._all_have_applied):
             applied_by_node = {member: self._applied(member) for member in self._healthy_members()}
             problem = f"some members have not applied {self._written} slots: {applied_by_node}"
-            self._miss(f"{problem}, {WINDOWS_TO_APPLY:.0f} election timeouts after the write")
+            self._report_no_progress(
+                f"{problem}, {WINDOWS_TO_APPLY:.0f} election timeouts after the write"
+            )
             return
         self._run.verdicts.reach("progress")
-        self._check_answers()
+        self._check_answers()  # healthy nodes must reply to all earlier calls
         overload = self._driver.plan.overload
         if overload is not None:
             OverloadPhase(self._driver, overload, self._healthy_members()).run()
-        self._compare()
+        self._compare()  # nodes that have applied the same slots must have the same state
         for node_id in self._checker.accepted_stale:
             sentence = f"{node_id} restarted from a stale data directory, and was not rejected"
             self._run.verdicts.report("older-is-refused", sentence)
@@ -345,5 +354,5 @@ class LogHealing:
                 with suppress(MisuseError):  # a snapshot is in progress, and is compared when done
                     ledger.whole_state(node_id, below, service.replica.state_digest())
 
-    def _miss(self, what: str) -> None:
+    def _report_no_progress(self, what: str) -> None:
         self._run.verdicts.report("progress", f"{what} (healthy: {', '.join(self.healthy)})")
