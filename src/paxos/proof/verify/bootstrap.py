@@ -153,8 +153,8 @@ class BootstrapModel:
     def _after_answers(self, number: int, replies: tuple[int, ...]) -> tuple[str, NodeState] | None:
         """Return the step that a node takes after it receives these replies, if any.
 
-        `number` and `replies` are numbers of node states: the node's own, and those in which its
-        peers replied.
+        `number` and `replies` are indexes into `_nodes`: of the node's own state, and of the states
+        in which its peers replied. A step is a description and the node's new state.
         """
         node = self._nodes[number]
         bootstrapper = self._bootstrapper(node.record, file_of(node.record.initial_members))
@@ -165,8 +165,9 @@ class BootstrapModel:
         try:
             if answers:
                 bootstrapper.receive(answers[0])
-        except MisuseError:
+        except MisuseError:  # the node refuses to continue, so it takes no step
             return None
+        # `record.disk` is the ID of the node's disk, which names the node in descriptions.
         if bootstrapper.may_vote:
             return f"{node.record.disk} may vote", node._replace(votes=True)
         record = bootstrapper.to_save

@@ -99,10 +99,11 @@ def _with_persists(table: Table, actions: list[Action]) -> list[Action]:
     model = table.model
     encoding = table.encoding
     start = table.start()
+    # Replay the actions from the initial state, tracking the state of each node.
     local_states = {
         node_id: encoding.local(start, index) for index, node_id in enumerate(encoding.node_ids)
     }
-    _, crashes, _ = encoding.counters(start)
+    _ballots, crashes, _timeouts = encoding.counters(start)
     commands = list[Action]()
     for action in actions:
         if isinstance(action, CRASHES):
@@ -114,7 +115,7 @@ def _with_persists(table: Table, actions: list[Action]) -> list[Action]:
         while True:  # perform the action, then each persist that follows from it
             before = local_states[node_id]
             effect = model.effect(before, step, at_once=False)
-            if effect is None:
+            if effect is None:  # a bound forbids the step
                 break
             commands.append(step)
             local_states[node_id] = effect.local

@@ -144,9 +144,12 @@ class DecisionModel(NodeModel):
         self.bounds = bounds
         cluster = bounds.cluster
         has_no_heartbeats = cluster.kind is Kind.NODE
-        self._disjoint = cluster.disjoint_quorums
+        self._disjoint = cluster.disjoint_quorums  # two quorums that do not intersect, or None
         self._incarnations = tuple(sorted((name, FIRST_INCARNATION) for name in cluster.members))
+        # Whether a node may send something without changing its state. Hints are nacks and
+        # decisions.
         self.may_reply = bounds.hints or not has_no_heartbeats
+        # Start one node, only to find out the class of its machine.
         self.machine = type(cluster.start(cluster.identity(bounds.node_ids[0])))
 
         # Assume that the applications proposed their values before anything else happened.
@@ -165,11 +168,13 @@ class DecisionModel(NodeModel):
         )
         self.alike = voters if are_alike and len(voters) > 2 else ()
 
+        # `always` describes each invariant to check, by ID. `DECIDES` is the liveness invariant.
         self.always = {invariant.id: invariant.always for invariant in INVARIANTS}
         if has_no_heartbeats and self._disjoint is None:
             self.always[DECIDES] = ALWAYS_WHEN_QUIET
 
-        # Leave out the coverage conditions that these bounds rule out.
+        # `sometimes` describes the coverage conditions, which a search should reach at least once.
+        # Leave out those that these bounds rule out.
         impossible = {
             "ballot-lost": not bounds.hints or bounds.ballots < 2,
             "persist-lost": not bounds.crashes,
@@ -264,18 +269,19 @@ class DecisionModel(NodeModel):
             stopped(node.node_id, event) for event in events if isinstance(event, Stopped)
         ]
 
+        # Collect the coverage conditions that this step satisfies.
         reached = [SHOWN_BY[type(event)] for event in events if type(event) in SHOWN_BY]
         accepts = [message for message in messages if isinstance(message, Accept)]
         if any(accept.proposal.value != node.proposer.value for accept in accepts):
             reached.append("adopted")
 
         # Collect the decisions to check, in a dict that serves as an ordered set.
-        claimed = [event.proposal for event in events if isinstance(event, ValueChosen)]
-        facts = dict.fromkeys(Learned(node.node_id, proposal) for proposal in claimed)
-        believed = node.chosen
-        believed_before = plain_node(step.before.snapshot.node).chosen
-        if believed is not NOTHING_CHOSEN and believed != believed_before:
-            facts[Learned(node.node_id, believed)] = None
+        announced = [event.proposal for event in events if isinstance(event, ValueChosen)]
+        facts = dict.fromkeys(Learned(node.node_id, proposal) for proposal in announced)
+        own_decision = node.chosen
+        own_decision_before = plain_node(step.before.snapshot.node).chosen
+        if own_decision is not NOTHING_CHOSEN and own_decision != own_decision_before:
+            facts[Learned(node.node_id, own_decision)] = None
         match step.action:
             case commands.Deliver(Envelope(message=Chosen(received))):
                 facts.pop(Learned(node.node_id, received), None)
@@ -283,12 +289,12 @@ class DecisionModel(NodeModel):
                 pass
 
         # The node may report or send only the decision that it has learned.
-        claimed += [message.proposal for message in messages if isinstance(message, Chosen)]
-        for claim in claimed:
-            if claim != believed:
+        announced += [message.proposal for message in messages if isinstance(message, Chosen)]
+        for announcement in announced:
+            if announcement != own_decision:
                 sentence = (
-                    f"{node.node_id} says that {claim.value!r} is chosen under {claim.id}, "
-                    "and has not learned that itself"
+                    f"{node.node_id} says that {announcement.value!r} is chosen "
+                    f"under {announcement.id}, and has not learned that itself"
                 )
                 violations.append(Violation("learns-what-is-chosen", sentence))
         return Effect(step.after, tuple(step.sent), tuple(facts), tuple(reached), tuple(violations))
@@ -298,7 +304,12 @@ class DecisionModel(NodeModel):
     # must learn it, and so must each node that has started a ballot.
 
     def undecided(self, nodes: list[Local]) -> str | None:
-        """Describe the violation if a node in this quiescent state lacks a decision that is due."""
+        """Describe the violation if a node in this quiescent state lacks a decision that is due.
+
+        A decision is due at the proposer of the highest ballot, if quorums are running. With hints
+        (nacks and `Chosen` messages), it is due at other nodes too. Return None if there is no
+        violation. `nodes` has the state of each node.
+        """
         bounds = self.bounds
         cluster = self.bounds.cluster
         if cluster.kind is Kind.HEARTBEAT or self._disjoint:
@@ -310,16 +321,18 @@ class DecisionModel(NodeModel):
                 highest_ballot = max(highest_ballot, self.ballot_of(local))
                 if local.snapshot.stopped is None:
                     running.append(local.snapshot.node)
-            elif local.durable.ballot:
+            elif local.durable.ballot:  # the node is down, but its disk has its last ballot number
                 highest_ballot = max(highest_ballot, ProposalID(local.durable.ballot, node_id))
         is_decision_known = any(node.chosen is not NOTHING_CHOSEN for node in running)
         must_know: list[Node[str]] = []
         running_ids = [node.node_id for node in running]
         if has_quorums(cluster.real_quorums, running_ids) and not is_decision_known:
-            # The proposer counts votes itself, but a node that has decided sends none.
+            # The proposer of the highest ballot must learn the decision by counting votes. That is
+            # certain only if no node has decided yet, because such a node no longer sends votes.
             must_know = [node for node in running if _still_runs(node.proposer, highest_ballot)]
         if bounds.hints and (must_know or is_decision_known):
-            # With hints, the decision reaches every member, and every node that began a ballot.
+            # With hints, `Chosen` messages are delivered. So the decision reaches every member, and
+            # every node that began a ballot.
             must_know = [
                 node
                 for node in running

@@ -34,10 +34,14 @@ class StateEncoding:
         node_indexes = range(len(node_ids))
         self.node_ids = node_ids
         self.met_local: Callable[[int, int], None] = lambda node, number: None
+        """Called with a node's index and the number of each new local state of that node."""
+
         self.met_bit: Callable[[int, Deliver | Fact], None] = lambda bit, of: None
-        """Callbacks for each new local state, message and fact. They may number further ones."""
+        """Called with each new message or fact, and its bit. Both callbacks may number more."""
 
         self.shifts = [node * LOCAL_BITS for node in node_indexes]
+        """For each node, the bit position of the number of its local state."""
+
         self.counters_at = len(node_ids) * LOCAL_BITS
         counters_width = 3 * COUNTER_BITS  # ballots, crashes and timeouts
         self.base = self.counters_at + counters_width

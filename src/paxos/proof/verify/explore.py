@@ -88,15 +88,18 @@ class Explored(Generic[AnyBounds, AnyCounterexample]):
         table = search.table
         model = table.model
         violation = None if search.broken is None else search.broken.violation
+        # A search is incomplete if it stopped early, or if it found nothing and its bounds omit
+        # some cases, which `left_out` describes.
         why_incomplete = search.stopped
         if not why_incomplete:
             why_incomplete = None if violation else model.bounds.left_out
 
-        sentences = dict(model.always)
+        # Report the model's own invariants, and two that apply to every model.
+        descriptions = dict(model.always)
         for invariant in (NO_CONFLICT, NO_ERROR):
-            sentences[invariant.id] = invariant.always
+            descriptions[invariant.id] = invariant.always
         invariants: list[Always] = []
-        for claim_id, description in sentences.items():
+        for claim_id, description in descriptions.items():
             # `judge.only` names the only invariant that was checked, or is None for all.
             if table.judge.only in (None, claim_id):
                 holds = violation is None or violation.invariant != claim_id
@@ -194,7 +197,8 @@ def bounds_of(rule: Rule, *, broken: bool = True) -> Bounds:
             f"the explorer cannot detect a violation of {rule.id}: "
             f"it is found by {rule.found_by.value} ({rule.test})"
         )
-    # Most mutants are found without hints, and sooner.
+    # These are the defaults, which the rule's own bounds override. Most mutants are found without
+    # hints (delivering nacks and decisions), and sooner.
     options: dict[str, Any] = {"proposals": (("A", "a"), ("B", "b")), "ballots": 2, "hints": False}
     options |= rule.bounds
     members = options.pop("members", ("A", "B", "C"))

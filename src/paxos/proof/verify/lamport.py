@@ -110,13 +110,14 @@ def projected(search: Search) -> tuple[SpecGraph, int]:
         projection = _state(table, state)
         return canonical.setdefault(projection, projection)
 
-    project = Computed[int, SpecState](interned)
+    # A dict that computes the projection of an encoded state when it is first looked up.
+    projections = Computed[int, SpecState](interned)
     for state in search.seen:
-        successors = (project[successor] for successor, _ in table.successors(state))
-        graph.setdefault(project[state], set()).update(successors)
+        successors = (projections[successor] for successor, _ in table.successors(state))
+        graph.setdefault(projections[state], set()).update(successors)
 
     # Measure the depth by a breadth-first search.
-    frontier = {project[table.start()]}
+    frontier = {projections[table.start()]}
     seen = set[SpecState]()
     depth = -1  # the first pass visits only the initial state, which has depth 0
     while frontier:

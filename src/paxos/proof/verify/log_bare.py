@@ -85,8 +85,12 @@ class BareLog(Immutable):
         return self.log.is_saved_by(saved)
 
     def step(self, input: BareInput, now: float) -> LogStep[Self, str]:
-        """Handle one input. A tick repeats unanswered messages."""
-        del now
+        """Handle one input. A tick repeats unanswered messages.
+
+        `_with_follow_up` adds what a real `LogNode` does after each step: it abandons the ballot of
+        a removed member, and drops the queued commands of a node that does not lead.
+        """
+        del now  # there are no timers
         log = self.log
         match input:
             case Envelope():

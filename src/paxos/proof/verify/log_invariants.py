@@ -111,20 +111,24 @@ class LogRulebook(Rulebook):
         return broken, witness.reached
 
     def depends(self, new: AnyFact, old: AnyFact) -> bool:
-        """Whether the verdict on a new fact may depend on this older one."""
-        new_message = about(new)
+        """Whether the verdict on a new fact may depend on this older one.
+
+        The verdict is the result of checking the invariants. It is cached, so a needless True is
+        safe, but a wrong False is not.
+        """
+        new_message = about(new)  # the message that was sent, or the fact itself
         old_slot = int(old.message.slot)
         bounds = self._bounds
         has_same_sender = old.sender == getattr(new, "sender", None)
         # Each case either decides, or sets `first` and `last` to the slots of the new fact.
         match new_message, old.message:
-            case AcceptIn(_, proposal), PromiseFrom(id):
-                return bool(proposal.id == id)
-            case _, PromiseFrom():
+            case AcceptIn(_, proposal), PromiseFrom(ballot):  # a proposal rests on its promises
+                return bool(proposal.id == ballot)
+            case _, PromiseFrom():  # a vote must respect the promises of its sender
                 return isinstance(new_message, AcceptedIn) and has_same_sender
-            case ChosenBelow(_, below), _:
+            case ChosenBelow(_, below), _:  # a claim about all earlier slots
                 return old_slot < below
-            case PromiseFrom(_, first, end), _:
+            case PromiseFrom(_, first, end), _:  # a promise must report its sender's votes
                 return has_same_sender and first <= old_slot < end
             case Decisions(first, proposals), _:
                 last = first + len(proposals) - 1

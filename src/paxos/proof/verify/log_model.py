@@ -121,11 +121,15 @@ class LogModel(NodeModel):
             self.always[DECIDES] = ALWAYS_WHEN_QUIET
 
     def _situations(self) -> dict[str, str]:
-        """Return the descriptions of the coverage conditions that these bounds allow, by ID."""
+        """Return the descriptions of the coverage conditions that these bounds allow, by ID.
+
+        A coverage condition is a situation that a search should reach at least once. `SOMETIMES`
+        and the invariants in `OF_A_LOG` describe the IDs below.
+        """
         bounds = self.bounds
-        has_learners = bool(self.bounds.who_is_taught)
+        has_learners = bool(self.bounds.who_is_taught)  # nodes that receive decisions from others
         initial_members = set(bounds.members)
-        memberships = [set(members) for members in bounds.changes]
+        memberships = [set(members) for members in bounds.changes]  # may be requested
         has_one_ballot = bounds.ballots < 2
         is_one_slot_at_a_time = min(bounds.slots, bounds.window) < 2
         impossible = {
@@ -157,12 +161,15 @@ class LogModel(NodeModel):
         """Return what a node may be asked to do: resend, begin a ballot, append or reconfigure."""
         bounds = self.bounds
         log = log_of(local)
-        is_outside = node_id in bounds.newcomers and not log.is_member
-        may_resend = bounds.again and log.phase is not Phase.IDLE
+        is_waiting_to_join = node_id in bounds.newcomers and not log.is_member
+        allows_resending = bounds.again
+        may_resend = allows_resending and log.phase is not Phase.IDLE
         actions: list[Action] = []
-        if is_outside or may_resend:
+        if is_waiting_to_join or may_resend:
+            # On a tick, a nonmember asks for the entries that it missed, and a proposer resends.
             actions.append(AskNode(node_id, Tick()))
-        has_had_its_ballot = bounds.once and log.ballot != NO_PROPOSAL
+        allows_one_ballot_each = bounds.once
+        has_had_its_ballot = allows_one_ballot_each and log.ballot != NO_PROPOSAL
         if node_id in bounds.proposers and not has_had_its_ballot:
             actions.append(AskNode(node_id, BeginBallot()))
         if not log.leads:
@@ -170,7 +177,7 @@ class LogModel(NodeModel):
         proposer = log.proposer
         queued = len(proposer.queue) + len(proposer.changes)
         next_free_slot = max(proposer.next_slot, log.slots.end) + queued
-        commands = bounds.commands(node_id)
+        commands = bounds.commands(node_id)  # one for each slot, or none
         if commands and next_free_slot < bounds.slots:
             actions.append(AskNode(node_id, Append((commands[next_free_slot],))))
         # A membership change takes effect one window later, which must be within the bounds.
@@ -206,21 +213,26 @@ class LogModel(NodeModel):
         return Effect(Down(disk), reached=("persist-torn" if action.records else "persist-lost",))
 
     def started(self, node_id: str, durable: LogDisk | None = None) -> Effect:
-        """Start the node. Every entry that its disk marks as chosen counts as learned."""
+        """Start the node. Every entry that its disk marks as chosen counts as learned.
+
+        `durable` is the disk that the node restarts from, or None for its first start.
+        """
         bounds = self.bounds
         disk = durable or LogDisk()
         facts = list[Any]()
         for slot, vote in enumerate(disk.chosen):
             if vote is NOTHING_ACCEPTED:
                 sentence = f"{node_id} starts with slot {slot} marked as chosen, but empty"
-                return Effect(Down(disk), wrong=(Violation(IN_ORDER.id, sentence),))
+                violation = Violation(IN_ORDER.id, sentence)
+                return Effect(Down(disk), wrong=(violation,))
             facts.append(LearnedIn(node_id, slot, vote))
         state = disk.state(bounds.initial, bounds.window)
         log = Log[str].recover(identity_of(node_id), state, bounds.limits)
+        # If the search tests a mutant, `log_without` returns a log that breaks the mutant's rule.
         node = BareLog(log_without(bounds.rules.breakage, log))
         machine = self.machine(node, NOW)
         effect = self.start(node_id, machine, disk)
-        reached = ("vote-kept",) if disk.votes else ()
+        reached = ("vote-kept",) if disk.votes else ()  # a coverage condition
         return effect._replace(reached=reached, facts=(*facts, *effect.facts))
 
     def speeds(self, node_id: str, *, can_crash: bool) -> tuple[bool, ...]:
@@ -274,17 +286,21 @@ class LogModel(NodeModel):
         log = snapshot.node.log
         proposer = log.proposer
         slots = log.slots
-        if proposer.resent_below:
+        if proposer.resent_below:  # forget which proposals are due to be resent
             proposer = replace(proposer, resent_below=0)
-        # In this case, the IDs that the node has seen cannot affect its next ballot.
+        # With at most two ballots in total, or one per proposer, the IDs that the node has seen
+        # cannot affect its next ballot. `slots.nodes` has a single-decree node for each slot in
+        # memory, and `slots.blank` is the one for all slots that are still unused.
         if self._is_last_number_known:
             seen = max(log.ballot, log.promised)
             nodes = tuple(_with_highest_seen(node, seen) for node in slots.nodes)
             blank = _with_highest_seen(slots.blank, seen)
             slots = replace(slots, blank=blank, nodes=nodes)
         if self._is_promised_enough(log):
-            everybody = Promises(tuple((name, 0, EVERY_LATER_SLOT) for name in slots.voters))
-            slots = replace(slots, promises=everybody)
+            # Pretend that every voter has promised all slots, from 0 on.
+            all_promises = Promises(tuple((name, 0, EVERY_LATER_SLOT) for name in slots.voters))
+            slots = replace(slots, promises=all_promises)
+        # `learning` is the pending request for missed entries.
         node = BareLog(replace(log, proposer=proposer, slots=slots, learning=None))
         return snapshot._replace(node=node, waiting=in_order(snapshot.waiting))
 
@@ -304,10 +320,12 @@ class LogModel(NodeModel):
         events: list[LogEvent[str]] = step.events
         sent = list(step.sent)
         facts = _learned(log_before, log, events)
+        # Collect the coverage conditions that this step satisfies.
         reached = [SHOWN_BY[type(event)] for event in events if type(event) in SHOWN_BY]
         if any(fact.proposal.id.node_id != log.node_id for fact in facts):
-            reached.append("taught")
+            reached.append("taught")  # it learned an entry that another node proposed
         violations = list[Violation]()
+        # The node must report each newly chosen slot to its application, in order.
         reported_below = log_before.chosen_below
         for event in events:
             match event:
@@ -348,27 +366,36 @@ class LogModel(NodeModel):
     # Progress.
 
     def undecided(self, nodes: list[Local]) -> str | None:
-        """Describe the violation if the highest ballot is stuck in this quiescent state."""
+        """Describe the violation if the highest ballot is stuck in this quiescent state.
+
+        The proposer of that ballot must lead, and must know a decision for each slot in which it
+        has proposed. Return None if it does, or if the bounds or a fault explain why it cannot.
+        `nodes` has the state of each node.
+        """
         bounds = self.bounds
         up = [local for local in nodes if isinstance(local, Running)]
         working = [
             local for local in up if local.writing is None and local.snapshot.stopped is None
         ]
         logs = [log_of(local) for local in working]
-        if DECIDES not in self.always or len(logs) < len(nodes):
+        checked_invariants = self.always
+        if DECIDES not in checked_invariants:
+            return None  # these bounds do not guarantee progress
+        if len(logs) < len(nodes):
             return None  # a node is down, has stopped, or waits for its disk forever
         ballot_owner = max(logs, key=lambda log: log.ballot)
         if ballot_owner.ballot == NO_PROPOSAL or ballot_owner.phase is Phase.IDLE:
-            return None
-        last_known = max(_last_known_slot(log) for log in logs if log.is_member)
-        if (
-            last_known >= ballot_owner.chosen_below
-            and ballot_owner.node_id not in bounds.who_is_taught
-        ):
+            return None  # no ballot is in progress
+        # The search delivers decisions only to these nodes. The others must count votes.
+        decision_recipients = bounds.who_is_taught
+        last_decided_slot = max(_last_known_slot(log) for log in logs if log.is_member)
+        is_owner_behind = last_decided_slot >= ballot_owner.chosen_below
+        if is_owner_behind and ballot_owner.node_id not in decision_recipients:
             return None  # a member would reply with the decision, which is not delivered
         for log in logs:
+            # A node votes only in the `reach` slots from the start of its window.
             voting_end = log.slots.window_start + log.slots.limits.reach
-            can_catch_up = log.node_id in bounds.who_is_taught
+            can_catch_up = log.node_id in decision_recipients
             if log.is_member and not can_catch_up and ballot_owner.slots.end > voting_end:
                 return None  # that member is too far behind to vote
         prefix = f"no ballot exceeds {ballot_owner.ballot}, but "
