@@ -235,14 +235,14 @@ class NodeModel(ABC):
                 return None
             flaws: list[str] = []
             for sending in effect.sent:
-                flaw = flaw_in(sending.envelope.message, (Encodable,))
+                flaw = flaw_in(sending.envelope.message, kinds=(Encodable,))
                 if flaw:
                     flaws.append(flaw)
             if not flaws:
                 return effect
             problem = f"{self.node_of(action)} sends an invalid message: {flaws[0]}"
         violation = Violation(NO_ERROR.id, problem)
-        return Effect(local, wrong=(violation,))
+        return Effect(local, wrong=(violation,))  # the node is unchanged, and sends nothing
 
     def _effect(self, local: Local, action: Action, *, at_once: bool) -> Effect | None:
         """Like `effect`, but without checking the result or catching exceptions."""
@@ -257,7 +257,7 @@ class NodeModel(ABC):
         if len(deliverable) < len(effect.sent):
             effect = effect._replace(sent=tuple(deliverable))
         if isinstance(effect.local, Down) or effect.local is local:
-            return effect
+            return effect  # a node that is down or unchanged has started no ballot
         old_ballot = self.ballot_of(local)
         new_ballot = self.ballot_of(effect.local)
         max_ballot_number = self.bounds.number
@@ -301,10 +301,11 @@ class NodeModel(ABC):
         completed_save = None if saved is None else Save(state=None, then_send=saved)
         perform(machine, world, completed_save)
         snapshot = machine.snapshot()
-        after = world.node
+        after = world.node  # `local`, updated with any write that the machine has started
         if after is not local or snapshot != local.snapshot:
-            leaving = in_order(after.leaving)
-            after = after._replace(snapshot=self.normalised(snapshot), leaving=leaving)
+            # The node has changed. Normalize it, so that equivalent states compare equal.
+            awaiting_persist = in_order(after.leaving)
+            after = after._replace(snapshot=self.normalised(snapshot), leaving=awaiting_persist)
         step = ModelStep(before, action, after, snapshot.node, world.events, world.sent)
         return self.observed(step)
 

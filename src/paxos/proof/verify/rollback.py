@@ -128,15 +128,16 @@ class RollbackModel:
 
     def _steps_of(self, state: RollbackState, position: int) -> Iterator[tuple[str, RollbackState]]:
         """Yield the writes, restarts and copies of the directory at this position in the state."""
-        indexes, writes, restarts, active = state
+        indexes, writes_left, restarts_left, active = state
         directory = self._directories[indexes[position]]
         node_count = len(self._bounds.nodes)
-        # Once a node has acted, the next one may act too. `active` is a count, not an index.
+        # Nodes are interchangeable, so only the first `active` nodes may act. Once a node has
+        # acted, the next one may act too.
         next_node = directory.node + 1
         active = min(max(active, next_node + 1), node_count)
-        if writes and not directory.memory.is_retired:
+        if writes_left and not directory.memory.is_retired:
             written = directory._replace(batches=(*directory.batches, directory.run))
-            after_write = RollbackState(indexes, writes - 1, restarts, active)
+            after_write = RollbackState(indexes, writes_left - 1, restarts_left, active)
             yield f"{directory.name} writes", _with(after_write, position, self._number(written))
         # The records in memory may or may not have reached the disk.
         possible_disks = [directory.saved]
@@ -146,19 +147,18 @@ class RollbackModel:
             subject = directory.name
             if saved != directory.saved:
                 subject += " saves its records, and"
-            if restarts:
+            if restarts_left:
                 restarted = self._start(directory, directory.run + 1, saved)
-                after_restart = RollbackState(indexes, writes, restarts - 1, active)
+                after_restart = RollbackState(indexes, writes_left, restarts_left - 1, active)
                 yield f"{subject} restarts", _with(after_restart, position, restarted)
             copy_count = len(indexes) - node_count
             if copy_count < self._bounds.copies:
-                node_id = directory.name[
-                    0
-                ]  # a directory is named A, and a copy of it A1, for example
+                # A directory is named A, for example, and a copy of it A1.
+                node_id = directory.name[0]
                 name = f"{node_id}{copy_count + 1}"
                 first_run = 1 + len(indexes) * self._runs  # each directory has its own run numbers
                 copy = self._start(directory._replace(name=name), first_run, saved)
-                with_copy = RollbackState((*indexes, copy), writes, restarts, active)
+                with_copy = RollbackState((*indexes, copy), writes_left, restarts_left, active)
                 original = self._number(directory._replace(saved=saved))
                 yield f"{subject} is copied to {name}", _with(with_copy, position, original)
 
@@ -180,7 +180,11 @@ class RollbackModel:
     def _after_contact(
         self, sender_index: int, peer_index: int
     ) -> tuple[str, tuple[int, int] | str]:
-        """Deliver a report and the reply. Return both directories, or the violated property."""
+        """Let one directory report its batches to a peer, and deliver the peer's reply.
+
+        Return a description of the event, and its outcome: either the new indexes of the sender
+        and the peer, or a description of the violated property.
+        """
         sender = self._directories[sender_index]
         peer = self._directories[peer_index]
         event = f"{sender.name} reports to {peer.name}"

@@ -80,11 +80,14 @@ class Search:
                 pass
 
     def parts(self) -> Iterator[None]:
-        """Search like `run`, but yield after every `look_after` states."""
+        """Search like `run`, but yield after each batch of up to `look_after` states.
+
+        Before each batch, `watch` receives the progress, and may stop the search.
+        """
         initial = self.table.with_replies(self.table.start())
-        start = self.named(initial)  # its canonical form
-        self.seen = {start}
-        self.levels = [[start]]
+        canonical_initial = self.named(initial)
+        self.seen = {canonical_initial}
+        self.levels = [[canonical_initial]]
         while self.levels[-1]:
             self.progress.depth = len(self.levels) - 1
             level = self.levels[-1]
@@ -99,7 +102,7 @@ class Search:
                 if self.stopped is not None:
                     return
                 next_level += self._expand(level[offset : offset + self.look_after])
-                if self.broken is not None:
+                if self.broken is not None:  # `_expand` has found a violation
                     return
                 yield
         self.levels.pop()  # the last level is empty
@@ -120,17 +123,19 @@ class Search:
             for node, moves_by_key in moves_of_nodes:
                 # A node's key is the part of the state on which its moves depend.
                 for move in moves_by_key[state & keymasks[node]]:
-                    delta, sent, judgement, is_duty, _actions, _is_reply = move
-                    successor = (state + delta) | sent
-                    # Skip a self-loop, unless it always violates an invariant or exists only to
-                    # be checked. `Table.successors` has the same condition, not inlined.
+                    delta, sent_bits, judgement, is_required, _actions, _is_reply = move
+                    successor = (state + delta) | sent_bits
+                    # Skip a self-loop, unless it always violates an invariant (`wrong`), or has no
+                    # effect in any state, and so exists only to be checked. `Table.successors` has
+                    # the same condition, not inlined.
                     if successor == state and (
-                        judgement is None or (judgement.wrong is None and (delta or sent))
+                        judgement is None or (judgement.wrong is None and (delta or sent_bits))
                     ):
                         continue
                     transitions += 1
-                    is_quiet = is_quiet and not is_duty
+                    is_quiet = is_quiet and not is_required
                     # Check the move, unless it has already passed with the same earlier facts.
+                    # `concern` masks the relevant facts, and `sound` has the sets that passed.
                     if judgement is not None and (state & judgement.concern) not in judgement.sound:
                         violation = table.judge.violation(judgement, state)
                         if violation is not None:

@@ -98,7 +98,7 @@ class Symmetry:
         """The indexes of the other nodes, which are never renamed."""
 
         places = range(len(names))
-        self._exchanges = [_exchange(places, place, place + 1) for place in places[:-1]]
+        self._adjacent_swaps = [_exchange(places, place, place + 1) for place in places[:-1]]
         """The renamings that swap two adjacent nodes. Together they generate every permutation."""
 
         self._renamings = Computed(partial(self._renaming, names))
@@ -113,14 +113,14 @@ class Symmetry:
         self._piece_masks = [LOCAL_MASK << encoding.shifts[node] for node in self._free]
         """For each place, the bits of its piece. They grow as messages and facts are found."""
 
-        self._as_first = [Computed(partial(self._moved, place, 0)) for place in places]
+        self._piece_as_first = [Computed(partial(self._moved, place, 0)) for place in places]
         """For each interchangeable node, a cache of its pieces, renamed to the first such node."""
 
-        self._placed = [Computed(partial(self._moved, 0, place)) for place in places]
-        """The inverse of `_as_first`: the first node's pieces, renamed to each other node."""
+        self._piece_at_place = [Computed(partial(self._moved, 0, place)) for place in places]
+        """The inverse of `_piece_as_first`: the first node's pieces, renamed to each other node."""
 
         self._least = Computed(self._least_image)
-        """A cache for `_least_image`."""
+        """A cache for `_least_image`, which picks the canonical renaming of the fixed nodes."""
 
         # The encoding calls these whenever it numbers a new local state, message or fact.
         encoding.met_local = self._met_local
@@ -136,7 +136,7 @@ class Symmetry:
     def _met_local(self, node: int, number: int) -> None:
         """Check that an interchangeable node's state does not name another such node."""
         local = self._encoding.locals[node][number]
-        for at, order in enumerate(self._exchanges if node in self._free else ()):
+        for at, order in enumerate(self._adjacent_swaps if node in self._free else ()):
             is_its_own = self._free.index(node) in (at, at + 1)
             if not is_its_own and self._renamings[order](local) != local:
                 name = self._encoding.node_ids[node]
@@ -156,9 +156,9 @@ class Symmetry:
         """Return the canonical form of `state`, which is the same under any renaming of nodes."""
         fixed = state & self._fixed_mask
         pieces = [state & mask for mask in self._piece_masks]
-        alike = [known[piece] for known, piece in zip(self._as_first, pieces)]  # noqa: B905 - the hot path
+        alike = [known[piece] for known, piece in zip(self._piece_as_first, pieces)]  # noqa: B905 - the hot path
         ordered = sorted(alike)
-        placed = [known[piece] for known, piece in zip(self._placed, ordered)]  # noqa: B905 - the hot path
+        placed = [known[piece] for known, piece in zip(self._piece_at_place, ordered)]  # noqa: B905 - the hot path
         least = self._least[fixed, tuple(map(ordered.index, alike))]
         return state - fixed - sum(pieces) + least + sum(placed)
 
@@ -210,17 +210,18 @@ class Symmetry:
         than a search without symmetry would.
         """
         actions = self._encoding.actions
-        todo = list(self._table.results)
+        todo = list(self._table.results)  # the inputs of all steps that the search has run
         seen = set(todo)
         while todo:
             step = todo.pop()
-            node, local, action, at_once = step
-            for exchange in self._exchanges:
+            node, local, action, at_once = step  # the first three are numbers, not objects
+            for exchange in self._adjacent_swaps:
                 rename = self._renamings[exchange]
                 new_action = actions.number(rename(actions[action]))
                 new_node, new_local = self._local_image(exchange, node, local)
                 renamed_step = (new_node, new_local, new_action, at_once)
-                if self._outcome(step, exchange) != self._outcome(renamed_step):
+                renamed_outcome = self._outcome(step, order=exchange)
+                if renamed_outcome != self._outcome(renamed_step):
                     node_id = self._encoding.node_ids[node]
                     raise NamesMatterError(f"{node_id} behaves differently when nodes are renamed")
                 if renamed_step not in seen:

@@ -35,8 +35,14 @@ class StepResult(NamedTuple):
 
     effect: Effect
     local: int
+    """The number of the node's new local state."""
+
     sent: int
+    """The bits of the messages and facts that the step adds to a state."""
+
     counted: int
+    """What the step adds to a state's counters of ballots, crashes and timeouts."""
+
     judgement: Judgement | None
     is_unnoticed: bool
     """Whether the step is invisible to other nodes, so that it may be deferred."""
@@ -99,7 +105,11 @@ class OwnActions(NamedTuple):
     """The numbers of the actions that a node can take in a local state, other than deliveries."""
 
     duties: tuple[int, ...]
+    """The actions that a fair run must eventually take: persists and restarts."""
+
     asks: tuple[int, ...]
+    """The optional actions other than timers and crashes, such as proposals."""
+
     timers: tuple[int, ...]
     crashes: tuple[int, ...]
 
@@ -123,9 +133,11 @@ class Table:
 
         self.judge = StepJudge(only, model.rules)
         self.reached = self.judge.reached
+        """The IDs of the coverage conditions and invariants that some step has exercised."""
+
         self.encoding = StateEncoding(model.bounds.node_ids, self.judge.remember)
         self.moves = [Computed(partial(self.build, node)) for node in nodes]
-        """For each node, a cache of its moves for each key."""
+        """For each node, a cache of its moves for each key. `Computed` fills in missing keys."""
 
         self.own_actions = cache(self._own_actions)
         """A cache of `OwnActions`, keyed by node index and local state."""
@@ -135,10 +147,10 @@ class Table:
         self._unnoticed = cache(lambda *args: Computed(partial(self._unnoticed_by, *args)))
         """A cache of the local states that a node's deferred steps lead to, by action number."""
 
-        self._ends = cache(lambda *args: Computed(partial(self._moves_by, *args)))
+        self._moves_at_path_end = cache(lambda *args: Computed(partial(self._moves_by, *args)))
         """A cache of the moves at the end of a path, by the number of their last action."""
 
-        self._ends_from = cache(self._ends_after)
+        self._reachable_locals = cache(self._find_reachable_locals)
         """A cache of the local states that a node can reach by deferred steps."""
 
         self.results: dict[Question, StepResult | None] = {}
@@ -148,9 +160,10 @@ class Table:
         """For each node, a cache of the bits of the replies that it sends at once, by key."""
 
         self._may_reply = model.may_reply and not model.bounds.every_step
+        """Whether replies that do not change their sender are sent immediately."""
 
     def start(self) -> int:
-        """Return the initial state."""
+        """Return the initial state: all nodes have started, and the `after` actions are applied."""
         state = 0
         encoding = self.encoding
         for node, node_id in enumerate(encoding.node_ids):
@@ -164,7 +177,7 @@ class Table:
             node = encoding.node_ids.index(self.model.node_of(action))
             local = self._local(node, state)
             action_number = encoding.actions.number(action)
-            at_once = True
+            at_once = True  # any persist completes within the same step
             result = self.result((node, local, action_number, at_once))
             if result is None:
                 raise MisuseError(f"the bounds do not allow {action}")
@@ -207,13 +220,17 @@ class Table:
     def _redundant(self, node: int, key: int, moves: list[Move]) -> set[object]:
         """Find the moves whose result is also reachable by another move plus deferred steps.
 
-        Return their keys (`Move.what`). If both moves send the same messages and check the same
-        facts, everything that is possible after the omitted move is possible after the other.
+        `key` is the part of the state on which this node's moves depend. Return the identities
+        (`Move.what`) of the moves to omit.
+
+        If both moves send the same messages and check the same facts, everything that is possible
+        after the omitted move is possible after the other.
         """
         # Group the moves that differ only in the local state that they lead to.
         groups: dict[object, list[tuple[int, Move]]] = {}
         for move in moves:
-            if not (move.only_tells or move.is_wrong):
+            exists_to_be_checked = move.only_tells or move.is_wrong
+            if not exists_to_be_checked:
                 new_local = self._local(node, key + move.delta)
                 delta_without_local = move.delta - (new_local << self.encoding.shifts[node])
                 visible_effect = (move.sent, delta_without_local, move.judgement)
@@ -227,13 +244,13 @@ class Table:
                 if move.what in redundant:  # otherwise, two moves could eliminate each other
                     continue
                 successor = (key + move.delta) | move.sent
-                reachable = self._ends_from(node, successor & keymasks[node])
+                reachable = self._reachable_locals(node, successor & keymasks[node])
                 for new_local, other in group:
                     if other is not move and new_local in reachable:
                         redundant.add(other.what)
         return redundant
 
-    def _ends_after(self, node: int, key: int) -> frozenset[int]:
+    def _find_reachable_locals(self, node: int, key: int) -> frozenset[int]:
         return frozenset(path.local for path in self.paths(node, self._local(node, key), key))
 
     def _local(self, node: int, key: int) -> int:
@@ -252,11 +269,13 @@ class Table:
         bounds_left = self.bounds_left(key)
         # With `every_step`, nothing is deferred, so the empty path is the only one.
         todo = [] if self.model.bounds.every_step else [local]
-        arriving = self.arriving(node, key)
+        deliveries = self.arriving(node, key)
         for before in todo:  # breadth first: the list grows during the loop
             own_actions = self.own_actions(node, before)
             locals_after = self._unnoticed(node, before, bounds_left)
-            for action_number in (*sorted(own_actions.duties + own_actions.asks), *arriving):
+            # Timers and crashes count toward the bounds, so they are never deferred. That leaves
+            # required actions (`duties`), other optional ones (`asks`), and deliveries.
+            for action_number in (*sorted(own_actions.duties + own_actions.asks), *deliveries):
                 for after in locals_after[action_number]:
                     if after not in paths:
                         paths[after] = Path(after, (*paths[before].actions, action_number))
@@ -285,7 +304,7 @@ class Table:
     ) -> list[Move]:
         """Return the moves at the end of a path, deliveries first."""
         own = self.own_actions(node, path.local)
-        moves = self._ends(node, local, path, left)
+        moves = self._moves_at_path_end(node, local, path, left)
         numbers = [*arriving, *own.duties, *own.asks]
         if left.timeout:
             numbers += own.timers
@@ -294,17 +313,23 @@ class Table:
         return [move for number in numbers for move in moves[number]]
 
     def _moves_by(
-        self, node: int, local: int, path: Path, left: BoundsLeft, action_number: int
+        self, node: int, local: int, path: Path, bounds_left: BoundsLeft, action_number: int
     ) -> list[Move]:
-        """Return the moves of an action at the end of a path, relative to the start of the path."""
+        """Return the moves in which a node takes the deferred steps of `path`, and then an action.
+
+        `local` is the node's local state before the path. There is at most one move for each speed
+        of the disk.
+        """
         encoding = self.encoding
         moves = list[Move]()
-        for result in self._results(node, path.local, left, action_number):
+        for result in self._results(node, path.local, bounds_left, action_number):
             is_deferred = result.is_unnoticed and not self.model.bounds.every_step
             starts_ballot = result.effect.ballots > 0
-            is_allowed = left.ballot or not starts_ballot
-            if not is_allowed or (is_deferred and result.judgement is None):
+            may_start_ballot = bounds_left.ballot
+            if starts_ballot and not may_start_ballot:
                 continue
+            if is_deferred and result.judgement is None:
+                continue  # it has nothing to check, and `paths` already covers it
             actions = tuple(encoding.actions[index] for index in (*path.actions, action_number))
             if is_deferred:
                 # The step stays deferred, but its facts need checking: add a move with no effect.
@@ -318,11 +343,15 @@ class Table:
                 )
             else:
                 local_delta = (result.local - local) << encoding.shifts[node]
-                delta = local_delta + result.counted  # also advances the counters of the bounds
+                counter_delta = result.counted  # counts ballots, crashes and timeouts
+                delta = local_delta + counter_delta
+                # A fair run must take the move, unless one of its actions is optional.
                 is_duty = not any(isinstance(action, CHOICES) for action in actions)
-                is_reply = self._may_reply and not delta and self._are_hints(result)
+                # A reply only sends messages, none of which can cause a violation.
+                is_reply = self._may_reply and not delta and self._is_harmless(result)
                 move = Move(delta, result.sent, result.judgement, is_duty, actions, is_reply)
-            # Drop any other move that changes nothing, unless it always violates an invariant.
+            # Keep a move that checks a deferred step, always violates an invariant, or changes the
+            # state. `only_tells` means that it changes nothing.
             if is_deferred or move.is_wrong or not move.only_tells:
                 self.reached.update(result.effect.reached)
                 moves.append(move)
@@ -368,7 +397,7 @@ class Table:
         moves = self._moves_at(node, local, Path(local, ()), self.bounds_left(key), arriving)
         return [move for move in moves if move.is_reply]
 
-    def _are_hints(self, result: StepResult) -> bool:
+    def _is_harmless(self, result: StepResult) -> bool:
         """Whether none of the sent messages can cause a violation, now or later."""
         judgement = result.judgement
         if result.sent & self.judge.remembered or (judgement and judgement.wrong):
@@ -406,21 +435,23 @@ class Table:
         for envelope, disk in effect.sent:  # each message is a fact, too
             facts += (Sent(envelope.sender.node_id, envelope.message),)
             sent_with_disk.append(Sent(envelope.sender.node_id, envelope.message, disk))
+        # A state stores only the facts on which later checks may depend. The others have no bit.
         fact_bits = [encoding.bit_of(fact) if is_remembered(fact) else 0 for fact in facts]
         new_bits = 0
         for bit in fact_bits:
             new_bits |= bit
         for envelope, _ in effect.sent:
             new_bits |= encoding.bit_of(Deliver(envelope))
-        judgement = self.judge.judgement(effect.wrong, sent_with_disk, facts, fact_bits)
+        violations = effect.wrong
+        judgement = self.judge.judgement(violations, sent_with_disk, facts, fact_bits)
         # A state has three counters. From the lowest bits, they are: ballots, crashes, timeouts.
         counter_delta = effect.ballots
         if isinstance(action, CRASHES):
             counter_delta += 1 << COUNTER_BITS
         if isinstance(action, Timer):
             counter_delta += 1 << (2 * COUNTER_BITS)
-        is_local = not (new_bits or counter_delta)
-        is_unnoticed = is_local and model.is_unnoticed(before, effect, judgement)
+        changes_only_node = not (new_bits or counter_delta)
+        is_unnoticed = changes_only_node and model.is_unnoticed(before, effect, judgement)
         counter_delta <<= encoding.counters_at
         return StepResult(effect, local_number, new_bits, counter_delta, judgement, is_unnoticed)
 

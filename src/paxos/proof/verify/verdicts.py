@@ -86,7 +86,7 @@ class StepJudge:
         self.only = only
         self._rules = rules
         invariants = [invariant for invariant in rules.invariants if only in (None, invariant.id)]
-        self._judging = Computed[Fact, list[str]](
+        self._invariants_for = Computed[Fact, list[str]](
             lambda fact: [invariant.id for invariant in invariants if invariant.judges(fact)]
         )
         """A cache of the IDs of the invariants that apply to each fact."""
@@ -106,7 +106,7 @@ class StepJudge:
 
     def _concern(self, facts: tuple[Fact, ...], older: Iterable[tuple[int, Fact]]) -> int:
         """Return the bits of the older facts on which the verdict on new ones depends."""
-        judged = [fact for fact in facts if self._judging[fact]]
+        judged = [fact for fact in facts if self._invariants_for[fact]]
         depends = self._rules.depends
         return sum(bit for bit, old in older if any(depends(new, old) for new in judged))
 
@@ -125,7 +125,7 @@ class StepJudge:
         """
         violations = list(wrong)
         for message in sent:
-            sentence = self._rules.too_early(message)
+            sentence = self._rules.too_early(message)  # sent before its state was on disk?
             if sentence:
                 violations.append(Violation(DURABLE_FIRST.id, sentence))
         for violation in violations:
@@ -133,13 +133,13 @@ class StepJudge:
             if is_checked or violation.invariant == NO_ERROR.id:  # errors are always reported
                 return Judgement(wrong=violation)
         if facts not in self._judgements:
-            if not any(self._judging[fact] for fact in facts):
+            if not any(self._invariants_for[fact] for fact in facts):
                 return None  # no invariant applies to these facts
-            # The verdict depends on some older facts, and on which of these are already in a state.
-            concern = self._concern(facts, self._facts)
+            # The verdict depends on some older facts, and on which new ones a state already has.
+            relevant_bits = self._concern(facts, older=self._facts)
             for bit in bits:
-                concern |= bit
-            self._judgements[facts] = Judgement(facts, bits, concern=concern)
+                relevant_bits |= bit
+            self._judgements[facts] = Judgement(facts, bits, concern=relevant_bits)
         return self._judgements[facts]
 
     def violation(self, judgement: Judgement, state: int) -> Violation | None:
@@ -158,7 +158,7 @@ class StepJudge:
 
     def broken_by(self, before: list[Fact], fact: Fact) -> Violation | None:
         """Return the violation that a new fact causes, if any, and record its coverage."""
-        judging = self._judging[fact]
+        judging = self._invariants_for[fact]
         broken, reached = self._rules.judge(before, fact) if judging else ({}, set[str]())
         self.reached |= reached.intersection(judging)
         return next((Violation(id, broken[id]) for id in judging if id in broken), None)
