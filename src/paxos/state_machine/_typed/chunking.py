@@ -40,7 +40,8 @@ def encode_lazily(
 ) -> Iterator[bytes]:
     """Return the encoded parts of these values as they are now.
 
-    If `stays` is true, commands may change the values before the parts are read.
+    `stays` means that the state stays in use, so commands may change it before the parts are read.
+    They first save the original contents in each view that is registered with the journal.
     """
     view: View = {}
     splitter = _Splitter(view, version)
@@ -50,12 +51,12 @@ def encode_lazily(
 
     def encode() -> Iterator[bytes]:
         for shape, value in attributes:
-            head = shape.head
+            name_prefix = shape.head
             for part in splitter.parts(shape, value, is_attribute=True):
-                yield head + _encode_restorable(shape, part, version)
-        finalizer()  # bound below, before this generator starts
+                yield name_prefix + _encode_restorable(shape, part, version)
+        finalizer()  # calls `drop_view`; bound below, before this generator starts
 
-    journal.restore_order(max_keys=inf)
+    journal.restore_order(max_keys=inf)  # an undo may have left the keys of dicts out of order
     journal.views += (view,)
     chunks = encode()
     finalizer = finalize(chunks, drop_view)  # also runs if the snapshot is abandoned
@@ -66,9 +67,11 @@ def encode_lazily(
 
 
 def _encode_restorable(shape: Shape, part: Any, version: int) -> bytes:
-    """Encode a part as it will be restored, and check that, before the log is trimmed.
+    """Encode a part in the form that it will have after a restore.
 
-    For example, an int that `heapq` has put into a list of floats is encoded as a float.
+    For example, an int that `heapq` has put into a list of floats is encoded as a float. Raises
+    `MisuseError` if each restore would change the part again. That must be found now, while the
+    log still has the commands that the snapshot replaces.
     """
     codec = shape.codec
     data = codec.encode(part, version)
@@ -99,9 +102,10 @@ class _Splitter:
 
         Each part of a nested value repeats the key or struct around it, without its other dicts and
         lists. A part must be valid by itself, so a nested value with a minimum length or a
-        `__post_init__` stays whole.
+        `__post_init__` stays whole. `is_attribute` means that the value is a whole attribute of the
+        machine, and not nested in one.
         """
-        shape = shape.of(value)
+        shape = shape.of(value)  # for a union, the member that this value belongs to
         if isinstance(shape, CollectionShape) and (is_attribute or not shape.has_minimum):
             keys, values = shape.contents(value, self.view)
             end = max(len(values), 1)  # an empty collection has one part
@@ -117,7 +121,7 @@ class _Splitter:
         self, shape: CollectionShape, keys: list[Any], values: list[Any]
     ) -> Iterator[Any]:
         """Yield these items of a dict or list as one part, or as several if they are too large."""
-        item_shape = shape.inside
+        item_shape = shape.inside  # None if the items are immutable
         if self._weight(item_shape, values) <= NESTED_ITEMS_PER_PART:
             part = shape.build(keys, values, self.view)
             if self._size([part]) <= PART_BYTES:
@@ -137,7 +141,7 @@ class _Splitter:
                 yield shape.build(keys[index : index + 1], [value], self.view)
 
     def _split_struct(self, shape: RecordShape, value: Any) -> Iterator[Any]:
-        growing = self._growing(shape)
+        growing = self._collection_fields(shape)
         contents = shape.contents(value, self.view)
         rest = copy(value)
         for name, field in shape.fields.items():
@@ -151,7 +155,7 @@ class _Splitter:
                 force_setattr(piece, name, part)
                 yield piece
 
-    def _growing(self, shape: RecordShape) -> dict[str, CollectionShape]:
+    def _collection_fields(self, shape: RecordShape) -> dict[str, CollectionShape]:
         """Return the dict and list fields of a struct, or nothing for any other value."""
         if not shape.is_struct:
             return {}
@@ -163,7 +167,7 @@ class _Splitter:
 
     def _needs_split(self, shape: RecordShape, value: Any) -> bool:
         """Whether a struct is too large for one part, and can be split."""
-        growing = self._growing(shape)
+        growing = self._collection_fields(shape)
         if not growing or shape.post_init is not None:
             return False
         if any(field.has_minimum for field in growing.values()):
@@ -177,24 +181,27 @@ class _Splitter:
         return self._size(copies) > PART_BYTES
 
     def _weight(self, shape: Shape | None, values: list[Any]) -> int:
-        """Count these values and their nested items. Stop counting once the limit is exceeded."""
-        weight = len(values)
+        """Count these values and their nested items. Stop counting once the limit is exceeded.
+
+        `shape` is the shape of each value, or None if they are immutable, and count as one each.
+        """
+        count = len(values)
         if shape is None:
-            return weight
+            return count
         for value in values:
-            if weight > NESTED_ITEMS_PER_PART + 1:
+            if count > NESTED_ITEMS_PER_PART + 1:  # `_needs_split` adds 1 for the struct itself
                 break
             value_shape = shape.of(value)
             if isinstance(value_shape, CollectionShape):
                 keys, items = value_shape.contents(value, self.view)
                 if len(items) > NESTED_ITEMS_PER_PART:  # keep this large copy for later calls
                     self.view.setdefault(id(value), (value, (keys, items)))
-                weight += self._weight(value_shape.inside, items)
+                count += self._weight(value_shape.inside, items)
             elif isinstance(value_shape, RecordShape):
-                for name, field in self._growing(value_shape).items():
+                for name, field in self._collection_fields(value_shape).items():
                     collection = value_shape.contents(value, self.view)[name]
-                    weight += self._weight(field, [collection])
-        return weight
+                    count += self._weight(field, [collection])
+        return count
 
     def _size(self, values: Any) -> int:
         """Return the total length of the strings and bytes in these plain values."""

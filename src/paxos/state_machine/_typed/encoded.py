@@ -96,7 +96,10 @@ def tag_slot(record: inspect.Type) -> Slot | None:
 
 
 def type_of(data: bytes, declared: inspect.Type | None) -> inspect.Type | None:
-    """Return the member of a declared type that decodes this map or array, if there is one."""
+    """Return the type that decodes this map or array, or None if `declared` does not allow it.
+
+    That is `declared` without its `Annotated` metadata or, for a union, the matching member.
+    """
     if isinstance(declared, inspect.Metadata):
         return type_of(data, declared.type)
     if isinstance(declared, inspect.UnionType):

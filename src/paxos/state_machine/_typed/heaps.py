@@ -25,9 +25,10 @@ def uses_heapq(cls: type, command: Callable[..., object]) -> bool:
         names = {*_names_in(function.__code__)}
         if names & HEAP_FUNCTIONS:
             return True
+        # Look up each name that the function uses, and queue the functions that it may call.
         for scope in _scopes(cls, function):
             for name in scope.keys() & names:
-                value = _function_in(scope[name])
+                value = _unwrapped(scope[name])
                 if isbuiltin(value) and value.__name__ in HEAP_FUNCTIONS:  # imported with `as`
                     return True
                 if isfunction(value) and _is_own(value.__module__) and value not in functions:
@@ -73,7 +74,7 @@ def _scopes(cls: type, function: FunctionType) -> Iterator[Mapping[str, object]]
             yield vars(value)
 
 
-def _function_in(value: Any) -> object:
+def _unwrapped(value: Any) -> object:
     """Return the function that a method or command wraps, and any other value unchanged."""
     if type(value) in {staticmethod, classmethod}:
         return value.__func__

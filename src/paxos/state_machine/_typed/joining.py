@@ -30,9 +30,9 @@ def decode_parts(shape: Shape, parts: list[bytes]) -> Any:
     if len(parts) == 1:
         return shape.codec.decode(parts[0])
     declared = inspect.type_info(shape.codec.annotation)
-    record = encoded.type_of(parts[0], declared)
-    if isinstance(shape, RecordShape) and isinstance(record, Record) and shape.may_be_split:
-        return _decode_struct(shape, record, parts)
+    actual_type = encoded.type_of(parts[0], declared)  # all parts have the same type
+    if isinstance(shape, RecordShape) and isinstance(actual_type, Record) and shape.may_be_split:
+        return _decode_struct(shape, actual_type, parts)
     return shape.codec.decode(join_parts(declared, parts))
 
 
@@ -55,6 +55,7 @@ def join_parts(declared: inspect.Type | None, parts: list[bytes]) -> bytes:
         return encoded.array_of(items)
     if not all(map(encoded.is_map, parts)):
         raise TypeError("only dicts, lists and structs can be split into parts")
+    # The value is a dict. A key that is in several parts has a value that was split in turn.
     value_type = actual_type.value_type if isinstance(actual_type, inspect.DictType) else None
     pieces_by_key: dict[bytes, list[bytes]] = {}
     for part in parts:
@@ -110,8 +111,8 @@ def _decode_struct(shape: RecordShape, record: Record, parts: list[bytes]) -> An
     collections: dict[str, Any] = {}
     for slot, pieces in split_fields.items():
         field = fields.get(slot)
-        if field is None:
-            encoded_fields[slot] = join_parts(None, pieces)
+        if field is None:  # the code that wrote the snapshot had a field that this code lacks
+            encoded_fields[slot] = join_parts(declared=None, parts=pieces)
         elif isinstance(shape.fields[field.name], CollectionShape):
             collections[field.name] = decode_parts(shape.fields[field.name], pieces)
             is_map = encoded.is_map(pieces[0])
@@ -130,7 +131,7 @@ def _take_apart(
     """Return one value of each field of a struct, and all pieces of the fields that were split.
 
     Each part has a piece of one dict or list. The others are empty or omitted in that part, and
-    all other fields are repeated.
+    all other fields are repeated. Both results are keyed by slot: a field's encoded name or index.
     """
     values_by_slot: dict[Slot, list[bytes]] = {}
     for part in parts:
@@ -143,14 +144,18 @@ def _take_apart(
         is_repeated = values.count(values[0]) == len(parts)
         if not is_repeated:
             split_fields[slot] = values
-    if not split_fields:  # the pieces are equal too, as in a long list of zeros
+    if not split_fields:
+        # Some field was split, so its pieces must all be equal, as in a long list of zeros.
         slot = _only_collection(record, encoded_fields)
         split_fields[slot] = values_by_slot[slot]
     return encoded_fields, split_fields
 
 
 def _only_collection(record: Record, encoded_fields: dict[Slot, bytes]) -> Slot:
-    """Return the field that must have been split, if only one can have been."""
+    """Return the slot of the field that was split, judging only by the types of the fields.
+
+    Raises `MisuseError` unless there is exactly one candidate.
+    """
     fields = encoded.fields_by_slot(record)
     collections: list[Slot] = []
     splittable: list[Slot] = []
@@ -161,7 +166,9 @@ def _only_collection(record: Record, encoded_fields: dict[Slot, bytes]) -> Slot:
             collections.append(slot)
         if isinstance(actual_type, inspect.ListType | inspect.DictType) and not _is_union(declared):
             splittable.append(slot)
-    candidates = splittable or collections  # the field's type may have changed since
+    # Only plain lists and dicts are split. If there is none, the field's type has changed since the
+    # snapshot was written, for example to a tuple.
+    candidates = splittable or collections
     if len(candidates) != 1:
         raise MisuseError(
             f"the dicts and lists of {record.cls.__name__} differ from those in the snapshot: "

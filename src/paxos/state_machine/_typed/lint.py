@@ -46,7 +46,8 @@ def check_class_attributes(
     """Raise `MisuseError` if a command changes a class attribute without an annotation.
 
     Reading such an attribute is allowed. Methods that the command calls are checked too. The check
-    is static, so it misses changes that are not visible in the source.
+    is static, so it misses changes that are not visible in the source. `annotated` has the names of
+    the attributes that do have an annotation.
     """
     command = unwrap(command)
     if not isfunction(command):
@@ -81,6 +82,7 @@ def warnings_of(machine: Any) -> Iterator[str]:
     # `machine` is a class. Only a typed machine has `_commands` and `_attributes`.
     commands: list[Any] = [*getattr(machine, "_commands", ())]
     attributes = getattr(machine, "_attributes", {}).values()
+    # Collect the versions that added each command, attribute, and newest field of an attribute.
     versions = [command.since for command in commands]
     for attribute in attributes:
         versions += [attribute.since, attribute.codec.newest]

@@ -94,6 +94,7 @@ def arguments_of(function: Callable[..., object]) -> tuple[type[Struct], Any]:
     for parameter in parameters:
         _check_parameter(parameter, hints, where)
         annotation = hints[parameter.name]
+        # `strict` rejects types that skip unknown fields: all nodes must decode a command alike.
         _check_type(annotation, f"{where}, parameter {parameter.name}", strict=True)
         if parameter.default is Parameter.empty:
             fields.append((parameter.name, annotation))
@@ -110,9 +111,9 @@ def attributes_of(cls: type, base: type) -> dict[str, Shape]:
 
     Raises `MisuseError` for a type that cannot be in a snapshot, and for a missing initial value.
     """
-    reserved = _hints(base, base.__qualname__)
+    reserved = _hints(base, where=base.__qualname__)  # the base's own attributes are not state
     shapes: dict[str, Shape] = {}
-    for name, annotation in _hints(cls, cls.__qualname__).items():
+    for name, annotation in _hints(cls, where=cls.__qualname__).items():
         if origin_of(annotation) is ClassVar:
             continue
         if name not in reserved:
@@ -152,7 +153,10 @@ def _attribute(cls: type, name: str, annotation: Any) -> Shape:
 
 
 def _shape(name: str, annotation: Any, **common: Any) -> Shape:
-    """Build the `Shape` for a type annotation in the state. `common` has fields of `Shape`."""
+    """Build the `Shape` for a type annotation in the state.
+
+    `common` collects the constructor arguments that all subclasses of `Shape` have.
+    """
     plain = plain_type(annotation)
     info = inspect.type_info(plain)
     members = members_of(plain)
@@ -162,19 +166,20 @@ def _shape(name: str, annotation: Any, **common: Any) -> Shape:
     common["fits"] = _fast_check(annotation, members)
 
     if collection_kind is not None:
-        common["codec"] = VersionedCodec(plain)
+        common["codec"] = VersionedCodec(plain)  # without length limits, because parts are short
         return _collection_shape(collection_kind, annotation, info, common)
     common["codec"] = VersionedCodec(without_since(annotation))
     if not _holds(info, _can_change):  # immutable throughout, so there is nothing to track
         return Shape(**common)
-    if _is_opaque(info):
+    if _is_opaque(info):  # mutable in ways that cannot be tracked, like a bytearray
         return Shape(is_opaque=True, **common)
     if is_union:
         shapes: dict[type, Shape] = {}
         for member in members:
             if member is not UnsetType:
                 shapes[_class_of(member)] = _shape(name, member)
-        return UnionShape(members=shapes, other=Shape(**common), **common)
+        fallback = Shape(**common)  # for a value whose class is not a key of `shapes`
+        return UnionShape(members=shapes, other=fallback, **common)
     if origin_of(plain) is tuple:
         return _tuple_shape(get_args(plain), common)
     return _record_shape(plain, info, common)
@@ -215,6 +220,11 @@ def _tuple_shape(item_types: tuple[Any, ...], common: dict[str, Any]) -> Shape:
 
 
 def _record_shape(record: Any, info: Any, common: dict[str, Any]) -> Shape:
+    """Build the shape of a struct, dataclass, attrs class or named tuple.
+
+    `record` is the class, `info` is msgspec's description of it, and `common` has the constructor
+    arguments that all subclasses of `Shape` have.
+    """
     is_struct = isinstance(info, inspect.StructType)
     if is_struct:
         types = {field.name: field.type for field in fields_of(record)}
@@ -227,7 +237,7 @@ def _record_shape(record: Any, info: Any, common: dict[str, Any]) -> Shape:
             f"{record.__name__}.{field.name}",
             annotation,
             since=since_in(annotation),
-            first=partial(_first_of, field),
+            first=partial(_field_default, field),
         )
     if isinstance(info, inspect.NamedTupleType):
         return TupleShape(make=record._make, items=list(fields.values()), **common)
@@ -237,7 +247,7 @@ def _record_shape(record: Any, info: Any, common: dict[str, Any]) -> Shape:
         mutable={name: shape for name, shape in fields.items() if shape.is_mutable},
         tracked={name: shape for name, shape in fields.items() if shape.is_tracked},
         post_init=getattr(record, "__post_init__", attrs_post_init),
-        has_dict=record.__dictoffset__ != 0,
+        has_dict=record.__dictoffset__ != 0,  # whether its instances have a `__dict__`
         is_struct=is_struct,
         set=force_setattr if is_struct else object.__setattr__,
         **common,
@@ -268,7 +278,7 @@ def _initial_value_factory(cls: type, name: str, annotation: Any, where: str) ->
     decoder: msgspec.msgpack.Decoder[Any] = msgspec.msgpack.Decoder(annotation)
     try:
         encoded = _encode(value)
-        decoder.decode(encoded)
+        decoder.decode(encoded)  # only to check the type
     except (TypeError, ValueError, OverflowError, msgspec.MsgspecError) as error:
         raise MisuseError(f"{where}: its initial value does not fit its type: {error}") from error
     return lambda: decoder.decode(encoded)
@@ -289,12 +299,17 @@ def _check_type(annotation: Any, where: str, *, strict: bool) -> None:
         described = inspect.type_info(annotation)
     except (TypeError, ValueError) as error:
         raise MisuseError(f"{where}: {error}") from error
-    _check_recursively(described, where, strict, ())
+    _check_recursively(described, where, strict, enclosing=())
 
 
 def _check_recursively(
     info: inspect.Type, where: str, strict: bool, enclosing: tuple[type, ...]
 ) -> None:
+    """Raise `MisuseError` if this type, or one inside it, could differ between nodes.
+
+    `where` starts the error message. `strict` also rejects record types that skip unknown fields.
+    `enclosing` has the record classes around this type, to detect recursion.
+    """
     if isinstance(info, _UNORDERED):
         raise MisuseError(
             f"{where}: a set has no order, so processes loop over it differently. Use "
@@ -357,7 +372,7 @@ def _is_mutable_record(found: Any) -> bool:
     return options is None or not options.frozen
 
 
-def _first_of(field: inspect.Field) -> Any:
+def _field_default(field: inspect.Field) -> Any:
     """Return a field's default value. Only fields marked with `Since` must have one."""
     return field.default if field.default_factory is msgspec.NODEFAULT else field.default_factory()
 

@@ -23,7 +23,7 @@ View: TypeAlias = dict[int, tuple[Any, Any]]
 the snapshot started to its original contents. All other objects are unchanged.
 """
 
-_UNFIT: Final = (AttributeError, TypeError, OverflowError, *UNREADABLE)
+_INVALID_VALUE_ERRORS: Final = (AttributeError, TypeError, OverflowError, *UNREADABLE)
 
 
 class Shape(Struct, frozen=True, kw_only=True):
@@ -76,6 +76,7 @@ class Shape(Struct, frozen=True, kw_only=True):
 
         Raises `MisuseError` if the value cannot be encoded, or needs a version that is not active.
         """
+        # Until the version that added it is active, the value must keep its initial value, `first`.
         if journal.version < self.since and part != self.first():
             raise TooEarlyError(
                 f"{self.name} belongs to version {self.since}, which older nodes do not support: "
@@ -85,7 +86,7 @@ class Shape(Struct, frozen=True, kw_only=True):
             if journal.disordered:  # an undo has left keys out of order: reorder them if needed
                 return self.codec.decode(journal.encode(self.codec, part, journal.version))
             return self.codec.decode(self.codec.encode(part, journal.version))
-        except _UNFIT as error:
+        except _INVALID_VALUE_ERRORS as error:
             raise MisuseError(f"{self.name} cannot hold {shown(part)}: {error}") from error
 
     def adopt(self, value: Any, journal: Journal) -> Any:
@@ -102,7 +103,10 @@ class Shape(Struct, frozen=True, kw_only=True):
         return value
 
     def visit(self, value: Any, journal: Journal, parent: object, place: object) -> None:
-        """Save what is needed for undo and for snapshots before a command gets this value."""
+        """Save what is needed for undo and for snapshots before a command gets this value.
+
+        `parent` contains the value, and `place` is the value's key, index or field name in it.
+        """
 
     def copy(self, value: Any, view: View) -> Any:
         """Return the value as it was at the start of a snapshot. No command changes the result."""
@@ -285,21 +289,29 @@ class RecordShape(Shape, frozen=True, kw_only=True):
         return own
 
     def visit(self, value: Any, journal: Journal, parent: object, place: object) -> None:
-        before = self._values(value)
-        attributes = value.__dict__.copy() if self.has_dict else None
-        fields = self.tracked
-        if journal.views:  # snapshots in progress need the original of everything mutable
-            fields = self.mutable
+        """Save a record's fields before a command can change them, for undo and for snapshots.
+
+        `parent` contains the record, and `place` is the record's key, index or field name in it.
+        """
+        saved_fields = self._values(value)
+        saved_dict = value.__dict__.copy() if self.has_dict else None
+        # Undo can skip the dicts and lists that log their own changes, which `tracked` omits. A
+        # snapshot in progress (a view) needs the original of every mutable field.
+        fields_to_visit = self.tracked
+        if journal.views:
+            fields_to_visit = self.mutable
             for view in journal.views:
-                view.setdefault(id(value), (value, before))
-        if journal.is_open:  # before its fields are visited, to keep outer records first
-            journal.records.append((self, value, before, attributes))
-        if fields:  # faster than an empty loop
-            for name, shape in fields.items():
+                view.setdefault(id(value), (value, saved_fields))
+        if journal.is_open:  # a command or query is running
+            # Save the record before visiting its fields, to keep outer records first.
+            journal.records.append((self, value, saved_fields, saved_dict))
+        if fields_to_visit:  # faster than an empty loop
+            for name, shape in fields_to_visit.items():
                 shape.visit(getattr(value, name), journal, value, name)
         if journal.is_open:
-            if attributes and not attributes.keys() <= self.fields.keys():
-                self._recompute(value)  # undo cannot track attributes that are not fields
+            has_only_fields = not saved_dict or saved_dict.keys() <= self.fields.keys()
+            if not has_only_fields:
+                self._recompute(value)  # undo cannot track other attributes, so rebuild them
             journal.seen[id(value)] = value, parent, place
 
     def settle(self, value: Any, before: Sequence[Any], journal: Journal) -> None:
@@ -357,6 +369,6 @@ class RecordShape(Shape, frozen=True, kw_only=True):
         try:
             if self.post_init is not None:
                 self.post_init(value)
-        except _UNFIT as error:
+        except _INVALID_VALUE_ERRORS as error:
             name = type(value).__name__
             raise MisuseError(f"{name} cannot hold {shown(value)}: {error}") from error

@@ -137,14 +137,20 @@ class Changes:
 
     KEY: Final = "(changes)"
 
-    __slots__ = ("_eager", "_failed", "_names", "_settled", "_shapes", "journal")
+    __slots__ = ("_failed", "_names", "_settled", "_shapes", "_unlogged_attributes", "journal")
 
     def __init__(self, attributes: Mapping[str, Shape]) -> None:
         """Track the changes of these attributes."""
         self.journal = Journal()
         self._shapes = attributes
         self._names = {*attributes, "active_version", self.KEY}
-        self._eager = [shape for shape in attributes.values() if shape.is_read_with_parent]
+        """The only keys that `state` may have."""
+
+        self._unlogged_attributes = [
+            shape for shape in attributes.values() if shape.is_read_with_parent
+        ]
+        """The attributes to save before each command, because their changes are not logged."""
+
         self._settled: State = {}
         """The state after the last command."""
 
@@ -162,7 +168,8 @@ class Changes:
     ) -> R:
         """Run a command, and undo its changes if it fails. Commands may call each other.
 
-        For `is_trusted`, see `TypedStateMachine._trusted_methods`.
+        `run(*args)` is the command. Afterward, its changes are *settled*: each new value is checked
+        and copied. A trusted command skips most of that: see `TypedStateMachine._trusted_methods`.
         """
         journal = self.journal
         if journal.is_open:  # a nested call is part of the outer transaction
@@ -215,19 +222,21 @@ class Changes:
         """Open the journal, and save the attributes whose changes would not be logged."""
         journal = self.journal
         if journal.unsettled or state != self._settled:
+            # The state was changed outside of a command, as in tests. Check those changes first.
             try:
-                self.settle(state)  # changes made outside of commands, as in tests
-            except MisuseError as error:  # other nodes may not have them
+                self.settle(state)
+            except MisuseError as error:  # fatal, because other nodes may not have the changes
                 text = f"the state was changed outside of a command: {error}"
                 raise MachineError(text) from error
             journal.close()
         journal.is_open = True
         try:
-            for shape in self._eager:
+            for shape in self._unlogged_attributes:
                 if shape.is_opaque:  # it cannot be tracked, so the command gets a copy
-                    state[shape.name] = shape.check(state[shape.name], journal)
+                    checked_copy = shape.check(state[shape.name], journal)
+                    state[shape.name] = checked_copy
                 else:
-                    shape.visit(state[shape.name], journal, state, shape.name)
+                    shape.visit(state[shape.name], journal, parent=state, place=shape.name)
         except BaseException:
             self._undo_all(state, max_reordered=inf)
             journal.close()
@@ -247,19 +256,22 @@ class Changes:
             journal.unsettled.clear()  # it changes no length
 
     def _settle_values(self, state: State) -> None:
-        """Settle the new values, and then the accessed records. Each step can add more of both."""
+        """Check and copy the command's new values, and then the fields of the records it accessed.
+
+        Each check can add more values and records to the journal, so this loops until none is left.
+        """
         journal = self.journal
-        record_steps: list[Step] = []
-        records_seen = 0
+        record_checks: list[Step] = []
+        records_queued = 0
         while True:
-            for shape, record, before, _ in journal.records[records_seen:]:
-                record_steps.append((shape.settle, record, before, journal))
-            records_seen = len(journal.records)
+            for shape, record, before, _ in journal.records[records_queued:]:
+                record_checks.append((shape.settle, record, before, journal))
+            records_queued = len(journal.records)
             if journal.unsettled:
                 batch = journal.unsettled
                 journal.unsettled = []
-            elif record_steps:
-                batch = [record_steps.pop()]  # inner records first: outer ones may depend on them
+            elif record_checks:
+                batch = [record_checks.pop()]  # inner records first: outer ones may depend on them
             else:
                 return
             for check, value, *arguments in batch:
@@ -300,10 +312,10 @@ class Changes:
                 undo(*arguments)
             for shape, record, before, attributes in reversed(journal.records):
                 shape.restore(record, before, attributes)
-            if journal.reduced:
+            if journal.reduced:  # undo has put removed keys back, but at the end of their dicts
                 journal.restore_order(max_reordered)
-            state.update(self._settled)
-            if len(state) > len(self._settled):
+            state.update(self._settled)  # the attributes as they were before the command
+            if len(state) > len(self._settled):  # the command has added attributes
                 for added in state.keys() - self._settled.keys():
                     del state[added]
         except BaseException as error:

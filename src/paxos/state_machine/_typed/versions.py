@@ -220,7 +220,7 @@ def _versions_in(annotation: Any) -> Iterator[int]:
     for inner_type in get_args(annotation):
         yield from _versions_in(inner_type)
     record = origin_of(annotation)
-    if not _is_struct(record):
+    if not _is_struct(record):  # a dataclass, for example, may still contain structs
         for name, inner_type in _hints_of(record).items():
             if since_in(inner_type) > 1:
                 raise MisuseError(f"{record.__name__}.{name}: only Struct fields can have Since")
@@ -259,14 +259,15 @@ def _older_type(annotation: Any, version: int, *, strict: bool) -> Any:
 
     If `strict` is true, the type rejects unknown fields; otherwise it skips them.
     """
-    if max(_versions_in(annotation), default=1) <= version:
+    newest_field_version = max(_versions_in(annotation), default=1)
+    if newest_field_version <= version:
         return annotation
     origin: Any = get_origin(annotation)
     arguments = get_args(annotation)
     if origin is Annotated:
         annotated_type, *metadata = arguments
         return Annotated[(_older_type(annotated_type, version, strict=strict), *metadata)]
-    if arguments:
+    if arguments:  # a union, or a generic type such as `list[Item]`
         older = tuple(_older_type(item, version, strict=strict) for item in arguments)
         if origin in {Union, UnionType}:
             return Union[older]  # noqa: UP007 - `|` takes no tuple
@@ -277,12 +278,14 @@ def _older_type(annotation: Any, version: int, *, strict: bool) -> Any:
 
 
 def _older_struct(struct: type[Struct], version: int, *, strict: bool) -> type[Struct]:
+    """Define a struct that is encoded like `struct`, but has only the fields of this version."""
     fields: list[Any] = []
     encoded_names: dict[str, str] = {}
     for field in fields_of(struct):
         if since_in(field.type) <= version:
-            older = _older_type(field.type, version, strict=strict)
-            fields.append((field.name, older, *_default_of(field)))
+            older_type = _older_type(field.type, version, strict=strict)
+            default_if_any = _default_of(field)  # a tuple with one item or none
+            fields.append((field.name, older_type, *default_if_any))
             encoded_names[field.name] = field.encode_name
     config = struct.__struct_config__
     return msgspec.defstruct(
@@ -310,6 +313,7 @@ def _default_of(field: FieldInfo) -> tuple[Any, ...]:
 def loses(before: Any, after: Any) -> bool:
     """Whether decoding and encoding with this code has dropped any data.
 
+    `before` and `after` are the plain dicts, lists and scalars before and after that round trip.
     Decoding skips unknown fields. A missing empty value does not count, because it is probably the
     default.
     """
