@@ -284,7 +284,7 @@ def test_a_node_without_pending_requests_may_be_silent():
 @pytest.mark.parametrize(
     ("begin", "problem"), [(command, Problem.UNKNOWN), (query, Problem.UNREACHABLE)]
 )
-def test_the_outcome_of_a_command_that_was_sent_is_unknown(begin, problem):
+def test_giving_up_on_a_sent_command_leaves_its_outcome_unknown(begin, problem):
     made, operation = caller(), begin()
     if operation.changes:
         in_session(made, operation)

@@ -376,7 +376,7 @@ def test_after_another_change_the_newest_members_must_release_a_removed_node() -
     assert hear(after(log, "D", SavedBelow(2 * W)), "E", SavedBelow(2 * W)).events == (Removed(),)
 
 
-def test_a_node_that_is_being_added_back_is_not_released() -> None:
+def test_a_removed_node_that_is_being_added_back_is_not_told_to_stop() -> None:
     log = left(*"AB")
     log = after(log, "B", Decisions(W, (Proposal(B1, change(*"ABC")),), W + 1))
     assert hear(log, "A", SavedBelow(W)).events == ()

@@ -116,7 +116,7 @@ def test_many_waiters_do_not_delay_a_handover_after_the_leader_freezes(polls):
 
 
 @pytest.mark.parametrize("is_queue", [False, True], ids=["lock", "queue"])
-def test_only_the_next_waiter_is_urgent_and_is_woken_when_it_moves_up(is_queue):
+def test_a_waiters_poll_gets_priority_once_it_is_next_in_the_queue(is_queue):
     objects = Objects()
     objects.active_version = Objects.version
     objects.append("jobs", "queue", b"first")

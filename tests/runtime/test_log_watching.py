@@ -106,7 +106,7 @@ async def test_a_watcher_polls_a_node_of_an_earlier_release(log_of_one: LogLoopb
 
 @pytest.mark.usefixtures("_earlier_release")
 @in_event_loop
-async def test_a_machine_without_types_is_polled_too(log_of_one: LogLoopback) -> None:
+async def test_long_polls_work_on_a_raw_bytes_state_machine(log_of_one: LogLoopback) -> None:
     create_store(log_of_one.cluster, "A", log_of_one.root / "strict")
     async with (
         serve_log(log_of_one.cluster, log_of_one.root / "strict", Strict),

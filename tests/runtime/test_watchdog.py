@@ -15,7 +15,7 @@ from runtime.event_loop import TIMEOUT, in_event_loop, turns
 
 @pytest.mark.long
 @in_event_loop
-async def test_a_hung_command_is_reported_while_it_runs(
+async def test_a_blocked_event_loop_is_reported_with_its_location(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(watchdog, "CHECK_INTERVAL", 0.001)
@@ -26,7 +26,7 @@ async def test_a_hung_command_is_reported_while_it_runs(
     await disk.close(TIMEOUT)
     said = caplog.messages[0]
     assert said.startswith("event loop of /disk/A blocked for")
-    assert f" in test_a_hung_command_is_reported_while_it_runs ({__file__}, line " in said
+    assert f" in test_a_blocked_event_loop_is_reported_with_its_location ({__file__}, line " in said
 
 
 @in_event_loop

@@ -110,7 +110,7 @@ MESSAGES: dict[str, tuple[Message[str], str]] = {
 
 
 @pytest.mark.parametrize("text", MESSAGES)
-def test_a_message_has_a_syntax_and_a_plain_description(text: str) -> None:
+def test_a_message_round_trips_through_text_and_has_a_description(text: str) -> None:
     message, said = MESSAGES[text]
     assert text_of_message(message) == text
     assert parse_message(text.split()) == message

@@ -97,7 +97,7 @@ def test_a_rejected_command_leaves_the_state_unchanged() -> None:
     assert inventory.stock == {}
 
 
-def test_a_long_reason_is_cut() -> None:
+def test_a_long_command_error_message_is_truncated() -> None:
     assert len(str(CommandError("x" * 5000))) == 1000
 
 

@@ -107,7 +107,7 @@ class Api:
                 return
             running = method.handler(request, send)
         if needs_leader:
-            # A stream may stay open for long, so end it if the node loses its leader.
+            # A stream may stay open indefinitely, so end it if the node loses its leader.
             await race(running, node.require_leader())
         else:
             await running

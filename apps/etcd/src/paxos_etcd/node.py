@@ -333,7 +333,7 @@ class StoreNode:
 
     async def _maintain(self) -> NoReturn:
         loop = asyncio.get_running_loop()
-        # Commands are written in the background, one round's at a time, so that a slow write does
+        # Commands are written in the background, one round at a time, so that a slow write does
         # not stop the lease clock. At first, no write is in progress.
         writing: asyncio.Future[None] = loop.create_future()
         writing.set_result(None)

@@ -143,12 +143,12 @@ class DecisionModel(NodeModel):
     def __init__(self, bounds: Bounds) -> None:
         self.bounds = bounds
         cluster = bounds.cluster
-        has_no_heartbeats = cluster.kind is Kind.NODE
+        has_heartbeats = cluster.kind is not Kind.NODE
         self._disjoint = cluster.disjoint_quorums  # two quorums that do not intersect, or None
         self._incarnations = tuple(sorted((name, FIRST_INCARNATION) for name in cluster.members))
         # Whether a node may send something without changing its state. Hints are nacks and
         # decisions.
-        self.may_reply = bounds.hints or not has_no_heartbeats
+        self.may_reply = bounds.hints or has_heartbeats
         # Start one node, only to find out the class of its machine.
         self.machine = type(cluster.start(cluster.identity(bounds.node_ids[0])))
 
@@ -164,13 +164,13 @@ class DecisionModel(NodeModel):
         values = [value for _, value in bounds.proposals]
         other_strings = {CLUSTER_NAME, FIRST_INCARNATION, *values}
         are_alike = (
-            has_no_heartbeats and other_strings.isdisjoint(voters) and not cluster.own_quorums
+            not has_heartbeats and other_strings.isdisjoint(voters) and not cluster.own_quorums
         )
         self.alike = voters if are_alike and len(voters) > 2 else ()
 
         # `always` describes each invariant to check, by ID. `DECIDES` is the liveness invariant.
         self.always = {invariant.id: invariant.always for invariant in INVARIANTS}
-        if has_no_heartbeats and self._disjoint is None:
+        if not has_heartbeats and self._disjoint is None:
             self.always[DECIDES] = ALWAYS_WHEN_QUIET
 
         # `sometimes` describes the coverage conditions, which a search should reach at least once.
@@ -180,7 +180,7 @@ class DecisionModel(NodeModel):
             "persist-lost": not bounds.crashes,
             "group-commit": not (bounds.crashes or bounds.slow_disks),
             "adopted": bounds.ballots < 2,
-            "leadership-lost": has_no_heartbeats,
+            "leadership-lost": not has_heartbeats,
             "vote-kept": not (bounds.crashes and bounds.restarts),
         }
         descriptions = {invariant.id: invariant.sometimes for invariant in INVARIANTS} | SOMETIMES

@@ -195,7 +195,7 @@ class Connection(asyncio.Protocol):
             self._is_turned_away = True
             if isinstance(call, rpc.Submit):
                 self._awaits_retry = not isinstance(call, rpc.TimedSubmit)
-            if call.number:  # a background request has the number 0, and is served anyway
+            if call.number:  # refuse all but background requests, whose number is 0
                 self.reply(rpc.Overloaded(call.number))
                 return False
         if need is Need.WAIT:
