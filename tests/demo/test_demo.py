@@ -97,7 +97,7 @@ def read_terminal(terminal: int) -> bytes:
 
 
 @pytest.mark.long
-def test_kept_data_directories_hold_the_decision(tmp_path: Path) -> None:
+def test_the_demo_can_keep_its_data_directories(tmp_path: Path) -> None:
     kept = tmp_path / "kept"
     ran = run_demo("--nodes", "3", "--seed", "6", "--json", "--keep", str(kept))
     assert ran.returncode == 0, ran.stdout + ran.stderr

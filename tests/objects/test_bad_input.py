@@ -86,7 +86,7 @@ async def test_a_counter_takes_whole_numbers_only() -> None:
 
 
 @on_local_nodes
-async def test_a_lock_that_was_not_entered_guards_nothing(local: AsyncLocalCluster) -> None:
+async def test_a_lock_name_is_rejected_as_the_holding_argument(local: AsyncLocalCluster) -> None:
     lock: Any = "invoices"
     with pytest.raises(MisuseError, match="`holding` must be the handle"):
         await local.counter("hits").add(holding=lock)
