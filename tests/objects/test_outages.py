@@ -44,7 +44,8 @@ OUTAGES: dict[str, Callable[[str], list[str]]] = {
     "only a follower runs": lambda leader: [leader, "B" if leader == "A" else "A"],
     "no node runs": lambda _: [*"ABC"],
 }
-WAITS = {"lock", "semaphore", "read", "write", "lead", "take", "take_with_attempt"}
+BLOCKS = {"lock", "semaphore", "read", "write", "lead", "take", "take_with_attempt"}
+WAITS = {*BLOCKS, "acquire", "receive"}
 LOCAL = {"rwlock", "check", "close", "counter", "election", "around", "opened"}
 """The methods that need no node."""
 
@@ -65,7 +66,7 @@ def public_calls(cluster: Any) -> Iterator[tuple[str, Callable[[], Any]]]:
             if name.startswith("_") or name in LOCAL:
                 continue
             known = {"name": "lock", "lock": "lock", "claim": Claim(1, 1, "", 1)}
-            known |= {"keys": [1], "job": "ready-0-00000000"}
+            known |= {"keys": [1], "job": "ready-0-00000000", "queues": [targets[blocking.Queue]]}
             known["function"] = lambda tx: tx.queue[int]("queue").put(1)
             known["call"] = Tally.add.call() if name == "call" else Tally.get.call()
             _, *parameters = inspect.signature(function).parameters.values()
@@ -98,7 +99,7 @@ def test_every_asynchronous_call_reports_an_outage(outage: str, has_lease: bool)
                 await asyncio.wait_for(anext(call()), 20)
             return
         with pytest.raises(FaultError) as caught:
-            await (call().__aenter__() if name in WAITS else call())
+            await (call().__aenter__() if name in BLOCKS else call())
         check(name, caught.value)
 
     async def sweep(local: AsyncLocalCluster) -> None:
@@ -122,7 +123,7 @@ def test_every_blocking_call_reports_an_outage(outage: str) -> None:
         for name, call in public_calls(local):
             if name != "watch":
                 with pytest.raises(FaultError) as caught:
-                    call().__enter__() if name in WAITS else call()
+                    call().__enter__() if name in BLOCKS else call()
                 check(name, caught.value)
 
 
