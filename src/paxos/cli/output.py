@@ -22,8 +22,8 @@ from paxos.cli.terminal import CONTROL, printable
 from paxos.errors import FaultError, MisuseError
 
 if TYPE_CHECKING:
-    from paxos.proof.scenario.cluster import ClusterModel
     from paxos.proof.scenario.trace import TraceEvent
+    from paxos.proof.sim.failure_report import AnyCluster
 
 OK = 0
 FAILED = 1
@@ -200,14 +200,17 @@ def print_transcript(text: str, out: Console) -> None:
 def write_diagrams(
     options: argparse.Namespace,
     out: Console,
-    cluster: ClusterModel,
+    cluster: AnyCluster,
     happenings: Iterable[TraceEvent],
     title: str,
 ) -> None:
     """Write diagrams of a run to the files given by `--svg` and `--mermaid`."""
     from paxos.proof.scenario import diagram  # noqa: PLC0415 - slow to import
+    from paxos.proof.scenario.cluster import ClusterModel  # noqa: PLC0415 - slow to import
 
-    if (options.svg or options.mermaid) and cluster.kind == "log":
+    if options.svg is None and options.mermaid is None:
+        return
+    if not isinstance(cluster, ClusterModel):
         raise MisuseError("diagrams show one decision, not a log: omit --svg and --mermaid")
     run = list(happenings)
     if options.svg is not None:

@@ -1,3 +1,4 @@
+# pyright: reportUnusedImport=false
 """Catch-up: a lagging node receives what it missed, as log entries or as a snapshot.
 
 Each node takes snapshots regularly so that it can trim its log: see `snapshot_taking`. It offers

@@ -1,3 +1,4 @@
+# pyright: reportUnusedImport=false
 """A sans-I/O client of a replicated log, with leader discovery and retries.
 
 The driver submits operations to a `Caller`, and reports connections, replies and the time. The

@@ -1,3 +1,4 @@
+# pyright: reportUnusedImport=false
 """Holding locks, leaderships and queue items.
 
 Each of them is acquired by an `async with` block. The block either gives it back on exit, or passes

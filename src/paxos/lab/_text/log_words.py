@@ -15,6 +15,7 @@ from paxos.messages import (
     Chosen,
     Heartbeat,
     HeartbeatAnswer,
+    Message,
     Nack,
     Prepare,
     Promise,
@@ -170,7 +171,7 @@ def says(message: Any) -> str:  # noqa: C901, PLR0912 - one case for each messag
             return str(message)
 
 
-def message_text(message: Any, *, paper: bool) -> str:
+def message_text(message: Message[Any] | log.LogMessage[Any], *, paper: bool) -> str:
     """Return a message in everyday English or, with `paper`, in the Paxos paper's terms."""
     if not paper:
         return says(message)

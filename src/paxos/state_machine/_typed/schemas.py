@@ -1,3 +1,4 @@
+# pyright: reportUnusedImport=false
 """Schemas from annotations: the types of a typed machine's arguments, results and state.
 
 The arguments of a method become a msgspec struct, encoded as an array and tagged with the method's

@@ -204,7 +204,7 @@ class CollectionShape(Shape, frozen=True, kw_only=True):
     def hold(self, value: Any, journal: Journal) -> Any:
         inside = self.inside
         if inside is None:
-            flat_class = StateDict if self.is_dict else StateList
+            flat_class: type[Any] = StateDict if self.is_dict else StateList
             return flat_class(value, journal, self)
         if self.is_dict:
             entries = {key: inside.hold(item, journal) for key, item in value.items()}
