@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from functools import partial
+from inspect import unwrap
 from pathlib import Path
 
 import pytest
@@ -207,7 +208,7 @@ async def test_a_node_that_was_away_for_long_gets_a_snapshot(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setitem(Archive.__init__.__kwdefaults__, "kept", 0)
-    monkeypatch.setitem(Service.__init__.__kwdefaults__, "piece_bytes", 100)
+    monkeypatch.setitem(unwrap(Service.__init__).__kwdefaults__, "piece_bytes", 100)
     small = partial(create.create_log_store, segment_bytes=8192)
     monkeypatch.setattr(create, "create_log_store", small)
     with log_loopback(tmp_path, "ABC") as made:
