@@ -21,6 +21,7 @@ def explored(acceptor: str, folder: Path, *more: str) -> int:
     return main([*COMMAND.split(), *more])
 
 
+@pytest.mark.long
 def test_an_acceptor_that_forgets_its_promise_lets_two_values_be_chosen(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
