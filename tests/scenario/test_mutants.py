@@ -74,6 +74,8 @@ REAL = (
     Timing,
     WorldProxy,
 )
+# Read during collection, because the tests of `--with` register more mutants when they run.
+BUILT_IN = MUTANTS.keys() | LOG_MUTANTS.keys()
 CLASSES = sorted(
     {each for mutants in (MUTANTS, LOG_MUTANTS) for m in mutants.values() for each in m.classes},
     key=lambda each: each.__name__,
@@ -95,8 +97,7 @@ def test_a_mutant_is_a_small_documented_subclass_of_one_real_class() -> None:
 
 
 def test_every_rule_has_a_mutant() -> None:
-    """`--with` registers more mutants, which other tests may have used."""
-    assert MUTANTS.keys() | LOG_MUTANTS.keys() >= {rule.id for rule in RULES}
+    assert {rule.id for rule in RULES} == BUILT_IN
 
 
 def test_every_mutant_overrides_a_member_of_its_real_class() -> None:
