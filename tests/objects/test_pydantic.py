@@ -74,7 +74,7 @@ FIELDS = [
 ]
 
 
-@pytest.mark.parametrize(("annotation", "value"), FIELDS, ids=lambda it: str(it)[:30])
+@pytest.mark.parametrize(("annotation", "value"), FIELDS, ids=[str(it)[:30] for it, _ in FIELDS])
 @pytest.mark.parametrize("strict", [False, True])
 def test_a_model_round_trips(annotation: Any, value: object, strict: bool) -> None:
     model = create_model("Box", __config__=ConfigDict(strict=strict), field=annotation)
