@@ -22,11 +22,11 @@ A release sends and understands each row from the one that introduced it.
 | `KNOWS_ORIGINS` | 0.4.0 | a new cluster gets no origin | `engine.identity` |
 | a larger default of `value_bytes` | 0.4.0 | large commands are declined | `OlderPeers` |
 | a lineage in disk reports | 0.4.0 | both formats are sent | `engine.rollback_detection` |
-| `HELD_POLL_PREFIX` | after 0.4.0 | it offers no hold, so none is asked for | `engine.poll_holds` |
-| `FIRST_PROBE` and fragments | after 0.4.0 | it gets whole entries | `engine.link` |
-| `TimedSubmit` | after 0.4.0 | it gets a plain `Submit` | `engine.client` |
-| `ForceMembers` | after 0.4.0 | it treats every change as forced | `runtime.log_client` |
-| `ENFORCES_ROLES` | after 0.4.0 | the cluster accepts no tokens | `engine.access` |
+| `HELD_POLL_PREFIX` | 0.5.0 | it offers no hold, so none is asked for | `engine.poll_holds` |
+| `FIRST_PROBE` and fragments | 0.5.0 | it gets whole entries | `engine.link` |
+| `TimedSubmit` | 0.5.0 | it gets a plain `Submit` | `engine.client` |
+| `ForceMembers` | 0.5.0 | it treats every change as forced | `runtime.log_client` |
+| `ENFORCES_ROLES` | 0.5.0 | the cluster accepts no tokens | `engine.access` |
 """
 
 from collections.abc import Iterable
