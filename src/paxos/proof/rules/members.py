@@ -178,3 +178,11 @@ class ReportsPeerWhileStale(PeerDisks):
 
     def _may_accuse(self, recorded: DiskPosition | None, synced: int) -> bool:
         return True
+
+
+class ReportsPeerBeforeJoining(PeerDisks):
+    """Reports a peer as stale although it is not a member itself."""
+
+    def check(self, node_id: str, incarnation: str, report: bytes, synced: int = 0) -> None:
+        self.is_member = True
+        super().check(node_id, incarnation, report, synced)
