@@ -8,7 +8,7 @@ from __future__ import annotations
 import json
 import sys
 from collections.abc import Callable, Iterator
-from itertools import chain, count, islice
+from itertools import count, islice
 
 from paxos.proof.rules.table import rule_of
 from paxos.proof.sim.faults import Fault
@@ -103,9 +103,12 @@ SHOWN_BY = {
 """Seeds to try first. Any change in timing may make them pass, and then the search takes longer."""
 
 
-def promising_seeds(rule: str) -> Iterator[int]:
-    is_promising = PROMISING.get(rule, lambda _: True)
-    return (seed for seed in count() if is_promising(draw_log_plan(seed, LogSimOptions())))
+def seeds_to_try(first: int | None, is_promising: Callable[[LogPlan], bool]) -> Iterator[int]:
+    """Yield the first seed, if there is one, and then `SEEDS` seeds with a promising plan."""
+    if first is not None:
+        yield first
+    promising = (seed for seed in count() if is_promising(draw_log_plan(seed, LogSimOptions())))
+    yield from islice(promising, SEEDS)
 
 
 def invariants_of(rule_id: str) -> set[str]:
@@ -117,8 +120,8 @@ def invariants_of(rule_id: str) -> set[str]:
 def search(rule: str) -> dict[str, object] | None:
     """Return the first seed that catches the mutant, and its violation."""
     options = LogSimOptions(breaks=rule)
-    first = [SHOWN_BY[rule]] if rule in SHOWN_BY else []
-    for seed in chain(first, islice(promising_seeds(rule), SEEDS)):
+    is_promising = PROMISING.get(rule, lambda _: True)
+    for seed in seeds_to_try(SHOWN_BY.get(rule), is_promising):
         broken = simulate(seed, options).broken
         if broken is not None and broken.invariant in invariants_of(rule):
             return {"seed": seed, "invariant": broken.invariant}

@@ -1,14 +1,16 @@
-"""Each guard of a node's service is necessary: without it, the simulator finds a failing run.
+"""Each guard of a log's service is necessary: without it, a run violates the invariant it protects.
 
-Each class drops one guard that was once missing, or that a reader might think unnecessary. Some
-guards have only unit tests, because no run can show that they are missing:
+Each mutant drops one guard that a reader might think unnecessary. Some guards have only unit tests,
+because they protect no invariant that a run can violate:
 
 - Of two concurrent membership changes, one is refused. A run has only one administrator.
 - A client that gives up while opening a session closes it. A leaked session violates nothing.
 - A service applies backpressure when it has too many inputs. No run sends that many at once.
 - Entries are kept for a node that fetches a snapshot. Otherwise it starts over until writes stop.
+- A node saves its state before it installs its own snapshot. Otherwise it discards entries early,
+  and lagging nodes have to fetch the snapshot.
 
-The first seeds did not reveal the following, which need several rare events to coincide:
+These guards have no mutants here, because a violation needs several rare events to coincide:
 
 - Two runs of a node number their reads differently.
 - A query stops waiting for slots that were lost with their leader.
@@ -17,99 +19,132 @@ The first seeds did not reveal the following, which need several rare events to 
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from dataclasses import dataclass
 from typing import Any
 
 import pytest
 
 from paxos.engine.events import Client
-from paxos.engine.log_service import Service
-from paxos.engine.requests import Query
-from paxos.engine.rpc import AskForTransfer, Done, Submit
+from paxos.engine.log_service import LogService
+from paxos.engine.long_poll import Query
+from paxos.engine.rpc import Done, Submit
 from paxos.log.events import LogEvent, Transfer
 from paxos.messages import LeadershipLost
 from paxos.proof.rules.breakage import Breakage
 from paxos.proof.rules.members import AcceptsStalePeers
-from paxos.proof.sim.log.plan import LogSimOptions
+from paxos.proof.scenario.trace import Broke
+from paxos.proof.sim.faults import Fault
+from paxos.proof.sim.log.plan import LogPlan, LogSimOptions
 from paxos.proof.sim.outcome import simulate
-from paxos.store.archive import Archive
+from sim.mutant_search import SEEDS, is_quick, seeds_to_try
 
 pytestmark = pytest.mark.long
 
-SEEDS = 1000
 
-
-class LetsClientsActivateVersions(Service[Any]):
-    """Any client can put the activation of a version into the log."""
+class LetsClientsActivateVersions(LogService[Any]):
+    """Proposes any request, even the activation of a version that no node supports."""
 
     def _submit(self, client: Client, call: Submit) -> None:
         self._propose(client, call)
 
 
-class AnswersQueriesAtOnce(Service[Any]):
-    """A query is answered from the state as it is."""
+class AnswersFromLocalState(LogService[Any]):
+    """Treats every query as a stale read."""
 
     def _ask(self, query: Query, *, is_stale: bool) -> None:
         super()._ask(query, is_stale=True)
 
 
-class SaysThatNothingWasDone(Service[Any]):
-    """After leadership is lost, proposed commands are reported as refused."""
+class RefusesProposedCommands(LogService[Any]):
+    """After losing leadership, reports commands as refused although they may still be chosen."""
 
     def _give_up_calls(self) -> None:
-        if self._lost_leadership:
-            self._requests.give_up_all(self._not_leader, but=self._proposing.waiting)
+        self._admission.admit_all()  # so that `waiting` has all commands that were never proposed
+        self._requests.give_up_all(self._not_leader, but=self._proposing.waiting)
         super()._give_up_calls()
 
 
-class KeepsCallsOfItsLeadership(Service[Any]):
-    """Calls keep waiting after leadership is lost, and never free their capacity."""
+class IgnoresLostLeadership(LogService[Any]):
+    """Leaves its pending calls unanswered after losing leadership."""
 
     def _on_rare_event(self, event: LogEvent[bytes]) -> None:
         if not isinstance(event, LeadershipLost):
             super()._on_rare_event(event)
 
 
-class AppliesDuringSnapshots(Service[Any]):
-    """Entries chosen during a snapshot are applied immediately."""
+class AppliesDuringSnapshots(LogService[Any]):
+    """Applies chosen entries while it takes a snapshot."""
 
     def __init__(self, *parts: Any, **limits: Any) -> None:
         super().__init__(*parts, **limits)
-        self._requests.hold = lambda: None  # type: ignore[method-assign] - the mutant
+        self._requests.hold = lambda: None  # type: ignore[method-assign] # the dropped guard
 
 
-class InstallsBeforeItSaves(Archive):
-    """A snapshot is installed before the store knows that its slots are chosen."""
+class DefersLeadershipTransfer(LogService[Any]):
+    """Starts a transfer only in the next `ready`, when it may no longer be the leader."""
 
-    def finish(self, *parts: Any) -> None:
-        self.store.save = lambda state: None  # type: ignore[method-assign] - the mutant
-        super().finish(*parts)
-        del self.store.save
-
-
-class HandsOverWhenItLeadsNoMore(Service[Any]):
-    """A transfer waits for the next `ready`, and by then this node may have been deposed."""
-
-    def _called(self, client: Client, call: Any) -> None:
-        if isinstance(call, AskForTransfer) and self.leads:
-            self._out.orders.append(Transfer(call.node_id))  # type: ignore[arg-type] - the mutant
-            self._reply(client, Done(call.number))
+    def _transfer(self, client: Client, number: int, node_id: str) -> None:
+        if node_id in self.node.log.voters:
+            self._out.orders.append(Transfer(node_id))  # type: ignore[arg-type] # the dropped guard
+            self._reply(client, Done(number))
         else:
-            super()._called(client, call)
+            super()._transfer(client, number, node_id)
 
 
-MUTANTS = [
-    AcceptsStalePeers,
-    LetsClientsActivateVersions,
-    AnswersQueriesAtOnce,
-    SaysThatNothingWasDone,
-    KeepsCallsOfItsLeadership,
-    AppliesDuringSnapshots,
-    InstallsBeforeItSaves,
-    HandsOverWhenItLeadsNoMore,
+@dataclass(frozen=True)
+class Case:
+    """A mutant, and the violation that counts as catching it."""
+
+    mutant: type[Any]
+    invariant: str
+    seed: int
+    """The seed to try first. If a change in timing makes it pass, the search takes longer."""
+
+    error: str = ""
+    """For a guard that keeps a node running, part of the error that stops the node without it."""
+
+    is_promising: Callable[[LogPlan], bool] = is_quick
+
+    def is_caught_by(self, broken: Broke) -> bool:
+        if broken.invariant != self.invariant:
+            return False
+        if broken.invariant == "no-surprise":  # any crash violates it, even of an outdated mutant
+            return bool(self.error) and self.error in broken.sentence
+        return True
+
+
+def may_depose_within_a_turn(plan: LogPlan) -> bool:
+    """Whether a paused leader may get a call and news of its successor in one batch of inputs."""
+    return is_quick(plan) and plan.turn > 0 and Fault.PAUSE in plan.faults
+
+
+CASES = [
+    Case(AcceptsStalePeers, "older-is-refused", seed=16),
+    Case(AnswersFromLocalState, "reads-are-fresh", seed=0),
+    Case(RefusesProposedCommands, "refused-is-refused", seed=5),
+    Case(IgnoresLostLeadership, "calls-are-answered", seed=4),
+    Case(LetsClientsActivateVersions, "no-surprise", seed=4, error="OutdatedError"),
+    Case(AppliesDuringSnapshots, "no-surprise", seed=1, error="a snapshot is being taken"),
+    Case(
+        DefersLeadershipTransfer,
+        "no-surprise",
+        seed=289,
+        error="cannot transfer leadership",
+        is_promising=may_depose_within_a_turn,
+    ),
 ]
 
 
-@pytest.mark.parametrize("mutant", MUTANTS)
-def test_each_service_mutant_is_detected(mutant: type[Any]) -> None:
-    broken = Breakage((mutant,))
-    assert any(simulate(seed, LogSimOptions(), mutants=broken).broken for seed in range(SEEDS))
+@pytest.mark.parametrize("case", CASES, ids=lambda case: case.mutant.__name__)
+def test_a_mutant_violates_the_invariant_that_its_guard_protects(case: Case) -> None:
+    mutants = Breakage((case.mutant,))
+    others: dict[str, int] = {}
+    for seed in seeds_to_try(case.seed, case.is_promising):
+        broken = simulate(seed, LogSimOptions(), mutants=mutants).broken
+        if broken is None:
+            continue
+        if case.is_caught_by(broken):
+            return
+        others.setdefault(broken.invariant, seed)
+    pytest.fail(f"none of {SEEDS} seeds catches it. The first seeds of other violations: {others}")
