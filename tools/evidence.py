@@ -176,6 +176,21 @@ def _run_paxos(command: str) -> Result:
     return result
 
 
+def _run_exploration(command: str) -> Result:
+    """Explore the real code. A search that stops at a limit is no failure, and no proof."""
+    result = _run_paxos(command)
+    return result | {"ok": result["ok"] or result.get("stopped") is not None}
+
+
+def _run_rule(command: str) -> Result:
+    if command in UNMUTATED:
+        return _run_exploration(command)
+    result = _run_paxos(command)
+    # A mutant that merely crashes shows nothing about its rule.
+    invariants = [failure["invariant"] for failure in result.get("failures", ())]
+    return result | {"ok": result["ok"] and "no-surprise" not in invariants}
+
+
 def _run_tests(tests: str) -> Result:
     started = time.perf_counter()
     done = _execute(sys.executable, "-m", "pytest", "-q", tests)
@@ -201,11 +216,6 @@ def _run_rollback(bounds: str) -> Result:
     return {"ok": not found.way, "states": found.states, "way": found.way}
 
 
-def _has_failed(result: Result) -> bool:
-    """Whether a claim does not hold. A search that stops at a limit is no failure, and no proof."""
-    return not result["ok"] and result.get("stopped") is None
-
-
 # The sections of the page.
 
 INTRODUCTION = """\
@@ -213,7 +223,7 @@ INTRODUCTION = """\
 
 This page records the proofs, model checking and simulations of Plain Paxos {release}. `make verify`
 repeats them and rewrites the page. [Model checking](exploration.md) explains how to read the
-results."""
+results. The seconds are only a guide, because the host may have run other work at the same time."""
 
 
 def _table(headers: Sequence[str], rows: Iterable[Sequence[object]]) -> str:
@@ -307,17 +317,16 @@ The unmutated code, within the bounds in which the mutants are found:
 
 def _catch(rule: Rule, result: Result) -> Sequence[object]:
     """Return the cells that say how a single-decree mutant was caught."""
+    if not result["ok"]:
+        return "", "**not caught**", "", "", ""
     match rule.found_by:
         case FoundBy.EXPLORER:
-            violated = result.get("violated") or "**nothing**"
-            steps = result.get("steps") or ""
-            return "explore", violated, steps, result["states"], float(result["seconds"])
+            cost = result["states"], float(result["seconds"])
+            return "explore", result["violated"], result["steps"], *cost
         case FoundBy.EXACT_COUNT:
             return "explore", result["sentence"], "", result["distinct"], ""
         case FoundBy.SIMULATOR:
             cost = result["runs"], float(result["seconds"])
-            if not result["failures"]:
-                return "sim", "**nothing**", "", *cost
             failure = result["failures"][0]
             return "sim", failure["invariant"], failure["steps"], *cost
         case _:
@@ -328,11 +337,9 @@ def _catch(rule: Rule, result: Result) -> Sequence[object]:
 def _simulations(results: Results) -> str:
     rows: list[Sequence[object]] = []
     for command, result in results.items():
-        seconds = float(result["seconds"])
-        rate = int(result["effects"] / seconds)
-        counts = result["runs"], result["effects"], rate
-        rows.append((_arguments(command), *counts, seconds, len(result["failures"])))
-    headers = "`paxos sim`", "runs", "effects", "effects per second", "seconds", "failures"
+        counts = result["runs"], result["effects"], float(result["seconds"])
+        rows.append((_arguments(command), *counts, len(result["failures"])))
+    headers = "`paxos sim`", "runs", "effects", "seconds", "failures"
     return _table(headers, rows)
 
 
@@ -407,11 +414,15 @@ class Chapter(NamedTuple):
 CHAPTERS = {
     "proofs": Chapter("Proofs: the roles", PROOFS, _proofs),
     "specification": Chapter("Lamport's specification", SPECIFICATION, _specification),
-    "explorations": Chapter("Model checking: a single decision", EXPLORATIONS, _explorations),
-    "rules": Chapter("Mutants: a single decision", (*RULES_BY_COMMAND, *UNMUTATED), _rules),
+    "explorations": Chapter(
+        "Model checking: a single decision", EXPLORATIONS, _explorations, _run_exploration
+    ),
+    "rules": Chapter(
+        "Mutants: a single decision", (*RULES_BY_COMMAND, *UNMUTATED), _rules, _run_rule
+    ),
     "simulations": Chapter("Simulation: a single decision", SIMULATIONS, _simulations),
     "explorations-of-logs": Chapter(
-        "Model checking: the log", EXPLORATIONS_OF_LOGS, _table_of_explorations
+        "Model checking: the log", EXPLORATIONS_OF_LOGS, _table_of_explorations, _run_exploration
     ),
     "rules-of-logs": Chapter("Mutants: the log", RULES_OF_LOGS, _rules_of_logs, _search_seeds),
     "rules-by-test": Chapter(
@@ -482,7 +493,7 @@ def measure(chapter: Chapter, path: Path, read_source: Callable[[], Source]) -> 
     if record is None or record.source != source:
         record = Record(source, {})
     for number, command in enumerate(chapter.commands, 1):
-        if command in record.results and not _has_failed(record.results[command]):
+        if command in record.results and record.results[command]["ok"]:
             continue
         print(f"{path.stem} {number}/{len(chapter.commands)}: {command}", flush=True)
         result = chapter.run(command)
@@ -490,7 +501,7 @@ def measure(chapter: Chapter, path: Path, read_source: Callable[[], Source]) -> 
             raise SystemExit(f"`src` has changed during `{command}`: run {path.stem} again")
         record.results[command] = result
         _save(path, record)
-    return [command for command in chapter.commands if _has_failed(record.results[command])]
+    return [command for command in chapter.commands if not record.results[command]["ok"]]
 
 
 def complete_records(
@@ -554,7 +565,7 @@ def main(arguments: Sequence[str]) -> int:
         print(f"wrote {PAGE}")
         failed = []
         for record in records.values():
-            failed += [name for name, result in record.results.items() if _has_failed(result)]
+            failed += [name for name, result in record.results.items() if not result["ok"]]
     for command in failed:
         print(f"FAILED: {command}")
     return 1 if failed else 0
