@@ -23,7 +23,6 @@ from paxos.runtime import (
     RefusedError,
     UnknownOutcomeError,
     UnreachableError,
-    log_client,
     protocol,
 )
 from paxos.runtime._net import log_protocol as wire
@@ -354,12 +353,9 @@ async def test_a_client_continues_after_all_known_members_are_replaced() -> None
 
 
 @in_event_loop
-async def test_a_client_abandons_a_connected_but_unresponsive_node(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    """Its machine hangs, or lost its power: no connection is ever closed."""
-    monkeypatch.setattr(log_client, "SILENCE_TIMEOUTS", 0.03)
-    soon = Timing(interval=0.0001, window=0.001, backoff=0.0001)
+async def test_a_client_abandons_a_connected_but_unresponsive_node() -> None:
+    """A host that hangs or loses power never closes its connections."""
+    soon = Timing(interval=0.002, window=0.02, backoff=0.002)
     async with node_that(lambda call: None) as mute, node_that(done) as other:
         cluster = replace(cluster_at(mute, other), timing=soon)
         async with LogClient(cluster, node_id="A") as client:
