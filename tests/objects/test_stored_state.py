@@ -1,23 +1,34 @@
-"""Data from earlier versions of objects: results, snapshots, and a data directory."""
+"""Data from earlier versions of objects: results, snapshots, data directories and a backup.
+
+Release 0.4.0 has version 3, and 0.5.0 has version 4.
+"""
 
 from __future__ import annotations
 
 import json
 import tarfile
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import pytest
 
-from paxos.objects import join
+from paxos.engine.identity import cluster_id_of
+from paxos.log.entries import Commands
+from paxos.objects import ObjectCluster, join, with_objects
 from paxos.objects.machine import Objects
+from paxos.runtime import restore
 from paxos.state_machine import CommandError, UnknownCommandError
+from paxos.state_machine.replica import Replica
+from paxos.state_machine.snapshots import decode_description, encode_description
 from runtime.event_loop import in_event_loop
 from runtime.log_loopback import LogLoopback
 
 FIXTURES = Path(__file__).parent / "fixtures"
 WRITTEN = json.loads((FIXTURES / "state-1.json").read_text())
 SNAPSHOT = [bytes.fromhex(chunk) for chunk in WRITTEN["snapshot"]]
+ORIGIN = json.loads((FIXTURES / "origin-0.4.0.json").read_text())
 
 
 def answer(objects: Objects, command: bytes) -> str:
@@ -28,6 +39,12 @@ def answer(objects: Objects, command: bytes) -> str:
         return str(error)
 
 
+def unpack(name: str, directory: Path) -> None:
+    with tarfile.open(FIXTURES / name) as packed:
+        packed.extraction_filter = getattr(tarfile, "data_filter", None)  # new in Python 3.11.4
+        packed.extractall(directory)  # noqa: S202 - our own fixture
+
+
 def test_nodes_of_both_versions_have_equal_results_and_snapshots() -> None:
     objects = Objects()
     for command, answered in WRITTEN["commands"]:
@@ -35,13 +52,52 @@ def test_nodes_of_both_versions_have_equal_results_and_snapshots() -> None:
     assert [*objects.snapshot()] == SNAPSHOT
 
 
-@pytest.mark.parametrize("version", [2, 3, 4])
+@pytest.mark.parametrize("version", range(2, Objects.version + 1))
 def test_commands_of_each_version_replay_to_the_same_snapshot(version: int) -> None:
     written, objects = json.loads((FIXTURES / f"state-{version}.json").read_text()), Objects()
     objects.active_version = version
     for command, answered in written["commands"]:
         assert answer(objects, bytes.fromhex(command)) == answered
     assert [chunk.hex() for chunk in objects.snapshot()] == written["snapshot"]
+
+
+@pytest.mark.parametrize("version", [3, 4])
+def test_queries_of_each_version_keep_their_results(version: int) -> None:
+    written = json.loads((FIXTURES / f"queries-{version}.json").read_text())
+    objects = Objects()
+    objects.active_version = version
+    for command, answered in written["commands"]:
+        assert answer(objects, bytes.fromhex(command)) == answered
+    for query, answered in written["queries"]:
+        assert objects.query(bytes.fromhex(query)).hex() == answered
+
+
+def test_the_fixtures_have_every_command_and_query() -> None:
+    called = set()
+    for path in [*FIXTURES.glob("state-*.json"), *FIXTURES.glob("queries-*.json")]:
+        written = json.loads(path.read_text())
+        for call, _ in written["commands"] + written.get("queries", []):
+            name, *_ = msgspec.msgpack.decode(bytes.fromhex(call))
+            called.add(name)
+    methods = {name for name in dir(Objects) if hasattr(getattr(Objects, name), "call")}
+    assert called == methods
+
+
+def test_a_log_with_an_origin_gives_the_digests_and_the_snapshot_of_release_0_4_0() -> None:
+    replica = Replica(with_objects())
+    for slot, (request, digest) in enumerate(ORIGIN["entries"]):
+        replica.apply(slot, Commands((bytes.fromhex(request),)))
+        assert replica.digest.hex() == digest
+    taking = replica.snapshot()
+    assert b"".join(taking).hex() == ORIGIN["stream"]
+    assert encode_description(taking.description).hex() == ORIGIN["description"]
+
+
+def test_a_snapshot_of_release_0_4_0_keeps_its_cluster_id() -> None:
+    replica = Replica(with_objects())
+    description = decode_description(bytes.fromhex(ORIGIN["description"]))
+    replica.restore(description, [bytes.fromhex(ORIGIN["stream"])])
+    assert cluster_id_of(replica, "shop") == ORIGIN["cluster_id"]
 
 
 def test_a_snapshot_of_version_4_loads_with_its_running_suspects() -> None:
@@ -87,8 +143,7 @@ def test_a_snapshot_of_the_first_version_loads_and_accepts_commands() -> None:
 @in_event_loop
 async def test_a_data_directory_of_the_first_version_opens(one: LogLoopback) -> None:
     """The node activates the current version automatically."""
-    with tarfile.open(FIXTURES / "node-1.tar.xz") as packed:
-        packed.extractall(one.root, filter="data")
+    unpack("node-1.tar.xz", one.root)
     async with join(one.cluster, "A", folder=one.root / "shop-A", timeout=60) as cluster:
         assert await cluster.dict[str, int]("stock").copy() == {"bolt": 3, "nut": 1}
         assert await cluster.counter("hits").add() == 8
@@ -97,3 +152,32 @@ async def test_a_data_directory_of_the_first_version_opens(one: LogLoopback) -> 
             assert job == "wash"
         async with cluster.lock("invoices") as held:
             assert held.fencing_token > 1
+
+
+async def check_objects_of_release_0_4_0(cluster: ObjectCluster) -> None:
+    stock = cluster.dict[str, int]("stock")
+    assert await stock.copy() == {"bolt": 3, "nut": 1}
+    assert await stock.ttl("bolt") == pytest.approx(86400, abs=3600)
+    assert await cluster.counter("hits").add() == 151
+    assert [job.item for job in await cluster.queue[str]("jobs").jobs("delayed")] == ["wash"]
+    async with cluster.lock("invoices") as held:
+        assert held.fencing_token > 58927275104342
+
+
+@pytest.mark.long
+@in_event_loop
+async def test_a_data_directory_of_release_0_4_0_keeps_its_data_and_id(one: LogLoopback) -> None:
+    """It has a snapshot, and later entries."""
+    unpack("node-0.4.0.tar.xz", one.root)
+    async with join(one.cluster, "A", folder=one.root / "shop-A", timeout=60) as cluster:
+        await check_objects_of_release_0_4_0(cluster)
+        assert cluster.server.cluster_id == "36b57ac65ccccc29"
+
+
+@pytest.mark.long
+@in_event_loop
+async def test_a_backup_of_release_0_4_0_is_restored(one: LogLoopback) -> None:
+    renamed = replace(one.cluster, name="shop-2")
+    restore(FIXTURES / "backup-0.4.0", renamed, "A", one.folder("restored"))
+    async with join(renamed, "A", folder=one.folder("restored"), timeout=60) as cluster:
+        await check_objects_of_release_0_4_0(cluster)
