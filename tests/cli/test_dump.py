@@ -6,6 +6,7 @@ import json
 import os
 import sys
 from datetime import UTC, datetime
+from pathlib import Path
 from typing import Any
 from uuid import UUID
 
@@ -84,6 +85,21 @@ def test_a_dump_omits_ephemeral_keys_and_saves_running_jobs_as_ready(cluster, pa
         {"name": "jobs", "type": "queue[str]", "value": "running"},
         {"name": "jobs", "type": "queue[str]", "value": "next"},
     ]
+
+
+@pytest.mark.long
+def test_a_dump_of_release_0_5_0_loads(cluster, paxos):
+    paxos("load", str(Path(__file__).parent / "fixtures" / "dump-1.jsonl"))
+    assert cluster.dict[str, Point]("places").copy() == {"home": Point(1, 2)}
+    assert cluster.dict[bytes, bytes]("raw").copy() == {b"\xff": b"\0"}
+    assert cluster.set[str]("seen").copy() == {"é"}
+    assert cluster.counter("hits").get() == 7
+    assert ("empty", "set[int]") in [(info.name, info.type) for info in cluster.list_objects()]
+    (ready,) = cluster.queue[str]("jobs").jobs("ready")
+    (delayed,) = cluster.queue[str]("jobs").jobs("delayed")
+    assert (ready.item, ready.attempts, delayed.item) == ("failed once", 1, "later")
+    left = [cluster.dict[bytes, bytes]("raw").ttl(b"\xff"), delayed.ready_in]
+    assert left == [pytest.approx(86400, abs=3600)] * 2
 
 
 def test_a_dump_can_go_through_a_pipe(cluster, capsys, monkeypatch):

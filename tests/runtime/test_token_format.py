@@ -1,0 +1,63 @@
+"""Tokens and their files, as `paxos certs` and `paxos tokens` of release 0.5.0 wrote them.
+
+The keys in the fixture protect nothing. Its certificates are valid from 2020 for 200 years.
+"""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+import pytest
+
+from paxos.runtime import AccessDeniedError
+from paxos.runtime.tokens import encode_token
+from runtime.access_kit import Issued, Secured
+from runtime.event_loop import in_event_loop
+from runtime.log_loopback import Ledger, LogLoopback
+
+FROZEN = json.loads((Path(__file__).parent / "fixtures" / "tokens-1.json").read_text())
+READER = Issued("reader-14ae1d27", FROZEN["tokens"]["reader"])
+REVOKED = Issued("admin-508893f6", FROZEN["tokens"]["admin"])
+
+PATIENT = 120.0
+
+
+@pytest.fixture
+def secured(log_of_one: LogLoopback) -> Secured:
+    """A cluster whose certificates and lists of tokens are those of the fixture."""
+    secured = Secured(log_of_one)
+    for name, text in FROZEN["files"].items():
+        secured.access.authority.with_name(name).write_text(text)
+    return secured
+
+
+def test_a_new_token_keeps_the_format_that_released_clients_read() -> None:
+    assert encode_token(b"authorities", b"certificate", b"key") == (
+        "paxos_token_k8QLYXV0aG9yaXRpZXPEC2NlcnRpZmljYXRlxANrZXmo8p7V"
+    )
+
+
+@pytest.mark.long
+@in_event_loop
+async def test_a_token_keeps_its_id_and_role(secured: Secured) -> None:
+    async with secured.closed.serving("A"), secured.client(READER) as client:
+        assert await client.ask(Ledger.count.call("tea"), timeout=PATIENT) == 0
+        with pytest.raises(AccessDeniedError, match=f"{READER.id} has the reader role"):
+            await client.call(Ledger.add.call("tea"), timeout=PATIENT)
+
+
+@pytest.mark.long
+@in_event_loop
+async def test_a_revoked_token_stays_revoked(secured: Secured) -> None:
+    async with secured.closed.serving("A"), secured.client(REVOKED) as client:
+        with pytest.raises(AccessDeniedError, match=f"{REVOKED.id} was revoked"):
+            await client.ask(Ledger.count.call("tea"), timeout=PATIENT)
+
+
+@pytest.mark.long
+def test_the_record_of_issued_tokens_is_still_readable(secured: Secured) -> None:
+    assert secured.run("tokens")["tokens"] == [
+        {"id": READER.id, "role": "reader", "created": "2026-12-26", "revoked": False},
+        {"id": REVOKED.id, "role": "admin", "created": "2026-12-26", "revoked": True},
+    ]
