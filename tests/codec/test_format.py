@@ -12,6 +12,7 @@ import pytest
 
 from codec.samples import ENVELOPES, STATES
 from paxos.codec import decode_envelope, decode_state, encode_envelope, encode_state
+from paxos.messages import MESSAGES
 
 FROZEN: dict[str, str] = json.loads(
     (Path(__file__).parent / "fixtures" / "format-1.json").read_text(encoding="utf-8")
@@ -19,6 +20,7 @@ FROZEN: dict[str, str] = json.loads(
 
 
 def test_the_fixture_has_one_of_each_kind() -> None:
+    assert {type(each.message) for each in ENVELOPES.values()} == set(MESSAGES)
     assert set(FROZEN) == {*ENVELOPES, *STATES}
 
 

@@ -6,7 +6,7 @@ import json
 import math
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
+from typing import Any, get_args, get_origin
 
 import msgspec
 import pytest
@@ -76,8 +76,11 @@ def encoded(message: LogMessage[bytes]) -> bytes:
 # The format
 
 
-def test_every_released_format_has_a_sample() -> None:
-    assert set(FROZEN) <= {*LOG_MESSAGES, *RECORDS}
+def test_the_fixture_has_one_of_each_kind() -> None:
+    record_types = {get_origin(kind) or kind for kind in get_args(Record)}
+    assert {type(each) for each in LOG_MESSAGES.values()} == set(MESSAGE_TYPES)
+    assert {type(each) for each in RECORDS.values()} == record_types
+    assert set(FROZEN) == {*LOG_MESSAGES, *RECORDS}
 
 
 @pytest.mark.parametrize("name", sorted(set(FROZEN) - set(RECORDS)))

@@ -5,16 +5,7 @@ from itertools import product
 import pytest
 
 from paxos.engine import rpc
-from paxos.engine.access import (
-    ENFORCES_ROLES,
-    STARTUP_PERIOD,
-    AccessPolicy,
-    Grant,
-    Role,
-    requirement_of,
-)
-from paxos.runtime._net import log_protocol as wire
-from paxos.runtime.protocol import FRAME
+from paxos.engine.access import STARTUP_PERIOD, AccessPolicy, Grant, Role, requirement_of
 from paxos.state_machine._typed.versions import (
     ADDED,
     BOOTSTRAP,
@@ -83,10 +74,3 @@ def test_the_digest_depends_only_on_which_tokens_are_revoked() -> None:
         digests.setdefault(frozenset(history), set()).add(policy.revoked_digest)
     assert all(len(found) == 1 for found in digests.values())
     assert len(set().union(*digests.values())) == len(digests)
-
-
-def test_the_frame_format_is_stable() -> None:
-    relay = wire.encode(wire.LogRelayHandshake("shop", WEB))
-    assert relay[FRAME.size :] == b"\x93\xa9log relay\xa4shop\x92\xacweb-00000000\xa5admin"
-    assert wire.encode(rpc.Denied(1, "no"))[FRAME.size :] == b"\x93\xa6denied\x01\xa2no"
-    assert wire.part_body(ENFORCES_ROLES) == b"\x01\x94\xa5offer\x00\x00\xc4\x05roles"

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import math
+
 from paxos.engine import rpc
+from paxos.engine.access import Grant, Role
 from paxos.runtime._net import log_protocol as wire
 from paxos.runtime.protocol import FRAME
 from paxos.state_machine.sessions import DEFAULT_LIMITS, Outcome, SessionID, Verdict
@@ -22,12 +25,16 @@ GREETINGS: dict[str, wire.LogHandshake] = {
     ),
     "log client": wire.LogClientHandshake("shop"),
     "log guest": wire.LogGuestHandshake("shop"),
+    "log relay": wire.LogRelayHandshake("shop", Grant("web-00000000", Role.ADMIN)),
 }
 
 CALLS: dict[str, rpc.LogCall] = {
     "submit": rpc.Submit(1, b"a request"),
+    "timed submit": rpc.TimedSubmit(1, b"a request", 2.5, True),
+    "timed submit, no deadline": rpc.TimedSubmit(1, b"a request", math.inf, False),
     "ask": rpc.Ask(2, b"a query", True),
     "members": rpc.AskForMembers(3, (MEMBER,), (MEMBER,), 1, 2),
+    "force members": rpc.ForceMembers(3, (MEMBER,), (MEMBER,), 1, 2),
     "transfer": rpc.AskForTransfer(4, "B"),
     "activate": rpc.AskToActivate(6, 2),
     "log status": rpc.AskLogStatus(5),
@@ -41,6 +48,7 @@ REPLIES: dict[str, rpc.LogReply] = {
     "overloaded": rpc.Overloaded(1),
     "unclear": rpc.Unclear(1),
     "declined": rpc.Declined(3, "no"),
+    "denied": rpc.Denied(1, "no"),
     "log state": rpc.LogStatus(
         *(5, "A", "of A", True, "A", "2.A", 30, 29, 20, 10),
         (MEMBER,),

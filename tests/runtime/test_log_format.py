@@ -10,12 +10,14 @@ import json
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
+from typing import get_args
 
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from paxos.codec import MalformedError
+from paxos.engine import rpc
 from paxos.runtime._net import log_protocol as wire
 from runtime.log_samples import CALLS, GREETINGS, PARTS, REPLIES, body, written
 
@@ -103,6 +105,9 @@ def test_unbounded_nesting_is_malformed() -> None:
 
 
 def test_the_fixture_has_one_of_each_kind() -> None:
+    kinds = get_args(wire.LogHandshake | rpc.LogCall | rpc.LogReply | rpc.Part)
+    samples = GREETINGS | CALLS | REPLIES | PARTS
+    assert {type(each) for each in samples.values()} == set(kinds)
     assert FROZEN.keys() == written().keys()
 
 

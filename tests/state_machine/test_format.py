@@ -8,11 +8,12 @@ from __future__ import annotations
 
 import json
 from pathlib import Path
+from typing import get_args
 
 import pytest
 
 from paxos.state_machine.replica import Replica
-from paxos.state_machine.sessions import decode_request
+from paxos.state_machine.sessions import Request, decode_request
 from paxos.state_machine.snapshots import decode_description
 from state_machine.history import ENTRIES, REQUESTS, written
 from state_machine.machines import Inventory
@@ -28,6 +29,7 @@ def test_encoding_matches_the_fixture(name: str) -> None:
 
 
 def test_the_fixture_covers_every_type() -> None:
+    assert {type(each) for each in REQUESTS.values()} == set(get_args(Request))
     assert written().keys() == FROZEN.keys()
 
 

@@ -1,0 +1,105 @@
+"""What the frames of a log carry for the library itself: markers, polls, and node descriptions.
+
+Released nodes and clients send each literal in this file. Add new ones, and never edit these.
+"""
+
+import pytest
+from msgspec import msgpack
+
+from engine.test_link import BALLOT, PROPOSAL, paced, put
+from engine.test_poll_holds import SHORT, Node
+from paxos.engine import link
+from paxos.engine.access import ENFORCES_ROLES, AccessStatus
+from paxos.engine.identity import KNOWS_ORIGINS, NodeInfo, identify
+from paxos.engine.long_poll import Query, offered_hold, when_changed, with_hold
+from paxos.engine.rpc import Ask
+from paxos.log.messages import AcceptIn, PromiseFrom
+from paxos.runtime._net import log_protocol as wire
+
+DIGEST_OF_0 = bytes.fromhex("1240a4684403b160e6597a653a88f56c")
+POLL = b"\0when changed" + DIGEST_OF_0 + b"tea"
+HELD_POLL = b"\0when changed" + b"\xff" * 16 + b"\x09\xc4" + DIGEST_OF_0 + b"tea"
+
+INFO_OF_0_4_0 = (
+    b"\x83\xaacluster_id\xb036b57ac65ccccc29\xaflibrary_version\xa50.4.0"
+    b"\xa7machine\xadpaxos.objects"
+)
+INFO_OF_0_5_0 = (
+    b"\x86\xaacluster_id\xb036b57ac65ccccc29\xaflibrary_version\xa50.5.0"
+    b"\xa7machine\xadpaxos.objects\xb2knows_timed_submit\xc3\xb3knows_force_members\xc3"
+    b"\xa6access\x86\xb0allows_plaintext\xc3\xb1plaintext_clients\x01\xb5plaintext_connections\x02"
+    b"\xa9waits_for\x91\xa1B\xa7revoked\x03\xaerevoked_digest\xb000000000000000ab"
+)
+
+
+def test_the_markers_after_a_handshake_keep_their_format():
+    assert wire.part_body(KNOWS_ORIGINS) == b"\x01\x94\xa5offer\x00\x00\xc4\x00"
+    assert wire.part_body(ENFORCES_ROLES) == b"\x01\x94\xa5offer\x00\x00\xc4\x05roles"
+    assert link.FIRST_PROBE == b"\x01\x94\xa5offer\x00\x01\xc4\x00"
+
+
+def test_the_query_for_a_cluster_id_keeps_its_format():
+    assert identify("00000000000000ab") == Ask(0, b"\0identify00000000000000ab", stale=True)
+
+
+def test_a_node_of_release_0_4_0_announces_no_later_feature():
+    info = msgpack.decode(INFO_OF_0_4_0, type=NodeInfo)
+    assert info == NodeInfo("36b57ac65ccccc29", "0.4.0", "paxos.objects", False, False, None)
+
+
+def test_the_description_of_a_node_keeps_its_format():
+    access = AccessStatus(True, 1, 2, ("B",), 3, "00000000000000ab")
+    info = NodeInfo("36b57ac65ccccc29", "0.5.0", "paxos.objects", True, True, access)
+    assert msgpack.decode(INFO_OF_0_5_0, type=NodeInfo) == info
+    assert msgpack.encode(info) == INFO_OF_0_5_0
+
+
+@pytest.mark.parametrize(
+    ("message", "kind"),
+    [(AcceptIn(0, PROPOSAL), b"\2"), (PromiseFrom(BALLOT, 0, 1, 0), b"\5")],
+    ids=["entry", "promise"],
+)
+def test_fragments_and_probes_keep_their_first_bytes(message, kind):
+    body = b"\0" + b"x" * (link.INITIAL_WINDOW - 200)
+    queue = paced()
+    put(queue, message, body)
+    first, probe, last = queue.take(0.0)
+    assert (first[:1], probe, last[:1]) == (kind, b"\4", b"\3")
+    assert first[1:] + last[1:] == body
+
+
+def test_fragments_of_release_0_5_0_are_joined_and_probes_acknowledged():
+    bodies = [b"\2\0an ", b"\0beat", b"\4", b"\3entry", b"\5\0a ", b"\3promise"]
+    receiver = link.Reassembler(100)
+    assert [*receiver.messages(bodies)] == [b"\0beat", b"\0an entry", b"\0a promise"]
+    assert receiver.take_acknowledgments() == [b"\4"]
+
+
+def test_polls_keep_their_format():
+    assert when_changed(b"tea", None) == b"\0when changed" + bytes(16) + b"tea"
+    assert when_changed(b"tea", b"0") == POLL
+    assert with_hold(POLL, 2.5) == HELD_POLL
+
+
+@pytest.mark.parametrize("poll", [POLL, HELD_POLL], ids=["short", "held"])
+def test_the_reply_to_a_poll_whose_result_changed_keeps_its_format(poll):
+    node = Node()
+    node.polls.begin(Query("client", 1, poll), node.applied_below)
+    assert node.step() == []
+    node.write(b"1")
+    ((_, reply),) = node.step()
+    assert msgpack.encode(reply) == b"\x93\xa8answered\x01\x95\xc0\x01\x00\xc4\x011\xc2"
+
+
+def test_the_reply_unchanged_keeps_its_format():
+    node = Node()
+    node.polls.begin(Query("client", 1, POLL), node.applied_below)
+    node.step()
+    node.now += SHORT
+    ((_, reply),) = node.step()
+    assert msgpack.encode(reply) == b"\x93\xa8answered\x01\x95\xc0\x02\x00\xc4\x00\xc2"
+
+
+def test_the_offer_of_a_hold_keeps_its_format():
+    reply = wire.decode_reply(b"\x93\xa8answered\x01\x95\xc0\x02\x00\xc4\x02\x09\xc4\xc2")
+    assert offered_hold(reply) == 2.5
