@@ -44,7 +44,8 @@ def old_source(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPath
         pytest.skip(f"this copy of the project lacks commit {release}")
     folder = tmp_path_factory.mktemp("release")
     with tarfile.open(fileobj=BytesIO(archive.stdout)) as packed:
-        packed.extractall(folder, filter="data")
+        packed.extraction_filter = getattr(tarfile, "data_filter", None)  # new in Python 3.11.4
+        packed.extractall(folder)  # noqa: S202 - our own source
     return folder / "src"
 
 
