@@ -114,13 +114,14 @@ def is_killed(mutant: Mutant, tests: Sequence[str]) -> bool:
         return False
     if "ERROR: not found" in run.stderr and "\nE   " not in run.stdout:
         raise SystemExit(f"pytest did not run:\n{run.stderr}")
-    # If the mutant breaks an import, pytest names no test.
-    failed = re.findall(r"^(?:FAILED|ERROR) (\S+?::\w+)", run.stdout, re.MULTILINE) or tests[:1]
-    control = _run_tests(mutant.path, mutant.module.code, failed)
+    # The last test to start has failed or hung. If the mutant breaks an import, none starts.
+    started = re.findall(r"^\S+?\.py::\w+", run.stdout, re.MULTILINE)
+    failed = started[-1] if started else tests[0]
+    control = _run_tests(mutant.path, mutant.module.code, [failed])
     if control.returncode == 0:
         return True
-    print(f"ignoring {failed[0]}, which fails without the mutant too", flush=True)
-    others = [test for test in tests if test not in failed]
+    print(f"ignoring {failed}, which fails without the mutant too", flush=True)
+    others = [test for test in tests if test != failed]
     if len(others) == len(tests):
         raise SystemExit(f"pytest did not run:\n{control.stdout}{control.stderr}")
     return is_killed(mutant, others)
@@ -134,8 +135,10 @@ def _run_tests(path: Path, source: str, tests: Sequence[str]) -> subprocess.Comp
         (copy / path.relative_to(SOURCE)).write_text(source)
         selection = Path(name) / "tests.txt"
         selection.write_text("\n".join(tests))
+        # The default method raises an exception, which an event loop that spins may swallow.
+        timeout = (f"--timeout={TEST_TIMEOUT}", "--timeout-method=thread")
         return subprocess.run(  # noqa: S603 - our tests
-            [*PYTEST, "--exitfirst", f"--timeout={TEST_TIMEOUT}", f"@{selection}"],
+            [*PYTEST, "-vv", "--exitfirst", *timeout, f"@{selection}"],
             env=os.environ | {"PYTHONPATH": str(copy)},
             capture_output=True,
             text=True,
