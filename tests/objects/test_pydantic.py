@@ -11,6 +11,7 @@ from typing import Annotated, Any, Generic, Literal, TypeVar
 from uuid import UUID, uuid4
 
 import pytest
+from msgspec import Meta
 from pydantic import (
     AfterValidator,
     BaseModel,
@@ -95,6 +96,38 @@ def test_a_computed_field_is_not_stored() -> None:
     assert Coder(Square).encode(Square(side=2)) == b"\x81\xa4side\x02"
 
 
+def test_a_field_is_stored_by_its_name_whatever_its_alias() -> None:
+    class Span(BaseModel, serialize_by_alias=True):
+        start: int = Field(alias="end")
+        end: int = Field(alias="start")
+
+    coder, span = Coder(Span), Span.model_validate({"end": 1, "start": 2})
+    assert Coder(Any).decode(coder.encode(span)) == {"start": 1, "end": 2}
+    assert coder.decode(coder.encode(span)) == span
+
+
+def test_a_value_that_only_pydantic_can_encode_does_not_change_its_neighbors() -> None:
+    files = create_model("Files", field=list[frozenset[tuple[Path, bytes]]])
+    value = files(field=[{(Path("/a"), b"\xff")}])
+    assert Coder(Any).decode(Coder(files).encode(value)) == {"field": [[["/a", b"\xff"]]]}
+
+
+def test_equal_models_are_one_key() -> None:
+    coder = Coder(Point)
+    first, second = (coder.encode(Point(x=x), is_key=True) for x in (0.0, -0.0))
+    assert coder.canonical(first) == coder.canonical(second)
+
+
+def test_a_value_that_cannot_be_encoded_is_refused_with_the_reason() -> None:
+    class Opaque(BaseModel, arbitrary_types_allowed=True):
+        field: Exception
+
+    with pytest.raises(MisuseError, match="objects of type complex is unsupported"):
+        Coder(Point).encode(1j)
+    with pytest.raises(MisuseError, match=r"Unable to serialize .*ValueError"):
+        Coder(Opaque).encode(Opaque(field=ValueError()))
+
+
 def test_a_model_that_pydantic_cannot_use_is_refused() -> None:
     for model in (BaseModel, create_model("Early", field="NotYetDefined")):
         with pytest.raises(MisuseError, match=r"instantiated directly|not fully defined"):
@@ -167,9 +200,11 @@ def in_dataclass(account: Any) -> Any:
 PLACES = {
     "alone": lambda it: (it, lambda it: it, lambda it: it),
     "optional": lambda it: (it | None, lambda it: it, lambda it: it),
+    "annotated": lambda it: (Annotated[it, Meta(title="x")], lambda it: it, lambda it: it),
     "list": lambda it: (list[it], lambda it: [it], lambda it: it[0]),
     "dataclass": in_dataclass,
     "root": lambda it: (RootModel[it], RootModel[it], lambda it: it.root),
+    "root list": lambda it: (RootModel[list[it]], lambda it: [it], lambda it: it.root[0]),
     "field": in_field,
     "union": lambda it: in_field(Annotated[it | Cat, Field(union_mode="left_to_right")]),
     "dict of unions": lambda it: in_field(
@@ -190,6 +225,14 @@ def test_old_code_keeps_the_fields_that_it_does_not_know(place: str) -> None:
     written = unknown.write("accounts", b"key", old, old.encode(value), value)
     unknown.check()
     assert unwrap_new(new.decode(written)) == New(cents=2, is_blocked=True)
+
+
+def test_a_changed_copy_of_a_model_in_a_list_is_refused() -> None:
+    old, changed = Coder(list[Old]), [Old(cents=2)]
+    found, unknown = Coder(list[New]).encode([New(cents=1)]), UnknownFields()
+    unknown.swap("teams", b"red", old, found, old.encode(changed), changed)
+    with pytest.raises(MisuseError, match=r"class Account .* does not know \(is_blocked\)"):
+        unknown.check()
 
 
 @pytest.mark.long

@@ -3,16 +3,24 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from datetime import UTC, datetime, timedelta, timezone
+from datetime import UTC, datetime, time, timedelta, timezone
+from decimal import Decimal
 from enum import Enum
 from typing import Annotated, Any, Literal, NamedTuple, Optional
 from uuid import UUID
 
 import pytest
-from msgspec import Meta, Struct
+from msgspec import Meta, Struct, defstruct, msgpack
 
 from paxos import MisuseError
-from paxos.objects.serializers import Coder
+from paxos.objects.serializers import (
+    LONGEST_DELAY,
+    Coder,
+    check_integer,
+    check_seconds,
+    check_text,
+    milliseconds,
+)
 
 
 class Job(Struct):
@@ -51,6 +59,7 @@ class Plan:
     [
         (int, "int"),
         (Annotated[int, Meta(ge=1)], "int"),
+        (Annotated[int, Meta(title="Count")], "int"),
         (Optional[int], "int | None"),  # noqa: UP045 - the other way to say it
         (int | None, "int | None"),
         (None | str | int, "int | str | None"),
@@ -114,3 +123,169 @@ def test_a_struct_may_get_a_field_with_a_default() -> None:
 def test_an_incompatible_struct_is_named_in_the_error() -> None:
     with pytest.raises(MisuseError, match="cannot decode a Job written with a different"):
         Coder(Job).decode(Coder(int).encode(3))
+
+
+def test_a_stored_name_that_is_no_string_is_refused() -> None:
+    named = defstruct("Named", [], namespace={"__paxos_name__": 7})
+    with pytest.raises(MisuseError, match=r"set Named\.__paxos_name__ to a string, not 7"):
+        Coder(named)
+
+
+def test_a_lossy_value_is_shown_with_what_would_be_read_back() -> None:
+    text = r"^Job\(.*tries=2\) would be read back as OlderJob\(name='wash'\), .* type is OlderJob"
+    with pytest.raises(MisuseError, match=text):
+        Coder(OlderJob).encode(Job("wash", 2))
+
+
+def test_a_value_that_contains_itself_is_refused() -> None:
+    loop: list[Any] = []
+    loop.append(loop)
+    with pytest.raises(MisuseError, match=r"this list\[Any\] is nested too deeply, or contains"):
+        Coder(list[Any]).encode(loop)
+
+
+@dataclass
+class Rounded:
+    x: float
+
+    def __post_init__(self) -> None:
+        self.x = round(self.x, 0)
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value"),
+    [
+        (list[Rounded], [{"x": 1.0}, {"x": 1.5}]),
+        (dict[str, Rounded], {"a": {"x": 1.0}, "b": {"x": 1.5}}),
+        (dict[UUID, Rounded], {str(UUID(int=7)): {"x": 1.5}}),
+        (set[float], [(1 << 53) + 1]),
+    ],
+)
+def test_a_conversion_that_changes_one_item_is_refused(annotation: Any, value: Any) -> None:
+    with pytest.raises(MisuseError, match="would be read back as"):
+        Coder(annotation).encode(value)
+
+
+@pytest.mark.parametrize(
+    "key",
+    [(1, 2), Decimal(1), UUID(int=7), Colour.RED, frozenset({1}), OlderJob("wash"), Point(1)],
+    ids=str,
+)
+@pytest.mark.parametrize(
+    ("annotation", "wrap"),
+    [
+        (Any, lambda it: it),
+        (tuple[int, Any], lambda it: (1, it)),
+        (dict[str, Any], lambda it: {"a": it}),
+    ],
+    ids=["alone", "in a tuple", "in a dict"],
+)
+def test_a_key_declared_as_any_must_keep_its_type(annotation: Any, wrap: Any, key: Any) -> None:
+    coder = Coder(annotation)
+    coder.encode(wrap(key))
+    with pytest.raises(MisuseError, match="would be read back as"):
+        coder.encode(wrap(key), is_key=True)
+
+
+EAST = timezone(timedelta(hours=1))
+
+
+@pytest.mark.parametrize(
+    ("annotation", "key", "stored"),
+    [
+        (frozenset[int], frozenset({1, -1}), [-1, 1]),
+        (frozenset[Decimal], frozenset({Decimal("2.50")}), ["2.5"]),
+        (dict[str, Decimal], {"a": Decimal("2.50")}, {"a": "2.5"}),
+        (
+            frozenset[frozenset[int]],
+            frozenset(frozenset({number}) for number in range(6)),
+            [[number] for number in range(6)],
+        ),
+        (time, time(13, 30, tzinfo=EAST), "12:30:00Z"),
+        (Decimal, Decimal("-Infinity"), "-Infinity"),
+        (int | float, 1.5, 1.5),
+        (int | float, -(2.0**63), -(2**63)),
+        (int | float, -(2.0**63) - 2048, -(2.0**63) - 2048),
+        (int | float, 2.0**64 - 2048, 2**64 - 2048),
+        (Any, 2.0**64, 2.0**64),
+        (tuple[float, Decimal], (2.0**64, Decimal("2.50")), [2.0**64, "2.5"]),
+        (tuple[Decimal, Decimal], (Decimal("Inf"), Decimal("2.50")), ["Infinity", "2.5"]),
+    ],
+)
+def test_a_key_has_the_same_bytes_in_every_process(annotation: Any, key: Any, stored: Any) -> None:
+    coder = Coder(annotation)
+    assert coder.canonical(coder.encode(key)) == msgpack.encode(stored)
+
+
+@pytest.mark.parametrize("replacement", [object(), 1 << 70], ids=["unsupported", "too large"])
+def test_stored_data_is_kept_if_its_value_cannot_be_encoded_again(replacement: object) -> None:
+    @dataclass
+    class Replaced:
+        x: float
+
+        def __post_init__(self) -> None:
+            self.x = replacement
+
+    coder, data = Coder(Replaced), msgpack.encode({"x": 1.0})
+    assert not coder.is_encoding_of(data, coder.decode(data))
+    assert coder.canonical(data) == data
+
+
+def test_a_key_that_cannot_be_decoded_keeps_its_bytes() -> None:
+    data = msgpack.encode("tea")
+    assert Coder(float).canonical(data) == data
+
+
+def test_data_with_an_added_field_is_not_the_encoding_of_its_value() -> None:
+    coder, job = Coder(OlderJob), OlderJob("wash")
+    assert coder.is_encoding_of(coder.encode(job), job)
+    assert not coder.is_encoding_of(Coder(Job).encode(Job("wash")), job)
+
+
+# Arguments.
+
+
+@pytest.mark.parametrize(
+    ("duration", "expected"),
+    [
+        (2.007, 2007),
+        (0.0001, 1),
+        (timedelta(days=1), 86_400_000),
+        (LONGEST_DELAY, 3_153_600 * 10**6),
+    ],
+)
+def test_a_duration_is_rounded_up_to_milliseconds(duration: Any, expected: int) -> None:
+    assert milliseconds("ttl", duration) == expected
+
+
+@pytest.mark.parametrize(
+    ("timeout", "seconds"), [(None, None), (0, 0), (timedelta(0), 0), (timedelta(minutes=1), 60)]
+)
+@pytest.mark.parametrize("is_strict", [False, True])
+def test_a_timeout_is_converted_to_seconds(timeout: Any, seconds: Any, is_strict: bool) -> None:
+    assert check_seconds(timeout, is_strict=is_strict) == seconds
+
+
+def test_the_extremes_of_an_argument_are_accepted() -> None:
+    check_integer("amount", (1 << 63) - 1)
+    assert check_seconds(-1) == -1, "as in release 0.3.0"
+
+
+@pytest.mark.parametrize(
+    ("check", "text"),
+    [
+        (lambda: check_text("a name", 7), "a name must be UTF-8 text, not 7"),
+        (lambda: check_integer("amount", True), "`amount` must be a 64-bit integer, not True"),
+        (lambda: check_integer("amount", 1.0), "`amount` must be a 64-bit integer, not 1.0"),
+        (lambda: check_integer("amount", 1 << 63), f"64-bit integer, not {1 << 63}"),
+        (lambda: check_seconds("1"), "`timeout` is a number of seconds, not '1'"),
+        (lambda: check_seconds(10**400), "`timeout` is a number of seconds, not 1000"),
+        (lambda: check_seconds(-1, is_strict=True), "`timeout` must be a non-negative .* not -1"),
+        (lambda: milliseconds("ttl", 0), "`ttl` must be a positive .* not 0"),
+        (lambda: milliseconds("ttl", True), "`ttl` must be a positive .* not True"),
+        (lambda: milliseconds("ttl", LONGEST_DELAY + 1), "of at most 100 years"),
+    ],
+)
+def test_an_invalid_argument_is_named_and_shown(check: Any, text: str) -> None:
+    with pytest.raises(MisuseError, match=text):
+        check()
