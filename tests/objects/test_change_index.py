@@ -8,10 +8,10 @@ import pytest
 
 from objects.commands import random_calls
 from objects.test_scale import counting, newest
-from paxos.objects._machine import change_index
+from paxos.objects._machine import change_index, takers
 from paxos.objects._machine.store import has_prefix
 from paxos.objects.machine import Objects
-from paxos.objects.records import RawChange, Watched
+from paxos.objects.records import LockLease, RawChange, Taken, Watched
 
 KEYS = [b"\xa2a1", b"\xa2a2", b"\xa2b1"]
 
@@ -205,3 +205,114 @@ def test_a_batch_of_dropped_changes_leaves_a_gap_for_each_of_its_objects(monkeyp
     write_others(objects, 128)
     assert [objects.since("a", "dict", number) for number in (2, 3)] == [None, []]
     assert [objects.since("b", "dict", number) for number in (1, 2)] == [None, []]
+
+
+def test_a_prefix_watcher_advances_once_it_lags_by_half_the_history(monkeypatch):
+    monkeypatch.setattr(Objects, "max_changes", 12)
+    objects = newest()
+    for _ in range(20):
+        objects.put("inbox", "dict", KEYS[0], b"v")
+    assert objects.since("inbox", "dict", 14, b"b") == []
+    assert objects.since("inbox", "dict", 13, b"b") == [RawChange(20, "inbox", b"", None)]
+    assert objects.since("missing", "dict", 13, b"b") == []
+
+
+def test_a_watcher_of_a_quiet_object_has_no_gap_on_a_restored_node(monkeypatch):
+    monkeypatch.setattr(Objects, "max_changes", 8)
+    objects = newest()
+    objects.put("job", "dict", b"k", b"running")
+    write_others(objects, 20)
+    objects.put("job", "dict", b"k", b"done")
+    assert [it.value for it in restored(objects).since("job", "dict", 1)] == [b"done"]
+
+
+def test_the_index_remembers_only_the_latest_searches_for_short_prefixes(monkeypatch):
+    monkeypatch.setattr(change_index, "MAX_SEARCHES", 2)
+    monkeypatch.setattr(change_index, "MAX_PREFIX_BYTES", len("inbox") + 1)
+    index = change_index.ChangeIndex()
+    index.add("inbox")
+    for prefix in (b"a", b"b", b"a", b"c", b"dd"):
+        index.note_searched("inbox", prefix, 0)
+    assert [index.searched("inbox", it, 0) for it in (b"a", b"b", b"c", b"dd")] == [1, 0, 1, 0]
+
+
+@pytest.mark.parametrize(("second", "covered"), [(2, [0, 4, 4, 4]), (3, [0, 1, 2, 4])])
+def test_two_searches_are_merged_only_if_no_change_lies_between_them(second, covered):
+    index = change_index.ChangeIndex()
+    for number in (1, second):
+        index.add("inbox")
+        index.add("inbox")
+        index.note_searched("inbox", b"a", number)
+    assert [index.searched("inbox", b"a", number) for number in range(4)] == covered
+
+
+def test_the_index_forgets_the_object_whose_changes_were_dropped_first(monkeypatch):
+    monkeypatch.setattr(change_index, "MAX_NAMES", 2)
+    index = change_index.ChangeIndex()
+    for number, name in enumerate("abac", start=1):
+        index.add(name)
+        index.drop_through(name, number)
+    assert [index.dropped(name) for name in ("a", "b", "c", "never written")] == [3, 2, 4, 2]
+
+
+@pytest.mark.parametrize(("names", "lag", "advances"), [(4, 4, True), (3, 4, False), (4, 3, False)])
+def test_a_watcher_advances_only_if_it_lags_and_the_index_is_half_full(
+    names, lag, advances, monkeypatch
+):
+    monkeypatch.setattr(change_index, "MAX_NAMES", 6)
+    index = change_index.ChangeIndex()
+    for number in range(1, 9):
+        name = f"other {number % names}"
+        index.add(name)
+        index.drop_through(name, number)
+    assert index.should_advance(index.last - lag) is advances
+
+
+@pytest.mark.parametrize("spare_room", [0, 1000])
+def test_stats_counts_items_that_were_taken_between_two_queries(spare_room, monkeypatch):
+    monkeypatch.setattr(takers, "SPARE_ROOM", spare_room)
+    objects = newest()
+    for lease in range(6):
+        objects.open_lease(lease, 1000)
+        objects.append("jobs", "queue", b"job")
+        objects.take("jobs", "queue", lease, 1)
+        if lease in {0, 5}:
+            assert objects.stats("jobs", "queue").in_progress == lease + 1
+
+
+def test_an_undone_command_leaves_no_gap_for_the_watcher_of_a_missing_object(monkeypatch):
+    monkeypatch.setattr(Objects, "max_changes", 8)
+    objects = newest()
+    write_others(objects, 20)
+    objects.since("missing", "dict", 0)
+    fail_after(objects, Objects.put.call("other 0", "dict", b"k", b"v"))
+    assert objects.since("missing", "dict", 0) == []
+
+
+def test_the_work_of_a_write_does_not_grow_with_a_full_history(monkeypatch):
+    work = []
+    for size in (8, 60):
+        monkeypatch.setattr(Objects, "max_changes", size)
+        objects = newest()
+        write_others(objects, size + 1)
+        with counting() as steps:
+            write_others(objects, 1)
+        work.append(sum(steps))
+    assert work[1] == work[0]
+
+
+@pytest.mark.parametrize(("added", "is_collected_again"), [(3, False), (4, True)])
+def test_an_index_of_takers_that_outgrows_its_room_is_discarded(
+    added, is_collected_again, monkeypatch
+):
+    """The index is never told of the item of lease 1, so it finds that only by starting over."""
+    monkeypatch.setattr(takers, "SPARE_ROOM", 2)
+    index, leases = takers.Takers(), {1: LockLease(1000)}
+    index.count("jobs", leases)
+    for ended in (8, 9):
+        index.add("jobs", ended)
+    assert index.count("jobs", leases) == 0  # this frees the room of the ended leases
+    leases[1].taken[1] = Taken(1, "jobs", b"job")
+    for number in range(added):
+        index.add(f"queue {number}", 1)
+    assert index.count("jobs", leases) == is_collected_again

@@ -7,8 +7,10 @@ import random
 import pytest
 
 from objects.test_scale import counting, newest
+from paxos.objects._machine import grant_times
 from paxos.objects._machine.store import LARGEST
 from paxos.objects.machine import Objects
+from paxos.objects.records import Claim
 from paxos.state_machine import CommandError
 
 MODES = {
@@ -130,3 +132,66 @@ def test_the_work_of_a_claim_or_a_release_does_not_grow_with_the_queue(mode: str
                 objects.release(lease, 1)
         work.append(sum(steps))
     assert work[1] < 1.1 * work[0]
+
+
+@pytest.mark.parametrize(
+    ("modes", "urgent"), [(["lock"], []), (["lock"] * 3, [1]), (["permit"] * 5, [3])]
+)
+def test_only_the_poll_of_the_first_waiter_is_urgent(modes: list[str], urgent: list[int]) -> None:
+    objects = with_claims(*modes)
+    polls = {lease: Objects.tokens.call(lease).payload for lease in range(6)}
+    assert [lease for lease, poll in polls.items() if objects.is_urgent(poll)] == urgent
+    assert not objects.is_urgent(Objects.token_of.call(1, 1).payload)
+
+
+@pytest.mark.parametrize("kind", ["lock", "queue"])
+def test_a_handover_wakes_only_the_new_holder_and_the_next_waiter(kind: str) -> None:
+    objects = newest()
+    objects.append("x", "queue", b"job")
+    for lease in range(4):
+        objects.open_lease(lease, 1000)
+        if kind == "lock":
+            objects.claim("x", lease, 1, "")
+        else:
+            objects.take("x", "queue", lease, 1)
+    objects.take_touched()
+    objects.release(0, 1)
+    assert {topic for topic in objects.take_touched() if topic in objects.leases} == {0, 1, 2}
+
+
+def test_first_in_line_is_the_start_of_the_line() -> None:
+    objects = with_claims("read", "write")
+    assert objects.first_in_line("x") == objects.line("x")[:1] == [Claim(0, 1, "", 1)]
+    assert objects.first_in_line("free") == []
+
+
+def test_old_grant_times_lose_at_most_three_percent_of_their_age(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(grant_times, "MAX_RECORDS", 120)
+    objects, granted = newest(), {}
+    objects.open_lease(1, 1_000_000)
+    for number in range(121):
+        assert len(objects.grant_times) == number
+        token = objects.claim(f"order {number}", 1, number, "")
+        objects.elapse(objects.now, 100, objects.timers_set)
+        granted[token] = objects.now
+    assert len(objects.grant_times) < 90
+    assert objects.grant_times == sorted({*objects.grant_times})
+    for age, at in zip(objects.held_for([*granted]), granted.values(), strict=True):
+        assert 0.969 * (objects.now - at) <= age <= objects.now - at
+
+
+def test_the_last_release_wakes_the_observers_of_a_lock() -> None:
+    objects = with_claims("lock")
+    objects.take_touched()
+    objects.release(0, 1)
+    assert "x" in objects.take_touched()
+
+
+def test_a_worker_that_has_its_item_is_not_urgent() -> None:
+    objects, poll = with_claims("lock"), Objects.tokens.call(0).payload
+    objects.take("jobs", "queue", 0, 2)
+    assert objects.is_urgent(poll)
+    objects.append("jobs", "queue", b"job")
+    assert not objects.is_urgent(poll)

@@ -9,6 +9,7 @@ from random import Random
 import pytest
 
 from paxos.objects._machine.jobs import MAX_BACKOFF
+from paxos.objects._machine.queue_admin import checksum_of
 from paxos.objects.machine import Objects
 from paxos.objects.records import QueueStats, Retry
 from paxos.state_machine import CommandError
@@ -192,3 +193,50 @@ def test_every_item_is_in_exactly_one_place(seed: int) -> None:
             found += [item for item, _ in queue.delayed.values()]
         found += [it.item for each in objects.leases.values() for it in each.taken.values()]
         assert Counter(found) == unfinished
+
+
+def test_a_spent_item_is_dead_lettered_before_its_worker_releases_it() -> None:
+    objects = with_jobs()
+    objects.append_attempted(*JOBS, b"a", 2, 0)
+    objects.take_job(*JOBS, TWICE, 1, 1)
+    assert objects.attempt(1, 1, TWICE) is None
+    assert (objects.tokens(1), ready(objects, "dead")) == ({}, [b"a"])
+
+
+def test_a_negative_number_of_attempts_is_refused() -> None:
+    with pytest.raises(CommandError, match="`attempts` must not be negative, but it is -1"):
+        with_jobs().append_attempted(*JOBS, b"a", -1, 0)
+
+
+def test_a_cancelled_delayed_item_leaves_no_timer() -> None:
+    objects = with_jobs()
+    objects.end_lease(1)
+    objects.append_later(*JOBS, b"a", 1000)
+    _, (job,) = objects.delayed_page(*JOBS, None)
+    assert not objects.cancel(*JOBS, True, job.number, checksum_of(b"other"))
+    assert objects.cancel(*JOBS, True, job.number, checksum_of(b"a"))
+    assert not objects.cancel(*JOBS, True, job.number, checksum_of(b"a"))
+    assert objects.stats(*JOBS) == QueueStats(0, 0, 0)
+    assert objects.starting == objects.timers_of == {}
+
+
+def test_nothing_of_a_cancelled_item_outlives_it_or_its_queue() -> None:
+    objects = with_jobs(b"a")
+    objects.append_attempted(*JOBS, b"b", 1, 0)
+    assert objects.cancel(*JOBS, False, 1, checksum_of(b"b"))
+    assert objects.objects["jobs"].attempts == {}
+    objects.delete(*JOBS)
+    for item in (b"c", b"d"):
+        objects.append(*JOBS, item)
+    assert [objects.pop_first(*JOBS) for _ in range(3)] == [b"c", b"d", None]
+
+
+@pytest.mark.parametrize("limit", [("max_removed", 2), ("page_bytes", 200)], ids=str)
+def test_one_command_moves_at_most_one_batch(
+    limit: tuple[str, int], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(Objects, *limit)
+    items = [bytes([number]) * 100 for number in range(5)]
+    objects = with_jobs(*items)
+    assert [objects.move(*JOBS, "mail", 9) for _ in range(4)] == [2, 2, 1, 0]
+    assert ready(objects, "mail") == items

@@ -10,7 +10,7 @@ from paxos.objects._machine.store import ITEM_BYTES, LARGEST
 from paxos.objects.machine import Objects
 from paxos.objects.reader import applied
 from paxos.objects.records import RawChange, Watched
-from paxos.state_machine import CommandError
+from paxos.state_machine import CommandError, UnknownCommandError
 
 STOCK = "stock", "dict[str, int]"
 JOBS = "jobs", "queue[int]"
@@ -29,6 +29,57 @@ def test_a_different_declared_type_is_rejected() -> None:
         objects.add("stock", "counter", 1)
     with pytest.raises(CommandError, match=text):
         objects.get("stock", "counter", b"")
+
+
+OTHER_ARGUMENTS = {
+    "put": (b"bolt", b"1"),
+    "replace": (b"bolt", None, b"1"),
+    "swap": (b"bolt", b"", b"1"),
+    "remove": (b"bolt",),
+    "delete": (),
+    "create": (),
+    "get_many": ([],),
+    "size": (),
+    "view": (0, 0),
+    "page": (None, 0),
+    "since": (0,),
+    "put_under": (b"bolt", b"1", 1, []),
+    "put_again": (b"bolt", b"1", 1, [2], False),
+    "put_for": (b"bolt", b"", 1000),
+    "put_keeping": (b"bolt", b"1", 1000),
+    "swap_for": (b"bolt", None, b"1", 1000),
+    "swap_under": (b"bolt", None, b"1", 1),
+    "swap_keeping": (b"bolt", None, b"1", 1000),
+    "add_for": (1, 1000),
+    "increment": (b"bolt", 1, 0, 0),
+    "set_ttl": (b"bolt", 1000),
+    "time_left": (b"bolt",),
+    "lifetimes": ([],),
+    "append": (b"a",),
+    "append_later": (b"a", 1000),
+    "append_attempted": (b"a", 1, 1000),
+    "pop_first": (),
+    "take": (1, 1),
+    "cancel": (False, 0, b""),
+    "move": ("target", 1),
+    "stats": (),
+    "ready_page": (None,),
+    "delayed_page": (None,),
+    "held_page": (None,),
+}
+"""The methods that take a name and a type, and their other arguments."""
+
+
+def test_every_command_and_query_checks_the_declared_type() -> None:
+    objects = Objects()
+    objects.active_version = Objects.version
+    objects.open_lease(1, 1000)
+    objects.put(*STOCK, b"bolt", b"3")
+    before = [*objects.snapshot()]
+    for method, arguments in OTHER_ARGUMENTS.items():
+        with pytest.raises(CommandError, match=r"^'stock' is a dict\[str, int\], not a set$"):
+            getattr(objects, method)("stock", "set", *arguments)
+    assert [*objects.snapshot()] == before
 
 
 def test_only_a_write_creates_an_object() -> None:
@@ -63,6 +114,9 @@ def test_a_counter_stays_within_64_bits() -> None:
     with pytest.raises(CommandError, match="'hits' would exceed 64 bits"):
         objects.add(*HITS, 1)
     assert objects.add(*HITS, -LARGEST) == 0
+    assert objects.add(*HITS, -LARGEST) == -LARGEST
+    with pytest.raises(CommandError, match="'hits' would exceed 64 bits"):
+        objects.add(*HITS, -1)
 
 
 def test_a_queue_gives_each_item_once_and_in_order() -> None:
@@ -182,9 +236,113 @@ def test_one_poll_returns_the_changes_of_many_objects() -> None:
     assert objects.news(watched) == {0: objects.since(*STOCK, 0), 2: None}
 
 
+def test_a_watcher_of_another_type_is_told_although_it_has_seen_every_change() -> None:
+    objects = Objects()
+    objects.append(*JOBS, b"a")
+    assert objects.news([Watched("jobs", "queue[str]", 1), Watched(*JOBS, 1)]) == {0: None}
+
+
 def test_a_poll_reply_for_many_objects_is_limited_in_size(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Objects, "page_bytes", 100)
     objects, names = Objects(), [(f"hits {number}", "counter") for number in range(5)]
     for name in names:
         objects.add(*name, 1)
     assert objects.news([Watched(*name, 0) for name in names]).keys() == {0}
+
+
+def test_changes_that_fit_exactly_are_kept_and_returned(monkeypatch: pytest.MonkeyPatch) -> None:
+    two_changes = 2 * (ITEM_BYTES + 3)
+    monkeypatch.setattr(Objects, "max_change_bytes", two_changes)
+    monkeypatch.setattr(Objects, "page_bytes", two_changes)
+    objects = Objects()
+    for name in "abc":
+        objects.put(name, "dict", b"k", b"v")
+    assert objects.news([Watched(name, "dict", 0) for name in "abc"]) == {
+        0: None,
+        1: [RawChange(2, "b", b"k", b"v")],
+        2: [RawChange(3, "c", b"k", b"v")],
+    }
+
+
+def test_a_transaction_with_an_invalid_write_changes_nothing() -> None:
+    objects = Objects()
+    objects.active_version = Objects.version
+    writes = [Objects.put.call(*STOCK, b"bolt", b"3"), Objects.add.call("stock", "counter", 1)]
+    payloads = [write.payload for write in writes]
+    with pytest.raises(ValueError, match="contains an invalid write: 'stock' is a dict"):
+        objects.run_kept(lambda: objects.transact({}, payloads))
+    assert objects.objects == {}
+
+
+def test_a_transaction_conflicts_if_an_object_that_it_read_has_another_type_now() -> None:
+    objects = Objects()
+    objects.add("stock", "counter", 1)
+    assert objects.transact({"stock": ("dict", {b"bolt": None})}, []) is False
+    with pytest.raises(CommandError, match="'stock' is a counter, not a dict"):
+        objects.transact({"stock": ("dict", {})}, [])
+
+
+def test_a_restore_reuses_no_number_and_makes_every_watcher_read_again() -> None:
+    objects = Objects()
+    objects.put(*STOCK, b"bolt", b"3")
+    objects.on_new_cluster(1000)
+    assert (objects.changes, objects.change_bytes) == ({}, 0)
+    assert objects.news([Watched(*STOCK, 1), Watched(*STOCK, 1000)]) == {0: None}
+    objects.put(*STOCK, b"bolt", b"4")
+    assert objects.since(*STOCK, 1000) == [RawChange(1001, "stock", b"bolt", b"4")]
+    assert objects.since(*STOCK, 999) is None
+    objects.on_new_cluster(5)
+    objects.open_lease(1, 1000)
+    assert (objects.last, objects.claim("report", 1, 1, "")) == (1001, 1001)
+
+
+def test_a_restore_returns_taken_items_in_their_old_order() -> None:
+    objects = Objects()
+    objects.active_version = Objects.version
+    for lease in (1, 2):
+        objects.open_lease(lease, 1000)
+    for number, (item, lease) in enumerate([(b"a", 2), (b"b", 1), (b"c", 2)]):
+        objects.append(*JOBS, item)
+        objects.take(*JOBS, lease, number)
+    objects.on_new_cluster(1000)
+    assert [objects.pop_first(*JOBS) for _ in range(4)] == [b"a", b"b", b"c", None]
+
+
+def test_each_long_poll_names_what_it_depends_on() -> None:
+    objects = Objects()
+    for call, topics in [
+        (Objects.tokens.call(7), [7]),
+        (Objects.line.call("report"), ["report"]),
+        (Objects.first_in_line.call("report"), ["report"]),
+        (Objects.news.call([Watched(*STOCK, 0), Watched(*HITS, 0)]), ["stock", "hits"]),
+        (Objects.ready_queues.call([JOBS]), ["jobs"]),
+        (Objects.size.call(*STOCK), None),
+    ]:
+        assert objects.topics_of(call.payload) == topics
+
+
+def test_deleting_a_dict_keeps_the_ephemeral_keys_of_other_dicts() -> None:
+    objects = Objects()
+    objects.active_version = Objects.version
+    for lease, name in [(1, "deleted"), (2, "kept")]:
+        objects.open_lease(lease, 1000)
+        for key in (b"a", b"b"):
+            objects.put_under(name, "dict", key, b"1", lease, [])
+    objects.delete("deleted", "dict")
+    objects.end_lease(1)
+    assert objects.size("kept", "dict") == 2
+    objects.end_lease(2)
+    assert objects.size("kept", "dict") == 0
+
+
+def test_a_query_is_unknown_until_its_version_is_active() -> None:
+    objects = Objects()
+    for version, call, result in [
+        (3, Objects.catalog.call(None), (0, [])),
+        (4, Objects.held_for.call([]), []),
+    ]:
+        objects.active_version = version - 1
+        with pytest.raises(UnknownCommandError, match="nothing of this name"):
+            objects.query(call.payload)
+        objects.active_version = version
+        assert call.decode(objects.query(call.payload)) == result
