@@ -1,0 +1,209 @@
+"""Reusable context managers and the timeouts of watches, without a cluster."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from collections.abc import AsyncGenerator
+from contextlib import asynccontextmanager
+from datetime import timedelta
+from itertools import count
+from typing import Any
+
+import pytest
+
+from paxos import MisuseError
+from paxos.objects.contexts import OpenBlocks, ReusableContext, block, timed
+from paxos.testing import run_in_virtual_time
+
+
+class Resource:
+    """Numbers its blocks, and records the exception that ends each."""
+
+    def __init__(self) -> None:
+        self.exits: list[tuple[int, BaseException | None]] = []
+        self._numbers = count(1)
+        self.context = ReusableContext(self._use, "resource")
+
+    @asynccontextmanager
+    async def _use(self) -> AsyncGenerator[int]:
+        number = next(self._numbers)
+        try:
+            yield number
+        except BaseException as error:
+            self.exits.append((number, error))
+            raise
+        self.exits.append((number, None))
+
+
+def test_an_owner_leaves_its_newest_block_and_anybody_else_the_oldest() -> None:
+    blocks = OpenBlocks[str]()
+    for owner, name in [("a", "a1"), ("b", "b1"), ("b", "b2"), ("b", "b3"), ("a", "a2")]:
+        blocks.add(owner, name)
+    assert blocks.of("a") == ["a1", "a2"]
+    assert [blocks.innermost(owner) for owner in "abc"] == ["a2", "b3", "a1"]
+    blocks.remove("a1")
+    blocks.remove("a1")
+    assert blocks.innermost("c") == "b1"
+
+
+def test_each_task_leaves_its_own_block() -> None:
+    resource = Resource()
+
+    async def use(seconds: float) -> None:
+        async with resource.context:
+            await asyncio.sleep(seconds)
+
+    async def main() -> None:
+        await asyncio.gather(use(2), use(1), use(3))
+
+    run_in_virtual_time(main())
+    assert resource.exits == [(2, None), (1, None), (3, None)]
+
+
+def test_the_inner_manager_gets_the_exception_and_may_suppress_it() -> None:
+    received = []
+
+    class Manager:
+        async def __aenter__(self) -> None: ...
+
+        async def __aexit__(self, *details: object) -> bool:
+            received.append(details == (KeyError, error, error.__traceback__))
+            return True
+
+    async def main() -> None:
+        async with ReusableContext(Manager, "manager"):
+            raise error
+
+    error = KeyError()
+    run_in_virtual_time(main())
+    assert received == [True]
+
+
+@pytest.mark.parametrize("interrupt", [KeyboardInterrupt(), SystemExit()], ids=repr)
+@pytest.mark.parametrize("step", ["add", "innermost", "remove"])
+def test_an_interrupt_while_entering_or_leaving_ends_only_that_block(
+    step: str, interrupt: BaseException, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    resource = Resource()
+    original = getattr(OpenBlocks, step)
+
+    def interrupted(*arguments: Any) -> None:
+        monkeypatch.setattr(OpenBlocks, step, original)
+        original(*arguments)
+        raise interrupt
+
+    async def use() -> None:
+        monkeypatch.setattr(OpenBlocks, step, interrupted)
+        with pytest.raises(type(interrupt)):
+            async with resource.context:
+                pass
+
+    async def main() -> None:
+        async with resource.context:
+            await use()
+            await asyncio.create_task(use())
+            assert resource.exits == [(2, interrupt), (3, interrupt)]
+
+    run_in_virtual_time(main())
+    assert resource.exits[2:] == [(1, None)]
+
+
+def test_the_inner_manager_gets_an_interrupt_as_it_would_from_its_block(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    received = []
+
+    class Manager:
+        async def __aenter__(self) -> None: ...
+
+        async def __aexit__(
+            self, kind: object, error: BaseException | None, traceback: object
+        ) -> None:
+            received.append((kind, traceback is error.__traceback__))
+
+    async def main() -> None:
+        with pytest.raises(SystemExit):
+            await ReusableContext(Manager, "manager").__aenter__()
+
+    monkeypatch.setattr(OpenBlocks, "add", lambda *_: sys.exit())
+    run_in_virtual_time(main())
+    assert received == [(SystemExit, True)]
+
+
+def test_a_block_function_passes_its_arguments_to_each_entry() -> None:
+    @block
+    async def open_cluster(name: str, *, node: str = "A") -> AsyncGenerator[tuple[str, str]]:
+        yield name, node
+
+    async def main() -> None:
+        context = open_cluster("shop", node="B")
+        for _ in range(2):
+            async with context as opened:
+                assert opened == ("shop", "B")
+
+    run_in_virtual_time(main())
+    assert open_cluster.__name__ == "open_cluster"
+
+
+def test_an_attribute_outside_the_block_is_named_with_the_remedy() -> None:
+    context: Any = Resource().context
+    message = "'acquire' is not available outside the block: write `async with resource:`"
+    with pytest.raises(AttributeError, match=message):
+        context.acquire()
+
+
+# Watches.
+
+
+async def after(*delays: float, closed: list[bool] | None = None) -> AsyncGenerator[float]:
+    try:
+        for delay in delays:
+            await asyncio.sleep(delay)
+            yield delay
+        raise TimeoutError("of the source")
+    finally:
+        if closed is not None:
+            closed.append(True)
+
+
+@pytest.mark.parametrize("timeout", [2, timedelta(seconds=2)], ids=repr)
+def test_the_timeout_of_a_watch_applies_to_each_wait(timeout: float | timedelta) -> None:
+    async def main() -> None:
+        watch = timed(after(1.5, 1.5, 3), timeout)
+        assert await anext(watch) == 1.5
+        await asyncio.sleep(10)  # the consumer's own time does not count
+        assert await anext(watch) == 1.5
+        with pytest.raises(TimeoutError, match=r"the watch saw no change within 2\.0 seconds"):
+            await anext(watch)
+        assert asyncio.get_running_loop().time() == pytest.approx(15)
+
+    run_in_virtual_time(main())
+
+
+def test_a_watch_passes_on_a_timeout_of_its_source() -> None:
+    async def main() -> None:
+        with pytest.raises(TimeoutError, match="of the source"):
+            await anext(timed(after(), 2))
+
+    run_in_virtual_time(main())
+
+
+def test_closing_a_watch_closes_its_source() -> None:
+    async def main() -> None:
+        closed: list[bool] = []
+        source = after(1, 1, closed=closed)
+        watch = timed(source, None)
+        await anext(watch)
+        await watch.aclose()
+        assert closed
+
+    run_in_virtual_time(main())
+
+
+def test_a_watch_refuses_a_negative_timeout() -> None:
+    async def main() -> None:
+        with pytest.raises(MisuseError, match="`timeout` must be a non-negative number"):
+            await anext(timed(after(1), -1))
+
+    run_in_virtual_time(main())
