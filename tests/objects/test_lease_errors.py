@@ -1,0 +1,275 @@
+"""Who learns that a command of a lease has failed, and whether that command is repeated."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+
+import pytest
+
+from objects.direct import DirectCluster, logged, without_nodes
+from paxos.objects import (
+    CommandError,
+    MisuseError,
+    OverloadedError,
+    UnavailableError,
+    UnknownOutcomeError,
+    UnreachableError,
+)
+from paxos.runtime import RefusedError
+from paxos.state_machine import UnknownCommandError
+from paxos.state_machine._typed.versions import version_of
+from runtime.event_loop import other_tasks
+
+# Ephemeral keys.
+
+
+@pytest.mark.parametrize(
+    ("cause", "error", "message"),
+    [
+        (UnreachableError("no node is up"), UnreachableError, "no node is up"),
+        (OverloadedError("too busy"), OverloadedError, "too busy"),
+        (UnknownOutcomeError("no reply"), UnreachableError, "nothing was done"),
+    ],
+)
+def test_a_key_that_gets_no_lease_in_time_is_never_set_and_reports_why(
+    cause: Exception, error: type[Exception], message: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def run(local: DirectCluster) -> None:
+        local.timeout = 0.5
+        commands = local.client
+        commands.fail("open_lease", cause)
+        started = local.now
+        with pytest.raises(error, match=message):
+            await local.dict[str, int]("alive").set("web", 1, ephemeral=True)
+        assert 0.5 <= local.now - started < 0.7
+        commands.heal()
+        await asyncio.sleep(0.3)
+        assert "put_under" not in commands.sent
+
+    without_nodes(run)()
+    assert set(logged(caplog)) == {f"open_lease failed: {cause}"}
+
+
+@without_nodes
+async def test_a_refused_lease_fails_all_waiting_locks_and_keys(local: DirectCluster) -> None:
+    denied = RefusedError("this token may only read")
+    local.client.fail("open_lease", denied)
+    setting = local.dict[str, int]("alive").set("web", 1, ephemeral=True)
+    calls = [setting, local.acquire("x"), local.acquire("y")]
+    assert await asyncio.gather(*calls, return_exceptions=True) == [denied] * 3
+
+
+@without_nodes
+async def test_a_timeout_names_the_node_that_blocks_an_activation(local: DirectCluster) -> None:
+    async def refuse(_version: int, **_: float) -> None:
+        raise RefusedError("C runs older code")
+
+    local.client.fail("open_lease", UnknownCommandError("no objects"))
+    local.client.activate_version = refuse
+    with pytest.raises(UnavailableError, match="and reachable, or C runs older code"):
+        await local.acquire("x", timeout=0)
+    local.timeout = 0.1
+    with pytest.raises(RefusedError, match="C runs older code"):
+        await local.dict[str, int]("alive").set("web", 1, ephemeral=True)
+
+
+@without_nodes
+async def test_a_failed_write_raises_its_error_and_is_not_repeated(
+    local: DirectCluster,
+) -> None:
+    commands = local.client
+    errors = OverloadedError("too busy"), CommandError("no"), UnknownOutcomeError("no reply")
+    for error in errors:
+        commands.fail("put_under", error, times=1)
+        with pytest.raises(type(error), match=str(error)):
+            await local.dict[str, int]("alive").set("web", 1, ephemeral=True)
+    await asyncio.sleep(0.3)
+    assert commands.sent.count("put_under") == len(errors)
+
+
+@without_nodes
+async def test_a_lease_is_renewed_for_as_long_as_a_key_may_depend_on_it(
+    local: DirectCluster,
+) -> None:
+    async with local.connect("web", session_ttl=2) as web:
+        alive = web.dict[str, int]("alive")
+        commands = web.client
+        commands.lose_reply("put_under")
+        with pytest.raises(UnknownOutcomeError):
+            await alive.set("web", 1, ephemeral=True)
+        await asyncio.sleep(1)
+        assert "renew" in commands.sent
+        await alive.set("web", 2)
+        commands.sent.clear()
+        await asyncio.sleep(1)
+        assert commands.sent == []
+
+
+@without_nodes
+async def test_writes_behind_a_slow_write_of_their_key_time_out_without_effect(
+    local: DirectCluster,
+) -> None:
+    alive = local.dict[str, int]("alive")
+    await alive.set("web", 0, ephemeral=True)
+    local.timeout = 0.3
+    local.client.delay("put_under", 1)
+    slow, *behind = await asyncio.gather(
+        alive.set("web", 1, ephemeral=True),
+        alive.set("web", 2, ephemeral=True),
+        alive.pop("web"),
+        return_exceptions=True,
+    )
+    assert slow is None
+    assert [type(error) for error in behind] == [UnreachableError, UnreachableError]
+    assert await alive.get("web") == 1
+
+
+@without_nodes
+async def test_closing_tells_each_write_whether_it_was_sent(local: DirectCluster) -> None:
+    async with local.connect("web") as web:
+        alive = web.dict[str, int]("alive")
+        await alive.set("web", 0, ephemeral=True)
+        web.client.time_out("put_under")
+        sent = asyncio.create_task(alive.set("web", 1, ephemeral=True))
+        queued = asyncio.create_task(alive.set("web", 2, ephemeral=True))
+        removal = asyncio.create_task(alive.pop("web"))
+        await asyncio.sleep(0.1)
+    with pytest.raises(UnknownOutcomeError, match="the key may have been set"):
+        await sent
+    for unsent in (queued, removal):
+        with pytest.raises(MisuseError, match="closed before this write was sent"):
+            await unsent
+
+
+@pytest.mark.parametrize(
+    ("error", "restores", "warnings"),
+    [
+        (UnknownCommandError("too new"), ["put_again", "put_under"], []),
+        (OverloadedError("too busy"), ["put_again", "put_again"], ["put_again failed: too busy"]),
+        (CommandError("wrong type"), ["put_again"], ["put_again failed: wrong type"]),
+    ],
+)
+def test_a_failed_restore_falls_back_retries_or_gives_up(
+    error: Exception, restores: list[str], warnings: list[str], caplog: pytest.LogCaptureFixture
+) -> None:
+    async def run(local: DirectCluster) -> None:
+        async with local.connect("web", session_ttl=2) as web:
+            await web.dict[str, int]("alive").set("web", 1, ephemeral=True)
+            commands = web.client
+            commands.sent.clear()
+            commands.delay("renew", 60)  # so the lease ends
+            commands.fail("put_again", error, times=1)
+            await asyncio.sleep(2.5)
+            assert [name for name in commands.sent if name.startswith("put")] == restores
+
+    without_nodes(run)()
+    assert logged(caplog) == warnings
+
+
+# Locks.
+
+
+def test_a_rejected_claim_fails_only_its_own_waiter(caplog: pytest.LogCaptureFixture) -> None:
+    async def run(local: DirectCluster) -> None:
+        held = await local.acquire("x")
+        waiting = asyncio.create_task(local.acquire("x"))
+        await asyncio.sleep(0.1)
+        with pytest.raises(CommandError):
+            await local.rwlock("x").read().__aenter__()
+        await held.release()
+        assert not (await waiting).is_lost
+
+    without_nodes(run)()
+    assert logged(caplog) == []
+
+
+def test_a_waiter_keeps_waiting_through_a_fault(caplog: pytest.LogCaptureFixture) -> None:
+    async def run(local: DirectCluster) -> None:
+        local.client.fail("claim", UnreachableError("no node is up"), times=1)
+        async with local.lock("x", timeout=1) as held:
+            held.check()
+
+    without_nodes(run)()
+    assert logged(caplog) == ["claim failed: no node is up"]
+
+
+@without_nodes
+async def test_a_release_is_repeated_unless_that_cannot_help(local: DirectCluster) -> None:
+    commands = local.client
+    for name, error, is_released in [
+        ("overloaded", OverloadedError("too busy"), True),
+        ("not active", UnknownCommandError("too new"), True),
+        ("denied", RefusedError("this token may only read"), False),
+    ]:
+        async with local.lock(name):
+            commands.fail("release", error, times=2)
+        assert (await local.contenders(name) == []) == is_released, name
+
+
+@without_nodes
+async def test_a_release_whose_reply_is_lost_reports_no_lost_lock(local: DirectCluster) -> None:
+    commands = local.client
+    commands.lose_reply("release")
+    held = await local.acquire("x")
+    await held.release()
+    assert commands.sent.count("release") == 2
+    assert not held.is_lost
+
+
+@without_nodes
+async def test_the_first_lock_activates_only_the_version_that_records_its_process(
+    local: DirectCluster,
+) -> None:
+    local.client.fail("identify", UnknownCommandError("too new"), times=1)
+    async with local.lock("x"):
+        assert local.client.activations == [(version_of(objects=3, own=1), 0.5)]
+        (lock,) = await local.list_locks()
+        assert lock.holders[0].pid == os.getpid()
+
+
+@pytest.mark.parametrize("is_active", [True, False])
+def test_a_block_starts_without_a_warning_if_its_process_cannot_be_recorded(
+    is_active: bool, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def run(local: DirectCluster) -> None:
+        commands = local.client
+        if not is_active:
+            commands.fail("identify", UnknownCommandError("too new"), times=1)
+        commands.time_out("identify")
+        started = local.now
+        async with local.lock("x"):
+            assert 0.5 <= local.now - started < 0.6
+
+    without_nodes(run)()
+    assert logged(caplog) == []
+
+
+@without_nodes
+async def test_a_poll_that_expires_without_any_result_keeps_a_waiter_in_line(
+    local: DirectCluster,
+) -> None:
+    poll = local.client.ask_when_changed
+
+    async def expire_once(*_: object, **__: object) -> None:
+        local.client.ask_when_changed = poll
+
+    async with local.connect("other") as other:
+        await other.acquire("x")
+        local.client.ask_when_changed = expire_once
+        waiting = asyncio.create_task(local.acquire("x"))
+        await asyncio.sleep(0.5)
+    assert not (await waiting).is_lost
+
+
+@without_nodes
+async def test_a_waiter_under_a_new_lease_leaves_no_poll_behind(local: DirectCluster) -> None:
+    await local.acquire("x")
+    async with local.connect("waiter", session_ttl=2) as waiter:
+        waiter.client.time_out("renew")
+        waiter.client.time_out("release")  # otherwise, that change would end the polls
+        with pytest.raises(TimeoutError):
+            await waiter.acquire("x", timeout=3)
+        assert waiter.client.sent.count("open_lease") == 2
+        waiter.client.fail("end_lease", UnreachableError("no node is up"))
+    assert other_tasks() == set()
