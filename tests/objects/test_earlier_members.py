@@ -56,7 +56,8 @@ def test_a_dropped_key_needs_no_lease(is_sent: bool) -> None:
     ephemeral = holder.keep("alive", KEY, PUT)
     if is_sent:
         assert exchange(holder, new_objects()) == ["open_lease", "put_under"]
-    assert ephemeral.is_there == is_sent
+    assert (ephemeral.place, ephemeral.is_there) == (("alive", KEY), is_sent)
+    assert holder.forget("alive", encode("db")) == []
     holder.drop(ephemeral)
     assert holder.is_idle
 
@@ -67,6 +68,8 @@ def test_a_finished_item_is_not_released() -> None:
     holder = Holder(10.0, Random(1))
     request = holder.take("jobs", "queue")
     exchange(holder, objects)
+    holder.finished(request)
+    assert (request.is_acknowledged, holder.requests) == (True, [])
     holder.finished(request)
     holder.give_back(request)
     assert holder.is_idle

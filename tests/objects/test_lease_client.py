@@ -9,8 +9,20 @@ import pytest
 from msgspec.msgpack import decode
 
 from objects.contest import LENGTH, Contest
-from paxos.objects.lease_client import MAX_RELEASES, MAX_RENEWED, LeaseClient, PendingCall
+from paxos.engine.operations import Priority
+from paxos.heartbeat import NEVER
+from paxos.objects.ephemeral_keys import KeyWrite
+from paxos.objects.lease_client import (
+    LONGEST_SILENCE,
+    MAX_RELEASES,
+    MAX_RENEWED,
+    LeaseClient,
+    LockRequest,
+    PendingCall,
+    priority_of,
+)
 from paxos.objects.machine import Objects
+from paxos.objects.orders import RETRY_DELAY, Refusal
 from paxos.state_machine import CommandError
 
 
@@ -213,12 +225,13 @@ def test_an_acknowledgment_is_retried_after_its_block_has_ended() -> None:
     assert holder.is_idle
 
 
-def test_a_renewal_that_cannot_list_all_claims_drops_none() -> None:
+@pytest.mark.parametrize("claims", [MAX_RENEWED, MAX_RENEWED + 1])
+def test_a_renewal_that_cannot_list_all_claims_drops_none(claims: int) -> None:
     holder, _ = holding(0.1)
-    for number in range(MAX_RENEWED):
+    for number in range(claims - 1):
         holder.want(f"order {number}")
     _, _, drop_below, listed = decode(holder.orders(4.0)[0].call.payload)
-    assert (drop_below, len(listed)) == (0, MAX_RENEWED)
+    assert (drop_below == 0, len(listed)) == (claims > MAX_RENEWED, MAX_RENEWED)
 
 
 def test_a_renewal_checks_the_locks_of_a_client_with_many_jobs() -> None:
@@ -245,3 +258,269 @@ def test_claims_that_time_out_in_an_outage_leave_a_bounded_number_of_releases() 
     releases[0].answered(False, 2.0)
     assert order(holder, 2.0, "claim")
     assert held.token
+
+
+# The lease.
+
+
+def names(holder: LeaseClient, now: float) -> list[str]:
+    return [pending.call.name for pending in holder.orders(now)]
+
+
+def claiming() -> tuple[LeaseClient, LockRequest, PendingCall]:
+    """Return a client, its request for a lock, and the claim that is in flight."""
+    holder = LeaseClient(10.0, random.Random(1))
+    wanted = holder.want("invoices")
+    order(holder, 0.0, "open_lease").answered(None, 0.0)
+    return holder, wanted, order(holder, 0.0, "claim")
+
+
+def waiting() -> tuple[LeaseClient, LockRequest, PendingCall]:
+    """Return a client, its request for a busy lock, and the poll that is in flight."""
+    holder, wanted, claim = claiming()
+    claim.answered(0, 0.0)
+    return holder, wanted, order(holder, 0.0, "tokens")
+
+
+@pytest.mark.parametrize(("grace", "length"), [(0.0, 12_000), (1.0, 12_000), (5.0, 15_000)])
+def test_a_lease_lasts_longer_in_the_log_by_a_margin_or_the_grace(
+    grace: float, length: int
+) -> None:
+    holder = LeaseClient(10.0, random.Random(1), grace)
+    holder.want("invoices")
+    opening = order(holder, 0.0, "open_lease")
+    opening.answered(None, 0.0)
+    assert opening.call == Objects.open_lease.call(holder.lease, length)
+
+
+def test_a_lease_is_opened_by_one_call_at_a_time_until_one_is_answered_in_time() -> None:
+    holder = LeaseClient(10.0, random.Random(1))
+    holder.want("invoices")
+    opening = order(holder, 0.0, "open_lease")
+    assert names(holder, 1.0) == []
+    opening.failed(1.0)
+    assert names(holder, 1.0) == []
+    order(holder, 1.0 + RETRY_DELAY, "open_lease").answered(None, 20.0)
+    order(holder, 20.0, "open_lease").answered(None, 30.0)
+    assert holder.lease == 0
+    order(holder, 30.0, "open_lease").answered(None, 39.9)
+    assert holder.good_until == 40.0
+
+
+@pytest.mark.parametrize(("duration", "period"), [(3.0, 1.0), (3600.0, LONGEST_SILENCE)])
+def test_a_lease_is_renewed_after_a_third_of_its_duration_or_sooner(
+    duration: float, period: float
+) -> None:
+    holder = LeaseClient(duration, random.Random(1))
+    holder.want("invoices")
+    order(holder, 0.0, "open_lease").answered(None, 0.0)
+    assert names(holder, period - 0.01) == ["claim"]
+    assert names(holder, period) == ["renew"]
+    assert names(holder, 2 * period) == []
+
+
+def test_a_lease_that_nothing_needs_is_not_renewed_and_can_be_ended() -> None:
+    assert LeaseClient(10.0, random.Random(1)).end() is None
+    holder, wanted = holding(0.1)
+    assert holder.end() is None
+    holder.give_back(wanted)
+    assert names(holder, 4.0) == ["release"]
+    assert holder.end() == Objects.end_lease.call(holder.lease)
+
+
+def test_the_process_is_recorded_once_per_lease_and_rarely_retried() -> None:
+    holder = LeaseClient(10.0, random.Random(1), process=("web-1", 42))
+    holder.keys.write(KeyWrite("alive", "dict", b"web", b"1"))
+    order(holder, 0.0, "open_lease").answered(None, 0.0)
+    identify, _ = holder.orders(0.0)
+    assert identify.call == Objects.identify.call(holder.lease, "web-1", 42)
+    assert holder.is_identifying
+    identify.failed(0.0)
+    assert not holder.is_identifying
+    assert names(holder, LONGEST_SILENCE - 0.01) == []
+    _, identify = holder.orders(LONGEST_SILENCE)
+    identify.answered(None, 4.0)
+    assert names(holder, 9.0) == []
+    order(holder, 10.0, "open_lease").answered(None, 10.0)
+    assert names(holder, 10.0) == ["identify"]
+
+
+@pytest.mark.parametrize("name", ["claim", "tokens", "renew", "put_under"])
+@pytest.mark.parametrize("is_late", [False, True])
+def test_a_reply_that_reports_an_ended_lease_ends_only_that_lease(name: str, is_late: bool) -> None:
+    holder, _, poll = waiting()
+    holder.want("reports")
+    holder.keys.write(KeyWrite("alive", "dict", b"web", b"1"))
+    calls = {pending.call.name: pending for pending in [poll, *holder.orders(4.0)]}
+    if is_late:
+        holder.orders(10.0)[-1].answered(None, 10.0)
+    calls[name].answered(None, 10.0 if is_late else 4.0)
+    assert bool(holder.lease) == is_late
+    assert ("open_lease" in names(holder, 10.0 if is_late else 4.0)) != is_late
+
+
+def test_the_calls_that_keep_or_end_a_lease_overtake_other_calls() -> None:
+    releases = [
+        Objects.release.call(1, 1),
+        Objects.refund.call(1, 1),
+        Objects.return_later.call(1, 1, 500),
+        Objects.finish.call(1, 1),
+        Objects.end_lease.call(1),
+    ]
+    assert {priority_of(call) for call in releases} == {Priority.RELEASE}
+    assert priority_of(Objects.renew.call(1, 1, [])) is Priority.RENEWAL
+    assert priority_of(Objects.claim.call("invoices", 1, 1, "")) is Priority.NORMAL
+
+
+# Claims.
+
+
+def test_a_failed_claim_is_repeated_after_a_delay() -> None:
+    holder, wanted, claim = claiming()
+    assert (claim.about, names(holder, 1.0)) == (wanted, [])
+    claim.failed(1.0)
+    assert names(holder, 1.0) == []
+    assert order(holder, 1.0 + RETRY_DELAY, "claim").call == claim.call
+
+
+def test_a_failed_poll_is_repeated_after_a_delay() -> None:
+    holder, _, poll = waiting()
+    assert names(holder, 1.0) == []
+    poll.failed(1.0)
+    assert names(holder, 1.0) == []
+    assert order(holder, 1.0 + RETRY_DELAY, "tokens").call == Objects.tokens.call(holder.lease)
+
+
+@pytest.mark.parametrize("token", [0, 7])
+def test_a_claim_is_repeated_once_at_its_deadline_to_confirm_a_busy_lock(token: int) -> None:
+    holder, wanted, _ = waiting()
+    wanted.deadline = 2.0
+    assert (names(holder, 1.9), wanted.is_busy) == ([], False)
+    order(holder, 2.0, "claim").answered(token, 2.1)
+    assert (wanted.token, wanted.is_busy) == (token, token == 0)
+    assert names(holder, 2.2) == []
+
+
+def test_a_renewal_does_not_lose_a_lock_that_was_granted_after_it_was_sent() -> None:
+    holder, wanted, poll = waiting()
+    renewal = order(holder, 4.0, "renew")
+    poll.answered({wanted.number: 7}, 4.1)
+    renewal.answered([7], 4.2)
+    assert (wanted.token, wanted.is_lost) == (7, False)
+
+
+def test_a_renewal_names_a_claim_until_its_release_is_answered() -> None:
+    holder, released = holding(0.1)
+    other = holder.want("reports")
+    order(holder, 0.1, "claim").answered(2, 0.2)
+    holder.give_back(released)
+    release, renewal = holder.orders(4.0)
+    _, _, drop_below, listed = decode(renewal.call.payload)
+    assert (drop_below, sorted(listed)) == (other.number + 1, [released.number, other.number])
+    renewal.answered([2, None], 4.1)
+    release.answered(True, 4.2)
+    assert not released.is_lost
+    assert decode(order(holder, 8.0, "renew").call.payload)[-1] == [other.number]
+
+
+# Releases.
+
+
+def test_an_expired_lock_is_not_released_before_the_log_could_expire_it() -> None:
+    holder, wanted = holding(0.1)
+    order(holder, 4.0, "renew").answered([1], 4.1)
+    holder.orders(14.0)
+    holder.give_back(wanted)
+    assert (wanted.token, names(holder, 15.999)) == (0, [])
+    assert names(holder, 16.0) == ["release"]
+
+
+@pytest.mark.parametrize(
+    ("token", "is_refundable", "return_delay", "command"),
+    [
+        (1, False, 0, ["release"]),
+        (1, True, 0, ["refund"]),
+        (1, True, 500, ["return_later", 500]),
+        (0, False, 500, ["release"]),
+    ],
+)
+def test_a_claim_is_released_once_in_the_way_that_its_request_asks_for(
+    token: int, is_refundable: bool, return_delay: int, command: list[Any]
+) -> None:
+    holder, wanted, claim = claiming()
+    claim.answered(token, 0.1)
+    wanted.is_refundable = is_refundable
+    wanted.return_delay = return_delay
+    holder.give_back(wanted)
+    holder.give_back(wanted)
+    name, *delay = command
+    release = order(holder, 1.0, name)
+    assert decode(release.call.payload) == [name, holder.lease, wanted.number, *delay]
+    assert (release.deadline, wanted.releases, names(holder, 2.0)) == (NEVER, 1, [])
+    release.answered(bool(token), 2.0)
+    assert (wanted.releases, wanted.is_lost) == (0, False)
+
+
+def test_a_refused_release_is_repeated_after_a_delay_and_can_still_report_a_loss() -> None:
+    holder, wanted = holding(0.1)
+    holder.give_back(wanted)
+    order(holder, 1.0, "release").refuse(Refusal.TEMPORARY, 1.0)
+    assert names(holder, 1.0) == []
+    order(holder, 1.0 + RETRY_DELAY, "release").answered(False, 2.0)
+    assert wanted.is_lost
+
+
+@pytest.mark.parametrize("reply", [True, False, Refusal.PERMANENT])
+def test_an_item_ends_up_either_acknowledged_or_lost(reply: bool | Refusal) -> None:
+    holder, wanted = holding(0.1)
+    holder.acknowledge(wanted)
+    holder.acknowledge(wanted)
+    finish, renewal = holder.orders(4.0)
+    assert finish.call == Objects.finish.call(holder.lease, wanted.number)
+    renewal.answered([None], 4.1)
+    assert not wanted.is_lost, "only the acknowledgment can tell"
+    if isinstance(reply, Refusal):
+        finish.refuse(reply, 4.2)
+    else:
+        finish.answered(reply, 4.2)
+    assert (wanted.is_acknowledged, wanted.is_lost) == (reply is True, reply is not True)
+    assert holder.is_idle
+
+
+def test_a_renewal_in_flight_does_not_lose_an_item_that_is_being_acknowledged() -> None:
+    holder, wanted = holding(0.1)
+    renewal = order(holder, 4.0, "renew")
+    holder.acknowledge(wanted)
+    renewal.answered([None], 4.1)
+    assert not wanted.is_lost
+
+
+def test_a_release_that_was_overtaken_by_a_second_one_reports_no_loss() -> None:
+    holder, wanted, poll = waiting()
+    wanted.deadline = 1.0
+    claim = order(holder, 1.0, "claim")
+    poll.answered({wanted.number: 7}, 1.1)
+    holder.give_back(wanted)
+    claim.failed(1.2)
+    first, second = holder.orders(1.2)
+    assert first.call == second.call
+    second.answered(True, 1.3)
+    first.answered(False, 1.4)
+    assert not wanted.is_lost
+
+
+def test_an_item_that_never_reached_its_caller_returns_without_a_delay() -> None:
+    holder, wanted, claim = claiming()
+    wanted.return_delay = 500
+    holder.give_back(wanted)
+    claim.answered(7, 0.1)
+    assert names(holder, 0.1) == ["release", "release"]
+
+
+def test_a_renewal_in_flight_does_not_lose_a_lock_that_was_released_meanwhile() -> None:
+    holder, wanted = holding(0.1)
+    renewal = order(holder, 4.0, "renew")
+    holder.give_back(wanted)
+    order(holder, 4.0, "release").answered(True, 4.1)
+    renewal.answered([None], 4.2)
+    assert not wanted.is_lost
