@@ -8,11 +8,12 @@ import pytest
 
 from paxos.errors import MisuseError
 from paxos.log.entries import Commands
-from paxos.objects.combined import MARK, with_objects
+from paxos.objects.combined import MARK, EmptyMachine, with_objects
 from paxos.objects.machine import Objects
 from paxos.proof.sim.log.key_value import KeyValueMachine
 from paxos.state_machine import TypedStateMachine, UnknownCommandError, command
 from paxos.state_machine._typed.schemas import version_of
+from paxos.state_machine.key_values import KeyValues
 from paxos.state_machine.replica import OutdatedError, Replica
 from paxos.state_machine.sessions import ActivateVersion, encode_request
 from state_machine.machines import Inventory, apply_next, plain, restarted
@@ -82,6 +83,53 @@ def test_a_log_of_objects_alone_has_them_from_its_first_slot() -> None:
     replica = Replica(with_objects())
     apply_next(replica, PUT)[0].value()
     assert restarted(replica).machine.objects.objects["stock"].entries == {b"bolt": b"3"}
+
+
+def test_a_snapshot_is_converted_only_if_both_machines_keep_their_data() -> None:
+    replica = Replica(InventoryWithObjects)
+    for entry in (OBJECTS, OWN_PUT, PUT):
+        apply_next(replica, entry)
+    chunks = list(replica.machine.snapshot())
+    assert replica.machine.has_converted(chunks)
+    for lost_objects in (False, True):
+        partial = InventoryWithObjects()
+        partial.active_version = replica.machine.active_version
+        partial.restore(chunk for chunk in chunks if chunk.startswith(MARK) != lost_objects)
+        with pytest.raises(MisuseError, match="fields that this code does not know"):
+            partial.has_converted(chunks)
+
+
+def test_only_polls_of_objects_have_topics_and_can_be_urgent() -> None:
+    machine = InventoryWithObjects()
+    for lease in (1, 2, 3):
+        machine.objects.open_lease(lease, 1000)
+        machine.objects.claim("report", lease, 1, "")
+    next_holder, last_waiter = (MARK + Objects.tokens.call(lease).payload for lease in (2, 3))
+    own = Inventory.there.call("nut").payload
+    queries = [next_holder, last_waiter, own]
+    assert [machine.topics_of(query) for query in queries] == [[2], [3], None]
+    assert [machine.is_urgent(query) for query in queries] == [True, False, False]
+
+
+def test_only_a_program_without_a_machine_adopts_the_built_in_store() -> None:
+    assert with_objects().for_log_of("KeyValues").make is KeyValues
+    assert InventoryWithObjects.for_log_of("KeyValues") is InventoryWithObjects
+
+
+def test_a_machine_is_added_only_to_a_log_of_objects_alone() -> None:
+    objects_alone = with_objects()
+    name = EmptyMachine.machine_name
+    assert objects_alone.for_log_of(name) is objects_alone
+    assert InventoryWithObjects.for_log_of("Other") is InventoryWithObjects
+    added = InventoryWithObjects.for_log_of(name)
+    assert added.machine_name == name
+    replica = Replica(added)
+    apply_next(replica, PUT)[0].value()
+    with pytest.raises(UnknownCommandError):
+        apply_next(replica, OWN_PUT)[0].value()
+    apply_next(replica, activate(added.version))
+    apply_next(replica, OWN_PUT)[0].value()
+    assert restarted(replica).machine.own.stock == {"nut": 2}
 
 
 class Careless(TypedStateMachine):
