@@ -69,3 +69,22 @@ def test_commands_never_wait_long() -> None:
     waiting.waiting.append(b"a")
     assert waiting.next_batch(1.0, in_flight=False) == []
     assert waiting.due == 1.0 + MAX_BATCH_DELAY
+
+
+def test_a_full_batch_does_not_wait_for_the_one_in_flight() -> None:
+    waiting = batching(answered=1, took=0.002)
+    waiting.waiting += [b"a"] * 99
+    assert waiting.next_batch(1.0, in_flight=True) == []
+    waiting.waiting.append(b"a")
+    assert len(waiting.next_batch(1.0, in_flight=True)) == 100
+    assert waiting.due == NEVER
+
+
+def test_a_tick_without_a_new_command_does_not_renew_the_wait() -> None:
+    waiting = batching(answered=2, took=0.002)
+    for now in (1.0, 2.0):
+        waiting.waiting.append(b"a")
+        waiting.next_batch(now, in_flight=False)
+        waiting.next_batch(now + 0.0005, in_flight=False)
+        assert waiting.due == pytest.approx(now + 0.001)
+        assert waiting.next_batch(waiting.due, in_flight=False) == [b"a"]

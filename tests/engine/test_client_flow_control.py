@@ -5,6 +5,7 @@ from msgspec.structs import replace
 
 from engine.test_client import answer_to, caller, in_session, members_are, query, sent_by
 from paxos.engine.client import PendingOperation, Priority, Problem
+from paxos.engine.long_poll import when_changed
 from paxos.engine.operations import INITIAL_WINDOW
 from paxos.engine.rpc import Ask, AskLogStatus, Overloaded, Submit, TimedSubmit
 from paxos.state_machine.sessions import decode_request
@@ -172,9 +173,9 @@ def test_timed_submits_go_only_to_nodes_known_to_support_them():
     client = caller()
     in_session(client, write())
     client.sends_timed_submits = True
-    client.begin(write(priority=Priority.RENEWAL, deadline=10.0))
+    client.begin(write(priority=Priority.RENEWAL, deadline=1.25))
     (timed,) = sent_by(client, 1.0)
-    assert timed == TimedSubmit(timed.number, timed.request, time_left=9.0, is_urgent=True)
+    assert timed == TimedSubmit(timed.number, timed.request, time_left=0.25, is_urgent=True)
     client.lost(1.0)
     client.ready(2.0)
     client.connected()
@@ -190,10 +191,11 @@ def time_until_hang_up(client, status):
     return now
 
 
+@pytest.mark.parametrize("priority", Priority)
 @pytest.mark.parametrize(("leads", "seconds"), [(True, 24.0), (False, 3.0)])
-def test_a_client_waits_longer_for_a_leader_that_answers_probes(leads, seconds):
+def test_a_client_waits_longer_for_a_leader_that_answers_probes(leads, seconds, priority):
     client = caller()
-    in_session(client, write())
+    in_session(client, write(priority=priority))
     assert time_until_hang_up(client, replace(members_are(), leads=leads)) == seconds
 
 
@@ -203,3 +205,28 @@ def test_a_partial_reply_shows_that_the_node_is_alive():
     client.ready(0.0)
     client.receiving(2.0)
     assert client.deadline == 5.0
+
+
+def test_long_polls_are_not_limited_by_a_window():
+    client = caller()
+    poll = Ask(0, when_changed(bytes(INITIAL_WINDOW), None), stale=False)
+    for _ in range(5):
+        client.begin(PendingOperation(poll, changes=False))
+    assert len(sent_by(client, 0.0)) == 5
+
+
+def test_refused_writes_are_repeated_in_order_and_fewer_at_a_time():
+    client = caller()
+    writes = [write(bytes([number]) * (INITIAL_WINDOW // 8)) for number in range(8)]
+    sent = in_session(client, *writes)
+    for call in reversed(sent):
+        client.heard(Overloaded(call.number), 0.0)
+    assert commands_in(sent_by(client, 1.0)) == commands_in(sent[:4])
+
+
+def test_a_refused_write_is_repeated_while_others_are_in_flight():
+    client = caller()
+    first, _ = in_session(client, write(b"first"), write(b"second"))
+    client.heard(Overloaded(first.number), 0.0)
+    assert client.deadline < 0.1
+    assert commands_in(sent_by(client, client.deadline)) == [b"first"]

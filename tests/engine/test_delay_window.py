@@ -2,7 +2,7 @@
 
 import pytest
 
-from paxos.engine.delay_window import REVIEW_INTERVAL, DelayWindow
+from paxos.engine.delay_window import LATENCY_DECAY, REVIEW_INTERVAL, DelayWindow
 
 TARGET = 0.1
 MINIMUM = 1000
@@ -64,3 +64,41 @@ def test_refusals_of_one_burst_halve_the_window_once():
     window.halve(INITIAL)
     window.halve(INITIAL)
     assert window.size(0.0) == INITIAL / 2
+
+
+@pytest.mark.parametrize(
+    ("load", "latency", "size"),
+    [
+        (INITIAL, 0.4 * TARGET, 2 * INITIAL),
+        (INITIAL, 0.8 * TARGET, 1.25 * INITIAL),
+        (INITIAL, 4 * TARGET, INITIAL / 4),
+        (INITIAL, 100 * TARGET, MINIMUM),
+        (INITIAL // 2, 0.8 * TARGET, INITIAL),
+        (INITIAL * 4, 2 * TARGET, INITIAL),
+    ],
+    ids=["fast", "near the limit", "slow", "very slow", "half full", "overfull and slow"],
+)
+def test_one_measurement_moves_the_window_toward_the_load_that_fits(load, latency, size):
+    window = new_window()
+    window.observe(0, 0.0, 0.0)
+    window.observe(load, latency, 0.0)
+    assert window.size(0.0) == pytest.approx(size)
+
+
+def test_a_window_shrinks_to_twice_the_load_that_it_has_recently_carried():
+    window = new_window()
+    window.observe(10 * INITIAL, 0.0, 10.0)
+    assert window.size(10.0) == 20 * INITIAL
+    window.observe(3 * INITIAL, 0.0, 11.0)
+    window.observe(INITIAL, 0.0, 11.0)
+    assert window.size(11.0) == 20 * INITIAL
+    assert window.size(10.0 + REVIEW_INTERVAL) == 6 * INITIAL
+
+
+def test_the_latency_rises_at_once_and_falls_gradually():
+    window = new_window()
+    assert window.latency == 0
+    window.observe(INITIAL, 0.5, 0.0)
+    assert window.latency == 0.5
+    window.observe(INITIAL, 0.0, 0.0)
+    assert window.latency == 0.5 * LATENCY_DECAY

@@ -4,7 +4,9 @@ import random
 
 import pytest
 
-from paxos.engine.fair_queue import STANDING_QUEUE_DELAY, FairQueue
+from paxos.engine import fair_queue
+from paxos.engine.fair_queue import SMALL_COST, STANDING_QUEUE_DELAY, FairQueue
+from paxos.heartbeat import NEVER
 
 
 def add(queue, client, item, cost, now=0.0, wait=20.0):
@@ -95,3 +97,46 @@ def test_a_small_item_does_not_wait_behind_every_other_clients_large_item():
     assert queue.pop_small(99) is None
     assert queue.pop_small(100).item == "small"
     assert drain(queue) == ["large"] * 7
+
+
+def test_unhashable_client_handles_are_told_apart():
+    queue = FairQueue()
+    busy, quiet = [], []
+    add(queue, busy, "large", 1000)
+    add(queue, quiet, "small", 1)
+    assert drain(queue) == ["small", "large"]
+
+
+def test_the_deadline_and_the_oldest_arrival_follow_the_waiting_items():
+    queue = FairQueue()
+    add(queue, "a", "first", 1, now=1.0, wait=5.0)
+    add(queue, "b", "second", 1, now=2.0, wait=5.0)
+    seen = [(queue.oldest, queue.deadline)]
+    for _ in range(2):
+        queue.pop()
+        seen.append((queue.oldest, queue.deadline))
+    assert seen == [(1.0, 6.0), (2.0, 7.0), (NEVER, NEVER)]
+
+
+def test_only_a_small_item_that_is_first_for_its_client_goes_ahead_of_its_turn():
+    queue = FairQueue()
+    add(queue, "a", "served", 1)
+    add(queue, "b", "too large", SMALL_COST + 1)
+    add(queue, "b", "not first", 1)
+    add(queue, "c", "small", SMALL_COST)
+    assert queue.pop().item == "served"
+    assert queue.pop_small(NEVER).item == "small"
+    assert queue.pop_small(NEVER) is None
+
+
+def test_only_the_clients_whose_items_expired_last_keep_their_credit(monkeypatch):
+    monkeypatch.setattr(fair_queue, "MAX_REMEMBERED", 2)
+    queue = FairQueue()
+    for client in "abc":
+        add(queue, client, client, 1000, wait=1.0)
+    add(queue, "busy", "served", 900)
+    queue.pop()
+    queue.expire(1.0)
+    for client in "abc":
+        add(queue, client, client, 1000)
+    assert drain(queue) == ["b", "c", "a"]

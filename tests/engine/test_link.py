@@ -1,5 +1,6 @@
 """`SendQueue` and `Reassembler`, without a connection between them."""
 
+import math
 import random
 
 import pytest
@@ -9,6 +10,7 @@ from paxos.codec.decision import MalformedError
 from paxos.engine import link
 from paxos.engine.link import FIRST_PROBE, PROBE, Reassembler, SendQueue
 from paxos.engine.rpc import Piece, Want
+from paxos.heartbeat import NEVER
 from paxos.log.entries import NO_OP
 from paxos.log.messages import AcceptIn, ChosenBelow, Decisions, PromiseFrom
 from paxos.messages import Accept, Proposal
@@ -26,11 +28,11 @@ WITH_ENTRIES = [
 ]
 
 
-def paced():
+def paced(round_trip=0.0):
     """Return a queue whose peer has acknowledged the first probe."""
     queue = SendQueue(Timing(), 0.0)
     assert queue.take(0.0) == [FIRST_PROBE]
-    queue.acknowledged(0.0)
+    queue.acknowledged(round_trip)
     return queue
 
 
@@ -139,13 +141,16 @@ def test_a_peer_of_an_earlier_release_gets_whole_messages_and_no_further_probe()
     put(queue, AcceptIn(1, PROPOSAL), large)
     assert queue.take(0.0) == [FIRST_PROBE, b"small"]
     assert queue.take(queue.deadline) == [large]
+    assert queue.deadline == NEVER
     assert queue.take(1000.0) == []
 
 
 def test_an_idle_link_has_one_probe_outstanding():
     queue = paced()
-    assert queue.take(queue.deadline) == [PROBE]
+    sent_at = queue.deadline
+    assert queue.take(sent_at) == [PROBE]
     assert queue.take(1000.0) == []
+    assert queue.acknowledged(1000.0) == sent_at
 
 
 def test_both_sides_know_when_a_promise_is_in_transit():
@@ -158,10 +163,177 @@ def test_both_sides_know_when_a_promise_is_in_transit():
 
 
 def test_fragments_beyond_the_size_limit_are_malformed():
-    with pytest.raises(MalformedError, match="the limit is 10"):
+    with pytest.raises(MalformedError, match="has 12 bytes or more, but the limit is 10"):
         [*Reassembler(10).messages([link.FRAGMENT + bytes(6)] * 2)]
 
 
 def test_an_acknowledgment_without_a_probe_is_malformed():
-    with pytest.raises(MalformedError):
+    with pytest.raises(MalformedError, match="a probe that was never sent"):
         paced().acknowledged(0.0)
+
+
+@pytest.mark.parametrize(
+    ("first", "second"),
+    [
+        (AcceptIn(0, PROPOSAL), AcceptIn(0, Proposal(ProposalID(2, "A"), NO_OP))),
+        (Decisions(0, (PROPOSAL,), 1), Decisions(1, (PROPOSAL,), 2)),
+        (PromiseFrom(BALLOT, 0, 1, 0), PromiseFrom(BALLOT, 1, 2, 0)),
+        (Piece(1, 0, b""), Piece(2, 0, b"")),
+        (Accept(PROPOSAL), Accept(Proposal(ProposalID(2, "A"), NO_OP))),
+    ],
+    ids=lambda it: type(it).__name__,
+)
+def test_a_different_message_of_the_same_class_is_no_retransmission(first, second):
+    queue = paced()
+    for message in first, second:
+        put(queue, message, b"entry")
+        assert queue.take(0.0) == [b"entry"]
+
+
+@pytest.mark.parametrize("method", ["put", "put_catch_up"])
+@pytest.mark.parametrize(
+    "message", [HEARTBEAT, *WITH_ENTRIES[1:3]], ids=["control", "page", "promise"]
+)
+def test_a_queue_is_empty_only_once_the_last_fragment_is_sent(message, method):
+    queue = paced()
+    assert queue.is_empty
+    getattr(queue, method)(message, lambda: bytes(2 * link.INITIAL_WINDOW), 0.0)
+    assert not queue.is_empty
+    queue.take(0.0)
+    assert queue.is_empty is (message is HEARTBEAT)
+
+
+def test_catch_up_is_not_repeated_while_it_is_queued_or_was_just_sent():
+    queue = paced()
+    sent = []
+    for now in (0.0, WINDOW / 2, WINDOW):
+        for _ in range(2):
+            queue.put_catch_up(Piece(1, 0, b""), lambda: b"piece", now)
+        sent.append(queue.take(now))
+    assert sent == [[b"piece"], [], [b"piece"]]
+
+
+def test_a_retransmission_also_waits_for_two_round_trips():
+    queue = paced(round_trip=0.125)
+    sent = []
+    for now in (0.125, 0.37 + WINDOW, 0.38 + WINDOW):
+        put(queue, WITH_ENTRIES[0], b"entry", now)
+        sent.append(queue.take(now))
+    assert sent == [[b"entry"], [], [b"entry"]]
+
+
+def test_only_the_latest_messages_are_recognized_as_retransmissions(monkeypatch):
+    monkeypatch.setattr(link, "MAX_REMEMBERED", 2)
+    queue = paced()
+    for _ in range(2):
+        for slot in range(3):
+            put(queue, AcceptIn(slot, PROPOSAL), b"slot %d" % slot)
+        sent = queue.take(0.0)
+    assert sent == [b"slot 0"]
+
+
+def test_a_promise_that_was_replaced_before_it_was_sent_can_be_queued_again():
+    queue = paced()
+    for slot in (0, 1, 0):
+        put(queue, PromiseFrom(BALLOT, slot, 2, 0), b"from %d" % slot)
+    put(queue, PromiseFrom(BALLOT, 0, 2, 0), b"a retransmission")
+    assert queue.is_sending_promise
+    assert queue.take(0.0) == [b"from 0"]
+    assert not queue.is_sending_promise
+
+
+def test_a_large_entry_is_not_mistaken_for_a_promise():
+    queue = paced()
+    receiver = Reassembler(1 << 20)
+    assert not receiver.is_receiving_promise
+    put(queue, WITH_ENTRIES[0], bytes(100_000))
+    assert not [*receiver.messages(queue.take(0.0))]
+    assert not queue.is_sending_promise
+    assert not receiver.is_receiving_promise
+
+
+def test_a_stalled_connection_keeps_only_the_newest_control_messages():
+    queue = paced()
+    bodies = [b"%d" % number for number in range(link.MAX_CONTROL_MESSAGES + 1)]
+    for body in bodies:
+        queue.put_control(body)
+    assert queue.take(0.0) == bodies[1:]
+
+
+def test_only_waiting_messages_count_toward_the_limit_of_a_queue(monkeypatch):
+    monkeypatch.setattr(link, "MAX_QUEUED_BYTES", len(b"first" + b"second" + b"report"))
+    queue = paced()
+    for slot in (0, 2):
+        put(queue, AcceptIn(slot, PROPOSAL), b"first")
+        put(queue, AcceptIn(slot + 1, PROPOSAL), b"second")
+        for _ in range(3):
+            put(queue, ChosenBelow(BALLOT, slot), b"report")
+        assert queue.take(0.0) == [b"first", b"second", b"report"]
+
+
+@pytest.mark.parametrize("probes", [False, True])
+def test_one_write_has_a_limited_size_however_fast_the_link_is(probes):
+    queue = paced() if probes else SendQueue(Timing(), 0.0, probes=False)
+    put(queue, WITH_ENTRIES[1], bytes(4 * link.MAX_WRITE_BYTES))
+    deliver_all(queue)
+    body = bytes(link.MAX_WRITE_BYTES // 4)
+    for slot in range(10):
+        put(queue, AcceptIn(slot, PROPOSAL), body)
+    assert queue.take(0.0).count(body) == 4
+
+
+@pytest.mark.parametrize("round_trip", [0.0, 0.25, 30.0])
+def test_the_first_window_covers_the_round_trip_at_the_lowest_rate(round_trip):
+    queue = paced(round_trip)
+    for slot in range(200):
+        put(queue, AcceptIn(slot, PROPOSAL), bytes(1000))
+    window = link.INITIAL_WINDOW + link.MIN_RATE * min(round_trip, link.FIRST_PROBE_TIMEOUT)
+    assert queue.take(round_trip).count(bytes(1000)) == math.ceil(window / 1000)
+
+
+@pytest.mark.parametrize("rate", [200_000, 1_000_000])
+def test_a_slow_link_stays_busy_with_a_short_queue(rate):
+    queue = paced()
+    receiver = Reassembler(1 << 20)
+    put(queue, WITH_ENTRIES[0], bytes(rate))
+    now = busy_until = longest_wait = 0.0
+    acknowledgments = []
+    while not queue.is_empty:
+        for body in queue.take(now):
+            busy_until = max(busy_until, now) + len(body) / rate
+            if not [*receiver.messages([body])] and receiver.take_acknowledgments():
+                acknowledgments.append(busy_until + 0.002)
+        longest_wait = max(longest_wait, busy_until - now)
+        now = acknowledgments.pop(0)
+        queue.acknowledged(now)
+    assert busy_until == pytest.approx(1.0, abs=0.01)
+    assert WINDOW / 8 < longest_wait < WINDOW / 3
+
+
+def test_an_acknowledgment_measures_the_round_trip_and_schedules_the_next_probe():
+    queue = SendQueue(Timing(), 5.0)
+    assert queue.deadline == 5.0 + link.FIRST_PROBE_TIMEOUT
+    assert queue.acknowledged(5.25) == 5.0
+    assert (queue.round_trip, queue.deadline) == (0.25, 5.25 + link.PROBE_INTERVAL)
+
+
+def test_a_fragmented_message_may_be_as_large_as_the_limit():
+    fragments = [link.FRAGMENT + bytes(6), link.LAST_FRAGMENT + bytes(4)]
+    assert [*Reassembler(10).messages(fragments)] == [bytes(10)]
+
+
+def test_a_probe_follows_each_share_of_the_window_however_small_the_entries_are():
+    queue = paced()
+    body = bytes(link.INITIAL_WINDOW // link.PROBES_PER_WINDOW // 4)
+    for slot in range(100):
+        put(queue, AcceptIn(slot, PROPOSAL), body)
+    assert queue.take(0.0) == ([body] * 4 + [PROBE]) * link.PROBES_PER_WINDOW
+
+
+def test_a_link_whose_window_has_shrunk_probes_the_bytes_that_now_fill_it():
+    queue = paced(round_trip=0.25)
+    put(queue, WITH_ENTRIES[0], bytes(35_000))
+    assert queue.take(0.25).count(PROBE) == 1
+    queue.acknowledged(30.0)
+    assert queue.take(30.0) == [PROBE]
+    assert queue.acknowledged(31.0) == 30.0

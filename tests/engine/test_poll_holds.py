@@ -109,6 +109,11 @@ def test_a_node_with_few_polls_offers_no_long_poll():
     assert {offered_hold(reply) for _, reply in node.next_replies()} == {0}
 
 
+@pytest.mark.parametrize(("polls", "hold"), [(49, 0.0), (50, 1.0), (10_000, MAX_HOLD)])
+def test_a_hold_is_offered_once_it_saves_every_other_poll(polls, hold):
+    assert poll_holds.hold_to_offer(polls, short_poll=0.5) == hold
+
+
 @pytest.mark.parametrize("clients", [100, 300, 1000])
 def test_the_rate_of_idle_polls_stays_low(clients):
     queries = [b"tea"] * clients
@@ -128,6 +133,26 @@ def test_urgent_polls_stay_short_beside_many_others():
     assert node.idle(queries, 20 * SHORT)[0] >= 19
 
 
+def test_urgent_and_other_polls_get_holds_by_their_own_numbers():
+    node = Node()
+    node.urgent.add(b"next holder")
+    for _ in range(2):
+        for client, query in enumerate([b"next holder", b"tea"] * 50 + [b"tea"] * 10):
+            node.begin(client, query)
+        holds = [offered_hold(reply) for _, reply in node.next_replies()[:4]]
+        expected = [polls * poll_holds.HOLD_PER_POLL for polls in (50, 60, 49, 59)]
+        assert holds == pytest.approx(expected, abs=0.002)
+
+
+def test_holds_are_offered_again_to_polls_that_begin_after_a_failed_read():
+    node = node_with([b"tea"], MAX_HOLD)
+    node.read_point = None
+    node.next_replies()
+    for client in range(100):
+        node.begin(client)
+    assert offered_hold(node.next_replies()[0][1]) > 0
+
+
 def test_a_long_poll_ends_when_it_becomes_urgent():
     node = node_with([b"tea"], hold=MAX_HOLD)
     node.step()
@@ -142,6 +167,19 @@ def test_a_poll_is_answered_shortly_before_its_hold_time_expires(hold):
     node = node_with([b"tea"], hold)
     node.next_replies()
     assert min(hold, MAX_HOLD) - SHORT <= node.now <= min(hold, MAX_HOLD)
+
+
+def test_holds_that_begin_at_about_the_same_time_end_together():
+    node = node_with([b"tea"], hold=4.2 * SHORT)
+    node.step()
+    node.now += SHORT / 2
+    node.begin("later", hold=4.2 * SHORT)
+    assert len(node.next_replies()) == 2
+
+
+def test_a_changed_result_is_not_mistaken_for_an_offer():
+    changed = Outcome(None, CHANGED, Verdict.ANSWERED, encode_hold(5.0))
+    assert offered_hold(Answered(1, changed)) == 0
 
 
 def test_a_held_poll_reports_a_change_immediately():
@@ -306,3 +344,7 @@ def test_a_node_whose_shared_read_has_failed_offers_no_long_poll():
         node.polls.start_shared_read(number, node.applied_below, WINDOW, node.now)
     node.polls.poll(node.applied_below, WINDOW, node.now)
     assert {offered_hold(reply) for _, reply in node.out.replies} == {0.0}
+
+
+def test_a_client_does_not_ask_for_a_hold_once_its_timeout_is_over():
+    assert poll_of(client_with_offer(encode_hold(5.0)), 0.0, timeout=-1.0).query == POLL

@@ -4,7 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from paxos import ProposalID, Quorums, Timing
-from paxos.engine.round_trips import RoundTrips
+from paxos.engine.round_trips import HALF_LIFE, RoundTrips
 from paxos.heartbeat import Heartbeats, Leader, Stance
 
 WINDOW = Timing().window
@@ -58,3 +58,43 @@ def test_only_a_members_reply_to_this_run_is_measured(peer, sent_at):
     round_trips = RoundTrips()
     assert round_trips.observe(LEADER, peer, sent_at, 1.0) is None
     assert round_trips.latest == {}
+
+
+def test_the_latest_round_trip_is_reported_for_each_connected_member():
+    round_trips = RoundTrips()
+    for peer, sent_at in ("B", 0.5), ("B", 0.75), ("C", 1.0):
+        round_trips.observe(LEADER, peer, sent_at, 1.0)
+    assert round_trips.latest == {"B": 0.25, "C": 0.0}
+    round_trips.forget(LEADER, "C")
+    round_trips.forget(LEADER, "never connected")
+    assert round_trips.latest == {"B": 0.25}
+
+
+@pytest.mark.parametrize(("half_lives", "peak"), [(1, 0.4), (2, 0.2)])
+def test_a_slow_round_trip_loses_half_its_weight_in_each_half_life(half_lives, peak):
+    round_trips = RoundTrips()
+    round_trips.observe(LEADER, "B", 9.2, 10.0)
+    now = 10.0 + half_lives * HALF_LIFE
+    change = round_trips.observe(LEADER, "B", now, now)
+    assert WINDOW + change.seconds == pytest.approx(3 * peak)
+
+
+def test_a_follower_waits_for_its_leader_however_near_the_others_are():
+    assert timeout_after(FOLLOWER_OF_B, {"B": 0.4, "C": 0.001}) == pytest.approx(1.2)
+
+
+@pytest.mark.parametrize(
+    ("node", "phase1", "phase2", "timeout"),
+    [(STARTED, 3, 1, 1.2), (LEADER, 3, 1, WINDOW), (STARTED, 1, 3, 1.2), (LEADER, 1, 3, 1.2)],
+)
+def test_a_candidate_waits_for_both_quorums_and_a_leader_for_the_second(
+    node, phase1, phase2, timeout
+):
+    node = replace(node, quorums=Quorums.flexible("ABC", phase1=phase1, phase2=phase2))
+    assert timeout_after(node, {"B": 0.001, "C": 0.4}) == pytest.approx(timeout)
+
+
+def test_an_unchanged_timeout_is_not_reported_again():
+    round_trips = RoundTrips()
+    slow = LEADER.with_link_lag(round_trips.observe(LEADER, "B", 0.5, 1.0).seconds)
+    assert round_trips.observe(slow, "B", 1.5, 2.0) is None
