@@ -74,3 +74,43 @@ def test_the_digest_depends_only_on_which_tokens_are_revoked() -> None:
         digests.setdefault(frozenset(history), set()).add(policy.revoked_digest)
     assert all(len(found) == 1 for found in digests.values())
     assert len(set().union(*digests.values())) == len(digests)
+
+
+@pytest.mark.parametrize(
+    ("call", "action", "allowed"),
+    [
+        (rpc.Ask(1, b"", False), "reading", "reader writer admin"),
+        (rpc.AskLogStatus(1), "reading", "reader writer admin"),
+        (rpc.Submit(1, b""), "writing", "writer admin"),
+        (rpc.TimedSubmit(1, b"", 1.0, False), "writing", "writer admin"),
+        (rpc.AskForMembers(1, ()), "changing the members", "admin"),
+        (rpc.ForceMembers(1, ()), "changing the members", "admin"),
+        (rpc.AskForTransfer(1, "A"), "transferring the leadership", "admin"),
+        (rpc.AskForSnapshot(1, 1, 0, 0), "taking a backup", "admin"),
+        (rpc.AskToActivate(1, 2), "activating this version", "admin"),
+    ],
+)
+def test_each_request_is_denied_to_the_roles_below_the_one_that_it_needs(
+    call: rpc.LogCall, action: str, allowed: str
+) -> None:
+    policy = AccessPolicy("A", now=0.0)
+    roles = allowed.split()
+    for role in Role:
+        denial = f"{action} needs the {roles[0]} role, but the token t has the {role.value} role"
+        expected = "" if role.value in roles else denial
+        assert policy.why_denied(Grant("t", role), call) == expected
+
+
+def test_each_token_is_revoked_once() -> None:
+    policy = AccessPolicy("A", now=0.0)
+    assert (policy.revoked_count, policy.revoked_digest) == (0, "0" * 16)
+    assert policy.revoke(["a", "b"]) == {"a", "b"}
+    assert policy.revoke(["b", "c"]) == {"c"}
+    assert policy.revoked_count == 3
+    assert policy.why_revoked(WEB) == ""
+
+
+def test_the_digest_of_revoked_tokens_is_the_same_in_every_release() -> None:
+    policy = AccessPolicy("A", now=0.0)
+    policy.revoke([WEB.token_id])
+    assert policy.revoked_digest == "480d6735ee8a7348"

@@ -149,3 +149,74 @@ def test_a_plan_is_not_abandoned_while_a_silent_member_may_be_voting() -> None:
     founder.missed("C")
     founder.receive(replace(B, disk="new"))
     assert founder.to_save is None
+
+
+def test_a_disk_gets_another_incarnation_in_each_round() -> None:
+    assert len({A.incarnation(in_round) for in_round in range(3)}) == 3
+
+
+def test_a_plan_of_a_later_round_is_completed_like_the_first() -> None:
+    a = having_heard(replace(A, round=1), B, C).record
+    b = having_heard(B, a).record
+    assert b.joined is not None
+    assert (b.round, b.joined) == (1, a.joined)
+    members = tuple((each.node_id, each.incarnation) for each in b.joined.configuration.members)
+    assert having_heard(b, Voter("A", members)).may_vote
+
+
+def test_a_node_without_a_plan_moves_to_the_newest_round() -> None:
+    assert having_heard(B, replace(C, round=2)).record == replace(B, round=2)
+
+
+def test_a_joined_node_asks_the_members_of_its_plan_and_not_those_of_its_file() -> None:
+    file = Configuration(FILE.members[:2])
+    assert [each.node_id for each in Bootstrapper(B_JOINED, file).others] == ["A", "C"]
+
+
+@pytest.mark.parametrize("sizes", [(1, 3), (3, 1)])
+def test_a_plan_is_void_once_the_quorum_of_either_phase_is_impossible(
+    sizes: tuple[int, int],
+) -> None:
+    file = Configuration(FILE.members, *sizes)
+    founder = Bootstrapper(A, file)
+    founder.receive(B)
+    founder.receive(C)
+    founder.saved()
+    joined = founder.record
+    founder.receive(replace(B, disk="new"))
+    founder.receive(replace(C, disk="new"))
+    assert founder.to_save == replace(joined, round=1)
+
+
+@pytest.mark.parametrize(
+    ("record", "answers", "reason"),
+    [
+        (A, [], "A is waiting for B and C: bootstrap needs all initial members"),
+        (A, [B], "A is waiting for C: "),
+        (B, [A, C], "B is waiting for A and C: "),
+        (LISTED, [B_JOINED, C], "A is waiting for C: "),
+        (LISTED, [replace(B_JOINED, initial_members=("B",))], "A is waiting for C: "),
+        (
+            A,
+            [replace(B, initial_members=("B", "C"))],
+            (
+                "A is waiting: its cluster.toml lists the initial members A and B and C, but that "
+                "of B lists B and C."
+            ),
+        ),
+        (
+            replace(A, disk="new"),
+            [B_JOINED],
+            "A is waiting: B bootstrapped with another data directory of A, ",
+        ),
+        (
+            LISTED,
+            [replace(B, disk="new"), replace(C, disk="new")],
+            "A is waiting: A bootstrapped with another data directory of B and C, ",
+        ),
+    ],
+)
+def test_a_waiting_node_says_what_it_waits_for(
+    record: BootstrapRecord, answers: list[BootstrapRecord], reason: str
+) -> None:
+    assert having_heard(record, *answers).not_ready_reason.startswith(reason)

@@ -27,10 +27,11 @@ from paxos.engine.decision_service import (
     Decide,
     DecisionService,
     Happened,
+    Status,
     Watch,
 )
-from paxos.engine.events import Called
-from paxos.messages import Stopped
+from paxos.engine.events import Called, Stop
+from paxos.messages import NO_PROPOSAL, HeartbeatAnswer, Stopped
 from paxos.service import Save, World, perform
 
 
@@ -134,3 +135,33 @@ def test_answers_count_as_outputs(call: Call) -> None:
     node.call("one", Decide(b"tea"))
     node.service.receive(Called("one", call), 0.0)
     assert node.service.outputs == 1
+
+
+def test_a_disconnected_client_takes_nothing_from_the_others() -> None:
+    node = Alone()
+    node.give(
+        Called("watcher", Watch()),
+        Called("one", Decide(b"tea")),
+        Called("other", Watch()),
+        ClientLost("other"),
+        Stop(),
+    )
+    assert ("one", TEA) in node.heard
+    heard = [reply for client, reply in node.heard if client == "watcher"]
+    assert isinstance(heard[0], Status)
+    assert "ValueChosen" in [reply.event for reply in heard[1:]]
+
+
+def test_the_status_follows_the_decision() -> None:
+    node = Alone()
+    assert node.service.status(0.0) == Status("A", "first", "none", False, "none", "none", None)
+    node.call("one", Decide(b"tea"))
+    assert node.service.status(0.0) == Status("A", "first", "1.A", False, "1.A", "1.A", TEA)
+    assert node.service.deadline is None
+
+
+def test_the_election_timeout_follows_the_round_trip() -> None:
+    service = Alone(members="AB").service
+    answer = HeartbeatAnswer(NO_PROPOSAL, 0.0)
+    service.receive(Envelope(Identity("shop", "B", "first"), "A", answer), 0.5)
+    assert service.node.heartbeats.timeout == pytest.approx(1.5)

@@ -2,9 +2,15 @@
 
 from __future__ import annotations
 
-from paxos.engine.readiness import LeaderReports
+import pytest
+
+from engine.cluster import TIMING, configurations_of
+from paxos import Identity
+from paxos.engine.readiness import LeaderReports, not_ready_reason
 from paxos.engine.stats import Durations, Stats
+from paxos.log import Limits, LogNode, LogState
 from paxos.log.entries import Commands, NoOp
+from paxos.machine import PersistBegan
 
 # How far the leader says the log is.
 
@@ -40,6 +46,27 @@ def test_reports_of_a_silent_leader_expire() -> None:
 def test_reports_from_before_a_silence_do_not_count() -> None:
     reports = told((0.0, 5), (9.0, 700))
     assert not reports.is_settled(9.9)
+
+
+@pytest.mark.parametrize(
+    ("node_id", "applied_below", "now", "reason"),
+    [
+        ("A", 5, 1.0, ""),
+        ("A", 6, 1.0, ""),
+        ("A", 4, 1.0, "the node has yet to apply 1 slots"),
+        ("A", 5, TIMING.window, "the node's disk is hung"),
+        ("D", 5, 1.0, "the node is not a member"),
+    ],
+)
+def test_a_follower_that_is_not_ready_says_why(
+    node_id: str, applied_below: int, now: float, reason: str
+) -> None:
+    state = LogState[bytes](configurations=configurations_of("AB"))
+    identity = Identity("shop", node_id, f"of {node_id}")
+    node = LogNode.recover(identity, state, limits=Limits(), timing=TIMING, now=0.0)
+    saving = node.step(PersistBegan(), 0.0).node
+    reports = told((0.0, 5), (0.5, 9))
+    assert not_ready_reason(saving, "B", reports, applied_below, now) == reason
 
 
 # Durations.

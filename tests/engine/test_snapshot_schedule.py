@@ -4,11 +4,16 @@ from types import SimpleNamespace
 
 import pytest
 
-from engine.test_log_service import Ledger, Node
+from engine.cluster import configurations_of
+from engine.test_log_service import Ledger, Node, StillLedger
 from engine.test_snapshots_for_clients import asked
 from paxos.engine import snapshot_taking
+from paxos.engine.disk_tasks import Tasks
+from paxos.engine.events import Outbox
+from paxos.engine.requests import PendingRequests
 from paxos.engine.rpc import SnapshotPart
 from paxos.engine.snapshot_taking import SnapshotTaking
+from paxos.heartbeat import NEVER
 from paxos.log import Configuration, Configurations, Member
 from paxos.state_machine import Replica
 from paxos.state_machine._typed import chunking
@@ -69,3 +74,18 @@ def test_digests_agree_after_restoring_a_differently_chunked_snapshot(monkeypatc
     new = digests_of(restarted(one))
     assert digests_of(other) == new
     assert not differing({"old": as_released, "new": new})
+
+
+@pytest.mark.parametrize(
+    ("make", "node_id", "turns"),
+    [(Ledger, "A", 0), (Ledger, "B", 1), (Ledger, "C", 2), (StillLedger, "C", 0)],
+)
+def test_a_member_waits_one_turn_for_each_member_before_it_unless_it_is_paused(
+    make, node_id, turns
+):
+    out = Outbox()
+    requests = PendingRequests(Replica(make, configurations=configurations_of("ABC")), out)
+    last = SimpleNamespace(chosen_below=0, size=3 * snapshot_taking.TURN_BYTES)
+    taking = SnapshotTaking(requests, Tasks(out), SimpleNamespace(snapshot=last, log_bytes=0), 10)
+    taking.begin(node_id, now=5.0)
+    assert taking.resume_at == (5.0 + turns * 3 * snapshot_taking.TURN if turns else NEVER)

@@ -39,8 +39,9 @@ def test_a_client_is_declined_if_the_node_cannot_take_a_snapshot():
     node = Node(Odd)
     node.add()
     below = node.service.replica.applied_below
-    answers = [type(asked(node, below)) for _ in range(4)]
-    assert answers == [Overloaded, Declined, Overloaded, Declined]  # it tries again when asked anew
+    reason = "the node could not take a snapshot: see its log"
+    answers = [asked(node, below) for _ in range(4)]  # it tries again when asked anew
+    assert answers == [Overloaded(2), Declined(3, reason), Overloaded(4), Declined(5, reason)]
 
 
 def test_a_stopping_node_redirects_the_client():

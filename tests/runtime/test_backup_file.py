@@ -2,18 +2,23 @@
 
 from __future__ import annotations
 
+import hashlib
+import io
+import stat
 import tracemalloc
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
 
 from paxos.errors import MisuseError
+from paxos.runtime._backup import format as backup_format
 from paxos.runtime._backup.format import (
     BackupChunks,
     BackupError,
     LogBackup,
+    is_backup,
     read_backup,
     without_sessions,
     write_backup,
@@ -142,3 +147,71 @@ def test_a_backup_of_the_first_format_is_still_readable() -> None:
     found = read_backup(file)
     assert replace(found, size=0, digest=b"") == ABOUT
     assert [*machine_parts(BackupChunks(file, found.size))] == [b"one", b"", b"two"]
+
+
+def test_the_id_of_a_backup_never_changes() -> None:
+    """Nodes of different releases compare it when they start from a backup."""
+    found = read_backup(Path(__file__).parent / "fixtures" / "backup-1")
+    assert found.id == "dd564507e10f5ff737a4c8d0b5a68c2c245a645eebfed0a8fee7a1f85bfee46a"
+
+
+def test_only_its_owner_can_read_a_backup(file: Path) -> None:
+    assert stat.S_IMODE(file.stat().st_mode) == 0o600
+
+
+def test_a_backup_through_a_symlink_replaces_the_file_behind_it(file: Path) -> None:
+    link = file.with_name("link")
+    link.symlink_to(file)
+    written = write_backup(link, ABOUT, [b"newer"])
+    assert link.is_symlink()
+    assert read_backup(file) == written
+
+
+def with_metadata(image: bytes, metadata: bytes) -> bytes:
+    """Return a backup of no state with this metadata, and a valid checksum."""
+    body = image[:16] + metadata + len(metadata).to_bytes(4, "big")
+    return body + hashlib.blake2b(body, digest_size=32).digest()
+
+
+@pytest.mark.parametrize(
+    ("damage", "reason"),
+    [
+        (lambda image: image[1:], "is not a backup: pass a file created by `paxos backup`"),
+        (lambda image: image[:-1], "is damaged or incomplete: use another backup"),
+        (lambda image: image.replace(b"two", b"owt"), "is damaged: its state does not match"),
+        (lambda image: with_metadata(image, b"\x01"), "has invalid metadata: Expected"),
+    ],
+)
+def test_a_refusal_names_the_file_and_what_is_wrong(
+    file: Path, damage: Callable[[bytes], bytes], reason: str
+) -> None:
+    file.write_bytes(damage(file.read_bytes()))
+    with file.open("rb") as named:
+        sources = [(file, file), (named, file), (io.BytesIO(file.read_bytes()), "the stream")]
+        for source, name in sources:
+            with pytest.raises(BackupError) as raised:
+                read_backup(source)
+            assert str(raised.value).startswith(f"{name} {reason}")
+
+
+def test_an_error_of_the_system_names_the_file_and_the_cause(tmp_path: Path) -> None:
+    missing = tmp_path / "missing" / "backup"
+    assert not is_backup(missing)
+    with pytest.raises(BackupError, match=r"cannot read .*backup: No such file"):
+        read_backup(missing)
+    with pytest.raises(BackupError, match=r"cannot copy .*backup: No such file"):
+        read_backup(missing, copy_to=io.BytesIO())
+    with pytest.raises(BackupError, match=r"cannot write .*backup: No such file"):
+        write_backup(missing, ABOUT, STATE)
+    with pytest.raises(BackupError, match=r"cannot write .*x: File name too long"):
+        write_backup(tmp_path / ("x" * 300), ABOUT, STATE)
+
+
+def test_a_backup_that_reads_back_differently_leaves_the_earlier_one(
+    file: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    earlier = read_backup(file)
+    monkeypatch.setattr(backup_format, "read_backup", lambda _: earlier)
+    with pytest.raises(BackupError, match="backup failed verification after writing"):
+        write_backup(file, ABOUT, [b"newer"])
+    assert read_backup(file) == earlier

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import os
+import stat
 import subprocess
 import sys
 from dataclasses import replace
@@ -13,8 +14,8 @@ import pytest
 from paxos import MisuseError
 from paxos.runtime import BackupError, create_backup, read_backup, restore
 from paxos.runtime._backup import create
-from paxos.runtime._backup.format import write_backup
-from paxos.runtime._backup.scratch import scratch_dir
+from paxos.runtime._backup.format import on_disk, write_backup
+from paxos.runtime._backup.scratch import PREFIX, scratch_dir
 from runtime.event_loop import in_event_loop
 from runtime.test_backup_file import ABOUT, STATE
 
@@ -91,3 +92,40 @@ def test_a_backup_leaves_the_files_of_a_running_one_alone(tmp_path) -> None:
     with scratch_dir(tmp_path) as running:
         write_backup(tmp_path / "backup", ABOUT, STATE)
         assert running.is_dir()
+
+
+def test_a_scratch_directory_is_private_and_replaces_only_abandoned_ones(tmp_path) -> None:
+    locks = {"abandoned": b"\n", "not-locked-yet": b""}
+    for name, content in locks.items():
+        (tmp_path / f"{PREFIX}{name}.lock").write_bytes(content)
+    (tmp_path / f"{PREFIX}abandoned" / "half").mkdir(parents=True)
+    with scratch_dir(tmp_path) as scratch:
+        assert stat.S_IMODE(scratch.stat().st_mode) == 0o700
+        assert scratch.with_suffix(".lock").read_bytes() == locks["abandoned"]
+    assert [path.name for path in tmp_path.iterdir()] == [f"{PREFIX}not-locked-yet.lock"]
+
+
+def test_a_stream_is_saved_near_a_directory_that_does_not_exist_yet(tmp_path) -> None:
+    with on_disk(io.BytesIO(image()), tmp_path / "new" / "node") as saved:
+        assert saved.is_relative_to(tmp_path)
+        assert saved.read_bytes() == image()
+    assert not [*tmp_path.iterdir()]
+
+
+def test_a_stream_that_fails_while_it_is_saved_is_reported(tmp_path) -> None:
+    class Broken(io.BytesIO):
+        def read(self, size):
+            raise OSError(0, "the pipe broke")
+
+    message = "cannot copy the backup to .*node: the pipe broke"
+    with pytest.raises(BackupError, match=message), on_disk(Broken(), tmp_path / "node"):
+        pass
+
+
+def test_a_named_pipe_is_written_to_and_not_replaced(tmp_path) -> None:
+    pipe = tmp_path / "pipe"
+    os.mkfifo(pipe)
+    with os.fdopen(os.open(pipe, os.O_RDONLY | os.O_NONBLOCK), "rb") as reader:
+        write_backup(pipe, ABOUT, [b"state"])
+        assert reader.read() == image([b"state"])
+    assert pipe.is_fifo()

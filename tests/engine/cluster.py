@@ -1,0 +1,148 @@
+"""Several `LogService`s, with a clock and a network that the test controls."""
+
+from collections import deque
+from pathlib import Path
+
+from durable.stores import SECRET
+from engine.test_log_service import Ledger, replace_number
+from paxos import Envelope, Identity, Tick, Timing
+from paxos.durable import Owner
+from paxos.engine.events import Called, JobDone, PartReceived, PeerConnected, PeerLost
+from paxos.engine.log_service import LogService
+from paxos.engine.rpc import Ask, Submit
+from paxos.log import Configuration, Configurations, Limits, LogMachine, LogNode, Member
+from paxos.log.messages import Decisions
+from paxos.proof.sim.simulated_disk import SimulatedDisk
+from paxos.state_machine.replica import Replica
+from paxos.state_machine.sessions import ClientRequest, encode_request
+from paxos.store import create_log_store, open_log_store
+from paxos.store.archive import Archive
+
+TIMING = Timing(interval=0.5, window=2.0)
+SLOTS = 4
+"""The pipeline window. It is small, so that a membership change soon takes effect."""
+
+COUNT = Ask(0, Ledger.count.call("tea").payload, stale=False)
+
+
+def configurations_of(names):
+    return Configurations.fixed(Configuration.of(Member(name, f"of {name}") for name in names))
+
+
+def new_archive(name, configurations, root=None):
+    """Return an empty store in the directory `root`, or else on a simulated disk."""
+    disk = None if root else SimulatedDisk()
+    path = Path(root or "/") / name
+    owner = Owner("shop", name, f"of {name}")
+    create_log_store(
+        path, owner, configurations, window=SLOTS, secret=SECRET, segment_bytes=1 << 15, disk=disk
+    )
+    return Archive(open_log_store(path, disk=disk), kept=0)
+
+
+def add(sequence=0, name="tea"):
+    """Return the call that adds a name to the ledger."""
+    payload = Ledger.add.call(name).payload
+    return Submit(0, encode_request(ClientRequest(None, sequence, 0, payload)))
+
+
+class Cluster:
+    """Connected nodes that have not elected a leader yet. Messages and disks take no time."""
+
+    def __init__(self, names="ABC", make=Ledger, *, root=None, **options):
+        self.now = 0.0
+        self.services = {}
+        self.archives = {}
+        self.silent = set()
+        """The nodes whose messages are lost, in both directions."""
+
+        self.sent = []
+        self.replies = {}
+        self._calls = 0
+        self._inputs = deque()
+        configurations = configurations_of(names)
+        options = {"value_bytes": 100, "snapshot_entries": 1000, "nonce": 0.5, **options}
+        for name in names:
+            self.archives[name] = new_archive(name, configurations, root)
+            store = self.archives[name].store
+            identity = Identity("shop", name, f"of {name}")
+            limits = Limits(window=SLOTS)
+            node = LogNode.recover(identity, store.state, limits=limits, timing=TIMING, now=0.0)
+            replica = Replica(make, configurations=configurations, window=SLOTS)
+            self.services[name] = LogService(LogMachine(node, 0.0), replica, store, **options)
+        for name, service in self.services.items():
+            for peer in names.replace(name, ""):
+                service.receive(PeerConnected(peer, service.replica.machine.version), 0.0)
+
+    def __getitem__(self, name):
+        return self.services[name]
+
+    def elect(self, name="A"):
+        """Let only this node's election timer expire."""
+        self.now = self[name].node.deadline
+        self.give(name, Tick())
+        assert self[name].leads
+        return self
+
+    def disconnect(self, name):
+        """Close all connections of this node."""
+        self.silent.add(name)
+        for peer in self.services:
+            if peer != name:
+                self.give(peer, PeerLost(name))
+                self.give(name, PeerLost(peer))
+
+    def run(self, seconds):
+        """Let time pass, and tick each node at its deadlines."""
+        end = self.now + seconds
+        while True:
+            name = min(self.services, key=lambda name: self[name].deadline)
+            if self[name].deadline > end:
+                break
+            self.now = max(self.now, self[name].deadline)
+            self.give(name, Tick())
+        self.now = end
+
+    def send(self, name, call):
+        """Send a call to a node. Return its number, which is the key in `replies`."""
+        self._calls += 1
+        self.give(name, Called(f"client {self._calls}", replace_number(call, self._calls)))
+        return self._calls
+
+    def call(self, name, call):
+        """Send a call to a node. Return the reply if it needs no time, or else None."""
+        return self.replies.get(self.send(name, call))
+
+    def give(self, name, event):
+        """Give a node an input, and perform everything that follows from it."""
+        self._inputs.append((name, event))
+        while self._inputs:
+            name, event = self._inputs.popleft()
+            self[name].receive(event, self.now)
+            while any(ready := self[name].ready()):
+                self._perform(name, ready)
+
+    def _perform(self, name, ready):
+        archive = self.archives[name]
+        if ready.persist is not None:
+            archive.perform(ready.persist)
+            self[name].persisted(self.now)
+        for envelope in ready.send + ready.send_after_persist:
+            self._transmit(name, envelope.recipient, envelope)
+        for recipient, part in ready.parts:
+            if isinstance(part, Decisions):
+                identity = self[name].node.log.identity
+                self._transmit(name, recipient, Envelope(identity, recipient, part))
+            else:
+                self._transmit(name, recipient, PartReceived(name, part))
+        for job in ready.jobs:
+            self._inputs.append((name, JobDone(job, archive.perform(job))))
+        for client, reply in ready.replies:
+            assert client == f"client {reply.number}"
+            assert reply.number not in self.replies
+            self.replies[reply.number] = reply
+
+    def _transmit(self, sender, recipient, event):
+        self.sent.append(event)
+        if sender == recipient or not self.silent & {sender, recipient}:
+            self._inputs.append((recipient, event))

@@ -1,0 +1,137 @@
+"""How a new cluster gets its ID, and how a node notices that it belongs to a second cluster."""
+
+import pytest
+
+from engine.cluster import TIMING, Cluster, add
+from engine.test_log_service import Ledger
+from paxos.codec.compatibility import lost_disk
+from paxos.engine.events import PartReceived, PeerConnected, PeerLost
+from paxos.engine.identity import (
+    IDENTIFY,
+    KNOWS_ORIGINS,
+    SLOTS_A_SECOND,
+    Disputes,
+    cluster_id_of,
+    identify,
+    is_only_origin,
+    new_origin,
+    why_not_grow,
+)
+from paxos.engine.rpc import Answered, Ask, AskToActivate
+from paxos.log.entries import Commands, NoOp
+from paxos.objects.combined import with_objects
+from paxos.state_machine._typed.versions import BOOTSTRAP, parts_of, version_of
+from paxos.state_machine.sessions import MAX_POSITION, ActivateVersion, Origin, encode_request
+
+ORIGIN = Origin(cluster_id=0xABC, position=77)
+WITH_OBJECTS = with_objects(Ledger)
+
+
+def new_cluster(names, make=Ledger, up_to_date="BC"):
+    """Return a cluster in which these peers have told A that they support origins."""
+    cluster = Cluster(names, make, origin=ORIGIN)
+    for peer in up_to_date:
+        cluster.give("A", PartReceived(peer, KNOWS_ORIGINS))
+    return cluster
+
+
+def test_the_first_leader_records_the_origin_without_waiting_for_a_client():
+    cluster = new_cluster("AB")
+    assert cluster_id_of(cluster["A"].replica, "shop") == ""
+    cluster.elect()
+    replica = cluster["A"].replica
+    assert (replica.origin, replica.applied_below) == (ORIGIN, 1)
+    assert cluster_id_of(replica, "shop") == "0000000000000abc"
+
+
+def test_the_origin_waits_for_a_missing_member_until_a_client_has_waited_too_long():
+    cluster = new_cluster("ABC")
+    cluster.disconnect("C")
+    cluster.elect()
+    number = cluster.send("A", add())
+    cluster.run(TIMING.window - 0.01)
+    assert cluster["A"].replica.is_blank
+    cluster.run(0.02)
+    assert cluster["A"].replica.origin == ORIGIN
+    assert isinstance(cluster.replies[number], Answered)
+
+
+def test_a_peer_that_returns_with_an_earlier_release_prevents_the_origin():
+    cluster = new_cluster("AB")
+    cluster.give("A", PeerLost("B"))
+    cluster.give("A", PeerConnected("B", 1))
+    cluster.elect()
+    assert isinstance(cluster.call("A", add()), Answered)
+    assert cluster["A"].replica.origin is None
+
+
+def test_the_origin_has_only_the_objects_that_all_members_support():
+    cluster = new_cluster("AB", WITH_OBJECTS)
+    cluster.give("A", PeerConnected("B", version_of(1, 1)))
+    cluster.elect()
+    assert cluster["A"].replica.origin == ORIGIN._replace(objects=1)
+    assert cluster["A"].status().active_version == version_of(1, 1)
+    assert cluster["A"].replica.machine.active_version == 1  # until the first write to an object
+
+
+def test_the_objects_of_the_origin_can_be_activated_while_a_member_is_down():
+    cluster = new_cluster("ABC", WITH_OBJECTS).elect()
+    cluster.disconnect("C")
+    assert isinstance(cluster.call("A", AskToActivate(0, version_of(1, 1))), Answered)
+    machine = cluster["A"].replica.machine
+    assert machine.active_version == machine.version
+
+
+def test_a_restored_state_with_objects_is_upgraded_together_with_the_origin():
+    cluster = new_cluster("A", WITH_OBJECTS)
+    machine = cluster["A"].replica.machine
+    machine.active_version = version_of(1, 1)
+    cluster.elect()
+    assert parts_of(machine.active_version) == parts_of(machine.version)
+
+
+def test_an_origin_depends_on_both_the_disk_and_the_time():
+    origins = [new_origin("one", 5.0), new_origin("one", 6.0), new_origin("other", 5.0)]
+    assert len({origin.cluster_id for origin in origins}) == 3
+    assert all(origin.cluster_id < 1 << 62 for origin in origins)
+    assert origins[1].position - origins[0].position == SLOTS_A_SECOND
+    assert new_origin("one", 1e18).position < MAX_POSITION
+
+
+FIRST = encode_request(ActivateVersion(BOOTSTRAP, 1))
+
+
+@pytest.mark.parametrize(
+    ("entry", "expected"),
+    [
+        (Commands((FIRST,)), True),
+        (Commands((FIRST, FIRST)), False),
+        (Commands((encode_request(ActivateVersion(2, 1)),)), False),
+        (Commands((add().request,)), False),
+        (Commands((b"not a request",)), False),
+        (NoOp(), False),
+    ],
+)
+def test_only_an_entry_with_nothing_but_an_origin_suits_any_machine(entry, expected):
+    assert is_only_origin(entry) is expected
+
+
+def test_a_node_can_be_identified_without_a_quorum():
+    assert identify("abc") == Ask(0, IDENTIFY + b"abc", stale=True)
+
+
+def test_a_single_node_may_grow_only_if_its_file_names_other_nodes():
+    assert "the cluster file of A names no other node" in why_not_grow(["A"])
+    assert why_not_grow(["A", "B"]) == ""
+
+
+def test_a_member_that_knows_another_disk_blocks_a_node_until_its_refusal_expires():
+    disputes = Disputes("A")
+    disputes.refused("B", "too many connections", until=5.0)
+    disputes.refused("C", lost_disk("D"), until=5.0)
+    disputes.refused("X", lost_disk("A"), until=5.0)
+    is_member = "ABC".__contains__
+    assert disputes.reason(is_member, 4.0) == ""
+    disputes.refused("B", lost_disk("A"), until=5.0)
+    assert disputes.reason(is_member, 4.0).startswith("B knows another data directory of A")
+    assert disputes.reason(is_member, 5.0) == ""

@@ -1,0 +1,157 @@
+"""Which membership changes a leader starts, holds or declines."""
+
+import pytest
+
+from paxos import Timing
+from paxos.engine.events import Outbox
+from paxos.engine.membership import CHECK_TIMEOUTS, MemberChanges, why_no_quorum, why_not_activate
+from paxos.engine.rpc import AskForMembers, Declined, Done, ForceMembers, Overloaded, Unclear
+from paxos.heartbeat import Heartbeats
+from paxos.immutable import replace
+from paxos.log.entries import Configuration, Member
+from paxos.log.events import ChangeMembers
+
+TIMEOUT = 2.0
+START = 10.0
+PATIENCE = CHECK_TIMEOUTS * TIMEOUT
+
+
+def fields(names):
+    return tuple((name, f"of {name}", "") for name in names)
+
+
+def configuration(names, phase1=0, phase2=0):
+    return Configuration(tuple(Member(*member) for member in fields(names)), phase1, phase2)
+
+
+ABC = configuration("ABC")
+
+
+class Leader:
+    """The membership changes of leader A."""
+
+    def __init__(self, *calls, present=ABC, connected="BCDE"):
+        self.out = Outbox()
+        self.changes = MemberChanges(self.out)
+        self.changes.waiting.extend((f"client {call.number}", call) for call in calls)
+        self.present = present
+        self.connected = connected
+
+    def check(self, now, **answered_rounds):
+        """Look at the requests, when each member has answered the heartbeat sent at that time."""
+        heartbeats = Heartbeats.begin("A", self.present.quorums, Timing(window=TIMEOUT), 0.0)
+        answers = tuple((name, sent_at + TIMEOUT) for name, sent_at in answered_rounds.items())
+        heartbeats = replace(heartbeats, answers=answers)
+        self.changes.begin_next(self.present, self.connected, heartbeats, now)
+
+    def reason(self):
+        """Return why the only request was declined."""
+        ((client, reply),) = self.out.replies
+        assert (client, type(reply), reply.number) == ("client 1", Declined, 1)
+        assert self.out.orders == []
+        return reply.reason
+
+
+def test_a_change_waits_until_its_quorum_has_answered_a_later_heartbeat():
+    leader = Leader(AskForMembers(1, fields("AB")))
+    leader.check(START, B=START, C=START)
+    leader.check(START + 1, B=START, C=START + 1)
+    assert (leader.out.orders, leader.out.replies) == ([], [])
+    leader.check(START + 1, B=START + 1)
+    assert leader.out.orders == [ChangeMembers(configuration("AB"))]
+
+
+def test_a_change_that_would_lose_the_quorum_is_declined_after_the_wait():
+    leader = Leader(AskForMembers(1, fields("ABCD")))
+    leader.check(START)
+    leader.check(START + PATIENCE - 0.01)
+    assert leader.out.replies == []
+    leader.check(START + PATIENCE)
+    assert "need 3 of 4 members, but the leader can reach only 2" in leader.reason()
+    assert leader.reason().endswith("Unreachable: B, C")
+
+
+def test_each_request_gets_a_wait_of_its_own():
+    leader = Leader(AskForMembers(1, fields("AB")), AskForMembers(2, fields("AC")))
+    leader.check(START)
+    leader.check(START + PATIENCE, C=START + 1)
+    assert "Unreachable: B" in leader.reason()
+    leader.check(START + 2 * PATIENCE)
+    assert [reply.number for _, reply in leader.out.replies] == [1, 2]
+
+
+def test_a_forced_change_needs_no_quorum():
+    leader = Leader(ForceMembers(1, fields("AB")))
+    leader.check(START)
+    assert leader.out.orders == [ChangeMembers(configuration("AB"))]
+
+
+@pytest.mark.parametrize("sizes", [(1, 3), (3, 1)])
+def test_the_reachable_members_must_form_the_quorums_of_both_phases(sizes):
+    wanted = configuration("ABC", *sizes)
+    assert "need 3 of 3 members" in why_no_quorum(wanted, "AB")
+    assert why_no_quorum(wanted, "ABC") == ""
+
+
+@pytest.mark.parametrize(
+    ("call", "reason"),
+    [
+        (ForceMembers(1, fields("ABCXY")), "first: X is not connected, Y is not connected"),
+        (ForceMembers(1, fields("AB"), fields("AC")), "the members were changed concurrently"),
+        (ForceMembers(1, fields("AAB")), "members must be unique"),
+    ],
+)
+def test_an_invalid_change_is_declined_even_if_it_is_forced(call, reason):
+    leader = Leader(call)
+    leader.check(START)
+    assert reason in leader.reason()
+
+
+def test_a_change_of_only_the_quorum_sizes_is_proposed():
+    leader = Leader(ForceMembers(1, fields("ABC"), fields("ABC"), phase1=3, phase2=1))
+    leader.check(START)
+    assert leader.out.orders == [ChangeMembers(configuration("ABC", 3, 1))]
+
+
+def test_a_client_is_answered_once_and_only_about_its_own_change():
+    leader = Leader(ForceMembers(1, fields("AB")))
+    leader.check(START)
+    leader.changes.answer(configuration("AC"), Done)
+    assert leader.out.replies == []
+    leader.changes.answer(configuration("AB"), Done)
+    leader.changes.answer(configuration("AB"), Done)
+    assert leader.out.replies == [("client 1", Done(1))]
+
+
+def test_giving_up_distinguishes_the_started_change_from_the_queued_ones():
+    leader = Leader(ForceMembers(1, fields("AB")), ForceMembers(2, fields("AC")))
+    leader.check(START)
+    leader.changes.give_up(Unclear, Overloaded)
+    assert leader.out.replies == [("client 1", Unclear(1)), ("client 2", Overloaded(2))]
+    assert not leader.changes.waiting
+
+
+def test_the_wait_of_an_abandoned_request_does_not_shorten_the_next_one():
+    leader = Leader(AskForMembers(1, fields("AB")))
+    leader.check(START)
+    leader.changes.give_up(Unclear, Unclear)
+    leader.changes.waiting.append(("client 2", AskForMembers(2, fields("AB"))))
+    leader.check(START + PATIENCE)
+    assert leader.out.replies == [("client 1", Unclear(1))]
+
+
+def test_a_joining_node_with_old_code_prevents_an_activation():
+    assert why_not_activate(2, "A", {"A": 2, "D": 1}).endswith("first: D knows version 1")
+    assert why_not_activate(2, "A", {"A": 2, "D": 3}) == ""
+
+
+def test_a_reason_that_lists_many_nodes_still_fits_into_a_reply():
+    names = [f"{number:060}" for number in range(30)]
+    assert len(why_not_activate(2, names, {})) == 1000
+    newcomers = Leader(ForceMembers(1, fields(names)))
+    newcomers.check(START)
+    assert len(newcomers.reason()) == 1000
+    unreachable = Leader(AskForMembers(1, fields(names[1:])), present=configuration(names))
+    unreachable.check(START)
+    unreachable.check(START + PATIENCE)
+    assert len(unreachable.reason()) == 1000

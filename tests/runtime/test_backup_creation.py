@@ -1,0 +1,227 @@
+"""What a new backup says about its source, and what happens if the source is unusable."""
+
+import asyncio
+import io
+import tempfile
+import time
+from dataclasses import replace
+from types import SimpleNamespace
+from typing import ClassVar
+
+import msgspec
+import pytest
+
+from engine.cluster import Cluster, add
+from paxos import MisuseError
+from paxos.durable.store import STATE_FILE
+from paxos.engine.rpc import AskForSnapshot, AskToActivate, SnapshotPart
+from paxos.runtime import (
+    BackupError,
+    LogClient,
+    UnreachableError,
+    create_backup,
+    create_backup_from_dir,
+    read_backup,
+)
+from paxos.runtime._backup import create
+from paxos.state_machine import UnknownCommandError
+from paxos.state_machine.sessions import DEFAULT_LIMITS, SessionLimits
+from paxos.state_machine.snapshots import decode_description, encode_description
+from paxos.testing import run_in_virtual_time
+from runtime.log_loopback import Ledger
+from runtime.test_backup import counts_in
+from runtime.test_operator_mistakes import GrowingCluster
+
+
+class Ledger2(Ledger):
+    version: ClassVar[int] = 2
+
+
+def node_with_tea(**options):
+    """Return a single-node cluster that has activated version 2, and added "tea" three times."""
+    cluster = Cluster("A", Ledger2, **options).elect()
+    cluster.call("A", AskToActivate(0, 2))
+    for sequence in range(3):
+        cluster.call("A", add(sequence))
+    return cluster
+
+
+def check_description(backup, started):
+    assert (backup.cluster, backup.node_id, backup.machine) == ("shop", "A", "Ledger2")
+    assert (backup.chosen_below, backup.active_version, backup.limits) == (4, 2, DEFAULT_LIMITS)
+    assert int(started) <= backup.taken_at <= time.time()
+
+
+# From a running cluster.
+
+
+class Download:
+    """Connects a backup to a node's service, and passes each part through `alter`."""
+
+    def __init__(self, alter=lambda part, _: part):
+        self.node = node_with_tea(piece_bytes=16)
+        self.alter = alter
+        self.offsets = []
+
+    async def snapshot_part(self, reader, below, offset, **_):
+        reply = None
+        while not isinstance(reply, SnapshotPart):
+            reply = self.node.call("A", AskForSnapshot(0, reader, below, offset))
+        self.offsets.append(offset)
+        return self.alter(reply, self.offsets)
+
+    async def status(self):
+        return self.node["A"].status()
+
+    def to(self, file):
+        cluster_file = SimpleNamespace(name="shop")
+        return asyncio.run(create._fetch(self, cluster_file, file, below=4, timeout=1.0))
+
+
+def test_an_online_backup_requests_each_part_once_and_describes_its_source(tmp_path):
+    started = time.time()
+    download = Download()
+    written = download.to(tmp_path / "backup")
+    check_description(written, started)
+    assert written.undecided == 0
+    assert counts_in(tmp_path / "backup") == {"tea": 3}
+    assert download.offsets == [*range(0, download.node.archives["A"].store.snapshot.size, 16)]
+
+
+@pytest.mark.parametrize(
+    "damage", [lambda data: bytes(len(data)), lambda _: b""], ids=["zeros", "empty"]
+)
+def test_a_damaged_snapshot_does_not_become_a_backup(tmp_path, damage):
+    def alter(part, _):
+        return msgspec.structs.replace(part, data=damage(part.data))
+
+    with pytest.raises(BackupError, match="does not match its digest: back up again"):
+        Download(alter).to(tmp_path / "backup")
+    assert not [*tmp_path.iterdir()]
+
+
+def test_a_backup_starts_again_if_the_node_replaces_its_snapshot(tmp_path):
+    def first_is_older(part, offsets):
+        if len(offsets) > 1:
+            return part
+        older = msgspec.structs.replace(decode_description(part.description), chosen_below=1)
+        return msgspec.structs.replace(part, description=encode_description(older))
+
+    download = Download(first_is_older)
+    download.to(tmp_path / "backup")
+    assert download.offsets[:3] == [0, 16, 0]
+    assert read_backup(tmp_path / "backup").chosen_below == 4
+
+
+@pytest.mark.long
+def test_no_other_node_stands_in_for_the_requested_one():
+    async def main():
+        async with GrowingCluster(nodes="ABC", seed=1) as cluster:
+            follower = "B" if await cluster.leader() == "A" else "A"
+            await cluster.crash(follower)
+            loop = asyncio.get_running_loop()
+            started = loop.time()
+            with pytest.raises(UnreachableError):
+                await create_backup(cluster.file, io.BytesIO(), node_id=follower, timeout=0.1)
+            assert loop.time() - started < 0.2
+
+    run_in_virtual_time(main())
+
+
+def test_a_single_decision_cluster_has_no_backup(log_of_one):
+    cluster = replace(log_of_one.cluster, is_log=False)
+    with pytest.raises(MisuseError, match="only a log has backups"):
+        run_in_virtual_time(create_backup(cluster, io.BytesIO()))
+
+
+def test_a_release_without_online_backups_is_reported_with_the_remedy(log_of_one, monkeypatch):
+    async def ask(*_, **__):
+        raise UnknownCommandError("no such query")
+
+    monkeypatch.setattr(LogClient, "ask", ask)
+    with pytest.raises(MisuseError, match=r"older version .* back up the data directory"):
+        run_in_virtual_time(create_backup(log_of_one.cluster, io.BytesIO()))
+
+
+# From a data directory.
+
+
+@pytest.fixture
+def crashed(tmp_path):
+    """The directory of a node with a snapshot, whose last vote is not known to be chosen."""
+    store = node_with_tea(root=tmp_path, snapshot_entries=3).archives["A"].store
+    store.belong_to("Ledger2")
+    yield tmp_path / "A"
+    store.close()
+
+
+def test_a_backup_of_a_directory_has_its_snapshot_its_votes_and_its_limits(crashed, tmp_path):
+    started = time.time()
+    unused = SessionLimits(sessions=7)
+    written = create_backup_from_dir(crashed, tmp_path / "backup", Ledger2, sessions=unused)
+    check_description(written, started)
+    assert written.undecided == 1
+    assert counts_in(tmp_path / "backup") == {"tea": 3}
+
+
+def test_a_directory_is_backed_up_only_with_its_own_state_machine(crashed):
+    assert create.machine_in(crashed) == "Ledger2"
+    with pytest.raises(MisuseError, match="A holds the state of Ledger2, not of Ledger"):
+        create_backup_from_dir(crashed, io.BytesIO(), Ledger)
+
+
+def test_a_directory_without_a_node_is_refused(tmp_path):
+    with pytest.raises(MisuseError, match=f"{tmp_path.name} is not the data directory of a node"):
+        create_backup_from_dir(tmp_path, io.BytesIO(), Ledger)
+
+
+def test_the_directory_of_a_single_decision_node_has_no_state_machine(alone):
+    with pytest.raises(MisuseError, match="A is not the data directory of a log node"):
+        create.machine_in(alone.folder("A"))
+
+
+def test_a_node_without_a_snapshot_is_backed_up_with_the_given_session_limits(log_of_one):
+    limits = SessionLimits(sessions=7)
+    written = create_backup_from_dir(log_of_one.folder("A"), io.BytesIO(), Ledger, sessions=limits)
+    assert (written.limits, written.chosen_below, written.undecided) == (limits, 0, 0)
+
+
+def test_a_place_that_cannot_hold_the_copy_is_named(log_of_one, tmp_path, monkeypatch):
+    missing = tmp_path / "missing"
+    with pytest.raises(BackupError, match=r"temporary copy of .*A in .*missing: No such file"):
+        create_backup_from_dir(log_of_one.folder("A"), missing / "backup", Ledger)
+    monkeypatch.setattr(tempfile, "tempdir", str(missing))
+    with pytest.raises(BackupError, match="in TMPDIR: No such file"):
+        create_backup_from_dir(log_of_one.folder("A"), io.BytesIO(), Ledger)
+
+
+def test_a_damaged_directory_is_reported_under_its_own_name(log_of_one, tmp_path):
+    data_dir = log_of_one.folder("A")
+    for path in data_dir.iterdir():
+        path.write_bytes(b"damaged")
+    with pytest.raises(BackupError, match="no backup was written, because") as raised:
+        create_backup_from_dir(data_dir, tmp_path / "backup", Ledger)
+    assert str(data_dir) in str(raised.value)
+    assert [*tmp_path.iterdir()] == [data_dir]
+
+
+@pytest.mark.parametrize("failures", [create.MAX_COPIES - 1, create.MAX_COPIES])
+def test_a_directory_is_copied_again_if_a_file_vanishes_but_not_forever(
+    log_of_one, monkeypatch, failures
+):
+    copy = create._copy_backward
+    attempts = []
+
+    def vanishing(source, target):
+        if len(attempts) < failures:
+            attempts.append(source.name)
+            raise FileNotFoundError(source)
+        copy(source, target)
+
+    monkeypatch.setattr(create, "_copy_backward", vanishing)
+    if failures < create.MAX_COPIES:
+        assert create_backup_from_dir(log_of_one.folder("A"), io.BytesIO(), Ledger).node_id == "A"
+    else:
+        with pytest.raises(BackupError, match="no backup was written"):
+            create_backup_from_dir(log_of_one.folder("A"), io.BytesIO(), Ledger)
+    assert attempts == [STATE_FILE] * failures  # it lists the other files, so it comes first
