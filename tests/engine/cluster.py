@@ -35,7 +35,14 @@ def new_archive(name, configurations, root=None):
     path = Path(root or "/") / name
     owner = Owner("shop", name, f"of {name}")
     create_log_store(
-        path, owner, configurations, window=SLOTS, secret=SECRET, segment_bytes=1 << 15, disk=disk
+        path,
+        owner,
+        configurations,
+        window=SLOTS,
+        secret=SECRET,
+        segment_bytes=1 << 15,
+        manifest_bytes=1 << 12,
+        disk=disk,
     )
     return Archive(open_log_store(path, disk=disk), kept=0)
 

@@ -356,12 +356,13 @@ def test_only_the_repetition_of_a_large_page_is_delayed(node, size, peer, slot, 
 
 def test_recovery_replays_the_entries_after_the_snapshot():
     node = Node(every=2)
+    node.service.replica.machine.counts["milk"] = 1  # no entry has it, as after trimming the log
     for _ in range(3):
         node.add()
         node.do_jobs()
     node.archive.perform(node.service.node.durable)
     replica = Replica(Ledger)
     catch_up(replica, node.archive.store, node.archive.stored_chunks(PIECE_BYTES))
-    assert replica.machine.counts == {"tea": 3}
+    assert replica.machine.counts == {"milk": 1, "tea": 3}
     assert replica.digest == node.service.replica.digest
     assert replica.configurations == node.service.replica.configurations

@@ -165,3 +165,11 @@ def test_the_election_timeout_follows_the_round_trip() -> None:
     answer = HeartbeatAnswer(NO_PROPOSAL, 0.0)
     service.receive(Envelope(Identity("shop", "B", "first"), "A", answer), 0.5)
     assert service.node.heartbeats.timeout == pytest.approx(1.5)
+
+
+def test_an_event_does_not_displace_a_pending_reply() -> None:
+    service = Alone(members="AB").service
+    service.receive(Called("watcher", Watch()), 0.0)
+    leading = Heartbeat(ProposalID(1, "B"), 0.0)
+    service.receive(Envelope(Identity("shop", "B", "first"), "A", leading), 0.0)
+    assert [type(reply) for _, reply in service.ready().replies] == [Status, Happened]

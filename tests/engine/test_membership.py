@@ -13,7 +13,7 @@ from paxos.log.events import ChangeMembers
 
 TIMEOUT = 2.0
 START = 10.0
-PATIENCE = CHECK_TIMEOUTS * TIMEOUT
+WAIT = CHECK_TIMEOUTS * TIMEOUT
 
 
 def fields(names):
@@ -64,9 +64,9 @@ def test_a_change_waits_until_its_quorum_has_answered_a_later_heartbeat():
 def test_a_change_that_would_lose_the_quorum_is_declined_after_the_wait():
     leader = Leader(AskForMembers(1, fields("ABCD")))
     leader.check(START)
-    leader.check(START + PATIENCE - 0.01)
+    leader.check(START + WAIT - 0.01)
     assert leader.out.replies == []
-    leader.check(START + PATIENCE)
+    leader.check(START + WAIT)
     assert "need 3 of 4 members, but the leader can reach only 2" in leader.reason()
     assert leader.reason().endswith("Unreachable: B, C")
 
@@ -74,9 +74,9 @@ def test_a_change_that_would_lose_the_quorum_is_declined_after_the_wait():
 def test_each_request_gets_a_wait_of_its_own():
     leader = Leader(AskForMembers(1, fields("AB")), AskForMembers(2, fields("AC")))
     leader.check(START)
-    leader.check(START + PATIENCE, C=START + 1)
+    leader.check(START + WAIT, C=START + 1)
     assert "Unreachable: B" in leader.reason()
-    leader.check(START + 2 * PATIENCE)
+    leader.check(START + 2 * WAIT)
     assert [reply.number for _, reply in leader.out.replies] == [1, 2]
 
 
@@ -136,7 +136,7 @@ def test_the_wait_of_an_abandoned_request_does_not_shorten_the_next_one():
     leader.check(START)
     leader.changes.give_up(Unclear, Unclear)
     leader.changes.waiting.append(("client 2", AskForMembers(2, fields("AB"))))
-    leader.check(START + PATIENCE)
+    leader.check(START + WAIT)
     assert leader.out.replies == [("client 1", Unclear(1))]
 
 
@@ -153,5 +153,5 @@ def test_a_reason_that_lists_many_nodes_still_fits_into_a_reply():
     assert len(newcomers.reason()) == 1000
     unreachable = Leader(AskForMembers(1, fields(names[1:])), present=configuration(names))
     unreachable.check(START)
-    unreachable.check(START + PATIENCE)
+    unreachable.check(START + WAIT)
     assert len(unreachable.reason()) == 1000

@@ -285,3 +285,11 @@ def test_only_a_member_accuses_the_original_after_meeting_a_copy(is_member):
     reason = original.report_to(peer)
     assert reason
     assert (ACCUSATION in reason) == is_member
+
+
+def test_a_run_that_could_not_save_its_lineage_keeps_its_records_of_peers() -> None:
+    a, c = Node("A").write(), Node("C")
+    copy = a.restarted()
+    assert not a.write().report_to(c)
+    c.disks.start_failed()
+    assert ACCUSATION in copy.report_to(c.restarted())

@@ -2,7 +2,7 @@
 
 from engine.test_log_service import Ledger, Node
 from paxos.engine.events import Called, RefusedByNode, Stop
-from paxos.engine.rollback_detection import ACCUSATION
+from paxos.engine.rollback_detection import ACCUSATION, StaleDataError
 from paxos.engine.rpc import Answered, Ask, AskForMembers, AskLogStatus, NotLeader, Unclear
 from paxos.heartbeat import NEVER
 from paxos.log.events import LogEvent
@@ -58,3 +58,10 @@ def test_a_refusal_for_another_reason_only_changes_the_status() -> None:
     node.give(RefusedByNode("B", "too many connections"))
     assert isinstance(node.add(), Answered)
     assert node.service.status().leads
+
+
+def test_becoming_outdated_is_logged_as_a_warning() -> None:
+    node = Node()
+    node.service.receive(OUTDATED, node.now)
+    (note,) = node.service.ready().notes
+    assert isinstance(note.error, StaleDataError)

@@ -16,21 +16,27 @@ from paxos import MisuseError
 from paxos.durable.store import STATE_FILE
 from paxos.engine.rpc import AskForSnapshot, AskToActivate, SnapshotPart
 from paxos.runtime import (
+    TLS,
     BackupError,
     LogClient,
     UnreachableError,
     create_backup,
     create_backup_from_dir,
     read_backup,
+    serve_log,
 )
 from paxos.runtime._backup import create
 from paxos.state_machine import UnknownCommandError
 from paxos.state_machine.sessions import DEFAULT_LIMITS, SessionLimits
 from paxos.state_machine.snapshots import decode_description, encode_description
 from paxos.testing import run_in_virtual_time
+from runtime.event_loop import in_event_loop
 from runtime.log_loopback import Ledger
 from runtime.test_backup import counts_in
 from runtime.test_operator_mistakes import GrowingCluster
+from runtime.test_tls import Certificate
+
+COUNTS = {"milk": 1, "tea": 3}
 
 
 class Ledger2(Ledger):
@@ -38,8 +44,9 @@ class Ledger2(Ledger):
 
 
 def node_with_tea(**options):
-    """Return a single-node cluster that has activated version 2, and added "tea" three times."""
+    """Return a single-node cluster that has activated version 2, and holds `COUNTS`."""
     cluster = Cluster("A", Ledger2, **options).elect()
+    cluster["A"].replica.machine.counts["milk"] = 1  # no entry has it, as after trimming the log
     cluster.call("A", AskToActivate(0, 2))
     for sequence in range(3):
         cluster.call("A", add(sequence))
@@ -84,7 +91,7 @@ def test_an_online_backup_requests_each_part_once_and_describes_its_source(tmp_p
     written = download.to(tmp_path / "backup")
     check_description(written, started)
     assert written.undecided == 0
-    assert counts_in(tmp_path / "backup") == {"tea": 3}
+    assert counts_in(tmp_path / "backup") == COUNTS
     assert download.offsets == [*range(0, download.node.archives["A"].store.snapshot.size, 16)]
 
 
@@ -128,6 +135,17 @@ def test_no_other_node_stands_in_for_the_requested_one():
     run_in_virtual_time(main())
 
 
+@pytest.mark.long
+@in_event_loop
+async def test_a_backup_connects_with_the_given_tls_context(log_of_one, tmp_path):
+    certificate = Certificate.make(tmp_path, "shop")
+    tls = TLS(certificate.listening(certificate), certificate.connecting(certificate))
+    cluster = log_of_one.cluster
+    async with serve_log(cluster, log_of_one.folder("A"), Ledger, tls=tls):
+        written = await create_backup(cluster, io.BytesIO(), node_id="A", tls=tls.connecting)
+    assert written.node_id == "A"
+
+
 def test_a_single_decision_cluster_has_no_backup(log_of_one):
     cluster = replace(log_of_one.cluster, is_log=False)
     with pytest.raises(MisuseError, match="only a log has backups"):
@@ -161,7 +179,7 @@ def test_a_backup_of_a_directory_has_its_snapshot_its_votes_and_its_limits(crash
     written = create_backup_from_dir(crashed, tmp_path / "backup", Ledger2, sessions=unused)
     check_description(written, started)
     assert written.undecided == 1
-    assert counts_in(tmp_path / "backup") == {"tea": 3}
+    assert counts_in(tmp_path / "backup") == COUNTS
 
 
 def test_a_directory_is_backed_up_only_with_its_own_state_machine(crashed):
@@ -224,4 +242,14 @@ def test_a_directory_is_copied_again_if_a_file_vanishes_but_not_forever(
     else:
         with pytest.raises(BackupError, match="no backup was written"):
             create_backup_from_dir(log_of_one.folder("A"), io.BytesIO(), Ledger)
-    assert attempts == [STATE_FILE] * failures  # it lists the other files, so it comes first
+    assert len(attempts) == failures
+
+
+def test_the_newest_segment_is_copied_before_the_older_ones(tmp_path, monkeypatch):
+    """Then only the tail of the log can be missing from the copy."""
+    for name in ("log-1", "log-2", STATE_FILE):
+        (tmp_path / name).touch()
+    copied = []
+    monkeypatch.setattr(create, "_copy_backward", lambda source, _: copied.append(source.name))
+    create._copy(tmp_path, tmp_path / "copy")
+    assert copied == [STATE_FILE, "log-2", "log-1"]

@@ -95,7 +95,7 @@ def test_a_backup_leaves_the_files_of_a_running_one_alone(tmp_path) -> None:
 
 
 def test_a_scratch_directory_is_private_and_replaces_only_abandoned_ones(tmp_path) -> None:
-    locks = {"abandoned": b"\n", "not-locked-yet": b""}
+    locks = {"abandoned": b"\n", "abandoned-early": b"\n", "not-locked-yet": b""}
     for name, content in locks.items():
         (tmp_path / f"{PREFIX}{name}.lock").write_bytes(content)
     (tmp_path / f"{PREFIX}abandoned" / "half").mkdir(parents=True)
@@ -129,3 +129,8 @@ def test_a_named_pipe_is_written_to_and_not_replaced(tmp_path) -> None:
         write_backup(pipe, ABOUT, [b"state"])
         assert reader.read() == image([b"state"])
     assert pipe.is_fifo()
+
+
+def test_a_leftover_that_cannot_be_opened_does_not_prevent_a_backup(tmp_path) -> None:
+    (tmp_path / f"{PREFIX}odd.lock").mkdir()
+    assert write_backup(tmp_path / "backup", ABOUT, [b"state"]) == read_backup(tmp_path / "backup")
