@@ -81,6 +81,17 @@ def test_a_payment_during_a_snapshot_is_not_forgotten() -> None:
     assert replica.machine.balances == {"ann": 90, "bob": 10}
 
 
+def test_a_snapshot_that_ends_late_does_not_replace_a_newer_savepoint() -> None:
+    replica = Replica(LastingLedger)
+    taking = replica.snapshot()
+    pay(replica, "ann bob 10")
+    pay(replica, "ann eve 5")  # undoing this makes a savepoint that is newer than the snapshot
+    pay(replica, "ann bob 20")
+    list(taking)
+    assert pay(replica, "ann eve 5") is Verdict.REJECTED
+    assert replica.machine.balances == {"ann": 70, "bob": 30}
+
+
 def test_without_snapshots_only_the_newest_commands_are_kept(monkeypatch):
     monkeypatch.setattr(replica_module, "MAX_STEPS", 3)
     monkeypatch.setattr(replica_module, "SAVEPOINT_CHECK_INTERVAL", 1)
