@@ -136,19 +136,22 @@ def test_a_compatible_change_restores_the_whole_value(change, size):
 
 @pytest.mark.parametrize("size", [6, 9, 41])
 @pytest.mark.parametrize(
-    "new",
+    ("new", "words"),
     [
-        room(Annotated[list[int], Meta(max_length=5)]),
-        room(list[str]),
-        defstruct("Room", [("rest", list[int] | None)]),
-        defstruct("Room", [("rest", list[int] | None), ("renamed", list[int], [])]),
+        (room(Annotated[list[int], Meta(max_length=5)]), "length <= 5|not 0 to 5"),
+        (room(list[str]), "Expected `str`, got `int`"),
+        (defstruct("Room", [("rest", list[int] | None)]), "fields that this code does not know"),
+        (
+            defstruct("Room", [("rest", list[int] | None), ("renamed", list[int], [])]),
+            "fields that this code does not know",
+        ),
     ],
     ids=["maximum", "item type", "removed", "renamed"],
 )
-def test_a_change_that_would_lose_data_is_refused_at_any_size(new, size):
+def test_a_change_that_would_lose_data_is_refused_at_any_size(new, words, size):
     old = room()
     one = replica_with(machine_of(old), old([*range(size)], None))
-    with pytest.raises(SnapshotError):
+    with pytest.raises(SnapshotError, match=words):
         restarted(one, machine_of(new))
 
 
@@ -171,6 +174,70 @@ def test_a_field_that_holds_a_struct_can_be_removed_once_it_is_none():
     state = second.machine.state
     second.machine.run_kept(lambda: state.update(dict.fromkeys(state, releases[1]([1], None))))
     assert restarted(second, machine_of(removed)).machine.state["key"] == removed([1])
+
+
+def test_an_attribute_can_be_removed_only_once_it_is_empty():
+    class Without(TypedStateMachine):
+        pass
+
+    old = machine_of(int)
+    assert [*restarted(Replica(old), Without).machine.snapshot()] == []
+    with pytest.raises(SnapshotError, match="does not know the attribute state: install newer"):
+        restarted(replica_with(old, 1), Without)
+
+
+def test_a_lost_field_is_noticed_after_an_unchanged_attribute():
+    def machine_with(record):
+        body = {"__annotations__": {"count": int, "state": dict[str, record]}, "count": 0}
+        return type("Machine", (TypedStateMachine,), body)
+
+    old = replica_with(machine_with(Inner), Inner([1]))
+    with pytest.raises(SnapshotError, match="state has fields that this code does not know"):
+        restarted(old, machine_with(defstruct("Inner", [])))
+
+
+def test_equal_parts_are_refused_if_they_could_belong_to_two_fields():
+    old = room()
+    one = replica_with(machine_of(old), old([0] * 12, [7]))
+    with pytest.raises(SnapshotError, match="dicts and lists of Room differ from those in the"):
+        restarted(one, machine_of(COMPATIBLE["optional to list"]))
+
+
+@pytest.mark.parametrize(
+    ("new", "rest"),
+    [
+        (room(tuple[int, ...]), None),
+        (room(rest=Annotated[list[int] | None, Meta(title="x")]), [7]),
+    ],
+)
+def test_equal_parts_are_joined_if_only_one_field_can_have_been_split(new, rest):
+    old = room()
+    one = replica_with(machine_of(old), old([0] * 12, rest))
+    restored = restarted(one, machine_of(new)).machine.state["key"]
+    assert ([*restored.members], restored.rest) == ([0] * 12, rest)
+
+
+def test_a_split_dict_field_cannot_be_removed():
+    old = room(dict[int, int])
+    one = replica_with(machine_of(old), old(dict.fromkeys(range(9), 1), None))
+    with pytest.raises(SnapshotError, match="fields that this code does not know"):
+        restarted(one, machine_of(defstruct("Room", [("rest", list[int] | None)])))
+
+
+def test_a_split_struct_can_become_immutable():
+    old = room(list[int], int)
+    new = room(tuple[int, ...], int, frozen=True)
+    one = replica_with(machine_of(old), old([*range(9)], 7))
+    assert restarted(one, machine_of(new)).machine.state["key"] == new(tuple(range(9)), 7)
+
+
+def test_a_dict_of_split_structs_can_become_optional():
+    inner = room(list[int], int)
+    old = room(dict[str, inner])
+    new = room(dict[str, inner] | None)
+    members = {"a": inner([*range(9)], 7)}
+    one = replica_with(machine_of(old), old(members, None))
+    assert restarted(one, machine_of(new)).machine.state["key"] == new(members, None)
 
 
 def test_a_restore_that_loses_a_part_is_refused():

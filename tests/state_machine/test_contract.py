@@ -155,6 +155,19 @@ def test_a_large_dict_keeps_its_order_when_a_removal_is_undone(read):
     assert read(machine.items) == read(expected)
 
 
+def test_a_large_dict_is_stored_in_order_after_a_removal_is_undone():
+    class Stock(TypedStateMachine):
+        items: dict[int, int]
+        saved: dict[int, int]
+
+    machine = Stock()
+    machine.items.update(dict.fromkeys(range(1500), 0))
+    with pytest.raises(KeyError):
+        machine.run_kept(lambda: [machine.items.pop(5), machine.items.pop(5)])
+    machine.run_kept(lambda: setattr(machine, "saved", machine.items))
+    assert [*machine.saved] == [*range(1500)]
+
+
 @pytest.mark.parametrize("way", [copy.copy, copy.deepcopy, pickled])
 def test_a_call_can_be_copied_and_pickled(way):
     price, sign_up = Billing.price.call("ada"), Billing.sign_up.call("ada")

@@ -81,7 +81,9 @@ def test_a_nondefault_value_requires_its_version_to_be_active(options):
     assert apply_next(one, urgent) == apply_next(other, urgent)
     assert one.digest == other.digest
     hurry = plain(new.hurry.call("a").payload)
-    with pytest.raises(MachineError, match="has a field that nodes with old code would lose"):
+    with pytest.raises(
+        MachineError, match=r"Job.* has a field that nodes with old code would lose"
+    ):
         apply_next(other, hurry)  # nodes with old code go on, so this one must stop
     other = Replica(new)
     apply_next(other, Commands((encode_request(ActivateVersion(2, 1)),)))
@@ -94,5 +96,5 @@ def test_a_field_without_a_default_is_refused():
     class Job(Struct):
         id: Annotated[str, Since(2)]
 
-    with pytest.raises(MisuseError, match="give it a default"):
+    with pytest.raises(MisuseError, match=r"Job\.id: give it a default"):
         code(Job, 2)

@@ -2,6 +2,7 @@
 
 import heapq
 from heapq import heappush as push
+from types import ModuleType
 
 import pytest
 from msgspec import Struct
@@ -55,6 +56,10 @@ class Scheduler(TypedStateMachine):
     def push_in_a_record(self) -> None:
         self.shelf.put(5)
 
+    @command
+    def schedule(self, due: float, name: str) -> None:
+        self._push((due, name))
+
     def _push(self, pair):
         push(self.pairs, pair)
 
@@ -99,3 +104,59 @@ def test_a_change_that_was_not_normalized_does_not_prevent_a_snapshot():
 
 def test_a_command_without_heapq_is_not_checked():
     assert not heaps.uses_heapq(Scheduler, Scheduler.fill.function)
+
+
+def test_a_command_with_heapq_gets_its_arguments():
+    machine = Scheduler()
+    machine.schedule(5, name="a")
+    assert repr(machine.pairs) == "[(5.0, 'a')]"
+
+
+helpers = ModuleType("helpers")
+helpers.postpone = reschedule
+
+
+class Indirect(TypedStateMachine):
+    jobs: list[Job]
+
+    @staticmethod
+    def static(jobs):
+        reschedule(jobs)
+
+    @classmethod
+    def shared(cls, jobs):
+        reschedule(jobs)
+
+    @command
+    def by_a_static_method(self) -> None:
+        self.static(self.jobs)
+
+    @command
+    def by_a_class_method(self) -> None:
+        self.shared(self.jobs)
+
+    @command
+    def by_a_module(self) -> None:
+        helpers.postpone(self.jobs)
+
+
+@pytest.mark.parametrize("name", ["by_a_static_method", "by_a_class_method", "by_a_module"])
+def test_heapq_is_noticed_in_a_helper(name):
+    machine = Indirect()
+    machine.run_kept(lambda: machine.jobs.append(Job(1.0)))
+    getattr(machine, name)()
+    assert repr(machine.jobs) == "[Job(due=5.0)]"
+
+
+def test_a_small_heap_is_normalized_in_full():
+    class Times(TypedStateMachine):
+        times: list[float]
+
+        @command
+        def fill(self) -> None:
+            for time in range(heaps.SMALL_HEAP):
+                push(self.times, time)
+
+    machine = Times()
+    machine.fill()
+    assert {type(time) for time in machine.times} == {float}

@@ -70,6 +70,10 @@ def by_another_name(self, name: str) -> None:
     names[name] = 1
 
 
+def of_this(this, name: str) -> None:
+    this.names[name] = 1
+
+
 @wraps(add)
 def decorated(*args):
     add(*args)
@@ -93,6 +97,7 @@ def call(self, name: str) -> None:
         (of_type, "of_type changes total"),
         (of_class, "of_class changes names"),
         (by_another_name, "by_another_name changes names"),
+        (of_this, "of_this changes names"),
         (decorated, "add changes names"),
         (call, "Visits.note changes names"),
     ],
@@ -136,13 +141,38 @@ def test_risky_code_in_a_command_causes_a_warning():
 
         @command
         def push(self, job: int) -> None:
+            import json
+
+            import no_such_package
             from no_such_module.inner import urgency
 
-            heapq.heappush(self.jobs, urgency(job))
+            heapq.heappush(self.jobs, urgency(job, json, no_such_package))
 
-    missing, heap = warnings_of(Queue)
+    missing, also_missing, heap = warnings_of(Queue)
+    assert "push needs the module no_such_package, which" in also_missing
     assert "push needs the module no_such_module.inner, which is missing here" in missing
     assert "push uses heapq" in heap
+
+
+def test_a_command_without_source_code_is_accepted():
+    def typed_in(self, name: str) -> None:
+        self.names[name] = 1
+
+    typed_in.__code__ = typed_in.__code__.replace(co_filename="<stdin>")
+    machine = type("Machine", (Visits,), {"typed_in": command(typed_in)})
+    assert not [*warnings_of(machine)]
+
+
+def test_a_variable_that_is_assigned_twice_is_not_taken_for_an_attribute():
+    class Cautious(Visits):
+        @command
+        def count(self, name: str) -> int:
+            names = {}
+            names[name] = 1
+            names = self.names
+            return len(names)
+
+    assert Cautious().count("a") == 0
 
 
 def test_a_version_that_no_log_can_activate_causes_a_warning():

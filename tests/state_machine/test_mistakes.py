@@ -5,12 +5,14 @@ from __future__ import annotations
 import errno
 from asyncio import CancelledError
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from sys import getrecursionlimit
 
 import pytest
 from msgspec import Struct
 
 from paxos.state_machine import CommandError, MachineError, TypedStateMachine, command
+from paxos.state_machine.errors import causes_of, shown, with_deeper_stack
 from paxos.state_machine.replica import MAX_MISTAKES, Replica
 from paxos.state_machine.sessions import DEFAULT_LIMITS, Outcome, Verdict
 from state_machine.machines import Journal, apply_next, asking, opening, plain, restarted
@@ -106,11 +108,26 @@ def test_an_infinitely_recursive_command_fails_without_affecting_others() -> Non
 
 def test_a_deep_recursion_is_retried_with_the_same_limit_on_all_nodes() -> None:
     """Python allows a certain depth in total, and each caller has used up another part of it."""
-    depth = getrecursionlimit() // 2  # each step has two calls
+    depth = getrecursionlimit()  # too deep for the first attempt
     replica = Replica(Deep)
     (outcome,) = apply_next(replica, plain(Deep.go.call(depth).payload))
     assert outcome.verdict is Verdict.ANSWERED
     assert len(replica.machine.rows) == depth + 1
+
+
+def test_a_retry_gets_the_same_stack_depth_whoever_calls_it() -> None:
+    def available_depth() -> int:
+        try:
+            return available_depth() + 1
+        except RecursionError:
+            return 0
+
+    def retry_below(frames: int) -> int:
+        return retry_below(frames - 1) if frames else with_deeper_stack(available_depth)
+
+    limit = getrecursionlimit()
+    assert retry_below(0) == retry_below(100) == pytest.approx(2 * limit, rel=0.05)
+    assert getrecursionlimit() == limit
 
 
 class Person(Struct):
@@ -188,6 +205,29 @@ def test_an_unencodable_result_counts_as_a_bug() -> None:
             outcome.value()
 
 
+def test_a_result_that_is_not_bytes_is_reported_with_its_type() -> None:
+    class Careless(Journal):
+        def apply(self, command: bytes) -> bytes:
+            return "x"  # type: ignore[return-value]  # that is the point
+
+    replica = Replica(Careless)
+    apply_next(replica, plain(b"x"))
+    (mistake,) = replica.mistakes
+    assert str(mistake).endswith("TypeError: a machine must return bytes, not str: encode it")
+
+
+def test_every_cause_of_an_error_is_found_once() -> None:
+    error, cause, context, member = ValueError(), KeyError(), OSError(), MemoryError()
+    group = ExceptionGroup("one", [member])
+    error.__cause__ = cause
+    error.__context__ = context
+    cause.__cause__ = group
+    member.__context__ = error  # a cycle
+    found = causes_of(error)
+    assert len(found) == 5
+    assert set(found) == {error, cause, context, group, member}
+
+
 def chained() -> Exception:
     try:
         try:
@@ -256,12 +296,13 @@ def test_an_exception_that_the_command_raises_becomes_its_result(
     assert apply_next(replica, plain(b"x"))[0].answer == b"1 x"
 
 
-def test_an_exception_already_being_handled_is_ignored() -> None:
+@pytest.mark.parametrize("handled", [KeyboardInterrupt, MemoryError])
+def test_an_exception_already_being_handled_is_ignored(handled: type[BaseException]) -> None:
     """A node that is being cancelled still applies what was chosen."""
     replica = Replica(Journal)
     try:
-        raise KeyboardInterrupt
-    except KeyboardInterrupt:
+        raise handled
+    except handled:
         (outcome,) = apply_next(replica, plain(b"bug"))
     assert outcome.verdict is Verdict.REJECTED
 
@@ -274,3 +315,49 @@ def test_a_replica_reports_each_distinct_error_once() -> None:
     assert "slot 0, command 1: KeyError: 'a mistake' (" in str(mistake)
     assert "machines.py, line " in str(mistake)
     assert replica.mistakes.maxlen == MAX_MISTAKES
+
+
+def test_errors_on_one_line_are_distinct_if_their_types_or_commands_differ() -> None:
+    class Lookup(TypedStateMachine):
+        @command
+        def find(self, in_dict: bool) -> None:
+            ({} if in_dict else [])[0]
+
+        @command
+        def search(self) -> None:
+            self.find(in_dict=True)
+
+    replica = Replica(Lookup)
+    for call in (
+        Lookup.find.call(in_dict=True),
+        Lookup.find.call(in_dict=False),
+        Lookup.search.call(),
+    ):
+        apply_next(replica, plain(call.payload, call.payload))
+    assert len(replica.mistakes) == 3
+
+
+def test_a_command_that_fails_with_an_ordinary_exception_runs_once() -> None:
+    attempts: list[KeyError] = []
+
+    def error() -> KeyError:
+        attempts.append(KeyError())
+        return attempts[-1]
+
+    apply_next(failing_with(error), plain(b"fail"))
+    assert len(attempts) == 1
+
+
+def test_an_exit_in_a_command_becomes_its_result_on_any_thread() -> None:
+    with ThreadPoolExecutor(1) as pool:
+        (outcome,) = pool.submit(apply_next, failing_with(SystemExit), plain(b"fail")).result()
+    assert outcome.answer == b"the state machine failed with SystemExit"
+
+
+def test_a_value_in_an_error_message_is_short_and_needs_no_repr() -> None:
+    class Unprintable:
+        def __repr__(self) -> str:
+            raise NotImplementedError
+
+    assert shown(Unprintable()) == "a Unprintable"
+    assert len(shown("x" * 1000)) == 200

@@ -14,7 +14,8 @@ from paxos.errors import MisuseError
 from paxos.log.entries import NO_OP, Change, Commands, Configuration, Configurations, Member
 from paxos.state_machine import MachineError, StateMachine, TypedStateMachine, query
 from paxos.state_machine.replica import OutdatedError, Replica
-from paxos.state_machine.sessions import ActivateVersion, Verdict, encode_request
+from paxos.state_machine.sessions import ActivateVersion, Outcome, Verdict, encode_request
+from paxos.state_machine.snapshots import APPLIED_BELOW, STATE_DIGESTS
 from state_machine.machines import Inventory, Journal, apply_next, plain
 
 OLD = Configuration.of([Member("A", "1"), Member("B", "1"), Member("C", "1")])
@@ -76,6 +77,14 @@ def test_a_query_reads_and_leaves_no_trace() -> None:
     assert (replica.digest, replica.state_digest()) == before
 
 
+@pytest.mark.parametrize("payload", [b"0", APPLIED_BELOW.payload, STATE_DIGESTS.payload])
+def test_the_outcome_of_a_query_has_no_session_or_sequence_number(payload: bytes) -> None:
+    replica = Replica(Journal)
+    replica.apply(0, plain(b"x"))
+    outcome = replica.query(payload)
+    assert outcome == Outcome(None, 0, Verdict.ANSWERED, outcome.answer)
+
+
 def test_a_query_that_fails_stops_nothing() -> None:
     replica = Replica(Journal)
     with pytest.raises(MachineError, match="a query failed: KeyError"):
@@ -105,6 +114,26 @@ def test_a_signal_during_a_query_propagates() -> None:
             Replica(Told).query(b"")
     finally:
         signal.signal(signal.SIGTERM, before)
+
+
+@pytest.mark.parametrize(
+    ("handler", "raised"),
+    [(signal.default_int_handler, KeyboardInterrupt), (signal.SIG_IGN, MachineError)],
+)
+def test_keyboard_interrupt_in_a_query_propagates_only_if_ctrl_c_can_raise_it(
+    handler: Callable[..., object], raised: type[BaseException]
+) -> None:
+    class Interrupted(Journal):
+        def query(self, query: bytes) -> bytes:
+            raise KeyboardInterrupt
+
+    before = signal.signal(signal.SIGINT, handler)
+    try:
+        with pytest.raises((KeyboardInterrupt, MachineError)) as caught:
+            Replica(Interrupted).query(b"")
+    finally:
+        signal.signal(signal.SIGINT, before)
+    assert caught.type is raised
 
 
 class Stopping:
@@ -151,6 +180,26 @@ def test_a_command_that_shares_a_decorator_with_a_handler_is_not_a_signal() -> N
     finally:
         signal.signal(signal.SIGTERM, before)
     assert outcome.answer == b"the state machine failed with KeyError"
+
+
+def test_a_decorated_handler_is_recognized_as_a_signal() -> None:
+    def logged(function: Callable[..., None]) -> Callable[..., None]:
+        def run(*given: object) -> None:
+            function(*given)
+
+        return run
+
+    class Told(Journal):
+        def apply(self, command: bytes) -> bytes:
+            signal.raise_signal(signal.SIGTERM)
+            return command
+
+    before = signal.signal(signal.SIGTERM, logged(Stopping()))
+    try:
+        with pytest.raises(MachineError, match="TimeoutError"):
+            Replica(Told).apply(0, plain(b"x"))
+    finally:
+        signal.signal(signal.SIGTERM, before)
 
 
 def test_a_machine_without_queries_reports_that_it_has_none() -> None:
@@ -259,6 +308,29 @@ def test_a_complete_snapshot_keeps_its_description_after_closing() -> None:
     taking.close()
     assert list(taking) == []
     assert taking.description.size == 0
+
+
+def test_an_entry_applied_in_parts_has_the_same_outcomes_and_digest() -> None:
+    entry = plain(b"x", b"no", b"y")
+    whole = Replica(Journal)
+    parted = Replica(Journal)
+    finish = partial(parted.apply, 0, entry)
+    progress = [parted.apply_part(0, entry, lambda: True, finish) for _ in entry.commands]
+    assert progress == [False, False, True]
+    assert (parted.machine.lines, parted.applied_below) == (["x", "y"], 0)
+    assert finish() == whole.apply(0, entry)
+    assert parted.digest == whole.digest
+
+
+@pytest.mark.parametrize("read_state", [Replica.snapshot, Replica.state_digest])
+def test_a_partly_applied_entry_is_finished_before_the_whole_state_is_read(
+    read_state: Callable[[Replica[Journal]], object],
+) -> None:
+    entry = plain(b"x", b"y")
+    replica = Replica(Journal)
+    replica.apply_part(0, entry, lambda: True, partial(replica.apply, 0, entry))
+    read_state(replica)
+    assert (replica.machine.lines, replica.applied_below) == (["x", "y"], 1)
 
 
 class Shy(Journal):

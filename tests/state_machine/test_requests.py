@@ -13,6 +13,7 @@ from paxos.errors import MisuseError
 from paxos.log.entries import Commands
 from paxos.state_machine.replica import Replica
 from paxos.state_machine.sessions import (
+    FROM_CLIENTS,
     REQUEST_OVERHEAD,
     ActivateVersion,
     ClientRequest,
@@ -45,6 +46,12 @@ def test_a_request_round_trips(request_: Request) -> None:
     assert decode_request(encode_request(request_)) == request_
 
 
+@pytest.mark.parametrize("request_", REQUESTS, ids=repr)
+def test_clients_may_submit_every_request_but_an_activation(request_: Request) -> None:
+    is_allowed = encode_request(request_).startswith(FROM_CLIENTS)
+    assert is_allowed is not isinstance(request_, ActivateVersion)
+
+
 def test_the_largest_command_takes_no_more_than_the_stated_overhead() -> None:
     command = b"x" * (MAX_VALUE_BYTES - REQUEST_OVERHEAD)
     data = encode_request(ClientRequest(SessionID(LARGEST, LARGEST), LARGEST, LARGEST, command))
@@ -68,8 +75,22 @@ def test_an_invalid_request_is_not_encoded(request_: Request) -> None:
         encode_request(request_)
 
 
+@pytest.mark.parametrize(
+    ("data", "words"),
+    [
+        (bytes(MAX_VALUE_BYTES + 1), f"has {MAX_VALUE_BYTES + 1} bytes, but the limit is"),
+        (b"\x01\xc0", "2 bytes are not a valid request: Expected"),
+        (b"\x01\x95\xa7request\xc0\x00\x01\xc4\x00", "cannot acknowledge its own answer"),
+    ],
+    ids=["too large", "another type", "acknowledges itself"],
+)
+def test_a_malformed_request_says_what_is_wrong(data: bytes, words: str) -> None:
+    with pytest.raises(MalformedError, match=words):
+        decode_request(data)
+
+
 def test_a_request_of_another_version_is_malformed() -> None:
-    with pytest.raises(MalformedError, match="version 02"):
+    with pytest.raises(MalformedError, match="version 02, expected 01"):
         decode_request(b"\x02" + encode_request(REQUESTS[0])[1:])
 
 

@@ -18,6 +18,7 @@ from paxos.errors import MisuseError
 from paxos.proof.sim.log.key_value import KeyValueAsk, KeyValueMachine, encode_ask
 from paxos.state_machine import TypedStateMachine, command
 from paxos.state_machine.replica import Replica
+from paxos.state_machine.sessions import Verdict
 from state_machine.machines import apply_next, plain, restarted
 
 BERLIN = datetime(2024, 5, 1, 12, tzinfo=ZoneInfo("Europe/Berlin"))
@@ -328,7 +329,8 @@ CASES: dict[str, tuple[Step, Step]] = {
 @pytest.mark.parametrize("case", CASES)
 def test_a_node_that_has_restarted_gives_the_same_answer(case: str) -> None:
     one = Replica(Jobs)
-    apply_next(one, plain(Jobs.take.call(case, 0).payload))
+    (first,) = apply_next(one, plain(Jobs.take.call(case, 0).payload))
+    assert first.verdict is Verdict.ANSWERED
     other = restarted(one)
     then = plain(Jobs.take.call(case, 1).payload)
     assert apply_next(one, then) == apply_next(other, then)
@@ -359,8 +361,8 @@ REFUSED: dict[str, tuple[Step, str]] = {
         r"Job\.cost cannot hold 'much': Expected `float`",
     ),
     "a field that was deleted": (
-        lambda it: delattr(it.jobs["a"], "tags"),
-        r"Job\.tags was deleted: set it to a value instead",
+        lambda it: delattr(it.jobs["a"], "cost"),
+        r"Job\.cost was deleted: set it to a value instead",
     ),
     "too many items": (
         lambda it: it.jobs["a"].notes.extend("abc"),
@@ -368,7 +370,7 @@ REFUSED: dict[str, tuple[Step, str]] = {
     ),
     "fields that contradict each other": (
         lambda it: setattr(it.spans["a"], "first", 10),
-        r"Span cannot hold .*: it ends before it begins",
+        r"Span cannot hold Span\(first=10, last=9\): it ends before it begins",
     ),
 }
 

@@ -136,7 +136,7 @@ def test_a_class_variable_is_not_state() -> None:
 
 
 def test_a_parameter_without_an_annotation_is_refused() -> None:
-    with pytest.raises(MisuseError, match="annotate it"):
+    with pytest.raises(MisuseError, match=r"Machine\.run: annotate it,"):
 
         class Machine(TypedStateMachine):
             @command
@@ -169,7 +169,7 @@ def test_a_set_as_return_type_is_refused() -> None:
 
 
 def test_variadic_parameters_are_refused() -> None:
-    with pytest.raises(MisuseError, match="a plain parameter"):
+    with pytest.raises(MisuseError, match=r"Machine\.run: make \*items.* a plain parameter"):
 
         class Machine(TypedStateMachine):
             @command

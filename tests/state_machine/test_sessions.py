@@ -14,6 +14,7 @@ from paxos.state_machine.sessions import (
     CloseSession,
     OpenSession,
     Outcome,
+    RequestError,
     SessionExpiredError,
     SessionID,
     SessionLimits,
@@ -21,7 +22,7 @@ from paxos.state_machine.sessions import (
     Verdict,
     encode_request,
 )
-from state_machine.machines import Inventory, Journal, apply_next, asking, opening, plain
+from state_machine.machines import Inventory, Journal, apply_next, asking, opening, plain, restarted
 
 SMALL = SessionLimits(
     sessions=3, window=4, answer_bytes=100, kept_bytes=4 * (100 + ANSWER_OVERHEAD)
@@ -38,6 +39,7 @@ def ask(
     replica: Replica[Journal], session: SessionID, sequence: int, command: bytes, below: int = 0
 ) -> Outcome:
     (outcome,) = apply_next(replica, asking(session, sequence, command, below))
+    assert (outcome.session, outcome.sequence) == (session, sequence), "it names its request"
     return outcome
 
 
@@ -92,7 +94,10 @@ def test_requests_may_come_in_any_order_within_the_window() -> None:
 
 def test_a_request_beyond_the_window_is_not_applied_until_the_client_acknowledges() -> None:
     replica, (session,) = replica_with_sessions(1)
-    assert ask(replica, session, 4, b"x").verdict is Verdict.TOO_FAR_AHEAD
+    outcome = ask(replica, session, 4, b"x")
+    assert outcome.verdict is Verdict.TOO_FAR_AHEAD
+    with pytest.raises(RequestError, match=r"^too far ahead$"):
+        outcome.value()
     assert replica.machine.lines == []
     assert ask(replica, session, 4, b"x", below=1).verdict is Verdict.ANSWERED
 
@@ -151,6 +156,17 @@ def test_too_many_cached_bytes_evict_the_oldest_session_but_not_the_active_one()
     assert ask(replica, c, 0, b"x").repeated
 
 
+def test_a_restored_replica_evicts_the_same_sessions() -> None:
+    replica, (a, b, c) = replica_with_sessions(3)
+    for session in (b, a, c):
+        ask(replica, session, 0, b"x" * 90)
+    for each in (restarted(replica), replica):
+        for sequence in (1, 2):
+            ask(each, c, sequence, b"x" * 90)
+        assert ask(each, b, 0, b"x").verdict is Verdict.SESSION_EXPIRED
+        assert ask(each, a, 0, b"x").repeated
+
+
 class Wordy(Journal):
     """Does what it is asked, and rejects it with many words."""
 
@@ -173,8 +189,8 @@ def test_long_rejection_messages_do_not_evict_the_active_session() -> None:
 def test_the_nonce_of_a_closed_session_can_open_a_new_one() -> None:
     replica, (session,) = replica_with_sessions(1)
     close = Commands((encode_request(CloseSession(session)),))
-    assert apply_next(replica, close)[0].verdict is Verdict.CLOSED
-    assert apply_next(replica, close)[0].verdict is Verdict.SESSION_EXPIRED
+    assert apply_next(replica, close) == [Outcome(session, 0, Verdict.CLOSED)]
+    assert apply_next(replica, close) == [Outcome(session, 0, Verdict.SESSION_EXPIRED)]
     assert ask(replica, session, 0, b"x").verdict is Verdict.SESSION_EXPIRED
     (outcome,) = apply_next(replica, Commands((encode_request(OpenSession(100)),)))
     assert outcome.session not in {None, session}
@@ -218,7 +234,7 @@ def test_without_a_session_a_repetition_is_applied_again() -> None:
     "limits", [{"sessions": 0}, {"window": 0}, {"answer_bytes": 0}, {"kept_bytes": 1000}]
 )
 def test_limits_that_cannot_be_kept_are_refused(limits: dict[str, int]) -> None:
-    with pytest.raises(MisuseError):
+    with pytest.raises(MisuseError, match=r"must be 1 or more|more than kept_bytes"):
         SessionLimits(**limits)
 
 

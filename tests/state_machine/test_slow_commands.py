@@ -6,7 +6,7 @@ import pytest
 
 from paxos.log.entries import Commands
 from paxos.state_machine.key_values import KeyValues
-from paxos.state_machine.replica import Replica, SlowCommandError
+from paxos.state_machine.replica import SLOW, Replica, SlowCommandError
 from paxos.state_machine.sessions import (
     ActivateVersion,
     ClientRequest,
@@ -15,6 +15,7 @@ from paxos.state_machine.sessions import (
     SessionID,
     encode_request,
 )
+from state_machine.machines import Journal, plain
 
 COMMANDS = {
     "call": encode_request(ClientRequest(None, 0, 0, KeyValues.put.call("k", "v").payload)),
@@ -32,3 +33,20 @@ def test_a_pause_during_a_command_is_only_reported(kind):
     paused = Replica(KeyValues, clock=count().__next__)
     assert paused.apply(0, entry) == Replica(KeyValues).apply(0, entry)
     assert [type(error) for error in paused.mistakes] == [SlowCommandError]
+
+
+def test_each_slow_command_without_a_name_is_reported_by_its_first_bytes():
+    replica = Replica(Journal, clock=count().__next__)
+    replica.apply(0, plain(b"x" * 100, b"y", b"y"))
+    first, second = map(str, replica.mistakes)
+    assert f"command 0: {b'x' * 40!r} took 1.0 s" in first
+    assert "command 1: b'y' took 1.0 s" in second
+
+
+@pytest.mark.parametrize(("seconds", "reports"), [(SLOW / 2, 0), (SLOW, 1)])
+def test_commands_and_queries_are_slow_from_the_same_duration(seconds, reports):
+    replica = Replica(Journal, clock=iter([0.0, seconds, 0.0, seconds]).__next__)
+    replica.apply(0, plain(b"x"))
+    assert len(replica.mistakes) == reports
+    replica.query(b"0")
+    assert len(replica.mistakes) == 2 * reports

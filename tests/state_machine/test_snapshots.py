@@ -15,7 +15,8 @@ from hypothesis import strategies as st
 from paxos.codec import MalformedError
 from paxos.errors import MisuseError
 from paxos.log.entries import NO_OP, Change, Commands, Configuration, Configurations, Entry, Member
-from paxos.state_machine.replica import Replica
+from paxos.state_machine._typed.versions import BOOTSTRAP
+from paxos.state_machine.replica import RESTORED_FROM, Replica
 from paxos.state_machine.sessions import (
     ANSWER_OVERHEAD,
     ActivateVersion,
@@ -122,6 +123,14 @@ def test_all_chunks_but_the_last_have_the_same_size() -> None:
     assert sum(map(len, chunks)) == description.size
 
 
+@pytest.mark.parametrize(
+    ("size", "count"), [(0, 0), (1, 1), (CHUNK_BYTES, 1), (CHUNK_BYTES + 1, 2)]
+)
+def test_a_description_counts_a_partial_chunk_but_no_empty_one(size: int, count: int) -> None:
+    description, _ = taken(inventory())
+    assert replace(description, size=size).chunks == count
+
+
 BAD = {
     "a bit is flipped": lambda chunks: [flip(chunks[0]), *chunks[1:]],
     "a bit of the last chunk is flipped": lambda chunks: [*chunks[:-1], flip(chunks[-1])],
@@ -183,6 +192,43 @@ def test_a_snapshot_older_than_what_is_applied_is_refused() -> None:
         filled().restore(description, chunks)
 
 
+def test_a_loaded_snapshot_is_not_installed_once_it_is_outdated() -> None:
+    replica = inventory()
+    loaded = replica.restored(*taken(replica))
+    apply_next(replica, plain(Inventory.put.call("bolt", 1).payload))
+    with pytest.raises(SnapshotError, match="already at slot 1"):
+        replica.install(loaded)
+    assert replica.machine.stock == {"bolt": 1}
+
+
+@pytest.mark.parametrize(
+    ("start", "slot", "entry", "is_blank"),
+    [
+        (RESTORED_FROM, RESTORED_FROM, NO_OP, True),
+        (RESTORED_FROM, RESTORED_FROM + 1, NO_OP, False),
+        (RESTORED_FROM, RESTORED_FROM, opening(1), False),
+        (
+            RESTORED_FROM,
+            RESTORED_FROM,
+            Commands((encode_request(ActivateVersion(BOOTSTRAP, 1)),)),
+            False,
+        ),
+        (7, 7, NO_OP, False),
+    ],
+    ids=["a backup", "a later slot", "with a session", "with an origin", "a membership change"],
+)
+def test_only_a_snapshot_straight_from_a_backup_is_blank(
+    start: int, slot: int, entry: Entry[bytes], is_blank: bool
+) -> None:
+    source = inventory()
+    source.apply(0, entry)
+    description, chunks = taken(source)
+    configurations = Configurations(((start, MEMBERS),))
+    replica = inventory()
+    replica.restore(replace(description, chosen_below=slot, configurations=configurations), chunks)
+    assert replica.is_blank is is_blank
+
+
 def test_a_snapshot_with_other_limits_is_refused() -> None:
     description, chunks = taken(filled())
     with pytest.raises(SnapshotError, match="give this replica the same"):
@@ -198,7 +244,7 @@ def test_a_snapshot_of_newer_code_is_refused() -> None:
         version = 1
 
     old = Replica(Older, limits=LIMITS)
-    with pytest.raises(SnapshotError, match="install newer code"):
+    with pytest.raises(SnapshotError, match=r"version 2, but .* only 1: install newer code"):
         old.restore(description, chunks)
 
 
@@ -347,7 +393,15 @@ def test_parts_round_trip_for_any_chunking_of_the_stream(
     assert list(parts_in(cut)) == parts
 
 
-@pytest.mark.parametrize("stream", [b"\x01\x00", b"\x01\x00\x00\x00\x02x", b"\x09\x00\x00\x00\x00"])
-def test_a_truncated_or_invalid_stream_is_malformed(stream: bytes) -> None:
-    with pytest.raises(MalformedError):
+@pytest.mark.parametrize(
+    ("stream", "words"),
+    [
+        (b"\x01\x00", "truncated 2 bytes into a part"),
+        (b"\x01\x00\x00\x00\x02x", "truncated 6 bytes into a part"),
+        (b"\x01\x01\x00\x00\x01x", "truncated 6 bytes into a part"),
+        (b"\x09\x00\x00\x00\x00", "unknown snapshot part kind 9"),
+    ],
+)
+def test_a_truncated_or_invalid_stream_is_malformed(stream: bytes, words: str) -> None:
+    with pytest.raises(MalformedError, match=words):
         list(parts_in([stream]))

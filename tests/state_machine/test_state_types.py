@@ -1,14 +1,16 @@
 """Undo and lazy snapshots work however a type is spelled, and however a value is reached."""
 
 import heapq
+from collections.abc import MutableSequence
 from dataclasses import dataclass
 from typing import Annotated, Final, Generic, NewType, TypedDict, TypeVar
 
 import msgspec
 import pytest
-from msgspec import UNSET, Meta, Struct, UnsetType, defstruct
+from msgspec import UNSET, Meta, Struct, UnsetType, defstruct, field
 
-from paxos.state_machine import CommandError, Since, TypedStateMachine, query
+from paxos.errors import MisuseError
+from paxos.state_machine import CommandError, MachineError, Since, TypedStateMachine, query
 from paxos.state_machine._typed import chunking
 
 T = TypeVar("T")
@@ -163,3 +165,167 @@ def test_a_generator_that_a_failed_query_leaves_open_changes_nothing():
     raised.value.__traceback__ = None
     del raised
     assert machine.closed == 0
+
+
+Short = Annotated[list[int], Meta(max_length=1)]
+
+
+@dataclass
+class Shelf:
+    rows: Short
+
+
+@dataclass(frozen=True)
+class FrozenShelf:
+    rows: Short
+
+
+ShelfStruct = defstruct("ShelfStruct", [("rows", Short)])
+
+LIMITED = {
+    "union": (Short | None, [1], lambda it: it, "value"),
+    "abstract union": (
+        Annotated[MutableSequence[int], Meta(max_length=1)] | None,
+        [1],
+        lambda it: it,
+        "value",
+    ),
+    "tuple": (tuple[int, Short], (0, [1]), lambda it: it[1], "value"),
+    "tuple of any length": (tuple[Short, ...], ([], [1]), lambda it: it[1], "value"),
+    "dataclass": (Shelf, Shelf([1]), lambda it: it.rows, "Shelf.rows"),
+    "frozen dataclass": (FrozenShelf, FrozenShelf([1]), lambda it: it.rows, "FrozenShelf.rows"),
+}
+
+
+@pytest.mark.parametrize("case", LIMITED)
+def test_a_nested_list_that_grows_too_long_is_named_and_undone(case):
+    kind, value, rows_of, name = LIMITED[case]
+    machine = machine_with(kind, value)
+    with pytest.raises(MisuseError, match=f"^{name} has 2 items, not 0 to 1"):
+        machine.run_kept(lambda: rows_of(machine.value).append(2))
+    assert machine.value == value
+
+
+REMOVED = {
+    "in a struct": (
+        ShelfStruct,
+        ShelfStruct([1]),
+        lambda it: it.rows,
+        lambda it: setattr(it, "rows", []),
+    ),
+    "in a dict": (dict[int, Short | None], {0: [1]}, lambda it: it[0], lambda it: it.clear()),
+    "in a list": (list[Short | None], [[1]], lambda it: it[0], lambda it: it.clear()),
+    "in a tuple": (list[tuple[Short]], [([1],)], lambda it: it[0][0], lambda it: it.clear()),
+    "in a listed struct": (
+        list[ShelfStruct],
+        [ShelfStruct([1])],
+        lambda it: it[0].rows,
+        lambda it: it.clear(),
+    ),
+}
+
+
+@pytest.mark.parametrize("case", REMOVED)
+def test_an_invalid_value_fails_a_command_only_if_it_stays_in_the_state(case):
+    kind, value, rows_of, remove = REMOVED[case]
+    machine = machine_with(kind, value)
+
+    def overfill():
+        rows_of(machine.value).append(2)
+
+    def overfill_and_remove():
+        overfill()
+        remove(machine.value)
+
+    with pytest.raises(MisuseError, match="has 2 items"):
+        machine.run_kept(overfill)
+    machine.run_kept(overfill_and_remove)
+    assert not machine.value or machine.value == ShelfStruct([])
+
+
+def test_an_invalid_attribute_that_is_replaced_does_not_fail_the_command():
+    machine = machine_with(Short, [1])
+
+    def overfill_and_replace():
+        machine.value.append(2)
+        machine.value = [3]
+
+    machine.run_kept(overfill_and_replace)
+    assert machine.value == [3]
+
+
+def test_an_invalid_value_that_has_moved_in_its_list_fails_the_command():
+    machine = machine_with(list[Short], [[1]])
+
+    def overfill_and_shift():
+        machine.value[0].append(2)
+        machine.value.insert(0, [])
+
+    with pytest.raises(MisuseError, match="has 2 items"):
+        machine.run_kept(overfill_and_shift)
+
+
+def test_a_list_with_only_a_minimum_length_may_grow_but_not_be_emptied():
+    machine = machine_with(Annotated[list[int], Meta(min_length=1)], [1])
+    machine.run_kept(lambda: machine.value.append(2))
+    with pytest.raises(MisuseError, match="value has 0 items, not 1 to"):
+        machine.run_kept(machine.value.clear)
+    assert machine.value == [1, 2]
+
+
+@pytest.mark.parametrize(
+    ("kind", "declared", "default", "other"),
+    [(float, 1.0, 1, 2), (list[int], field(default_factory=lambda: [1]), [1], [2])],
+)
+def test_a_field_of_an_inactive_version_can_be_set_only_to_its_default(
+    kind, declared, default, other
+):
+    record = defstruct("Record", [("field", Annotated[kind, Since(2)], declared)])
+    machine = machine_with(record, record())
+    machine.run_kept(lambda: setattr(machine.value, "field", default))
+    with pytest.raises(MisuseError, match=r"Record\.field belongs to version 2"):
+        machine.run_kept(lambda: setattr(machine.value, "field", other))
+
+
+def test_an_attribute_keeps_its_constraints_beside_since():
+    machine = machine_with(Annotated[int, Since(2), Meta(ge=0)], 0)
+    machine.active_version = 2
+    with pytest.raises(MisuseError, match="value cannot hold -1"):
+        machine.run_kept(lambda: setattr(machine, "value", -1))
+
+
+def test_a_failure_to_undo_is_fatal_and_names_its_cause():
+    machine = machine_with(list[int], [1, 2, 3])
+
+    def bypass_the_log():
+        machine.value[::2] = [4, 5]
+        list.clear(machine.value)
+
+    with pytest.raises(MachineError, match="a command cannot be undone: ValueError"):
+        machine.run_undone(bypass_the_log)
+
+
+def test_a_command_that_fails_while_its_state_is_saved_blocks_no_later_one():
+    errors = []
+
+    @dataclass
+    class Total:
+        count: int = 0
+
+        def __post_init__(self):
+            self.double = 2 * self.count
+            if errors:
+                raise errors.pop()
+
+    machine = machine_with(Total, Total())
+    errors.append(MemoryError())
+    with pytest.raises(MemoryError):
+        machine.run_kept(lambda: increment(machine.value))
+    machine.run_kept(lambda: increment(machine.value))
+    assert vars(machine.value) == {"count": 1, "double": 2}
+
+
+def test_a_tuple_assigned_outside_of_a_command_is_saved_as_a_list():
+    machine = machine_with(list[int], [])
+    machine.value = (1, 2)
+    assert [*machine.snapshot()] == [*machine_with(list[int], [1, 2]).snapshot()]

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from inspect import signature
+
 import pytest
 
 from paxos.codec import MalformedError
@@ -115,7 +117,8 @@ def test_an_initial_value_may_come_from_the_class_or_from_init() -> None:
         def __init__(self, room: int) -> None:
             self.room = room  # and no word to the base class is needed
 
-    assert (Shelf(9).room, Shelf(9).names) == (9, ["first"])
+    assert (Shelf(9).room, Shelf(room=8).room, Shelf(9).names) == (9, 8, ["first"])
+    assert list(signature(Shelf.__init__).parameters) == ["self", "room"]
 
 
 @pytest.mark.parametrize("count", [0, 1, ITEMS_PER_PART, ITEMS_PER_PART + 1, 3 * ITEMS_PER_PART])
@@ -213,3 +216,25 @@ def test_subclasses_inherit_the_snapshot_is_stable_flag() -> None:
         False,
         False,
     )
+
+
+def test_a_command_defined_at_run_time_is_documented_and_recognized() -> None:
+    class Shelf(TypedStateMachine):
+        @command
+        def put(self, count: int) -> None:
+            """Put some there."""
+
+    assert Shelf.put.__doc__ == Shelf().put.__doc__ == "Put some there."
+    with pytest.raises(MalformedCommandError, match="the arguments of put do not fit"):
+        Shelf().apply(b"\x91\xa3put")
+
+
+def test_a_call_with_an_extra_argument_is_malformed() -> None:
+    """Newer code may have added that parameter, and would get another result."""
+
+    class Shelf(TypedStateMachine):
+        @command
+        def put(self, count: int) -> None: ...
+
+    with pytest.raises(MalformedCommandError):
+        Shelf().apply(b"\x93\xa3put\x01\x02")

@@ -9,7 +9,7 @@ import pytest
 
 from paxos.log.entries import Commands
 from paxos.objects.combined import MARK
-from paxos.state_machine import MachineError, StateMachine, TypedStateMachine, command
+from paxos.state_machine import CommandError, MachineError, StateMachine, TypedStateMachine, command
 from paxos.state_machine import replica as replica_module
 from paxos.state_machine.replica import Replica
 from paxos.state_machine.sessions import ActivateVersion, Verdict, encode_request
@@ -92,6 +92,56 @@ def test_a_snapshot_that_ends_late_does_not_replace_a_newer_savepoint() -> None:
     assert replica.machine.balances == {"ann": 70, "bob": 30}
 
 
+def test_undo_replays_commands_with_the_version_that_was_active() -> None:
+    replica = Replica(Ledger)
+    pay(replica, "ann bob 1")
+    apply_next(replica, Commands((encode_request(ActivateVersion(2, 1)),)))
+    pay(replica, "ann bob 10")
+    for _ in range(2):
+        pay(replica, "ann eve 5")
+        assert replica.machine.balances == {"ann": 79, "bob": 21}
+        assert replica.machine.active_version == 2
+
+
+def test_undo_keeps_the_changes_of_an_earlier_rejected_command() -> None:
+    class Rejecting(Ledger):
+        def apply(self, command: bytes) -> bytes:
+            super().apply(command)
+            raise CommandError("paid, but too late")
+
+    replica = Replica(Rejecting)
+    pay(replica, "ann bob 10")
+    pay(replica, "ann eve 5")
+    assert replica.machine.balances == {"ann": 90, "bob": 10}
+
+
+def test_undo_works_while_the_machine_cannot_take_snapshots() -> None:
+    class Unsaved(Ledger):
+        def snapshot(self) -> Iterator[bytes]:
+            raise NotImplementedError
+
+    replica = Replica(Unsaved)
+    for _ in range(2):
+        pay(replica, "ann bob 10")
+        pay(replica, "ann eve 5")
+    assert replica.machine.balances == {"ann": 80, "bob": 20}
+
+
+def test_undo_works_after_a_snapshot_of_older_code_was_converted() -> None:
+    class Newer(Ledger):
+        def snapshot(self) -> Iterator[bytes]:
+            return (chunk + b"\n" for chunk in super().snapshot())
+
+        def has_converted(self, chunks: Iterable[bytes]) -> bool:
+            return [*chunks] == [*super().snapshot()]
+
+    old = Replica(Ledger)
+    pay(old, "ann bob 10")
+    replica = restarted(old, Newer)
+    pay(replica, "ann eve 5")
+    assert replica.machine.balances == {"ann": 90, "bob": 10}
+
+
 def test_without_snapshots_only_the_newest_commands_are_kept(monkeypatch):
     monkeypatch.setattr(replica_module, "MAX_STEPS", 3)
     monkeypatch.setattr(replica_module, "SAVEPOINT_CHECK_INTERVAL", 1)
@@ -151,12 +201,13 @@ def test_a_slow_command_is_listed_by_its_name() -> None:
             times.append(times[-1] + 1.5)
             return self.count
 
-    times = [0.0]
+    times = [100.0]
     replica = Replica(Counting, clock=lambda: times[-1])
     calls = [Counting.add.call(), Counting.summarise.call(), Counting.add.call()]
     apply_next(replica, plain(*(call.payload for call in calls)))
     (mistake,) = replica.mistakes
     assert "slot 0, command 1: summarise took 1.5 s" in str(mistake)
+    assert str(mistake).endswith("do less work in one command")
 
 
 def test_a_slow_query_is_listed_once_by_its_name() -> None:
@@ -165,12 +216,13 @@ def test_a_slow_query_is_listed_once_by_its_name() -> None:
             times.append(times[-1] + 2.0)
             return b""
 
-    times = [0.0]
+    times = [100.0]
     replica = Replica(Slow, clock=lambda: times[-1])
     for _ in range(2):
         replica.query(msgspec.msgpack.encode(["summarize"]))
     (mistake,) = replica.mistakes
-    assert "summarize took 2.0 s" in str(mistake)
+    assert "before slot 0: summarize took 2.0 s" in str(mistake)
+    assert str(mistake).endswith("do less work in one query")
 
 
 def test_a_slow_command_of_a_shared_object_is_listed_by_its_name() -> None:

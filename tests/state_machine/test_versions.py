@@ -10,6 +10,7 @@ from paxos.errors import MisuseError
 from paxos.log.entries import Commands
 from paxos.state_machine import TypedStateMachine, command
 from paxos.state_machine._typed.schemas import joined, knows, version_of, version_text
+from paxos.state_machine._typed.versions import MAX_ADDED, added_as, parts_of, requested
 from paxos.state_machine.replica import Replica
 from paxos.state_machine.sessions import ActivateVersion, Outcome, Verdict, encode_request
 from state_machine.machines import Inventory, apply_next, plain, restarted
@@ -74,6 +75,23 @@ def test_a_version_may_be_a_timestamp(older: int) -> None:
 def test_a_nanosecond_timestamp_is_too_high_a_version_for_objects() -> None:
     with pytest.raises(MisuseError, match="number versions from 1"):
         version_of(1, 1704067200000000000)
+
+
+def test_a_requested_version_of_an_added_machine_activates_that_machine() -> None:
+    own = version_of(3, 2) + added_as("Ledger", 2)
+    other = version_of(3, 2) + added_as("Shop", 2)
+    version = requested(2, own)
+    assert parts_of(version) == (1, 2), "it activates no newer objects"
+    assert knows(own, version)
+    assert not knows(other, version)
+    assert requested(MAX_ADDED, own) == MAX_ADDED
+    assert requested(2, version_of(3, 2)) == 2
+
+
+def test_the_version_of_an_added_machine_leaves_room_for_its_name() -> None:
+    assert added_as("Ledger", MAX_ADDED - 1) == added_as("Ledger", 1)
+    with pytest.raises(MisuseError, match=f"version {MAX_ADDED} is too high to be added"):
+        added_as("Ledger", MAX_ADDED)
 
 
 def test_old_and_new_code_agree_until_the_version_is_activated() -> None:
