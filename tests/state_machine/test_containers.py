@@ -21,6 +21,7 @@ class Shelves(TypedStateMachine):
     numbers_by_key: dict[str, int]
     items_by_key: dict[str, Item]
     buffers_by_key: dict[str, bytearray]
+    rows_by_key: dict[str, list[int]]
 
 
 MAKERS = {"numbers": int, "items": Item, "buffers": bytearray}
@@ -37,6 +38,7 @@ LIST_CHANGES = [
     lambda it, new: operator.setitem(it, slice(None, None, 2), [new, deepcopy(new)]),
     lambda it, new: operator.setitem(it, slice(None, None, -2), [new, deepcopy(new)]),
     lambda it, new: [it.append(new), it.reverse()],
+    lambda it, new: [it.insert(0, new), it.reverse()],
     lambda it, new: [it.append(new), it.pop(0), it.pop(0)],
     lambda it, _: operator.delitem(it, 1),
     lambda it, _: operator.delitem(it, slice(1, 3)),
@@ -155,6 +157,13 @@ def test_a_change_of_a_dict_value_is_tracked_however_the_value_was_read(name):
     make = MAKERS[name]
     for read in DICT_READS:
         check_read(f"{name}_by_key", {"a": make(1), "b": make(2)}, read)
+
+
+def test_a_list_that_update_has_stored_is_tracked_by_later_commands():
+    machine = Shelves()
+    machine.run_kept(lambda: machine.rows_by_key.update(a=[1]))
+    machine.run_undone(lambda: machine.rows_by_key["a"].append(2))
+    assert machine.rows_by_key == {"a": [1]}
 
 
 def test_a_missing_item_raises_the_error_of_a_plain_container():

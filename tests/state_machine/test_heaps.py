@@ -159,4 +159,19 @@ def test_a_small_heap_is_normalized_in_full():
 
     machine = Times()
     machine.fill()
+    assert machine.times == [*range(heaps.SMALL_HEAP)]
     assert {type(time) for time in machine.times} == {float}
+
+
+def test_a_normalized_item_is_tracked_like_any_other():
+    class Rows(TypedStateMachine):
+        rows: list[list[float]]
+
+        @command
+        def add(self) -> None:
+            push(self.rows, [1])
+
+    machine = Rows()
+    machine.add()
+    machine.run_undone(lambda: machine.rows[0].append(2.0))
+    assert repr(machine.rows) == "[[1.0]]"
