@@ -13,6 +13,7 @@ from paxos.log.entries import Commands, NoOp
 from paxos.log.events import Installed
 from paxos.state_machine.replica import Replica
 from paxos.state_machine.snapshots import SnapshotError, encode_description
+from paxos.store.archive import TIMEOUT
 from paxos.store.jobs import (
     AddChunk,
     BeginSnapshot,
@@ -301,6 +302,16 @@ def test_a_trimmed_log_is_sent_as_a_snapshot_in_pieces(fetching):
     fetching.hear("C", Want(2, 0))  # it has no such snapshot
     piece = Piece(3, 2, DATA[2 : 2 + PIECE_BYTES])
     assert fetching.take_parts() == [("C", OFFER), ("C", piece)]
+
+
+def test_a_peer_that_keeps_requesting_pieces_keeps_its_snapshot(fetching):
+    fetching.hear("A", WHOLE)
+    fetching.catch_up.read_for("C", 0, fetching.now)
+    for offset in range(3):
+        fetching.now += 0.75 * TIMEOUT
+        fetching.hear("C", Want(3, offset))
+        fetching.archive.trim(fetching.now)
+    assert [type(part) for _, part in fetching.take_parts()] == [Offer, Piece, Piece, Piece]
 
 
 def test_each_backup_keeps_reading_the_snapshot_that_it_began_with(fetching):

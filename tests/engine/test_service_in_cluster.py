@@ -9,6 +9,7 @@ from engine.cluster import COUNT, TIMING, Cluster, add
 from engine.test_log_service import Ledger
 from paxos import Envelope, FaultError, Heartbeat, Tick
 from paxos.engine.events import (
+    Called,
     PeerConnected,
     PeerLost,
     ProbeAcknowledged,
@@ -35,7 +36,7 @@ from paxos.engine.rpc import (
     Submit,
     Unclear,
 )
-from paxos.log.messages import TakeOver
+from paxos.log.messages import AcceptedIn, TakeOver
 from paxos.messages import NO_PROPOSAL, HeartbeatAnswer
 from paxos.state_machine.sessions import REQUEST_OVERHEAD, ActivateVersion, encode_request
 
@@ -130,6 +131,15 @@ def test_a_leader_with_too_many_pending_requests_is_overloaded(waiting):
     assert cluster.call("A", waiting) is None
     another = add(1) if isinstance(waiting, Submit) else COUNT
     assert cluster.call("A", another) == Overloaded(2)
+
+
+def test_a_late_vote_does_not_hide_a_pending_reply():
+    cluster = Cluster("AB").elect()
+    cluster.call("A", add())
+    vote = next(envelope for envelope in cluster.sent if isinstance(envelope.message, AcceptedIn))
+    cluster["A"].receive(Called("a client", AskLogStatus(7)), cluster.now)
+    cluster["A"].receive(vote, cluster.now)
+    assert [reply.number for _, reply in cluster["A"].ready().replies] == [7]
 
 
 def test_a_node_that_gives_up_answers_every_waiting_client():

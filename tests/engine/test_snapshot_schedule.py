@@ -89,3 +89,8 @@ def test_a_member_waits_one_turn_for_each_member_before_it_unless_it_is_paused(
     taking = SnapshotTaking(requests, Tasks(out), SimpleNamespace(snapshot=last, log_bytes=0), 10)
     taking.begin(node_id, now=5.0)
     assert taking.resume_at == (5.0 + turns * 3 * snapshot_taking.TURN if turns else NEVER)
+
+
+def test_after_a_restart_the_next_snapshot_follows_the_stored_one():
+    store = SimpleNamespace(snapshot=SimpleNamespace(chosen_below=450, size=1))
+    assert SnapshotTaking(None, None, store, 200).due_at == 600
