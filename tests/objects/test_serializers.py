@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, time, timedelta, timezone
 from decimal import Decimal
 from enum import Enum
+from math import nan
 from typing import Annotated, Any, Literal, NamedTuple, Optional
 from uuid import UUID
 
@@ -144,6 +145,38 @@ def test_a_value_that_contains_itself_is_refused() -> None:
         Coder(list[Any]).encode(loop)
 
 
+class Seat(NamedTuple):
+    row: int
+    is_free: bool = True
+
+
+NOON = datetime(2026, 1, 1, 12, tzinfo=UTC)
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value", "converted"),
+    [
+        (Seat, (1,), Seat(1)),
+        (set[tuple[int]], [[2], [1], [2]], {(1,), (2,)}),
+        (set[UUID], {str(UUID(int=7))}, {UUID(int=7)}),
+        (datetime, NOON.isoformat(), NOON),
+    ],
+)
+def test_a_conversion_that_loses_nothing_is_accepted(
+    annotation: Any, value: Any, converted: Any
+) -> None:
+    coder = Coder(annotation)
+    assert coder.decode(coder.encode(value)) == converted
+
+
+@dataclass
+class Midnight:
+    at: datetime
+
+    def __post_init__(self) -> None:
+        self.at = self.at.replace(hour=0)
+
+
 @dataclass
 class Rounded:
     x: float
@@ -159,9 +192,11 @@ class Rounded:
         (dict[str, Rounded], {"a": {"x": 1.0}, "b": {"x": 1.5}}),
         (dict[UUID, Rounded], {str(UUID(int=7)): {"x": 1.5}}),
         (set[float], [(1 << 53) + 1]),
+        (Midnight, {"at": NOON}),
+        (tuple[Decimal, float], (Decimal("sNaN"), (1 << 53) + 1)),
     ],
 )
-def test_a_conversion_that_changes_one_item_is_refused(annotation: Any, value: Any) -> None:
+def test_a_conversion_that_changes_any_part_is_refused(annotation: Any, value: Any) -> None:
     with pytest.raises(MisuseError, match="would be read back as"):
         Coder(annotation).encode(value)
 
@@ -187,6 +222,10 @@ def test_a_key_declared_as_any_must_keep_its_type(annotation: Any, wrap: Any, ke
         coder.encode(wrap(key), is_key=True)
 
 
+def test_a_key_that_keeps_its_type_need_not_equal_itself() -> None:
+    assert Coder(Any).encode(nan, is_key=True) == msgpack.encode(nan)
+
+
 EAST = timezone(timedelta(hours=1))
 
 
@@ -202,6 +241,7 @@ EAST = timezone(timedelta(hours=1))
             [[number] for number in range(6)],
         ),
         (time, time(13, 30, tzinfo=EAST), "12:30:00Z"),
+        (Decimal, Decimal("1." + "0" * 40 + "10"), "1." + "0" * 40 + "1"),
         (Decimal, Decimal("-Infinity"), "-Infinity"),
         (int | float, 1.5, 1.5),
         (int | float, -(2.0**63), -(2**63)),
@@ -209,6 +249,7 @@ EAST = timezone(timedelta(hours=1))
         (int | float, 2.0**64 - 2048, 2**64 - 2048),
         (Any, 2.0**64, 2.0**64),
         (tuple[float, Decimal], (2.0**64, Decimal("2.50")), [2.0**64, "2.5"]),
+        (tuple[float, Decimal], (-(2.0**64), Decimal("2.50")), [-(2.0**64), "2.5"]),
         (tuple[Decimal, Decimal], (Decimal("Inf"), Decimal("2.50")), ["Infinity", "2.5"]),
     ],
 )

@@ -1,7 +1,7 @@
 """Unknown fields through several reads and writes of one transaction, without a cluster."""
 
 from itertools import count
-from typing import Any
+from typing import Any, NamedTuple
 
 import pytest
 from msgspec import UNSET, UnsetType, defstruct, field
@@ -125,6 +125,29 @@ def test_a_set_within_an_item_is_compared_in_any_order():
     assert Coder(list[new]).decode(written) == [new(frozenset({1, 2}), "a")]
 
 
+def test_a_record_in_a_tuple_keeps_its_fields():
+    found = rewritten(lambda it: tuple[str, it], ("a", A), lambda _: ("b", Old(5)))
+    assert found == ("b", New(5, "a"))
+
+
+def test_a_record_that_moves_within_a_named_tuple_keeps_its_fields():
+    def declare(cls):
+        class Pair(NamedTuple):
+            first: cls
+            second: cls
+
+        return Pair
+
+    assert rewritten(declare, (A, B), lambda it: type(it)(it.second, it.first)) == (B, A)
+
+
+@pytest.mark.parametrize("record", ["tagged", "tagged array_like"])
+def test_a_tag_is_no_unknown_field(record):
+    old, new = classes = RECORDS[record]
+    with pytest.raises(MisuseError, match=r"does not know \((note|index 2)\)"):
+        rewritten(lambda it: list[it], [new(1, "a")], lambda _: [old(2)], classes)
+
+
 def test_a_default_that_was_omitted_stays_omitted():
     old, new = (Coder(cls) for cls in structs(omit_defaults=True))
     unknown, data = UnknownFields(), new.encode({"cents": 1, "note": "a"})
@@ -163,6 +186,13 @@ def test_only_a_generated_default_matches_any_value(expected, matches):
     coder = Coder(list[Order | Refund])
     found = Coder(Any).encode([{"type": "Order"}, {"type": "Order", "cents": 2, "id": 8}])
     assert differs_only_in_defaults(coder, found, coder.encode(expected)) is matches
+
+
+def test_a_stored_value_next_to_a_generated_default_has_to_be_equal():
+    coder = Coder(tuple[Order, Any])
+    found = Coder(Any).encode([{"type": "Order"}, "tea"])
+    assert differs_only_in_defaults(coder, found, coder.encode((Order(0, 7), "tea")))
+    assert not differs_only_in_defaults(coder, found, coder.encode((Order(0, 7), "milk")))
 
 
 def test_empty_collections_are_no_generated_defaults():
