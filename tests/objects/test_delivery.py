@@ -105,6 +105,7 @@ def test_polling_an_empty_queue_only_reads(node: LocalCluster, options: dict[str
         assert [queue.pop(), queue.pop()] == ["a", None]
         commands = record_commands(worker)
         assert queue.pop() is None
+        assert worker.queue[str]("jobs", **options).pop() is None
         with pytest.raises(TimeoutError, match="the queue 'jobs' is empty"):
             take(queue, timeout=0)
         assert commands == []
@@ -170,6 +171,16 @@ def test_a_receiver_that_loses_the_only_item_soon_watches_all_queues_again(
     job.ack()
 
 
+def test_a_receiver_that_loses_the_only_item_keeps_its_timeout(node: LocalCluster) -> None:
+    queues = [node.queue[str](name) for name in ("emptied", "empty")]
+    queues[0].put("a")
+    after_read(node, Objects.ready_queues, lambda other: other.queue[str]("emptied").pop())
+    start = node.now
+    with pytest.raises(TimeoutError, match="in the queues 'emptied', 'empty'"):
+        node.receive(queues, timeout=0.1)
+    assert node.now - start == pytest.approx(0.1, abs=0.05)
+
+
 def test_a_client_remembers_only_the_queues_that_it_served_last(
     node: LocalCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -203,3 +214,9 @@ def test_the_options_decide_where_a_failed_item_goes(
     job.fail()
     assert queue.stats() == expected
     assert node.queue[str]("dead").copy() == dead
+
+
+def test_a_missing_async_with_is_reported_with_the_targets_to_write(node: LocalCluster) -> None:
+    block = node._inner.queue[str]("jobs").take_with_attempt()
+    with pytest.raises(AttributeError, match=r"take_with_attempt\(...\) as \(item, attempt\):"):
+        block.ack()
