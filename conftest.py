@@ -1,11 +1,12 @@
 """Run the examples in README.md and docs/ as tests.
 
-Those on one page build on each other, except behind a comment `clear-namespace`: who copies such an
-example copies all of it.
+The examples on one page build on each other. One that follows a `clear-namespace` comment must run
+on its own, so that a reader can copy it.
 """
 
+import gc
 import signal
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from inspect import unwrap
 
 import pytest
@@ -21,6 +22,18 @@ pytest_collect_file = Sybil(
     parsers=[ClearNamespaceParser(), PythonCodeBlockParser(), SkipParser()],
     patterns=["README.md", "docs/*.md"],
 ).pytest()
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    """Keep the garbage collector from scanning thousands of collected tests again and again."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.collect()
+        gc.freeze()
+        gc.enable()
 
 
 @pytest.fixture(autouse=True)

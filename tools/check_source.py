@@ -48,11 +48,16 @@ REASON = re.compile(r"\w+\W+\w+")  # two words at least
 
 def long_functions(source: str) -> Iterator[tuple[int, str]]:
     """Yield line and complaint for each function that is too long."""
-    for node in ast.walk(ast.parse(source)):
-        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
+    pending: list[ast.AST] = [ast.parse(source)]
+    while pending:
+        node = pending.pop()
+        if isinstance(node, ast.stmt):
             length = (node.end_lineno or node.lineno) - node.lineno + 1
-            if length > MAX_FUNCTION_LINES:
+            if length <= MAX_FUNCTION_LINES:
+                continue  # it cannot contain a longer function
+            if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
                 yield node.lineno, f"{node.name} has {length} lines, more than {MAX_FUNCTION_LINES}"
+        pending += ast.iter_child_nodes(node)
 
 
 def long_module(source: str) -> Iterator[tuple[int, str]]:
