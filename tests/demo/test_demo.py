@@ -21,7 +21,7 @@ def run_demo(*arguments: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, capture_output=True, text=True, check=False)
 
 
-@pytest.fixture(scope="module", params=first_quick(["3", "5"]))
+@pytest.fixture(scope="module", params=["3", "5"])
 def told(request: pytest.FixtureRequest) -> dict[str, Any]:
     """The demo's output, and the CPU time in seconds that it and its nodes used."""
     before = processor_seconds()
@@ -51,6 +51,7 @@ def test_all_processes_agree_although_two_were_killed(told: dict[str, Any]) -> N
     assert told["value"] in ("tea", "coffee")
 
 
+@pytest.mark.long
 def test_a_node_and_the_leader_are_killed_and_come_back(told: dict[str, Any]) -> None:
     said = [entry["what"] for entry in told["timeline"] if entry["who"] == "demo"]
     kills = [what for what in said if what.startswith("has killed")]
@@ -59,6 +60,7 @@ def test_a_node_and_the_leader_are_killed_and_come_back(told: dict[str, Any]) ->
     assert sum("; its disk" in what for what in said) == 2
 
 
+@pytest.mark.long
 def test_the_demo_takes_less_than_fifteen_seconds_of_cpu_time(told: dict[str, Any]) -> None:
     """Wall-clock time would depend on the load of the host."""
     assert told["processor_seconds"] < 15

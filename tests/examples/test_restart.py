@@ -10,7 +10,8 @@ import pytest
 from examples.nodes import example
 from paxos import durable
 from paxos.codec import decode_state
-from variants import first_quick
+
+pytestmark = pytest.mark.long
 
 PROPOSED = ("tea", "coffee", "milk")
 
@@ -27,7 +28,7 @@ class Life:
     promised_later: list[str]
 
 
-@pytest.fixture(scope="module", params=first_quick(["udp.py", "http_json.py", "threads.py"]))
+@pytest.fixture(scope="module", params=["udp.py", "http_json.py", "threads.py"])
 def life(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Life:
     with example(request.param, tmp_path_factory.mktemp("nodes"), nodes=3) as cluster:
         nodes = [cluster.start(*each) for each in zip(cluster.names, PROPOSED, strict=True)]
@@ -51,13 +52,11 @@ def promised_on_disk(folder: Path) -> str:
     return str(decode_state(state).promised)
 
 
-@pytest.mark.long
 def test_three_processes_agree_on_a_proposed_value(life: Life) -> None:
     (value,) = set(life.chosen)
     assert value.strip('"') in PROPOSED
 
 
-@pytest.mark.long
 def test_killed_nodes_keep_their_promises(life: Life) -> None:
     assert life.promised_later == life.promised
     assert set(life.promised) != {"none"}  # one may have learned the decision from the others

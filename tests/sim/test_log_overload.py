@@ -139,6 +139,7 @@ def test_seed_7044_passes_at_full_load() -> None:
     assert simulate(7044, LogSimOptions()).broken is None
 
 
+@pytest.mark.long
 def test_a_node_with_an_extended_election_timeout_gets_longer_to_reply() -> None:
     """In this run, a removed node holds a read until its election timeout of 3 s expires."""
     assert simulate(30977, LogSimOptions()).broken is None

@@ -66,12 +66,11 @@ async def history(fault):
     return events
 
 
-SLOWER = [cut_leader, crash_leader, stop_leader, crash_all, stop_all]
+FAULTS = [cut_clients, cut_leader, crash_leader, stop_leader, crash_all, stop_all]
 
 
-@pytest.mark.parametrize(
-    "fault", [cut_clients, *(pytest.param(fault, marks=pytest.mark.long) for fault in SLOWER)]
-)
+@pytest.mark.long
+@pytest.mark.parametrize("fault", FAULTS)
 def test_a_seed_repeats_a_run_with_a_fault(fault):
     first = run_in_virtual_time(history(fault))
     for _ in range(2):

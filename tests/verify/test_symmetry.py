@@ -54,6 +54,7 @@ def test_names_that_are_also_values_are_left_alone(value: str) -> None:
     assert alike(Bounds(ClusterModel(("A", "C", "1")), (("A", value),), 2)) == ()
 
 
+@pytest.mark.long
 def test_symmetry_is_used_for_more_than_two_nodes() -> None:
     assert explore(separate_roles(3, 1, 2)).renamings == 6
     assert explore(separate_roles(2, 1, 2)).renamings == 1
