@@ -1,75 +1,110 @@
-"""Real clients that call the real `Objects` without a node, so that single commands can fail.
+"""Real clients that call the real state machine without a node, so that single requests can fail.
 
-Time is virtual, and the log's clock stands still, so the log never expires a lease.
+Time is virtual, and the log's clock stands still, so the log never expires a lease. No version is
+activated unless a client asks for it.
 """
 
 from __future__ import annotations
 
 import asyncio
+import functools
+import inspect
 from collections import defaultdict, deque
 from collections.abc import Awaitable, Callable, Coroutine
-from contextlib import AbstractAsyncContextManager, aclosing
-from functools import partial
+from contextlib import AbstractAsyncContextManager, aclosing, suppress
 from random import Random
-from typing import Any
+from typing import Any, NamedTuple
 
-import pytest
 from msgspec.msgpack import decode
 
+from objects.local import in_virtual_time
 from paxos import Quorums
-from paxos.objects import ObjectCluster, UnknownOutcomeError
-from paxos.objects.combined import MARK
+from paxos.engine.identity import NodeInfo
+from paxos.engine.operations import Priority
+from paxos.objects import ObjectCluster, UnknownOutcomeError, with_objects
+from paxos.objects.combined import MARK, EmptyMachine
 from paxos.objects.machine import Objects
 from paxos.runtime import Address, Cluster
+from paxos.runtime.log_client import DEFAULT_TIMEOUT
+from paxos.state_machine._typed.versions import version_of
 from paxos.state_machine.application import Call
-from paxos.testing import run_in_virtual_time
 from runtime.event_loop import other_tasks
+from runtime.log_loopback import Ledger
 
-SETTINGS = Cluster("shop", {"A": Address("127.0.0.1", 1)}, Quorums.majority("A"), is_log=True)
+SETTINGS = Cluster(
+    "shop", {"A": Address("127.0.0.1", 1)}, Quorums.majority("A"), is_log=True, value_bytes=1000
+)
 """Only its limits are used."""
 
 LATENCY = 0.001
-TOO_LONG = 60
+TIMEOUT = 5.0
+"""The timeout of a client's calls. It is not the default, so tests can tell the two apart."""
+
+POLL_HOLD = 20
+"""The seconds after which a long poll expires."""
+
+TOO_LONG = 120
 """The virtual seconds after which a test fails."""
 
-Send = Callable[[], Awaitable[bytes]]
-Fault = Callable[[Send, float], Awaitable[bytes]]
-"""Replaces the sending of a command. It also gets the command's timeout."""
+ALWAYS = 1000
+
+Send = Callable[[], Awaitable[Any]]
+Fault = Callable[[Send, float], Awaitable[Any]]
+"""Replaces the sending of a request. It also gets the request's timeout."""
+
+
+class Request(NamedTuple):
+    name: str
+    """The name of a command or query, or "activate" or "node_info"."""
+
+    timeout: float
+    stale: bool = False
+    priority: Priority = Priority.NORMAL
 
 
 class DirectLog:
-    """The state that all clients share."""
+    """The state that all clients share: a `Ledger` with objects."""
 
     def __init__(self) -> None:
-        self.objects = Objects()
-        self.objects.active_version = Objects.version
+        self.machine = with_objects(Ledger)()
+        self.objects = self.machine.objects
         self.changed = asyncio.Event()
+        self.start_at(Objects.version)
 
-    async def apply(self, command: bytes) -> bytes:
-        await asyncio.sleep(LATENCY)
+    def start_at(self, version: int) -> None:
+        """Set the active version of the objects, as in a log that an earlier release created."""
+        self.machine.active_version = version_of(version, 1)
+
+    def apply(self, command: bytes) -> bytes:
         self.changed.set()
         self.changed = asyncio.Event()
-        return self.objects.apply(command)
+        return self.machine.apply(command)
+
+    def activate(self, version: int) -> None:
+        self.machine.active_version = max(self.machine.active_version, version)
 
 
 class DirectClient:
-    """Stands in for a `LogClient`. Commands are named as in `Objects`."""
+    """Stands in for a `LogClient`. It records each request, and injects faults by request name."""
 
     def __init__(self, log: DirectLog, name: str) -> None:
         self.log = log
         self.rng = Random(name)
-        self.sent: list[str] = []
-        self.activations: list[tuple[int, float]] = []
-        """Each version that was requested, with the timeout."""
-
+        self.requests: list[Request] = []
         self._planned = defaultdict[str, deque[Fault]](deque)
+
+    @property
+    def sent(self) -> list[str]:
+        """The name of each request."""
+        return [request.name for request in self.requests]
 
     # Faults.
 
-    def fail(self, name: str, error: Exception, *, times: int = 1000) -> None:
-        """Raise this error instead of sending the command."""
+    def fail(self, name: str, error: Exception, *, times: int = ALWAYS, after: float = 0) -> None:
+        """Raise this error after some seconds, instead of sending the request."""
 
-        async def fail(_send: Send, _timeout: float) -> bytes:
+        async def fail(_send: Send, _timeout: float) -> None:
+            await asyncio.sleep(after)
             raise error
 
         self._planned[name] += [fail] * times
@@ -77,7 +112,7 @@ class DirectClient:
     def lose_reply(self, name: str) -> None:
         """Apply the command once, but report that its outcome is unknown."""
 
-        async def lose_reply(send: Send, _timeout: float) -> bytes:
+        async def lose_reply(send: Send, _timeout: float) -> None:
             await send()
             raise UnknownOutcomeError("no reply")
 
@@ -86,55 +121,83 @@ class DirectClient:
     def time_out(self, name: str) -> None:
         """Leave the command unanswered until its timeout."""
 
-        async def time_out(_send: Send, timeout: float) -> bytes:
+        async def time_out(_send: Send, timeout: float) -> None:
             await asyncio.sleep(timeout)
             raise UnknownOutcomeError("no reply")
 
-        self._planned[name] += [time_out] * 1000
+        self._planned[name] += [time_out] * ALWAYS
 
     def delay(self, name: str, seconds: float) -> None:
-        """Send the command late, whatever its timeout."""
+        """Send the request late, whatever its timeout."""
 
-        async def delay(send: Send, _timeout: float) -> bytes:
+        async def delay(send: Send, _timeout: float) -> Any:
             await asyncio.sleep(seconds)
             return await send()
 
-        self._planned[name] += [delay] * 1000
+        self._planned[name] += [delay] * ALWAYS
 
     def heal(self) -> None:
-        """Let all further commands pass."""
+        """Let all further requests pass."""
         self._planned.clear()
+
+    async def _request(self, request: Request, answer: Callable[[], Any]) -> Any:
+        async def send() -> Any:
+            await asyncio.sleep(LATENCY)
+            return answer()
+
+        assert request.timeout >= 0
+        self.requests.append(request)
+        if not self._planned[request.name]:
+            return await send()
+        fault = self._planned[request.name].popleft()
+        return await fault(send, request.timeout)
 
     # The methods of `LogClient`.
 
     def check_loop(self) -> None:
         """Accept any event loop."""
 
-    async def submit(self, command: bytes, timeout: float, _priority: object = None) -> bytes:
-        assert timeout >= 0
-        payload = command.removeprefix(MARK)
-        name = decode(payload)[0]
-        self.sent.append(name)
-        send = partial(self.log.apply, payload)
-        if not self._planned[name]:
-            return await send()
-        fault = self._planned[name].popleft()
-        return await fault(send, timeout)
+    async def submit(
+        self, command: bytes, timeout: float, priority: Priority = Priority.NORMAL
+    ) -> bytes:
+        request = Request(name_in(command), timeout, priority=priority)
+        return await self._request(request, lambda: self.log.apply(command))
 
-    async def call(self, call: Call[Any], *, timeout: float = 10) -> Any:
+    async def query(
+        self, query: bytes, *, stale: bool = False, timeout: float = DEFAULT_TIMEOUT
+    ) -> bytes:
+        request = Request(name_in(query), timeout, stale)
+        return await self._request(request, lambda: self.log.machine.query(query))
+
+    async def call(self, call: Call[Any], *, timeout: float = DEFAULT_TIMEOUT) -> Any:
         return call.decode(await self.submit(call.payload, timeout))
 
-    async def query(self, query: bytes, **_: object) -> bytes:
-        await asyncio.sleep(LATENCY)
-        return self.log.objects.query(query.removeprefix(MARK))
+    async def ask(self, call: Call[Any], **options: Any) -> Any:
+        return call.decode(await self.query(call.payload, **options))
 
-    async def ask_when_changed(self, query: bytes, known: bytes | None, **_: object) -> bytes:
-        while (result := await self.query(query)) == known:
-            await self.log.changed.wait()
-        return result
+    async def ask_when_changed(
+        self, query: bytes, known: bytes | None, **options: Any
+    ) -> bytes | None:
+        result = await self.query(query, **options)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(POLL_HOLD):
+                while result == known:
+                    await self.log.changed.wait()
+                    await asyncio.sleep(LATENCY)
+                    result = self.log.machine.query(query)
+        return None if result == known else result
 
-    async def activate_version(self, version: int, *, timeout: float = 10) -> None:
-        self.activations.append((version, timeout))
+    async def node_info(self, *, timeout: float = DEFAULT_TIMEOUT) -> NodeInfo:
+        """Describe a log that was created with objects alone."""
+        info = NodeInfo(machine=EmptyMachine.machine_name)
+        return await self._request(Request("node_info", timeout), lambda: info)
+
+    async def activate_version(self, version: int, *, timeout: float = DEFAULT_TIMEOUT) -> None:
+        await self._request(Request("activate", timeout), lambda: self.log.activate(version))
+
+
+def name_in(payload: bytes) -> str:
+    return decode(payload.removeprefix(MARK))[0]
 
 
 class DirectCluster(ObjectCluster):
@@ -143,7 +206,8 @@ class DirectCluster(ObjectCluster):
     client: Any
 
     def __init__(self, log: DirectLog, name: str, session_ttl: float = 10) -> None:
-        super().__init__(SETTINGS, DirectClient(log, name), session_ttl=session_ttl)
+        super().__init__(SETTINGS, DirectClient(log, name), None, TIMEOUT, session_ttl)
+        self.log = log
 
     @property
     def now(self) -> float:
@@ -153,31 +217,28 @@ class DirectCluster(ObjectCluster):
         self, name: str, *, session_ttl: float = 10
     ) -> AbstractAsyncContextManager[DirectCluster]:
         """Return a context manager for another client."""
-        return aclosing(DirectCluster(self.client.log, name, session_ttl))
+        return aclosing(DirectCluster(self.log, name, session_ttl))
 
     async def aclose(self) -> None:
         await self.close()
 
 
-def without_nodes(test: Callable[[DirectCluster], Coroutine[Any, Any, None]]) -> Callable[[], None]:
-    """Give a test a `DirectCluster`, and check that no callback fails and no task remains."""
+def without_nodes(test: Callable[..., Coroutine[Any, Any, None]]) -> Callable[..., None]:
+    """Give a test a `DirectCluster`, and check that no callback fails and no task remains.
 
-    async def main() -> None:
+    The cluster is the first argument. The others are fixtures and parameters.
+    """
+
+    @in_virtual_time
+    @functools.wraps(test)
+    async def run(**arguments: Any) -> None:
         errors: list[object] = []
         asyncio.get_running_loop().set_exception_handler(lambda _, error: errors.append(error))
         async with asyncio.timeout(TOO_LONG), aclosing(DirectCluster(DirectLog(), "test")) as local:
-            await test(local)
+            await test(local, **arguments)
         assert other_tasks() == set()
         assert errors == []
 
-    def run() -> None:
-        run_in_virtual_time(main())
-
-    run.__name__ = test.__name__
-    run.__doc__ = test.__doc__
+    _, *parameters = inspect.signature(test).parameters.values()
+    run.__signature__ = inspect.Signature(parameters)
     return run
-
-
-def logged(caplog: pytest.LogCaptureFixture) -> list[str]:
-    """Return the messages that the objects have logged."""
-    return [record.getMessage() for record in caplog.records if record.name == "paxos.objects"]

@@ -1,15 +1,30 @@
-"""Tests of objects on real nodes in virtual time."""
+"""Run tests of objects in virtual time, with or without real nodes."""
 
 from __future__ import annotations
 
 import asyncio
+import functools
 from collections.abc import AsyncGenerator, Callable, Coroutine
 from contextlib import AsyncExitStack, asynccontextmanager
-from typing import Any
+from typing import Any, ParamSpec
+
+import pytest
 
 from paxos.objects import ObjectCluster
 from paxos.testing import AsyncLocalCluster, run_in_virtual_time
 from runtime.event_loop import UNTIL_TIMEOUT, other_tasks, timed_out
+
+P = ParamSpec("P")
+
+
+def in_virtual_time(test: Callable[P, Coroutine[Any, Any, None]]) -> Callable[P, None]:
+    """Run an async test on a virtual event loop."""
+
+    @functools.wraps(test)
+    def run(*args: P.args, **kwargs: P.kwargs) -> None:
+        run_in_virtual_time(test(*args, **kwargs))
+
+    return run
 
 
 def on_local_nodes(
@@ -44,3 +59,8 @@ async def until(fact: Callable[[], object], timeout: float = UNTIL_TIMEOUT) -> N
         if now() > deadline:
             raise timed_out(fact, timeout)
         await asyncio.sleep(0.01)
+
+
+def logged(caplog: pytest.LogCaptureFixture) -> list[str]:
+    """Return the messages that the objects have logged, without those of nodes and asyncio."""
+    return [record.getMessage() for record in caplog.records if record.name == "paxos.objects"]

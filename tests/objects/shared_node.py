@@ -1,4 +1,4 @@
-"""One node in virtual time for all tests of a module, because its start takes longer than most."""
+"""One node in virtual time per test module, because starting it takes longer than most tests."""
 
 from __future__ import annotations
 
@@ -83,7 +83,7 @@ def record_commands(cluster: ObjectCluster) -> list[bytes]:
 
 
 def largest_size(write: Callable[[int], object]) -> int:
-    """Return the largest size that `write` accepts, after it has written that."""
+    """Find the largest size that `write` accepts, write that much, and return the size."""
     for size in range(VALUE_BYTES, 0, -1):
         try:
             write(size)

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from objects.local import logged
 from objects.shared_node import first_change, largest_size
 from paxos.blocking import (
     CommandError,
@@ -80,7 +81,7 @@ def test_an_ephemeral_write_takes_no_lock_and_no_ttl(
     node: LocalCluster, released_lock: HeldLock, write: str
 ) -> None:
     for option, value in {"holding": released_lock, "ttl": 5, "keep_ttl": True}.items():
-        with pytest.raises(MisuseError, match=f"`ephemeral` or `{option}`"):
+        with pytest.raises(MisuseError, match=f"pass `ephemeral` or `{option}`, but not both"):
             WRITES[write](node)(ephemeral=True, **{option: value})
 
 
@@ -207,7 +208,7 @@ def test_a_watch_logs_why_it_retries(node: LocalCluster, caplog: pytest.LogCaptu
         with pytest.raises(TimeoutError):
             first_change(stock(watcher), timeout=0.15)
     expected = f"<dict[str, int] 'stock'>: watch failed, retrying: {unreachable.value}"
-    assert caplog.messages == [expected]
+    assert logged(caplog) == [expected]
 
 
 def test_a_watch_reports_the_deletion_of_a_counter_as_zero(node: LocalCluster) -> None:

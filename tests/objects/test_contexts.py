@@ -12,9 +12,9 @@ from typing import Any
 
 import pytest
 
+from objects.local import in_virtual_time
 from paxos import MisuseError
 from paxos.objects.contexts import OpenBlocks, ReusableContext, block, timed
-from paxos.testing import run_in_virtual_time
 
 
 class Resource:
@@ -36,7 +36,7 @@ class Resource:
         self.exits.append((number, None))
 
 
-def test_an_owner_leaves_its_newest_block_and_anybody_else_the_oldest() -> None:
+def test_an_owner_leaves_its_newest_block_and_any_other_task_the_oldest() -> None:
     blocks = OpenBlocks[str]()
     for owner, name in [("a", "a1"), ("b", "b1"), ("b", "b2"), ("b", "b3"), ("a", "a2")]:
         blocks.add(owner, name)
@@ -47,21 +47,20 @@ def test_an_owner_leaves_its_newest_block_and_anybody_else_the_oldest() -> None:
     assert blocks.innermost("c") == "b1"
 
 
-def test_each_task_leaves_its_own_block() -> None:
+@in_virtual_time
+async def test_each_task_leaves_its_own_block() -> None:
     resource = Resource()
 
     async def use(seconds: float) -> None:
         async with resource.context:
             await asyncio.sleep(seconds)
 
-    async def main() -> None:
-        await asyncio.gather(use(2), use(1), use(3))
-
-    run_in_virtual_time(main())
+    await asyncio.gather(use(2), use(1), use(3))
     assert resource.exits == [(2, None), (1, None), (3, None)]
 
 
-def test_the_inner_manager_gets_the_exception_and_may_suppress_it() -> None:
+@in_virtual_time
+async def test_the_inner_manager_gets_the_exception_and_may_suppress_it() -> None:
     received = []
 
     class Manager:
@@ -71,18 +70,16 @@ def test_the_inner_manager_gets_the_exception_and_may_suppress_it() -> None:
             received.append(details == (KeyError, error, error.__traceback__))
             return True
 
-    async def main() -> None:
-        async with ReusableContext(Manager, "manager"):
-            raise error
-
     error = KeyError()
-    run_in_virtual_time(main())
+    async with ReusableContext(Manager, "manager"):
+        raise error
     assert received == [True]
 
 
 @pytest.mark.parametrize("interrupt", [KeyboardInterrupt(), SystemExit()], ids=repr)
 @pytest.mark.parametrize("step", ["add", "innermost", "remove"])
-def test_an_interrupt_while_entering_or_leaving_ends_only_that_block(
+@in_virtual_time
+async def test_an_interrupt_while_entering_or_leaving_ends_only_that_block(
     step: str, interrupt: BaseException, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     resource = Resource()
@@ -99,17 +96,15 @@ def test_an_interrupt_while_entering_or_leaving_ends_only_that_block(
             async with resource.context:
                 pass
 
-    async def main() -> None:
-        async with resource.context:
-            await use()
-            await asyncio.create_task(use())
-            assert resource.exits == [(2, interrupt), (3, interrupt)]
-
-    run_in_virtual_time(main())
+    async with resource.context:
+        await use()
+        await asyncio.create_task(use())
+        assert resource.exits == [(2, interrupt), (3, interrupt)]
     assert resource.exits[2:] == [(1, None)]
 
 
-def test_the_inner_manager_gets_an_interrupt_as_it_would_from_its_block(
+@in_virtual_time
+async def test_the_inner_manager_gets_an_interrupt_as_it_would_from_its_block(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     received = []
@@ -122,27 +117,22 @@ def test_the_inner_manager_gets_an_interrupt_as_it_would_from_its_block(
         ) -> None:
             received.append((kind, traceback is error.__traceback__))
 
-    async def main() -> None:
-        with pytest.raises(SystemExit):
-            await ReusableContext(Manager, "manager").__aenter__()
-
     monkeypatch.setattr(OpenBlocks, "add", lambda *_: sys.exit())
-    run_in_virtual_time(main())
+    with pytest.raises(SystemExit):
+        await ReusableContext(Manager, "manager").__aenter__()
     assert received == [(SystemExit, True)]
 
 
-def test_a_block_function_passes_its_arguments_to_each_entry() -> None:
+@in_virtual_time
+async def test_a_block_function_passes_its_arguments_to_each_entry() -> None:
     @block
     async def open_cluster(name: str, *, node: str = "A") -> AsyncGenerator[tuple[str, str]]:
         yield name, node
 
-    async def main() -> None:
-        context = open_cluster("shop", node="B")
-        for _ in range(2):
-            async with context as opened:
-                assert opened == ("shop", "B")
-
-    run_in_virtual_time(main())
+    context = open_cluster("shop", node="B")
+    for _ in range(2):
+        async with context as opened:
+            assert opened == ("shop", "B")
     assert open_cluster.__name__ == "open_cluster"
 
 
@@ -168,42 +158,34 @@ async def after(*delays: float, closed: list[bool] | None = None) -> AsyncGenera
 
 
 @pytest.mark.parametrize("timeout", [2, timedelta(seconds=2)], ids=repr)
-def test_the_timeout_of_a_watch_applies_to_each_wait(timeout: float | timedelta) -> None:
-    async def main() -> None:
-        watch = timed(after(1.5, 1.5, 3), timeout)
-        assert await anext(watch) == 1.5
-        await asyncio.sleep(10)  # the consumer's own time does not count
-        assert await anext(watch) == 1.5
-        with pytest.raises(TimeoutError, match=r"the watch saw no change within 2\.0 seconds"):
-            await anext(watch)
-        assert asyncio.get_running_loop().time() == pytest.approx(15)
-
-    run_in_virtual_time(main())
-
-
-def test_a_watch_passes_on_a_timeout_of_its_source() -> None:
-    async def main() -> None:
-        with pytest.raises(TimeoutError, match="of the source"):
-            await anext(timed(after(), 2))
-
-    run_in_virtual_time(main())
-
-
-def test_closing_a_watch_closes_its_source() -> None:
-    async def main() -> None:
-        closed: list[bool] = []
-        source = after(1, 1, closed=closed)
-        watch = timed(source, None)
+@in_virtual_time
+async def test_the_timeout_of_a_watch_applies_to_each_wait(timeout: float | timedelta) -> None:
+    watch = timed(after(1.5, 1.5, 3), timeout)
+    assert await anext(watch) == 1.5
+    await asyncio.sleep(10)  # the consumer's own time does not count
+    assert await anext(watch) == 1.5
+    with pytest.raises(TimeoutError, match=r"the watch saw no change within 2\.0 seconds"):
         await anext(watch)
-        await watch.aclose()
-        assert closed
-
-    run_in_virtual_time(main())
+    assert asyncio.get_running_loop().time() == pytest.approx(15)
 
 
-def test_a_watch_refuses_a_negative_timeout() -> None:
-    async def main() -> None:
-        with pytest.raises(MisuseError, match="`timeout` must be a non-negative number"):
-            await anext(timed(after(1), -1))
+@in_virtual_time
+async def test_a_watch_passes_on_a_timeout_of_its_source() -> None:
+    with pytest.raises(TimeoutError, match="of the source"):
+        await anext(timed(after(), 2))
 
-    run_in_virtual_time(main())
+
+@in_virtual_time
+async def test_closing_a_watch_closes_its_source() -> None:
+    closed: list[bool] = []
+    source = after(1, 1, closed=closed)
+    watch = timed(source, None)
+    await anext(watch)
+    await watch.aclose()
+    assert closed
+
+
+@in_virtual_time
+async def test_a_watch_refuses_a_negative_timeout() -> None:
+    with pytest.raises(MisuseError, match="`timeout` must be a non-negative number"):
+        await anext(timed(after(1), -1))

@@ -5,11 +5,11 @@ from __future__ import annotations
 import pytest
 from msgspec import ValidationError, msgpack
 
+from objects.local import in_virtual_time
 from paxos import MisuseError
 from paxos.objects import DecodeError
 from paxos.objects.decoding import decode_item, decode_key, decode_value, readable, report
 from paxos.objects.serializers import Coder
-from paxos.testing import run_in_virtual_time
 
 INTEGERS = Coder(int)
 TEA = msgpack.encode("tea")
@@ -69,19 +69,17 @@ def test_an_async_handler_is_refused():
     assert caught.value.__cause__ is error
 
 
-def test_a_watch_goes_on_after_an_error_and_closes_its_source():
+@in_virtual_time
+async def test_a_watch_continues_after_an_error_and_closes_its_source():
     error, errors = DecodeError("unreadable"), []
 
     async def source():
         for change in (error, "first", "second"):
             yield change
 
-    async def main():
-        changes = source()
-        watch = readable(changes, errors.append)
-        assert await anext(watch) == "first"
-        await watch.aclose()
-        assert await anext(changes, "closed") == "closed"
-
-    run_in_virtual_time(main())
+    changes = source()
+    watch = readable(changes, errors.append)
+    assert await anext(watch) == "first"
+    await watch.aclose()
+    assert await anext(changes, "closed") == "closed"
     assert errors == [error]

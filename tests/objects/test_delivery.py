@@ -8,9 +8,10 @@ from typing import Any
 
 import pytest
 
+from objects.local import logged
 from objects.shared_node import after_read, record_commands
 from objects.test_dicts import NewJob, OldJob
-from paxos.blocking import CommandError, DecodeError, QueueStats, UnavailableError
+from paxos.blocking import CommandError, DecodeError, MisuseError, QueueStats, UnavailableError
 from paxos.objects import delivery
 from paxos.objects.machine import Objects
 from paxos.testing import LocalCluster
@@ -65,9 +66,9 @@ def test_a_worker_pauses_after_each_pass_through_undecodable_items_and_logs_each
     with pytest.raises(TimeoutError, match=message):
         get(node.queue[picky_job]("jobs"), timeout)
     assert tried_after == pytest.approx(expected, abs=0.1)
-    assert len(caplog.messages) == len(items)
-    assert f"<queue[Job] 'jobs'>: moving the item {UNDECODABLE} to the end" in caplog.messages[0]
-    assert caplog.messages[0].endswith("too new")
+    assert len(logged(caplog)) == len(items)
+    assert f"<queue[Job] 'jobs'>: moving the item {UNDECODABLE} to the end" in logged(caplog)[0]
+    assert logged(caplog)[0].endswith("too new")
     assert node.queue[NewJob]("jobs").copy() == [NewJob(by) for by in items]
 
 
@@ -79,7 +80,7 @@ def test_an_undecodable_item_uses_up_its_attempts(
         node.queue[NewJob]("jobs").put(NewJob(by))
     assert get(node.queue[OldJob]("jobs", **ONCE), timeout=0) == OldJob("mail")
     assert node.queue[NewJob]("dead").copy() == [NewJob("sms")]
-    (message,) = caplog.messages
+    (message,) = logged(caplog)
     assert message.startswith(f"<queue[Job] 'jobs'>: attempt at {UNDECODABLE} failed: cannot")
 
 
@@ -192,6 +193,31 @@ def test_a_client_remembers_only_the_queues_that_it_served_last(
         assert list(worker._inner.locks.turns) == ["a", "c"]
 
 
+# Released jobs.
+
+
+def test_the_delay_of_a_release_may_be_zero_but_not_negative(node: LocalCluster) -> None:
+    queue = node.queue[str]("jobs")
+    queue.put("a")
+    job = queue.receive()
+    with pytest.raises(MisuseError, match="`delay` must be a non-negative number"):
+        job.release(delay=-1)
+    job.release(delay=0)
+    assert queue.copy() == ["a"]
+    with pytest.raises(MisuseError, match="<ReceivedJob 'a' of 'jobs'> cannot be acknowledged"):
+        job.ack()
+
+
+def test_a_release_after_an_acknowledgment_changes_nothing(node: LocalCluster) -> None:
+    queue = node.queue[str]("jobs")
+    queue.put("a")
+    job = queue.receive()
+    job.ack()
+    job.release()
+    job.ack()
+    assert queue.stats() == QueueStats(0, 0, 0)
+
+
 # Retry options.
 
 
@@ -216,7 +242,9 @@ def test_the_options_decide_where_a_failed_item_goes(
     assert node.queue[str]("dead").copy() == dead
 
 
-def test_a_missing_async_with_is_reported_with_the_targets_to_write(node: LocalCluster) -> None:
+def test_the_error_for_a_missing_async_with_shows_the_item_and_the_attempt(
+    node: LocalCluster,
+) -> None:
     block = node._inner.queue[str]("jobs").take_with_attempt()
     with pytest.raises(AttributeError, match=r"take_with_attempt\(...\) as \(item, attempt\):"):
         block.ack()

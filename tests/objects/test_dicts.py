@@ -157,7 +157,7 @@ def test_a_removal_by_compare_and_set_takes_no_lifetime(node: LocalCluster) -> N
 
 
 def end_leases(cluster: LocalCluster) -> None:
-    """End all leases behind the backs of their clients, as a restore from a backup does."""
+    """End all leases without telling their clients, as a restore from a backup does."""
     objects = cluster.program("A")._inner.server.replica.machine.objects
     for lease in list(objects.leases):
         change(cluster, Objects.end_lease.call(lease))

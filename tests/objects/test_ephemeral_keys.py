@@ -196,7 +196,7 @@ def test_a_key_that_is_written_with_another_type_is_restored_with_that_type() ->
 
 
 @pytest.mark.parametrize(("expected", "new"), [(b"own", b"new"), (b"other", b"own")])
-def test_a_swap_that_leaves_no_doubt_about_the_value_to_restore_takes_one_call(
+def test_a_swap_takes_one_call_if_the_value_to_restore_is_unambiguous(
     expected: bytes, new: bytes
 ) -> None:
     owner = with_key()

@@ -93,7 +93,7 @@ def test_a_lock_that_is_built_from_its_name_and_token_counts_as_held() -> None:
 
 
 @without_nodes
-async def test_a_handle_is_known_by_its_name_and_token(local: DirectCluster) -> None:
+async def test_a_handle_is_hashable_and_shows_its_name_and_token(local: DirectCluster) -> None:
     held = await local.acquire("x")
     assert repr(held) == "AcquiredLock(lock='x', fencing_token=1)"
     assert {held: "mine"}[held] == "mine"
@@ -145,30 +145,6 @@ async def test_a_released_job_returns_after_its_delay(local: AsyncLocalCluster) 
 
 
 @without_nodes
-async def test_the_delay_of_a_release_may_be_zero_but_not_negative(local: DirectCluster) -> None:
-    queue = local.queue[str]("jobs")
-    await queue.put("a")
-    job = await queue.receive()
-    with pytest.raises(MisuseError, match="`delay` must be a non-negative number"):
-        await job.release(delay=-1)
-    await job.release(delay=0)
-    assert await queue.copy() == ["a"]
-    with pytest.raises(MisuseError, match="<ReceivedJob 'a' of 'jobs'> cannot be acknowledged"):
-        await job.ack()
-
-
-@without_nodes
-async def test_a_release_after_an_acknowledgment_changes_nothing(local: DirectCluster) -> None:
-    queue = local.queue[str]("jobs")
-    await queue.put("a")
-    job = await queue.receive()
-    await job.ack()
-    await job.release()
-    await job.ack()
-    assert await queue.stats() == QueueStats(0, 0, 0)
-
-
-@without_nodes
 async def test_a_lost_job_uses_up_its_attempt(local: DirectCluster) -> None:
     async with local.connect("worker", session_ttl=2) as worker:
         queue = worker.queue[str]("jobs", **RETRIED)
@@ -180,19 +156,10 @@ async def test_a_lost_job_uses_up_its_attempt(local: DirectCluster) -> None:
 
 
 @without_nodes
-async def test_a_job_that_cannot_be_decoded_uses_up_its_attempt(local: DirectCluster) -> None:
-    queue = local.queue[int]("jobs", max_attempts=1, dead_letters="failed")
-    await local.change(Objects.append.call("jobs", queue.kind, b"\xa1x"))
-    await queue.put(7)
-    assert (await queue.receive()).item == 7
-    assert await local.queue[int]("failed").size() == 1
-
-
-@without_nodes
 async def test_an_item_that_is_lost_before_it_is_read_starts_no_block(local: DirectCluster) -> None:
     queue = local.queue[int]("jobs")
     await queue.put(7)
-    objects = local.client.log.objects
+    objects = local.log.objects
     query = local.client.query
 
     async def end_lease_first(payload: bytes, **options: object) -> bytes:

@@ -31,7 +31,7 @@ def test_waiting_jobs_are_listed_in_the_order_of_their_delivery(node: LocalClust
     assert queue.jobs("in_progress") == []
 
 
-def test_a_waiting_job_is_cancelled_once_by_itself_or_by_its_id(node: LocalCluster) -> None:
+def test_cancel_takes_a_waiting_job_or_its_id_and_succeeds_once(node: LocalCluster) -> None:
     queue = node.queue[str]("jobs")
     queue.put("kept")
     queue.put("ready")

@@ -283,7 +283,7 @@ def waiting() -> tuple[LeaseClient, LockRequest, PendingCall]:
 
 
 @pytest.mark.parametrize(("grace", "length"), [(0.0, 12_000), (1.0, 12_000), (5.0, 15_000)])
-def test_a_lease_lasts_longer_in_the_log_by_a_margin_or_the_grace(
+def test_a_lease_lasts_longer_in_the_log_by_a_margin_or_the_grace_period(
     grace: float, length: int
 ) -> None:
     holder = LeaseClient(10.0, random.Random(1), grace)

@@ -7,7 +7,8 @@ import os
 
 import pytest
 
-from objects.direct import DirectCluster, logged, without_nodes
+from objects.direct import DirectCluster, Request, without_nodes
+from objects.local import logged
 from paxos.objects import (
     CommandError,
     MisuseError,
@@ -32,22 +33,24 @@ from runtime.event_loop import other_tasks
         (UnknownOutcomeError("no reply"), UnreachableError, "nothing was done"),
     ],
 )
-def test_a_key_that_gets_no_lease_in_time_is_never_set_and_reports_why(
-    cause: Exception, error: type[Exception], message: str, caplog: pytest.LogCaptureFixture
+@without_nodes
+async def test_a_key_that_gets_no_lease_in_time_is_never_set_and_reports_why(
+    local: DirectCluster,
+    cause: Exception,
+    error: type[Exception],
+    message: str,
+    caplog: pytest.LogCaptureFixture,
 ) -> None:
-    async def run(local: DirectCluster) -> None:
-        local.timeout = 0.5
-        commands = local.client
-        commands.fail("open_lease", cause)
-        started = local.now
-        with pytest.raises(error, match=message):
-            await local.dict[str, int]("alive").set("web", 1, ephemeral=True)
-        assert 0.5 <= local.now - started < 0.7
-        commands.heal()
-        await asyncio.sleep(0.3)
-        assert "put_under" not in commands.sent
-
-    without_nodes(run)()
+    local.timeout = 0.5
+    client = local.client
+    client.fail("open_lease", cause)
+    started = local.now
+    with pytest.raises(error, match=message):
+        await local.dict[str, int]("alive").set("web", 1, ephemeral=True)
+    assert 0.5 <= local.now - started < 0.7
+    client.heal()
+    await asyncio.sleep(0.3)
+    assert "put_under" not in client.sent
     assert set(logged(caplog)) == {f"open_lease failed: {cause}"}
 
 
@@ -62,11 +65,8 @@ async def test_a_refused_lease_fails_all_waiting_locks_and_keys(local: DirectClu
 
 @without_nodes
 async def test_a_timeout_names_the_node_that_blocks_an_activation(local: DirectCluster) -> None:
-    async def refuse(_version: int, **_: float) -> None:
-        raise RefusedError("C runs older code")
-
-    local.client.fail("open_lease", UnknownCommandError("no objects"))
-    local.client.activate_version = refuse
+    local.log.start_at(0)
+    local.client.fail("activate", RefusedError("C runs older code"))
     with pytest.raises(UnavailableError, match="and reachable, or C runs older code"):
         await local.acquire("x", timeout=0)
     local.timeout = 0.1
@@ -78,14 +78,14 @@ async def test_a_timeout_names_the_node_that_blocks_an_activation(local: DirectC
 async def test_a_failed_write_raises_its_error_and_is_not_repeated(
     local: DirectCluster,
 ) -> None:
-    commands = local.client
+    client = local.client
     errors = OverloadedError("too busy"), CommandError("no"), UnknownOutcomeError("no reply")
     for error in errors:
-        commands.fail("put_under", error, times=1)
+        client.fail("put_under", error, times=1)
         with pytest.raises(type(error), match=str(error)):
             await local.dict[str, int]("alive").set("web", 1, ephemeral=True)
     await asyncio.sleep(0.3)
-    assert commands.sent.count("put_under") == len(errors)
+    assert client.sent.count("put_under") == len(errors)
 
 
 @without_nodes
@@ -94,16 +94,16 @@ async def test_a_lease_is_renewed_for_as_long_as_a_key_may_depend_on_it(
 ) -> None:
     async with local.connect("web", session_ttl=2) as web:
         alive = web.dict[str, int]("alive")
-        commands = web.client
-        commands.lose_reply("put_under")
+        client = web.client
+        client.lose_reply("put_under")
         with pytest.raises(UnknownOutcomeError):
             await alive.set("web", 1, ephemeral=True)
         await asyncio.sleep(1)
-        assert "renew" in commands.sent
+        assert "renew" in client.sent
         await alive.set("web", 2)
-        commands.sent.clear()
+        client.requests.clear()
         await asyncio.sleep(1)
-        assert commands.sent == []
+        assert client.sent == []
 
 
 @without_nodes
@@ -150,70 +150,72 @@ async def test_closing_tells_each_write_whether_it_was_sent(local: DirectCluster
         (CommandError("wrong type"), ["put_again"], ["put_again failed: wrong type"]),
     ],
 )
-def test_a_failed_restore_falls_back_retries_or_gives_up(
-    error: Exception, restores: list[str], warnings: list[str], caplog: pytest.LogCaptureFixture
+@without_nodes
+async def test_a_failed_restore_falls_back_retries_or_gives_up(
+    local: DirectCluster,
+    error: Exception,
+    restores: list[str],
+    warnings: list[str],
+    caplog: pytest.LogCaptureFixture,
 ) -> None:
-    async def run(local: DirectCluster) -> None:
-        async with local.connect("web", session_ttl=2) as web:
-            await web.dict[str, int]("alive").set("web", 1, ephemeral=True)
-            commands = web.client
-            commands.sent.clear()
-            commands.delay("renew", 60)  # so the lease ends
-            commands.fail("put_again", error, times=1)
-            await asyncio.sleep(2.5)
-            assert [name for name in commands.sent if name.startswith("put")] == restores
-
-    without_nodes(run)()
+    async with local.connect("web", session_ttl=2) as web:
+        await web.dict[str, int]("alive").set("web", 1, ephemeral=True)
+        client = web.client
+        client.requests.clear()
+        client.delay("renew", 60)  # so the lease ends
+        client.fail("put_again", error, times=1)
+        await asyncio.sleep(2.5)
+        assert [name for name in client.sent if name.startswith("put")] == restores
     assert logged(caplog) == warnings
 
 
 # Locks.
 
 
-def test_a_rejected_claim_fails_only_its_own_waiter(caplog: pytest.LogCaptureFixture) -> None:
-    async def run(local: DirectCluster) -> None:
-        held = await local.acquire("x")
-        waiting = asyncio.create_task(local.acquire("x"))
-        await asyncio.sleep(0.1)
-        with pytest.raises(CommandError):
-            await local.rwlock("x").read().__aenter__()
-        await held.release()
-        assert not (await waiting).is_lost
-
-    without_nodes(run)()
+@without_nodes
+async def test_a_rejected_claim_fails_only_its_own_waiter(
+    local: DirectCluster, caplog: pytest.LogCaptureFixture
+) -> None:
+    held = await local.acquire("x")
+    waiting = asyncio.create_task(local.acquire("x"))
+    await asyncio.sleep(0.1)
+    with pytest.raises(CommandError):
+        await local.rwlock("x").read().__aenter__()
+    await held.release()
+    assert not (await waiting).is_lost
     assert logged(caplog) == []
 
 
-def test_a_waiter_keeps_waiting_through_a_fault(caplog: pytest.LogCaptureFixture) -> None:
-    async def run(local: DirectCluster) -> None:
-        local.client.fail("claim", UnreachableError("no node is up"), times=1)
-        async with local.lock("x", timeout=1) as held:
-            held.check()
-
-    without_nodes(run)()
+@without_nodes
+async def test_a_waiter_keeps_waiting_through_a_fault(
+    local: DirectCluster, caplog: pytest.LogCaptureFixture
+) -> None:
+    local.client.fail("claim", UnreachableError("no node is up"), times=1)
+    async with local.lock("x", timeout=1) as held:
+        held.check()
     assert logged(caplog) == ["claim failed: no node is up"]
 
 
 @without_nodes
 async def test_a_release_is_repeated_unless_that_cannot_help(local: DirectCluster) -> None:
-    commands = local.client
+    client = local.client
     for name, error, is_released in [
         ("overloaded", OverloadedError("too busy"), True),
         ("not active", UnknownCommandError("too new"), True),
         ("denied", RefusedError("this token may only read"), False),
     ]:
         async with local.lock(name):
-            commands.fail("release", error, times=2)
+            client.fail("release", error, times=2)
         assert (await local.contenders(name) == []) == is_released, name
 
 
 @without_nodes
 async def test_a_release_whose_reply_is_lost_reports_no_lost_lock(local: DirectCluster) -> None:
-    commands = local.client
-    commands.lose_reply("release")
+    client = local.client
+    client.lose_reply("release")
     held = await local.acquire("x")
     await held.release()
-    assert commands.sent.count("release") == 2
+    assert client.sent.count("release") == 2
     assert not held.is_lost
 
 
@@ -221,27 +223,26 @@ async def test_a_release_whose_reply_is_lost_reports_no_lost_lock(local: DirectC
 async def test_the_first_lock_activates_only_the_version_that_records_its_process(
     local: DirectCluster,
 ) -> None:
-    local.client.fail("identify", UnknownCommandError("too new"), times=1)
+    local.log.start_at(2)
     async with local.lock("x"):
-        assert local.client.activations == [(version_of(objects=3, own=1), 0.5)]
+        assert local.log.machine.active_version == version_of(objects=3, own=1)
+        assert local.client.requests.count(Request("activate", 0.5)) == 1
         (lock,) = await local.list_locks()
         assert lock.holders[0].pid == os.getpid()
 
 
 @pytest.mark.parametrize("is_active", [True, False])
-def test_a_block_starts_without_a_warning_if_its_process_cannot_be_recorded(
-    is_active: bool, caplog: pytest.LogCaptureFixture
+@without_nodes
+async def test_a_block_starts_without_a_warning_if_its_process_cannot_be_recorded(
+    local: DirectCluster, is_active: bool, caplog: pytest.LogCaptureFixture
 ) -> None:
-    async def run(local: DirectCluster) -> None:
-        commands = local.client
-        if not is_active:
-            commands.fail("identify", UnknownCommandError("too new"), times=1)
-        commands.time_out("identify")
-        started = local.now
-        async with local.lock("x"):
-            assert 0.5 <= local.now - started < 0.6
-
-    without_nodes(run)()
+    client = local.client
+    if not is_active:
+        client.fail("identify", UnknownCommandError("too new"), times=1)
+    client.time_out("identify")
+    started = local.now
+    async with local.lock("x"):
+        assert 0.5 <= local.now - started < 0.6
     assert logged(caplog) == []
 
 

@@ -68,9 +68,8 @@ async def test_a_slow_release_continues_in_the_background_after_one_second(
 async def test_an_unanswered_claim_fails_one_second_after_its_timeout(
     local: DirectCluster,
 ) -> None:
-    commands = local.client
-    commands.time_out("claim")
-    commands.time_out("release")
+    local.client.time_out("claim")
+    local.client.time_out("release")
     started = local.now
     message = r"^the lock 'x' was not granted in time, .* its nodes is running and reachable$"
     with pytest.raises(UnavailableError, match=message):
@@ -79,7 +78,7 @@ async def test_an_unanswered_claim_fails_one_second_after_its_timeout(
 
 
 @without_nodes
-async def test_a_block_that_raises_unavailable_still_awaits_its_release(
+async def test_a_block_that_raises_unavailable_error_still_awaits_its_release(
     local: DirectCluster,
 ) -> None:
     local.client.delay("release", 0.2)
@@ -104,25 +103,22 @@ async def test_a_granted_item_may_arrive_until_one_second_after_the_timeout(
     assert [(job.state, job.attempts) for job in await jobs.jobs()] == [("ready", 0)]
 
 
-def test_the_wait_at_the_limit_of_locks_counts_toward_the_timeout(
-    monkeypatch: pytest.MonkeyPatch,
+@without_nodes
+async def test_the_wait_at_the_limit_of_locks_counts_toward_the_timeout(
+    local: DirectCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(locks, "MAX_LOCKS", 1)
+    async with local.lock("busy"), local.connect("limited") as limited:
+        held = await limited.acquire("x")
+        started = local.now
+        with pytest.raises(OverloadedError, match="1 locks, which is the limit: retry later"):
+            await limited.acquire("busy", timeout=0.2)
+        assert local.now - started == pytest.approx(0.2)
 
-    async def run(local: DirectCluster) -> None:
-        async with local.connect("other") as other, other.lock("busy"):
-            held = await local.acquire("x")
-            started = local.now
-            with pytest.raises(OverloadedError, match="1 locks, which is the limit: retry later"):
-                await local.acquire("busy", timeout=0.2)
-            assert local.now - started == pytest.approx(0.2)
-
-            started = local.now
-            waiting = asyncio.create_task(local.acquire("busy", timeout=0.5))
-            await asyncio.sleep(0.3)
-            await held.release()
-            await asyncio.wait([waiting], timeout=0.3)
-            assert type(waiting.exception()) is TimeoutError
-            assert local.now - started >= 0.5
-
-    without_nodes(run)()
+        started = local.now
+        waiting = asyncio.create_task(limited.acquire("busy", timeout=0.5))
+        await asyncio.sleep(0.3)
+        await held.release()
+        await asyncio.wait([waiting], timeout=0.3)
+        assert type(waiting.exception()) is TimeoutError
+        assert local.now - started >= 0.5

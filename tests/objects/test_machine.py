@@ -6,6 +6,7 @@ import random
 
 import pytest
 
+from objects.test_scale import newest
 from paxos.objects._machine.store import ITEM_BYTES, LARGEST
 from paxos.objects.machine import Objects
 from paxos.objects.reader import applied
@@ -71,8 +72,7 @@ OTHER_ARGUMENTS = {
 
 
 def test_every_command_and_query_checks_the_declared_type() -> None:
-    objects = Objects()
-    objects.active_version = Objects.version
+    objects = newest()
     objects.open_lease(1, 1000)
     objects.put(*STOCK, b"bolt", b"3")
     before = [*objects.snapshot()]
@@ -236,7 +236,7 @@ def test_one_poll_returns_the_changes_of_many_objects() -> None:
     assert objects.news(watched) == {0: objects.since(*STOCK, 0), 2: None}
 
 
-def test_a_watcher_of_another_type_is_told_although_it_has_seen_every_change() -> None:
+def test_a_watcher_with_the_wrong_type_must_read_again_even_if_it_is_up_to_date() -> None:
     objects = Objects()
     objects.append(*JOBS, b"a")
     assert objects.news([Watched("jobs", "queue[str]", 1), Watched(*JOBS, 1)]) == {0: None}
@@ -265,8 +265,7 @@ def test_changes_that_fit_exactly_are_kept_and_returned(monkeypatch: pytest.Monk
 
 
 def test_a_transaction_with_an_invalid_write_changes_nothing() -> None:
-    objects = Objects()
-    objects.active_version = Objects.version
+    objects = newest()
     writes = [Objects.put.call(*STOCK, b"bolt", b"3"), Objects.add.call("stock", "counter", 1)]
     payloads = [write.payload for write in writes]
     with pytest.raises(ValueError, match="contains an invalid write: 'stock' is a dict"):
@@ -297,8 +296,7 @@ def test_a_restore_reuses_no_number_and_makes_every_watcher_read_again() -> None
 
 
 def test_a_restore_returns_taken_items_in_their_old_order() -> None:
-    objects = Objects()
-    objects.active_version = Objects.version
+    objects = newest()
     for lease in (1, 2):
         objects.open_lease(lease, 1000)
     for number, (item, lease) in enumerate([(b"a", 2), (b"b", 1), (b"c", 2)]):
@@ -322,8 +320,7 @@ def test_each_long_poll_names_what_it_depends_on() -> None:
 
 
 def test_deleting_a_dict_keeps_the_ephemeral_keys_of_other_dicts() -> None:
-    objects = Objects()
-    objects.active_version = Objects.version
+    objects = newest()
     for lease, name in [(1, "deleted"), (2, "kept")]:
         objects.open_lease(lease, 1000)
         for key in (b"a", b"b"):

@@ -126,7 +126,7 @@ def test_an_incompatible_struct_is_named_in_the_error() -> None:
         Coder(Job).decode(Coder(int).encode(3))
 
 
-def test_a_stored_name_that_is_no_string_is_refused() -> None:
+def test_a_stored_name_that_is_not_a_string_is_refused() -> None:
     named = defstruct("Named", [], namespace={"__paxos_name__": 7})
     with pytest.raises(MisuseError, match=r"set Named\.__paxos_name__ to a string, not 7"):
         Coder(named)
@@ -307,7 +307,7 @@ def test_a_timeout_is_converted_to_seconds(timeout: Any, seconds: Any, is_strict
     assert check_seconds(timeout, is_strict=is_strict) == seconds
 
 
-def test_the_extremes_of_an_argument_are_accepted() -> None:
+def test_the_largest_integer_and_a_negative_timeout_are_accepted() -> None:
     check_integer("amount", (1 << 63) - 1)
     assert check_seconds(-1) == -1, "as in release 0.3.0"
 

@@ -154,6 +154,7 @@ def test_an_exception_in_on_lost_is_logged(caplog: pytest.LogCaptureFixture) -> 
             await force_out(local, holder.lock("x", on_lost=lambda: 1 / 0))
 
     on_local_nodes(lose, nodes="A")()
+    assert "the on_lost callback of a lock raised an exception" in caplog.messages
     assert "ZeroDivisionError" in caplog.text
 
 

@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from objects.direct import logged
+from objects.local import in_virtual_time, logged
 from paxos.objects.signals import cancel_on_sigterm, observe_shutdown
 from paxos.testing import run_in_virtual_time
 
@@ -91,7 +91,7 @@ def test_sigterm_cancels_a_block_once_and_then_ends_the_process(
     assert raised == [(signal.SIGTERM, signal.SIG_DFL)]
 
 
-def test_sigterm_cancels_one_block_after_another_including_new_ones() -> None:
+def test_sigterm_cancels_blocks_one_at_a_time_including_new_ones() -> None:
     async def main() -> list[tuple[str, float]]:
         program = Program()
         program.start("a", cleanup=0.98)
@@ -136,45 +136,39 @@ def test_sigterm_cancels_a_block_that_has_survived_an_earlier_cancellation() -> 
     assert run_in_virtual_time(main()) == 0
 
 
-def test_a_second_sigterm_ends_the_process_at_once() -> None:
-    async def main() -> None:
-        with suppress(SystemExit), cancel_on_sigterm():
-            deliver(signal.SIGTERM)
-            with pytest.raises(SystemExit):
-                deliver(signal.SIGTERM)
-            has_exited.append(True)
-
+@in_virtual_time
+async def test_a_second_sigterm_ends_the_process_at_once() -> None:
     has_exited: list[bool] = []
-    run_in_virtual_time(main())
+    with suppress(SystemExit), cancel_on_sigterm():
+        deliver(signal.SIGTERM)
+        with pytest.raises(SystemExit):
+            deliver(signal.SIGTERM)
+        has_exited.append(True)
     assert has_exited
 
 
-def test_sigterm_ends_the_process_at_once_if_the_task_of_the_block_is_gone() -> None:
+@in_virtual_time
+async def test_sigterm_ends_the_process_at_once_if_the_task_of_the_block_is_gone() -> None:
     block = cancel_on_sigterm()
 
     async def enter() -> None:
         block.__enter__()
 
-    async def main() -> None:
-        await asyncio.create_task(enter())
-        with pytest.raises(SystemExit):
-            deliver(signal.SIGTERM)
-        block.__exit__(None, None, None)
-
-    run_in_virtual_time(main())
+    await asyncio.create_task(enter())
+    with pytest.raises(SystemExit):
+        deliver(signal.SIGTERM)
+    block.__exit__(None, None, None)
 
 
 @pytest.mark.parametrize("has_signal", [False, True])
-def test_an_error_is_logged_only_if_sigterm_would_hide_it(
+@in_virtual_time
+async def test_an_error_is_logged_only_if_sigterm_would_hide_it(
     has_signal: bool, caplog: pytest.LogCaptureFixture
 ) -> None:
-    async def main() -> None:
-        with suppress(SystemExit if has_signal else KeyError), cancel_on_sigterm():
-            if has_signal:
-                deliver(signal.SIGTERM)
-            raise KeyError
-
-    run_in_virtual_time(main())
+    with suppress(SystemExit if has_signal else KeyError), cancel_on_sigterm():
+        if has_signal:
+            deliver(signal.SIGTERM)
+        raise KeyError
     message = "a program that was stopped by SIGTERM ended with an error"
     assert logged(caplog) == ([message] if has_signal else [])
 

@@ -72,7 +72,7 @@ def test_a_similar_job_is_not_mistaken_for_a_suspect(queue: str, item: bytes) ->
     assert objects.attempt(1, 5, TWICE) == 2
 
 
-def test_a_job_without_a_limit_of_attempts_is_no_suspect() -> None:
+def test_a_job_with_unlimited_attempts_is_not_a_suspect() -> None:
     objects = with_jobs(b"a")
     crash(objects, Retry())
     assert objects.suspects == {}

@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from objects.local import in_virtual_time
 from objects.test_scale import newest
 from objects.test_timers import DAY, SEEN, elapse, has_key, with_key
 from paxos.engine.rpc import AskToActivate, Submit
@@ -85,7 +86,7 @@ def test_there_is_no_tick_without_a_timer() -> None:
 @pytest.mark.parametrize(
     ("version", "time_left", "due_after"), [(4, 30_000, 3000), (4, 200, 200), (3, 200, 500)]
 )
-def test_a_tick_is_due_after_the_interval_or_from_version_4_at_a_deadline(
+def test_a_tick_is_due_after_the_interval_or_at_an_earlier_deadline_in_version_4(
     version: int, time_left: int, due_after: int
 ) -> None:
     objects = with_deadline_in(time_left, version)
@@ -189,47 +190,41 @@ def node_with(version: int, *, leads: bool = True) -> tuple[Any, list[Any]]:
 
 @pytest.mark.parametrize("leads", [False, True])
 @pytest.mark.parametrize("version", range(Objects.version + 1))
-def test_only_the_leader_of_a_log_with_older_objects_activates_the_newest(
+@in_virtual_time
+async def test_only_the_leader_of_a_log_with_older_objects_activates_the_newest(
     version: int, leads: bool
 ) -> None:
-    async def run() -> None:
-        async with ticking(node):
-            await asyncio.sleep(0.75 * TICK)
-        await asyncio.sleep(10 * TICK)
-
     node, calls = node_with(version, leads=leads)
-    run_in_virtual_time(run())
+    async with ticking(node):
+        await asyncio.sleep(0.75 * TICK)
+    await asyncio.sleep(10 * TICK)
     is_activated = leads and 0 < version < Objects.version
     newest_version = version_of(Objects.version, 1)
     assert calls == ([AskToActivate(0, newest_version)] if is_activated else [])
 
 
-def test_a_node_sees_new_timers_at_once_but_at_most_once_per_interval() -> None:
-    async def run() -> None:
-        node, _ = node_with(Objects.version)
-        objects = node.replica.machine.objects
-        await asyncio.sleep(START)
-        async with ticking(node) as ticker:
-            for number in range(3):
-                objects.put_for(*SEEN, b"%d" % number, b"1", DAY)
-                await asyncio.sleep(SAMPLE_INTERVAL / 4)
-            await asyncio.sleep(SAMPLE_INTERVAL / 2)
-            waits = ticker.waits(asyncio.get_running_loop().time())
-        assert [timer for timer, _ in waits] == [1, 3]
-
-    run_in_virtual_time(run())
+@in_virtual_time
+async def test_a_node_sees_new_timers_at_once_but_at_most_once_per_interval() -> None:
+    node, _ = node_with(Objects.version)
+    objects = node.replica.machine.objects
+    await asyncio.sleep(START)
+    async with ticking(node) as ticker:
+        for number in range(3):
+            objects.put_for(*SEEN, b"%d" % number, b"1", DAY)
+            await asyncio.sleep(SAMPLE_INTERVAL / 4)
+        await asyncio.sleep(SAMPLE_INTERVAL / 2)
+        waits = ticker.waits(asyncio.get_running_loop().time())
+    assert [timer for timer, _ in waits] == [1, 3]
 
 
-def test_a_short_timer_does_not_wait_for_the_regular_poll() -> None:
-    async def run() -> None:
-        node, calls = node_with(Objects.version)
-        async with ticking(node):
-            await asyncio.sleep(0.6 * TICK)
-            node.replica.machine.objects.put_for(*SEEN, b"key", b"1", 10)
-            await asyncio.sleep(0.05)
-        assert [type(call) for call in calls] == [Submit]
-
-    run_in_virtual_time(run())
+@in_virtual_time
+async def test_a_short_timer_does_not_wait_for_the_regular_poll() -> None:
+    node, calls = node_with(Objects.version)
+    async with ticking(node):
+        await asyncio.sleep(0.6 * TICK)
+        node.replica.machine.objects.put_for(*SEEN, b"key", b"1", 10)
+        await asyncio.sleep(0.05)
+    assert [type(call) for call in calls] == [Submit]
 
 
 def test_ticking_needs_a_node_with_objects() -> None:

@@ -19,7 +19,7 @@ from paxos.testing import LocalCluster
 # Limits.
 
 
-def test_a_transaction_has_room_for_exactly_its_limit_of_operations() -> None:
+def test_a_transaction_allows_exactly_the_maximum_number_of_operations() -> None:
     buffer = TransactionBuffer()
     for number in range(MAX_OPERATIONS):
         buffer.load("stock", "dict", b"%d" % number, None)
@@ -28,7 +28,9 @@ def test_a_transaction_has_room_for_exactly_its_limit_of_operations() -> None:
     assert buffer.writes == []
 
 
-def test_a_transaction_reads_exactly_its_limit_of_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_transaction_may_read_exactly_the_maximum_number_of_bytes(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(draft, "MAX_READ_BYTES", 10)
     buffer = TransactionBuffer()
     for key, value in {b"a": bytes(4), b"b": bytes(6), b"missing": None}.items():

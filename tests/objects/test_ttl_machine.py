@@ -135,7 +135,7 @@ def test_all_deleted_objects_share_one_batch_of_freed_timers(
     assert objects.deleted == objects.timers_of == {}
 
 
-def test_a_key_of_a_deleted_object_has_no_ttl_while_its_timer_is_left(
+def test_a_key_of_a_deleted_object_has_no_ttl_while_its_timer_remains(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(Objects, "max_removed", 1)

@@ -89,7 +89,7 @@ def test_each_old_item_of_a_list_gives_its_fields_to_one_new_item(stored, change
     assert rewritten(lambda it: list[it], stored, change) == expected
 
 
-def test_an_ambiguous_item_is_refused_wherever_it_stands():
+def test_an_ambiguous_item_is_refused_at_any_position():
     with pytest.raises(MisuseError, match="cannot be matched"):
         rewritten(lambda it: list[it], [B, A, C], lambda it: [it[0], Old(1)])
 
@@ -100,7 +100,7 @@ def test_an_unknown_field_of_an_array_is_named_by_its_index():
         rewritten(lambda it: list[it], [new(1, "a")], lambda _: [old(2)], classes)
 
 
-def test_a_record_in_the_place_of_none_is_new():
+def test_a_record_that_replaces_none_is_new():
     stored = {"a": A, "b": None}
     with pytest.raises(MisuseError, match="cannot be matched"):
         rewritten(lambda it: dict[str, it | None], stored, lambda _: {"a": None, "b": Old(1)})
@@ -142,7 +142,7 @@ def test_a_record_that_moves_within_a_named_tuple_keeps_its_fields():
 
 
 @pytest.mark.parametrize("record", ["tagged", "tagged array_like"])
-def test_a_tag_is_no_unknown_field(record):
+def test_a_tag_is_not_an_unknown_field(record):
     old, new = classes = RECORDS[record]
     with pytest.raises(MisuseError, match=r"does not know \((note|index 2)\)"):
         rewritten(lambda it: list[it], [new(1, "a")], lambda _: [old(2)], classes)
@@ -195,7 +195,7 @@ def test_a_stored_value_next_to_a_generated_default_has_to_be_equal():
     assert not differs_only_in_defaults(coder, found, coder.encode((Order(0, 7), "milk")))
 
 
-def test_empty_collections_are_no_generated_defaults():
+def test_empty_collections_are_not_generated_defaults():
     empty = defstruct("Order", [("cents", int), ("tags", list[str], []), ("ids", set[int], set())])
     assert not Coder(empty).has_default_factories
     assert Coder(dict[str, Order]).has_default_factories
