@@ -348,7 +348,19 @@ def _simulations_of_logs(slices: Results) -> str:
     for result in slices.values():
         for field in total:
             total[field] += result[field]
-    return _simulations({f"sim --seeds {LOG_SEEDS} {_LOG_SIMULATION}": total})
+    table = _simulations({f"sim --seeds {LOG_SEEDS} {_LOG_SIMULATION}": total})
+    if not total["failures"]:
+        return table
+    seeds: dict[str, list[str]] = {}
+    for failure in total["failures"]:
+        seeds.setdefault(failure["invariant"], []).append(str(failure["seed"]))
+    rows = [(invariant, ", ".join(failed)) for invariant, failed in seeds.items()]
+    return f"""\
+{table}
+
+**These seeds fail.** `paxos sim --seed SEED {_LOG_SIMULATION}` repeats one.
+
+{_table(("violated", "seeds"), rows)}"""
 
 
 def _rules_of_logs(results: Results) -> str:
