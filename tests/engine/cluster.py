@@ -13,6 +13,7 @@ from paxos.engine.rpc import Ask, Submit
 from paxos.log import Configuration, Configurations, Limits, LogMachine, LogNode, Member
 from paxos.log.messages import Decisions
 from paxos.proof.sim.simulated_disk import SimulatedDisk
+from paxos.service import World, perform
 from paxos.state_machine.replica import Replica
 from paxos.state_machine.sessions import ClientRequest, encode_request
 from paxos.store import create_log_store, open_log_store
@@ -23,6 +24,11 @@ SLOTS = 4
 """The pipeline window. It is small, so that a membership change soon takes effect."""
 
 COUNT = Ask(0, Ledger.count.call("tea").payload, stale=False)
+
+
+def members(names):
+    """Return the members as a call names them: ID, incarnation and address."""
+    return tuple((name, f"of {name}", "") for name in names)
 
 
 def configurations_of(names):
@@ -65,8 +71,8 @@ class Cluster:
 
         self.sent = []
         self.replies = {}
+        self.inputs = deque()
         self._calls = 0
-        self._inputs = deque()
         configurations = configurations_of(names)
         options = {"value_bytes": 100, "snapshot_entries": 1000, "nonce": 0.5, **options}
         for name in names:
@@ -117,39 +123,53 @@ class Cluster:
         return self._calls
 
     def call(self, name, call):
-        """Send a call to a node. Return the reply if it needs no time, or else None."""
+        """Send a call to a node. Return its immediate reply, or None."""
         return self.replies.get(self.send(name, call))
 
     def give(self, name, event):
         """Give a node an input, and perform everything that follows from it."""
-        self._inputs.append((name, event))
-        while self._inputs:
-            name, event = self._inputs.popleft()
+        self.inputs.append((name, event))
+        while self.inputs:
+            name, event = self.inputs.popleft()
             self[name].receive(event, self.now)
-            while any(ready := self[name].ready()):
-                self._perform(name, ready)
+            perform(self[name], _Host(self, name))
 
-    def _perform(self, name, ready):
-        archive = self.archives[name]
-        if ready.persist is not None:
-            archive.perform(ready.persist)
-            self[name].persisted(self.now)
-        for envelope in ready.send + ready.send_after_persist:
-            self._transmit(name, envelope.recipient, envelope)
-        for recipient, part in ready.parts:
-            if isinstance(part, Decisions):
-                identity = self[name].node.log.identity
-                self._transmit(name, recipient, Envelope(identity, recipient, part))
-            else:
-                self._transmit(name, recipient, PartReceived(name, part))
-        for job in ready.jobs:
-            self._inputs.append((name, JobDone(job, archive.perform(job))))
-        for client, reply in ready.replies:
-            assert client == f"client {reply.number}"
-            assert reply.number not in self.replies
-            self.replies[reply.number] = reply
 
-    def _transmit(self, sender, recipient, event):
-        self.sent.append(event)
-        if sender == recipient or not self.silent & {sender, recipient}:
-            self._inputs.append((recipient, event))
+class _Host(World):
+    """The clock, network and disk of one node."""
+
+    def __init__(self, cluster, name):
+        self.cluster = cluster
+        self.name = name
+        self.archive = cluster.archives[name]
+
+    def now(self):
+        return self.cluster.now
+
+    def send(self, envelopes):
+        for envelope in envelopes:
+            self._transmit(envelope.recipient, envelope)
+
+    def catch_up(self, recipient, part):
+        if isinstance(part, Decisions):
+            identity = self.cluster[self.name].node.log.identity
+            self._transmit(recipient, Envelope(identity, recipient, part))
+        else:
+            self._transmit(recipient, PartReceived(self.name, part))
+
+    def save(self, save):
+        self.archive.perform(save.state)
+        return True
+
+    def work(self, job):
+        self.cluster.inputs.append((self.name, JobDone(job, self.archive.perform(job))))
+
+    def answer(self, client, reply):
+        assert client == f"client {reply.number}"
+        assert reply.number not in self.cluster.replies
+        self.cluster.replies[reply.number] = reply
+
+    def _transmit(self, recipient, event):
+        self.cluster.sent.append(event)
+        if not self.cluster.silent & {self.name, recipient}:
+            self.cluster.inputs.append((recipient, event))

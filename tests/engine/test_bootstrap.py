@@ -178,14 +178,14 @@ def test_a_plan_is_void_once_the_quorum_of_either_phase_is_impossible(
     sizes: tuple[int, int],
 ) -> None:
     file = Configuration(FILE.members, *sizes)
-    founder = Bootstrapper(A, file)
-    founder.receive(B)
-    founder.receive(C)
-    founder.saved()
-    joined = founder.record
-    founder.receive(replace(B, disk="new"))
-    founder.receive(replace(C, disk="new"))
-    assert founder.to_save == replace(joined, round=1)
+    node = Bootstrapper(A, file)
+    node.receive(B)
+    node.receive(C)
+    node.saved()
+    joined = node.record
+    node.receive(replace(B, disk="new"))
+    node.receive(replace(C, disk="new"))
+    assert node.to_save == replace(joined, round=1)
 
 
 @pytest.mark.parametrize(

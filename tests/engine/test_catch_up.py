@@ -46,8 +46,8 @@ OFFER, DATA = snapshot_below(3)
 WHOLE = Piece(3, 0, DATA)
 
 
-class Side:
-    """The catch-up of one node, whose disk runs jobs only when the test says so."""
+class LaggingNode:
+    """The `CatchUp` of one node, whose disk runs jobs only when the test says so."""
 
     def __init__(self, make=Ledger):
         self.archive = new_archive("B", MEMBERS)
@@ -61,7 +61,7 @@ class Side:
         self.known_below = 0
         self.done = []
 
-    def hear(self, sender, part, until=()):
+    def receive(self, sender, part, until=()):
         self.catch_up.receive(sender, part, self.known_below, self.now)
         self.run_jobs(until)
 
@@ -99,13 +99,13 @@ class Side:
 
 @pytest.fixture
 def node():
-    return Side()
+    return LaggingNode()
 
 
 @pytest.fixture
 def fetching(node):
     """A node that has accepted the offer of A, and waits for the first piece."""
-    node.hear("A", OFFER)
+    node.receive("A", OFFER)
     assert node.take_parts() == [("A", Want(3, 0))]
     return node
 
@@ -114,9 +114,9 @@ def fetching(node):
 
 
 def test_a_fetched_snapshot_replaces_the_state_on_disk_in_memory_and_in_the_log(fetching):
-    fetching.hear("C", Piece(3, 0, DATA[:5]))
+    fetching.receive("C", Piece(3, 0, DATA[:5]))
     assert fetching.take_parts() == [("C", Want(3, 5))]
-    fetching.hear("C", Piece(3, 5, DATA[5:]))
+    fetching.receive("C", Piece(3, 5, DATA[5:]))
     assert fetching.archive.store.snapshot.description == OFFER.description
     assert fetching.replica.machine.counts == {"tea": 3}
     assert fetching.out.orders == [Installed(3, MEMBERS)]
@@ -127,18 +127,18 @@ def test_a_fetched_snapshot_replaces_the_state_on_disk_in_memory_and_in_the_log(
 
 
 def test_a_node_can_fetch_one_snapshot_after_another(fetching):
-    fetching.hear("A", WHOLE)
+    fetching.receive("A", WHOLE)
     offer, data = snapshot_below(12)
-    fetching.hear("A", offer)
+    fetching.receive("A", offer)
     assert fetching.take_parts() == [("A", Want(12, 0))]
-    fetching.hear("A", Piece(12, 0, data))
+    fetching.receive("A", Piece(12, 0, data))
     assert fetching.replica.applied_below == 12
     assert fetching.catch_up.taking.due_at == 20
 
 
 def test_an_offer_of_known_slots_is_ignored(node):
     node.learn(3)
-    node.hear("A", OFFER)
+    node.receive("A", OFFER)
     assert (node.out.parts, node.done) == ([], [])
 
 
@@ -148,8 +148,8 @@ def test_an_offer_of_known_slots_is_ignored(node):
     ids=["slot", "size"],
 )
 def test_an_offer_that_contradicts_its_description_is_refused_with_one_warning(node, offer):
-    node.hear("A", offer)
-    node.hear("A", offer)
+    node.receive("A", offer)
+    node.receive("A", offer)
     (note,) = node.out.notes
     assert note.text == "refuses a snapshot of A: the offer does not match its description"
     assert note.error is not None
@@ -158,14 +158,14 @@ def test_an_offer_that_contradicts_its_description_is_refused_with_one_warning(n
 
 def test_a_transfer_has_stalled_only_if_no_piece_has_arrived_for_a_while(fetching):
     fetching.now += 0.75 * STALL_TIMEOUT
-    fetching.hear("A", Piece(3, 0, DATA[:5]))
+    fetching.receive("A", Piece(3, 0, DATA[:5]))
     fetching.take_parts()
     fetching.now += 0.75 * STALL_TIMEOUT
-    fetching.hear("C", OFFER)
+    fetching.receive("C", OFFER)
     assert fetching.take_parts() == []
     fetching.now += 0.25 * STALL_TIMEOUT
-    fetching.hear("C", OFFER)
-    fetching.hear("D", OFFER)  # the request to C has not stalled yet
+    fetching.receive("C", OFFER)
+    fetching.receive("D", OFFER)  # the request to C has not stalled yet
     assert fetching.take_parts() == [("C", Want(3, 5))]
 
 
@@ -178,12 +178,12 @@ def test_a_piece_is_ignored_while_the_previous_one_is_written(fetching):
 @pytest.mark.parametrize("is_restoring", [False, True])
 def test_a_snapshot_is_dropped_if_the_node_has_learned_its_slots_meanwhile(fetching, is_restoring):
     if is_restoring:
-        fetching.hear("A", WHOLE, until=Restore)
+        fetching.receive("A", WHOLE, until=Restore)
         fetching.learn(3)
         fetching.run_jobs()
     else:
         fetching.learn(3)
-        fetching.hear("A", WHOLE)
+        fetching.receive("A", WHOLE)
     assert any(isinstance(job, Restore) for job in fetching.done) == is_restoring
     assert fetching.done[-1] == DropFetched()
     assert (fetching.archive.store.snapshot, fetching.out.orders) == (None, [])
@@ -191,7 +191,7 @@ def test_a_snapshot_is_dropped_if_the_node_has_learned_its_slots_meanwhile(fetch
 
 
 def test_entries_wait_while_a_snapshot_is_installed(fetching):
-    fetching.hear("A", WHOLE, until=InstallFetched)
+    fetching.receive("A", WHOLE, until=InstallFetched)
     fetching.learn(5)
     assert fetching.replica.applied_below == 0
     fetching.run_jobs()
@@ -199,9 +199,9 @@ def test_entries_wait_while_a_snapshot_is_installed(fetching):
 
 
 def test_a_node_that_installs_a_snapshot_tells_the_sender_that_it_still_needs_it(fetching):
-    fetching.hear("A", WHOLE, until=Restore)
+    fetching.receive("A", WHOLE, until=Restore)
     fetching.now += STALL_TIMEOUT
-    fetching.hear("A", OFFER, until=Restore)
+    fetching.receive("A", OFFER, until=Restore)
     assert fetching.take_parts() == [("A", Want(3, len(DATA)))]
 
 
@@ -211,30 +211,30 @@ class Unrestorable(Ledger):
 
 
 def test_a_snapshot_that_cannot_be_restored_is_dropped_and_never_fetched_again():
-    node = Side(Unrestorable)
-    node.hear("A", OFFER)
-    node.hear("A", WHOLE)
+    node = LaggingNode(Unrestorable)
+    node.receive("A", OFFER)
+    node.receive("A", WHOLE)
     assert node.done[-1] == DropFetched()
     assert "failed a background job: the snapshot cannot be restored" in node.notes[-1]
     assert isinstance(node.out.notes[-1].error, SnapshotError)
     node.take_parts()
-    node.hear("A", OFFER)
+    node.receive("A", OFFER)
     assert node.take_parts() == []
     node.learn(1)
     assert node.replica.applied_below == 1
 
 
 def test_a_snapshot_that_did_not_fit_on_the_disk_is_fetched_again(fetching):
-    fetching.hear("A", WHOLE, until=InstallFetched)
+    fetching.receive("A", WHOLE, until=InstallFetched)
     fetching.finish_job(error=JobRefusedError("the disk is full"))
     fetching.run_jobs()
     assert (fetching.replica.applied_below, fetching.done[-1]) == (0, DropFetched())
-    fetching.hear("A", OFFER)
+    fetching.receive("A", OFFER)
     assert fetching.take_parts() == [("A", Want(3, 0))]
 
 
 def test_any_other_error_of_a_job_stops_the_node(fetching):
-    fetching.hear("A", WHOLE, until=InstallFetched)
+    fetching.receive("A", WHOLE, until=InstallFetched)
     with pytest.raises(FaultError, match="the disk is broken"):
         fetching.finish_job(error=FaultError("the disk is broken"))
 
@@ -245,7 +245,9 @@ def test_any_other_error_of_a_job_stops_the_node(fetching):
 @pytest.mark.parametrize(
     ("applied_below", "jobs"), [(2, []), (3, [DropFetched(), BeginSnapshot()])]
 )
-def test_a_fetch_gives_way_only_to_a_snapshot_that_covers_as_much(fetching, applied_below, jobs):
+def test_a_fetch_is_abandoned_only_for_a_local_snapshot_that_covers_its_slots(
+    fetching, applied_below, jobs
+):
     fetching.learn(applied_below)
     fetching.catch_up.begin_snapshot()
     assert fetching.out.jobs == jobs
@@ -256,9 +258,9 @@ def test_an_abandoned_fetch_takes_no_more_pieces_and_allows_a_later_one(fetching
     fetching.catch_up.begin_snapshot()
     fetching.run_jobs(until=AddChunk)
     fetching.finish_job(error=JobRefusedError("the disk is full"))
-    fetching.hear("A", WHOLE)
+    fetching.receive("A", WHOLE)
     assert fetching.done[-1] == DropSnapshot()
-    fetching.hear("A", snapshot_below(4)[0])
+    fetching.receive("A", snapshot_below(4)[0])
     assert fetching.take_parts() == [("A", Want(4, 0))]
 
 
@@ -272,7 +274,7 @@ def test_no_snapshot_is_taken_while_a_piece_is_written(fetching):
 def test_no_snapshot_is_fetched_while_one_is_taken(node):
     node.learn(1)
     node.catch_up.begin_snapshot()
-    node.hear("A", OFFER)
+    node.receive("A", OFFER)
     assert node.out.parts == []
 
 
@@ -282,7 +284,7 @@ class Unwritable(StillLedger):
 
 
 def test_a_failed_snapshot_is_logged_as_a_warning_and_leaves_the_disk_alone():
-    node = Side(Unwritable)
+    node = LaggingNode(Unwritable)
     node.catch_up.begin_snapshot()
     (note,) = node.out.notes
     assert note.text.startswith("keeps its whole log because it cannot take a snapshot: ")
@@ -294,22 +296,22 @@ def test_a_failed_snapshot_is_logged_as_a_warning_and_leaves_the_disk_alone():
 
 
 def test_a_trimmed_log_is_sent_as_a_snapshot_in_pieces(fetching):
-    fetching.hear("A", WHOLE)
+    fetching.receive("A", WHOLE)
     fetching.catch_up.read_for("C", 0, fetching.now)
     fetching.run_jobs()
-    fetching.hear("C", Want(3, 2))
-    fetching.hear("C", Want(3, len(DATA)))
-    fetching.hear("C", Want(2, 0))  # it has no such snapshot
+    fetching.receive("C", Want(3, 2))
+    fetching.receive("C", Want(3, len(DATA)))
+    fetching.receive("C", Want(2, 0))  # it has no such snapshot
     piece = Piece(3, 2, DATA[2 : 2 + PIECE_BYTES])
     assert fetching.take_parts() == [("C", OFFER), ("C", piece)]
 
 
 def test_a_peer_that_keeps_requesting_pieces_keeps_its_snapshot(fetching):
-    fetching.hear("A", WHOLE)
+    fetching.receive("A", WHOLE)
     fetching.catch_up.read_for("C", 0, fetching.now)
     for offset in range(3):
         fetching.now += 0.75 * TIMEOUT
-        fetching.hear("C", Want(3, offset))
+        fetching.receive("C", Want(3, offset))
         fetching.archive.trim(fetching.now)
     assert [type(part) for _, part in fetching.take_parts()] == [Offer, Piece, Piece, Piece]
 
@@ -322,15 +324,15 @@ def test_each_backup_keeps_reading_the_snapshot_that_it_began_with(fetching):
         assert (reply.number, reply.machine, len(reply.data)) == (7, "Ledger", PIECE_BYTES)
         return reply.description
 
-    fetching.hear("A", WHOLE)
+    fetching.receive("A", WHOLE)
     assert read(1) == OFFER.description
     newer, data = snapshot_below(4)
-    fetching.hear("A", newer)
-    fetching.hear("A", Piece(4, 0, data))
+    fetching.receive("A", newer)
+    fetching.receive("A", Piece(4, 0, data))
     assert (read(1), read(2)) == (OFFER.description, newer.description)
 
 
-def test_entries_are_read_for_each_peer_once_at_a_time(node):
+def test_each_peer_has_at_most_one_read_of_entries_in_flight(node):
     for peer in "ACA":
         node.catch_up.read_for(peer, 0, node.now)
     assert [job.recipient for job in node.out.jobs] == ["A", "C"]
@@ -351,7 +353,7 @@ def test_entries_are_read_for_each_peer_once_at_a_time(node):
         (LARGE_PAGE_BYTES, "A", 5, 0, True),
     ],
 )
-def test_only_the_repetition_of_a_large_page_is_delayed(node, size, peer, slot, later, is_read):
+def test_only_resending_a_large_page_is_delayed(node, size, peer, slot, later, is_read):
     entries = NoOp(), Commands((b"x", bytes(size - 1)))
     proposals = tuple(Proposal(ProposalID(1, "B"), each) for each in entries)
     node.catch_up.read_for("A", 5, node.now)

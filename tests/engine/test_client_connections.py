@@ -126,7 +126,7 @@ def test_a_node_that_redirects_to_its_own_address_is_skipped():
     assert client.ready(1.0).connect == "B"
 
 
-def test_a_leader_is_sought_at_its_reported_address_if_another_node_has_its_configured_one():
+def test_a_client_uses_the_leaders_reported_address_if_the_configured_one_redirects():
     client = caller()
     client.begin(query())
     (sent,) = sent_by(client, 0.0)
@@ -140,7 +140,7 @@ def test_a_pinned_client_never_asks_for_the_members():
     assert client.deadline == NEVER
 
 
-def test_a_command_with_an_unclear_outcome_is_repeated_after_a_pause():
+def test_a_command_with_an_unclear_outcome_is_retried_after_a_delay():
     client = caller()
     (sent,) = in_session(client, command())
     client.heard(Unclear(sent.number), 1.0)
@@ -149,7 +149,7 @@ def test_a_command_with_an_unclear_outcome_is_repeated_after_a_pause():
     assert sent_by(client, client.deadline) == [sent]
 
 
-def test_a_command_that_was_too_far_ahead_is_repeated_with_the_latest_acknowledgment():
+def test_a_command_that_was_too_far_ahead_is_retried_with_the_latest_acknowledgment():
     client = caller()
     first, second = in_session(client, command(), command())
     client.heard(answer_to(second, Verdict.TOO_FAR_AHEAD), 0.0)
@@ -232,7 +232,7 @@ def test_a_reply_restarts_the_timeout_for_the_other_requests():
     assert client.deadline == 0.5 + 3.0
 
 
-def test_a_reply_to_no_request_is_ignored():
+def test_an_unsolicited_reply_is_ignored():
     client = caller()
     client.heard(Done(99), 0.0)
     assert client.ready(0.0).ended == []

@@ -9,7 +9,7 @@ from paxos.engine.rpc import Declined, Denied, NotLeader, Overloaded, Unclear
 from paxos.state_machine.sessions import Verdict
 
 REFUSALS = [(Declined, Problem.REFUSED), (Denied, Problem.DENIED)]
-SETBACKS = {
+RETRYABLE_REPLIES = {
     "overloaded": (Overloaded, Problem.OVERLOADED, "the leader is overloaded"),
     "no leader": (
         lambda number: NotLeader(number, "", ""),
@@ -48,7 +48,7 @@ def test_a_refused_session_fails_only_the_operations_that_need_one(reply, proble
     assert not read.has_ended
 
 
-def test_an_unanswered_attempt_to_open_a_session_leaves_no_doubt_about_a_command():
+def test_an_unanswered_attempt_to_open_a_session_does_not_make_an_outcome_unknown():
     client, operation = caller(), command()
     client.begin(operation)
     (opening,) = sent_by(client, 0.0)
@@ -58,10 +58,10 @@ def test_an_unanswered_attempt_to_open_a_session_leaves_no_doubt_about_a_command
     assert report(operation) == (Problem.REFUSED, "not here")
 
 
-@pytest.mark.parametrize("setback", SETBACKS)
+@pytest.mark.parametrize("cause", RETRYABLE_REPLIES)
 @pytest.mark.parametrize("make", [command, query])
-def test_a_timeout_names_what_held_up_the_operation_or_its_session(make, setback):
-    reply, problem, reason = SETBACKS[setback]
+def test_a_timeout_names_what_held_up_the_operation_or_its_session(make, cause):
+    reply, problem, reason = RETRYABLE_REPLIES[cause]
     client, operation = caller(), make()
     client.begin(operation)
     (sent,) = sent_by(client, 0.0)
@@ -70,7 +70,7 @@ def test_a_timeout_names_what_held_up_the_operation_or_its_session(make, setback
     assert report(operation) == (problem, f"nothing was done: {reason}")
 
 
-def test_an_operation_that_begins_during_an_election_names_it():
+def test_an_operation_that_begins_during_an_election_reports_the_missing_leader():
     client, later = caller(), query()
     client.begin(query())
     (sent,) = sent_by(client, 0.0)
@@ -113,7 +113,7 @@ def test_a_node_is_named_as_unreachable_only_until_it_accepts_a_connection():
     assert operation.reason == "nothing was done: C does not answer; A does not answer"
 
 
-def test_the_reason_for_which_a_node_closed_the_connection_is_reported():
+def test_an_error_says_why_the_node_closed_the_connection():
     client, sent, unsent = caller(), query(), query()
     client.begin(sent)
     client.ready(0.0)
@@ -143,7 +143,7 @@ def test_a_command_that_times_out_in_flight_may_still_be_applied():
 
 @pytest.mark.parametrize("first", ["lost", "silent", "unclear"])
 @pytest.mark.parametrize("second", ["ignored", "overloaded", "redirected"])
-def test_a_refused_retry_does_not_clear_up_an_earlier_attempt(first, second):
+def test_a_refused_retry_leaves_the_outcome_of_an_earlier_attempt_unknown(first, second):
     client, operation = caller(), command()
     (sent,) = in_session(client, operation)
     if first == "unclear":

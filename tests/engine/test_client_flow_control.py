@@ -215,7 +215,7 @@ def test_long_polls_are_not_limited_by_a_window():
     assert len(sent_by(client, 0.0)) == 5
 
 
-def test_refused_writes_are_repeated_in_order_and_fewer_at_a_time():
+def test_refused_writes_are_retried_in_order_and_fewer_at_a_time():
     client = caller()
     writes = [write(bytes([number]) * (INITIAL_WINDOW // 8)) for number in range(8)]
     sent = in_session(client, *writes)
@@ -224,7 +224,7 @@ def test_refused_writes_are_repeated_in_order_and_fewer_at_a_time():
     assert commands_in(sent_by(client, 1.0)) == commands_in(sent[:4])
 
 
-def test_a_refused_write_is_repeated_while_others_are_in_flight():
+def test_a_refused_write_is_retried_while_others_are_in_flight():
     client = caller()
     first, _ = in_session(client, write(b"first"), write(b"second"))
     client.heard(Overloaded(first.number), 0.0)

@@ -137,7 +137,7 @@ def test_answers_count_as_outputs(call: Call) -> None:
     assert node.service.outputs == 1
 
 
-def test_a_disconnected_client_takes_nothing_from_the_others() -> None:
+def test_a_disconnecting_client_does_not_affect_the_others() -> None:
     node = Alone()
     node.give(
         Called("watcher", Watch()),

@@ -112,7 +112,7 @@ FIRST = encode_request(ActivateVersion(BOOTSTRAP, 1))
         (NoOp(), False),
     ],
 )
-def test_only_an_entry_with_nothing_but_an_origin_suits_any_machine(entry, expected):
+def test_only_an_entry_with_nothing_but_an_origin_is_valid_for_any_machine(entry, expected):
     assert is_only_origin(entry) is expected
 
 

@@ -39,8 +39,8 @@ def refuse(lane, time_left):
     lane.overloaded(operation)
 
 
-def needs(lane, seconds):
-    """Whether a request that has waited long is sent with just this much time left."""
+def needs_at_least(lane, seconds):
+    """Whether this is the least time that an old request must have left to be sent."""
     with_less = write(deadline=100.0 + 0.99 * seconds, timeout=60.0)
     with_more = write(deadline=100.0 + 1.01 * seconds, timeout=60.0)
     return lane.is_too_late(with_less, 100.0) and not lane.is_too_late(with_more, 100.0)
@@ -88,14 +88,14 @@ def test_a_broken_connection_halves_the_window_only_if_it_was_in_use():
 def test_a_request_needs_more_time_than_the_recent_latency():
     lane = Lane()
     serve(lane, 1.0, 0.75)
-    assert needs(lane, LATENCY_MARGIN * 0.75)
+    assert needs_at_least(lane, LATENCY_MARGIN * 0.75)
 
 
 def test_each_refusal_of_a_late_request_doubles_the_time_that_the_next_needs():
     lane = Lane()
     for doublings in range(1, 8):
         refuse(lane, time_left=1.5 * MIN_REFUSAL_MARGIN)
-        assert needs(lane, min(MIN_REFUSAL_MARGIN * 2**doublings, MAX_REFUSAL_MARGIN))
+        assert needs_at_least(lane, min(MIN_REFUSAL_MARGIN * 2**doublings, MAX_REFUSAL_MARGIN))
 
 
 def test_a_refusal_of_a_request_with_enough_time_does_not_make_others_too_late():

@@ -1,4 +1,4 @@
-"""Whom a stopping leader asks to take over, and for how long."""
+"""Which members a stopping leader asks to take over, and for how long."""
 
 from engine.cluster import TIMING, Cluster
 from paxos.engine.leader_transfer import MAX_SUCCESSORS, LeaderTransfer

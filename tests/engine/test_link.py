@@ -183,7 +183,7 @@ def test_an_acknowledgment_without_a_probe_is_malformed():
     ],
     ids=lambda it: type(it).__name__,
 )
-def test_a_different_message_of_the_same_class_is_no_retransmission(first, second):
+def test_a_different_message_of_the_same_class_is_not_a_retransmission(first, second):
     queue = paced()
     for message in first, second:
         put(queue, message, b"entry")

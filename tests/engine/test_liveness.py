@@ -1,4 +1,4 @@
-"""`Liveness`: when a client probes a silent node, and when it leaves it."""
+"""`Liveness`: when a client probes a silent node, and when it abandons it."""
 
 import pytest
 
@@ -15,7 +15,7 @@ def waiting_since(now):
 
 
 def timeout_of(liveness):
-    """Return for how long the node of a new connection may be silent."""
+    """Return how long the node of a new connection may be silent."""
     liveness.connected()
     liveness.sent(100.0)
     return liveness.fails_at - 100.0
@@ -33,7 +33,7 @@ def test_further_requests_do_not_extend_the_timeout(now):
     assert liveness.fails_at == 12.0
 
 
-def test_a_node_that_owes_no_reply_is_neither_probed_nor_left():
+def test_a_node_that_owes_no_reply_is_neither_probed_nor_abandoned():
     liveness = waiting_since(10.0)
     liveness.progressed(11.0, owes_more=False)
     liveness.status_received(11.5, leads=True)

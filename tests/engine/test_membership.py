@@ -2,6 +2,7 @@
 
 import pytest
 
+from engine.cluster import members
 from paxos import Timing
 from paxos.engine.events import Outbox
 from paxos.engine.membership import CHECK_TIMEOUTS, MemberChanges, why_no_quorum, why_not_activate
@@ -16,12 +17,8 @@ START = 10.0
 WAIT = CHECK_TIMEOUTS * TIMEOUT
 
 
-def fields(names):
-    return tuple((name, f"of {name}", "") for name in names)
-
-
 def configuration(names, phase1=0, phase2=0):
-    return Configuration(tuple(Member(*member) for member in fields(names)), phase1, phase2)
+    return Configuration(tuple(Member(*member) for member in members(names)), phase1, phase2)
 
 
 ABC = configuration("ABC")
@@ -38,7 +35,7 @@ class Leader:
         self.connected = connected
 
     def check(self, now, **answered_rounds):
-        """Look at the requests, when each member has answered the heartbeat sent at that time."""
+        """Process the requests. Each keyword is the last heartbeat that a member answered."""
         heartbeats = Heartbeats.begin("A", self.present.quorums, Timing(window=TIMEOUT), 0.0)
         answers = tuple((name, sent_at + TIMEOUT) for name, sent_at in answered_rounds.items())
         heartbeats = replace(heartbeats, answers=answers)
@@ -53,7 +50,7 @@ class Leader:
 
 
 def test_a_change_waits_until_its_quorum_has_answered_a_later_heartbeat():
-    leader = Leader(AskForMembers(1, fields("AB")))
+    leader = Leader(AskForMembers(1, members("AB")))
     leader.check(START, B=START, C=START)
     leader.check(START + 1, B=START, C=START + 1)
     assert (leader.out.orders, leader.out.replies) == ([], [])
@@ -62,7 +59,7 @@ def test_a_change_waits_until_its_quorum_has_answered_a_later_heartbeat():
 
 
 def test_a_change_that_would_lose_the_quorum_is_declined_after_the_wait():
-    leader = Leader(AskForMembers(1, fields("ABCD")))
+    leader = Leader(AskForMembers(1, members("ABCD")))
     leader.check(START)
     leader.check(START + WAIT - 0.01)
     assert leader.out.replies == []
@@ -71,8 +68,8 @@ def test_a_change_that_would_lose_the_quorum_is_declined_after_the_wait():
     assert leader.reason().endswith("Unreachable: B, C")
 
 
-def test_each_request_gets_a_wait_of_its_own():
-    leader = Leader(AskForMembers(1, fields("AB")), AskForMembers(2, fields("AC")))
+def test_each_request_gets_its_own_timeout():
+    leader = Leader(AskForMembers(1, members("AB")), AskForMembers(2, members("AC")))
     leader.check(START)
     leader.check(START + WAIT, C=START + 1)
     assert "Unreachable: B" in leader.reason()
@@ -81,7 +78,7 @@ def test_each_request_gets_a_wait_of_its_own():
 
 
 def test_a_forced_change_needs_no_quorum():
-    leader = Leader(ForceMembers(1, fields("AB")))
+    leader = Leader(ForceMembers(1, members("AB")))
     leader.check(START)
     assert leader.out.orders == [ChangeMembers(configuration("AB"))]
 
@@ -96,9 +93,9 @@ def test_the_reachable_members_must_form_the_quorums_of_both_phases(sizes):
 @pytest.mark.parametrize(
     ("call", "reason"),
     [
-        (ForceMembers(1, fields("ABCXY")), "first: X is not connected, Y is not connected"),
-        (ForceMembers(1, fields("AB"), fields("AC")), "the members were changed concurrently"),
-        (ForceMembers(1, fields("AAB")), "members must be unique"),
+        (ForceMembers(1, members("ABCXY")), "first: X is not connected, Y is not connected"),
+        (ForceMembers(1, members("AB"), members("AC")), "the members were changed concurrently"),
+        (ForceMembers(1, members("AAB")), "members must be unique"),
     ],
 )
 def test_an_invalid_change_is_declined_even_if_it_is_forced(call, reason):
@@ -108,13 +105,13 @@ def test_an_invalid_change_is_declined_even_if_it_is_forced(call, reason):
 
 
 def test_a_change_of_only_the_quorum_sizes_is_proposed():
-    leader = Leader(ForceMembers(1, fields("ABC"), fields("ABC"), phase1=3, phase2=1))
+    leader = Leader(ForceMembers(1, members("ABC"), members("ABC"), phase1=3, phase2=1))
     leader.check(START)
     assert leader.out.orders == [ChangeMembers(configuration("ABC", 3, 1))]
 
 
 def test_a_client_is_answered_once_and_only_about_its_own_change():
-    leader = Leader(ForceMembers(1, fields("AB")))
+    leader = Leader(ForceMembers(1, members("AB")))
     leader.check(START)
     leader.changes.answer(configuration("AC"), Done)
     assert leader.out.replies == []
@@ -124,7 +121,7 @@ def test_a_client_is_answered_once_and_only_about_its_own_change():
 
 
 def test_giving_up_distinguishes_the_started_change_from_the_queued_ones():
-    leader = Leader(ForceMembers(1, fields("AB")), ForceMembers(2, fields("AC")))
+    leader = Leader(ForceMembers(1, members("AB")), ForceMembers(2, members("AC")))
     leader.check(START)
     leader.changes.give_up(Unclear, Overloaded)
     assert leader.out.replies == [("client 1", Unclear(1)), ("client 2", Overloaded(2))]
@@ -132,10 +129,10 @@ def test_giving_up_distinguishes_the_started_change_from_the_queued_ones():
 
 
 def test_the_wait_of_an_abandoned_request_does_not_shorten_the_next_one():
-    leader = Leader(AskForMembers(1, fields("AB")))
+    leader = Leader(AskForMembers(1, members("AB")))
     leader.check(START)
     leader.changes.give_up(Unclear, Unclear)
-    leader.changes.waiting.append(("client 2", AskForMembers(2, fields("AB"))))
+    leader.changes.waiting.append(("client 2", AskForMembers(2, members("AB"))))
     leader.check(START + WAIT)
     assert leader.out.replies == [("client 1", Unclear(1))]
 
@@ -145,13 +142,13 @@ def test_a_joining_node_with_old_code_prevents_an_activation():
     assert why_not_activate(2, "A", {"A": 2, "D": 3}) == ""
 
 
-def test_a_reason_that_lists_many_nodes_still_fits_into_a_reply():
+def test_a_reason_that_lists_many_nodes_is_truncated_to_fit_in_a_reply():
     names = [f"{number:060}" for number in range(30)]
     assert len(why_not_activate(2, names, {})) == 1000
-    newcomers = Leader(ForceMembers(1, fields(names)))
+    newcomers = Leader(ForceMembers(1, members(names)))
     newcomers.check(START)
     assert len(newcomers.reason()) == 1000
-    unreachable = Leader(AskForMembers(1, fields(names[1:])), present=configuration(names))
+    unreachable = Leader(AskForMembers(1, members(names[1:])), present=configuration(names))
     unreachable.check(START)
     unreachable.check(START + WAIT)
     assert len(unreachable.reason()) == 1000

@@ -95,7 +95,7 @@ def test_an_entry_without_commands_answers_no_client():
     assert (node.out.replies, node.requests.count) == ([], 1)
 
 
-def test_a_command_counts_once_more_for_each_full_share_of_bytes():
+def test_commands_count_toward_the_limit_by_their_total_size():
     node = Node()
     weights = []
     for command_bytes in bytes(REQUEST_BYTES - 1), b"!":
@@ -104,7 +104,7 @@ def test_a_command_counts_once_more_for_each_full_share_of_bytes():
     assert weights == [1, 3]
 
 
-def test_giving_up_spares_the_named_commands():
+def test_giving_up_keeps_the_excluded_commands_pending():
     node = Node()
     node.requests.wait_for(b"proposed", "first", 1)
     node.requests.wait_for(b"kept", "second", 2)
@@ -202,7 +202,7 @@ def test_waiting_queries_neither_run_nor_expire_on_a_held_replica():
     assert node.out.replies[-1] == ("a client", Overloaded(4))
 
 
-def test_an_exception_in_a_query_is_logged_and_reported_within_the_size_of_a_reason():
+def test_an_exception_in_a_query_is_logged_and_truncated_in_the_reply():
     node = Node()
     node.requests.answer(ask(1, Brittle.break_query.call().payload))
     (note,) = node.out.notes

@@ -133,7 +133,7 @@ def test_urgent_polls_stay_short_beside_many_others():
     assert node.idle(queries, 20 * SHORT)[0] >= 19
 
 
-def test_urgent_and_other_polls_get_holds_by_their_own_numbers():
+def test_urgent_and_other_polls_are_counted_separately_for_their_holds():
     node = Node()
     node.urgent.add(b"next holder")
     for _ in range(2):

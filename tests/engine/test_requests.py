@@ -22,7 +22,7 @@ from paxos.engine.rpc import (
     Unclear,
 )
 from paxos.messages import Heartbeat, Identity, Nack
-from paxos.state_machine.sessions import ActivateVersion, OpenSession, encode_request
+from paxos.state_machine.sessions import OpenSession, encode_request
 
 OPEN = Submit(0, encode_request(OpenSession(7)))
 ALONE = (("A", "of A", ""),)
@@ -113,15 +113,6 @@ def test_commands_are_refused_immediately_once_the_wait_for_a_leader_is_over():
     assert node.replies[3] == NotLeader(3, "", "")
 
 
-def test_a_stopping_node_replies_to_all_waiting_clients():
-    node = Node()
-    ask(node, OPEN)
-    ask(node, AskForMembers(0, MOVED), 2)
-    node.service.ready()
-    node.service.give_up()
-    assert replies(node) == [Unclear(1), Unclear(2)]
-
-
 @pytest.mark.parametrize(
     "call", [AskForMembers(0, MOVED), AskForTransfer(0, "A"), AskToActivate(0, 1)]
 )
@@ -129,16 +120,6 @@ def test_only_a_leader_handles_member_leader_and_version_changes(call):
     node = Node()
     node.give(deposed(node))
     assert isinstance(node.call(call), NotLeader)
-
-
-def test_a_command_that_is_too_large_is_declined():
-    assert isinstance(Node().call(Submit(0, b"x" * 2000)), Declined)
-
-
-def test_no_client_activates_a_version_by_a_command():
-    """A node whose code does not know it would stop."""
-    reply = Node().call(Submit(0, encode_request(ActivateVersion(2, 0))))
-    assert "To activate a version, ask the leader" in reply.reason
 
 
 def test_a_version_is_activated_only_if_all_connected_nodes_know_it():

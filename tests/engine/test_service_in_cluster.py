@@ -5,7 +5,7 @@ from typing import ClassVar
 
 import pytest
 
-from engine.cluster import COUNT, TIMING, Cluster, add
+from engine.cluster import COUNT, TIMING, Cluster, add, members
 from engine.test_log_service import Ledger
 from paxos import Envelope, FaultError, Heartbeat, Tick
 from paxos.engine.events import (
@@ -45,10 +45,6 @@ WINDOW = TIMING.window
 
 class Ledger2(Ledger):
     version: ClassVar[int] = 2
-
-
-def members(names):
-    return tuple((name, f"of {name}", "") for name in names)
 
 
 # Replies.
@@ -97,6 +93,7 @@ def test_a_command_above_the_size_limit_is_declined_with_the_remedy():
 
 
 def test_a_client_cannot_submit_an_activation_as_a_command():
+    """It would stop every node whose code does not know that version."""
     cluster = Cluster("A", Ledger2).elect()
     reply = cluster.call("A", Submit(0, encode_request(ActivateVersion(2, 0))))
     assert "To activate a version, ask the leader" in reply.reason
@@ -133,7 +130,7 @@ def test_a_leader_with_too_many_pending_requests_is_overloaded(waiting):
     assert cluster.call("A", another) == Overloaded(2)
 
 
-def test_a_late_vote_does_not_hide_a_pending_reply():
+def test_a_duplicate_vote_does_not_drop_a_pending_reply():
     cluster = Cluster("AB").elect()
     cluster.call("A", add())
     vote = next(envelope for envelope in cluster.sent if isinstance(envelope.message, AcceptedIn))
@@ -142,7 +139,7 @@ def test_a_late_vote_does_not_hide_a_pending_reply():
     assert [reply.number for _, reply in cluster["A"].ready().replies] == [7]
 
 
-def test_a_node_that_gives_up_answers_every_waiting_client():
+def test_a_node_that_shuts_down_answers_every_waiting_client():
     cluster = Cluster("AB").elect()
     cluster.silent.add("B")
     for call in (add(), COUNT, ForceMembers(0, members("A")), ForceMembers(0, members("B"))):
@@ -192,7 +189,7 @@ def test_requests_wait_for_an_election_instead_of_being_refused():
 
 
 @pytest.mark.parametrize("call", [add(), COUNT], ids=["command", "query"])
-def test_a_request_waits_only_so_long_after_the_leader_has_disconnected(call):
+def test_a_request_is_refused_if_no_election_succeeds_after_the_leader_disconnects(call):
     cluster = Cluster("AB").elect()
     cluster.run(TIMING.interval)
     cluster.disconnect("A")

@@ -80,7 +80,7 @@ def test_digests_agree_after_restoring_a_differently_chunked_snapshot(monkeypatc
     ("make", "node_id", "turns"),
     [(Ledger, "A", 0), (Ledger, "B", 1), (Ledger, "C", 2), (StillLedger, "C", 0)],
 )
-def test_a_member_waits_one_turn_for_each_member_before_it_unless_it_is_paused(
+def test_a_member_waits_one_turn_for_each_earlier_member_unless_a_snapshot_pauses_its_machine(
     make, node_id, turns
 ):
     out = Outbox()

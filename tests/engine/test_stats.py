@@ -12,7 +12,7 @@ from paxos.messages import HeartbeatAnswer
 BALLOT_OF_B = FOLLOWER_OF_B.followed.ballot
 
 
-def test_the_figures_accumulate_from_zero():
+def test_the_counters_accumulate_from_zero():
     stats = Stats(1.0)
     assert (stats.leaders, set(stats.figures().values())) == (0, {0})
     for entry in Commands((b"a", b"b")), NO_OP, Commands((b"c",)):

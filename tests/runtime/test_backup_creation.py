@@ -14,7 +14,7 @@ import pytest
 from engine.cluster import Cluster, add
 from paxos import MisuseError
 from paxos.durable.store import STATE_FILE
-from paxos.engine.rpc import AskForSnapshot, AskToActivate, SnapshotPart
+from paxos.engine.rpc import AskForSnapshot, AskToActivate, Overloaded, SnapshotPart
 from paxos.runtime import (
     TLS,
     BackupError,
@@ -71,9 +71,11 @@ class Download:
         self.offsets = []
 
     async def snapshot_part(self, reader, below, offset, **_):
-        reply = None
-        while not isinstance(reply, SnapshotPart):
-            reply = self.node.call("A", AskForSnapshot(0, reader, below, offset))
+        call = AskForSnapshot(0, reader, below, offset)
+        reply = self.node.call("A", call)
+        if isinstance(reply, Overloaded):  # the node has to take a snapshot first
+            reply = self.node.call("A", call)
+        assert isinstance(reply, SnapshotPart)
         self.offsets.append(offset)
         return self.alter(reply, self.offsets)
 
@@ -121,7 +123,7 @@ def test_a_backup_starts_again_if_the_node_replaces_its_snapshot(tmp_path):
 
 
 @pytest.mark.long
-def test_no_other_node_stands_in_for_the_requested_one():
+def test_a_backup_of_a_crashed_node_fails_instead_of_using_another_node():
     async def main():
         async with GrowingCluster(nodes="ABC", seed=1) as cluster:
             follower = "B" if await cluster.leader() == "A" else "A"
@@ -204,7 +206,9 @@ def test_a_node_without_a_snapshot_is_backed_up_with_the_given_session_limits(lo
     assert (written.limits, written.chosen_below, written.undecided) == (limits, 0, 0)
 
 
-def test_a_place_that_cannot_hold_the_copy_is_named(log_of_one, tmp_path, monkeypatch):
+def test_an_error_names_the_directory_that_cannot_hold_the_temporary_copy(
+    log_of_one, tmp_path, monkeypatch
+):
     missing = tmp_path / "missing"
     with pytest.raises(BackupError, match=r"temporary copy of .*A in .*missing: No such file"):
         create_backup_from_dir(log_of_one.folder("A"), missing / "backup", Ledger)
@@ -223,26 +227,32 @@ def test_a_damaged_directory_is_reported_under_its_own_name(log_of_one, tmp_path
     assert [*tmp_path.iterdir()] == [data_dir]
 
 
-@pytest.mark.parametrize("failures", [create.MAX_COPIES - 1, create.MAX_COPIES])
-def test_a_directory_is_copied_again_if_a_file_vanishes_but_not_forever(
-    log_of_one, monkeypatch, failures
-):
+def fail_copies(monkeypatch, count):
+    """Make the next copies fail as if the node had deleted the file. Return the list of them."""
     copy = create._copy_backward
-    attempts = []
+    failed = []
 
     def vanishing(source, target):
-        if len(attempts) < failures:
-            attempts.append(source.name)
+        if len(failed) < count:
+            failed.append(source.name)
             raise FileNotFoundError(source)
         copy(source, target)
 
     monkeypatch.setattr(create, "_copy_backward", vanishing)
-    if failures < create.MAX_COPIES:
-        assert create_backup_from_dir(log_of_one.folder("A"), io.BytesIO(), Ledger).node_id == "A"
-    else:
-        with pytest.raises(BackupError, match="no backup was written"):
-            create_backup_from_dir(log_of_one.folder("A"), io.BytesIO(), Ledger)
-    assert len(attempts) == failures
+    return failed
+
+
+def test_a_directory_is_copied_again_if_a_file_vanishes(log_of_one, monkeypatch):
+    failed = fail_copies(monkeypatch, create.MAX_COPIES - 1)
+    assert create_backup_from_dir(log_of_one.folder("A"), io.BytesIO(), Ledger).node_id == "A"
+    assert len(failed) == create.MAX_COPIES - 1
+
+
+def test_a_backup_fails_if_files_keep_vanishing(log_of_one, monkeypatch):
+    failed = fail_copies(monkeypatch, create.MAX_COPIES)
+    with pytest.raises(BackupError, match="no backup was written"):
+        create_backup_from_dir(log_of_one.folder("A"), io.BytesIO(), Ledger)
+    assert len(failed) == create.MAX_COPIES
 
 
 def test_the_newest_segment_is_copied_before_the_older_ones(tmp_path, monkeypatch):

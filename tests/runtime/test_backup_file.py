@@ -194,7 +194,7 @@ def test_a_refusal_names_the_file_and_what_is_wrong(
             assert str(raised.value).startswith(f"{name} {reason}")
 
 
-def test_an_error_of_the_system_names_the_file_and_the_cause(tmp_path: Path) -> None:
+def test_an_os_error_names_the_file_and_the_cause(tmp_path: Path) -> None:
     missing = tmp_path / "missing" / "backup"
     assert not is_backup(missing)
     with pytest.raises(BackupError, match=r"cannot read .*backup: No such file"):

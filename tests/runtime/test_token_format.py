@@ -1,6 +1,7 @@
 """Tokens and their files, as `paxos certs` and `paxos tokens` of release 0.5.0 wrote them.
 
-The keys in the fixture protect nothing. Its certificates are valid from 2020 for 200 years.
+The fixture has throwaway private keys, because a TLS handshake needs that of the node and that of
+the token. They protect nothing. Its certificates are valid from 2020 until 2219.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ FROZEN = json.loads((Path(__file__).parent / "fixtures" / "tokens-1.json").read_
 READER = Issued("reader-14ae1d27", FROZEN["tokens"]["reader"])
 REVOKED = Issued("admin-508893f6", FROZEN["tokens"]["admin"])
 
-PATIENT = 120.0
+TIMEOUT = 120.0
 
 
 @pytest.fixture
@@ -42,9 +43,9 @@ def test_a_new_token_keeps_the_format_that_released_clients_read() -> None:
 @in_event_loop
 async def test_a_token_keeps_its_id_and_role(secured: Secured) -> None:
     async with secured.closed.serving("A"), secured.client(READER) as client:
-        assert await client.ask(Ledger.count.call("tea"), timeout=PATIENT) == 0
+        assert await client.ask(Ledger.count.call("tea"), timeout=TIMEOUT) == 0
         with pytest.raises(AccessDeniedError, match=f"{READER.id} has the reader role"):
-            await client.call(Ledger.add.call("tea"), timeout=PATIENT)
+            await client.call(Ledger.add.call("tea"), timeout=TIMEOUT)
 
 
 @pytest.mark.long
@@ -52,7 +53,7 @@ async def test_a_token_keeps_its_id_and_role(secured: Secured) -> None:
 async def test_a_revoked_token_stays_revoked(secured: Secured) -> None:
     async with secured.closed.serving("A"), secured.client(REVOKED) as client:
         with pytest.raises(AccessDeniedError, match=f"{REVOKED.id} was revoked"):
-            await client.ask(Ledger.count.call("tea"), timeout=PATIENT)
+            await client.ask(Ledger.count.call("tea"), timeout=TIMEOUT)
 
 
 @pytest.mark.long

@@ -95,6 +95,12 @@ class Inventory(TypedStateMachine):
         return self.stock.get(item, 0)
 
 
+def machine_with(annotation: object, value: object) -> TypedStateMachine:
+    """Return a machine whose only attribute, `value`, has this type and initial value."""
+    body = {"__annotations__": {"value": annotation}, "value": value}
+    return type("Machine", (TypedStateMachine,), body)()
+
+
 def plain(*commands: bytes, number: int = 0) -> Commands[bytes]:
     """An entry of commands without a session."""
     return Commands(

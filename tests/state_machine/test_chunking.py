@@ -10,6 +10,7 @@ from msgspec import Meta, Struct, json, msgpack
 from paxos.errors import MisuseError
 from paxos.state_machine import TypedStateMachine
 from paxos.state_machine._typed import chunking, encoded
+from state_machine.machines import machine_with
 
 
 class Shop(Struct):
@@ -98,11 +99,6 @@ def small_parts(monkeypatch):
     monkeypatch.setattr(chunking, "ITEMS_PER_PART", 4)
     monkeypatch.setattr(chunking, "NESTED_ITEMS_PER_PART", 8)
     monkeypatch.setattr(chunking, "PART_BYTES", 20)
-
-
-def machine_with(annotation, value):
-    body = {"__annotations__": {"value": annotation}, "value": value}
-    return type("Machine", (TypedStateMachine,), body)()
 
 
 def parts_of(annotation, value):
@@ -209,14 +205,14 @@ def test_a_split_value_is_restored_with_its_type(annotation, value):
 
 
 def test_a_value_that_changes_with_each_restore_fails_the_snapshot():
-    class Ageing(Struct, frozen=True):
+    class Aging(Struct, frozen=True):
         years: list[int] = []
 
         def __post_init__(self):
             self.years.append(1)
 
     with pytest.raises(MisuseError, match="value holds an object whose `__post_init__` changes"):
-        list(machine_with(Ageing, Ageing()).snapshot())
+        list(machine_with(Aging, Aging()).snapshot())
 
 
 @pytest.mark.parametrize("length", [0, 15, 16, 256, (1 << 16) - 1, 1 << 16])

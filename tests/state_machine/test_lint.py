@@ -163,7 +163,7 @@ def test_a_command_without_source_code_is_accepted():
     assert not [*warnings_of(machine)]
 
 
-def test_a_variable_that_is_assigned_twice_is_not_taken_for_an_attribute():
+def test_a_variable_that_is_assigned_twice_is_not_mistaken_for_an_attribute():
     class Cautious(Visits):
         @command
         def count(self, name: str) -> int:

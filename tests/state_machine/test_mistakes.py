@@ -355,9 +355,9 @@ def test_an_exit_in_a_command_becomes_its_result_on_any_thread() -> None:
 
 
 def test_a_value_in_an_error_message_is_short_and_needs_no_repr() -> None:
-    class Unprintable:
+    class BrokenRepr:
         def __repr__(self) -> str:
             raise NotImplementedError
 
-    assert shown(Unprintable()) == "a Unprintable"
+    assert shown(BrokenRepr()) == "a BrokenRepr"
     assert len(shown("x" * 1000)) == 200

@@ -164,13 +164,16 @@ def test_a_signal_during_a_command_stops_the_replica(handler: Callable[..., None
     assert replica.applied_below == 0
 
 
+def logged(function: Callable[..., object]) -> Callable[..., object]:
+    """A decorator without `functools.wraps`."""
+
+    def run(*given: object) -> object:
+        return function(*given)
+
+    return run
+
+
 def test_a_command_that_shares_a_decorator_with_a_handler_is_not_a_signal() -> None:
-    def logged(function: Callable[..., bytes]) -> Callable[..., bytes]:
-        def run(*given: object) -> bytes:
-            return function(*given)
-
-        return run
-
     class Logged(Journal):
         apply = logged(Journal.apply)
 
@@ -183,12 +186,6 @@ def test_a_command_that_shares_a_decorator_with_a_handler_is_not_a_signal() -> N
 
 
 def test_a_decorated_handler_is_recognized_as_a_signal() -> None:
-    def logged(function: Callable[..., None]) -> Callable[..., None]:
-        def run(*given: object) -> None:
-            function(*given)
-
-        return run
-
     class Told(Journal):
         def apply(self, command: bytes) -> bytes:
             signal.raise_signal(signal.SIGTERM)
@@ -313,13 +310,13 @@ def test_a_complete_snapshot_keeps_its_description_after_closing() -> None:
 def test_an_entry_applied_in_parts_has_the_same_outcomes_and_digest() -> None:
     entry = plain(b"x", b"no", b"y")
     whole = Replica(Journal)
-    parted = Replica(Journal)
-    finish = partial(parted.apply, 0, entry)
-    progress = [parted.apply_part(0, entry, lambda: True, finish) for _ in entry.commands]
+    in_parts = Replica(Journal)
+    finish = partial(in_parts.apply, 0, entry)
+    progress = [in_parts.apply_part(0, entry, lambda: True, finish) for _ in entry.commands]
     assert progress == [False, False, True]
-    assert (parted.machine.lines, parted.applied_below) == (["x", "y"], 0)
+    assert (in_parts.machine.lines, in_parts.applied_below) == (["x", "y"], 0)
     assert finish() == whole.apply(0, entry)
-    assert parted.digest == whole.digest
+    assert in_parts.digest == whole.digest
 
 
 @pytest.mark.parametrize("read_state", [Replica.snapshot, Replica.state_digest])

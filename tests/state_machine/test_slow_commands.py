@@ -44,7 +44,7 @@ def test_each_slow_command_without_a_name_is_reported_by_its_first_bytes():
 
 
 @pytest.mark.parametrize(("seconds", "reports"), [(SLOW / 2, 0), (SLOW, 1)])
-def test_commands_and_queries_are_slow_from_the_same_duration(seconds, reports):
+def test_commands_and_queries_have_the_same_slowness_threshold(seconds, reports):
     replica = Replica(Journal, clock=iter([0.0, seconds, 0.0, seconds]).__next__)
     replica.apply(0, plain(b"x"))
     assert len(replica.mistakes) == reports

@@ -12,6 +12,7 @@ from msgspec import UNSET, Meta, Struct, UnsetType, defstruct, field
 from paxos.errors import MisuseError
 from paxos.state_machine import CommandError, MachineError, Since, TypedStateMachine, query
 from paxos.state_machine._typed import chunking
+from state_machine.machines import machine_with
 
 T = TypeVar("T")
 
@@ -36,11 +37,6 @@ class Box(Generic[T]):
 @dataclass
 class BoxOfCounters(Box[list[Counter]]):
     pass
-
-
-def machine_with(annotation, value):
-    body = {"__annotations__": {"value": annotation}, "value": value}
-    return type("Machine", (TypedStateMachine,), body)()
 
 
 def increment(counter):
@@ -287,7 +283,7 @@ def test_a_field_of_an_inactive_version_can_be_set_only_to_its_default(
         machine.run_kept(lambda: setattr(machine.value, "field", other))
 
 
-def test_an_attribute_keeps_its_constraints_beside_since():
+def test_an_attribute_keeps_its_constraints_together_with_since():
     machine = machine_with(Annotated[int, Since(2), Meta(ge=0)], 0)
     machine.active_version = 2
     with pytest.raises(MisuseError, match="value cannot hold -1"):

@@ -218,23 +218,24 @@ def test_subclasses_inherit_the_snapshot_is_stable_flag() -> None:
     )
 
 
-def test_a_command_defined_at_run_time_is_documented_and_recognized() -> None:
+def test_a_command_keeps_its_docstring() -> None:
     class Shelf(TypedStateMachine):
         @command
         def put(self, count: int) -> None:
             """Put some there."""
 
     assert Shelf.put.__doc__ == Shelf().put.__doc__ == "Put some there."
-    with pytest.raises(MalformedCommandError, match="the arguments of put do not fit"):
-        Shelf().apply(b"\x91\xa3put")
 
 
-def test_a_call_with_an_extra_argument_is_malformed() -> None:
-    """Newer code may have added that parameter, and would get another result."""
+@pytest.mark.parametrize(
+    "payload", [b"\x91\xa3put", b"\x93\xa3put\x01\x02"], ids=["missing", "extra"]
+)
+def test_a_call_with_the_wrong_number_of_arguments_is_malformed(payload: bytes) -> None:
+    """Newer code may have added the extra parameter, and would get a different result."""
 
     class Shelf(TypedStateMachine):
         @command
         def put(self, count: int) -> None: ...
 
-    with pytest.raises(MalformedCommandError):
-        Shelf().apply(b"\x93\xa3put\x01\x02")
+    with pytest.raises(MalformedCommandError, match="the arguments of put do not fit"):
+        Shelf().apply(payload)

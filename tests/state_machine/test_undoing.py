@@ -197,16 +197,16 @@ def test_a_slow_command_is_listed_by_its_name() -> None:
             return self.count
 
         @command
-        def summarise(self) -> int:
+        def summarize(self) -> int:
             times.append(times[-1] + 1.5)
             return self.count
 
     times = [100.0]
     replica = Replica(Counting, clock=lambda: times[-1])
-    calls = [Counting.add.call(), Counting.summarise.call(), Counting.add.call()]
+    calls = [Counting.add.call(), Counting.summarize.call(), Counting.add.call()]
     apply_next(replica, plain(*(call.payload for call in calls)))
     (mistake,) = replica.mistakes
-    assert "slot 0, command 1: summarise took 1.5 s" in str(mistake)
+    assert "slot 0, command 1: summarize took 1.5 s" in str(mistake)
     assert str(mistake).endswith("do less work in one command")
 
 
