@@ -179,7 +179,8 @@ def _run_paxos(command: str) -> Result:
 def _run_exploration(command: str) -> Result:
     """Explore the real code. A search that stops at a limit is no failure, and no proof."""
     result = _run_paxos(command)
-    return result | {"ok": result["ok"] or result.get("stopped") is not None}
+    is_incomplete = result.get("stopped") is not None and not result.get("violated")
+    return result | {"ok": result["ok"] or is_incomplete}
 
 
 def _run_rule(command: str) -> Result:
