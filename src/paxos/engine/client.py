@@ -41,10 +41,13 @@ from paxos.engine.rpc import (
 )
 from paxos.heartbeat import NEVER
 from paxos.state_machine.sessions import (
+    DEFAULT_LIMITS,
+    ClientRequest,
     CloseSession,
     OpenSession,
     SessionClient,
     Verdict,
+    decode_request,
     encode_request,
 )
 
@@ -68,7 +71,7 @@ MAX_REFUSAL_DELAY = 1.0
 """The delay after a refusal doubles each time, up to about this many seconds."""
 
 RESERVED_FOR_RENEWALS = 4
-"""How many sequence numbers of a session's window other commands leave free."""
+"""How many sequence numbers of a session's window other commands leave free, up to half of it."""
 
 TOO_BUSY = "too many requests of this client are waiting"
 
@@ -105,6 +108,9 @@ class Caller:
     _is_connecting = False
     _must_hang_up = False
     """Whether the next `ready` must close the current connection."""
+
+    _session_window = DEFAULT_LIMITS.window
+    """The cluster's `SessionLimits.window`, as far as refused commands have revealed it."""
 
     def __init__(
         self, targets: Mapping[str, str], first: str, *, pinned: bool, silence: float, rng: Random
@@ -289,6 +295,8 @@ class Caller:
         else:
             lane.answered(operation, now)
             self._is_served = True
+        if isinstance(reply, Answered) and reply.outcome.verdict is Verdict.TOO_FAR_AHEAD:
+            self._narrow_window(operation.call)
         if operation in self._pending:  # otherwise it was given up while in flight
             self._handle(operation, reply, now)
 
@@ -359,15 +367,19 @@ class Caller:
         """Send the retries that are due, and return whether new operations may follow.
 
         In a limited lane, all later operations wait for a refused one. That keeps them in order,
-        and makes the whole client back off, however many calls it has.
+        and makes the whole client back off, however many calls it has. Only commands with lower
+        sequence numbers go on, because the refused one may not fit the window until they end.
         """
+        refused: PendingOperation | None = None
         for operation in sorted(lane.retries, key=attrgetter("position")):
+            if refused is not None and not _is_numbered_before(operation, refused):
+                continue
             if self._is_served and lane.is_too_late(operation, now):
                 self._expire(operation)
             elif now < operation.again_at < NEVER:  # here, `NEVER` means that there is no delay
                 self._retry_at = min(self._retry_at, operation.again_at)
                 if lane.is_limited:
-                    return False
+                    refused = operation
             elif lane.has_room(now) and self._prepare(operation, lane):
                 del lane.retries[operation]
                 calls.append(self._send(operation, lane, now))
@@ -402,7 +414,8 @@ class Caller:
         if lane is self._renewals:
             has_room = session.has_room()
         else:
-            has_room = session.has_room(RESERVED_FOR_RENEWALS) and not session.is_heavy
+            reserved = min(RESERVED_FOR_RENEWALS, session.window // 2)
+            has_room = session.has_room(reserved) and not session.is_heavy
         if has_room:
             operation.session = session
             operation.sequence, request = session.add(operation.command)
@@ -583,8 +596,22 @@ class Caller:
         self._forget(opening)
         self._opening = None
         if isinstance(reply, Answered) and reply.outcome.session is not None:
-            self._session = SessionClient(reply.outcome.session)
+            self._session = SessionClient(reply.outcome.session, window=self._session_window)
             self._given_up_below = 0
+
+    def _narrow_window(self, refused: LogCall) -> None:
+        """Never again number a command as far ahead as one that was beyond the cluster's window.
+
+        A refusal costs a slot. If commands time out while they are refused, their successors get
+        even higher numbers, and the client may never return to the window.
+        """
+        request = decode_request(refused.request) if isinstance(refused, Submit) else None
+        if not isinstance(request, ClientRequest):
+            return
+        distance = max(1, request.sequence - request.acknowledged_below)
+        self._session_window = min(self._session_window, distance)
+        if self._session is not None:
+            self._session.window = self._session_window
 
     def _expired(self, operation: PendingOperation, session: SessionClient) -> None:
         """Repeat a command in a new session, unless it may have been applied in the old one."""
@@ -658,3 +685,8 @@ class Caller:
 
     def _jittered_delay(self) -> float:
         return self._retry_delay * (0.5 + self._rng.random())
+
+
+def _is_numbered_before(operation: PendingOperation, other: PendingOperation) -> bool:
+    is_same_session = operation.session is not None and operation.session is other.session
+    return is_same_session and operation.sequence < other.sequence
