@@ -42,6 +42,11 @@ def test_a_distant_peer_counts_once_the_near_one_is_silent():
     assert timeout_after(LEADER, {"B": 0.001, "C": 0.4}, {"C": 0.4}) == pytest.approx(1.2)
 
 
+def test_a_leader_waits_for_a_distant_follower_if_the_near_peer_only_acknowledges_probes():
+    leader = LEADER.count({"A": 20.0, "B": 1.0, "C": 20.0})
+    assert timeout_after(leader, {"B": 0.001, "C": 0.4}) == pytest.approx(1.2)
+
+
 def test_the_timeout_returns_to_the_window_after_a_slow_period():
     assert timeout_after(LEADER, {"B": 5.0}, {"B": 0.001}) == WINDOW
 

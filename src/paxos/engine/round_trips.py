@@ -89,9 +89,19 @@ class RoundTrips:
             return [heartbeats.followed.ballot.node_id]
         quorums = heartbeats.quorums
         newest_first = sorted(self._peers, key=lambda peer: -self._peers[peer].sent_at)
+        # A peer whose disk hangs still acknowledges probes, but it does not keep a leader in place.
+        followers = _needed_followers(heartbeats)
+        followers_first = sorted(newest_first, key=lambda peer: peer not in followers)
         needed = [heartbeats.node_id]
-        for peer in newest_first:
+        for peer in followers_first:
             if quorums.has_phase2(needed) and (heartbeats.leads or quorums.has_phase1(needed)):
                 break
             needed.append(peer)
         return needed
+
+
+def _needed_followers(heartbeats: Heartbeats) -> Collection[str]:
+    """Return the members whose replies a leader's quorum consists of. Other nodes have none."""
+    if not heartbeats.leads:
+        return []
+    return [member for member, expiry in heartbeats.answers if expiry >= heartbeats.waits_until]
