@@ -19,6 +19,7 @@ from paxos.engine.identity import (
 )
 from paxos.engine.rpc import Answered, Ask, AskToActivate
 from paxos.log.entries import Commands, NoOp
+from paxos.log.messages import AcceptedIn, AcceptIn
 from paxos.objects.combined import with_objects
 from paxos.state_machine._typed.versions import BOOTSTRAP, parts_of, version_of
 from paxos.state_machine.sessions import MAX_POSITION, ActivateVersion, Origin, encode_request
@@ -27,9 +28,9 @@ ORIGIN = Origin(cluster_id=0xABC, position=77)
 WITH_OBJECTS = with_objects(Ledger)
 
 
-def new_cluster(names, make=Ledger, up_to_date="BC"):
+def new_cluster(names, make=Ledger, up_to_date="BC", **options):
     """Return a cluster in which these peers have told A that they support origins."""
-    cluster = Cluster(names, make, origin=ORIGIN)
+    cluster = Cluster(names, make, origin=ORIGIN, **options)
     for peer in up_to_date:
         cluster.give("A", PartReceived(peer, KNOWS_ORIGINS))
     return cluster
@@ -82,12 +83,23 @@ def test_the_objects_of_the_origin_can_be_activated_while_a_member_is_down():
     assert machine.active_version == machine.version
 
 
-def test_a_restored_state_with_objects_is_upgraded_together_with_the_origin():
-    cluster = new_cluster("A", WITH_OBJECTS)
+@pytest.mark.parametrize("batch", [1, 2])
+def test_a_restored_state_with_objects_is_upgraded_together_with_the_origin(batch):
+    cluster = new_cluster("A", WITH_OBJECTS, batch=batch)
     machine = cluster["A"].replica.machine
     machine.active_version = version_of(1, 1)
     cluster.elect()
     assert parts_of(machine.active_version) == parts_of(machine.version)
+
+
+def test_no_later_slot_is_proposed_until_the_origin_is_chosen():
+    cluster = new_cluster("AB", WITH_OBJECTS, batch=1)
+    cluster["A"].replica.machine.active_version = version_of(1, 1)
+    cluster.elect()
+    messages = [envelope.message for envelope in cluster.sent]
+    slots = [message.slot for message in messages if isinstance(message, AcceptIn | AcceptedIn)]
+    assert slots == sorted(slots)
+    assert set(slots) == {0, 1}
 
 
 def test_an_origin_depends_on_both_the_disk_and_the_time():

@@ -169,6 +169,8 @@ class FirstEntry:
         self._origin = origin
         self._machine = machine
         self._connected = connected
+        self.rest: tuple[bytes, ...] = ()
+        """The commands that did not fit into the slot of the origin."""
 
     def propose(self, replica: Replica[Any], since: float, now: float) -> bool:
         """Propose the first entry if it is due. Return whether clients must wait for it.
@@ -190,8 +192,24 @@ class FirstEntry:
         # An earlier leader may have left commands behind. Then it is too late for an origin.
         is_idle = node.log.proposer.next_slot == replica.applied_below
         if is_due and is_idle and node.log.may_change_members:
-            self._machine.receive(Append(self._commands(origin, replica)), now)
+            commands = self._commands(origin, replica)
+            # A second slot must wait: it could be chosen although the origin's slot is not.
+            count, _ = node.log.slots.limits.first_batch(commands)
+            self.rest = commands[count:]
+            self._machine.receive(Append(commands[:count]), now)
         return True
+
+    def propose_rest(self, replica: Replica[Any], now: float) -> None:
+        """Propose the commands that did not fit into the first entry, once that is applied."""
+        if replica.is_blank:
+            return
+        rest = self.rest
+        self.rest = ()
+        own = self._origin
+        recorded = replica.origin
+        is_own = own is not None and recorded is not None and own.cluster_id == recorded.cluster_id
+        if is_own and self._machine.node.log.leads:
+            self._machine.receive(Append(rest), now)
 
     def _commands(self, origin: Origin, replica: Replica[Any]) -> tuple[bytes, ...]:
         """Return the commands that record the origin, with the objects that all nodes support."""

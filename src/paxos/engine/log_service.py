@@ -496,7 +496,7 @@ class LogService(Generic[M]):
 
         has_calls = self._reading.waiting or self._admission.has_commands or self._members.waiting
         # Work that has not reached the machine yet needs another call.
-        self._is_dirty = bool(out.orders or has_calls or self._deferred)
+        self._is_dirty = bool(out.orders or has_calls or self._deferred or self._first_entry.rest)
         # If a save was already in flight, `persisted` must ask for a call that saves what is new.
         self._changed_while_saving = self._is_saving
         if ready.persist is not None:
@@ -662,6 +662,8 @@ class LogService(Generic[M]):
         machine = self._machine
         now = self._now
         replica = self._requests.replica
+        if self._first_entry.rest and machine.stopped is None:
+            self._first_entry.propose_rest(replica, now)
         has_requests = self._admission.has_commands or self._reading.waiting
         has_work = has_requests or replica.is_blank or self._members.waiting or self._out.orders
         if not has_work or machine.stopped is not None:
