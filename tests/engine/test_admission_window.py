@@ -55,12 +55,14 @@ class Leader:
         self.in_flight += batches
         return [[len(request) + REQUEST_COST for request in batch] for batch in batches]
 
-    def commit(self, after=0.0):
-        """Answer the oldest batch, and return the batches that follow."""
+    def commit(self, after=0.0, batches=1):
+        """Answer the oldest batches together, and return the batches that follow."""
         self.now += after
-        batch = self.in_flight.pop(0)
-        self.requests.give_up(batch, Done)
-        self.admission.applied(len(batch), self.now)
+        answered = []
+        for _ in range(batches):
+            answered += self.in_flight.pop(0)
+        self.requests.give_up(answered, Done)
+        self.admission.applied(len(answered), self.now)
         return self.propose()
 
 
@@ -87,6 +89,28 @@ def test_a_slow_commit_shrinks_the_window():
     leader = full_leader()
     leader.commit(after=2 * TARGET_DELAY)
     assert len(leader.offer_all([SMALL] * 100)[0]) == PER_WINDOW / 2
+
+
+def test_a_small_command_just_behind_a_slow_large_one_does_not_widen_the_window():
+    leader = Leader()
+    leader.offer_all([SMALL])
+    leader.commit(after=0.01)
+    leader.offer_all([LARGE])
+    leader.now += 2.0
+    assert leader.offer_all([SMALL], "quiet") == [[SMALL]]
+    leader.commit(after=0.01)
+    leader.commit(after=0.01)
+    assert len(leader.offer_all([SMALL] * 100)[0]) <= PER_WINDOW
+
+
+def test_a_small_command_that_shares_an_entry_with_a_slow_large_one_does_not_widen_the_window():
+    leader = Leader()
+    leader.offer_all([SMALL])
+    leader.commit(after=0.01)
+    leader.offer_all([SMALL])
+    leader.offer_all([LARGE])
+    leader.commit(after=2.0, batches=2)
+    assert len(leader.offer_all([SMALL] * 100)[0]) <= PER_WINDOW
 
 
 def test_batches_of_an_earlier_leadership_are_not_measured():

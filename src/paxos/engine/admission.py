@@ -49,7 +49,9 @@ class Batch(NamedTuple):
     """Commands that were proposed together, and are not applied yet."""
 
     last_request: bytes
-    proposed_at: float
+    started_at: float
+    """When work on `load` began. For commands that follow others, that precedes their proposal."""
+
     load: int
     """The cost of all commands in flight, including these."""
 
@@ -81,6 +83,9 @@ class Admission:
         self._queue = FairQueue[bytes]()
         self._window = DelayWindow(target=TARGET_DELAY, minimum=MIN_WINDOW, initial=INITIAL_WINDOW)
         self._batches: deque[Batch] = deque()
+        self._oldest_started_at = 0.0
+        """When the oldest batch in flight became the oldest."""
+
         self._last_dequeued = b""
 
     @property
@@ -138,9 +143,16 @@ class Admission:
     def applied(self, clients: int, now: float) -> None:
         """Record that this many clients were answered, and measure the finished batches."""
         self.batcher.answered(clients, now)
+        finished: list[Batch] = []
         while self._batches and not self._requests.is_pending(self._batches[0].last_request):
-            batch = self._batches.popleft()
-            self._window.observe(batch.load, now - batch.proposed_at, now)
+            finished.append(self._batches.popleft())
+        if not finished:
+            return
+        # Batches that finish together are one measurement, because they may share an entry. A small
+        # one then waits for the large ones behind it, and would make the path look long.
+        load = max(batch.load for batch in finished)
+        self._window.observe(load, now - finished[0].started_at, now)
+        self._oldest_started_at = now
 
     def interrupted(self) -> None:
         """Forget the batches in flight, because they may never be applied."""
@@ -221,5 +233,10 @@ class Admission:
         ahead_of_turn = 0
         if is_ahead_of_turn:
             ahead_of_turn = sum(map(len, batch)) + REQUEST_COST * len(batch)
-        self._batches.append(Batch(batch[-1], now, self._load, largest, ahead_of_turn))
+        if not self._batches:
+            self._oldest_started_at = now
+        # The load includes all of the oldest batch, even if that is almost done. Measured from now,
+        # a small command behind a large one would make the bottleneck look many times faster.
+        started_at = self._oldest_started_at
+        self._batches.append(Batch(batch[-1], started_at, self._load, largest, ahead_of_turn))
         return batch
