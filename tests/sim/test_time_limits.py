@@ -9,6 +9,7 @@ import pytest
 from paxos.engine.rpc import ForceMembers
 from paxos.proof.sim.log.plan import LogSimOptions, draw_log_plan
 from paxos.proof.sim.log.workload import LogWorkload
+from paxos.proof.sim.outcome import simulate
 from paxos.proof.sim.player import play
 from paxos.proof.sim.run import Run
 
@@ -60,3 +61,28 @@ def test_a_client_that_knows_a_working_member_must_be_answered() -> None:
 
 def test_a_client_is_excused_if_all_nodes_that_it_knows_are_shut_down() -> None:
     assert broken_for_cut_off_clients("X") == []
+
+
+@pytest.mark.long
+def test_a_client_is_excused_if_only_a_node_that_it_saw_removed_is_left() -> None:
+    """A client learns that Z is the only member. Then X is added again, and Z is shut down."""
+    assert simulate(7688, LogSimOptions()).broken is None
+
+
+@pytest.mark.long
+def test_permanent_faults_spare_the_quorum_of_a_change_that_waits_for_a_paused_node() -> None:
+    """A paused leader is asked to leave only C and E, and resumes when the faults end."""
+    assert simulate(2419, LogSimOptions()).broken is None
+
+
+@pytest.mark.long
+def test_a_large_command_gets_the_time_to_cross_a_slow_link() -> None:
+    """A value of 266 kB needs 2.1 s on a link, and arrives just before the final check."""
+    plan = draw_log_plan(5696, LogSimOptions())
+    run = Run(plan)
+    driver = LogWorkload(run, plan)
+    run.begin(driver)
+    run.time.run_until(plan.lasts)
+    driver.plan = replace(plan, overload=None)  # that phase is long, and follows the check
+    driver.check_progress()
+    assert run.verdicts.broken == []

@@ -314,7 +314,8 @@ OF_A_LOG = (
         "calls-are-answered",
         always=(
             "Every call gets exactly one reply, unless its node exits. The time limit grows with "
-            "the node's election timeout, which is longer on slow links."
+            "the node's election timeout, which is longer on slow links, and with the time that "
+            "the pending commands need to cross a link and reach a disk."
         ),
         source="paxos.engine.rpc: a node that does not know the outcome of a call reports that",
         sometimes="A node reports that the outcome of a call is unknown.",

@@ -139,7 +139,13 @@ class ClientTransport:
         """By default, the client has the plan's profile, and knows the initial members."""
         members = members or calls.plan.cluster.members
         self.known = {*members}
-        """The members that this client has learned about."""
+        """The nodes that this client must try: its initial ones, and the newest reported members.
+
+        This is tracked apart from the `Caller`, which may be a mutant.
+        """
+
+        self._initial_members = members
+        self._known_below = 0
 
         self._calls = calls
         self._time = calls.time
@@ -289,9 +295,19 @@ class ClientTransport:
     def _on_reply(self, connection: ClientConnection, reply: LogReply) -> None:
         if connection is self._connection:
             if isinstance(reply, LogStatus):
-                self.known.update(node_id for node_id, _, _ in reply.members)
+                self._learn_members(reply)
             self._caller.heard(reply, self._time.now)
             self._perform()
+
+    def _learn_members(self, status: LogStatus) -> None:
+        """Go by the newest report. A client need not guess that a removed node is added again."""
+        if status.chosen_below < self._known_below:
+            return
+        self._known_below = status.chosen_below
+        known = {*self._initial_members, *(node_id for node_id, _, _ in status.members)}
+        if self.known - known:
+            self._time.changes += 1  # the client may no longer know a healthy node
+        self.known = known
 
     def _lost(self, connection: ClientConnection) -> None:
         if connection is self._connection:

@@ -49,6 +49,9 @@ class Administrator:
         self._plan = plan
         self._ask = calls.ask
         self._rng = rng_for(plan.seed, "members")
+        self._in_transit: list[Configuration] = []
+        """The requested configurations that wait for a paused node to resume."""
+
         self._notes: dict[str, bytes] = {}
         """The peer disk positions that each node has saved in its own data directory."""
 
@@ -76,6 +79,7 @@ class Administrator:
             deciding += changes if changed_in >= slot else ()
         nodes = [self._run.node(node_id) for node_id in self._plan.node_ids]
         deciding += [config for n in nodes if n is not None for config in n.log.proposer.changes]
+        deciding += self._in_transit
         wanted = [
             [node_id for node_id, _, _ in question.call.members]
             for question in self.checker.waiting
@@ -168,6 +172,15 @@ class Administrator:
         request = calls.ForceMembers(
             number=0, members=member_fields, instead_of=instead_of, phase1=phase1, phase2=phase2
         )
+        self._in_transit.append(configuration)
+        self._deliver(node_id, request, configuration)
+
+    def _deliver(self, node_id: str, request: calls.LogCall, configuration: Configuration) -> None:
+        """Pass a membership request to a node, as soon as it is not paused."""
+        is_up = self._run.process(node_id) is not None
+        if is_up and self._run.time.waits(node_id, self._deliver, node_id, request, configuration):
+            return
+        self._in_transit.remove(configuration)
         self._ask(node_id, request)
 
     def _draw(self, members: list[str], change: str) -> list[str]:

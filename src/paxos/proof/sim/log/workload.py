@@ -327,14 +327,26 @@ class LogHealing:
         run = self._run
         began = self._run.time.now
         run.time.run_until(began + WINDOWS_TO_DRAIN * self._window)
-        # A node that has measured a slow link has lengthened its election timeout.
-        for question in self._unanswered(began):
-            if (node := run.node(question.node_id)) is not None and node.heartbeats.link_lag:
-                limit = began + WINDOWS_TO_DRAIN * node.heartbeats.timeout
+        # A node that has measured a slow link has lengthened its election timeout. And no node can
+        # reply to a command before it has crossed a link and reached a disk.
+        unanswered = self._unanswered(began)
+        transfer_time = self._transfer_time(unanswered)
+        for question in unanswered:
+            if (node := run.node(question.node_id)) is not None:
+                limit = began + transfer_time + WINDOWS_TO_DRAIN * node.heartbeats.timeout
                 run.time.run_until(max(limit, run.time.now))
         for question in self._unanswered(began):
             sentence = f"{question.node_id} never replies to {question.call}"
             run.verdicts.report("calls-are-answered", sentence)
+
+    def _transfer_time(self, questions: list[Question[calls.LogCall]]) -> float:
+        """Return the seconds that one link and one disk need for the commands of these calls."""
+        hardware = self._driver.plan.hardware
+        if hardware is None:
+            return 0.0
+        requests = {each.call.request for each in questions if isinstance(each.call, calls.Submit)}
+        size = sum(map(len, requests))
+        return size / hardware.link_rate + size / hardware.disk_rate
 
     def _unanswered(self, before: float) -> list[Question[calls.LogCall]]:
         """Return the calls that healthy nodes received before this time, and still hold."""
