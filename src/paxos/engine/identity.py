@@ -200,7 +200,12 @@ class FirstEntry:
         return True
 
     def propose_rest(self, replica: Replica[Any], now: float) -> None:
-        """Propose the commands that did not fit into the first entry, once that is applied."""
+        """Propose the commands that did not fit into the first entry, once that is applied.
+
+        A leader change loses them. Fencing tokens then skip to the origin's position only at the
+        next activation, which also ends all leases. So a log with objects needs a `Limits.batch`
+        of at least 2, which servers always have.
+        """
         if replica.is_blank:
             return
         rest = self.rest
