@@ -9,6 +9,7 @@ from itertools import chain
 from paxos.engine.long_poll import Query
 from paxos.engine.requests import Batcher, PendingRequests
 from paxos.log.events import Read
+from paxos.log.reads import WINDOWS_TO_READ
 
 
 class ReadRounds:
@@ -25,6 +26,9 @@ class ReadRounds:
         self._confirming: dict[int, list[Query]] = {}
         """The queries whose reads are being confirmed, by read number."""
 
+        self._started_at: dict[int, float] = {}
+        """When each of those reads started."""
+
     def has_room(self, query: Query) -> bool:
         """Whether this query fits within the limit on pending requests."""
         without_read_point = [self.batcher.waiting, *self._confirming.values()]
@@ -37,6 +41,7 @@ class ReadRounds:
             return None
         number = next(self._numbers)
         self._confirming[number] = queries
+        self._started_at[number] = now
         return Read(number)
 
     def next_shared_read(self, election_timeout: float, now: float) -> Read | None:
@@ -56,13 +61,22 @@ class ReadRounds:
             shared_read.slot = slot
             return
         queries = self._confirming.pop(number, [])
+        started_at = self._started_at.pop(number, now)
         self.batcher.answered(len(queries), now)
         for query in queries:
-            self._requests.answer_at(slot, query)
+            self._requests.answer_at(slot, query, started_at)
 
     def failed(self, number: int) -> list[Query]:
         """Remove and return the queries of a read that has failed."""
+        self._started_at.pop(number, None)
         return self._confirming.pop(number, [])
+
+    def withdraw_overdue(self, election_timeout: float, now: float) -> list[Query]:
+        """Remove and return the queries whose read point this node has not reached in time.
+
+        One time limit covers both the confirmation of a read and the wait for its slot.
+        """
+        return self._requests.withdraw_older(now - WINDOWS_TO_READ * election_timeout)
 
     def start_over(self) -> None:
         """Confirm the waiting queries again. Perhaps only the old leader knew their read point."""
@@ -80,4 +94,5 @@ class ReadRounds:
         ]
         self.batcher.waiting.clear()
         self._confirming.clear()
+        self._started_at.clear()
         return queries

@@ -8,8 +8,8 @@ commands delay neither heartbeats nor each other's replies.
 
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
-from heapq import heappop, heappush
-from typing import Any, Generic, TypeVar
+from heapq import heapify, heappop, heappush
+from typing import Any, Generic, NamedTuple, TypeVar
 
 from paxos.engine.budget import Clock, TimeBudget, stopped_clock
 from paxos.engine.delay_window import REQUEST_COST
@@ -96,6 +96,16 @@ class Batcher(Generic[T]):
         return batch
 
 
+class _WaitingQuery(NamedTuple):
+    """A query that waits until all slots below `slot` are applied."""
+
+    slot: int
+    ticket: int
+    query: Query
+    started_at: float
+    """When its read started, or `NEVER` for a stale query."""
+
+
 class PendingRequests:
     """Applies entries to the replica in order, and replies to the waiting clients."""
 
@@ -118,8 +128,8 @@ class PendingRequests:
         self.command_cost = 0
         """The cost of all pending commands, as a `DelayWindow` counts it."""
 
-        self._queries: list[tuple[int, int, Query]] = []
-        """A heap of the queries that wait for a slot to be applied, as (slot, ticket, query)."""
+        self._queries: list[_WaitingQuery] = []
+        """A heap of the queries that wait for a slot to be applied."""
 
         self._runnable = FairQueue[Query]()
         """The queries that wait only for time to run."""
@@ -171,7 +181,7 @@ class PendingRequests:
         if len(query.payload) < REQUEST_BYTES:
             return count
         size = self._runnable.cost
-        size += sum(len(other.payload) for _, _, other in self._queries)
+        size += sum(len(other.query.payload) for other in self._queries)
         for batch in batches:
             size += sum(len(other.payload) for other in batch)
         return count + size // REQUEST_BYTES
@@ -225,12 +235,12 @@ class PendingRequests:
         self._apply_entries()
         self._answer_queries()
 
-    def answer_at(self, slot: int, query: Query) -> None:
-        """Answer a query once all slots below `slot` are applied."""
+    def answer_at(self, slot: int, query: Query, started_at: float = NEVER) -> None:
+        """Answer a query once all slots below `slot` are applied. See also `withdraw_older`."""
         if not self._is_held and self.replica.applied_below >= slot:
             self.answer(query)
         else:
-            heappush(self._queries, (slot, next(self._tickets), query))
+            heappush(self._queries, _WaitingQuery(slot, next(self._tickets), query, started_at))
 
     def withdraw_watched(self) -> list[Query]:
         """Remove and return the pending long polls."""
@@ -240,7 +250,15 @@ class PendingRequests:
         """Remove and return the queries that wait for a slot, lowest slot first."""
         waiting = sorted(self._queries)
         self._queries = []
-        return [query for _, _, query in waiting]
+        return [each.query for each in waiting]
+
+    def withdraw_older(self, cutoff: float) -> list[Query]:
+        """Like `withdraw_queries`, but only those whose read started at or before `cutoff`."""
+        older = sorted(each for each in self._queries if each.started_at <= cutoff)
+        if older:
+            self._queries = [each for each in self._queries if each.started_at > cutoff]
+            heapify(self._queries)
+        return [each.query for each in older]
 
     def withdraw_runnable(self) -> list[Query]:
         """Remove and return the queries that wait for time to run."""
@@ -339,9 +357,9 @@ class PendingRequests:
     def _answer_queries(self) -> None:
         if self._is_held:
             return
-        while self._queries and self._queries[0][0] <= self.replica.applied_below:
-            _, _, query = heappop(self._queries)
-            self.answer(query)
+        while self._queries and self._queries[0].slot <= self.replica.applied_below:
+            waiting = heappop(self._queries)
+            self.answer(waiting.query)
 
 
 def read_numbers(nonce: float) -> Iterator[int]:
