@@ -435,8 +435,15 @@ class LogService(Generic[M]):
         self.stats.observe(message, before.heartbeats, now)
         machine.receive(envelope, now)
         self._thrifty.observe(envelope, before, machine.node, now)
+        if isinstance(message, Heartbeat) and not self.leads:
+            self._redirect_overdue_queries()
         # Most votes and confirmations are only counted, and need no call of `ready`.
         return not isinstance(message, (AcceptedIn, Confirmed)) or machine.outputs > 0
+
+    def _redirect_overdue_queries(self) -> None:
+        """Send queries to the leader if this node is too far behind. It may never catch up."""
+        for query in self._reads.withdraw_overdue(self.node.heartbeats.timeout, self._now):
+            self._reply(query.client, self._not_leader(query.number))
 
     def _must_defer(self, envelope: Envelope[LogMessage[bytes]]) -> bool:
         """Whether to hold back a peer's entries, until this node has applied the earlier ones.
