@@ -86,3 +86,9 @@ def test_a_large_command_gets_the_time_to_cross_a_slow_link() -> None:
     driver.plan = replace(plan, overload=None)  # that phase is long, and follows the check
     driver.check_progress()
     assert run.verdicts.broken == []
+
+
+@pytest.mark.long
+def test_followers_that_the_leader_outruns_still_reply_to_reads_in_time() -> None:
+    """The leader is a phase 2 quorum by itself, and gets 200 slots ahead of all followers."""
+    assert simulate(3421, LogSimOptions()).broken is None
