@@ -55,7 +55,7 @@ def test_reports_from_before_a_silence_do_not_count() -> None:
     [
         ("A", 5, 1.0, ""),
         ("A", 6, 1.0, ""),
-        ("A", 4, 1.0, "the node has yet to apply 1 slots?"),
+        ("A", 4, 1.0, "the node has yet to apply 1 slot"),
         ("A", 5, TIMING.window, "the node's disk is hung"),
         ("D", 5, 1.0, "the node is not a member"),
     ],

@@ -72,4 +72,7 @@ def not_ready_reason(
     if not reports.is_settled(now):
         return "the node has not yet learned the leader's log position"
     missing = reports.settled_below - applied_below
-    return f"the node has yet to apply {missing} slots" if missing > 0 else ""
+    if missing <= 0:
+        return ""
+    slots = "slot" if missing == 1 else "slots"
+    return f"the node has yet to apply {missing} {slots}"
