@@ -149,11 +149,13 @@ def test_a_command_with_an_unclear_outcome_is_retried_after_a_delay():
     assert sent_by(client, client.deadline) == [sent]
 
 
-def test_a_command_that_was_too_far_ahead_is_retried_with_the_latest_acknowledgment():
+def test_an_unclear_command_that_was_too_far_ahead_keeps_its_number_and_acknowledges_more():
     client = caller()
     first, second = in_session(client, command(), command())
-    client.heard(answer_to(second, Verdict.TOO_FAR_AHEAD), 0.0)
-    client.heard(answer_to(first), 0.0)
+    client.heard(Unclear(second.number), 0.0)
+    assert sent_by(client, 0.5) == [second]
+    client.heard(answer_to(second, Verdict.TOO_FAR_AHEAD), 0.5)
+    client.heard(answer_to(first), 0.5)
     (again,) = sent_by(client, 1.0)
     client.heard(answer_to(again, Verdict.TOO_FAR_AHEAD), 1.0)
     (again,) = sent_by(client, 2.0)

@@ -3,7 +3,8 @@
 import pytest
 
 from engine.test_client import answer_to, caller, command, in_session, sent_by
-from paxos.engine.rpc import Overloaded, Unclear
+from paxos.engine.client import PendingOperation, Priority
+from paxos.engine.rpc import Overloaded, Submit, Unclear
 from paxos.state_machine.sessions import Verdict, decode_request
 
 
@@ -32,7 +33,36 @@ def test_a_command_that_is_too_far_ahead_does_not_hold_back_one_with_a_lower_num
     first, second = in_session(client, command(), command())
     client.heard(Overloaded(first.number), 0.0)
     (renumbered,) = sent_by(client, 1.0)
-    client.heard(Unclear(second.number), 1.0)
+    client.heard(Unclear(renumbered.number), 1.0)
+    assert sent_by(client, 1.5) == [renumbered]
+    client.heard(Unclear(second.number), 1.5)
     client.heard(answer_to(renumbered, Verdict.TOO_FAR_AHEAD), 2.0)
     assert sequences([second, renumbered]) == [1, 2]
     assert sent_by(client, 2.0) == [second]
+
+
+def after_a_burst(window):
+    """Return a client that has just had all commands refused that were beyond this window."""
+    client = caller()
+    operations = [PendingOperation(Submit(0, b""), bytes([index])) for index in range(20)]
+    sent = in_session(client, *operations)
+    for call in sent[:window]:
+        client.heard(answer_to(call), 0.0)
+    for call in sent[window:]:
+        client.heard(answer_to(call, Verdict.TOO_FAR_AHEAD), 0.0)
+    return client
+
+
+@pytest.mark.parametrize("window", [1, 2, 3, 8])
+def test_a_renewal_does_not_wait_for_commands_that_were_too_far_ahead(window):
+    client = after_a_burst(window)
+    client.begin(PendingOperation(Submit(0, b""), b"renew", priority=Priority.RENEWAL))
+    (renewal,) = [decode_request(call.request) for call in sent_by(client, 0.0)]
+    assert renewal.command == b"renew"
+    assert renewal.sequence < renewal.acknowledged_below + window
+
+
+def test_commands_that_were_too_far_ahead_are_retried_in_order_within_the_window():
+    requests = [decode_request(call.request) for call in sent_by(after_a_burst(8), 1.0)]
+    assert [request.command[0] for request in requests] == [8, 9, 10, 11]
+    assert all(request.sequence < request.acknowledged_below + 8 for request in requests)

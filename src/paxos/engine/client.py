@@ -453,6 +453,7 @@ class Caller:
             case Answered() if reply.outcome.verdict is not Verdict.TOO_FAR_AHEAD:
                 self._served(operation, reply)  # the common case comes first, for speed
             case Answered():  # its sequence number is beyond the session's window
+                _free_number(operation)
                 if operation.session is not None:  # acknowledge the results received so far
                     request = operation.session.encoded(operation.sequence)
                     operation.call = Submit(operation.call.number, request)
@@ -464,10 +465,7 @@ class Caller:
                 self._retry(operation)
                 self._redirected(node_id, address, now)
             case Overloaded():
-                if operation.session is not None and not operation.is_unclear:
-                    # It was never proposed. Its number would block the window, even for renewals.
-                    operation.session.give_up(operation.sequence)
-                    operation.session = None
+                _free_number(operation)
                 self._send_later(operation, now)
             case Unclear():  # it may or may not be applied
                 operation.is_unclear = True
@@ -685,6 +683,16 @@ class Caller:
 
     def _jittered_delay(self) -> float:
         return self._retry_delay * (0.5 + self._rng.random())
+
+
+def _free_number(refused: PendingOperation) -> None:
+    """Take a refused command's sequence number, which would block the window, even for renewals.
+
+    If an earlier attempt may still be applied, the number stays, to identify the duplicate.
+    """
+    if refused.session is not None and not refused.is_unclear:
+        refused.session.give_up(refused.sequence)
+        refused.session = None
 
 
 def _is_numbered_before(operation: PendingOperation, other: PendingOperation) -> bool:
