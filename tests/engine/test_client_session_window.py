@@ -13,7 +13,7 @@ def sequences(calls):
 
 
 @pytest.mark.parametrize(("window", "in_flight"), [(1, 1), (2, 1), (4, 2), (8, 4), (16, 12)])
-def test_refusals_teach_the_window_even_after_their_commands_have_timed_out(window, in_flight):
+def test_a_client_learns_the_window_from_refusals_of_timed_out_commands(window, in_flight):
     client = caller()
     operations = [command() for _ in range(20)]
     sent = in_session(client, *operations)

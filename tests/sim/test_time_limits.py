@@ -64,19 +64,19 @@ def test_a_client_is_excused_if_all_nodes_that_it_knows_are_shut_down() -> None:
 
 
 @pytest.mark.long
-def test_a_client_is_excused_if_only_a_node_that_it_saw_removed_is_left() -> None:
+def test_a_client_is_excused_if_it_believes_the_only_live_node_was_removed() -> None:
     """A client learns that Z is the only member. Then X is added again, and Z is shut down."""
     assert simulate(7688, LogSimOptions()).broken is None
 
 
 @pytest.mark.long
-def test_permanent_faults_spare_the_quorum_of_a_change_that_waits_for_a_paused_node() -> None:
+def test_permanent_faults_spare_the_quorum_of_an_undelivered_change() -> None:
     """A paused leader is asked to leave only C and E, and resumes when the faults end."""
     assert simulate(2419, LogSimOptions()).broken is None
 
 
 @pytest.mark.long
-def test_a_large_command_gets_the_time_to_cross_a_slow_link() -> None:
+def test_the_time_limit_for_a_reply_includes_transfer_time() -> None:
     """A value of 266 kB needs 2.1 s on a link, and arrives just before the final check."""
     plan = draw_log_plan(5696, LogSimOptions())
     run = Run(plan)

@@ -50,7 +50,7 @@ class Batch(NamedTuple):
 
     last_request: bytes
     started_at: float
-    """When work on `load` began. For commands that follow others, that precedes their proposal."""
+    """When the oldest batch that counts toward `load` reached the front of the pipeline."""
 
     load: int
     """The cost of all commands in flight, including these."""
@@ -84,7 +84,7 @@ class Admission:
         self._window = DelayWindow(target=TARGET_DELAY, minimum=MIN_WINDOW, initial=INITIAL_WINDOW)
         self._batches: deque[Batch] = deque()
         self._oldest_started_at = 0.0
-        """When the oldest batch in flight became the oldest."""
+        """When the oldest batch in flight reached the front of the pipeline."""
 
         self._last_dequeued = b""
 
@@ -148,8 +148,8 @@ class Admission:
             finished.append(self._batches.popleft())
         if not finished:
             return
-        # Batches that finish together are one measurement, because they may share an entry. A small
-        # one then waits for the large ones behind it, and would make the path look long.
+        # Batches that finish together count as one sample, because they may share an entry.
+        # Measured alone, a small batch that waited for large ones would inflate the base latency.
         load = max(batch.load for batch in finished)
         self._window.observe(load, now - finished[0].started_at, now)
         self._oldest_started_at = now

@@ -71,7 +71,7 @@ MAX_REFUSAL_DELAY = 1.0
 """The delay after a refusal doubles each time, up to about this many seconds."""
 
 RESERVED_FOR_RENEWALS = 4
-"""How many sequence numbers of a session's window other commands leave free, up to half of it."""
+"""How many sequence numbers are reserved for renewals. At most half of the window is reserved."""
 
 TOO_BUSY = "too many requests of this client are waiting"
 
@@ -366,9 +366,9 @@ class Caller:
     def _send_retries(self, lane: Lane, calls: list[LogCall], now: float) -> bool:
         """Send the retries that are due, and return whether new operations may follow.
 
-        In a limited lane, all later operations wait for a refused one. That keeps them in order,
-        and makes the whole client back off, however many calls it has. Only commands with lower
-        sequence numbers go on, because the refused one may not fit the window until they end.
+        In a limited lane, later operations wait for a refused one. That keeps them in order, and
+        makes the whole client back off, however many calls it has. Commands with lower sequence
+        numbers are exempt, because the refused one may not fit in the window until they finish.
         """
         refused: PendingOperation | None = None
         for operation in sorted(lane.retries, key=attrgetter("position")):
@@ -598,12 +598,14 @@ class Caller:
             self._given_up_below = 0
 
     def _narrow_window(self, refused: LogCall) -> None:
-        """Never again number a command as far ahead as one that was beyond the cluster's window.
+        """Lower the estimate of the session window, after a command was refused as too far ahead.
 
-        A refusal costs a slot. If commands time out while they are refused, their successors get
-        even higher numbers, and the client may never return to the window.
+        Each refusal uses a log slot. If refused commands time out, the next ones get even higher
+        numbers, so without this limit the client might never get back within the window.
         """
-        request = decode_request(refused.request) if isinstance(refused, Submit) else None
+        if not isinstance(refused, Submit):
+            return
+        request = decode_request(refused.request)
         if not isinstance(request, ClientRequest):
             return
         distance = max(1, request.sequence - request.acknowledged_below)
@@ -686,7 +688,7 @@ class Caller:
 
 
 def _free_number(refused: PendingOperation) -> None:
-    """Take a refused command's sequence number, which would block the window, even for renewals.
+    """Free a refused command's sequence number, which would block the window, even for renewals.
 
     If an earlier attempt may still be applied, the number stays, to identify the duplicate.
     """

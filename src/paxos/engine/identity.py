@@ -193,14 +193,14 @@ class FirstEntry:
         is_idle = node.log.proposer.next_slot == replica.applied_below
         if is_due and is_idle and node.log.may_change_members:
             commands = self._commands(origin, replica)
-            # A second slot must wait: it could be chosen although the origin's slot is not.
+            # Hold back the rest: a second slot could be chosen even if the origin's slot is not.
             count, _ = node.log.slots.limits.first_batch(commands)
             self.rest = commands[count:]
             self._machine.receive(Append(commands[:count]), now)
         return True
 
     def propose_rest(self, replica: Replica[Any], now: float) -> None:
-        """Propose the commands that did not fit into the first entry, once that is applied.
+        """Once the first entry is applied, propose the commands that did not fit in it.
 
         A leader change loses them. Fencing tokens then skip to the origin's position only at the
         next activation, which also ends all leases. So a log with objects needs a `Limits.batch`

@@ -5,11 +5,19 @@ A confirmation takes a round of messages, which all queries that arrive together
 
 from collections.abc import Iterator
 from itertools import chain
+from typing import NamedTuple
 
 from paxos.engine.long_poll import Query
 from paxos.engine.requests import Batcher, PendingRequests
 from paxos.log.events import Read
 from paxos.log.reads import WINDOWS_TO_READ
+
+
+class _Round(NamedTuple):
+    """The queries that share one read, and when it started."""
+
+    queries: list[Query]
+    started_at: float
 
 
 class ReadRounds:
@@ -23,15 +31,13 @@ class ReadRounds:
         self._requests = requests
         self._numbers = numbers
         self._max_pending = max_pending
-        self._confirming: dict[int, list[Query]] = {}
-        """The queries whose reads are being confirmed, by read number."""
-
-        self._started_at: dict[int, float] = {}
-        """When each of those reads started."""
+        self._confirming: dict[int, _Round] = {}
+        """The rounds that are being confirmed, by read number."""
 
     def has_room(self, query: Query) -> bool:
         """Whether this query fits within the limit on pending requests."""
-        without_read_point = [self.batcher.waiting, *self._confirming.values()]
+        confirming = [each.queries for each in self._confirming.values()]
+        without_read_point = [self.batcher.waiting, *confirming]
         return self._requests.waiting_before(query, without_read_point) < self._max_pending
 
     def next_read(self, now: float) -> Read | None:
@@ -40,8 +46,7 @@ class ReadRounds:
         if not queries:
             return None
         number = next(self._numbers)
-        self._confirming[number] = queries
-        self._started_at[number] = now
+        self._confirming[number] = _Round(queries, now)
         return Read(number)
 
     def next_shared_read(self, election_timeout: float, now: float) -> Read | None:
@@ -60,16 +65,15 @@ class ReadRounds:
         if number == shared_read.number:
             shared_read.slot = slot
             return
-        queries = self._confirming.pop(number, [])
-        started_at = self._started_at.pop(number, now)
+        queries, started_at = self._confirming.pop(number, _Round([], now))
         self.batcher.answered(len(queries), now)
         for query in queries:
             self._requests.answer_at(slot, query, started_at)
 
     def failed(self, number: int) -> list[Query]:
         """Remove and return the queries of a read that has failed."""
-        self._started_at.pop(number, None)
-        return self._confirming.pop(number, [])
+        failed = self._confirming.pop(number, None)
+        return [] if failed is None else failed.queries
 
     def withdraw_overdue(self, election_timeout: float, now: float) -> list[Query]:
         """Remove and return the queries whose read point this node has not reached in time.
@@ -90,9 +94,8 @@ class ReadRounds:
             *requests.withdraw_queries(),
             *requests.withdraw_watched(),
             *requests.withdraw_runnable(),
-            *chain.from_iterable(self._confirming.values()),
+            *chain.from_iterable(each.queries for each in self._confirming.values()),
         ]
         self.batcher.waiting.clear()
         self._confirming.clear()
-        self._started_at.clear()
         return queries

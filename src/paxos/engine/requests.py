@@ -236,7 +236,10 @@ class PendingRequests:
         self._answer_queries()
 
     def answer_at(self, slot: int, query: Query, started_at: float = NEVER) -> None:
-        """Answer a query once all slots below `slot` are applied. See also `withdraw_older`."""
+        """Answer a query once all slots below `slot` are applied.
+
+        `started_at` is when its read started. By default, the query never becomes overdue.
+        """
         if not self._is_held and self.replica.applied_below >= slot:
             self.answer(query)
         else:

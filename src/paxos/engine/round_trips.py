@@ -89,7 +89,7 @@ class RoundTrips:
             return [heartbeats.followed.ballot.node_id]
         quorums = heartbeats.quorums
         newest_first = sorted(self._peers, key=lambda peer: -self._peers[peer].sent_at)
-        # A peer whose disk hangs still acknowledges probes, but it does not keep a leader in place.
+        # Prefer followers: a peer with a hung disk acknowledges probes, but not heartbeats.
         followers = _needed_followers(heartbeats)
         followers_first = sorted(newest_first, key=lambda peer: peer not in followers)
         needed = [heartbeats.node_id]
@@ -101,7 +101,7 @@ class RoundTrips:
 
 
 def _needed_followers(heartbeats: Heartbeats) -> Collection[str]:
-    """Return the members whose replies a leader's quorum consists of. Other nodes have none."""
+    """Return the members whose replies form this node's quorum, or none unless it leads."""
     if not heartbeats.leads:
         return []
     return [member for member, expiry in heartbeats.answers if expiry >= heartbeats.waits_until]

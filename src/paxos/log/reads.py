@@ -52,8 +52,8 @@ from paxos.messages import NO_PROPOSAL, ProposalID
 from paxos.quorum import Quorums
 
 WINDOWS_TO_READ = 4
-"""How many election timeouts a follower waits for the leader to confirm a read before failing it. A
-leader replies within one, unless it has to catch up first.
+"""How many election timeouts a follower allows for a read: for the leader to confirm it, and then
+to apply the slots before it. A leader replies within one, unless it has to catch up first.
 """
 
 

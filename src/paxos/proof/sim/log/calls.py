@@ -300,7 +300,7 @@ class ClientTransport:
             self._perform()
 
     def _learn_members(self, status: LogStatus) -> None:
-        """Go by the newest report. A client need not guess that a removed node is added again."""
+        """Keep only the newest report. A client cannot know that a removed node has rejoined."""
         if status.chosen_below < self._known_below:
             return
         self._known_below = status.chosen_below
