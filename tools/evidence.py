@@ -188,7 +188,8 @@ def _run_rule(command: str) -> Result:
         return _run_exploration(command)
     result = _run_paxos(command)
     # A mutant that merely crashes shows nothing about its rule.
-    invariants = [failure["invariant"] for failure in result.get("failures", ())]
+    violations = [*result.get("failures", ()), *result.get("broken", ())]
+    invariants = [violation["invariant"] for violation in violations]
     return result | {"ok": result["ok"] and "no-surprise" not in invariants}
 
 
