@@ -17,6 +17,15 @@ from paxos.runtime._data_dir import create
 DISK_FAILED = durable.DiskError(Path("/disk/A/state"), "sync failed (Input/output error)")
 
 
+class Clock:
+    """Replaces the clock that measures tasks."""
+
+    now = 1.0
+
+    def __call__(self) -> float:
+        return self.now
+
+
 @dataclass
 class SlowStore:
     """A store in memory, whose saves wait until they are let go, or fail."""

@@ -20,7 +20,7 @@ from runtime.event_loop import (
     turns,
     until,
 )
-from runtime.slow_store import DISK_FAILED, SlowStore
+from runtime.slow_store import DISK_FAILED, Clock, SlowStore
 
 FOLDER = Path("/disk/A")
 
@@ -196,6 +196,14 @@ async def test_a_failed_close_is_not_reported_as_a_hang(
     await end_of_disk_threads()
 
 
+@pytest.fixture
+def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
+    """Tasks take only the time that the test adds, however busy the machine is."""
+    stopped = Clock()
+    monkeypatch.setattr(disk_thread, "perf_counter", stopped)
+    return stopped
+
+
 async def quick_disk(store: SlowStore) -> DiskThread:
     """A disk that was quick for a while."""
     store.go_on.set()
@@ -208,9 +216,9 @@ async def quick_disk(store: SlowStore) -> DiskThread:
     return disk
 
 
+@pytest.mark.usefixtures("clock")
 @in_event_loop
 async def test_the_loop_waits_for_a_save_on_a_fast_disk(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(disk_thread, "QUICK", TIMEOUT)
     monkeypatch.setattr(disk_thread, "SLOW", TIMEOUT)
     store, results = SlowStore(), Results()
     disk = await quick_disk(store)
@@ -226,15 +234,17 @@ async def test_the_loop_waits_for_a_save_on_a_fast_disk(monkeypatch: pytest.Monk
 
 @in_event_loop
 async def test_a_fast_disk_that_hangs_does_not_block_the_loop(
-    monkeypatch: pytest.MonkeyPatch,
+    monkeypatch: pytest.MonkeyPatch, clock: Clock
 ) -> None:
-    monkeypatch.setattr(disk_thread, "QUICK", TIMEOUT)
     store, results = SlowStore(), Results()
     disk = await quick_disk(store)
     monkeypatch.setattr(disk_thread, "SLOW", 0.001)
+    store.begun.clear()
     store.go_on.clear()
     assert not disk.perform_soon(partial(store.save, b"a state"), results.done)
     assert not disk.is_quick
+    await until(store.begun.is_set)
+    clock.now += 2 * disk_thread.SLOW
     store.go_on.set()
     assert await results.all.get() is None
     assert store.state == b"a state"

@@ -20,17 +20,8 @@ from paxos.runtime._driver.disk_thread import InlineDisk
 from paxos.runtime.log_client import SILENCE_TIMEOUTS
 from runtime.event_loop import TIMEOUT, end_of_disk_threads, in_event_loop, until
 from runtime.loopback import free_addresses
-from runtime.slow_store import DISK_FAILED
+from runtime.slow_store import DISK_FAILED, Clock
 from runtime.test_log_processes import leader, until_equal
-
-
-class Clock:
-    """Replaces the clock that measures tasks."""
-
-    now = 1.0
-
-    def __call__(self):
-        return self.now
 
 
 @pytest.fixture(autouse=True)
