@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Generator
 from pathlib import Path
 
 import pytest
 
 from paxos import Quorums
+from paxos.runtime._driver import watchdog
 from paxos.runtime._net import listen
+from runtime.event_loop import EARLIER_THREADS
 from runtime.log_loopback import LogLoopback, log_loopback
 from runtime.loopback import Loopback, loopback
 
@@ -17,6 +20,19 @@ from runtime.loopback import Loopback, loopback
 def silence_is_no_reason(monkeypatch: pytest.MonkeyPatch) -> None:
     """Keep connections that never greet, so that only what a test is about can end them."""
     monkeypatch.setattr(listen, "HANDSHAKE_TIMEOUT", 1000.0)
+
+
+@pytest.fixture(autouse=True)
+def earlier_threads_are_ignored(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Hide the threads that other tests have leaked, and the warnings of their watchdogs."""
+
+    def is_of_this_test(_: object) -> bool:
+        current = threading.current_thread()
+        return current.name != "paxos disk" or current not in EARLIER_THREADS
+
+    EARLIER_THREADS.clear()
+    EARLIER_THREADS.update(threading.enumerate())
+    monkeypatch.setattr(watchdog.log, "filters", [*watchdog.log.filters, is_of_this_test])
 
 
 @pytest.fixture

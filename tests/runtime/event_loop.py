@@ -32,6 +32,9 @@ LONGEST_TURN = 0.01
 WAITING: set[asyncio.Task[Any] | None] = set()
 """The tasks that wait in `until`."""
 
+EARLIER_THREADS: set[threading.Thread] = set()
+"""The threads that ran before the current test began. A failed test may have leaked some."""
+
 P = ParamSpec("P")
 
 
@@ -86,14 +89,16 @@ def other_tasks() -> set[asyncio.Task[Any]]:
 
 
 def disk_threads() -> list[threading.Thread]:
-    """The threads that save for a node."""
-    return [thread for thread in threading.enumerate() if thread.name == "paxos disk"]
+    """The threads that save for a node of the current test."""
+    started = [thread for thread in threading.enumerate() if thread not in EARLIER_THREADS]
+    return [thread for thread in started if thread.name == "paxos disk"]
 
 
 async def end_of_disk_threads() -> None:
     """Return when no thread saves for a node any more: it ends of itself, a moment after a stop."""
     for thread in disk_threads():
-        await asyncio.to_thread(thread.join)
+        await asyncio.to_thread(thread.join, TOO_LONG)
+        assert not thread.is_alive(), f"a disk thread still runs after {TOO_LONG:g} seconds"
 
 
 def timed_out(fact: Callable[[], object], timeout: float) -> AssertionError:

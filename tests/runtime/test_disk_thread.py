@@ -46,7 +46,7 @@ async def test_a_save_runs_off_the_loop_and_completes_on_it() -> None:
     store, results = SlowStore(), Results()
     disk = thread_for(store)
     disk.perform(partial(store.save, b"a state"), results.done)
-    await asyncio.to_thread(store.begun.wait)
+    await until(store.begun.is_set)
     assert results.all.empty()  # and the loop turns meanwhile
     store.go_on.set()
     assert await results.all.get() is None
@@ -91,7 +91,7 @@ async def test_closing_finishes_the_save_in_progress() -> None:
     store, results = SlowStore(), Results()
     disk = thread_for(store)
     disk.perform(partial(store.save, b"a state"), results.done)
-    await asyncio.to_thread(store.begun.wait)
+    await until(store.begun.is_set)
     closing = asyncio.create_task(disk.close(TIMEOUT))
     await asyncio.sleep(0)
     assert not closing.done()
@@ -115,7 +115,7 @@ async def test_a_hung_save_is_reported_on_close() -> None:
     store, results = SlowStore(), Results()
     disk = thread_for(store)
     disk.perform(partial(store.save, b"a state"), results.done)
-    await asyncio.to_thread(store.begun.wait)
+    await until(store.begun.is_set)
     with pytest.raises(SyncHungError, match=r"saving to /disk/A has hung for \d+\.\d seconds"):
         await disk.close(0.01)
     (thread,) = disk_threads()
@@ -169,14 +169,15 @@ def test_a_save_that_outlives_its_loop_is_harmless() -> None:
     async def hang() -> None:
         disk = thread_for(store)
         disk.perform(partial(store.save, b"a state"), results.done)
-        await asyncio.to_thread(store.begun.wait)
+        await until(store.begun.is_set)
         with pytest.raises(SyncHungError):
             await disk.close(0.01)
 
     hang()
     (thread,) = disk_threads()
     store.go_on.set()
-    thread.join()
+    thread.join(TIMEOUT)
+    assert not thread.is_alive()
     assert results.threads == []
 
 
@@ -263,7 +264,7 @@ async def test_a_cancelled_call_finishes_before_the_cancellation_propagates() ->
         return "late"
 
     waiting = asyncio.create_task(DiskThread.run_blocking(call, discarded.append))
-    await asyncio.to_thread(began.wait)
+    await until(began.is_set)
     waiting.cancel()
     await turns(5)
     assert not waiting.done()

@@ -207,7 +207,7 @@ async def test_a_disk_failure_wakes_all_waiters(
         async with alone.serve("A") as (a,):
             waiting.append(asyncio.create_task(a.chosen()))
             waiting.append(asyncio.create_task(client.decide(alone.cluster, "A", b"a value")))
-            await asyncio.to_thread(slow.begun.wait)
+            await until(slow.begun.is_set)
             slow.go_on.set()
             await asyncio.Event().wait()
 
@@ -281,10 +281,10 @@ async def test_a_hung_sync_is_reported_and_does_not_delay_a_stop(
     put_on_slow_disk(monkeypatch, slow)
     with pytest.raises(SyncHungError, match=str(alone.folder("A"))):
         async with alone.serve("A"):
-            await asyncio.to_thread(slow.begun.wait)
-    (thread,) = disk_threads()
+            await until(slow.begun.is_set)
+    await until(lambda: len(disk_threads()) == 1)  # the one that opened the store may linger
     slow.go_on.set()
-    await asyncio.to_thread(thread.join)
+    await end_of_disk_threads()
 
 
 @in_event_loop
@@ -297,15 +297,15 @@ async def test_a_hung_sync_does_not_hide_an_error_in_the_block(
 
     async def run() -> None:
         async with alone.serve("A"):
-            await asyncio.to_thread(slow.begun.wait)
+            await until(slow.begun.is_set)
             raise BodyError
 
     with pytest.raises(SyncHungError) as caught:
         await run()
     assert isinstance(caught.value.__context__, BodyError)
-    (thread,) = disk_threads()
+    await until(lambda: len(disk_threads()) == 1)  # the one that opened the store may linger
     slow.go_on.set()
-    await asyncio.to_thread(thread.join)
+    await end_of_disk_threads()
 
 
 @in_event_loop
@@ -317,7 +317,7 @@ async def test_a_save_failure_during_shutdown_is_reported(
 
     async def run() -> None:
         async with alone.serve("A"):
-            await asyncio.to_thread(slow.begun.wait)
+            await until(slow.begun.is_set)
             asyncio.get_running_loop().call_later(0, slow.go_on.set)  # once the block is left
 
     with pytest.raises(durable.DiskError):

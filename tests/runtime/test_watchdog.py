@@ -10,7 +10,7 @@ import pytest
 
 from paxos.runtime._driver import watchdog
 from paxos.runtime._driver.disk_thread import DiskThread
-from runtime.event_loop import TIMEOUT, in_event_loop, turns
+from runtime.event_loop import TIMEOUT, in_event_loop, turns, until
 
 
 @pytest.mark.long
@@ -42,7 +42,7 @@ async def test_a_logging_failure_does_not_stop_the_disk_thread(
     monkeypatch.setattr(watchdog, "CHECK_INTERVAL", 0.001)
     monkeypatch.setattr(watchdog.Watchdog, "check", fail)
     disk = DiskThread(lambda: None, Path("/disk/A"))
-    await asyncio.to_thread(looked.wait)
+    await until(looked.is_set)
     disk.perform(lambda: None, lambda *_: ended.set())
     await ended.wait()
     await disk.close(TIMEOUT)
