@@ -1,4 +1,4 @@
-"""A follower that is far behind holds a linearizable query only for a limited time."""
+"""A follower that is far behind holds an unpinned client's query only for a limited time."""
 
 from collections import deque
 
@@ -30,9 +30,9 @@ class LossyInputs(deque):
             super().append(item)
 
 
-def cluster_with_lagging_follower():
+def cluster_with_lagging_follower(may_redirect=lambda _: True):
     """Return a cluster in which C follows A, but gets none of its entries."""
-    cluster = Cluster().elect()
+    cluster = Cluster(may_redirect=may_redirect).elect()
     cluster.inputs = LossyInputs(AcceptIn, Decisions)
     cluster.call("A", add())
     return cluster
@@ -57,6 +57,28 @@ def test_a_follower_that_catches_up_answers_the_queries_that_still_have_time():
     cluster.run(TIMING.window)
     assert isinstance(cluster.replies[early], NotLeader)
     assert Ledger.count.call("tea").decode(cluster.replies[late].outcome.value()) == 1
+
+
+def test_only_the_queries_of_clients_that_may_be_redirected_have_a_limit():
+    unpinned_clients = set()
+    cluster = cluster_with_lagging_follower(unpinned_clients.__contains__)
+    pinned = cluster.send("C", COUNT)
+    unpinned = cluster.send("C", COUNT)
+    unpinned_clients.add(f"client {unpinned}")
+    cluster.run(2 * LIMIT)
+    cluster.inputs = deque()
+    cluster.run(TIMING.window)
+    assert isinstance(cluster.replies[unpinned], NotLeader)
+    assert Ledger.count.call("tea").decode(cluster.replies[pinned].outcome.value()) == 1
+
+
+def test_a_service_holds_a_query_without_limit_by_default():
+    cluster = Cluster().elect()
+    cluster.inputs = LossyInputs(AcceptIn, Decisions)
+    cluster.call("A", add())
+    number = cluster.send("C", COUNT)
+    cluster.run(2 * LIMIT)
+    assert number not in cluster.replies
 
 
 def test_a_late_confirmation_does_not_extend_the_limit():

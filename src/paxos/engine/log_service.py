@@ -7,7 +7,7 @@ nodes catch up.
 """
 
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any, Generic, TypeVar, assert_never
 
@@ -141,6 +141,9 @@ class LogService(Generic[M]):
         thrifty: Delays the messages that no client waits for. By default, none is delayed.
         clock: A monotonic clock that advances during a call, such as `time.monotonic`. It limits
             how long one call applies commands or runs queries. By default, there is no limit.
+        may_redirect: Whether to send a client to the leader if this node is too far behind to
+            answer its query in time. It must be false for a pinned client, whose retry would get a
+            later read point. By default, all queries wait until this node has caught up.
     """
 
     _now = -NEVER
@@ -174,11 +177,13 @@ class LogService(Generic[M]):
         origin: Origin | None = None,
         thrifty: Thrifty | None = None,
         clock: Clock = stopped_clock,
+        may_redirect: Callable[[Client], bool] = lambda _: False,
     ) -> None:
         self._machine = machine
         self._store = store
         self._value_bytes = value_bytes
         self._max_waiting = max_pending
+        self._may_redirect = may_redirect
         self._out = Outbox()
         self._requests = PendingRequests(replica, self._out, clock)
         batch_size = machine.node.log.slots.limits.batch
@@ -442,7 +447,8 @@ class LogService(Generic[M]):
 
     def _redirect_overdue_queries(self) -> None:
         """Send queries to the leader if this node is too far behind. It may never catch up."""
-        for query in self._reads.withdraw_overdue(self.node.heartbeats.timeout, self._now):
+        timeout = self.node.heartbeats.timeout
+        for query in self._reads.withdraw_overdue(self._may_redirect, timeout, self._now):
             self._reply(query.client, self._not_leader(query.number))
 
     def _must_defer(self, envelope: Envelope[LogMessage[bytes]]) -> bool:

@@ -3,10 +3,11 @@
 A confirmation takes a round of messages, which all queries that arrive together share.
 """
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from itertools import chain
 from typing import NamedTuple
 
+from paxos.engine.events import Client
 from paxos.engine.long_poll import Query
 from paxos.engine.requests import Batcher, PendingRequests
 from paxos.log.events import Read
@@ -75,12 +76,14 @@ class ReadRounds:
         failed = self._confirming.pop(number, None)
         return [] if failed is None else failed.queries
 
-    def withdraw_overdue(self, election_timeout: float, now: float) -> list[Query]:
-        """Remove and return the queries whose read point this node has not reached in time.
+    def withdraw_overdue(
+        self, of: Callable[[Client], bool], election_timeout: float, now: float
+    ) -> list[Query]:
+        """Remove and return these clients' queries whose read point was not reached in time.
 
         One time limit covers both the confirmation of a read and the wait for its slot.
         """
-        return self._requests.withdraw_older(now - WINDOWS_TO_READ * election_timeout)
+        return self._requests.withdraw_older(now - WINDOWS_TO_READ * election_timeout, of)
 
     def start_over(self) -> None:
         """Confirm the waiting queries again. Perhaps only the old leader knew their read point."""

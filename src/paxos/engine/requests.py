@@ -255,13 +255,19 @@ class PendingRequests:
         self._queries = []
         return [each.query for each in waiting]
 
-    def withdraw_older(self, cutoff: float) -> list[Query]:
-        """Like `withdraw_queries`, but only those whose read started at or before `cutoff`."""
-        older = sorted(each for each in self._queries if each.started_at <= cutoff)
+    def withdraw_older(self, cutoff: float, of: Callable[[Client], bool]) -> list[Query]:
+        """Like `withdraw_queries`, but only these clients' queries that started by `cutoff`."""
+        older: list[_WaitingQuery] = []
+        kept: list[_WaitingQuery] = []
+        for each in self._queries:
+            if each.started_at <= cutoff and of(each.query.client):
+                older.append(each)
+            else:
+                kept.append(each)
         if older:
-            self._queries = [each for each in self._queries if each.started_at > cutoff]
-            heapify(self._queries)
-        return [each.query for each in older]
+            heapify(kept)
+            self._queries = kept
+        return [each.query for each in sorted(older)]
 
     def withdraw_runnable(self) -> list[Query]:
         """Remove and return the queries that wait for time to run."""

@@ -18,6 +18,7 @@ from functools import partial
 from pathlib import Path
 from random import Random
 from time import perf_counter
+from weakref import WeakSet
 
 import msgspec
 from msgspec.structs import astuple, replace
@@ -209,7 +210,9 @@ class LogServer(Embedding[M_co]):
             origin=new_origin(owner.incarnation, clock()),
             thrifty=Thrifty(node.log),
             clock=running_clock(),
+            may_redirect=self._may_redirect,
         )
+        self._unpinned = WeakSet[Connection]()
         self._disputes = Disputes(owner.node_id)
         self._older = OlderPeers(cluster.older_value_bytes, cluster.value_bytes)
         self._settings = wire.SharedSettings.of(
@@ -525,6 +528,8 @@ class LogServer(Embedding[M_co]):
             return
         if isinstance(call, rpc.Ask) and self._answer_unconfirmed(client, call):
             return
+        if _is_member_refresh(call):
+            self._unpinned.add(client)
         problem = self._why_declined(call)
         if problem:
             client.reply(rpc.Declined(call.number, problem))
@@ -538,6 +543,10 @@ class LogServer(Embedding[M_co]):
             client.reply(rpc.Declined(call.number, dispute))
         else:
             client.reply(rpc.NotLeader(call.number, node_id="", address=""))
+
+    def _may_redirect(self, client: Connection) -> bool:
+        """Whether to give up a client's overdue query. One whose client has left only uses room."""
+        return client in self._unpinned or not client.is_open
 
     def _answer_unconfirmed(self, client: Connection, call: rpc.Ask) -> bool:
         """Answer a query that needs no leader. Return False for any other query."""
@@ -627,6 +636,15 @@ class LogServer(Embedding[M_co]):
         # The last write records which slots are known to be chosen, for the next start.
         self.world.work(KeepNote(self._peer_disks.note()))
         self.world.work(CloseStore(self.node.durable))
+
+
+def _is_member_refresh(call: rpc.LogCall) -> bool:
+    """Whether this is the request for the members that an unpinned client sends on connecting.
+
+    Nothing else on the wire shows whether a client is pinned. A pinned client's probe of a slow
+    leader looks the same, but costs it at most one retry, which uses a new connection.
+    """
+    return isinstance(call, rpc.AskLogStatus) and not call.number
 
 
 def _answer_locally(client: Connection, call: rpc.Ask, result: object) -> None:

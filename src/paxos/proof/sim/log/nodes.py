@@ -342,6 +342,7 @@ class LogMemory:
             disks=self.peer_disks,
             origin=new_origin(self.identity.node_id, EPOCH + now) if cluster.origins else None,
             thrifty=breakage.part(Thrifty)(node.log, cluster.thrifty),
+            may_redirect=lambda _: True,  # no simulated client is pinned
         )
 
 
