@@ -62,7 +62,7 @@ def add(sequence=0, name="tea"):
 class Cluster:
     """Connected nodes that have not elected a leader yet. Messages and disks take no time."""
 
-    def __init__(self, names="ABC", make=Ledger, *, root=None, batch=512, **options):
+    def __init__(self, names="ABC", make=Ledger, *, root=None, batch=512, queue=8192, **options):
         self.now = 0.0
         self.services = {}
         self.archives = {}
@@ -79,7 +79,7 @@ class Cluster:
             self.archives[name] = new_archive(name, configurations, root)
             store = self.archives[name].store
             identity = Identity("shop", name, f"of {name}")
-            limits = Limits(window=SLOTS, batch=batch)
+            limits = Limits(window=SLOTS, batch=batch, queue=queue)
             node = LogNode.recover(identity, store.state, limits=limits, timing=TIMING, now=0.0)
             replica = Replica(make, configurations=configurations, window=SLOTS)
             self.services[name] = LogService(LogMachine(node, 0.0), replica, store, **options)

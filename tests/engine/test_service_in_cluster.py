@@ -6,7 +6,7 @@ from typing import ClassVar
 import pytest
 
 from engine.cluster import COUNT, TIMING, Cluster, add, members
-from engine.test_log_service import Ledger
+from engine.test_log_service import Ledger, replace_number
 from paxos import Envelope, FaultError, Heartbeat, Tick
 from paxos.engine.events import (
     Called,
@@ -48,6 +48,17 @@ class Ledger2(Ledger):
 
 
 # Replies.
+
+
+@pytest.mark.parametrize("burst", [3, 4, 5])
+def test_an_idle_leader_accepts_the_start_of_a_burst_that_exceeds_its_queue(burst):
+    cluster = Cluster(queue=2).elect()
+    numbers = range(1, burst + 1)
+    for number in numbers:
+        call = replace_number(add(number), number)
+        cluster["A"].receive(Called(f"client {number}", call), cluster.now)
+    cluster.run(WINDOW)
+    assert isinstance(cluster.replies[1], Answered)
 
 
 def test_the_status_describes_the_node_and_its_log():

@@ -691,8 +691,7 @@ class LogService(Generic[M]):
             if not log.leads:
                 self._admission.admit_all()  # so that the machine refuses them promptly
             for commands in self._admission.batches(now, in_flight=in_flight):
-                self.stats.proposed(commands, now)
-                machine.receive(Append(tuple(commands)), now)
+                self._append(commands)
             read = self._reads.next_read(now)
             if read is not None:
                 machine.receive(read, now)
@@ -701,6 +700,14 @@ class LogService(Generic[M]):
             self._members.begin_next(present, self._connected, self.node.heartbeats, now)
         while self._out.orders:  # inputs for the machine from the service's components
             machine.receive(self._out.orders.pop(0), now)
+
+    def _append(self, commands: list[bytes]) -> None:
+        """Pass a batch to the log in parts, because it refuses one that exceeds its queue."""
+        self.stats.proposed(commands, self._now)
+        size = self.node.log.slots.limits.queue
+        for start in range(0, len(commands), size):
+            part = tuple(commands[start : start + size])
+            self._machine.receive(Append(part), self._now)
 
     def _awaits_leader(self) -> bool:
         """Return whether to hold requests because a leader may be elected soon."""
