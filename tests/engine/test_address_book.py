@@ -35,4 +35,13 @@ def test_a_leaders_reported_address_is_the_fallback(leader, unreachable, address
 def test_a_member_without_an_address_is_not_preferred():
     book = AddressBook(CONFIGURED)
     book.update(members_are(C="", D="d"), current="a")
-    assert [book.after(address) for address in "dbca"] == [*"bcad"]
+    assert [book.after(address) for address in "adbc"] == [*"dbca"]
+
+
+@pytest.mark.parametrize(("address", "following"), [("b", "cab"), ("c", "bca")])
+def test_a_removed_node_is_tried_only_after_every_member_has_failed(address, following):
+    book = AddressBook(CONFIGURED)
+    book.update(members_are(B="b", C="c"), current=address)
+    for expected in following:
+        address = book.after(address)
+        assert address == expected

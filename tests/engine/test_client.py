@@ -136,6 +136,21 @@ def test_a_client_continues_after_all_known_members_are_replaced():
     assert [next_sought(made) for _ in range(7)] == ["d", "e", "f", "B", "C", "A", "d"]
 
 
+@pytest.mark.parametrize(("stale", "sought"), [(False, "B"), (True, "A")])
+def test_a_client_prefers_members_again_once_a_leader_has_served_it(stale, sought):
+    made = caller()
+    made.heard(members_are(B="B", C="C"), 0.0)
+    made.lost(0.0)
+    assert next_sought(made) == "B"
+    assert made.ready(made.deadline).connect == "C"
+    made.connected()
+    made.begin(PendingOperation(Ask(0, b"how many?", stale), changes=False))
+    (sent,) = sent_by(made, 1.0)
+    made.heard(Answered(sent.number, Outcome(None, 0, Verdict.ANSWERED)), 1.0)
+    made.lost(1.0)
+    assert next_sought(made) == sought
+
+
 def test_a_lagging_new_member_does_not_erase_the_clients_member_list():
     made = caller()
     made.heard(members_are(chosen_below=15, D="d", E="e"), 0.0)

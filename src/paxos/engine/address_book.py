@@ -21,10 +21,28 @@ class AddressBook:
         self._known = list(configured.values())
         """The addresses to try, in order."""
 
+        self._members = self._known
+        """The addresses of the current members, as opposed to nodes that were removed."""
+
+        self._failed: set[str] = set()
+        """The addresses that have failed since the cluster last served this client."""
+
     def after(self, current: str) -> str:
-        """Return the address to try when the current one has failed."""
+        """Record that the current address has failed, and return the one to try next.
+
+        Removed nodes are probably gone, so they are tried only after every member has failed.
+        """
+        self._failed.add(current)
         index = self._known.index(current) if current in self._known else -1
-        return self._known[(index + 1) % len(self._known)]
+        following = self._known[(index + 1) % len(self._known)]
+        if following in self._members:
+            return following
+        untried = (address for address in self._members if address not in self._failed)
+        return next(untried, following)
+
+    def served(self) -> None:
+        """Record that the cluster has served a request that needs a leader."""
+        self._failed.clear()
 
     def of_leader(self, node_id: str, reported: str, current: str) -> str:
         """Return the address of the leader to which the current node has redirected the client."""
@@ -40,4 +58,5 @@ class AddressBook:
         members = {node_id: address for node_id, _, address in status.members if address}
         own = [address for node_id, address in self._configured.items() if node_id in members]
         current_last = sorted(self._configured.values(), key=lambda address: address == current)
-        self._known = [*dict.fromkeys([*own, *members.values(), *current_last])]
+        self._members = [*own, *members.values()]
+        self._known = [*dict.fromkeys([*self._members, *current_last])]

@@ -482,6 +482,8 @@ class Caller:
         self._last_failure = ""
         is_query = self._pending[operation] is self._queries
         self._liveness.served(self._queries.latency if is_query else 0.0)
+        if is_query or operation.command is not None:
+            self._addresses.served()
         self._answered(operation, reply)
 
     def _answered(self, operation: PendingOperation, reply: LogReply) -> None:
