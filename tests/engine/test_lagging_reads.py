@@ -59,7 +59,7 @@ def test_a_follower_that_catches_up_answers_the_queries_that_still_have_time():
     assert Ledger.count.call("tea").decode(cluster.replies[late].outcome.value()) == 1
 
 
-def test_only_the_queries_of_clients_that_may_be_redirected_have_a_limit():
+def test_the_time_limit_applies_only_to_clients_that_may_be_redirected():
     unpinned_clients = set()
     cluster = cluster_with_lagging_follower(unpinned_clients.__contains__)
     pinned = cluster.send("C", COUNT)

@@ -702,7 +702,7 @@ class LogService(Generic[M]):
             machine.receive(self._out.orders.pop(0), now)
 
     def _append(self, commands: list[bytes]) -> None:
-        """Pass a batch to the log in parts, because it refuses one that exceeds its queue."""
+        """Append a batch in parts, because the log refuses any batch larger than its queue."""
         self.stats.proposed(commands, self._now)
         size = self.node.log.slots.limits.queue
         for start in range(0, len(commands), size):

@@ -77,13 +77,14 @@ class ReadRounds:
         return [] if failed is None else failed.queries
 
     def withdraw_overdue(
-        self, of: Callable[[Client], bool], election_timeout: float, now: float
+        self, may_redirect: Callable[[Client], bool], election_timeout: float, now: float
     ) -> list[Query]:
-        """Remove and return these clients' queries whose read point was not reached in time.
+        """Remove and return the overdue queries of clients that may be redirected.
 
         One time limit covers both the confirmation of a read and the wait for its slot.
         """
-        return self._requests.withdraw_older(now - WINDOWS_TO_READ * election_timeout, of)
+        cutoff = now - WINDOWS_TO_READ * election_timeout
+        return self._requests.withdraw_older(cutoff, may_redirect)
 
     def start_over(self) -> None:
         """Confirm the waiting queries again. Perhaps only the old leader knew their read point."""

@@ -255,12 +255,12 @@ class PendingRequests:
         self._queries = []
         return [each.query for each in waiting]
 
-    def withdraw_older(self, cutoff: float, of: Callable[[Client], bool]) -> list[Query]:
-        """Like `withdraw_queries`, but only these clients' queries that started by `cutoff`."""
+    def withdraw_older(self, cutoff: float, may_redirect: Callable[[Client], bool]) -> list[Query]:
+        """Remove and return the waiting queries that started by `cutoff` and may be redirected."""
         older: list[_WaitingQuery] = []
         kept: list[_WaitingQuery] = []
         for each in self._queries:
-            if each.started_at <= cutoff and of(each.query.client):
+            if each.started_at <= cutoff and may_redirect(each.query.client):
                 older.append(each)
             else:
                 kept.append(each)

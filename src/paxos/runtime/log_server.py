@@ -545,7 +545,7 @@ class LogServer(Embedding[M_co]):
             client.reply(rpc.NotLeader(call.number, node_id="", address=""))
 
     def _may_redirect(self, client: Connection) -> bool:
-        """Whether to give up a client's overdue query. One whose client has left only uses room."""
+        """Whether the client is unpinned, or has disconnected and no longer needs an answer."""
         return client in self._unpinned or not client.is_open
 
     def _answer_unconfirmed(self, client: Connection, call: rpc.Ask) -> bool:
@@ -639,7 +639,7 @@ class LogServer(Embedding[M_co]):
 
 
 def _is_member_refresh(call: rpc.LogCall) -> bool:
-    """Whether this is the request for the members that an unpinned client sends on connecting.
+    """Whether this is the member list request that an unpinned client sends when it connects.
 
     Nothing else on the wire shows whether a client is pinned. A pinned client's probe of a slow
     leader looks the same, but costs it at most one retry, which uses a new connection.
