@@ -32,6 +32,14 @@ def test_a_leaders_reported_address_is_the_fallback(leader, unreachable, address
     assert book.of_leader(leader, "reported", current="a") == address
 
 
+def test_a_member_that_only_redirects_does_not_hide_the_address_of_a_removed_node():
+    """The leader may have taken over that address, and report one that the client cannot reach."""
+    book = AddressBook(CONFIGURED)
+    book.update(members_are(B="b", D="internal"), current="b")
+    leader = book.of_leader("D", "internal", current="b")
+    assert book.after(leader) == "a"
+
+
 def test_a_member_without_an_address_is_not_preferred():
     book = AddressBook(CONFIGURED)
     book.update(members_are(C="", D="d"), current="a")

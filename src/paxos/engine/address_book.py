@@ -25,7 +25,7 @@ class AddressBook:
         """The addresses of the current members, as opposed to nodes that were removed."""
 
         self._failed: set[str] = set()
-        """The addresses that have failed since the cluster last served this client."""
+        """The addresses that have failed or redirected since the cluster last served this client."""
 
     def after(self, current: str) -> str:
         """Record that the current address has failed, and return the one to try next.
@@ -46,6 +46,7 @@ class AddressBook:
 
     def of_leader(self, node_id: str, reported: str, current: str) -> str:
         """Return the address of the leader to which the current node has redirected the client."""
+        self._failed.add(current)
         configured = self._configured.get(node_id, reported)
         if {configured, reported} <= self.unreachable.keys():
             self.unreachable.clear()  # it may be back
