@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Generator
+from collections.abc import Generator, Mapping
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from paxos import Quorums
+from paxos.heartbeat import Heartbeats
+from paxos.messages import Heartbeat
 from paxos.runtime._driver import watchdog
 from paxos.runtime._net import listen
-from runtime.event_loop import EARLIER_THREADS
+from runtime.event_loop import EARLIER_THREADS, TIMEOUT
 from runtime.log_loopback import LogLoopback, log_loopback
 from runtime.loopback import Loopback, loopback
 
@@ -33,6 +36,34 @@ def earlier_threads_are_ignored(monkeypatch: pytest.MonkeyPatch) -> None:
     EARLIER_THREADS.clear()
     EARLIER_THREADS.update(threading.enumerate())
     monkeypatch.setattr(watchdog.log, "filters", [*watchdog.log.filters, is_of_this_test])
+
+
+@pytest.fixture
+def steady_leader(monkeypatch: pytest.MonkeyPatch) -> None:
+    """No timeout deposes a leader. Otherwise, a busy host that delays a turn or a save does."""
+    count = Heartbeats.count
+    follow = Heartbeats._follow
+    persist_began = Heartbeats.persist_began
+
+    def count_patiently(before: Heartbeats, answers: Mapping[str, float]) -> Heartbeats:
+        after = count(before, answers)
+        if not after.leads:
+            return after
+        return replace(after, waits_until=after.waits_until + TIMEOUT)
+
+    def follow_patiently(before: Heartbeats, heartbeat: Heartbeat, now: float) -> Heartbeats:
+        after = follow(before, heartbeat, now)
+        if after is before:
+            return before
+        followed = after.followed._replace(until=after.followed.until + TIMEOUT)
+        return replace(after, followed=followed, waits_until=after.waits_until + TIMEOUT)
+
+    def persist_patiently(before: Heartbeats, now: float) -> Heartbeats:
+        return persist_began(before, now + TIMEOUT)
+
+    monkeypatch.setattr(Heartbeats, "count", count_patiently)
+    monkeypatch.setattr(Heartbeats, "_follow", follow_patiently)
+    monkeypatch.setattr(Heartbeats, "persist_began", persist_patiently)
 
 
 @pytest.fixture

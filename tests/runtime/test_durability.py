@@ -22,6 +22,8 @@ from runtime.event_loop import TIMEOUT, in_event_loop, turns, until
 from runtime.log_loopback import Ledger, put_on_slow_disks
 from runtime.slow_store import DISK_FAILED
 
+pytestmark = pytest.mark.usefixtures("steady_leader")
+
 NO_HANDLE = NoHandleError(Path("/disk/A"), f"list failed ({errno.errorcode[errno.EMFILE]})")
 
 

@@ -115,7 +115,7 @@ async def test_a_node_with_a_hung_disk_is_live_but_not_ready(
         await until(lambda: all(map(is_ready, servers.values())))
         with disks["B"].hanging():
             await client.call(Ledger.add.call("tea"))
-            await until(lambda: not is_ready(servers["B"]))
+            await until(lambda: "disk" in servers["B"].not_ready_reason())
             assert await get(three, "/livez", "B") == (200, "ok\n")
             assert await get(three, "/readyz", "B") == (503, "the node's disk is hung\n")
             assert (await figures(three, "B"))["paxos_disk_hangs"] == 1
@@ -191,6 +191,7 @@ async def test_a_bootstrapping_node_is_live_but_not_ready(
 # Figures.
 
 
+@pytest.mark.usefixtures("steady_leader")
 @in_event_loop
 async def test_metrics_reflect_what_has_happened(three: LogLoopback) -> None:
     async with three.serving("ABC") as servers, three.client() as client:

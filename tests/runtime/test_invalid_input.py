@@ -161,9 +161,10 @@ async def test_random_bytes_do_not_disturb_a_node(alone_with_b: Loopback, seed: 
 async def test_a_silent_connection_is_closed(
     alone: Loopback, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(listen, "HANDSHAKE_TIMEOUT", 0.01)
     async with undisturbed(alone):
-        assert await answer_to(alone) == []
+        with monkeypatch.context() as impatient:  # the client that follows may take longer
+            impatient.setattr(listen, "HANDSHAKE_TIMEOUT", 0.01)
+            assert await answer_to(alone) == []
 
 
 @in_event_loop

@@ -15,6 +15,7 @@ from paxos.engine.events import Called, PartReceived
 from paxos.engine.log_service import Service
 from paxos.engine.requests import Query
 from paxos.errors import FaultError, MisuseError
+from paxos.heartbeat import Heartbeats
 from paxos.log.events import LeadershipLost
 from paxos.runtime import (
     AddressTakenError,
@@ -30,7 +31,7 @@ from paxos.state_machine.sessions import OpenSession, encode_request
 from paxos.store.archive import Archive
 from paxos.store.jobs import BeginSnapshot
 from paxos.store.log_store import LogStore
-from runtime.event_loop import in_event_loop, turns, until
+from runtime.event_loop import TOO_LONG, in_event_loop, turns, until
 from runtime.log_loopback import (
     Asker,
     Ledger,
@@ -45,14 +46,19 @@ from runtime.slow_store import DISK_FAILED
 TEA = Ledger.add.call("tea")
 
 
+@pytest.mark.usefixtures("steady_leader")
 @in_event_loop
-async def test_a_stopping_leader_transfers_leadership_first(log_of_three: LogLoopback) -> None:
+async def test_a_stopping_leader_transfers_leadership_first(
+    log_of_three: LogLoopback, monkeypatch: pytest.MonkeyPatch
+) -> None:
     async with log_of_three.serving("ABC") as servers:
         leader = leader_of(servers)
         assert leader is not None
         said: list[object] = []
         servers[leader].watch(said.append)
-        await servers[leader].world.transfer_leadership()
+        with monkeypatch.context() as patient:  # a leader gives up a transfer after one timeout
+            patient.setattr(Heartbeats, "timeout", TOO_LONG)
+            await servers[leader].world.transfer_leadership()
         assert [event.id.node_id for event in said if isinstance(event, LeadershipLost)] == [leader]
         heir = servers[leader].node.log.promised
         assert heir.node_id != leader  # it left because it had promised another's ballot

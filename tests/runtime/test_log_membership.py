@@ -200,6 +200,7 @@ async def test_a_newcomer_is_found_by_a_member_whose_file_does_not_name_it(
             assert await client.call(TEA, timeout=20) == 2  # of A, C and D, A does not run
 
 
+@pytest.mark.usefixtures("steady_leader")
 @in_event_loop
 async def test_a_newcomer_that_has_not_caught_up_is_refused(log_with_d: LogLoopback) -> None:
     address = log_with_d.cluster.addresses["D"]
@@ -220,6 +221,7 @@ async def test_a_newcomer_that_has_not_caught_up_is_refused(log_with_d: LogLoopb
 
 
 @pytest.mark.long
+@pytest.mark.usefixtures("steady_leader")
 @in_event_loop
 async def test_a_new_member_that_has_stopped_is_refused(log_with_d: LogLoopback) -> None:
     """Once four are to decide, three must run. If it does not, none of the others may stop."""
@@ -315,6 +317,7 @@ def test_a_change_without_quorums_keeps_the_previous_ones() -> None:
 
 
 @pytest.mark.long
+@pytest.mark.usefixtures("steady_leader")
 @in_event_loop
 async def test_several_members_are_exchanged_at_once(tmp_path: Path) -> None:
     with log_loopback(tmp_path, "ABC", joining="DE") as made:

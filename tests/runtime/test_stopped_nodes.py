@@ -77,6 +77,7 @@ async def test_a_health_check_can_be_repeated_indefinitely(
     assert len(lengths) == 1
 
 
+@pytest.mark.usefixtures("steady_leader")
 @in_event_loop
 async def test_a_stopped_log_reports_that_it_was_stopped(log_of_one: LogLoopback) -> None:
     async with log_of_one.serving("A") as servers, log_of_one.client() as client:

@@ -162,7 +162,10 @@ async def test_a_connection_that_never_starts_tls_is_closed_soon_after_a_stop(
     monkeypatch.setattr(listening, "HANDSHAKE_TIMEOUT", 0.1)
     async with alone.serve("A", tls=tls):
         reader, writer = await asyncio.open_connection(*alone.where("A"))
-        await client.status(alone.cluster, "A", tls=tls.connecting)  # so the other was accepted
+        status = None
+        while status is None:  # an answer shows that the other connection was accepted
+            with suppress(UnreachableError, ConnectionClosedError):  # this one may time out too
+                status = await client.status(alone.cluster, "A", tls=tls.connecting)
     try:
         async with asyncio.timeout(TOO_LONG):
             assert await reader.read() == b""
