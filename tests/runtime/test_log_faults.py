@@ -12,6 +12,7 @@ import pytest
 from paxos.durable.errors import FullError, LostError
 from paxos.engine import rpc
 from paxos.engine.events import Called, PartReceived
+from paxos.engine.leader_transfer import LeaderTransfer
 from paxos.engine.log_service import Service
 from paxos.engine.requests import Query
 from paxos.errors import FaultError, MisuseError
@@ -31,7 +32,7 @@ from paxos.state_machine.sessions import OpenSession, encode_request
 from paxos.store.archive import Archive
 from paxos.store.jobs import BeginSnapshot
 from paxos.store.log_store import LogStore
-from runtime.event_loop import TOO_LONG, in_event_loop, turns, until
+from runtime.event_loop import TOO_LONG, in_event_loop, until
 from runtime.log_loopback import (
     Asker,
     Ledger,
@@ -96,6 +97,7 @@ async def test_a_query_does_not_wait_for_slots_that_were_lost_with_their_leader(
 
 
 @pytest.mark.parametrize("first", [True, False])
+@pytest.mark.usefixtures("steady_leader")
 @in_event_loop
 async def test_a_leader_that_stops_finds_a_member_that_can_lead(
     log_of_three: LogLoopback, monkeypatch: pytest.MonkeyPatch, first: bool
@@ -106,11 +108,19 @@ async def test_a_leader_that_stops_finds_a_member_that_can_lead(
         leader = leader_of(servers)
         assert leader is not None
         hung, able = sorted(servers.keys() - {leader}, reverse=not first)
-        with disks[hung].hanging():
-            while not servers[able].leads:  # on a slow machine one window may be too short
-                await until(lambda: servers[leader].leads or servers[able].leads)
-                await servers[leader].world.transfer_leadership()
-                await turns(1)  # it returns at once if an earlier one has come to nothing
+        best_successor = LeaderTransfer._best_successor
+
+        def choose(transfer: LeaderTransfer) -> str | None:
+            successor = best_successor(transfer)
+            if successor == able:  # it is asked only once, and may be slow on a busy host
+                patient.setattr(Heartbeats, "timeout", TOO_LONG)
+            return successor
+
+        await until(lambda: all(map(servers[leader]._service.is_connected, (hung, able))))
+        with disks[hung].hanging(), monkeypatch.context() as patient:
+            patient.setattr(LeaderTransfer, "_best_successor", choose)
+            await servers[leader].world.transfer_leadership()
+            await until(lambda: servers[able].leads)
 
 
 @pytest.mark.long
