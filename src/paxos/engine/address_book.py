@@ -25,7 +25,7 @@ class AddressBook:
         """The addresses of the current members, as opposed to nodes that were removed."""
 
         self._failed: set[str] = set()
-        """The addresses that have failed or redirected since the cluster last served this client."""
+        """The addresses that have failed or redirected since the client was last served."""
 
     def after(self, current: str) -> str:
         """Record that the current address has failed, and return the one to try next.
