@@ -278,13 +278,29 @@ def test_a_node_persists_that_it_was_refused_as_stale() -> None:
 def test_only_a_member_accuses_the_original_after_meeting_a_copy(is_member):
     original = Node("A").write(5)
     copy = original.restarted().write(2)
-    original.write(5)
+    original.write(2)
     peer = Node("Y")
     peer.disks.is_member = is_member
     assert not copy.report_to(peer)
     reason = original.report_to(peer)
     assert reason
     assert (ACCUSATION in reason) == is_member
+
+
+@pytest.mark.parametrize("meets_copy_first", [True, False])
+def test_a_node_that_met_both_before_joining_accuses_the_copy_and_not_the_original(
+    meets_copy_first,
+):
+    original = Node("A").write(5)
+    copy = original.restarted().write(2)
+    original.write(3)
+    peer = Node("Y")
+    peer.disks.is_member = False
+    for directory in (copy, original) if meets_copy_first else (original, copy):
+        directory.report_to(peer)
+    peer.disks.is_member = True
+    assert not original.report_to(peer)
+    assert ACCUSATION in copy.report_to(peer)
 
 
 def test_a_run_that_could_not_save_its_lineage_keeps_its_records_of_peers() -> None:

@@ -171,6 +171,8 @@ class PeerDisks:
             peer_report = _Report((DiskPosition(*peer_report),))
         # Remove and reinsert the record, so that the dict stays ordered by the latest report.
         record = self._known.pop((node_id, incarnation), None)
+        if self._is_superseded(record, peer_report.lineage):
+            record = None
         is_stale = self._lacks(peer_report.lineage, record)
         if not is_stale:
             record = self._advanced(peer_report.lineage, record)
@@ -227,6 +229,16 @@ class PeerDisks:
             if overlaps and span.run != known.run:
                 return True
         return False
+
+    def _is_superseded(self, known: DiskPosition | None, lineage: Lineage) -> bool:
+        """Whether a node that is not a member should drop its record for a longer lineage.
+
+        It may have met a copy first, and would accuse the original once it has joined. The members
+        soon stop a copy, so the directory that keeps growing is the original.
+        """
+        if self.is_member or known is None:
+            return False
+        return lineage[-1].synced > known.synced and self._lacks(lineage, known)
 
     def _advanced(self, lineage: Lineage, known: _Known | None) -> _Known | None:
         """Return the newest batches of a run that has reported to this node."""
