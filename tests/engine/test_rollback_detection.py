@@ -303,6 +303,15 @@ def test_a_node_that_met_both_before_joining_accuses_the_copy_and_not_the_origin
     assert ACCUSATION in copy.report_to(peer)
 
 
+def test_a_node_that_waits_to_join_keeps_its_record_until_another_can_replace_it():
+    original = Node("A").write(5)
+    copy = original.restarted().write(4).restarted()
+    peer = Node("Y")
+    peer.disks.is_member = False
+    assert not original.write(3).report_to(peer)
+    assert copy.report_to(peer)
+
+
 def test_a_run_that_could_not_save_its_lineage_keeps_its_records_of_peers() -> None:
     a, c = Node("A").write(), Node("C")
     copy = a.restarted()

@@ -234,11 +234,12 @@ class PeerDisks:
         """Whether a node that is not a member should drop its record for a longer lineage.
 
         It may have met a copy first, and would accuse the original once it has joined. The members
-        soon stop a copy, so the directory that keeps growing is the original.
+        soon stop a copy, so the directory that keeps growing is probably the original.
         """
-        if self.is_member or known is None:
+        if self.is_member or known is None or not self._lacks(lineage, known):
             return False
-        return lineage[-1].synced > known.synced and self._lacks(lineage, known)
+        replacement = self._advanced(lineage, None)
+        return replacement is not None and replacement.synced > known.synced
 
     def _advanced(self, lineage: Lineage, known: _Known | None) -> _Known | None:
         """Return the newest batches of a run that has reported to this node."""
