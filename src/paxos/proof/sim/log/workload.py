@@ -296,18 +296,26 @@ class LogHealing:
     def _clients_get_replies(self) -> Callable[[], bool]:
         """Return a test of whether every client that knows a healthy member has had a reply.
 
-        A membership change may still be in progress. A client cannot continue if all the nodes that
-        it knows are shut down before it learns of others.
+        A membership change may still be in progress. If it removes all the nodes that a client
+        knows, that client can continue only if one of them still runs, and knows the new members.
         """
         members = {*self._healthy_members()}
         clients = [(c, c.answers) for c in self._driver.clients if c.line.known & members]
         if clients and members.isdisjoint(self._driver.plan.cluster.members):
             self._run.verdicts.reach("clients-go-on")
         return lambda: all(
-            client.answers > before
-            or client.line.known.isdisjoint({*self.healthy} - self._run.lost)
+            client.answers > before or not any(map(self._leads_to_a_member, client.line.known))
             for client, before in clients
         )
+
+    def _leads_to_a_member(self, node_id: str) -> bool:
+        """Whether a node is healthy, and is a healthy member or knows one."""
+        if node_id not in self.healthy or node_id in self._run.lost:
+            return False
+        known = {node_id}
+        if (node := self._run.node(node_id)) is not None:
+            known.update(member.node_id for member in node.log.configurations.members)
+        return not known.isdisjoint(self._healthy_members())
 
     def _healthy_members(self) -> list[str]:
         """Return the healthy members of the configuration for the first unchosen slot."""
