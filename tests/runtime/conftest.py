@@ -40,7 +40,11 @@ def earlier_threads_are_ignored(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.fixture
 def steady_leader(monkeypatch: pytest.MonkeyPatch) -> None:
-    """No timeout deposes a leader. Otherwise, a busy host that delays a turn or a save does."""
+    """No timeout deposes a leader. Otherwise, a busy host that delays a turn or a save does.
+
+    A follower then never times out, so do not use this in a test that needs an election after a
+    crash, or that waits for a removal: a removed node asks for its confirmation on that timeout.
+    """
     count = Heartbeats.count
     follow = Heartbeats._follow
     persist_began = Heartbeats.persist_began

@@ -317,7 +317,6 @@ def test_a_change_without_quorums_keeps_the_previous_ones() -> None:
 
 
 @pytest.mark.long
-@pytest.mark.usefixtures("steady_leader")
 @in_event_loop
 async def test_several_members_are_exchanged_at_once(tmp_path: Path) -> None:
     with log_loopback(tmp_path, "ABC", joining="DE") as made:
