@@ -10,7 +10,7 @@ import pytest
 from msgspec.structs import replace
 
 from paxos import Quorums
-from paxos.heartbeat import Heartbeats
+from paxos.heartbeat import Heartbeats, Reaction
 from paxos.messages import Heartbeat
 from paxos.runtime._driver import watchdog
 from paxos.runtime._net import listen
@@ -40,14 +40,23 @@ def earlier_threads_are_ignored(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.fixture
 def steady_leader(monkeypatch: pytest.MonkeyPatch) -> None:
-    """No timeout deposes a leader. Otherwise, a busy host that delays a turn or a save does.
+    """A is elected, and leads until it transfers its leadership.
+
+    Otherwise, a busy host that delays a turn or a save deposes a leader: by a timeout, or by a
+    rival whose ballot began at the same time.
 
     A follower then never times out, so do not use this in a test that needs an election after a
     crash, or that waits for a removal: a removed node asks for its confirmation on that timeout.
     """
+    ask = Heartbeats.ask
     count = Heartbeats.count
     follow = Heartbeats._follow
     persist_began = Heartbeats.persist_began
+
+    def ask_only_on_a(before: Heartbeats, now: float) -> Reaction:
+        if before.node_id == "A":
+            return ask(before, now)
+        return Reaction(before.hold_back(now + TIMEOUT))
 
     def count_patiently(before: Heartbeats, answers: Mapping[str, float]) -> Heartbeats:
         after = count(before, answers)
@@ -65,6 +74,7 @@ def steady_leader(monkeypatch: pytest.MonkeyPatch) -> None:
     def persist_patiently(before: Heartbeats, now: float) -> Heartbeats:
         return persist_began(before, now + TIMEOUT)
 
+    monkeypatch.setattr(Heartbeats, "ask", ask_only_on_a)
     monkeypatch.setattr(Heartbeats, "count", count_patiently)
     monkeypatch.setattr(Heartbeats, "_follow", follow_patiently)
     monkeypatch.setattr(Heartbeats, "persist_began", persist_patiently)

@@ -123,6 +123,13 @@ def leader_of(servers: dict[str, LogServer]) -> str | None:
     return next((node_id for node_id, server in servers.items() if server.leads), None)
 
 
+async def until_all_follow(servers: dict[str, LogServer], leader: str) -> None:
+    """Wait until a transfer can succeed: its request is sent once, and only a follower obeys it."""
+    await until(lambda: all(server.leader == leader for server in servers.values()))
+    followers = servers.keys() - {leader}
+    await until(lambda: all(map(servers[leader]._service.is_connected, followers)))
+
+
 async def change_members(client: LogClient, members: Iterable[Member], **options: Any) -> None:
     """Ask until the newcomers have caught up, as `paxos members` does."""
     while True:

@@ -41,6 +41,7 @@ from runtime.log_loopback import (
     leader_of,
     log_loopback,
     put_on_slow_disks,
+    until_all_follow,
 )
 from runtime.slow_store import DISK_FAILED
 
@@ -55,6 +56,7 @@ async def test_a_stopping_leader_transfers_leadership_first(
     async with log_of_three.serving("ABC") as servers:
         leader = leader_of(servers)
         assert leader is not None
+        await until_all_follow(servers, leader)
         said: list[object] = []
         servers[leader].watch(said.append)
         with monkeypatch.context() as patient:  # a leader gives up a transfer after one timeout
@@ -116,7 +118,7 @@ async def test_a_leader_that_stops_finds_a_member_that_can_lead(
                 patient.setattr(Heartbeats, "timeout", TOO_LONG)
             return successor
 
-        await until(lambda: all(map(servers[leader]._service.is_connected, (hung, able))))
+        await until_all_follow(servers, leader)
         with disks[hung].hanging(), monkeypatch.context() as patient:
             patient.setattr(LeaderTransfer, "_best_successor", choose)
             await servers[leader].world.transfer_leadership()

@@ -39,7 +39,14 @@ from paxos.state_machine.sessions import (
     encode_request,
 )
 from runtime.event_loop import TOO_LONG, in_event_loop, other_tasks, until
-from runtime.log_loopback import Asker, Ledger, LogLoopback, leader_of, put_on_slow_disks
+from runtime.log_loopback import (
+    Asker,
+    Ledger,
+    LogLoopback,
+    leader_of,
+    put_on_slow_disks,
+    until_all_follow,
+)
 
 GREETING = wire.encode(wire.LogClientHandshake("shop"))
 
@@ -259,6 +266,7 @@ async def test_leadership_can_be_transferred(
     log_of_three: LogLoopback, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with log_of_three.serving("ABC") as servers, log_of_three.client() as client:
+        await until_all_follow(servers, "A")
         heir = follower_of(servers)
         with monkeypatch.context() as patient:  # the heir gives up its ballot after a timeout
             patient.setattr(Heartbeats, "timeout", TOO_LONG)
