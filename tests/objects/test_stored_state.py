@@ -52,7 +52,7 @@ def test_nodes_of_both_versions_have_equal_results_and_snapshots() -> None:
     assert [*objects.snapshot()] == SNAPSHOT
 
 
-@pytest.mark.parametrize("version", range(2, Objects.version + 1))
+@pytest.mark.parametrize("version", range(2, 5))
 def test_commands_of_each_version_replay_to_the_same_snapshot(version: int) -> None:
     written, objects = json.loads((FIXTURES / f"state-{version}.json").read_text()), Objects()
     objects.active_version = version

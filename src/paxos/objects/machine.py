@@ -32,7 +32,7 @@ class Objects(
     A command with `since` requires that version on all nodes. Its first use activates the version.
     """
 
-    version: ClassVar[int] = 4
+    version: ClassVar[int] = 5
 
     def topics_of(self, query: bytes) -> list[Topic] | None:
         """Return the lease or the names on which a long poll depends."""
