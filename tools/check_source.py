@@ -1,4 +1,4 @@
-"""Check what the linters do not: size limits, and that every suppression gives a reason.
+"""Check what the linters do not: size limits, unexplained suppressions, and unguarded decoders.
 
 Run as `python tools/check_source.py DIRECTORY ...`. It prints each problem as
 `file:line: message`, and exits with status 1 if there are any.
@@ -8,9 +8,12 @@ Run as `python tools/check_source.py DIRECTORY ...`. It prints each problem as
 - No two modules in `src` define a class with the same exported name, except in `paxos.blocking`.
 - A comment that silences a tool (`type: ignore`, `pragma: no cover`, `noqa`, ...) is followed by
   its reason, on the same line.
+- The library builds decoders only through `paxos.codec.decoders`. An application, which cannot use
+  that private module, builds them at import.
 """
 
 import ast
+import builtins
 import io
 import json
 import re
@@ -44,6 +47,10 @@ SILENCER = re.compile(
     r"(?:\[[^\]]*\]|:\s*[A-Z]+\d+(?:,\s*[A-Z]+\d+)*)?"
 )
 REASON = re.compile(r"\w+\W+\w+")  # two words at least
+
+DECODER_GUARD = "src/paxos/codec/decoders.py"
+ANALYZES_TYPE = re.compile(r"msgspec\.(convert|\w+\.(Decoder|(multi_)?type_info|schema\w*))")
+DECODES = re.compile(r"msgspec\.\w+\.decode")
 
 
 def long_functions(source: str) -> Iterator[tuple[int, str]]:
@@ -79,12 +86,70 @@ def silenced_without_reason(source: str) -> Iterator[tuple[int, str]]:
             yield token.start[0], f"'{silencers[0]}' without a reason: say why after it"
 
 
+def unguarded_decoders(source: str, *, allow_at_import: bool = False) -> Iterator[tuple[int, str]]:
+    """Yield line and complaint for each call that makes msgspec analyze a type."""
+    if "msgspec" not in source:
+        return
+    module = ast.parse(source)
+    imports = imported_names(module)
+    remedy = "build the decoder at import" if allow_at_import else "use paxos.codec.decoders"
+    for statement in module.body:
+        if allow_at_import and isinstance(statement, ast.Assign | ast.AnnAssign):
+            continue
+        for node in ast.walk(statement):
+            if isinstance(node, ast.Call) and analyzes_type(node, imports):
+                yield node.lineno, f"msgspec can crash if two threads analyze a type: {remedy}"
+
+
+def analyzes_type(call: ast.Call, imports: dict[str, str]) -> bool:
+    """Whether a call makes msgspec analyze a type, directly or as `map` and `partial` would."""
+    names = [full_name(node, imports) for node in (call.func, *call.args[:1])]
+    if any(ANALYZES_TYPE.fullmatch(name) for name in names):
+        return True
+    if not any(DECODES.fullmatch(name) for name in names):
+        return False
+    types = [keyword.value for keyword in call.keywords if keyword.arg in {"type", None}]
+    return not all(map(is_builtin, types))
+
+
+def is_builtin(annotation: ast.expr) -> bool:
+    """Whether a type consists only of built-in classes, for which msgspec caches nothing."""
+    names = {node.id for node in ast.walk(annotation) if isinstance(node, ast.Name)}
+    return names <= vars(builtins).keys() - {"type"}
+
+
+def imported_names(module: ast.Module) -> dict[str, str]:
+    """Return the full name of everything that a module imports, by its local name."""
+    names: dict[str, str] = {}
+    for node in ast.walk(module):
+        if isinstance(node, ast.Import | ast.ImportFrom):
+            prefix = f"{node.module}." if isinstance(node, ast.ImportFrom) else ""
+            for alias in node.names:
+                names[alias.asname or alias.name] = prefix + alias.name
+    return names
+
+
+def full_name(node: ast.expr, imports: dict[str, str]) -> str:
+    """Return the dotted name to which an expression refers, without type arguments."""
+    match node:
+        case ast.Name():
+            return imports.get(node.id, node.id)
+        case ast.Attribute():
+            return f"{full_name(node.value, imports)}.{node.attr}"
+        case ast.Subscript():
+            return full_name(node.value, imports)
+        case _:
+            return ""
+
+
 def complaints(path: Path) -> Iterator[str]:
     """Yield all complaints about one file, in line order."""
     source = path.read_text(encoding="utf-8")
     found = [*long_functions(source), *silenced_without_reason(source)]
     if path.as_posix() not in LONG_MODULES:
         found += long_module(source)
+    if "src" in path.parts and not path.match(DECODER_GUARD):
+        found += unguarded_decoders(source, allow_at_import="apps" in path.parts)
     for line, text in sorted(found):
         yield f"{path}:{line}: {text}"
 

@@ -14,6 +14,9 @@ fork_lock = _thread.RLock()
 gevent does not patch this kind of lock, so it works between native threads.
 """
 
+decoder_lock = _thread.RLock()
+"""Held while msgspec analyzes a type. A fork waits, so a child inherits no half-built decoder."""
+
 _forking_thread = threading.local()
 """Has the attribute `signal_mask`, the mask to restore, while a fork has SIGTERM blocked."""
 
@@ -77,12 +80,11 @@ def _reset_sigterm() -> None:
 
 
 if CAN_FORK:
-    # The lock's own methods are the hooks, because a signal handler cannot interrupt them.
-    os.register_at_fork(
-        before=fork_lock.acquire,
-        after_in_parent=fork_lock.release,
-        after_in_child=fork_lock.release,
-    )
+    # A lock's own methods are the hooks, because a signal handler cannot interrupt them.
+    for _lock in (fork_lock, decoder_lock):
+        os.register_at_fork(
+            before=_lock.acquire, after_in_parent=_lock.release, after_in_child=_lock.release
+        )
     os.register_at_fork(
         before=_block_sigterm, after_in_parent=_unblock_sigterm, after_in_child=_reset_sigterm
     )

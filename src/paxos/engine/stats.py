@@ -8,9 +8,8 @@ from collections.abc import Sequence
 from itertools import accumulate
 from typing import Any, Final
 
-from msgspec.msgpack import Decoder
-
 from paxos.codec.compatibility import NODE_METRICS_QUERY
+from paxos.codec.decoders import msgpack_decoder
 from paxos.engine.readiness import LeaderReports
 from paxos.heartbeat import Heartbeats
 from paxos.log.entries import Commands, Entry
@@ -39,7 +38,7 @@ BOUNDS = (
 
 
 NODE_METRICS: Final[Call[dict[str, float]]] = Call(
-    "figures", "query", NODE_METRICS_QUERY, Decoder(dict[str, float])
+    "figures", "query", NODE_METRICS_QUERY, msgpack_decoder(dict[str, float])
 )
 """A query that each node answers itself when it is sent with `stale=True`.
 

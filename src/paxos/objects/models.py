@@ -9,6 +9,8 @@ from typing import Any, Final
 
 from msgspec import inspect, msgpack
 
+from paxos.codec.decoders import type_info
+
 _IS_ROOT: Final = "__pydantic_root_model__"
 """The attribute of every model class that says whether it is a `RootModel`."""
 
@@ -119,6 +121,6 @@ def _record_type(cls: Any) -> inspect.DataclassType:
 
 def _type_of(annotation: Any) -> inspect.Type:
     try:
-        return inspect.type_info(annotation)
+        return type_info(annotation)
     except (TypeError, NameError):
         return _BY_VALUE

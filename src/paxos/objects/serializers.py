@@ -11,6 +11,7 @@ import msgspec
 from msgspec import inspect
 
 from paxos.codec.decision import UNREADABLE
+from paxos.codec.decoders import msgpack_decoder, type_info
 from paxos.errors import MisuseError
 from paxos.objects.cached import cached_property
 from paxos.objects.equality import are_equal, canonical, fields_of, is_preserved
@@ -51,9 +52,11 @@ class Coder(Generic[T]):
     def __init__(self, annotation: Any) -> None:
         """Inspect the type. Raises `MisuseError` if msgspec does not support it."""
         try:
-            info = inspect.type_info(annotation)
+            info = type_info(annotation)
             self.kind = _describe(info)
-            self._decoder = msgspec.msgpack.Decoder[T](annotation, dec_hook=load_model)
+            self._decoder: msgspec.msgpack.Decoder[T] = msgpack_decoder(
+                annotation, dec_hook=load_model
+            )
         except (TypeError, ValueError, RecursionError) as error:
             raise MisuseError(f"objects cannot hold {shown(annotation)}: {error}") from error
         self._types = _types_in(info)
@@ -162,7 +165,7 @@ class Coder(Generic[T]):
     @cached_property
     def _lenient(self) -> msgspec.msgpack.Decoder[T]:
         """A decoder that also reads 1 as True, if the type allows no integer."""
-        return msgspec.msgpack.Decoder[T](self._decoder.type, strict=False, dec_hook=load_model)
+        return msgpack_decoder(self._decoder.type, strict=False, dec_hook=load_model)
 
 
 def check_text(what: str, text: str) -> str:

@@ -9,6 +9,7 @@ from typing import Any, cast
 
 from msgspec import UNSET, inspect
 
+from paxos.codec.decoders import type_info
 from paxos.objects.cached import cached_property
 from paxos.objects.equality import Fields, fields_of
 from paxos.objects.models import as_record, encode_any
@@ -95,11 +96,11 @@ def infer_type(value: object) -> inspect.Type:
     """Return the type of a record, or of a collection whose items may be anything."""
     cls = type(value)
     if issubclass(cls, dict):  # msgspec does not know subclasses such as `defaultdict`
-        return inspect.type_info(dict)
+        return type_info(dict)
     try:
-        return inspect.type_info(cls)
+        return type_info(cls)
     except (NameError, TypeError):  # msgspec encodes a dataclass whatever its annotations are
-        return inspect.type_info(dict)
+        return type_info(dict)
 
 
 def matches_some_reading(wanted: ValueNode, first: ValueNode, second: ValueNode) -> bool:

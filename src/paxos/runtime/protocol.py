@@ -21,6 +21,7 @@ from msgspec.msgpack import Decoder, Encoder
 from paxos._compat import old_exports
 from paxos.codec.decision import ENVELOPE_OVERHEAD, MalformedError, Name, Wire
 from paxos.codec.decision import decoded as _decoded
+from paxos.codec.decoders import msgpack_decoder
 from paxos.engine import decision_service
 from paxos.errors import FaultError
 
@@ -125,7 +126,7 @@ def encode(struct: Struct) -> bytes:
 
 def decoder(kind: Any) -> Callable[[bytes], Any]:
     """Return a function that decodes a frame body as this type, or raises `MalformedError`."""
-    return partial(_decoded, Decoder(kind).decode)
+    return partial(_decoded, msgpack_decoder(kind).decode)
 
 
 def decoded(decoder: Decoder[T], body: bytes) -> T:

@@ -19,6 +19,7 @@ import msgspec
 from msgspec.structs import replace
 
 from paxos._compat import compatible
+from paxos.codec.decoders import convert, json_decoder
 from paxos.errors import FaultError
 from paxos.immutable import Immutable
 from paxos.proof.histories.foreign import read_objects
@@ -153,7 +154,7 @@ def read_history(file: BinaryIO | Path | str) -> History:
 
 def _read_events(file: BinaryIO, ignored: set[str]) -> Iterator[tuple[int, Event]]:
     """Yield each event with its line number. Add the names of unknown fields to `ignored`."""
-    decode: Callable[[bytes], Event] = msgspec.json.Decoder(Event).decode
+    decode: Callable[[bytes], Event] = json_decoder(Event).decode
     # Read one byte more than the limit, to detect a long line without loading all of it.
     lines = iter(partial(file.readline, MAX_LINE_BYTES + 1), b"")
     for line_number, raw in enumerate(lines, start=1):
@@ -220,7 +221,7 @@ def _foreign_event(found: object, ignored: set[str]) -> Event:
         if isinstance(members.get("time"), int | float):
             wanted.add("time")
         found = {name: value for name, value in members.items() if name in wanted}
-    return msgspec.convert(found, Event)
+    return convert(found, Event)
 
 
 def history_of(events: Iterable[Event]) -> History:
@@ -248,7 +249,7 @@ _USAGE = (
 def _is_header(line: bytes) -> bool:
     """Whether this line is our header. Raises `HistoryError` for another version."""
     try:
-        header = msgspec.json.decode(line, type=_Header)
+        header = json_decoder(_Header).decode(line)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
         return False
     if header.format != FORMAT or header.version != VERSION:

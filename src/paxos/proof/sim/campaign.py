@@ -22,6 +22,7 @@ from typing import Any
 
 import msgspec
 
+from paxos.codec.decoders import json_decoder
 from paxos.errors import FaultError, MisuseError, PaxosError
 from paxos.proof.rules.own_code import PARTS, WITH_HEARTBEATS, adopt
 from paxos.proof.sim.faults import format_faults, parse_faults
@@ -261,7 +262,7 @@ def answer(request: str) -> str:
 
     Workers look this function up by name, so renaming it would defeat the version check.
     """
-    task = msgspec.json.decode(request, type=WorkerRequest)
+    task = json_decoder(WorkerRequest).decode(request)
     if task.version != VERSION:
         raise MisuseError(
             f"this worker supports campaign format version {VERSION}, but got version "
@@ -306,7 +307,7 @@ def _requests(options: SimOptions, seeds: range) -> Generator[str]:
 def _result(future: Future[str]) -> Tally:
     """Return a worker's tally. Raises `FaultError` if the worker was lost."""
     try:
-        return msgspec.json.decode(future.result(), type=Tally)
+        return json_decoder(Tally).decode(future.result())
     except PaxosError:
         raise
     except msgspec.DecodeError as error:

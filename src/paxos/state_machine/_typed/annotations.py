@@ -5,10 +5,12 @@ from typing import Annotated, Any, Final, Union, get_args, get_origin
 
 from msgspec import inspect
 
+from paxos.codec.decoders import type_info
+
 
 def kind_of(annotation: Any) -> type | None:
     """Return `dict` or `list` if values of this type are dicts or lists, and otherwise None."""
-    found = inspect.type_info(plain_type(annotation))
+    found = type_info(plain_type(annotation))
     if isinstance(found, inspect.DictType):
         return dict
     return list if isinstance(found, inspect.ListType) else None

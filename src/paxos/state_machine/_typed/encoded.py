@@ -5,6 +5,8 @@ from typing import Final, TypeAlias
 
 from msgspec import Raw, inspect, msgpack
 
+from paxos.codec.decoders import msgpack_decoder
+
 Record: TypeAlias = (
     inspect.StructType | inspect.DataclassType | inspect.TypedDictType | inspect.NamedTupleType
 )
@@ -21,7 +23,7 @@ _SHORT_ARRAY: Final = 0x90
 
 _HEADER_BYTES: Final = {_MAP_16: 3, _MAP_32: 5, _ARRAY_16: 3, _ARRAY_32: 5}
 
-_decode_items = msgpack.Decoder(list[Raw]).decode
+_decode_items = msgpack_decoder(list[Raw]).decode
 
 
 def is_map(data: bytes) -> bool:

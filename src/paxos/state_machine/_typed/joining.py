@@ -12,6 +12,7 @@ from typing import Any
 
 from msgspec import inspect
 
+from paxos.codec.decoders import type_info
 from paxos.errors import MisuseError
 from paxos.state_machine._typed import encoded
 from paxos.state_machine._typed.encoded import Record, Slot
@@ -29,7 +30,7 @@ def decode_parts(shape: Shape, parts: list[bytes]) -> Any:
         return value
     if len(parts) == 1:
         return shape.codec.decode(parts[0])
-    declared = inspect.type_info(shape.codec.annotation)
+    declared = type_info(shape.codec.annotation)
     actual_type = encoded.type_of(parts[0], declared)  # all parts have the same type
     if isinstance(shape, RecordShape) and isinstance(actual_type, Record) and shape.may_be_split:
         return _decode_struct(shape, actual_type, parts)
@@ -78,7 +79,7 @@ def _decode_dict(shape: CollectionShape, parts: list[bytes]) -> dict[Any, Any]:
         if len(run) == 1:
             entries.update(shape.codec.decode(run[0]))
         elif shape.inside is None:
-            whole = join_parts(inspect.type_info(shape.codec.annotation), run)
+            whole = join_parts(type_info(shape.codec.annotation), run)
             entries.update(shape.codec.decode(whole))
         else:
             pairs = [encoded.entries_of(part)[0] for part in run]

@@ -19,6 +19,7 @@ from msgspec import UNSET, Struct, UnsetType, inspect
 from msgspec.structs import fields as fields_of
 from msgspec.structs import force_setattr
 
+from paxos.codec.decoders import msgpack_decoder, type_info
 from paxos.errors import MisuseError
 from paxos.heartbeat import NEVER
 from paxos.state_machine._typed.annotations import kind_of, members_of, origin_of, plain_type
@@ -80,7 +81,7 @@ def decoder_of(structs: Iterable[type[Struct]]) -> msgspec.msgpack.Decoder[Any]:
     """Return a decoder for exactly these structs, which are distinguished by their tags."""
     members = tuple(structs)
     union: Any = Union[members] if members else None  # noqa: UP007 - `|` takes no tuple
-    return msgspec.msgpack.Decoder(union)
+    return msgpack_decoder(union)
 
 
 def arguments_of(function: Callable[..., object]) -> tuple[type[Struct], Any]:
@@ -159,7 +160,7 @@ def _shape(name: str, annotation: Any, **common: Any) -> Shape:
     `common` collects the constructor arguments that all subclasses of `Shape` have.
     """
     plain = plain_type(annotation)
-    info = inspect.type_info(plain)
+    info = type_info(plain)
     members = members_of(plain)
     is_union = len(members) > 1
     collection_kind = None if is_union else kind_of(plain)
@@ -257,7 +258,7 @@ def _record_shape(record: Any, info: Any, common: dict[str, Any]) -> Shape:
 
 def _lengths(annotation: Any) -> tuple[int, float] | None:
     """Return the minimum and maximum length of a dict or list, or None if it has no limit."""
-    info: Any = inspect.type_info(annotation)
+    info: Any = type_info(annotation)
     while isinstance(info, inspect.Metadata):
         info = info.type
     if info.min_length is None and info.max_length is None:
@@ -276,7 +277,7 @@ def _initial_value_factory(cls: type, name: str, annotation: Any, where: str) ->
         value = collection_class()
     else:
         raise MisuseError(f"{where}: give it an initial value, as in `{name}: int = 0`")
-    decoder: msgspec.msgpack.Decoder[Any] = msgspec.msgpack.Decoder(annotation)
+    decoder: msgspec.msgpack.Decoder[Any] = msgpack_decoder(annotation)
     try:
         encoded = _encode(value)
         decoder.decode(encoded)  # only to check the type
@@ -297,7 +298,7 @@ def _struct(name: str, fields: list[Any], where: str) -> type[Struct]:
 def _check_type(annotation: Any, where: str, *, strict: bool) -> None:
     """Raise `MisuseError` if this type, or one inside it, could differ between nodes."""
     try:
-        described = inspect.type_info(annotation)
+        described = type_info(annotation)
     except (TypeError, ValueError) as error:
         raise MisuseError(f"{where}: {error}") from error
     _check_recursively(described, where, strict, enclosing=())

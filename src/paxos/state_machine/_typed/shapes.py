@@ -8,10 +8,11 @@ from copy import deepcopy
 from typing import Any, Final, TypeAlias, get_args
 
 from msgspec import Struct
-from msgspec.msgpack import decode, encode
+from msgspec.msgpack import encode
 from msgspec.structs import astuple
 
 from paxos.codec.decision import UNREADABLE
+from paxos.codec.decoders import msgpack_decoder
 from paxos.errors import MisuseError
 from paxos.state_machine._typed.containers import NestedDict, NestedList, StateDict, StateList
 from paxos.state_machine._typed.undo import Journal, State
@@ -186,7 +187,7 @@ class CollectionShape(Shape, frozen=True, kw_only=True):
     def decode_key(self, data: bytes) -> Any:
         """Decode one key of a dict."""
         key_type = get_args(self.codec.annotation)[0]
-        return decode(data, type=key_type)
+        return msgpack_decoder(key_type).decode(data)
 
     def check_length(self, value: Sized) -> None:
         """Raise `MisuseError` for too many or too few items."""

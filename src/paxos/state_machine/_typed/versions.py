@@ -22,6 +22,7 @@ from msgspec.structs import FieldInfo
 from msgspec.structs import fields as fields_of
 
 from paxos.codec.decision import UNREADABLE
+from paxos.codec.decoders import msgpack_decoder
 from paxos.errors import MisuseError
 from paxos.state_machine._typed.annotations import origin_of
 from paxos.state_machine.errors import TooEarlyError, shown
@@ -51,7 +52,7 @@ class VersionedCodec(Generic[T]):
         """The version that added the newest field. From this version on, values are encoded in
         full."""
 
-        self.decoder = msgspec.msgpack.Decoder[T](annotation)
+        self.decoder: msgspec.msgpack.Decoder[T] = msgpack_decoder(annotation)
         self.decode = self.decoder.decode
         self._decoders: dict[tuple[int, bool], msgspec.msgpack.Decoder[Any]] = {}
 
@@ -94,7 +95,7 @@ class VersionedCodec(Generic[T]):
         key = (version, strict)
         if key not in self._decoders:
             older = _older_type(self.annotation, version, strict=strict)
-            self._decoders[key] = msgspec.msgpack.Decoder(older)
+            self._decoders[key] = msgpack_decoder(older)
         return self._decoders[key]
 
 

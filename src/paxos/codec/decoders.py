@@ -1,0 +1,55 @@
+"""The only place where msgspec is asked to analyze a type. It admits one thread at a time.
+
+msgspec caches its description of a class before it has filled in the fields, and runs Python code
+in between. A second thread that decodes with the half-built description crashes the process. A
+finished decoder is safe to share.
+
+`tools/check_source.py` rejects code that bypasses this module.
+"""
+
+from typing import Any, TypeVar, overload
+
+import msgspec
+import msgspec.inspect
+
+from paxos._forks import decoder_lock
+
+T = TypeVar("T")
+
+
+@overload
+def msgpack_decoder(annotation: type[T], **options: Any) -> msgspec.msgpack.Decoder[T]: ...
+@overload
+def msgpack_decoder(annotation: Any, **options: Any) -> msgspec.msgpack.Decoder[Any]: ...
+def msgpack_decoder(annotation: Any, **options: Any) -> msgspec.msgpack.Decoder[Any]:
+    """A thread-safe `msgspec.msgpack.Decoder(...)`."""
+    with decoder_lock:
+        return msgspec.msgpack.Decoder(annotation, **options)
+
+
+@overload
+def json_decoder(annotation: type[T]) -> msgspec.json.Decoder[T]: ...
+@overload
+def json_decoder(annotation: Any) -> msgspec.json.Decoder[Any]: ...
+def json_decoder(annotation: Any) -> msgspec.json.Decoder[Any]:
+    """A thread-safe `msgspec.json.Decoder(...)`."""
+    with decoder_lock:
+        return msgspec.json.Decoder(annotation)
+
+
+def type_info(annotation: Any) -> msgspec.inspect.Type:
+    """A thread-safe `msgspec.inspect.type_info`."""
+    with decoder_lock:
+        return msgspec.inspect.type_info(annotation)
+
+
+def convert(value: object, annotation: type[T]) -> T:
+    """A thread-safe `msgspec.convert`."""
+    with decoder_lock:
+        return msgspec.convert(value, annotation)
+
+
+def decode_toml(data: bytes | str, annotation: type[T]) -> T:
+    """A thread-safe `msgspec.toml.decode`."""
+    with decoder_lock:
+        return msgspec.toml.decode(data, type=annotation)
