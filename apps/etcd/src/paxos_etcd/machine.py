@@ -388,7 +388,7 @@ class Store(StateMachine):
             if chunk.startswith(b"h"):  # the first byte is "h" for header, or "r" for records
                 encoded_header += chunk[1:]
             else:
-                records += msgspec.msgpack.decode(chunk[1:], type=list[Record])
+                records += _decode_records(chunk[1:])
         header = _decode_header(encoded_header)
         self.state = header.state
         self.extras = header.extras
@@ -424,6 +424,7 @@ class _Header(Struct, array_like=True):
 
 
 _decode_header = msgspec.msgpack.Decoder(_Header).decode
+_decode_records = msgspec.msgpack.Decoder(list[Record]).decode
 
 
 def _is_in_order(batch: Import, keys: KeySpace) -> bool:
