@@ -17,11 +17,11 @@ from paxos_etcd.tasks import Pacer
 
 INVALID = {
     "bytes": ["YQ", "YQ=", "YWJj====", "-_-_", "YQ==YQ==", "Y Q==", "10.0.0.25:5432", "é", 5, {}],
-    "int64": [1.0, 1.5, "1.0", "", "+1", "01", "1_0", "0x1", True, 1 << 63, "\u0661", []],
-    "uint64": [-1, 1 << 64, 1.0, "one"],
+    "int64": [2.0**53, 1.5, "1.5", "1e999", "", "1_0", "0x1", True, 1 << 63, "\u0661", []],
+    "uint64": [-1, 1 << 64, -1.0, "one"],
     "bool": ["true", 1, 0, ""],
     "string": [1, True, "\ud800"],
-    "enum": ["1", "ascend", "MISSPELLED", 1.0, True, 1 << 40, []],
+    "enum": ["ascend", "MISSPELLED", 1.5, True, 1 << 40, []],
     "message": ["", 1, [], False],
 }
 """etcd refuses all of these, too."""
@@ -51,6 +51,16 @@ def test_every_field_refuses_a_value_that_is_not_of_its_type(name):
 )
 def test_the_parser_accepts_the_same_json_as_etcd(document, expected):
     assert parse(messages.PutRequest, document.encode()) == [messages.PutRequest(**expected)]
+
+
+@pytest.mark.parametrize("one", ["1.0", "1e0", "10E-1", '"1"', '"1.0"', '"1e0"', '"+1"', '"01"'])
+def test_every_integer_and_enum_field_takes_any_spelling_of_a_whole_number(one):
+    for name, fields in SCHEMA.items():
+        for field in fields.values():
+            if field.choices or field.kind.endswith("int64"):
+                written, expected = (f"[{one}]", [1]) if field.is_repeated else (one, 1)
+                (parsed,) = parse(getattr(messages, name), f'{{"{field.name}":{written}}}'.encode())
+                assert getattr(parsed, field.name) == expected
 
 
 def test_nan_is_refused_even_in_an_unknown_field():

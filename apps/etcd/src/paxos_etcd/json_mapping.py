@@ -26,7 +26,11 @@ MAX_DEPTH = 100
 BATCH = 100
 """How many elements of a repeated field are converted at once."""
 
-INTEGER = re.compile(r"\s*-?(0|[1-9][0-9]{0,19})\s*")
+MAX_EXACT = 1 << 53
+"""A float of this size may be the rounded form of another integer."""
+
+INTEGER = re.compile(r"\s*[+-]?[0-9]{1,20}\s*")
+FLOAT = re.compile(r"[+-]?[0-9]+(\.[0-9]*)?([eE][+-]?[0-9]+)?")
 NON_SPACE = re.compile(r"\S")
 
 
@@ -97,16 +101,27 @@ def _scalar(field: Field, value: object) -> object:
         is_valid = type(value) is str
     elif field.choices:
         expected = f"one of {', '.join(field.choices)}"
+        value = _as_integer(value)
         is_valid = type(value) is int or value in field.choices
     else:
         expected = "an integer"
-        if isinstance(value, str) and INTEGER.fullmatch(value):
-            value = int(value)
+        value = _as_integer(value)
         is_valid = type(value) is int
     if not is_valid:
         raise ValueError(f"{field.name} must be {expected}")
     if value in field.choices:  # the name of an enum value stands for its number
         return field.choices.index(value)
+    return value
+
+
+def _as_integer(value: object) -> object:
+    """Convert any spelling of a whole number, such as "60" or 60.0. Other values stay invalid."""
+    if isinstance(value, str) and INTEGER.fullmatch(value):
+        return int(value)
+    if isinstance(value, str) and FLOAT.fullmatch(value):
+        value = float(value)
+    if isinstance(value, float) and value.is_integer() and abs(value) < MAX_EXACT:
+        return int(value)
     return value
 
 
