@@ -1,8 +1,9 @@
 """`paxos-etcd import`, from a real etcd."""
 
+import io
 import itertools
 import shutil
-from contextlib import closing
+from contextlib import closing, contextmanager
 
 import pytest
 
@@ -10,7 +11,7 @@ from etcd_cluster import PAXOS_ETCD, RequestError, b64, eventually, run
 from paxos import FaultError
 from paxos_etcd import errors
 from paxos_etcd.cli import main
-from paxos_etcd.importer import Gateway
+from paxos_etcd.importer import Gateway, GatewayError
 
 pytestmark = pytest.mark.skipif(shutil.which("etcd") is None, reason="needs etcd")
 
@@ -110,3 +111,30 @@ def test_an_import_that_stops_before_any_of_its_calls_can_be_repeated(
     assert any(import_with(allowed) == 0 for allowed in range(30))
     assert errors.NOT_EMPTY not in capsys.readouterr().err
     assert target.get("key") == "value"
+
+
+@pytest.mark.parametrize("history", [0, 100])
+def test_an_import_works_through_a_gateway_that_limits_its_responses(
+    source, new_cluster, monkeypatch, history
+):
+    """Etcd 3.4.16 has this limit. The installed release may not, so the test adds it."""
+    for number in range(12):
+        source.put(f"key{number}", "x" * 500_000)
+    post = Gateway._post
+
+    def checked(line):
+        if len(line) * 3 // 4 > 4 << 20:
+            raise GatewayError(source.url, "grpc: received message larger than max")
+        return line
+
+    @contextmanager
+    def limited(gateway, connection, path, request):
+        with post(gateway, connection, path, request) as response:
+            is_stream = path == "watch"
+            yield map(checked, response) if is_stream else io.BytesIO(checked(response.read()))
+
+    monkeypatch.setattr(Gateway, "_post", limited)
+    target = new_cluster("A")["A"]
+    urls = "--from", source.url, "--to", target.url
+    assert main(["import", *urls, f"--keep-revisions={history}"]) == 0
+    assert target("kv/range", **ALL)["kvs"] == source("kv/range", **ALL)["kvs"]

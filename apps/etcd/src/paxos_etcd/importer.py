@@ -30,6 +30,9 @@ FIRST_KEY = "AA=="
 
 ALL_KEYS = {"key": FIRST_KEY, "range_end": FIRST_KEY}
 
+TOO_LARGE = "received message larger than max"
+"""Part of gRPC's error. The gateway of some releases of etcd 3.4 passes on at most 4 MiB."""
+
 ADVICE = {
     "etcdserver: user name is empty": "paxos-etcd has no users or roles. If client certificates "
     "are enough for you, run `etcdctl auth disable` first",
@@ -45,6 +48,8 @@ class GatewayError(FaultError):
 
     def __init__(self, url: Url, reason: str) -> None:
         advice = f": {ADVICE[reason]}" if reason in ADVICE else ""
+        if TOO_LARGE in reason:
+            advice = ": upgrade etcd to 3.4.23 or later, whose gateway has no such limit"
         super().__init__(f"{url}: {reason}{advice}")
         self.reason = reason
 
@@ -67,7 +72,8 @@ class Gateway:
             return json.load(response)
 
     def watch(self, **request: Any) -> Generator[list[Any]]:
-        """Yield the events of each response of a watch."""
+        """Yield the events of each response of a watch. Fragments are joined."""
+        events: list[Any] = []
         with (
             closing(self._connect()) as connection,
             self._post(connection, "watch", {"create_request": request}) as response,
@@ -79,7 +85,10 @@ class Gateway:
                 if result.get("canceled"):
                     reason = result.get("cancel_reason", errors.COMPACTED)
                     raise GatewayError(self._url, reason)
-                yield result.get("events", [])
+                events += result.get("events", [])
+                if not result.get("fragment"):
+                    yield events
+                    events = []
         raise GatewayError(self._url, "the watch ended early. Import again")
 
     def _connect(self) -> http.client.HTTPConnection:
@@ -199,7 +208,14 @@ def _revision_of(record: dict[str, Any]) -> int:
 def _keys_at(source: Gateway, revision: int) -> Iterator[Any]:
     request: dict[str, Any] = {**ALL_KEYS, "revision": revision, "limit": PAGE_KEYS}
     while True:
-        page = source.call("kv/range", **request)
+        try:
+            page = source.call("kv/range", **request)
+        except GatewayError as error:
+            if TOO_LARGE not in error.reason or request["limit"] == 1:
+                raise
+            request["limit"] //= 2
+            continue
+        request["limit"] = min(PAGE_KEYS, request["limit"] + 1)  # later values may be smaller
         yield from page.get("kvs", ())
         if not page.get("more"):
             return
@@ -209,7 +225,7 @@ def _keys_at(source: Gateway, revision: int) -> Iterator[Any]:
 
 def _changes(source: Gateway, first: int, last: int) -> Iterator[Any]:
     """Yield the records of these revisions. A deletion is a record without a version."""
-    with closing(source.watch(**ALL_KEYS, start_revision=first)) as watch:
+    with closing(source.watch(**ALL_KEYS, start_revision=first, fragment=True)) as watch:
         for events in watch:
             records = [event["kv"] for event in events]
             for record in records:
