@@ -4,14 +4,17 @@ import json
 import re
 import shlex
 import shutil
+import ssl
 import sys
+from contextlib import suppress
 
 import pytest
 
 from etcd_cluster import PAXOS_ETCD, Endpoint, RealCluster, RequestError, eventually, run
 from paxos import MisuseError
 from paxos_etcd import flags
-from paxos_etcd.cli import parser
+from paxos_etcd.cli import LIMIT_HELP, _client_tls, parser
+from paxos_etcd.limits import Limits
 from paxos_etcd.settings import settings_from
 from runtime.loopback import free_addresses
 
@@ -133,6 +136,11 @@ def test_a_flag_sets_its_limit(line, field, value):
     assert getattr(settings(line).limits, field) == value
 
 
+@pytest.mark.parametrize("field", sorted(LIMIT_HELP.keys() - {"keep_revisions"}))
+def test_a_limit_of_zero_selects_the_default(field):
+    assert settings(f"--{field.replace('_', '-')}=0").limits == Limits()
+
+
 @pytest.mark.parametrize(
     ("typed", "urls"),
     [
@@ -155,6 +163,26 @@ def test_environment_variables_can_require_client_certificates_on_https_urls():
     )
     plain, protected = found.endpoints
     assert (plain.tls, protected.tls.verify_mode.name) == (None, "CERT_REQUIRED")
+
+
+@pytest.mark.skipif(shutil.which("openssl") is None, reason="needs openssl")
+@pytest.mark.parametrize("issuer", ["root", "intermediate"])
+def test_the_importer_and_the_client_port_trust_a_plain_ca_from_openssl(issuer):
+    new_key = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes"
+    for name, signer in ("root", ""), ("intermediate", "root"), ("leaf", issuer):
+        line = f"req -x509 {new_key} -keyout {name}.key -out {name}.pem -subj /CN={name}"
+        if signer:
+            line += f" -CA {signer}.pem -CAkey {signer}.key -addext subjectAltName=DNS:{name}"
+        assert run("openssl", *line.split())[0] == 0
+    node = settings(f"--cert-file=leaf.pem --key-file=leaf.key --trusted-ca-file={issuer}.pem")
+    importer = _client_tls(f"{issuer}.pem", "leaf.pem", "leaf.key")
+    requests, replies = ssl.MemoryBIO(), ssl.MemoryBIO()
+    client = importer.wrap_bio(replies, requests, server_hostname="leaf")
+    server = node.endpoints[0].tls.wrap_bio(requests, replies, server_side=True)
+    for side in [client, server] * 3:
+        with suppress(ssl.SSLWantReadError):
+            side.do_handshake()
+    assert client.getpeercert() == server.getpeercert()
 
 
 def test_leftover_environment_variables_do_not_override_a_cluster_file():

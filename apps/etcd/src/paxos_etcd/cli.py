@@ -19,7 +19,7 @@ from paxos_etcd.importer import Gateway, import_store
 from paxos_etcd.limits import Limits
 from paxos_etcd.maintenance import ETCD_VERSION
 from paxos_etcd.server import Settings, serve
-from paxos_etcd.settings import DEFAULT_CLUSTER, DEFAULT_LISTEN, settings_from
+from paxos_etcd.settings import DEFAULT_CLUSTER, DEFAULT_LISTEN, settings_from, verify_as_etcd
 from paxos_etcd.tasks import race
 from paxos_etcd.urls import parse_urls
 
@@ -73,7 +73,7 @@ def parser() -> argparse.ArgumentParser:
         metavar="FILE",
         help="require client certificates signed by this CA",
     )
-    add = command.add_argument_group("limits").add_argument
+    add = command.add_argument_group("limits, where 0 selects the default").add_argument
     for field, description in LIMIT_HELP.items():
         option = f"--{field.replace('_', '-')}"
         default = getattr(Limits, field)
@@ -201,6 +201,7 @@ def _client_tls(cacert: Path | None, cert: Path | None, key: Path | None) -> ssl
             context.load_cert_chain(cert, key)
     except OSError as error:
         raise MisuseError(f"cannot load the TLS files: {error}") from error
+    verify_as_etcd(context)
     return context
 
 

@@ -206,6 +206,12 @@ def _client_url(text: str, source: str, scheme: str) -> str:
     return str(parse_urls(text, source, scheme)[0])
 
 
+def verify_as_etcd(context: ssl.SSLContext) -> None:
+    """Trust an intermediate CA, and one without a key usage. Python's defaults vary by version."""
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+
+
 def _tls_context(flags: Flags) -> ssl.SSLContext | None:
     """As in etcd, a trusted CA requires client certificates, even without --client-cert-auth."""
     if is_on(flags, "client-cert-auth") and "trusted-ca-file" not in flags:
@@ -221,6 +227,7 @@ def _tls_context(flags: Flags) -> ssl.SSLContext | None:
         if "trusted-ca-file" in flags:
             context.load_verify_locations(flags["trusted-ca-file"].value)
             context.verify_mode = ssl.CERT_REQUIRED
+            verify_as_etcd(context)
     except OSError as error:
         raise MisuseError(
             f"cannot load the TLS files: {error}. Check that they exist, are in PEM format, and "
@@ -237,10 +244,11 @@ def _limits(options: argparse.Namespace, flags: Flags) -> Limits:
     for field, name in LIMIT_FLAGS.items():
         if name in flags and whole_number(flags[name]):
             values[field] = whole_number(flags[name])
-    for field in vars(Limits()):
-        is_merged = LIMIT_FLAGS.get(field) in SHARED
-        if not is_merged and getattr(options, field, None) is not None:
-            values[field] = getattr(options, field)
+    for field, default in vars(Limits()).items():
+        value = getattr(options, field, None)
+        if value is not None:
+            # As in etcd, 0 turns compaction off, and selects the default of any other limit.
+            values[field] = value if field == "keep_revisions" else value or default
     limits = replace(Limits(), **values)
     if limits.max_txn_ops > MAX_TOTAL_OPERATIONS:
         log.warning("a transaction holds at most %d operations in all", MAX_TOTAL_OPERATIONS)
