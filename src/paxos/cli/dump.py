@@ -17,6 +17,7 @@ from paxos.cli.client import read_log_cluster, run_request
 from paxos.cli.objects import Untyped
 from paxos.cli.output import OK, Answer, Output, name_of_file
 from paxos.codec.decision import UNREADABLE
+from paxos.codec.decoders import json_decoder, msgpack_decoder
 from paxos.errors import MisuseError, PaxosError
 from paxos.objects import ObjectCluster, connect
 from paxos.objects._machine.expiry import THERE, TRANSIENT
@@ -204,7 +205,7 @@ def _parse(
         if not text.strip():
             continue
         try:
-            line = json.decode(text, type=Line)
+            line = json_decoder(Line).decode(text)
             if line.name not in objects:
                 objects[line.name] = Untyped(cluster, line.name, line.type)
                 _check_type(objects[line.name])
@@ -298,7 +299,7 @@ def _key_write(shared: Untyped, line: Line) -> Write:
 def _stored(shared: Untyped, position: int, plain: object, exact: bytes | UnsetType) -> bytes:
     """Return a key or value as it is stored. Check its type, if the shell can build that."""
     data = msgpack.encode(plain) if exact is UNSET else exact
-    msgpack.decode(data, type=msgspec.Raw)  # raises unless it is valid MessagePack
+    msgpack_decoder(msgspec.Raw).decode(data)  # raises unless it is valid MessagePack
     try:
         coder = shared.coder(position)
     except MisuseError:

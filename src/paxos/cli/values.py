@@ -9,6 +9,7 @@ from typing import Any, Final
 
 import msgspec
 
+from paxos.codec.decoders import json_decoder
 from paxos.errors import MisuseError
 from paxos.runtime.typos import MAX_CHARACTERS
 
@@ -67,7 +68,7 @@ def parse_json(name: str, text: str, expected: Any, type_name: str) -> Any:
 
     Raises `MisuseError` for invalid JSON, and for a string that looks like JSON with a typo.
     """
-    decoder = msgspec.json.Decoder(expected)
+    decoder = json_decoder(expected)
     invalid_message = f"{name} must be JSON of the type {type_name}, not {text!r:.200}"
     try:
         return decoder.decode(text)

@@ -27,6 +27,7 @@ from msgspec import Meta, Struct
 from paxos._compat import compatible
 from paxos._redaction import MISPLACED_TOKEN, contains_token
 from paxos.codec.decision import STATE_OVERHEAD
+from paxos.codec.decoders import convert, decode_toml
 from paxos.codec.log_limits import MAX_ENTRY_BYTES
 from paxos.durable.state_file import BLOCK_BYTES, MAX_SLOT_BYTES, capacity
 from paxos.engine import defaults
@@ -453,7 +454,7 @@ def _parse(data: bytes, directory: Path) -> Cluster:
     if any(line.count(b".") > MAX_DOTS for line in data.split(b"\n")):
         raise MisuseError("the file is nested too deeply")
     try:
-        file = msgspec.toml.decode(data, type=_File)
+        file = decode_toml(data, _File)
         return _cluster(file, directory.absolute())
     except RecursionError as error:
         raise MisuseError("the file is nested too deeply") from error
@@ -489,7 +490,7 @@ def _hint(table: object, section: type[_Section]) -> str:
         if key not in annotations:
             return f". Known fields: {', '.join(section.__struct_fields__)}"
         try:
-            msgspec.convert(value, annotations[key])
+            convert(value, annotations[key])
         except msgspec.ValidationError:
             return _hint_for_field(key, value, annotations[key])
     return ""
@@ -527,7 +528,7 @@ def _cluster(file: _File, directory: Path) -> Cluster:
     for node_id, section in sorted(file.nodes.items()):
         _check_quoted(node_id, section)
         try:
-            node = msgspec.convert(section, _Node)
+            node = convert(section, _Node)
             _check_node(node, file.mode)
             address = Address.written(node.address)
             if address in addresses.values():

@@ -26,10 +26,9 @@ from functools import partial
 from types import TracebackType
 from typing import Self, TypeVar, cast
 
-import msgspec
-
 from paxos._compat import compatible
 from paxos.codec.decision import MAX_NUMBER, UNREADABLE, MalformedError
+from paxos.codec.decoders import msgpack_decoder
 from paxos.codec.log_limits import MAX_ENTRY_BYTES
 from paxos.engine import defaults, rpc
 from paxos.engine.client import Caller, PendingOperation, Priority, Problem
@@ -763,7 +762,7 @@ def _info_in(reply: rpc.LogReply) -> NodeInfo:
     """Decode the reply to `identify`. A node of an earlier release may reply anything."""
     with suppress(*UNREADABLE):
         if isinstance(reply, rpc.Answered):
-            return msgspec.msgpack.decode(reply.outcome.answer, type=NodeInfo)
+            return msgpack_decoder(NodeInfo).decode(reply.outcome.answer)
     return NodeInfo()
 
 

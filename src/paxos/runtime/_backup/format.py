@@ -24,6 +24,7 @@ import msgspec
 from msgspec.structs import replace
 
 from paxos.codec.decision import UNREADABLE, Name, Number
+from paxos.codec.decoders import msgpack_decoder
 from paxos.errors import FaultError, MisuseError
 from paxos.immutable import Immutable
 from paxos.runtime._backup.padding import Padding
@@ -304,7 +305,7 @@ def _split_tail(path: object, tail: bytes) -> tuple[bytes, LogBackup]:
     if _checksum(trailer) != checksum:
         raise BackupError(f"{path} is damaged or incomplete: use another backup")
     try:
-        metadata = msgspec.msgpack.decode(trailer[: -_LENGTH.size], type=LogBackup)
+        metadata = msgpack_decoder(LogBackup).decode(trailer[: -_LENGTH.size])
     except UNREADABLE as error:
         raise BackupError(f"{path} has invalid metadata: {error}") from error
     return tail[:-trailer_bytes], metadata
