@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import ssl
+from collections import Counter
 from collections.abc import Callable, Collection
 from contextlib import suppress
 from functools import partial
@@ -12,7 +14,9 @@ from typing import TYPE_CHECKING
 from paxos.codec.decision import MalformedError
 from paxos.engine import rpc
 from paxos.engine.access import AccessPolicy, AccessStatus, Grant
+from paxos.engine.trust import IDS_PER_PAGE, Trust, page_of
 from paxos.errors import MisuseError
+from paxos.runtime._authorities import authorities_of, context_of
 from paxos.runtime._net.turns import Turns
 from paxos.runtime.tokens import Access, read_revoked
 
@@ -23,6 +27,13 @@ RELOAD_INTERVAL = 0.5
 """Seconds between checks of the list of revoked tokens."""
 
 log = logging.getLogger("paxos.runtime")
+
+
+def trust_of(connection: Connection, access: AccessControl | None, query: bytes) -> Trust:
+    """Answer `ask_trust`. A node reloads its CAs for each connection, so a new one has them."""
+    if access is not None:
+        return access.trust(connection, query)
+    return Trust(authorities_of(context_of(connection.transport)).of_certificates)
 
 
 class AccessControl:
@@ -37,8 +48,11 @@ class AccessControl:
         self._settings = settings
         self._node_id = node_id
         self._members = members
-        self._holders: dict[str, dict[Connection, None]] = {}
-        """The open connections of each token."""
+        self._holders: dict[str, dict[Connection, ssl.SSLContext | None]] = {}
+        """The open connections of each token, with the contexts that verified them."""
+
+        self._contexts = Counter[ssl.SSLContext | None]()
+        """How many of those connections each context has. A changed CA file gives a new one."""
 
         self._plaintext: set[Connection] = set()
         """The open client connections without TLS."""
@@ -53,7 +67,11 @@ class AccessControl:
         token_ids, problem = read_revoked(settings.revoked)
         if problem:
             raise MisuseError(problem)
-        self.policy.revoke(token_ids)
+        self._revoked = sorted(self.policy.revoke(token_ids))
+        """The revoked IDs. New ones are appended, so that a client can read them in pages."""
+
+        self._unlisted: list[str] = []
+        """The revoked IDs that are no longer in the file."""
 
     def start(self) -> None:
         """Follow the list of revoked tokens until `stop`."""
@@ -75,6 +93,21 @@ class AccessControl:
             revoked_digest=self.policy.revoked_digest,
         )
 
+    def trust(self, connection: Connection, query: bytes) -> Trust:
+        """Answer `ask_trust`."""
+        current = authorities_of(context_of(connection.transport))
+        has_removed_any = any(
+            authorities_of(context).of_tokens - current.of_tokens for context in self._contexts
+        )
+        return Trust(
+            authorities=current.of_certificates,
+            token_authorities=current.of_tokens,
+            has_outdated_connections=bool(current.of_tokens) and has_removed_any,
+            revoked=page_of(self._revoked, query),
+            unlisted=tuple(self._unlisted[:IDS_PER_PAGE]),
+            is_list_damaged=bool(self._last_problem),
+        )
+
     def why_no_tokens(self) -> str:
         """Return why this node accepts no tokens yet, or an empty string."""
         return self.policy.why_no_tokens(self._members(), self._loop.time())
@@ -85,7 +118,9 @@ class AccessControl:
             raise MalformedError(reason)
         connection.grant = grant
         holders = self._holders.setdefault(grant.token_id, {})
-        holders[connection] = None
+        context = context_of(connection.transport)
+        holders[connection] = context
+        self._contexts[context] += 1
 
     def admit_plaintext(self, connection: Connection) -> None:
         """Count a client that uses no TLS."""
@@ -107,7 +142,10 @@ class AccessControl:
         if connection.grant is None:
             return
         holders = self._holders[connection.grant.token_id]
-        del holders[connection]
+        context = holders.pop(connection)
+        self._contexts[context] -= 1
+        if not self._contexts[context]:
+            del self._contexts[context]
         if not holders:
             del self._holders[connection.grant.token_id]
 
@@ -121,10 +159,12 @@ class AccessControl:
         """Revoke the tokens that were added to the list. A damaged list restores none."""
         self.start()  # schedules the next check
         version = self._file_version()
-        if version == self._loaded_version:
+        if version == self._loaded_version and not self._last_problem:
             return
         token_ids, problem = read_revoked(self._settings.revoked)
         newly_revoked = self.policy.revoke(token_ids)
+        self._revoked += sorted(newly_revoked)
+        self._unlisted = sorted(set(self._revoked).difference(token_ids))
         for token_id in newly_revoked & self._holders.keys():
             connections = list(self._holders[token_id])
             self._turns.defer(partial(self._disconnect, connections))
