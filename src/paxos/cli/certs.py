@@ -266,6 +266,7 @@ def _write(path: Path, content: bytes, mode: int) -> None:
     """Write a file atomically, because the next run keeps any file that exists."""
     path.parent.mkdir(parents=True, exist_ok=True)
     temporary = path.with_name(f"{path.name}.new")
-    temporary.touch(mode)
+    temporary.unlink(missing_ok=True)  # a leftover would keep its own mode
+    temporary.touch(mode, exist_ok=False)
     temporary.write_bytes(content)
     temporary.rename(path)

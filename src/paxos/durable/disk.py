@@ -126,8 +126,8 @@ class PosixDisk:
         """The handles of lock files, by directory handle."""
 
     def make_dir(self, path: Path) -> None:
-        """Create the directory with the default mode."""
-        path.mkdir(exist_ok=True)
+        """Create the directory with mode 0700. An existing one keeps its mode."""
+        path.mkdir(0o700, exist_ok=True)
 
     def open_dir(self, path: Path) -> int:
         """Open with O_DIRECTORY, which rejects regular files."""

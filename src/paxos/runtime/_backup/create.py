@@ -32,6 +32,7 @@ from paxos.runtime._backup.format import (
 )
 from paxos.runtime._backup.scratch import scratch_dir
 from paxos.runtime._data_dir.machine import machine_for
+from paxos.runtime._private_files import for_owner_only
 from paxos.runtime.cluster_file import Cluster
 from paxos.runtime.errors import UnreachableError
 from paxos.runtime.log_client import DEFAULT_TIMEOUT, LogClient
@@ -292,7 +293,7 @@ def _copy(data_dir: Path, target_dir: Path) -> None:
 
 def _copy_backward(source: Path, target: Path) -> None:
     """Copy a file in pieces, from its end to its start."""
-    with source.open("rb") as reader, target.open("wb") as writer:
+    with source.open("rb") as reader, open(target, "wb", opener=for_owner_only) as writer:
         size = reader.seek(0, os.SEEK_END)
         for start in reversed(range(0, size, PIECE_BYTES)):
             reader.seek(start)

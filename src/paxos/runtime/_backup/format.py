@@ -29,6 +29,7 @@ from paxos.errors import FaultError, MisuseError
 from paxos.immutable import Immutable
 from paxos.runtime._backup.padding import Padding
 from paxos.runtime._backup.scratch import scratch_dir
+from paxos.runtime._private_files import for_owner_only
 from paxos.state_machine.sessions import SessionLimits
 from paxos.state_machine.snapshots import CHUNK_BYTES, DIGEST_BYTES, Digest, PartKind, chunks_of
 
@@ -165,7 +166,7 @@ def _replace(path: Path, metadata: LogBackup, stream: Iterable[bytes]) -> LogBac
     real = Path(os.path.realpath(path))  # keep a symlink, and replace the file behind it
     with scratch_dir(real.parent) as scratch:
         unfinished = scratch / real.name
-        with open(unfinished, "xb", opener=_for_owner_only) as file:
+        with open(unfinished, "xb", opener=for_owner_only) as file:
             written = _write(file, metadata, stream)
             os.fsync(file.fileno())
         if read_backup(unfinished) != written:
@@ -211,7 +212,7 @@ def on_disk(file: File, near: Path) -> Generator[Path]:
         existing_dir = next(directory for directory in candidates if directory.is_dir())
         with scratch_dir(existing_dir) as scratch:
             saved = scratch / "backup"
-            with saved.open("xb") as copy:
+            with open(saved, "xb", opener=for_owner_only) as copy:
                 read_backup(file, copy_to=copy)
             yield saved
     except OSError as error:
@@ -223,10 +224,6 @@ def is_backup(path: Path) -> bool:
     with suppress(OSError), path.open("rb") as file:
         return file.read(len(_MAGIC)) == _MAGIC
     return False
-
-
-def _for_owner_only(path: str, flags: int) -> int:
-    return os.open(path, flags, 0o600)
 
 
 def _write(file: IO[bytes], metadata: LogBackup, stream: Iterable[bytes]) -> LogBackup:
