@@ -15,6 +15,7 @@ from typing import Annotated, Any, Generic, TypeAlias, TypeVar
 import msgspec
 from msgspec import Meta, Struct
 
+from paxos.codec.decoders import json_decoder, msgpack_decoder
 from paxos.errors import FaultError, MisuseError
 from paxos.immutable import Immutable
 from paxos.messages import (
@@ -136,10 +137,10 @@ class _State(Wire, frozen=True):
 
 
 _encode = msgspec.msgpack.Encoder().encode
-_to_envelope = msgspec.msgpack.Decoder(WireEnvelope[_WireMessage]).decode
-_to_state = msgspec.msgpack.Decoder(_State).decode
+_to_envelope = msgpack_decoder(WireEnvelope[_WireMessage]).decode
+_to_state = msgpack_decoder(_State).decode
 _to_json = msgspec.json.Encoder().encode
-_from_json = msgspec.json.Decoder(WireEnvelope[_WireMessage]).decode
+_from_json = json_decoder(WireEnvelope[_WireMessage]).decode
 
 
 def encode_envelope(envelope: Envelope[Message[bytes]]) -> bytes:

@@ -22,6 +22,7 @@ from paxos.codec.decision import (
     require_real_ids,
     wire_envelope,
 )
+from paxos.codec.decoders import msgpack_decoder
 from paxos.codec.log_limits import MAX_ENTRY_BYTES, MAX_MESSAGE_BYTES
 from paxos.errors import MisuseError
 from paxos.log.entries import MAX_ADDRESS_LENGTH, MAX_COMMANDS, MAX_MEMBERS, Change, Commands, Entry
@@ -41,9 +42,9 @@ __all__ = [
 Command = Annotated[bytes, Meta(max_length=MAX_ENTRY_BYTES)]
 
 _encode = msgspec.msgpack.Encoder().encode
-_to_envelope = msgspec.msgpack.Decoder(WireEnvelope[LogMessage[Command]]).decode
-_to_proposal = msgspec.msgpack.Decoder(Proposal[Entry[Command]]).decode
-_to_id = msgspec.msgpack.Decoder(ProposalID).decode
+_to_envelope = msgpack_decoder(WireEnvelope[LogMessage[Command]]).decode
+_to_proposal = msgpack_decoder(Proposal[Entry[Command]]).decode
+_to_id = msgpack_decoder(ProposalID).decode
 
 
 class Encoder:

@@ -24,6 +24,7 @@ from msgspec import Meta, Struct
 
 from paxos.codec import compatibility
 from paxos.codec.decision import MAX_NUMBER, UNREADABLE, MalformedError, Number, Wire, decoded
+from paxos.codec.decoders import msgpack_decoder
 from paxos.codec.log import MAX_MEMBERS
 from paxos.engine.rpc import Piece
 from paxos.errors import FaultError
@@ -90,10 +91,10 @@ class _Note(Wire, frozen=True):
 
 
 _encode = msgspec.msgpack.Encoder().encode
-_reports = msgspec.msgpack.Decoder[_Report | tuple[int, int, int]](
+_reports: msgspec.msgpack.Decoder[_Report | tuple[int, int, int]] = msgpack_decoder(
     _Report | tuple[Number, Number, Number]
 )
-_notes = msgspec.msgpack.Decoder[_Note | _Records](_Note | _Records)
+_notes: msgspec.msgpack.Decoder[_Note | _Records] = msgpack_decoder(_Note | _Records)
 
 
 class PeerDisks:

@@ -11,6 +11,7 @@ import msgspec
 from msgspec import Meta
 
 from paxos.codec.decision import MAX_NAME_LENGTH, UNREADABLE, Number
+from paxos.codec.decoders import msgpack_decoder
 from paxos.durable.errors import CorruptError, ForeignError
 from paxos.durable.snapshot_files import DIGEST_BYTES
 from paxos.errors import MisuseError
@@ -63,7 +64,7 @@ _Label: TypeAlias = tuple[
 """The version, and the fields of an `Anchor` in their order."""
 
 _encode = msgspec.msgpack.Encoder().encode
-_labels = msgspec.msgpack.Decoder(_Label)
+_labels = msgpack_decoder(_Label)
 
 
 def encode_anchor(anchor: Anchor) -> bytes:
