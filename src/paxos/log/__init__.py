@@ -42,7 +42,7 @@ from paxos.log.events import (
     Transfer,
 )
 from paxos.log.log_node import LogMachine, LogNode
-from paxos.log.messages import LogMessage
+from paxos.log.messages import Decisions, LogMessage
 from paxos.log.reads import Lease
 from paxos.log.slots import LogState, records_since
 
@@ -55,6 +55,7 @@ __all__ = [
     "CommandsRefused",
     "Configuration",
     "Configurations",
+    "Decisions",
     "EntriesWanted",
     "Entry",
     "EntryChosen",
