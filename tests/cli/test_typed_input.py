@@ -98,8 +98,14 @@ MISTYPED = [
         "'text'",
         "\u201ctext\u201d",
     ),
-    *("True", "FALSE", "None", "NULL", "NaN", "-Infinity", ".5", "5.", "+1.5", "1_000"),
 ]
+WORDS = ["True", "FALSE", "none", "NULL", "NaN", "INF", "-Infinity", ".5", "5.", "+1.5", "1_000"]
+
+
+@pytest.mark.parametrize("text", WORDS)
+def test_a_word_that_resembles_json_is_a_string_with_a_warning(text, capsys):
+    assert parse_json("VALUE", text, Any, "Any") == text
+    assert "is treated as a string" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("text", MISTYPED)
@@ -119,11 +125,14 @@ def test_text_that_begins_with_a_word_in_brackets_needs_no_quotes(text):
     assert parse_json("VALUE", text, Any, "Any") == text
 
 
-def test_a_union_is_ambiguous_only_for_its_own_kinds():
+def test_a_union_is_ambiguous_only_for_its_own_kinds(capsys):
     assert parse_json("VALUE", "None", str | list[int], "it") == "None"
-    for text, expected in (('["a"]', str | list[int]), ("None", str | None), ("1.5", int | str)):
-        with pytest.raises(MisuseError, match="looks like"):
-            parse_json("VALUE", text, expected, "it")
+    assert not capsys.readouterr().err
+    with pytest.raises(MisuseError, match="looks like"):
+        parse_json("VALUE", '["a"]', str | list[int], "it")
+    for text, expected in (("None", str | None), ("1.5", int | str)):
+        assert parse_json("VALUE", text, expected, "it") == text
+        assert "looks like" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(

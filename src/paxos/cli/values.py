@@ -4,11 +4,13 @@ import argparse
 import os
 import re
 import sys
+from collections.abc import Iterable
 from contextlib import suppress
 from typing import Any, Final
 
 import msgspec
 
+from paxos.cli.output import Output
 from paxos.codec.decoders import json_decoder
 from paxos.errors import MisuseError
 from paxos.runtime.typos import MAX_CHARACTERS
@@ -17,19 +19,23 @@ MAX_INPUT_BYTES: Final = 4 << 20
 """The limit of a value on standard input. It leaves room for indented JSON."""
 
 _LEAD: Final = r"[\s\ufeff'\u2018\u201c]*"
-_LOOKALIKES: Final = (
+_MALFORMED: Final = (
     (rf"{_LEAD}\{{.*", "{}", "an object"),
     (rf"{_LEAD}\[.*", "[]", "an array"),
     (r"\s*[\"\u201c].*|\s*'.*'", "{}", "a quoted string"),
-    (r"\s*(true|false)\s*", "true", "true or false"),
-    (r"\s*(null|none)\s*", "null", "null"),
-    (r"\s*[+-]?(nan|inf|infinity)\s*", "1", "a number"),
-    (r"\s*[+-]?(\d*\.\d+|\d+\.|\d+(_\d+)+)\s*", "1", "a number"),
 )
 """Text that was probably meant as JSON: a pattern, a valid value of that kind, and its name.
 
 The text is ambiguous only for a type that accepts that value as well as strings.
 """
+
+_AMBIGUOUS_WORDS: Final = (
+    (r"\s*(true|false)\s*", "true", "true or false"),
+    (r"\s*(null|none)\s*", "null", "null"),
+    (r"\s*[+-]?(nan|inf|infinity)\s*", "1", "a number"),
+    (r"\s*[+-]?(\d*\.\d+|\d+\.|\d+(_\d+)+)\s*", "1", "a number"),
+)
+"""Words that are just as likely meant as text, in the same form."""
 
 _LABELED_TEXT: Final = re.compile(r"""[\[{][^][{}"',\s]+[]}][^][{}]*\w[^][{}]*""")
 """A word in brackets that more text follows, as in "[INFO] ready" or "[::1]:80". Never JSON."""
@@ -83,15 +89,28 @@ def parse_json(name: str, text: str, expected: Any, type_name: str) -> Any:
         raise MisuseError(f"{invalid_message} ({reason})") from None
     if _LABELED_TEXT.fullmatch(text[:MAX_CHARACTERS]):
         return value
-    # Reject text that resembles a kind of JSON that the type accepts: it probably has a typo.
-    for pattern, example, kind in _LOOKALIKES:
-        if re.fullmatch(pattern, text, re.IGNORECASE | re.DOTALL) and _accepts(decoder, example):
-            raise MisuseError(
-                f"{name} looks like {kind}, but {text!r:.200} is not valid for {type_name} "
-                f"({reason}): correct the JSON, or write a string in double quotes, as in "
-                "'\"text\"'"
-            )
+    remedy = "correct the JSON, or write a string in double quotes, as in '\"text\"'"
+    if kind := _resembled_kind(text, _MALFORMED, decoder):
+        raise MisuseError(
+            f"{name} looks like {kind}, but {text!r:.200} is not valid for {type_name} "
+            f"({reason}): {remedy}"
+        )
+    if kind := _resembled_kind(text, _AMBIGUOUS_WORDS, decoder):
+        Output(stderr=True).print(
+            f"paxos: warning: {name} looks like {kind}, but {text!r:.200} is treated as a string. "
+            f"To avoid this warning, {remedy}"
+        )
     return value
+
+
+def _resembled_kind(
+    text: str, patterns: Iterable[tuple[str, str, str]], decoder: msgspec.json.Decoder[Any]
+) -> str | None:
+    """Name the kind of JSON that the text resembles, if the decoder accepts that kind."""
+    for pattern, example, kind in patterns:
+        if re.fullmatch(pattern, text, re.IGNORECASE | re.DOTALL) and _accepts(decoder, example):
+            return kind
+    return None
 
 
 def _accepts(decoder: msgspec.json.Decoder[Any], text: str) -> bool:
