@@ -12,6 +12,7 @@ from functools import lru_cache
 
 import msgspec
 
+from paxos.codec.decoders import json_decoder
 from paxos.errors import MisuseError
 from paxos.lab._html import page
 from paxos.lab._html.dialogs import ORDER
@@ -487,7 +488,7 @@ class PageAnswer(msgspec.Struct):
 
 def answer(question: str | bytes) -> str:
     """Take a `Click` as JSON, and return a `PageAnswer` as JSON."""
-    click = msgspec.json.decode(question, type=Click)
+    click = json_decoder(Click).decode(question)
     state = click.state or Page()
     copy = ""
     state.click(click.do, click.value)

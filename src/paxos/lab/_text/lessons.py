@@ -6,6 +6,7 @@ from typing import Any
 
 import msgspec
 
+from paxos.codec.decoders import decode_toml
 from paxos.lab._model.recording import Recording
 
 
@@ -49,7 +50,7 @@ class Course(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     lessons: tuple[Exercise, ...]
 
 
-COURSE = msgspec.toml.decode((files("paxos.lab") / "course.toml").read_bytes(), type=Course)
+COURSE = decode_toml((files("paxos.lab") / "course.toml").read_bytes(), Course)
 LESSONS = COURSE.lessons
 SEQUENCE = [number - 1 for numbers in COURSE.chapters.values() for number in numbers]
 """The indexes of the lessons, in the order in which to take them."""
