@@ -11,6 +11,7 @@ import socket
 import subprocess
 import sys
 from collections.abc import Generator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
@@ -193,9 +194,10 @@ def test_a_period_is_claimed_once_with_a_ttl_of_two_periods(url: str) -> None:
 
 
 @pytest.mark.long
-def test_a_skipped_period_is_reported_unless_quiet(url: str) -> None:
+@pytest.mark.parametrize("claim", ["web-1:42", "web-1:42 at 2011-01-26T00:00:01+00:00"])
+def test_an_old_claim_is_reported_unless_quiet(url: str, claim: str) -> None:
     with blocking.connect(url) as cluster:
-        cluster.dict[int, str]("runs:x").set(1, "web-1:42")
+        cluster.dict[int, str]("runs:x").set(1, claim)
     words = "lock", "x", "--once-per", "15000d"
     report = (
         "paxos: skipped 'x': web-1:42 has already claimed the period that began at "
@@ -203,6 +205,69 @@ def test_a_skipped_period_is_reported_unless_quiet(url: str) -> None:
     )
     assert run(*words, "--", "false") == (0, "", report)
     assert run(*words, "--quiet", "--", "false") == (0, "", "")
+
+
+ONCE = "lock", "x", "--once-per", "15000d"
+
+
+@pytest.mark.long
+def test_a_recent_claim_of_another_program_is_not_reported(url: str) -> None:
+    with blocking.connect(url) as cluster:
+        cluster.dict[int, str]("runs:x").set(1, "web-1", ttl=30_000 * 86_400)
+    assert run(*ONCE, "--", "false") == (0, "", "")
+
+
+def wait_for_a_waiter(cluster: blocking.ObjectCluster, process: subprocess.Popen[str]) -> None:
+    while len(cluster.contenders("x")) < 2:
+        assert process.poll() is None
+
+
+@pytest.mark.long
+def test_a_timeout_leaves_the_period_unclaimed(url: str) -> None:
+    with blocking.connect(url) as cluster, cluster.lock("x"):
+        assert run(*ONCE, "--timeout", "0", "--", "true")[0] == 75
+    assert run(*ONCE, "--", "echo", "ran") == (0, "ran\n", "")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGKILL])
+def test_a_signal_while_waiting_leaves_the_period_unclaimed(url: str, number: int) -> None:
+    with blocking.connect(url) as cluster, cluster.lock("x"):
+        with started(*PAXOS, *ONCE, "--", "true") as waiter:
+            wait_for_a_waiter(cluster, waiter)
+            waiter.send_signal(number)
+            assert waiter.wait(60) != 0
+        assert cluster.dict[int, str]("runs:x").copy() == {}
+
+
+@pytest.mark.long
+@pytest.mark.usefixtures("url")
+def test_a_command_that_cannot_start_leaves_the_period_unclaimed(tmp_path: Path) -> None:
+    script = tmp_path / "job"
+    script.write_text(f"#!{tmp_path}/missing\n")
+    script.chmod(0o755)
+    assert run(*ONCE, "--", str(script))[0] == 126
+    assert run(*ONCE, "--", "echo", "ran") == (0, "ran\n", "")
+
+
+@pytest.mark.long
+def test_a_waiter_exits_when_the_holder_claims_the_period(url: str) -> None:
+    with (
+        blocking.connect(url) as cluster,
+        cluster.lock("x"),
+        started(*PAXOS, *ONCE, "--", "false") as waiter,
+    ):
+        wait_for_a_waiter(cluster, waiter)
+        cluster.dict[int, str]("runs:x").set(1, "web-1")
+        assert waiter.wait(60) == 0
+
+
+@pytest.mark.long
+@pytest.mark.usefixtures("url")
+def test_hosts_that_start_together_do_not_report_a_busy_lock() -> None:
+    with ThreadPoolExecutor() as pool:
+        hosts = [pool.submit(run, *ONCE, "--timeout", "0", "--", "echo", "ran") for _ in range(3)]
+    assert sorted(host.result() for host in hosts) == [(0, "", ""), (0, "", ""), (0, "ran\n", "")]
 
 
 @pytest.mark.long

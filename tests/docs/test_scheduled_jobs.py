@@ -63,11 +63,10 @@ def test_the_crontab_line_runs_once_in_the_environment_of_cron(url: str, tmp_pat
     """The hosts take turns, so a plain lock would let each of them run the job."""
     command = cron_command(url, tmp_path).replace("1h", "10000d")  # no period ends meanwhile
     environment = {"PATH": "/usr/bin:/bin", "HOME": str(tmp_path), "SHELL": "/bin/sh"}
-    for turn in range(HOSTS):
+    for _ in range(HOSTS):
         with started("/bin/sh", "-c", command, env=environment, cwd=tmp_path) as host:
             output, errors = host.communicate(timeout=60)
-            assert (output, host.returncode) == ("", 0)
-            assert errors.startswith("paxos: skipped 'report'") if turn else not errors
+            assert (output, errors, host.returncode) == ("", "", 0)
     assert int((tmp_path / "runs").read_text()) > 0
 
 

@@ -6,15 +6,16 @@ import logging
 import os
 import shutil
 import signal
-import socket
-import time
-from contextlib import suppress
+from collections.abc import AsyncGenerator
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from datetime import timedelta
 from typing import NoReturn
 
 from paxos.cli.client import read_log_cluster, run_request
 from paxos.cli.output import FAILED, OK, Answer, Output, encode_json, write_line
+from paxos.cli.periods import AlreadyClaimedError, Period
 from paxos.cli.supervisor import Supervisor, caller_environment, fatal_signals
+from paxos.objects import HeldLock
 from paxos.objects.cluster import ObjectCluster, connect
 from paxos.objects.errors import FaultError, LockLostError
 from paxos.objects.locks import LEASE_DURATION
@@ -96,6 +97,8 @@ def lock(options: argparse.Namespace, _: Output) -> Answer:
         logging.lastResort.addFilter(_is_not_lost_lock)
     try:
         return asyncio.run(_run_until_signaled(options))
+    except AlreadyClaimedError:
+        return OK, {"ran": False}
     except LockLostError as error:
         return LOST, {"ran": True, "error": f"{error}. The command was terminated"}
     except FaultError as error:  # including `UnavailableError`, which is also a `TimeoutError`
@@ -136,9 +139,12 @@ async def _run_locked(options: argparse.Namespace) -> Answer:
     session_ttl = options.session_ttl or LEASE_DURATION
     async with connect(read_log_cluster(options), session_ttl=session_ttl) as cluster:
         await cluster.contenders(options.name)  # fail during an outage, instead of waiting
-        if options.once_per and not await _claim_period(cluster, options):
-            return OK, {"ran": False}
-        async with cluster.lock(options.name, timeout=options.timeout) as held:
+        block: AbstractAsyncContextManager[HeldLock]
+        if options.once_per:
+            block = _lock_once_per_period(cluster, options, supervisor)
+        else:
+            block = cluster.lock(options.name, timeout=options.timeout)
+        async with block as held:
             environment = caller_environment() | {"PAXOS_FENCING_TOKEN": str(held.fencing_token)}
             stdout = STDERR if options.json else None  # keep our stdout for the JSON
             status = await supervisor.run(options.program, environment, stdout)
@@ -150,28 +156,32 @@ async def _run_locked(options: argparse.Namespace) -> Answer:
     return status, result
 
 
+@asynccontextmanager
+async def _lock_once_per_period(
+    cluster: ObjectCluster, options: argparse.Namespace, supervisor: Supervisor
+) -> AsyncGenerator[HeldLock]:
+    """Hold the lock, and claim the period. The claim remains only if the command starts."""
+    period = Period(cluster, options.name, options.once_per)
+    try:
+        async with period.claim_under(cluster.lock(options.name, timeout=options.timeout)) as held:
+            yield held
+    except AlreadyClaimedError:
+        if not options.quiet:
+            await _report_skip(period, options.name)
+        raise
+    finally:
+        if not supervisor.has_started:
+            await period.withdraw_claim()
+
+
+async def _report_skip(period: Period, name: str) -> None:
+    with suppress(FaultError):  # the outcome is known even without a reason
+        reason = await period.describe_old_claim()
+        if reason is not None:
+            Output(stderr=True).print(f"paxos: skipped {name!r}: {reason}")
+
+
 def _exit_by_signal(number: int) -> NoReturn:
     signal.signal(number, signal.SIG_DFL)
     signal.raise_signal(number)
     os._exit(128 + number)  # PID 1 of a container ignores the default action
-
-
-async def _claim_period(cluster: ObjectCluster, options: argparse.Namespace) -> bool:
-    """Return whether this process is the first to claim the current period. Report it if not."""
-    claims = cluster.dict[int, str](f"runs:{options.name}")
-    period_seconds: float = options.once_per
-    period = int(time.time() // period_seconds)
-    this_process = f"{socket.gethostname()}:{os.getpid()}"
-    # Expecting None makes this succeed only if the period has no claim yet.
-    if await claims.compare_and_set(period, None, this_process, ttl=2 * period_seconds):
-        return True
-    if not options.quiet:
-        owner = None
-        with suppress(FaultError):  # the outcome is known even without it
-            owner = await claims.get(period)
-        start = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(period * period_seconds))
-        Output(stderr=True).print(
-            f"paxos: skipped {options.name!r}: {owner or 'another process'} has already claimed "
-            f"the period that began at {start}"
-        )
-    return False

@@ -184,6 +184,7 @@ class Supervisor:
         self._was_signaled = False
         self._has_ended = False
         self._got_ctrl_c = False
+        self.has_started = False
         self.was_interrupted = False
         """Whether Ctrl-C killed the command."""
 
@@ -205,6 +206,7 @@ class Supervisor:
             self._other_children = {child.pid for child in _own_children(process_table())}
             self._install_handlers(loop)
             self._command = self._start(program, environment, stdout)
+            self.has_started = True
             self._job = Job(self._command.pid, self._shared_group)
             status = await self._wait()
         self.was_interrupted = self._got_ctrl_c and status == -signal.SIGINT
