@@ -73,6 +73,12 @@ def test_the_break_option_succeeds_if_the_mutant_violates_a_lemma(capsys):
 
 
 @pytest.mark.long
+def test_the_example_of_the_manual_shows_a_state(capsys):
+    assert main(["prove", "--break", "promise-refuses-lower"]) == 0
+    assert "in this state\n  acceptor A" in capsys.readouterr().out
+
+
+@pytest.mark.long
 def test_the_break_option_fails_if_the_mutant_is_safe(capsys):
     code, answer = run_json(capsys, "--break", "sends-again", "--nodes", "1")
     assert (code, answer["proved"]) == (1, True)

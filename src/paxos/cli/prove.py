@@ -222,10 +222,12 @@ def _show_failure(failure: Failure, options: argparse.Namespace, out: Output) ->
     out.print_wrapped(f"{failure.claim.sentence} ({failure.claim.source})", "  ")
     if failure.detail:
         out.print(f"  {failure.detail}")
-    if failure.example is not None:
+    if failure.example is None:
+        out.print("\nNo state is shown: the solver found one, but gave up on simplifying it.")
+    else:
         _show_example(failure.example, failure.step, out)
-    out.print()
-    out.print("This state may be unreachable, so the code may still be safe.")
+        out.print()
+    out.print("The state may be unreachable, so the code may still be safe.")
     out.print(f"`{command}` searches for a real run.")
 
 

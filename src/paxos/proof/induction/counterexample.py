@@ -84,6 +84,13 @@ def describe(
         if id.node in variables:  # an ID is a number and a node with the same name
             ids.append(id)
 
+    # Allow only the messages whose IDs and values occur in the variables or in the new state. The
+    # lemmas hold for all IDs and values, so they still hold without the other messages. And a
+    # solver that has infinitely many messages to choose from may give up.
+    known_ids = [*ids, *_ballots_and_promises(transition.after)]
+    for relation in before.relations:
+        solver.assume(_contains_only(relation, known_ids, _of_kind("value", variables)))
+
     # Prefer a solution with small numbers, and then fix every variable at its value.
     any_value = variable("value", "any")
     # Nothing was proposed with the empty ID, which stands for no ballot.
@@ -100,9 +107,7 @@ def describe(
 
     solver.is_satisfiable()  # solve again, so that `evaluate` has a solution to read
     writer = _Writer(solver, members)
-    # Show only the messages whose IDs and values occur in the variables or in the new state. The
-    # lemmas hold for all IDs and values, so they still hold without the other messages.
-    writer.include([*ids, *_ballots_and_promises(transition.after)], variables)
+    writer.include(known_ids, variables)
     # Prefer a solution with few messages. A relation has one row for each message that was sent.
     absences: list[str] = []
     for relation in before.relations:
@@ -119,6 +124,22 @@ def describe(
 
 def _ballots_and_promises(state: State) -> list[ID]:
     return [state.proposer.ballot, *(acceptor.promised for acceptor in state.acceptors)]
+
+
+def _contains_only(relation: Relation, ids: Sequence[ID], values: Sequence[Term]) -> Term:
+    """Return the claim that each row of the relation consists of these IDs and values."""
+    id_count, has_value = divmod(relation.width, 2)
+    row: list[Term] = []
+    conditions: list[Term] = []
+    for index in range(id_count):
+        any_id = ID.named(f"any{index}")
+        row += any_id
+        conditions.append(or_(*(any_id.equals(id) for id in ids)))
+    if has_value:
+        any_value = variable("value", "any")
+        row.append(any_value)
+        conditions.append(or_(*(equal(any_value, value) for value in values)))
+    return for_all(row, implies(relation.has(*row), and_(*conditions)))
 
 
 def _small_variables(
