@@ -31,10 +31,11 @@ from paxos.runtime import (
 from paxos.runtime._backup.format import regular_path
 from paxos.runtime._bootstrap.first_start import (
     data_dir_of,
+    for_joining,
     forget_unjoined,
     inspect_bootstrap,
     is_unused,
-    require_unknown,
+    members_without,
 )
 from paxos.runtime._data_dir.inspect import LogInspection, inspect_log
 from paxos.runtime._data_dir.recover import OtherMachineError
@@ -56,7 +57,13 @@ def init(options: argparse.Namespace, out: Output) -> Answer:
                 f"{options.cluster} has no node {options.node}: add [nodes.{options.node}] with "
                 "its address, and with joins = true if the cluster has run before"
             )
-        asyncio.run(require_unknown(cluster, options.node))
+        members = asyncio.run(members_without(cluster, options.node))
+        if members and options.node not in cluster.joining:
+            out.print(
+                f"The cluster runs without {options.node}, so this is a joining node. Set joins = "
+                f"true under [nodes.{options.node}] in {options.cluster}"
+            )
+        cluster = for_joining(cluster, options.node, members)
         # A refused or interrupted first start may have left a bootstrap record.
         forget_unjoined(options.data_dir)
         if inspect_bootstrap(options.data_dir) is not None:
@@ -167,6 +174,12 @@ async def _stop_once_removed(server: LogServer, stop: asyncio.Event, out: Output
     await server.removed()
     removed = f"{server.identity.node_id} was removed from {server.cluster.name}"
     _print(out, f"{removed}. The node and its data directory are no longer needed")
+    node_id = server.identity.node_id
+    _print(
+        out,
+        f"To add {node_id} again, start it with an empty data directory and joins = true, and run "
+        f"`paxos members --add {node_id}`",
+    )
     stop.set()
 
 

@@ -57,7 +57,7 @@ class BootstrapRecord(Encodable):
     initial_members: Annotated[tuple[Name, ...], Meta(max_length=MAX_MEMBERS)] = field(
         default=(), name="founders"
     )
-    """The initial members in this node's cluster file, sorted."""
+    """The initial members in this node's cluster file, sorted. With a backup, they never change."""
 
     round: Number = 0
     """The lowest round in which this disk may still join a plan or vote."""
@@ -91,6 +91,11 @@ class Voter(Immutable):
     members: tuple[tuple[str, str], ...]
     """The node ID and incarnation of each member. The latter is empty if it is not known."""
 
+    addresses: tuple[tuple[str, str], ...] = ()
+    """The node ID and address of each member."""
+
+    chosen_below: int = 0
+
 
 Answer: TypeAlias = BootstrapRecord | Voter
 
@@ -103,8 +108,11 @@ class Bootstrapper:
     """
 
     def __init__(self, record: BootstrapRecord, file: Configuration) -> None:
-        """Resume from a saved record. `file` is the initial membership in the cluster file."""
-        initial_members = tuple(member.node_id for member in file.members)
+        """Resume from a saved record. `file` is the initial membership in the cluster file.
+
+        Raises `MisuseError` if a backup was restored for other members.
+        """
+        initial_members = self._restored_members(record) or file.quorums.members
         self.record = replace(record, initial_members=initial_members)
         """The record that is on disk, and may therefore be sent to others."""
 
@@ -119,6 +127,10 @@ class Bootstrapper:
 
         self._file = file
         self._decide()
+
+    def _restored_members(self, record: BootstrapRecord) -> tuple[str, ...]:
+        """Return the members for which a backup was restored, if the disk holds one."""
+        return record.initial_members if record.state else ()
 
     @property
     def others(self) -> tuple[Member, ...]:
@@ -186,6 +198,8 @@ class Bootstrapper:
         record = self.record
         plan = self.record.plan
         if plan is None:
+            if record.initial_members != self._file.quorums.members:
+                raise MisuseError(_restored_for_others(record, self._file))
             self.to_save = self._next_record()
         elif self._is_agreed(plan):
             self.may_vote = True
@@ -308,6 +322,22 @@ class Bootstrapper:
             )
 
 
+def members_to_join(node_id: str, voters: list[Voter]) -> dict[str, str]:
+    """Return the address of each member if the cluster runs without this node, or else nothing.
+
+    Raises `MisuseError` if another data directory is a member under this ID. A peer that is behind
+    may not know that it was removed, so the peers that know most are asked first.
+    """
+    for voter in sorted(voters, key=lambda voter: voter.chosen_below, reverse=True):
+        incarnations = dict(voter.members)
+        known = incarnations.get(node_id)
+        if known:
+            raise MisuseError(why_too_late(node_id, voter.node_id, known))
+        if known is None and voter.node_id in incarnations:
+            return dict(voter.addresses)
+    return {}
+
+
 def why_too_late(node_id: str, other: str, known: str | None) -> str:
     """Explain that the cluster started without this disk.
 
@@ -326,7 +356,8 @@ def why_too_late(node_id: str, other: str, known: str | None) -> str:
         )
     return (
         f"{node_id} was already bootstrapped with another data directory (reported by {other}). "
-        "Restore that directory, or replace the node"
+        f"Restore that directory, or replace the node: remove {node_id} from the members, start it "
+        "as a joining node (joins = true), and add it again"
     )
 
 
@@ -338,6 +369,14 @@ def _differing_files(own: BootstrapRecord, other: BootstrapRecord) -> str:
         f"{own.node_id} is waiting: its cluster.toml lists the initial members "
         f"{_listing(own.initial_members)}, but that of {other.node_id} lists "
         f"{_listing(other.initial_members)}. Use the same members in both files"
+    )
+
+
+def _restored_for_others(record: BootstrapRecord, file: Configuration) -> str:
+    return (
+        f"{record.node_id} was restored for the members {_listing(record.initial_members)}, but "
+        f"its settings list {_listing(file.quorums.members)}. Start it with the cluster file that "
+        "was used to restore it, or restore the backup again on all the members that you want"
     )
 
 

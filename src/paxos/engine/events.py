@@ -52,6 +52,7 @@ class PeerConnected(Immutable):
 
     node_id: str
     version: int
+    incarnation: str = ""
 
 
 class PeerLost(Immutable):

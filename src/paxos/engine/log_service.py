@@ -399,9 +399,11 @@ class LogService(Generic[M]):
 
     def _on_peer_change(self, input: PeerConnected | PeerLost | RefusedByNode) -> None:
         match input:
-            case PeerConnected(node_id, version):
+            case PeerConnected(node_id, version, incarnation):
+                self._members.incarnations[node_id] = incarnation
                 self._connected[node_id] = version
             case PeerLost(node_id):
+                self._members.incarnations.pop(node_id, None)
                 self._connected.pop(node_id, None)
                 self._thrifty.quorum = ()  # the peer may have been in it
                 self._set_timeout(self.round_trips.forget(self.node.heartbeats, node_id))

@@ -71,6 +71,9 @@ class MemberChanges:
 
     def __init__(self, out: Outbox) -> None:
         self.waiting: deque[tuple[Client, AskForMembers]] = deque()
+        self.incarnations: dict[str, str] = {}
+        """The incarnation of each connected peer."""
+
         self._out = out
         self._pending: tuple[Configuration, Client, int] | None = None
         self._checking_since = NEVER
@@ -87,6 +90,8 @@ class MemberChanges:
             client, call = self.waiting[0]
             self._checking_since = min(self._checking_since, now)
             outcome = _validate(call, present, connected)
+            if isinstance(outcome, Configuration):
+                outcome = self._with_incarnations(call.number, present, outcome)
             if isinstance(outcome, Configuration) and not isinstance(call, ForceMembers):
                 reachable = self._reachable(present, outcome, heartbeats)
                 reason = why_no_quorum(outcome, reachable)
@@ -101,6 +106,23 @@ class MemberChanges:
                 self._out.orders.append(ChangeMembers(outcome))
             else:
                 self._out.replies.append((client, outcome))
+
+    def _with_incarnations(
+        self, number: int, present: Configuration, wanted: Configuration
+    ) -> Configuration | Declined:
+        """Tie each new member to the data directory from which it is connected."""
+        members = {member.node_id: member for member in wanted.members}
+        for node_id in _new_members(present, wanted):
+            requested = members[node_id]
+            running = self.incarnations.get(node_id) or requested.incarnation
+            if requested.incarnation not in ("", running):
+                reason = (
+                    f"{node_id} is connected from another data directory than the requested one: "
+                    f"stop all but one {node_id}, and try again"
+                )
+                return Declined(number, reason)
+            members[node_id] = Member(node_id, running, requested.address)
+        return Configuration(tuple(members.values()), wanted.phase1, wanted.phase2)
 
     def _reachable(
         self, present: Configuration, wanted: Configuration, heartbeats: Heartbeats

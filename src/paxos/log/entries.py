@@ -38,6 +38,15 @@ C = TypeVar("C", bound=Hashable)
 """An application command: an immutable, hashable value that is opaque to the log."""
 
 
+JOINED_SUFFIX: Final = "-joined"
+"""Ends the incarnation of a data directory that was created to join an existing cluster."""
+
+
+def has_joined(incarnation: str) -> bool:
+    """Whether this incarnation shows that its node is not an initial member."""
+    return incarnation.endswith(JOINED_SUFFIX)
+
+
 class Member(Encodable):
     """A voting node, identified by its ID and the incarnation of its data directory.
 

@@ -32,7 +32,7 @@ from msgspec.structs import replace
 
 from paxos.errors import MisuseError
 from paxos.immutable import Immutable
-from paxos.log.entries import C, Change, Configuration, Configurations, Entry, Limits
+from paxos.log.entries import C, Change, Configuration, Configurations, Entry, Limits, has_joined
 from paxos.log.events import EntriesWanted, EntryChosen, LogEvent, LogStep, MembersChanged, Removed
 from paxos.log.messages import (
     EVERY_LATER_SLOT,
@@ -170,8 +170,36 @@ class Log(Immutable, Generic[C]):
 
     @property
     def is_member(self) -> bool:
-        """Whether this node decides in the current slot or a later one."""
-        return self.node_id in self.slots.voters
+        """Whether this node decides in the current slot or a later one.
+
+        A member with this node's ID but another incarnation is another node.
+        """
+        return self._has_own_id_with("", self.identity.incarnation)
+
+    @property
+    def is_listed(self) -> bool:
+        """Whether this node is a member, and cannot be mistaking another one for itself.
+
+        A joining node may replay entries that have its predecessor without an incarnation.
+        """
+        incarnation = self.identity.incarnation
+        return self._has_own_id_with(incarnation) if has_joined(incarnation) else self.is_member
+
+    @property
+    def may_lead(self) -> bool:
+        """Whether this node is a member, and knows who else decides in the current slot.
+
+        No entry lists the initial members, so a joining node has them only from its settings.
+        """
+        relies_on_settings = has_joined(self.identity.incarnation) and not self.configurations.start
+        return self.is_member and not relies_on_settings
+
+    def _has_own_id_with(self, *incarnations: str) -> bool:
+        """Whether a current or future member has this node's ID and one of these incarnations."""
+        return any(
+            configuration.incarnation_of(self.node_id) in incarnations
+            for _, configuration in self.configurations.steps
+        )
 
     @property
     def durable(self) -> LogState[C]:
@@ -618,7 +646,7 @@ class Log(Immutable, Generic[C]):
             removed = [member for member in before.voters if member not in self.voters]
             messages = self.slots.to(SavedBelow(start), *removed)
             return LogStep(replace(self, removal_saved_by=None), messages)
-        if before.is_member or self.removal_saved_by is not None:
+        if before.is_listed or self.removal_saved_by is not None:
             return LogStep(replace(self, removal_saved_by=()))
         return LogStep(self)
 

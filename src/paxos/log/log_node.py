@@ -108,6 +108,9 @@ class LogNode(Immutable, Generic[C]):
     targets: tuple[tuple[str, tuple[float, int]], ...] = ()
     """When to forget each non-voting node, unless it reaches this slot before then."""
 
+    contacts: tuple[str, ...] = ()
+    """More nodes to learn from while this node has no vote: the members it knows may be gone."""
+
     @classmethod
     def recover(
         cls,
@@ -380,7 +383,7 @@ class LogNode(Immutable, Generic[C]):
     def _tick(self, now: float) -> LogStep[Self, C]:
         """Handle timeouts, and retransmit what is unanswered."""
         heartbeats = self.heartbeats
-        if self.log.is_member or heartbeats.leads:
+        if self.log.may_lead or heartbeats.leads:
             state = self._without_silent_learners(now)
             step = state._apply_reaction(heartbeats.tick(now))
             incarnations_step = step.node.log.name_disks()
@@ -394,7 +397,8 @@ class LogNode(Immutable, Generic[C]):
         state = replace(self, log=replace(self.log, learning=None))
         step = state._apply_reaction(Reaction(held_back))
         log = step.node.log
-        learn_step = log.ask_to_learn(*log.voters)
+        teachers = {*log.voters, *self.contacts} - {self.node_id}
+        learn_step = log.ask_to_learn(*sorted(teachers))
         state = replace(step.node, log=learn_step.node)
         return then(step, LogStep(state, learn_step.messages))
 
@@ -416,7 +420,7 @@ class LogNode(Immutable, Generic[C]):
         The old leader continues meanwhile. A lagging node cannot lead before it has caught up, and
         until then its ballot would prevent all others from leading.
         """
-        if not self.log.is_member or request.id != self.heartbeats.follows(now):
+        if not self.log.may_lead or request.id != self.heartbeats.follows(now):
             return LogStep(self)
         if self.log.chosen_below < request.slot:
             learn_step = self.log.ask_to_learn(request.id.node_id)

@@ -1,4 +1,4 @@
-"""The checks of a membership change that depend on a node's configuration, not on its log."""
+"""The checks that compare the members, or a change of them, with a node's settings."""
 
 import logging
 from collections.abc import Iterable
@@ -7,6 +7,7 @@ from contextlib import suppress
 from paxos.engine.identity import why_not_grow
 from paxos.engine.rpc import AskForMembers
 from paxos.errors import MisuseError
+from paxos.log.entries import Configuration
 from paxos.runtime._net.access_control import AccessControl
 from paxos.runtime.cluster_file import Address, Cluster, read_cluster_file
 
@@ -35,6 +36,36 @@ def why_unsafe_to_grow(cluster: Cluster) -> str:
             cluster = read_cluster_file(cluster.source)
     risk = why_not_grow(cluster.addresses)
     if risk and cluster.source is None:  # built in code: the next start may get the new nodes
-        log.warning("%s", risk)
+        (own,) = cluster.addresses
+        log.warning(
+            "the configuration of %s names no other node, so %s would bootstrap a second cluster "
+            "if it lost its data directory. List the new nodes in its settings",
+            own,
+            own,
+        )
         return ""
     return risk
+
+
+def warn_of_ignored_settings(cluster: Cluster, node_id: str, stored: Configuration) -> None:
+    """Name the settings that contradict the members in a node's data directory."""
+    members = stored.quorums.members
+    initial = cluster.initial_configuration.quorums
+    missing = [member for member in members if member not in cluster.addresses]
+    removed = [member for member in initial.members if member not in members]
+    if missing or removed:
+        log.warning(
+            "%s ignores the nodes in its settings (%s): its data directory has the members %s. "
+            "Update the settings",
+            node_id,
+            ", ".join(cluster.addresses),
+            ", ".join(members),
+        )
+    elif initial.members == members and initial != stored.quorums:
+        log.warning(
+            "%s ignores the quorum sizes in its settings: its data directory has phase1 = %s and "
+            "phase2 = %s. Change them with `paxos members`, or update the settings",
+            node_id,
+            stored.quorums.phase1,
+            stored.quorums.phase2,
+        )

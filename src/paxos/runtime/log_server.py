@@ -25,7 +25,7 @@ from msgspec.structs import astuple, replace
 
 from paxos import __version__, durable
 from paxos._compat import compatible
-from paxos.codec.compatibility import IDENTIFY_PREFIX, OlderPeers, lost_disk
+from paxos.codec.compatibility import IDENTIFY_PREFIX, OlderPeers, is_lost_disk, lost_disk
 from paxos.codec.decision import MalformedError
 from paxos.codec.log import decode_envelope, encode_unchecked
 from paxos.engine import rpc
@@ -52,8 +52,10 @@ from paxos.engine.log_service import REFUSAL_LASTS, LogService
 from paxos.engine.rollback_detection import is_report
 from paxos.engine.rpc import LogStatus
 from paxos.engine.stats import NODE_METRICS, Stats
+from paxos.engine.succession import PeerStatus, Succession, conflicting_incarnation
 from paxos.engine.thrifty import Thrifty
 from paxos.errors import FaultError
+from paxos.log.entries import has_joined
 from paxos.log.events import LogEvent, MembersChanged, Removed
 from paxos.log.log_node import LogMachine, LogNode
 from paxos.log.slots import LogState
@@ -64,7 +66,7 @@ from paxos.runtime._driver.loop import AsyncioWorld, StoppedError, running
 from paxos.runtime._embedding import Embedding, M_co
 from paxos.runtime._http.health import serve_health
 from paxos.runtime._in_process import InProcessClient
-from paxos.runtime._member_checks import why_unfit, why_unsafe_to_grow
+from paxos.runtime._member_checks import warn_of_ignored_settings, why_unfit, why_unsafe_to_grow
 from paxos.runtime._net import log_protocol as wire
 from paxos.runtime._net.access_control import AccessControl
 from paxos.runtime._net.connection import Connection
@@ -72,6 +74,7 @@ from paxos.runtime._net.hooks import PeerHandshake, ServerHooks
 from paxos.runtime._net.inbound import require_own
 from paxos.runtime._net.outbound import JITTER
 from paxos.runtime._node_metrics import metrics_of
+from paxos.runtime._peer_queries import PeerQueries
 from paxos.runtime._startup import Startup
 from paxos.runtime.cluster_file import LARGEST_COMMAND_BYTES, Cluster
 from paxos.runtime.log_client import DEFAULT_TIMEOUT, LogClient
@@ -191,14 +194,7 @@ class LogServer(Embedding[M_co]):
         owner = self._store.owner
         now = asyncio.get_running_loop().time()
         self.identity = Identity(owner.cluster, owner.node_id, owner.incarnation)
-        node = LogNode[bytes].recover(
-            self.identity,
-            self._store.state,
-            limits=cluster.log_limits,
-            timing=cluster.timing,
-            now=now,
-            lease=cluster.lease,
-        )
+        node = self._recover_node(now)
         self._service: LogService[StateMachine] = LogService(
             LogMachine[bytes](node, now),
             replica,
@@ -237,8 +233,24 @@ class LogServer(Embedding[M_co]):
         self.world = AsyncioWorld(
             cluster, self.identity, self._service, self._hooks(found), disk, tasks, tls, jitter
         )
+        self._succession = Succession()
+        self._queries = PeerQueries(cluster, self.world.tls, tasks, jitter, self._on_peer_status)
         if self._service.is_outdated:
             self.world.peers.disconnect_all()
+
+    def _recover_node(self, now: float) -> LogNode[bytes]:
+        cluster = self.cluster
+        node = LogNode[bytes].recover(
+            self.identity,
+            self._store.state,
+            limits=cluster.log_limits,
+            timing=cluster.timing,
+            now=now,
+            lease=cluster.lease,
+        )
+        if node.log.is_member:
+            warn_of_ignored_settings(cluster, node.node_id, node.log.configurations.newest)
+        return replace(node, contacts=tuple(cluster.addresses))
 
     def _hooks(self, recovered: Recovered) -> ServerHooks[LogState[bytes], LogEvent[bytes]]:
         return ServerHooks(
@@ -258,7 +270,7 @@ class LogServer(Embedding[M_co]):
             # Accept oversized commands and decline them. Disconnecting would fail other calls.
             call_bytes=max(self.cluster.value_bytes, LARGEST_COMMAND_BYTES) + wire.CALL_OVERHEAD,
             peer_bytes=wire.LARGEST_PEER_FRAME,
-            members=self._members,
+            members=self._peers,
             on_event=self._on_event,
             finish=self._finish,
             performed=self._check_changes,
@@ -304,8 +316,8 @@ class LogServer(Embedding[M_co]):
         The membership change takes effect some time before this returns. Until enough of the new
         members have saved this node's entries, stopping it may lose acknowledged commands.
 
-        A node that was removed before it started is never notified, because it looks like a joining
-        node. If the node has failed, this raises its error.
+        A node that knew of its removal before it started waits to be added again. It is notified
+        only if another node joins under its ID. If the node has failed, this raises its error.
 
         Raises:
             StoppedError: The node was stopped.
@@ -420,6 +432,14 @@ class LogServer(Embedding[M_co]):
                 addresses[member.node_id] = member.address
         return addresses
 
+    def _peers(self) -> dict[str, str]:
+        """Return the nodes to connect to. An empty address stands for that in the cluster file."""
+        if self.node.log.is_member:
+            return self._members()
+        peers = dict.fromkeys(self.node.contacts, "") | self._members()
+        del peers[self.identity.node_id]  # a member with this ID is another node
+        return peers
+
     def _handshake_to(self, node_id: str) -> bytes:
         """Return the handshake for a peer, followed by the markers of what this node supports."""
         identity = self.identity
@@ -450,10 +470,7 @@ class LogServer(Embedding[M_co]):
             raise MalformedError(f"the peer uses this node's own ID, {peer_id}")
         if peer.recipient != own_id:
             raise MalformedError(f"this is {own_id}, not {peer.recipient}")
-        # The node of unused slots, `blank`, holds the incarnations that apply to all slots.
-        known_incarnation = dict(self.node.log.slots.blank.incarnations).get(peer_id)
-        if known_incarnation is not None and known_incarnation != peer.incarnation:
-            raise MalformedError(lost_disk(peer_id))
+        self._check_incarnation(peer)
         differences = peer.common.differs_from(self._settings)
         if differences:
             raise MalformedError(
@@ -464,16 +481,56 @@ class LogServer(Embedding[M_co]):
         self.world.peers.meet(peer_id, peer.address)
         if self._access is not None:
             self._access.policy.peer_connected(peer_id)
-        self.world.feed_soon(PeerConnected(peer_id, peer.version))
+        self.world.feed_soon(PeerConnected(peer_id, peer.version, peer.incarnation))
+
+    def _check_incarnation(self, peer: PeerHandshake) -> str:
+        """Raise `MalformedError` unless both nodes may be the current ones with their IDs.
+
+        Return the incarnation of the peer's predecessor if the log still has it as a member.
+        """
+        own_id = self.identity.node_id
+        if self._succession.is_replaced:
+            raise MalformedError(f"this is an earlier {own_id}, which was removed: stop it")
+        own_log = self.node.log
+        known = conflicting_incarnation(own_log, peer.node_id, peer.incarnation)
+        if not known or self._succession.is_successor(peer.node_id, peer.incarnation, own_log):
+            return known
+        assert isinstance(peer, wire.LogPeerHandshake)  # noqa: S101 - from `decode_handshake`
+        self._ask_status(peer.node_id, peer.address)
+        if not own_log.is_member:
+            raise MalformedError(f"{own_id} is catching up, and knows another {peer.node_id}")
+        raise MalformedError(lost_disk(peer.node_id))
+
+    def _ask_status(self, node_id: str, address: str) -> None:
+        if not self.world.is_closed:
+            self._queries.ask(node_id, address)
+
+    def _on_peer_status(self, peer: PeerStatus) -> None:
+        has_origin = self.replica.origin is not None
+        self._succession.record(peer, self.node.log, self.cluster_id, has_origin)
+        if self._succession.is_replaced:
+            self.world.peers.disconnect_all()
+            if not self._removed.done():
+                self._removed.set_result(None)
+                log.warning(
+                    "%s was removed, and another node has joined under its ID (reported by %s). "
+                    "Stop this node, and delete its data directory",
+                    self.identity.node_id,
+                    peer.status.node_id,
+                )
 
     def _on_frames(self, peer: PeerHandshake, bodies: Iterable[bytes]) -> None:
+        predecessor = self._check_incarnation(peer)  # the members change while a connection lasts
         inputs: list[ServiceInput] = []
         for body in bodies:
             kind = body[:1]
             if kind == wire.ENVELOPE:
                 envelope = decode_envelope(body[1:], envelope_type=CheckedEnvelope)
                 require_own(peer, envelope)
-                inputs.append(envelope)
+                if not predecessor:
+                    inputs.append(envelope)
+                elif reduced := self._succession.for_learning(envelope, predecessor):
+                    inputs.append(reduced)
             elif kind == wire.PIECE:
                 part = wire.decode_part(body[1:])
                 self._record_marker(peer.node_id, part)
@@ -514,7 +571,11 @@ class LogServer(Embedding[M_co]):
             self._note_timer = loop.call_at(self._peer_disks.next_note, self._save_note_when_due)
 
     def _refused(self, node_id: str, reason: str) -> None:
-        if self.identity.node_id not in self.cluster.joining:  # a lagging peer refuses a newcomer
+        own = self.identity
+        if is_lost_disk(reason, own.node_id):
+            self._ask_status(node_id, self.world.peers.address_of(node_id))
+        is_newcomer = has_joined(own.incarnation) or own.node_id in self.cluster.joining
+        if not is_newcomer:  # a lagging peer refuses a newcomer
             self._disputes.refused(node_id, reason, self.world.now() + REFUSAL_LASTS)
         self.world.feed(RefusedByNode(node_id, reason))
         if self._service.is_outdated:
@@ -601,8 +662,13 @@ class LogServer(Embedding[M_co]):
         return self._disputes.reason(self._is_admitted, self.world.now())
 
     def _is_admitted(self, node_id: str) -> bool:
-        """Whether the peer is a member, and has connected with the expected incarnation."""
-        return node_id in self.node.log.voters and self._service.is_connected(node_id)
+        """Whether the peer is a member, and has connected with the expected incarnation.
+
+        Any peer counts for a node that has bootstrapped alone, because it has asked nobody.
+        """
+        voters = self.node.log.voters
+        is_alone = len(voters) == 1 and not self.node.log.configurations.start
+        return (is_alone or node_id in voters) and self._service.is_connected(node_id)
 
     def _why_invalid(self, call: rpc.AskForMembers) -> str:
         """Return why this membership change is refused, or an empty string."""
@@ -629,6 +695,7 @@ class LogServer(Embedding[M_co]):
             self._removed.set_result(None)
 
     def _finish(self) -> None:
+        self._queries.stop()
         if self._note_timer is not None:
             self._note_timer.cancel()
         self._service.give_up()

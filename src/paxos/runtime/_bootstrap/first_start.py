@@ -11,6 +11,7 @@ import secrets
 import shutil
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from ssl import SSLContext, SSLError
@@ -25,12 +26,13 @@ from paxos.engine import bootstrap
 from paxos.engine.bootstrap import Answer, Bootstrapper, BootstrapPlan, BootstrapRecord, Voter
 from paxos.errors import MisuseError, PaxosError
 from paxos.log.entries import Configurations, Member
+from paxos.quorum import Quorums
 from paxos.runtime._bootstrap.from_backup import begin_restored
 from paxos.runtime._bootstrap.protocol import BootstrapServer, SilentError, ask, decode_record
 from paxos.runtime._data_dir.create import create_store
 from paxos.runtime._driver.disk_thread import DiskThread
 from paxos.runtime._net.log_once import log_once
-from paxos.runtime.cluster_file import Cluster
+from paxos.runtime.cluster_file import Address, Cluster
 from paxos.runtime.log_client import LogClient
 from paxos.runtime.tls import TLS
 from paxos.state_machine.application import StateMachine
@@ -79,7 +81,10 @@ def prepare(
     `durable.init`.
     """
     owner = durable.Owner(cluster.name, cluster.require(node_id), incarnation=secrets.token_hex(8))
-    record = BootstrapRecord(node_id, owner.incarnation, state=state, first_slot=first_slot)
+    members = cluster.initial_configuration.quorums.members
+    record = BootstrapRecord(
+        node_id, owner.incarnation, members, state=state, first_slot=first_slot
+    )
     check_unused(data_dir, disk)
     if disk is None and not data_dir.absolute().parent.exists():
         raise MisuseError(f"there is no directory {data_dir.absolute().parent}: create it first")
@@ -285,8 +290,9 @@ async def bootstrap_log(
     tls = tls or cluster.load_tls(cluster.require(node_id))
     if node_id in cluster.joining:
         if await worker.run_blocking(partial(_has_no_log, data_dir, disk)):
-            is_bootstrapped = await require_unknown(cluster, node_id)
-            join = partial(_join, cluster, node_id, data_dir, disk, is_bootstrapped=is_bootstrapped)
+            members = await members_without(cluster, node_id)
+            cluster = for_joining(cluster, node_id, members)
+            join = partial(_join, cluster, node_id, data_dir, disk, is_bootstrapped=bool(members))
             await worker.run_blocking(join)
         return
     open_record = partial(_open, cluster, node_id, data_dir, disk)
@@ -296,6 +302,8 @@ async def bootstrap_log(
     with store:
         record = decode_record(store.state)
         bootstrapper = Bootstrapper(record, cluster.initial_configuration)
+        if record.state and not record.initial_members:  # an earlier release has restored it
+            await _save(store, worker, bootstrapper.record)
         if bootstrapper.others:
             on_waiting()
         await _agree(bootstrapper, cluster, tls, save=partial(_save, store, worker))
@@ -388,10 +396,29 @@ def _log_silence(node: Member, error: SilentError) -> None:
         log.info("%s does not answer: %s", where, str(error))
 
 
+def for_joining(cluster: Cluster, node_id: str, members: dict[str, str]) -> Cluster:
+    """Return the settings for a new log: the `members` of a running cluster override the file's."""
+    if not members or members.keys() == cluster.addresses.keys() - cluster.joining:
+        return cluster
+    addresses = {name: Address.parse(address) for name, address in members.items()}
+    addresses[node_id] = cluster.addresses[node_id]
+    return replace(
+        cluster,
+        addresses=dict(sorted(addresses.items())),
+        quorums=Quorums.majority(sorted(members)),
+        joining=frozenset({node_id}),
+    )
+
+
 async def require_unknown(cluster: Cluster, node_id: str) -> bool:
+    """Return whether the cluster was bootstrapped without this node: see `members_without`."""
+    return bool(await members_without(cluster, node_id))
+
+
+async def members_without(cluster: Cluster, node_id: str) -> dict[str, str]:
     """Check that no reachable peer has seen this node with another data directory.
 
-    Return whether a member reports that the cluster was bootstrapped without this node. Raises
+    Return the address of each member if one reports that the cluster runs without this node. Raises
     `MisuseError` if a peer has seen another directory or expects this node as an initial member,
     because it would refuse a new directory.
     """
@@ -399,7 +426,7 @@ async def require_unknown(cluster: Cluster, node_id: str) -> bool:
         tls = cluster.load_tls(node_id)
     except MisuseError as error:  # the certificates may not exist yet
         log.warning("%s cannot ask its peers whether it has run before: %s", node_id, error)
-        return False
+        return {}
     client_context = None if tls is None else tls.connecting
     peers = [
         Member(peer_id, incarnation="", address=str(address))
@@ -408,21 +435,15 @@ async def require_unknown(cluster: Cluster, node_id: str) -> bool:
     ]
     requests = [ask(cluster, peer, client_context) for peer in peers]
     answers = await asyncio.gather(*requests, return_exceptions=True)
-    is_bootstrapped = False
+    voters: list[Voter] = []
     for answer in answers:
         if isinstance(answer, Voter):  # that peer has finished bootstrapping
-            incarnations = dict(answer.members)
-            known_incarnation = incarnations.get(node_id)
-            if known_incarnation:
-                reason = bootstrap.why_too_late(node_id, answer.node_id, known_incarnation)
-                raise MisuseError(reason)
-            if answer.node_id in incarnations and node_id not in incarnations:
-                is_bootstrapped = True
+            voters.append(answer)
         elif isinstance(answer, BootstrapRecord):  # it is still bootstrapping
             _check_not_awaited(answer, cluster, node_id)
         elif not isinstance(answer, SilentError):
             raise answer  # an unexpected exception that `gather` has returned
-    return is_bootstrapped
+    return bootstrap.members_to_join(node_id, voters)
 
 
 async def machine_of_peers(cluster: Cluster, node_id: str, tls: TLS | None) -> str:

@@ -87,7 +87,8 @@ async def _ask(
     match reply:
         case rpc.LogStatus(node_id=node_id, members=members):
             incarnations = [(member_id, incarnation) for member_id, incarnation, _ in members]
-            return Voter(node_id, tuple(incarnations))
+            addresses = [(member_id, address) for member_id, _, address in members]
+            return Voter(node_id, tuple(incarnations), tuple(addresses), reply.chosen_below)
         case rpc.Declined():  # it is bootstrapping
             writer.write(encode(AskForRecord(number=2)))
             return decode_record(await read_frame(reader, ANSWER_BYTES))

@@ -12,11 +12,15 @@ from paxos.codec.decision import STATE_OVERHEAD, MalformedError, decode_state, e
 from paxos.durable.segment_files import is_of_a_log
 from paxos.durable.segments import SECRET_BYTES
 from paxos.errors import MisuseError
-from paxos.log.entries import Configurations
+from paxos.log.entries import JOINED_SUFFIX, Configurations
 from paxos.messages import NOTHING_ACCEPTED
 from paxos.node import DurableState
 from paxos.runtime.cluster_file import Cluster
 from paxos.store import LogStore, create_log_store, open_log_store
+
+
+def _random_incarnation() -> str:
+    return secrets.token_hex(8)
 
 
 @compatible
@@ -25,14 +29,14 @@ def create_store(
     node_id: str,
     data_dir: Path | str,
     *,
-    new_incarnation: Callable[[], str] = lambda: secrets.token_hex(8),
+    new_incarnation: Callable[[], str] = _random_incarnation,
     new_secret: Callable[[], bytes] = lambda: secrets.token_bytes(SECRET_BYTES),
     disk: durable.Disk | None = None,
 ) -> durable.Owner:
     """Create the data directory of a node that has never run.
 
     Call this once per node. A node that has lost its data directory has forgotten its promises, and
-    must not rejoin under its old ID.
+    must be removed from the members before it rejoins under its old ID.
 
     Args:
         cluster: The cluster that the node belongs to.
@@ -50,7 +54,10 @@ def create_store(
         StorageError: The directory is already in use, or cannot be written.
     """
     data_dir = Path(data_dir)
-    owner = durable.Owner(cluster.name, cluster.require(node_id), new_incarnation())
+    incarnation = new_incarnation()
+    if node_id in cluster.joining and new_incarnation is _random_incarnation:
+        incarnation += JOINED_SUFFIX
+    owner = durable.Owner(cluster.name, cluster.require(node_id), incarnation)
     if cluster.is_log:
         members = Configurations.fixed(cluster.initial_configuration)
         window = cluster.log_limits.window

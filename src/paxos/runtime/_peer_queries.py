@@ -1,0 +1,60 @@
+"""Asks peers for their status, for the decisions of `paxos.engine.succession`."""
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import replace
+from random import Random
+
+from paxos.engine.succession import PeerStatus
+from paxos.errors import PaxosError
+from paxos.runtime.cluster_file import Address, Cluster
+from paxos.runtime.log_client import LogClient
+from paxos.runtime.tls import TLS
+
+QUERY_TIMEOUT = 3.0
+"""Seconds that a peer may take to answer."""
+
+QUERY_INTERVAL = 1.0
+"""The minimum number of seconds between two queries to the same peer."""
+
+
+class PeerQueries:
+    """The queries in progress: at most one per peer."""
+
+    def __init__(
+        self,
+        cluster: Cluster,
+        tls: TLS | None,
+        tasks: asyncio.TaskGroup,
+        jitter: Callable[[], float],
+        on_status: Callable[[PeerStatus], None],
+    ) -> None:
+        self._cluster = cluster
+        self._tls = None if tls is None else tls.connecting
+        self._tasks = tasks
+        self._jitter = jitter
+        self._on_status = on_status
+        self._running: dict[str, asyncio.Task[None]] = {}
+
+    def ask(self, node_id: str, address: str) -> None:
+        """Start a query. It is not retried, because a refusal that matters happens again."""
+        if node_id not in self._running:
+            self._running[node_id] = self._tasks.create_task(self._query(node_id, address))
+
+    def stop(self) -> None:
+        """Cancel all queries."""
+        for task in self._running.values():
+            task.cancel()
+
+    async def _query(self, node_id: str, address: str) -> None:
+        rng = Random(self._jitter())  # noqa: S311 - only for retry delays
+        with suppress(PaxosError):
+            peer = replace(self._cluster, addresses={node_id: Address.parse(address)})
+            client = LogClient(peer, node_id=node_id, pinned=True, tls=self._tls, rng=rng)
+            async with client:
+                info = await client.node_info(timeout=QUERY_TIMEOUT)
+                status = await client.status(timeout=QUERY_TIMEOUT)
+            self._on_status(PeerStatus(info.cluster_id, status))
+        await asyncio.sleep(QUERY_INTERVAL)
+        del self._running[node_id]
