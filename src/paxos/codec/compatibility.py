@@ -29,6 +29,7 @@ A release sends and understands each row from the one that introduced it.
 | `ENFORCES_ROLES` | 0.5.0 | the cluster accepts no tokens | `engine.access` |
 """
 
+import re
 from collections.abc import Iterable
 from typing import Final
 
@@ -73,6 +74,12 @@ def stale_directory(node_id: str) -> str:
 def is_stale_directory(refusal: str) -> bool:
     """Whether a refusal says that the data directory is stale. Releases word the rest otherwise."""
     return STALE_DIRECTORY_TEXT in refusal
+
+
+def cluster_named_in(refusal: str) -> str | None:
+    """Return the cluster of a node that refused a handshake for naming another one."""
+    match = re.search(r"this is cluster (\S+), not \S+$", refusal)
+    return None if match is None else match[1]
 
 
 class OlderPeers:
