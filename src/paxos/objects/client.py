@@ -277,7 +277,8 @@ class ObjectClient:
             # Activating a later version cannot help a query that version 2 already knows.
             if query.is_known(call.payload, 2):
                 raise
-        needed_version = 3 if query.is_known(call.payload, 3) else 4
+        versions = range(3, Objects.version + 1)
+        needed_version = min(each for each in versions if query.is_known(call.payload, each))
         await self._activate_objects(needed_version)
         return await self._read(call, stale=False)
 

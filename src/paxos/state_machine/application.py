@@ -40,6 +40,7 @@ from msgspec.structs import astuple
 
 from paxos._compat import compatible, get_hook
 from paxos.codec.decision import MAX_NAME_LENGTH, UNREADABLE, MalformedError
+from paxos.codec.decoders import msgpack_decoder, type_info
 from paxos.errors import MisuseError
 from paxos.state_machine._typed.chunking import encode_lazily
 from paxos.state_machine._typed.heaps import normalize_heaps, uses_heapq
@@ -47,7 +48,7 @@ from paxos.state_machine._typed.joining import decode_parts, join_parts
 from paxos.state_machine._typed.lint import check_class_attributes
 from paxos.state_machine._typed.schemas import arguments_of, attributes_of, decoder_of
 from paxos.state_machine._typed.shapes import Shape
-from paxos.state_machine._typed.undo import Changes, Journal, State
+from paxos.state_machine._typed.undo import NEWEST, Changes, Journal, State
 from paxos.state_machine._typed.versions import Since, VersionedCodec, loses
 from paxos.state_machine.errors import (
     MAX_REASON_LENGTH,
@@ -200,7 +201,7 @@ class Call(Generic[R]):
 
 
 def _call_of(name: str, kind: str, payload: bytes, answer: Any) -> Call[Any]:
-    return Call(name, kind, payload, msgspec.msgpack.Decoder(answer))
+    return Call(name, kind, payload, msgpack_decoder(answer))
 
 
 class MachineMethod(Generic[S, P, R]):
@@ -220,6 +221,12 @@ class MachineMethod(Generic[S, P, R]):
         self.function = function
         self.kind = kind
         self.since = since
+        self.validates_first_since = NEWEST
+        """The version from which the method runs without undo.
+
+        :meta private:
+        """
+
         self.name = function.__name__
         self.encoded_name = _encode(self.name)
         self.__doc__ = function.__doc__
@@ -238,9 +245,13 @@ class MachineMethod(Generic[S, P, R]):
         method: Callable[P, R] = self.function.__get__(machine, owner)
         changes = getattr(machine, "__dict__", {}).get(Changes.KEY)
         # Only a direct call of a command, as in a test, needs a transaction of its own.
-        if changes is None or self.kind == "query" or changes.journal.is_open:
+        if changes is None or self.kind == "query":
             return method
+        if changes.journal.is_open or changes.journal.is_bypassed:
+            return method
+        return self._atomic(machine, method, changes)
 
+    def _atomic(self, machine: S, method: Callable[P, R], changes: Changes) -> Callable[P, R]:
         @wraps(method)
         def run(*args: P.args, **kwargs: P.kwargs) -> R:
             """Run the method atomically, as a node does."""
@@ -282,17 +293,16 @@ class MachineMethod(Generic[S, P, R]):
 
     def run(self, machine: TypedStateMachine, arguments: Struct) -> bytes:
         """Call the method and return its encoded result. Add its name to any exception."""
-        state = vars(machine)
+        state = machine.__dict__
         changes: Changes = state[Changes.KEY]
         try:
-            if self.name not in machine._trusted_methods:  # pyright: ignore[reportPrivateUsage] - same module
+            if machine.active_version < self.validates_first_since or machine._always_undoes:  # pyright: ignore[reportPrivateUsage] - same module
                 run = changes.run if self.kind == "command" else changes.run_and_undo
                 return run(state, self._answer, (machine, arguments, changes.journal))
-            # A trusted method skips the checks, and a trusted query needs no transaction.
             function: Callable[..., R] = self.function
             values = (machine, *astuple(arguments))
             if self.kind == "command":
-                return _encode(changes.run(state, function, values, is_trusted=True))
+                return _encode(changes.run_without_undo(state, function, values))
             return _encode(function(*values))
         except BaseException as error:
             error.add_note(f"in {self.kind} {self.name}")
@@ -353,6 +363,31 @@ def query(function: Callable[Concatenate[S, P], R], /) -> MachineMethod[S, P, R]
 
 
 AnyMethod: TypeAlias = MachineMethod[Any, ..., Any]
+M = TypeVar("M", bound=AnyMethod)
+
+
+def validates_first(*, since: int = 1) -> Callable[[M], M]:
+    """Declare that a built-in method needs no undo log, and no checks of the values that it stores.
+
+    A query must change nothing. A command must meet these conditions:
+
+    - It raises nothing but `CommandError` after its first change.
+    - It stores only values that a snapshot would restore unchanged.
+    - It assigns no dict, list or record to an attribute or a field, and does not call `apply`.
+
+    The result of either must contain no dict of the state, and no field with `Since`. The tests and
+    the simulator also run each such method with undo, and compare the states.
+
+    Args:
+        since: The version from which this applies. If forged calls can make a command fail halfway,
+            choose a version that no release runs with undo. Then all nodes still agree.
+    """
+
+    def mark(method: M) -> M:
+        method.validates_first_since = since
+        return method
+
+    return mark
 
 
 class _Operations:
@@ -400,12 +435,8 @@ class TypedStateMachine(StateMachine):
     snapshot_is_stable: ClassVar[bool] = True
     undoes_failures: ClassVar[bool] = True
 
-    _trusted_methods: ClassVar[frozenset[str]] = frozenset()
-    """The methods that skip the checks. Each must return a scalar.
-
-    A trusted query changes nothing. A trusted command stores only values that a snapshot would
-    restore unchanged, and never assigns a dict, list or record to an attribute or a field.
-    """
+    _always_undoes: ClassVar[bool] = False
+    """Whether to ignore `validates_first`. The simulator compares both kinds of machine."""
 
     _is_inspected_late: ClassVar[bool] = False
     """Whether to inspect the class for its first instance, so that clients import it quickly."""
@@ -489,7 +520,7 @@ class TypedStateMachine(StateMachine):
     def has_converted(self, chunks: Iterable[bytes]) -> bool:
         """Check that a snapshot has nothing that the restored state lacks."""
         for shape, parts in self._parts(chunks):
-            stored = join_parts(msgspec.inspect.type_info(shape.codec.annotation), parts)
+            stored = join_parts(type_info(shape.codec.annotation), parts)
             restored = shape.codec.encode(getattr(self, shape.name), self.active_version)
             if restored == stored:
                 continue

@@ -24,6 +24,7 @@ import msgspec
 from msgspec import Struct
 
 from paxos.codec.decision import MAX_VALUE_BYTES, UNREADABLE, MalformedError, Number, Wire
+from paxos.codec.decoders import msgpack_decoder
 from paxos.errors import MisuseError, PaxosError
 from paxos.immutable import Encodable
 from paxos.state_machine.application import (
@@ -127,7 +128,7 @@ class ActivateVersion(Wire, tag="activate", frozen=True):
 Request: TypeAlias = ClientRequest | OpenSession | CloseSession | ActivateVersion
 
 _encode = msgspec.msgpack.Encoder().encode
-_decoder: msgspec.msgpack.Decoder[Request] = msgspec.msgpack.Decoder(Request)
+_decoder: msgspec.msgpack.Decoder[Request] = msgpack_decoder(Request)
 
 
 def _prefixes(*kinds: type[Wire]) -> tuple[bytes, ...]:
@@ -294,7 +295,7 @@ class _Session(Struct, array_like=True, forbid_unknown_fields=True):
     """The size of these results in bytes, including overhead."""
 
 
-_parts: msgspec.msgpack.Decoder[list[_Session]] = msgspec.msgpack.Decoder(list[_Session])
+_parts: msgspec.msgpack.Decoder[list[_Session]] = msgpack_decoder(list[_Session])
 
 
 class Sessions:
@@ -378,7 +379,7 @@ class Sessions:
         for part in parts:
             try:
                 if part.startswith(ORIGIN_MARK):
-                    sessions.origin = msgspec.msgpack.decode(part[1:], type=Origin)
+                    sessions.origin = msgpack_decoder(Origin).decode(part[1:])
                     continue
                 decoded_sessions = _parts.decode(part)
             except UNREADABLE as error:

@@ -13,11 +13,12 @@ from itertools import combinations
 from typing import Annotated, Final, Generic, Self, TypeAlias, TypeVar
 
 from msgspec import Meta
-from msgspec.msgpack import Decoder, Encoder
+from msgspec.msgpack import Encoder
 from msgspec.structs import astuple, replace
 
 from paxos.codec.compatibility import APPLIED_BELOW_QUERY, STATE_DIGESTS_QUERY
 from paxos.codec.decision import UNREADABLE, MalformedError, Number
+from paxos.codec.decoders import msgpack_decoder
 from paxos.errors import FaultError, MisuseError
 from paxos.immutable import Immutable
 from paxos.log.entries import Configuration, Configurations
@@ -92,7 +93,7 @@ _Wire: TypeAlias = tuple[Number, Number, _Steps, Number, SessionLimits, _Digest,
 """The version, and the fields of a `Description` in their order."""
 
 _encode = Encoder().encode
-_descriptions = Decoder(_Wire)
+_descriptions = msgpack_decoder(_Wire)
 
 
 def encode_description(description: Description) -> bytes:
@@ -306,7 +307,7 @@ MAX_COMPARED: Final = 1 << 20
 """The largest state in bytes whose digest is computed for `STATE_DIGESTS`."""
 
 STATE_DIGESTS: Final[Call[dict[int, bytes]]] = Call(
-    "state digests", "query", STATE_DIGESTS_QUERY, Decoder(dict[int, bytes])
+    "state digests", "query", STATE_DIGESTS_QUERY, msgpack_decoder(dict[int, bytes])
 )
 """A built-in query for the digests of the whole state, by slot. It reveals divergence that has not
 affected a result yet. Send it to each node with `stale=True`. Older nodes do not support it. The
@@ -327,7 +328,9 @@ def digest_key(slot: int, size: int, active_version: int, known_version: int) ->
     return -slot - (1 << 62)
 
 
-APPLIED_BELOW: Final[Call[int]] = Call("applied below", "query", APPLIED_BELOW_QUERY, Decoder(int))
+APPLIED_BELOW: Final[Call[int]] = Call(
+    "applied below", "query", APPLIED_BELOW_QUERY, msgpack_decoder(int)
+)
 """A built-in query for the first slot that has not been applied. As a linearizable read, it covers
 all commands that were acknowledged earlier. Older nodes do not support it.
 """

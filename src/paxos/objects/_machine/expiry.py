@@ -7,7 +7,7 @@ from msgspec.msgpack import decode, encode
 from paxos.objects._machine.store import LARGEST, ONLY, fingerprint, new_query, query_since_4
 from paxos.objects._machine.timers import PRECISE, Timer, TimerStore
 from paxos.objects.records import Stored
-from paxos.state_machine.application import CommandError, command
+from paxos.state_machine.application import CommandError, command, validates_first
 
 KEY: Final = "key"
 
@@ -26,15 +26,17 @@ class ExpiryStore(TimerStore):
     cancels its timer.
     """
 
+    @validates_first()
     @command(since=3)
     def put_for(self, name: str, kind: str, key: bytes, value: bytes, ttl: int) -> bool:
         """Set a key that expires. Return False for an item that is already in its set."""
         is_change = value != THERE or self.get(name, kind, key) is None
         if is_change:
-            self.put(name, kind, key, value)
+            self._set(self._get_or_create(name, kind), name, key, value)
         self._set_timer((KEY, name, key), ttl)
         return is_change
 
+    @validates_first()
     @command(since=3)
     def swap_for(
         self, name: str, kind: str, key: bytes, old: bytes | None, new: bytes, ttl: int
@@ -51,6 +53,7 @@ class ExpiryStore(TimerStore):
         is_equal = fingerprint(self.get(name, kind, key)) == old
         return is_equal and self.put_under(name, kind, key, new, lease, [])
 
+    @validates_first()
     @command(since=3)
     def add_for(self, name: str, kind: str, amount: int, ttl: int) -> int:
         """Add to a counter, and set its TTL if it has none. Version 3 does so only if it is new."""
@@ -60,6 +63,7 @@ class ExpiryStore(TimerStore):
             self._set_timer((KEY, name, ONLY), ttl)
         return total
 
+    @validates_first()
     @command(since=4)
     def put_keeping(self, name: str, kind: str, key: bytes, value: bytes, ttl: int) -> bool:
         """Like `put_for`, but keep the key's TTL. A key without one gets `ttl`, unless it is 0."""
@@ -73,6 +77,7 @@ class ExpiryStore(TimerStore):
             self._set_timer((KEY, name, key), ttl)
         return is_new or value != THERE
 
+    @validates_first()
     @command(since=4)
     def swap_keeping(
         self, name: str, kind: str, key: bytes, old: bytes | None, new: bytes, ttl: int
@@ -81,6 +86,7 @@ class ExpiryStore(TimerStore):
         is_equal = fingerprint(self.get(name, kind, key)) == old
         return is_equal and self.put_keeping(name, kind, key, new, ttl)
 
+    @validates_first()
     @command(since=4)
     def increment(
         self, name: str, kind: str, key: bytes, amount: int, ttl: int, limit: int | None
@@ -98,6 +104,7 @@ class ExpiryStore(TimerStore):
         self.put_keeping(name, kind, key, encode(total), ttl)
         return total
 
+    @validates_first()
     @command(since=4)
     def set_ttl(self, name: str, kind: str, key: bytes, ttl: int) -> bool:
         """Replace a key's TTL or lease. 0 makes it permanent. Return whether the key exists."""
@@ -112,6 +119,7 @@ class ExpiryStore(TimerStore):
             self._cancel_timer((KEY, name, key))
         return True
 
+    @validates_first()
     @command
     def replace(  # pyright: ignore[reportIncompatibleVariableOverride] - `self` is a subclass
         self, name: str, kind: str, key: bytes, old: bytes | None, new: bytes | None
@@ -138,7 +146,8 @@ class ExpiryStore(TimerStore):
         return lifetimes
 
     def _set(self, stored: Stored, name: str, key: bytes, value: bytes | None) -> None:
-        if key != ONLY or key not in stored.entries:
+        has_timers = self.starting or self.deadlines
+        if has_timers and (key != ONLY or key not in stored.entries):
             self._cancel_timer((KEY, name, key))
         super()._set(stored, name, key, value)
 

@@ -14,7 +14,14 @@ from paxos.objects._machine.takers import Takers
 from paxos.objects._machine.views import Views
 from paxos.objects.records import ObjectInfo, Page, RawChange, Stored, Watched
 from paxos.state_machine import application
-from paxos.state_machine.application import CommandError, Since, TypedStateMachine, command, query
+from paxos.state_machine.application import (
+    CommandError,
+    Since,
+    TypedStateMachine,
+    command,
+    query,
+    validates_first,
+)
 
 HISTORY_GROWTH: Final = 16
 """The factor by which version 3 raises `max_change_bytes`, to hold 64 of the largest values."""
@@ -72,10 +79,6 @@ class ObjectStore(TypedStateMachine):
         local_clock: LocalClock
 
     _is_inspected_late: ClassVar[bool] = True
-    _trusted_methods: ClassVar[frozenset[str]] = frozenset(
-        {"put", "replace", "swap", "remove", "add", "get", "size"}
-    )
-    """These commands store only their arguments and change numbers."""
 
     max_changes: ClassVar[int] = 4096
     """How many changes are kept. A watcher that falls further behind rereads the object."""
@@ -107,11 +110,13 @@ class ObjectStore(TypedStateMachine):
 
     # Dicts and sets.
 
+    @validates_first()
     @command
     def put(self, name: str, kind: str, key: bytes, value: bytes) -> None:
         """Set a key to a value."""
         self._set(self._get_or_create(name, kind), name, key, value)
 
+    @validates_first()
     @command
     def replace(
         self, name: str, kind: str, key: bytes, old: bytes | None, new: bytes | None
@@ -123,12 +128,14 @@ class ObjectStore(TypedStateMachine):
             self._set(self._get_or_create(name, kind), name, key, new)
         return True
 
+    @validates_first()
     @command(since=3)
     def swap(self, name: str, kind: str, key: bytes, old: bytes, new: bytes | None) -> bool:
         """Compare and set a key, given the hash of the old value instead of the value itself."""
         value = self.get(name, kind, key)
         return fingerprint(value) == old and self.replace(name, kind, key, value, new)
 
+    @validates_first()
     @command
     def remove(self, name: str, kind: str, key: bytes) -> bytes | None:
         """Remove a key, and return its value."""
@@ -153,6 +160,7 @@ class ObjectStore(TypedStateMachine):
 
     # Counters.
 
+    @validates_first()
     @command
     def add(self, name: str, kind: str, amount: int) -> int:
         """Add to a counter, and return its new value."""
@@ -162,11 +170,12 @@ class ObjectStore(TypedStateMachine):
             total += decode(found.entries[ONLY], type=int)
         if not -LARGEST <= total <= LARGEST:
             raise CommandError(f"{name!r} would exceed 64 bits")
-        self._set(self._get_or_create(name, kind), name, ONLY, encode(total))
+        self._set(found or self._get_or_create(name, kind), name, ONLY, encode(total))
         return total
 
     # Reading.
 
+    @validates_first()
     @query
     def get(self, name: str, kind: str, key: bytes) -> bytes | None:
         """Return the value of a key."""
@@ -181,6 +190,7 @@ class ObjectStore(TypedStateMachine):
         values = map(entries.get, keys[: self.page_items])
         return self._page((size_of("", None, value), value) for value in values)
 
+    @validates_first()
     @query
     def size(self, name: str, kind: str) -> int:
         """Return the number of keys or items."""
@@ -426,13 +436,16 @@ class ObjectStore(TypedStateMachine):
         """Drop the oldest changes, until at most `max_changes` and `max_bytes` remain."""
         changes = self.changes
         number = self._dropped
+        must_drop_through = self.last - self.max_changes
+        size = self.change_bytes
         latest_dropped: dict[str, int] = {}
-        while len(changes) > self.max_changes or self.change_bytes > max_bytes:
+        while number < must_drop_through or size > max_bytes:
             number += 1
             oldest = changes[number]
             del changes[number]
-            self.change_bytes -= size_of(oldest.name, oldest.key, oldest.value)
+            size -= size_of(oldest.name, oldest.key, oldest.value)
             latest_dropped[oldest.name] = number
+        self.change_bytes = size
         for name, number in latest_dropped.items():
             self._index.drop_through(name, number)
             stored = self.objects.get(name)

@@ -133,6 +133,11 @@ class StateDict(_Logged, dict[K, V]):
             journal.undo.append((type(self)._rewind_keys, self, keys, len(keys)))
             journal.reduced.add(id(self))
 
+    def _forget_order(self) -> None:
+        """Stop tracking the order of keys, until a command that can be undone removes one."""
+        self.restore_order()
+        self._keys = None
+
     def _rewind_keys(self, keys: list[K], length: int) -> None:
         del keys[length:]
         self._journal.disordered[id(self)] = self
@@ -162,17 +167,21 @@ class StateDict(_Logged, dict[K, V]):
         _set_item(self, key, value)
 
     def __setitem__(self, key: K, value: V) -> None:
-        if self._shape.inside is None:
-            if not self._journal.is_trusted:
-                key, value = self._shape.check({key: value}, self._journal).popitem()
-        elif _get_or_default(self, key, MISSING) is not value:  # `+=` reassigns the same list
-            self._add(type(self)._settle, key, value)
+        if self._journal.is_bypassed:
+            if self._keys is not None and key not in self:
+                self._keys.append(key)
+            _set_item(self, key, value)
+            return
+        key, value = self._shape.check({key: value}, self._journal).popitem()
         self._store(key, value)
 
     def __delitem__(self, key: K) -> None:
-        value = _get_item(self, key)
-        self._keep_order()
-        self._log((_set_item, self, key, value))
+        if not self._journal.is_bypassed:
+            value = _get_item(self, key)
+            self._keep_order()
+            self._log((_set_item, self, key, value))
+        elif self._keys is not None and len(self._keys) > 2 * len(self) + SPARE_KEYS:
+            self._forget_order()
         _delete_item(self, key)
 
     def __ior__(self, others: Any) -> Any:  # type: ignore[misc]  # `|` gives a plain dict
@@ -233,13 +242,23 @@ class NestedDict(StateDict[K, V]):
     __slots__ = ()
 
     def __getitem__(self, key: K) -> Any:
-        return self._read(key, _get_item(self, key))
+        value = _get_item(self, key)
+        if self._journal.is_open or self._journal.views:
+            return self._read(key, value)
+        return value
+
+    def __setitem__(self, key: K, value: V) -> None:
+        if _get_or_default(self, key, MISSING) is not value:  # `+=` reassigns the same list
+            self._add(type(self)._settle, key, value)
+        self._store(key, value)
 
     def get(self, key: K, default: Any = None) -> Any:
         value = _get_or_default(self, key, MISSING)
         if value is MISSING:
             return default
-        return self._read(key, value)
+        if self._journal.is_open or self._journal.views:
+            return self._read(key, value)
+        return value
 
     def values(self) -> Any:
         return _Values(self)
@@ -294,6 +313,8 @@ class StateList(_Logged, list[V]):
     def _checked(self, items: Iterable[V], place: Place) -> list[V]:
         new = list(items)
         if self._shape.inside is None:
+            if self._journal.is_bypassed:
+                return new
             return list[V](self._shape.check(new, self._journal))
         if not isinstance(place, slice):
             place = slice(place, None)

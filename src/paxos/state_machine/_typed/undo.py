@@ -6,7 +6,7 @@ so their fields are saved when a command first accesses them. When the command f
 therefore the same before and after a restart. A value that cannot be encoded fails one command,
 instead of failing the next snapshot on every node.
 
-The library's own most frequent commands are *trusted*: they skip these checks.
+The library's own most frequent commands need neither undo nor checks: see `validates_first`.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from traceback import clear_frames
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 
 from paxos.errors import MisuseError
-from paxos.state_machine.errors import CommandError, MachineError
+from paxos.state_machine.errors import CommandError, MachineError, Reach, reach_of
 
 if TYPE_CHECKING:
     from paxos.state_machine._typed.containers import StateDict
@@ -51,13 +51,13 @@ class Journal:
 
     def __init__(self) -> None:
         self.is_open = False
-        """Whether a command or query is running."""
+        """Whether a command or query is running that may have to be undone."""
 
         self.version = NEWEST
         """The active version, while a command runs."""
 
-        self.is_trusted = False
-        """Whether the running command stores only immutable values that need no check."""
+        self.is_bypassed = False
+        """Whether a command is running whose changes are neither logged nor checked."""
 
         self.undo: list[Step] = []
         """How to undo each change of a dict or list, oldest first."""
@@ -120,7 +120,6 @@ class Journal:
     def close(self) -> None:
         """Reset the journal after a command."""
         self.is_open = False
-        self.is_trusted = False
         self.version = NEWEST
         self.undo = []
         self.records = []
@@ -137,7 +136,15 @@ class Changes:
 
     KEY: Final = "(changes)"
 
-    __slots__ = ("_failed", "_names", "_settled", "_shapes", "_unlogged_attributes", "journal")
+    __slots__ = (
+        "_failed",
+        "_is_ahead",
+        "_names",
+        "_settled",
+        "_shapes",
+        "_unlogged_attributes",
+        "journal",
+    )
 
     def __init__(self, attributes: Mapping[str, Shape]) -> None:
         """Track the changes of these attributes."""
@@ -154,22 +161,18 @@ class Changes:
         self._settled: State = {}
         """The state after the last command."""
 
+        self._is_ahead = False
+        """Whether commands have run without undo, and so without updating `_settled`."""
+
         self._failed: list[SavedRecord] = []
         """The records that the last command accessed, if it failed. Its generators may still run.
         """
 
-    def run(
-        self,
-        state: State,
-        run: Callable[..., R],
-        args: tuple[object, ...] = (),
-        *,
-        is_trusted: bool = False,
-    ) -> R:
+    def run(self, state: State, run: Callable[..., R], args: tuple[object, ...] = ()) -> R:
         """Run a command, and undo its changes if it fails. Commands may call each other.
 
         `run(*args)` is the command. Afterward, its changes are *settled*: each new value is checked
-        and copied. A trusted command skips most of that: see `TypedStateMachine._trusted_methods`.
+        and copied.
         """
         journal = self.journal
         if journal.is_open:  # a nested call is part of the outer transaction
@@ -179,17 +182,13 @@ class Changes:
         is_settled = False
         try:
             journal.version = state["active_version"]
-            journal.is_trusted = is_trusted
             try:
                 answer = run(*args)
             except CommandError:  # a normal answer: earlier changes stay
                 self.settle(state)
                 is_settled = True
                 raise
-            if is_trusted and not journal.unsettled:
-                self._settled = state.copy()  # nothing needs a check
-            else:
-                self.settle(state)
+            self.settle(state)
             return answer
         except BaseException:
             if not is_settled:  # also after a `CommandError` from `__post_init__`
@@ -198,6 +197,33 @@ class Changes:
             raise
         finally:
             journal.close()
+
+    def run_without_undo(self, state: State, run: Callable[..., R], args: tuple[object, ...]) -> R:
+        """Run a command that `validates_first`."""
+        journal = self.journal
+        if journal.is_open:  # the outer command may still fail
+            return run(*args)
+        journal.is_bypassed = True
+        self._is_ahead = True
+        try:
+            return run(*args)
+        except BaseException as error:
+            # No validation rules out a lack of memory or stack, and a retry could apply half twice.
+            if reach_of(error) in {Reach.DEEP, Reach.SHORT}:
+                raise MachineError(f"a command cannot be undone: {error!r}") from error
+            raise
+        finally:
+            journal.is_bypassed = False
+            if journal.unsettled:
+                self._track_new_values(state)
+
+    def _track_new_values(self, state: State) -> None:
+        """Replace the new dicts, lists and records by copies that later commands can undo."""
+        try:
+            self._settle_values(state)
+        except BaseException as error:
+            raise MachineError(f"a command cannot be undone: {error!r}") from error
+        self.journal.close()
 
     def run_and_undo(self, state: State, run: Callable[..., R], args: tuple[object, ...] = ()) -> R:
         """Run a query, and undo its changes, because the other nodes do not run it."""
@@ -221,6 +247,8 @@ class Changes:
     def _begin(self, state: State) -> None:
         """Open the journal, and save the attributes whose changes would not be logged."""
         journal = self.journal
+        if self._is_ahead:
+            self.accept(state)
         if journal.unsettled or state != self._settled:
             # The state was changed outside of a command, as in tests. Check those changes first.
             try:
@@ -300,8 +328,9 @@ class Changes:
                 state[name] = shape.adopt(state[name], journal)
 
     def accept(self, state: State) -> None:
-        """Accept the state without checks, because it comes from a snapshot."""
+        """Accept the state without checks, as when it comes from a snapshot."""
         self._settled = state.copy()
+        self._is_ahead = False
 
     def _undo_all(self, state: State, max_reordered: float) -> None:
         """Undo the running command. Restore the order of dicts with up to `max_reordered` keys."""

@@ -6,6 +6,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from paxos.codec.decoders import json_decoder
 from paxos.objects.combined import with_objects
 from paxos.objects.machine import Objects
 from paxos.proof.rules.breakage import Breakage
@@ -27,8 +28,8 @@ class KeyValueAsk(NamedTuple):
 
 
 _encode = msgspec.json.Encoder().encode
-_asks = msgspec.json.Decoder(KeyValueAsk)
-_items = msgspec.json.Decoder(tuple[str, str])
+_asks = json_decoder(KeyValueAsk)
+_items = json_decoder(tuple[str, str])
 
 
 def encode_ask(ask: KeyValueAsk) -> bytes:
@@ -148,7 +149,7 @@ def machine_of(
 ) -> type[Any]:
     """Return a cluster's state machine class, with any mutants substituted.
 
-    If `is_checked` is set, the objects check the values of all commands, even of trusted ones.
+    If `is_checked` is set, the objects run all commands with undo and with checks.
     """
     if kind < WITH_OBJECTS:
         return broken.part((KeyValueMachine, RecordMachine)[kind])
@@ -164,7 +165,7 @@ def _with_objects(
     """Return a state machine with objects enabled from slot 0, as in a newly created log.
 
     `changes` is how many changes are retained for watchers, or 0 for the default. With
-    `is_checked`, the objects trust none of their methods. The result combines `own_machine` and
+    `is_checked`, the objects ignore `validates_first`. The result combines `own_machine` and
     `objects`, and exposes the `values` of the former.
     """
     combined: Any = with_objects(own_machine)
@@ -172,7 +173,7 @@ def _with_objects(
     if changes:  # also make result pages small, so that short runs need several
         settings |= {"max_changes": changes, "page_items": 2, "page_bytes": 200}
     if is_checked:
-        settings["_trusted_methods"] = frozenset[str]()
+        settings["_always_undoes"] = True
     if settings:  # override these class attributes in a subclass
         objects = type(objects.__name__, (objects,), settings)
 

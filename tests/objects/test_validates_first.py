@@ -1,0 +1,171 @@
+"""A method that `validates_first` runs without undo and checks, but must behave as with them.
+
+Set PAXOS_SEEDS to compare more runs.
+"""
+
+import os
+import random
+from itertools import islice
+
+import pytest
+from msgspec import Struct
+from msgspec.msgpack import decode, encode
+from msgspec.structs import astuple
+
+from objects.commands import random_calls
+from paxos.objects._machine.store import LARGEST, digest_of
+from paxos.objects.machine import Objects
+from paxos.state_machine import CommandError, MachineError
+from paxos.state_machine._typed.containers import SPARE_KEYS
+from paxos.state_machine.application import MachineMethod, command, validates_first
+
+LONG_SEEDS = range(1, int(os.environ.get("PAXOS_SEEDS", "3")))
+
+EXTREMES = {
+    int: [0, -1, LARGEST, -LARGEST - 1, 2 * LARGEST + 1],
+    bytes: [b"", b"\xc1", encode(1.5), encode(2 * LARGEST + 1)],
+    str: ["", "é", "a", "dict", "hits", "counter"],
+}
+
+
+def declared(version):
+    """Return the names of the methods that run without undo in this version."""
+    members = [getattr(Objects, name, None) for name in dir(Objects)]
+    methods = [member for member in members if isinstance(member, MachineMethod)]
+    return {each.name for each in methods if max(each.since, each.validates_first_since) <= version}
+
+
+def more_calls(rng):
+    """Return the calls that `random_calls` lacks, on the same keys."""
+    place = (rng.choice("ab"), "dict", b"%d" % rng.randrange(6))
+    old = rng.choice([b"0", b"1"])
+    new = rng.choice([b"0", b"1", None])
+    return [
+        Objects.replace.call(*place, rng.choice([old, None]), new),
+        Objects.swap.call(*place, digest_of(old), new),
+        Objects.add.call("hits", "counter", rng.choice([1, LARGEST, -LARGEST])),
+        Objects.get.call(*place),
+        Objects.size.call(*place[:2]),
+        failing_transaction(*place),
+    ]
+
+
+def failing_transaction(*place):
+    """Return a command that removes a key, and is then undone."""
+    return Objects.transact.call({}, [Objects.remove.call(*place).payload, b"invalid"])
+
+
+def distorted(payload, rng):
+    """Replace one argument by an extreme value of its type."""
+    parts = decode(payload)
+    index = rng.randrange(1, len(parts))
+    parts[index] = rng.choice(EXTREMES.get(type(parts[index]), [parts[index]]))
+    return encode(parts)
+
+
+def outcome(objects, kind, payload):
+    run = objects.apply if kind == "command" else objects.query
+    try:
+        return run(payload)
+    except CommandError as error:
+        return type(error), str(error)
+    except Exception as error:  # noqa: BLE001 - its class becomes the result
+        return type(error)
+
+
+def with_types(value):
+    """Return a value in which equal parts of different types differ, as do untracked dicts."""
+    if isinstance(value, dict):
+        parts = [*value.items()]
+    elif isinstance(value, Struct):
+        parts = astuple(value)
+    elif isinstance(value, list | tuple):
+        parts = value
+    else:
+        return type(value), value
+    return type(value), [with_types(part) for part in parts]
+
+
+def state_of(objects):
+    return {name: with_types(getattr(objects, name)) for name in objects._attributes}
+
+
+def compare(cls, seed, version, steps):
+    """Run random calls with and without undo. Return the names of those that have succeeded."""
+    rng = random.Random(seed)
+    fast = type("Fast", (cls,), {"max_changes": 5})()
+    reference = type("Reference", (cls,), {"max_changes": 5, "_always_undoes": True})()
+    fast.active_version = version
+    reference.active_version = version
+    names = declared(version)
+    succeeded = set()
+    calls = random_calls(reference, rng)
+    for _ in range(steps // 50):
+        expected = [*reference.snapshot()]
+        in_progress = fast.snapshot() if rng.random() < 0.5 else [*fast.snapshot()]
+        for drawn in islice(calls, 50):
+            for call in (drawn, rng.choice(more_calls(rng))):
+                is_distorted = call.name in names and rng.random() < 0.15
+                payload = distorted(call.payload, rng) if is_distorted else call.payload
+                result = outcome(fast, call.kind, payload)
+                assert result == outcome(reference, call.kind, payload), decode(payload)
+                if isinstance(result, bytes):
+                    succeeded.add(call.name)
+            assert state_of(fast) == state_of(reference), drawn.name
+        assert [*in_progress] == expected
+    return succeeded
+
+
+def test_a_short_run_has_the_same_results_and_states_as_with_undo():
+    assert compare(Objects, 0, Objects.version, 200)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("version", range(2, Objects.version + 1))
+@pytest.mark.parametrize("seed", LONG_SEEDS)
+def test_every_declared_method_has_the_same_results_and_states_as_with_undo(seed, version):
+    assert compare(Objects, seed, version, 1000) >= declared(version)
+
+
+def test_the_comparison_finds_a_command_that_validates_too_late():
+    class Hasty(Objects):
+        @validates_first()
+        @command
+        def add(self, name: str, kind: str, amount: int) -> int:
+            self.token += 1
+            amount.to_bytes(8)
+            return 0
+
+    with pytest.raises(AssertionError):
+        compare(Hasty, 0, Objects.version, 1000)
+
+
+@pytest.mark.parametrize("error", [MemoryError, RecursionError])
+def test_a_local_failure_halfway_is_fatal_instead_of_being_retried(monkeypatch, error):
+    def fail(_name):
+        raise error
+
+    objects = Objects()
+    monkeypatch.setattr(objects._touched, "add", fail)
+    with pytest.raises(MachineError, match="cannot be undone"):
+        objects.apply(Objects.add.call("hits", "counter", 1).payload)
+
+
+def test_a_dict_does_not_remember_every_key_that_was_removed_without_undo():
+    objects = Objects()
+    objects.put("a", "dict", b"first", b"1")
+    objects.remove("a", "dict", b"first")
+    for key in map(encode, range(3 * SPARE_KEYS)):
+        objects.apply(Objects.put.call("a", "dict", key, b"1").payload)
+        objects.apply(Objects.remove.call("a", "dict", key).payload)
+    assert len(objects.objects["a"].entries._keys or ()) < 2 * SPARE_KEYS
+
+
+def test_a_snapshot_in_progress_does_not_see_a_command_without_undo():
+    objects = Objects()
+    objects.apply(Objects.put.call("a", "dict", b"key", b"old").payload)
+    expected = [*objects.snapshot()]
+    chunks = objects.snapshot()
+    objects.apply(Objects.put.call("a", "dict", b"key", b"new").payload)
+    assert [*chunks] == expected
+    assert objects.query(Objects.get.call("a", "dict", b"key").payload) == encode(b"new")
