@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, AsyncIterator, Iterable
+import asyncio
+from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Mapping
 from datetime import timedelta
 from typing import Any, ClassVar, Generic, TypeVar, overload
 
 from msgspec.inspect import IntType
+from msgspec.msgpack import encode
 
 from paxos._compat import compatible
 from paxos.errors import MisuseError
@@ -23,7 +25,7 @@ from paxos.objects.lifetimes import PERMANENT, Lifetime, lifetime_of
 from paxos.objects.lock_handle import HeldLock
 from paxos.objects.machine import Objects
 from paxos.objects.queues import Queue
-from paxos.objects.serializers import Coder, Timeout, check_integer
+from paxos.objects.serializers import Coder, Timeout, check_integer, check_seconds
 from paxos.objects.sets import Set
 from paxos.objects.unknown_fields import UnknownFields, differs_only_in_defaults
 from paxos.state_machine.application import Call
@@ -439,6 +441,43 @@ class Dict(SharedObject, Generic[K, V]):
                 By default, the first one is raised, which ends the watch.
         """
         return readable(self._updates(prefix, timeout), on_error)
+
+    async def wait_for_change(
+        self, seen: Mapping[K, V | None], *, timeout: Timeout = None
+    ) -> dict[K, V | None]:
+        """Wait until some keys differ from what you have seen, and return their new values.
+
+        Unlike `watch`, this reads no other keys, and may miss a value that is soon replaced.
+
+        Args:
+            seen: The value that you know for each key. None stands for a missing key, also in the
+                result. The limit is 1,000 keys, with 200 kB of keys and 400 kB of values.
+            timeout: Raise `TimeoutError` after this many seconds, even in an outage. By default,
+                there is no limit.
+
+        Raises:
+            FaultError: The cluster did not respond. You can call this again.
+        """
+        async with asyncio.timeout(check_seconds(timeout, is_strict=True)):
+            stored_keys = [await self._stored_key(key) for key in seen]
+            expected = [
+                None if value is None else self._value.encode(value, to_store=False)
+                for value in seen.values()
+            ]
+            call = Objects.get_many.call(self.name, self.kind, stored_keys)
+            known = encode(expected)
+            while True:
+                known = await self._cluster.read_when_changed(call, known) or known
+                found = call.decode(known)  # one page, which may omit the last keys
+                changes = {
+                    key: None if data is None else decode_value(self.name, key, self._value, data)
+                    for key, old_data, data in zip(seen, expected, found, strict=False)
+                    if not self._matches(data, old_data, seen[key])
+                }
+                if changes:
+                    return changes
+                if len(found) < len(seen):
+                    raise MisuseError("`seen` is too large for one request: use `watch` instead")
 
     def _change(self, key: bytes, value: bytes | None) -> Changed[K, V] | DecodeError:
         try:
