@@ -26,6 +26,7 @@ A release sends and understands each row from the one that introduced it.
 | `FIRST_PROBE` and fragments | 0.5.0 | it gets whole entries | `engine.link` |
 | `TimedSubmit` | 0.5.0 | it gets a plain `Submit` | `engine.client` |
 | `ForceMembers` | 0.5.0 | it treats every change as forced | `runtime.log_client` |
+| `TRUST_PREFIX` | 0.6.0 | its CAs are not compared | `cli.status_trust` |
 | `ENFORCES_ROLES` | 0.5.0 | the cluster accepts no tokens | `engine.access` |
 """
 

@@ -73,6 +73,12 @@ class NodeInfo(Struct, frozen=True):
     access: AccessStatus | None = None
     """The state of access control, or None if the node enforces no roles."""
 
+    node_id: str = ""
+    """Empty for a release before 0.6.0."""
+
+    reports_trust: bool = False
+    """Whether the node has `[tls]`, and can tell `paxos status` its CAs and revoked tokens."""
+
 
 def identify(expected: str) -> Ask:
     """Return the query for a `NodeInfo`. A node of another cluster then closes the connection."""

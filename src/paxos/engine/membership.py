@@ -14,9 +14,11 @@ from paxos.state_machine._typed.versions import knows, version_text
 CHECK_TIMEOUTS = 2.0
 """How long a change waits for a quorum to answer, in election timeouts.
 
-It is long enough for a member that is busy or reconnecting, but ends before a client gives up on a
-silent leader.
+It is long enough for a member that is busy or reconnecting.
 """
+
+MAX_CHECK_SECONDS = 3.0
+"""The longest wait beyond a heartbeat's round trip, so that a refusal beats a client's timeout."""
 
 _MAX_REASON_LENGTH = 1000
 """The length limit of `rpc.Reason`."""
@@ -96,7 +98,7 @@ class MemberChanges:
                 reachable = self._reachable(present, outcome, heartbeats)
                 reason = why_no_quorum(outcome, reachable)
                 if reason:
-                    if now < self._checking_since + CHECK_TIMEOUTS * heartbeats.timeout:
+                    if now < self._checking_since + _check_duration(heartbeats):
                         return  # more members may still answer
                     outcome = Declined(call.number, reason[:_MAX_REASON_LENGTH])
             self.waiting.popleft()
@@ -151,6 +153,12 @@ class MemberChanges:
         self._out.replies += [(client, waiting(call.number)) for client, call in self.waiting]
         self.waiting.clear()
         self._checking_since = NEVER
+
+
+def _check_duration(heartbeats: Heartbeats) -> float:
+    """Return how many seconds a change waits for a quorum to answer."""
+    until_replies = heartbeats.timing.interval + heartbeats.link_lag
+    return min(CHECK_TIMEOUTS * heartbeats.timeout, until_replies + MAX_CHECK_SECONDS)
 
 
 def _validate(

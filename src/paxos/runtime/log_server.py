@@ -54,6 +54,7 @@ from paxos.engine.rpc import LogStatus
 from paxos.engine.stats import NODE_METRICS, Stats
 from paxos.engine.succession import PeerStatus, Succession, conflicting_incarnation
 from paxos.engine.thrifty import Thrifty
+from paxos.engine.trust import TRUST_PREFIX
 from paxos.errors import FaultError
 from paxos.log.entries import has_joined
 from paxos.log.events import LogEvent, MembersChanged, Removed
@@ -68,7 +69,7 @@ from paxos.runtime._http.health import serve_health
 from paxos.runtime._in_process import InProcessClient
 from paxos.runtime._member_checks import warn_of_ignored_settings, why_unfit, why_unsafe_to_grow
 from paxos.runtime._net import log_protocol as wire
-from paxos.runtime._net.access_control import AccessControl
+from paxos.runtime._net.access_control import AccessControl, trust_of
 from paxos.runtime._net.connection import Connection
 from paxos.runtime._net.hooks import PeerHandshake, ServerHooks
 from paxos.runtime._net.inbound import require_own
@@ -615,6 +616,8 @@ class LogServer(Embedding[M_co]):
             _answer_locally(client, call, metrics_of(self))
         elif call.query.startswith(IDENTIFY_PREFIX):
             self._identify(client, call)
+        elif call.query.startswith(TRUST_PREFIX):
+            _answer_locally(client, call, trust_of(client, self._access, call.query))
         elif call.stale:
             # Reply immediately, so that a client that does not read is detected early.
             self.world.feed(Called(client, call))
@@ -645,6 +648,8 @@ class LogServer(Embedding[M_co]):
             knows_timed_submit=True,
             knows_force_members=True,
             access=None if self._access is None else self._access.status(),
+            node_id=self.identity.node_id,
+            reports_trust=self.cluster.tls is not None,
         )
         _answer_locally(client, call, info)
         expected_id = call.query.removeprefix(IDENTIFY_PREFIX)

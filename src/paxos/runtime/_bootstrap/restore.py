@@ -19,6 +19,7 @@ from paxos.runtime._bootstrap.first_start import (
     prepare,
 )
 from paxos.runtime._bootstrap.from_backup import BACKUP
+from paxos.runtime._private_files import for_owner_only
 from paxos.runtime.cluster_file import Cluster
 from paxos.state_machine.snapshots import CHUNK_BYTES
 
@@ -66,7 +67,8 @@ def restore(
         ancestry = [bootstrap_dir, *bootstrap_dir.parents]
         new_dirs = [directory for directory in ancestry if not directory.exists()]
         try:
-            bootstrap_dir.mkdir(parents=True, exist_ok=True)
+            data_dir.mkdir(0o700, parents=True, exist_ok=True)
+            bootstrap_dir.mkdir(0o700, exist_ok=True)
             _copy(path, bootstrap_dir / BACKUP)
         except OSError as error:
             raise MisuseError(f"cannot create {data_dir}: {error.strerror}") from error
@@ -103,7 +105,7 @@ def _copy(file: Path, target: Path) -> None:
     with file.open("rb") as reader:
         unfinished.unlink(missing_ok=True)  # left by a killed attempt, and may be `file` itself
         try:
-            with unfinished.open("xb") as writer:
+            with open(unfinished, "xb", opener=for_owner_only) as writer:
                 shutil.copyfileobj(reader, writer, CHUNK_BYTES)
                 writer.flush()
                 os.fsync(writer.fileno())
