@@ -36,6 +36,7 @@ from paxos.state_machine.sessions import SessionExpiredError
 if TYPE_CHECKING:
     from paxos.runtime._backup.create import create_backup, create_backup_from_dir
     from paxos.runtime._backup.format import BackupError, LogBackup, read_backup
+    from paxos.runtime._bootstrap.membership import StoredMembership, read_membership
     from paxos.runtime._bootstrap.restore import restore
     from paxos.runtime._data_dir.create import create_store, inspect_store
     from paxos.runtime.decision import client
@@ -56,6 +57,7 @@ else:  # the client of a log does not need these
         "_backup.create",
         "_data_dir.create",
         "_bootstrap.restore",
+        "_bootstrap.membership",
         "log_server",
         "decision.server",
     )
@@ -86,6 +88,7 @@ __all__ = [
     "RefusedError",
     "SessionExpiredError",
     "StoppedError",
+    "StoredMembership",
     "SyncHungError",
     "TLSFiles",
     "UnknownOutcomeError",
@@ -104,6 +107,7 @@ __all__ = [
     "protocol",
     "read_backup",
     "read_cluster_file",
+    "read_membership",
     "restore",
     "serve",
     "serve_log",
