@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import re
 from html import unescape
 
 import pytest
 
 from lab.reader import Reader
+from paxos.lab._html.diagram import picture_of
 from paxos.lab._text.lessons import CONDITIONS, COURSE, LESSONS, SEQUENCE
 from paxos.lab.play import played
 from paxos.lab.state import unpack
@@ -47,6 +49,23 @@ def test_showing_the_solution_does_not_count_as_solving_the_lesson(number: int) 
     reader = Reader().do(f"lesson {number}").click("Show me").do("go", "9999")
     assert reader.hint.startswith(("That is one solution.", "Which rule is missing?"))
     assert "data-solved" not in reader.html
+
+
+@pytest.mark.long
+@each_lesson
+def test_the_final_picture_names_every_ballot(number: int) -> None:
+    html = solved(number).html
+    drawn = re.findall(r"<title>ballot (\S+), phase", html)
+    named = re.findall(r"<text [^>]*>(\d+\.\w+)", html)
+    assert drawn
+    assert set(named) == set(drawn)
+
+
+def test_a_lost_promise_is_marked_at_the_node_that_forgets_it() -> None:
+    run = played(unpack(solved(6).state["run"]))
+    marks = picture_of(run, run.last, width=960, row=84, font=14).marks
+    troubles = [(mark.node_id, mark.label) for mark in marks if mark.kind == "trouble"]
+    assert troubles == [("C", "forgets its promise")]
 
 
 def test_a_hint_is_shown_on_request() -> None:

@@ -34,8 +34,10 @@ KINDS = {
     "knows": "knows",
     "crashes": "crash",
     "stops": "crash",
+    "halts": "crash",
     "restarts": "restart",
     "breaks": "trouble",
+    "forgets": "trouble",
 }
 """The kind of a mark, by the first word of its label."""
 

@@ -129,7 +129,8 @@ def caption(facts: StepFacts) -> Caption:
         return _chosen(facts, facts.chosen)
     if facts.broke is not None:  # the step violates an invariant
         text = _false_belief(facts, facts.broke) or text_of_broken(facts.broke)
-        return Caption(text, DECISIVE, mark="breaks a rule")
+        mark = VIOLATION_MARKS.get(facts.broke.invariant, "breaks a rule")
+        return Caption(text, DECISIVE, mark=mark)
     for event in facts.happenings[1:]:  # the first one is the step's own command
         if isinstance(event, Commanded):
             return Caption(
@@ -176,6 +177,9 @@ def text_of_broken(broke: Broke, *, is_log: bool = False) -> str:
         return f"Ballot {found[3]} now proposes both {found[1]} and {found[2]}."
     return f"{broke.sentence[:1].upper()}{broke.sentence[1:]}."
 
+
+VIOLATION_MARKS = {DURABLE_FIRST.id: "unsaved", NO_CONFLICT.id: "halts"}
+"""Labels for violations that only precede or follow the harmful step."""
 
 TWO_VALUES = "it saw two different values where only one is possible"
 SAID = {"prepares": "ballot", "promises": "promise", "votes": "vote"}
@@ -495,8 +499,22 @@ def _restart(facts: StepFacts) -> Caption:
         return Caption(
             f"{node} does not start: {_clause(failed.error)}.", NOTABLE, mark="stays down"
         )
-    kept = _memory(facts.first(Restarted).state)
-    return Caption(f"{node} is back. Its disk has kept {kept}.", NOTABLE, mark="restarts")
+    disk = facts.first(Restarted).state
+    forgotten = _forgotten(facts, disk)
+    mark = f"forgets its {forgotten}" if forgotten else "restarts"
+    return Caption(f"{node} is back. Its disk has kept {_memory(disk)}.", NOTABLE, mark=mark)
+
+
+def _forgotten(facts: StepFacts, disk: DurableState[str]) -> str | None:
+    """Name what a restarted node had sent, but no longer finds on its disk."""
+    sent = [letter.message for letter in facts.run.letters if letter.ends[0] == facts.node_id]
+    votes = [ballot_of(message) for message in sent if isinstance(message, Accepted)]
+    if votes and (disk.accepted is NOTHING_ACCEPTED or disk.accepted.id < max(votes)):
+        return "vote"
+    promises = [ballot_of(message) for message in sent if isinstance(message, Promise)]
+    if promises and max(promises) > max([disk.promised, *votes]):
+        return "promise"
+    return None
 
 
 def _memory(disk: DurableState[str]) -> str:

@@ -10,13 +10,14 @@ import unicodedata
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
-from functools import cache
+from functools import cache, partial
 from html import escape
 from importlib.resources import files
 from itertools import groupby
 from typing import Literal, NamedTuple, TypeAlias
 
 from paxos.messages import ProposalID
+from paxos.proof.scenario.diagram.bands import Band, label_bands
 from paxos.proof.scenario.diagram.chart import ballot_of
 
 COLORS = 6
@@ -260,35 +261,31 @@ class _Drawing:
                 phases[step] = (ballot, 2 if has_proposed else 1)
         return phases
 
-    def _phases(self) -> Iterator[str]:
-        """Shade consecutive steps that belong to the same phase of the same ballot."""
-        picture = self.picture
+    def _bands(self) -> Iterator[Band]:
         phases = self._phase_of_steps()
-        top = HEAD - 5  # `HEAD` and `FOOT` are the margins above and below the nodes, in pixels
-        height = picture.height - top - FOOT
         for (ballot, phase), group in groupby(sorted(phases), key=lambda step: phases[step]):
             steps = list(group)
             # The band extends half a step to each side, less a pixel to separate it from the next.
             left = self.x(steps[0] - 0.5) + 1
             right = self.x(steps[-1] + 0.5) - 1
-            width = right - left
-            markup = _tooltip(f"ballot {ballot}, phase {phase}")
-            markup += (
-                f'<rect x="{left:.0f}" y="{top}" width="{max(0, width):.0f}" height="{height}"/>'
-            )
-            markup += f'<path d="M{left:.0f} {top}H{right:.0f}"/>'
-            label = self._phase_label(ballot, phase, width)
-            center = (left + right) / 2
-            markup += _text(label, center, HEAD - 12)
-            css = f"phase p{phase} {self._color(ballot)}"
-            yield self._group(f"phase-{steps[0]}", css, steps[0], markup)
+            yield Band(ballot, phase, steps[0], left, right)
 
-    def _phase_label(self, ballot: ProposalID, phase: int, room: float) -> str:
-        """Return the longest name of a phase that fits, or nothing."""
-        for label in (f"{ballot} \u00b7 phase {phase}", f"phase {phase}", f"P{phase}", f"{phase}"):
-            if width_of(label, self.picture.font) <= room:
-                return label
-        return ""
+    def _phases(self) -> Iterator[str]:
+        """Shade consecutive steps that belong to the same phase of the same ballot."""
+        picture = self.picture
+        top = HEAD - 5  # `HEAD` and `FOOT` are the margins above and below the nodes, in pixels
+        height = picture.height - top - FOOT
+        bands = list(self._bands())
+        labels = label_bands(bands, picture.width, partial(width_of, size=picture.font))
+        for band in bands:
+            width = max(0, band.width)
+            markup = _tooltip(f"ballot {band.ballot}, phase {band.phase}")
+            markup += f'<rect x="{band.left:.0f}" y="{top}" width="{width:.0f}" height="{height}"/>'
+            markup += f'<path d="M{band.left:.0f} {top}H{band.right:.0f}"/>'
+            if band in labels:
+                markup += _text(labels[band].text, labels[band].center, HEAD - 12)
+            css = f"phase p{band.phase} {self._color(band.ballot)}"
+            yield self._group(f"phase-{band.first_step}", css, band.first_step, markup)
 
     def _milestones(self) -> Iterator[str]:
         """Draw a vertical line for each milestone, and a badge (a rounded box) with its label.
