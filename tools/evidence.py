@@ -5,15 +5,12 @@
     python tools/evidence.py render     run nothing, and write the page from the complete chapters
 
 Each result is saved in .evidence/ at once, so an interrupted chapter continues where it stopped.
-All results of a chapter are of one state of `src`: after a change there, the chapter starts over.
-The page shows only results of the current release.
+A chapter starts over, and leaves the page, when a file changes that its commands have loaded.
 """
 
 from __future__ import annotations
 
 import json
-import os
-import platform
 import subprocess
 import sys
 import time
@@ -21,20 +18,14 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple, TypeAlias
 
-import msgspec
-
 import paxos
+from evidence_cache import Cache, Record, Result
 from paxos.proof.rules.mutants import LOG_MUTANTS
 from paxos.proof.rules.rule import FoundBy, Rule
 from paxos.proof.rules.table import RULES, rule_of
-from paxos.proof.verify.rollback import RollbackBounds, explore_rollback
 
 ROOT = Path(__file__).resolve().parent.parent
-CACHE = ROOT / ".evidence"
 PAGE = ROOT / "docs" / "evidence.md"
-
-Result: TypeAlias = dict[str, Any]
-"""The JSON result of one command. Its field `ok` says whether the claim holds."""
 
 Results: TypeAlias = Mapping[str, Result]
 
@@ -102,12 +93,10 @@ PROOFS = (
     "prove --weights 2,1,1,1",
 )
 
-ROLLBACKS = {
-    f"copies={copies}, writes={writes}, restarts={restarts}": RollbackBounds(
-        copies, writes, restarts
-    )
+ROLLBACKS = tuple(
+    f"copies={copies}, writes={writes}, restarts={restarts}"
     for copies, writes, restarts in ((1, 2, 2), (1, 3, 1), (2, 2, 1))
-}
+)
 
 SIMULATIONS = (
     "sim --seeds 10000 --nodes 3..5 --faults all",
@@ -214,8 +203,14 @@ def _run_test_of_rule(rule_id: str) -> Result:
 
 
 def _run_rollback(bounds: str) -> Result:
-    found = explore_rollback(ROLLBACKS[bounds])
-    return {"ok": not found.way, "states": found.states, "way": found.way}
+    program = f"""
+import json
+from paxos.proof.verify.rollback import RollbackBounds, explore_rollback
+found = explore_rollback(RollbackBounds({bounds}))
+print(json.dumps(dict(ok=not found.way, states=found.states, way=found.way)))
+"""
+    result: Result = _json_of("-c", program)
+    return result
 
 
 # The sections of the page.
@@ -451,110 +446,40 @@ CHAPTERS = {
         _refinement,
         _run_tests,
     ),
-    "rollbacks": Chapter("Stale data directories", tuple(ROLLBACKS), _rollbacks, _run_rollback),
+    "rollbacks": Chapter("Stale data directories", ROLLBACKS, _rollbacks, _run_rollback),
 }
-
-# The cache.
-
-
-class Source(msgspec.Struct, frozen=True):
-    """The code that is measured, and the host that runs it."""
-
-    release: str
-    commit: str
-    """The last commit that changed `src`."""
-
-    host: str
-
-
-class Record(msgspec.Struct):
-    """The results so far of one chapter."""
-
-    source: Source
-    results: dict[str, Result]
-
-
-def current_source() -> Source:
-    """Describe the working tree. Exit if no commit has its `src`."""
-    changes = _execute("git", "status", "--porcelain", "--", "src").stdout
-    if changes:
-        raise SystemExit(f"results are recorded for a commit, so commit these first:\n{changes}")
-    commit = _execute("git", "log", "-1", "--format=%H", "--", "src").stdout.strip()
-    if not commit:
-        raise SystemExit(f"results are recorded for a commit, but {ROOT} is no Git repository")
-    host = f"{os.cpu_count()} cores, {platform.system()}, Python {platform.python_version()}"
-    return Source(paxos.__version__, commit, host)
-
-
-def _load(path: Path) -> Record | None:
-    try:
-        return msgspec.json.decode(path.read_bytes(), type=Record)
-    except (FileNotFoundError, msgspec.ValidationError):  # or of a format without a commit
-        return None
-
-
-def _save(path: Path, record: Record) -> None:
-    path.parent.mkdir(exist_ok=True)
-    unfinished = path.with_suffix(".tmp")
-    unfinished.write_bytes(msgspec.json.format(msgspec.json.encode(record)))
-    unfinished.replace(path)
-
-
-def measure(chapter: Chapter, path: Path, read_source: Callable[[], Source]) -> list[str]:
-    """Run the commands that `path` has no good result for. Return those that fail."""
-    source = read_source()
-    record = _load(path)
-    if record is None or record.source != source:
-        record = Record(source, {})
-    for number, command in enumerate(chapter.commands, 1):
-        if command in record.results and record.results[command]["ok"]:
-            continue
-        print(f"{path.stem} {number}/{len(chapter.commands)}: {command}", flush=True)
-        result = chapter.run(command)
-        if read_source() != source:
-            raise SystemExit(f"`src` has changed during `{command}`: run {path.stem} again")
-        record.results[command] = result
-        _save(path, record)
-    return [command for command in chapter.commands if not record.results[command]["ok"]]
-
-
-def complete_records(
-    chapters: Mapping[str, Chapter], cache: Path, release: str
-) -> dict[str, Record]:
-    """Load the chapters that were measured in full, with this release."""
-    records: dict[str, Record] = {}
-    for name, chapter in chapters.items():
-        record = _load(cache / f"{name}.json")
-        if record is None or record.source.release != release:
-            continue
-        if all(command in record.results for command in chapter.commands):
-            results = {command: record.results[command] for command in chapter.commands}
-            records[name] = Record(record.source, results)
-    return records
-
 
 # The page.
 
 
-def render(chapters: Mapping[str, Chapter], records: Mapping[str, Record], release: str) -> str:
-    """Render the page. If all chapters have the same source, it is named only once."""
-    sources = {record.source for record in records.values()}
-    parts = [INTRODUCTION.format(release=release)]
-    if len(sources) == 1:
-        parts.append(_provenance(*sources))
-    for name, chapter in chapters.items():
+def render(records: Mapping[str, Record], commit: str) -> str:
+    """Render the page. If all chapters ran on the same host, it is named only once."""
+    hosts = {record.host for record in records.values()}
+    parts = [INTRODUCTION.format(release=paxos.__version__)]
+    parts.append(f"Every file that these commands loaded was that of commit `{commit[:8]}`.")
+    if len(hosts) == 1:
+        parts.append(_provenance(*hosts))
+    for name, chapter in CHAPTERS.items():
         parts.append(f"## {chapter.title}")
         if name not in records:
             parts.append("Not measured with this release.")
             continue
         parts.append(chapter.render(records[name].results))
-        if len(sources) > 1:
-            parts.append(_provenance(records[name].source))
+        if len(hosts) > 1:
+            parts.append(_provenance(records[name].host))
     return "\n\n".join(parts) + "\n"
 
 
-def _provenance(source: Source) -> str:
-    return f"Measured at commit `{source.commit[:8]}` on {source.host}."
+def _provenance(host: str) -> str:
+    return f"Measured on {host}."
+
+
+def _complete_records(cache: Cache) -> dict[str, Record]:
+    records: dict[str, Record] = {}
+    for name, chapter in CHAPTERS.items():
+        if record := cache.complete_record(name, chapter.commands):
+            records[name] = record
+    return records
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -562,20 +487,21 @@ def main(arguments: Sequence[str]) -> int:
     for name in arguments:
         if name not in (*CHAPTERS, "render"):
             raise SystemExit(f"{name!r} is not one of {', '.join(CHAPTERS)}, render")
+    cache = Cache(ROOT)
+    cache.commit()  # report uncommitted changes now, not hours later
     failed: list[str] = []
     for name in arguments or CHAPTERS:
         if name != "render":
-            failed += measure(CHAPTERS[name], CACHE / f"{name}.json", current_source)
+            failed += cache.measure(name, CHAPTERS[name].commands, CHAPTERS[name].run)
 
-    release = paxos.__version__
-    records = complete_records(CHAPTERS, CACHE, release)
+    records = _complete_records(cache)
     missing = [name for name in CHAPTERS if name not in records]
     if missing:
-        print(f"not measured in full with {release}: {', '.join(missing)}")
+        print(f"not measured in full with this code: {', '.join(missing)}")
     if "render" in arguments and not records:
         raise SystemExit("there are no results to render: run `make verify`")
     if "render" in arguments or not missing:
-        PAGE.write_text(render(CHAPTERS, records, release))
+        PAGE.write_text(render(records, cache.commit()))
         print(f"wrote {PAGE}")
         failed = []
         for record in records.values():

@@ -1,71 +1,50 @@
-"""docs/evidence.md accounts for every rule, and its tool keeps the results of releases apart."""
+"""docs/evidence.md accounts for every rule, and its tool keeps only results of the current code."""
 
+import py_compile
 import re
+import shutil
+import subprocess
 import sys
-from importlib.util import module_from_spec, spec_from_file_location
-from pathlib import Path
-from typing import Any
 
 import pytest
 
+import evidence
 from docs.pages import ROOT
+from evidence_cache import Cache, Record
 from paxos.proof.rules.table import RULES
 
 
-def load_tool() -> Any:
-    spec = spec_from_file_location("evidence", ROOT / "tools" / "evidence.py")
-    sys.modules["evidence"] = module_from_spec(spec)
-    spec.loader.exec_module(sys.modules["evidence"])
-    return sys.modules["evidence"]
-
-
-evidence = load_tool()
-
-SOURCE = evidence.Source("0.5.0", "a" * 40, "2 cores")
-NEXT_COMMIT = evidence.Source("0.5.0", "b" * 40, "2 cores")
-OLD_RELEASE = evidence.Source("0.4.0", "c" * 40, "2 cores")
-
-
 class Experiment:
-    """A chapter of three commands, which records the ones that it runs."""
+    """A chapter of two commands, which import a module that reads a data file."""
 
-    def __init__(self, path: Path) -> None:
-        self.path = path
-        self.ran: list[str] = []
-        self.interrupted_at = ""
-        self.fails_at = ""
-        self.chapter = evidence.Chapter(path.stem, ("a", "b", "c"), " and ".join, self._run)
+    def __init__(self, root):
+        subprocess.run([shutil.which("git"), "init", "--quiet"], cwd=root, check=True)
+        (root / "module.py").write_text("open('data').close()")
+        py_compile.compile(root / "module.py")  # so that its source is never opened
+        (root / "data").touch()
+        (root / "unused.py").touch()
+        self.root = root
+        self.cache = Cache(root)
+        self.ran = []
 
-    def _run(self, command: str) -> dict[str, Any]:
-        if command == self.interrupted_at:
-            self.interrupted_at = ""
-            raise KeyboardInterrupt
-        self.ran.append(command)
-        return {"ok": command != self.fails_at}
+    def measure(self, commands="ab", check=lambda _: True):
+        def run(command):
+            subprocess.run([sys.executable, "-c", "import module"], cwd=self.root, check=True)
+            self.ran.append(command)
+            return {"ok": check(command)}
 
-    def measure(self, source: Any) -> list[str]:
-        return evidence.measure(self.chapter, self.path, lambda: source)
+        return self.cache.measure("chapter", commands, run)
 
-    def interrupt(self, source: Any) -> None:
-        self.interrupted_at = "c"
-        with pytest.raises(KeyboardInterrupt):
-            self.measure(source)
+    def edit(self, name):
+        (self.root / name).write_text("# edited")
 
-
-@pytest.fixture
-def first(tmp_path: Path) -> Experiment:
-    return Experiment(tmp_path / "first.json")
+    def is_complete(self):
+        return self.cache.complete_record("chapter", "ab") is not None
 
 
 @pytest.fixture
-def second(tmp_path: Path) -> Experiment:
-    return Experiment(tmp_path / "second.json")
-
-
-def page_of(first: Experiment, second: Experiment) -> str:
-    chapters = {"first": first.chapter, "second": second.chapter}
-    records = evidence.complete_records(chapters, first.path.parent, SOURCE.release)
-    return evidence.render(chapters, records, SOURCE.release)
+def experiment(tmp_path):
+    return Experiment(tmp_path)
 
 
 def test_the_page_names_every_rule() -> None:
@@ -79,48 +58,41 @@ def test_every_rule_gets_a_run() -> None:
     assert measured == {rule.id for rule in RULES}
 
 
-def test_an_interrupted_chapter_continues(first: Experiment) -> None:
-    first.interrupt(SOURCE)
-    assert first.measure(SOURCE) == []
-    assert first.ran == ["a", "b", "c"]
+@pytest.mark.long
+class TestCache:
+    def test_an_unfinished_chapter_continues(self, experiment):
+        experiment.measure("a")
+        assert not experiment.is_complete()
+        assert experiment.measure() == []
+        assert experiment.ran == ["a", "b"]
+
+    @pytest.mark.parametrize("name", ["module.py", "data"])
+    def test_a_chapter_starts_over_if_a_loaded_file_changes(self, experiment, name):
+        experiment.measure()
+        experiment.edit(name)
+        assert not experiment.is_complete()
+        experiment.measure()
+        assert experiment.ran == ["a", "b", "a", "b"]
+
+    def test_a_chapter_stays_valid_if_another_file_changes(self, experiment):
+        experiment.measure()
+        experiment.edit("unused.py")
+        assert experiment.is_complete()
+
+    def test_a_failed_command_is_reported_and_run_again(self, experiment):
+        assert experiment.measure(check=lambda command: command != "a") == ["a"]
+        assert experiment.measure() == []
+        assert experiment.ran == ["a", "b", "a"]
+
+    def test_a_result_is_dropped_if_the_code_changed_meanwhile(self, experiment):
+        with pytest.raises(SystemExit, match="has changed during `a`"):
+            experiment.measure(check=lambda _: experiment.edit("module.py"))
+        assert experiment.cache.complete_record("chapter", "a") is None
 
 
-def test_a_chapter_starts_over_after_a_commit(first: Experiment) -> None:
-    first.interrupt(SOURCE)
-    first.measure(NEXT_COMMIT)
-    assert first.ran == ["a", "b", "a", "b", "c"]
-
-
-def test_a_failed_command_is_reported_and_run_again(first: Experiment) -> None:
-    first.fails_at = "b"
-    assert first.measure(SOURCE) == ["b"]
-    assert first.measure(SOURCE) == ["b"]
-    assert first.ran == ["a", "b", "c", "b"]
-
-
-def test_a_result_is_dropped_if_the_source_changed_meanwhile(first: Experiment) -> None:
-    with pytest.raises(SystemExit, match="has changed during `a`"):
-        evidence.measure(first.chapter, first.path, lambda: NEXT_COMMIT if first.ran else SOURCE)
-    assert not first.path.exists()
-
-
-def test_the_page_omits_another_release(first: Experiment, second: Experiment) -> None:
-    first.measure(SOURCE)
-    second.measure(OLD_RELEASE)
-    page = page_of(first, second)
-    assert "Plain Paxos 0.5.0" in page
-    assert page.endswith(
-        "## first\n\na and b and c\n\n## second\n\nNot measured with this release.\n"
-    )
-
-
-def test_the_page_omits_an_unfinished_chapter(first: Experiment, second: Experiment) -> None:
-    first.measure(SOURCE)
-    second.interrupt(SOURCE)
-    assert page_of(first, second).endswith("## second\n\nNot measured with this release.\n")
-
-
-def test_the_page_names_the_commit_of_each_chapter(first: Experiment, second: Experiment) -> None:
-    first.measure(SOURCE)
-    second.measure(NEXT_COMMIT)
-    assert re.findall(r"commit `(\w+)`", page_of(first, second)) == ["aaaaaaaa", "bbbbbbbb"]
+def test_the_page_marks_each_chapter_that_has_no_record():
+    record = Record("2 cores", {}, {"copies=1": {"ok": True, "states": 7}})
+    page = evidence.render({"rollbacks": record}, commit="a" * 40)
+    assert "commit `aaaaaaaa`" in page
+    assert "| `copies=1` | 7 | exhausted |" in page
+    assert page.count("Not measured") == len(evidence.CHAPTERS) - 1
