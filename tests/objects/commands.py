@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from paxos.objects._machine.queue_admin import checksum_of
-from paxos.objects.records import Retry, Stored
+from paxos.objects.records import Retry, Source, Stored
 
 NAMES = {"a": "dict", "b": "dict", "jobs": "queue", "mail": "queue"}
 LOCKS = ["x", "y", "gpu", "config"]
@@ -45,6 +45,11 @@ def random_calls(objects: Any, rng: random.Random) -> Iterator[Any]:
         ]
         if objects.active_version >= 4:
             timed += calls_of_version_4(objects, rng)
+        if objects.active_version >= 5:
+            sources = [Source("jobs", "queue", retry), Source("mail", "queue", None)]
+            first = 5 + objects.token  # never used before
+            timed += [calls.take_many.call(sources, name == "a", number, lease, first)] * 2
+            timed.append(calls.delete_if_empty.call(queue, "queue"))
         yield rng.choice(
             [
                 calls.put.call(name, "dict", key, value),
@@ -76,9 +81,12 @@ def calls_of_version_4(objects: Any, rng: random.Random) -> list[Any]:
     items = [(False, key, item) for key, item in stored.entries.items()]
     items += [(True, key, item) for key, (item, _) in stored.delayed.items()]
     is_delayed, key, item = rng.choice(items or [(False, b"", b"")])
+    number = int.from_bytes(key)
+    if objects.active_version >= 5 and not is_delayed:
+        number = objects._unique_number(queue, number)
     held = [(lease, number) for lease, found in objects.leases.items() for number in found.taken]
     return [
-        calls.cancel.call(queue, "queue", is_delayed, int.from_bytes(key), checksum_of(item)),
+        calls.cancel.call(queue, "queue", is_delayed, number, checksum_of(item)),
         calls.move.call(queue, "queue", other, 2),
         calls.append_attempted.call(queue, "queue", b"1", 1, ttl),
         calls.return_later.call(*rng.choice(held or [(1, 1)]), ttl),

@@ -38,7 +38,13 @@ from paxos.blocking.containers import (
     SharedObject,
     unwrap_queues,
 )
-from paxos.blocking.handles import AcquiredLock, ReceivedJob, wait_for_job, wait_for_lock
+from paxos.blocking.handles import (
+    AcquiredLock,
+    ReceivedJob,
+    wait_for_job,
+    wait_for_jobs,
+    wait_for_lock,
+)
 from paxos.blocking.loop_thread import ClosedError
 from paxos.blocking.portal import ThreadBlock
 from paxos.objects import client, locks
@@ -239,10 +245,28 @@ class ObjectCluster(ObjectClient, Connected, _Namespace[async_cluster.ObjectClus
         request = partial(self._inner.acquire, name, note=note, timeout=timeout, on_lost=callback)
         return wait_for_lock(self._portal, request)
 
-    def receive(self, queues: Iterable[Queue[V]], *, timeout: Timeout = None) -> ReceivedJob[V]:
+    def receive(
+        self, queues: Iterable[Queue[V]], *, timeout: Timeout = None, ordered: bool = False
+    ) -> ReceivedJob[V]:
         """Wait for an item of any of these queues, and return a job that you acknowledge later."""
-        request = partial(self._inner.receive, unwrap_queues(queues), timeout=timeout)
+        request = partial(
+            self._inner.receive, unwrap_queues(queues), timeout=timeout, ordered=ordered
+        )
         return wait_for_job(self._portal, request)
+
+    def receive_many(
+        self,
+        queues: Iterable[Queue[V]],
+        limit: int,
+        *,
+        timeout: Timeout = None,
+        ordered: bool = False,
+    ) -> list[ReceivedJob[V]]:
+        """Wait for an item of any of these queues, and return up to `limit` jobs at once."""
+        request = partial(
+            self._inner.receive_many, unwrap_queues(queues), limit, timeout=timeout, ordered=ordered
+        )
+        return wait_for_jobs(self._portal, request)
 
     def semaphore(
         self,

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar, Unpack, cast,
 
 from paxos._compat import compatible
 from paxos.blocking.base import Blocking, BlockingMaker
-from paxos.blocking.handles import ReceivedJob, wait_for_job
+from paxos.blocking.handles import ReceivedJob, wait_for_job, wait_for_jobs
 from paxos.blocking.portal import ThreadBlock
 from paxos.errors import MisuseError
 from paxos.objects import base as async_base
@@ -429,6 +429,11 @@ class Queue(SharedObject, Generic[V]):
         """Wait for the first item, and return it as a job that you acknowledge later."""
         return wait_for_job(self._portal, partial(self._inner.receive, timeout=timeout))
 
+    def receive_many(self, limit: int, *, timeout: Timeout = None) -> list[ReceivedJob[V]]:
+        """Wait for the first item, and return up to `limit` jobs at once."""
+        request = partial(self._inner.receive_many, limit, timeout=timeout)
+        return wait_for_jobs(self._portal, request)
+
     def stats(self, *, stale: bool = False) -> QueueStats:
         """Return how many items are ready, delayed and in progress."""
         return self._wait(self._inner.stats(stale=stale))
@@ -448,6 +453,10 @@ class Queue(SharedObject, Generic[V]):
     def requeue_dead_letters(self, *, limit: int | None = None) -> int:
         """Move the items of the dead-letter queue to the end of this one, and return how many."""
         return self._wait(self._inner.requeue_dead_letters(limit=limit))
+
+    def delete_if_empty(self) -> bool:
+        """Delete the queue atomically, unless it has a ready, delayed or taken item."""
+        return self._wait(self._inner.delete_if_empty())
 
 
 def unwrap_queues(queues: Iterable[Queue[V]]) -> list[containers.Queue[V]]:

@@ -22,7 +22,7 @@ from paxos.objects.locks import CALLING_THREAD
 
 V = TypeVar("V")
 V_co = TypeVar("V_co", covariant=True)
-H = TypeVar("H", bound=handles.AcquiredLock | handles.ReceivedJob[Any])
+H = TypeVar("H")
 W = TypeVar("W")
 
 Request: TypeAlias = Callable[[], Coroutine[Any, Any, H]]
@@ -41,6 +41,11 @@ class _Settler:
     @property
     def is_inherited(self) -> bool:
         return os.getpid() != self._process
+
+    def start(self, settle: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        """Like `try_run`, but without waiting for the call."""
+        if not self.is_inherited:
+            self._portal.soon(settle())
 
     def try_run(self, settle: Callable[[], Coroutine[Any, Any, None]]) -> bool:
         """Run a call. Return False if the cluster has been closed, or this is a forked child."""
@@ -105,6 +110,7 @@ class ReceivedJob(Generic[V_co]):
         queue: The name of its queue.
         attempt: The number of this attempt, from 1. It is 0 if the queue was opened without retry
             options, because attempts are then not counted.
+        redelivered: Whether a worker had taken the job before, so that it may have run already.
     """
 
     def __init__(self, inner: handles.ReceivedJob[V_co], portal: Portal) -> None:
@@ -112,6 +118,7 @@ class ReceivedJob(Generic[V_co]):
         self.item = inner.item
         self.queue = inner.queue
         self.attempt = inner.attempt
+        self.redelivered = inner.redelivered
         self._inner = inner
         self._settler = _Settler(portal)
 
@@ -126,10 +133,15 @@ class ReceivedJob(Generic[V_co]):
         """
         return self._inner.is_lost
 
-    def ack(self) -> None:
+    def ack(self, *, wait: bool = True) -> None:
         """Remove the job from its queue, and wait until the cluster has confirmed that.
 
         Repeating this is harmless.
+
+        Args:
+            wait: With False, return at once. The acknowledgment is sent in the background, at the
+                latest when the cluster is closed. If it fails, `is_lost` becomes true, and nothing
+                is raised. If this process crashes first, the job is delivered again.
 
         Raises:
             LockLostError: The job was lost, and may be delivered again.
@@ -137,7 +149,10 @@ class ReceivedJob(Generic[V_co]):
         """
         if self._settler.is_done:
             return
-        if self._settler.try_run(self._inner.ack):
+        if not wait:
+            self._inner._check_not_returned()  # pyright: ignore[reportPrivateUsage] - its wrapper
+            self._settler.start(partial(self._inner.ack, wait=False))
+        elif self._settler.try_run(self._inner.ack):
             self._settler.is_done = True
         elif self._settler.is_inherited:
             raise LockLostError(f"{self!r} belongs to the process from which this one was forked")
@@ -170,15 +185,39 @@ def wait_for_lock(portal: Portal, request: Request[handles.AcquiredLock]) -> Acq
         settler = _Settler(portal)
         return AcquiredLock(inner.lock, inner.fencing_token, _inner=inner, _settler=settler)
 
-    return _wait_for_handle(portal, request, wrap)
+    return _wait_for_handle(portal, request, wrap, handles.AcquiredLock.release)
 
 
 def wait_for_job(portal: Portal, request: Request[handles.ReceivedJob[V]]) -> ReceivedJob[V]:
     """Run an asynchronous `receive`, and wrap its job."""
-    return _wait_for_handle(portal, request, lambda inner: ReceivedJob(inner, portal))
+
+    def wrap(inner: handles.ReceivedJob[V]) -> ReceivedJob[V]:
+        return ReceivedJob(inner, portal)
+
+    return _wait_for_handle(portal, request, wrap, lambda job: job.release())
 
 
-def _wait_for_handle(portal: Portal, request: Request[H], wrap: Callable[[H], W]) -> W:
+def wait_for_jobs(
+    portal: Portal, request: Request[list[handles.ReceivedJob[V]]]
+) -> list[ReceivedJob[V]]:
+    """Run an asynchronous `receive_many`, and wrap its jobs."""
+
+    def wrap(jobs: list[handles.ReceivedJob[V]]) -> list[ReceivedJob[V]]:
+        return [ReceivedJob(job, portal) for job in jobs]
+
+    async def release(jobs: list[handles.ReceivedJob[V]]) -> None:
+        for job in reversed(jobs):  # each returns to the front
+            await job.release()
+
+    return _wait_for_handle(portal, request, wrap, release)
+
+
+def _wait_for_handle(
+    portal: Portal,
+    request: Request[H],
+    wrap: Callable[[H], W],
+    release: Callable[[H], Coroutine[Any, Any, None]],
+) -> W:
     """Run a request. If an interrupt comes too late to cancel it, release the handle instead."""
     caller = threading.current_thread()
     arrived: list[H] = []  # holds the handle once the request has succeeded
@@ -191,7 +230,7 @@ def _wait_for_handle(portal: Portal, request: Request[H], wrap: Callable[[H], W]
 
     async def give_back() -> None:
         for handle in arrived:
-            await handle.release()
+            await release(handle)
 
     try:
         return wrap(portal.run(wait()))

@@ -14,6 +14,7 @@ import asyncio
 import atexit
 import logging
 import os
+import sys
 import threading
 from collections.abc import Callable, Coroutine
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, nullcontext, suppress
@@ -27,6 +28,7 @@ from paxos.objects.cluster import ObjectCluster
 from paxos.objects.contexts import OpenBlocks
 from paxos.objects.lock_handle import LockLostError
 from paxos.objects.locks import CALLING_THREAD
+from paxos.objects.signals import CALLERS_ERROR, is_crash
 from paxos.runtime._driver.forks import UWSGI_HOOKS, expects_unsafe_forks
 
 T = TypeVar("T")
@@ -135,10 +137,13 @@ class Portal:
 
     def enter(self, block: TaskBlock[T]) -> T:
         """Enter a `with` block for this thread. Always call `discard` later, even after errors."""
-        return self.run(self._enter(block, threading.current_thread()))
+        return self.run(self._enter(block, threading.current_thread(), sys.exception()))
 
-    async def _enter(self, block: TaskBlock[T], owner: threading.Thread) -> T:
+    async def _enter(
+        self, block: TaskBlock[T], owner: threading.Thread, handled: BaseException | None
+    ) -> T:
         CALLING_THREAD.set(owner)
+        CALLERS_ERROR.set(handled)
         self._blocks[block] = owner
         return await block.enter()
 
@@ -185,6 +190,7 @@ class Portal:
 
     def close(self, error: BaseException | None) -> None:
         """Close the cluster now, or when the last of the other threads exits its `with` block."""
+        self._note_crash(error or sys.exception())
         closer = threading.current_thread()
 
         def is_other_live_thread(thread: threading.Thread) -> bool:
@@ -198,7 +204,14 @@ class Portal:
 
     def abort(self) -> None:
         """Close the cluster, and release the locks of all threads: the process is exiting."""
+        is_interactive = hasattr(sys, "ps1")
+        if not is_interactive:
+            self._note_crash(getattr(sys, "last_value", None))  # the uncaught exception
         self._close(None, lambda _: False)
+
+    def _note_crash(self, error: BaseException | None) -> None:
+        if self._cluster is not None and is_crash(error):
+            self._cluster.locks.has_crashed = True
 
     def _close(
         self, error: BaseException | None, is_running: Callable[[threading.Thread], bool]

@@ -2,6 +2,7 @@
 
 import asyncio
 import random
+import sys
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from datetime import timedelta
@@ -26,10 +27,10 @@ from paxos.objects.handles import AcquiredLock, ReceivedJob
 from paxos.objects.lock_handle import HeldLock
 from paxos.objects.locks import LEASE_DURATION, Election, OnLost, ReadWriteLock
 from paxos.objects.machine import Objects
-from paxos.objects.queues import QueueOptions, receive_from
+from paxos.objects.queues import QueueOptions, receive_many_from
 from paxos.objects.records import Claim, Contender, LockInfo, ObjectInfo, semaphore_of
 from paxos.objects.serializers import Timeout, check_seconds, milliseconds
-from paxos.objects.signals import cancel_on_sigterm
+from paxos.objects.signals import cancel_on_sigterm, is_crash
 from paxos.objects.ticking import Ticker, ticking
 from paxos.objects.watch import ChangePoller
 from paxos.runtime._driver.cleanup import run_to_completion
@@ -258,7 +259,7 @@ class ObjectCluster(ObjectClient):
         return await self.locks.acquire(name, note, timeout, on_lost)
 
     async def receive(
-        self, queues: Iterable[Queue[V]], *, timeout: Timeout = None
+        self, queues: Iterable[Queue[V]], *, timeout: Timeout = None, ordered: bool = False
     ) -> ReceivedJob[V]:
         """Wait for an item of any of these queues, and return a job that you acknowledge later.
 
@@ -269,6 +270,8 @@ class ObjectCluster(ObjectClient):
         Args:
             queues: Queues of this cluster.
             timeout: How many seconds to wait. By default, there is no limit.
+            ordered: Treat the order of `queues` as their priority: serve a queue only while all
+                earlier ones are empty.
 
         Raises:
             TimeoutError: A quorum confirmed that all queues were still empty after `timeout`.
@@ -277,7 +280,23 @@ class ObjectCluster(ObjectClient):
             OverloadedError: This client already holds 10,000 jobs, and none ended in time.
             CommandError: A queue or its dead-letter queue has another type.
         """
-        return await receive_from(self, queues, timeout)
+        (job,) = await receive_many_from(self, queues, 1, timeout, ordered=ordered)
+        return job
+
+    async def receive_many(
+        self,
+        queues: Iterable[Queue[V]],
+        limit: int,
+        *,
+        timeout: Timeout = None,
+        ordered: bool = False,
+    ) -> list[ReceivedJob[V]]:
+        """Wait for an item of any of these queues, and return up to `limit` jobs at once.
+
+        One write takes the whole batch. It has at least one job and at most 100, and may be short
+        even if more are ready. The other arguments and the errors are the same as for `receive`.
+        """
+        return await receive_many_from(self, queues, limit, timeout, ordered=ordered)
 
     def semaphore(
         self,
@@ -549,6 +568,8 @@ async def _close(cluster: ObjectCluster, *, cancel_holders: bool) -> None:
         await cluster.locks.close(closer, cancel_holders=cancel_holders)
         await cluster.poller.close()
 
+    if is_crash(sys.exception()):
+        cluster.locks.has_crashed = True
     cluster.locks.begin_closing()
     await run_to_completion(close())
 

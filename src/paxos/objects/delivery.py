@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -12,18 +12,23 @@ from typing import Final, Generic, TypeVar
 
 from msgspec.msgpack import encode
 
-from paxos.errors import FaultError, MisuseError
+from paxos.errors import FaultError, MisuseError, PaxosError
 from paxos.heartbeat import NEVER
+from paxos.objects._machine.batches import MAX_BATCH
+from paxos.objects._machine.store import LARGEST
 from paxos.objects.client import ObjectClient
 from paxos.objects.handles import ReceivedJob
-from paxos.objects.lock_handle import LockLostError, UnavailableError
+from paxos.objects.lease_client import BatchRequest
+from paxos.objects.lock_handle import HeldLock, LockLostError, UnavailableError
 from paxos.objects.locks import CONFIRM_TIMEOUT, TakenItem, retrying
 from paxos.objects.machine import Objects
 from paxos.objects.orders import RETRY_DELAY
-from paxos.objects.records import Retry
+from paxos.objects.queue_hints import QueueHint
+from paxos.objects.records import Retry, Source
 from paxos.objects.serializers import Coder
-from paxos.state_machine.application import Call
+from paxos.state_machine.application import Call, UnknownCommandError
 
+R = TypeVar("R")
 V = TypeVar("V")
 
 UNREADABLE_DELAY: Final = 1.0
@@ -35,8 +40,17 @@ WAIT_IN_LINE: Final = 0.25
 Meanwhile it gets the next item directly, so that not every item makes all idle workers write.
 """
 
-MAX_REMEMBERED: Final = 10_000
-"""For how many queues a client remembers when it last served them."""
+SKIP_TIME: Final = 0.5
+"""How many seconds past its timeout a worker goes on skipping items, to find one that may run."""
+
+BUSY_TIME: Final = 1.0
+"""For how many seconds a queue that had items left is assumed to have some."""
+
+MAX_SOURCES: Final = 32
+"""How many queues one batch names, because their names go into the log."""
+
+UPGRADE_CHECK_INTERVAL: Final = 5.0
+"""Seconds after which a client tries a batch again, while nodes run an earlier release."""
 
 NONE_READY: Final = encode([])
 
@@ -45,10 +59,6 @@ log = logging.getLogger("paxos.objects")
 
 class _SkipError(Exception):
     """Leaves the block of an item that cannot be processed, without acknowledging it."""
-
-
-class _RequeuedError(Exception):
-    """An item could not be decoded. It was appended again, so it has to be acknowledged."""
 
 
 @dataclass(eq=False)
@@ -64,35 +74,39 @@ class Consumer(Generic[V]):
     resume_at: float = field(default=-NEVER, init=False)
     """When to try again, after no item of the queue could be decoded."""
 
-    _requeued: int = field(default=0, init=False)
+    _skips_left: int = field(default=0, init=False)
+    """How many more items may be ahead of the decodable one that `is_stuck` has seen."""
+
     _logged: set[int] = field(default_factory=set[int], init=False)
     """The hashes of the items that have been logged as undecodable."""
+
+    @property
+    def hint(self) -> QueueHint:
+        """What this client remembers about the queue."""
+        return self.cluster.locks.hints.of(self.name)
 
     @asynccontextmanager
     async def take(self, timeout: float | None) -> AsyncGenerator[tuple[V, int]]:
         """Wait for an item, and hold it for the block, which also gets the attempt's number."""
+        deadline = _deadline_after(timeout)
         if timeout is not None and timeout <= 0:
             await self._check_not_empty()
         locks = self.cluster.locks
-        deadline = _deadline_after(timeout)
         while True:
-            taking = locks.take_item(self.name, self.kind, _time_until(deadline), self.retry)
-            try:
-                async with taking as taken:
-                    try:
-                        delivery = await self._decode(taken)
-                    except _RequeuedError:
-                        pass  # leave the block normally, which acknowledges the item
-                    else:
-                        yield delivery
-                        return
-            except _SkipError:
-                continue
-            # The item could not be decoded. Pause after each pass through a queue of such items.
-            if await self._has_requeued_all():
+            while await self.is_stuck(deadline):
                 if _now() >= deadline:
                     raise TimeoutError(f"the queue {self.name!r} has no item that can be decoded")
-                await asyncio.sleep(min(UNREADABLE_DELAY, deadline - _now()))
+                await asyncio.sleep(min(self.resume_at, deadline) - _now())
+            taking = locks.take_item(self.name, self.kind, _time_until(deadline), self.retry)
+            with suppress(_SkipError):
+                async with taking as taken:
+                    delivery = self.decode(taken)
+                    if delivery is not None:
+                        yield delivery
+                        return
+                    await self._skip(taken, deadline)
+            if _now() >= deadline + SKIP_TIME:
+                raise TimeoutError(f"no item of the queue {self.name!r} could be started in time")
 
     async def try_receive(self, timeout: float | None, max_wait: float) -> ReceivedJob[V] | None:
         """Claim an item, and return it as a job. Return None if the item had to be skipped.
@@ -100,52 +114,131 @@ class Consumer(Generic[V]):
         Raises:
             TimeoutError: The queue was empty after `max_wait` or `timeout` seconds.
         """
-        locks = self.cluster.locks
-        taking = locks.take_item(
+        taking = self.cluster.locks.take_item(
             self.name, self.kind, timeout, self.retry, for_handle=True, max_wait=max_wait
         )
-        try:
+        with suppress(_SkipError, LockLostError):
             async with taking as taken:
-                with suppress(_RequeuedError):
-                    item, attempt = await self._decode(taken)
-                    # The job now owns the item, so leaving this block does not end the claim.
-                    taken.hold.has_handle = True
-                    return ReceivedJob(locks, taken.hold, item, attempt)
-        except (_SkipError, LockLostError):
-            return None
-        # The item could not be decoded. Pause after each pass through a queue of such items.
-        if await self._has_requeued_all():
-            self.resume_at = _now() + UNREADABLE_DELAY
+                job = self.job_of(taken)
+                if job is None:
+                    raise _SkipError
+                # The job now owns the item, so leaving this block does not end the claim.
+                taken.hold.has_handle = True
+                return job
         return None
 
-    async def _decode(self, taken: TakenItem) -> tuple[V, int]:
-        """Return the item and its attempt's number, or raise `_SkipError` or `_RequeuedError`."""
+    async def pop(self, holding: HeldLock | None) -> bytes | None:
+        """Remove the first item. If the caller is cancelled meanwhile, append it again."""
+        call = Objects.pop_first.call(self.name, self.kind)
+        popping = asyncio.create_task(self.cluster.change(call, holding))
+        try:
+            return await asyncio.shield(popping)
+        except asyncio.CancelledError:
+            self.cluster.locks.in_background(self._undo_pop(popping))
+            raise
+
+    async def _undo_pop(self, popping: Awaitable[bytes | None]) -> None:
+        try:
+            data = await popping
+            if data is not None:
+                await self.requeue(data, None)
+        except PaxosError as error:
+            log.warning("%s: a cancelled `pop` may have lost an item: %s", self._label, error)
+
+    def job_of(self, taken: TakenItem) -> ReceivedJob[V] | None:
+        """Like `decode`, but return a job."""
+        delivery = self.decode(taken)
+        if delivery is None:
+            return None
+        item, attempt = delivery
+        return ReceivedJob(self.cluster.locks, taken.hold, item, attempt, taken.is_redelivery)
+
+    def decode(self, taken: TakenItem) -> tuple[V, int] | None:
+        """Return the item and its attempt's number, or None if the caller has to release it."""
         if taken.attempt is None:
-            raise _SkipError
+            return None
         try:
             return self.coder.decode(taken.data), taken.attempt
         except MisuseError as error:
-            if self.retry is not None and self.retry.max_attempts is not None:
+            if self._has_dead_letters:
                 log.warning("%s: attempt at %.200r failed: %s", self._label, taken.data, error)
-                raise _SkipError from None
-            is_logged = hash(taken.data) in self._logged
-            await self.requeue(taken.data, None if is_logged else error)
-            self._logged.add(hash(taken.data))
-            raise _RequeuedError from None
+                return None
+            if hash(taken.data) not in self._logged:
+                self._logged.add(hash(taken.data))
+                self._log_move(taken.data, error)
+            taken.hold.request.goes_to_back = True
+            self.hint.has_undecodable = True
+            self._skips_left -= 1
+            return None
+
+    async def _skip(self, taken: TakenItem, deadline: float) -> None:
+        """Raise `_SkipError`, or append a copy of the item if the nodes are too old to move it."""
+        request = taken.hold.request
+        if not request.goes_to_back:
+            raise _SkipError
+        request.goes_to_back = False  # until the nodes are known to support that
+        if await self._answer(self._can_move_items, deadline):
+            request.goes_to_back = True
+            raise _SkipError
+        await self.requeue(taken.data, None)
+
+    async def _can_move_items(self) -> bool:
+        """Whether version 4 is active. Unlike `read`, this does not wait for its activation."""
+        probe = self.cluster.marked(Objects.ready_queues.call([]))
+        try:
+            await self.cluster.client.ask(probe, timeout=self.cluster.timeout)
+        except UnknownCommandError:
+            return False
+        return True
 
     async def requeue(self, data: bytes, error: MisuseError | None) -> None:
-        """Append an item that this client cannot decode, and log `error`, if given."""
+        """Append an item again, and log `error`, if given."""
         if error is not None:
-            log.warning("%s: moving the item %.200r to the end: %s", self._label, data, error)
+            self._log_move(data, error)
         await self.cluster.change(Objects.append.call(self.name, self.kind, data))
 
-    async def _has_requeued_all(self) -> bool:
-        """Count a requeued item. Return whether that completes a pass through the queue."""
-        self._requeued += 1
-        if self._requeued < await self._size_of(self.name):
+    def _log_move(self, data: bytes, error: MisuseError) -> None:
+        log.warning("%s: moving the item %.200r to the end: %s", self._label, data, error)
+
+    async def is_stuck(self, deadline: float) -> bool:
+        """Whether the queue has only items that cannot be decoded. If so, set `resume_at`.
+
+        This only reads, so that such items are moved only to reach one behind them.
+        """
+        if self._has_dead_letters or not self.hint.has_undecodable or self._skips_left > 0:
             return False
-        self._requeued = 0
+        end = None
+        while end != 0:
+            call = Objects.page.call(self.name, self.kind, end, 0)
+            page = await self._answer(partial(self.cluster.read, call), deadline)
+            if page is None or not page.entries or await self._can_decode_any(page.entries):
+                self.hint.has_undecodable = False
+                self._skips_left = 0 if page is None else page.start + len(page.entries)
+                return False
+            if _now() >= deadline + SKIP_TIME:
+                return False  # the pages that are left may have one
+            end = page.start
+        self.resume_at = _now() + UNREADABLE_DELAY
         return True
+
+    async def _can_decode_any(self, entries: list[tuple[bytes, bytes]]) -> bool:
+        for _, data in entries:
+            try:
+                self.coder.decode(data)
+            except MisuseError:
+                await asyncio.sleep(0)  # a page may have thousands of items
+            except Exception:  # noqa: BLE001 - it is raised once that item is taken
+                return True
+            else:
+                return True
+        return False
+
+    async def _answer(self, ask: Callable[[], Awaitable[R]], deadline: float) -> R:
+        return await _answer_by(deadline, self.cluster, ask, f"the queue {self.name!r}")
+
+    @property
+    def _has_dead_letters(self) -> bool:
+        return self.retry is not None and self.retry.max_attempts is not None
 
     async def _check_not_empty(self) -> None:
         """Raise what `take(timeout=0)` raises if the queue is empty, without any write."""
@@ -173,46 +266,116 @@ class Consumer(Generic[V]):
 class Receiver(Generic[V]):
     """One call of `receive`. It only reads until one of its queues has an item."""
 
-    def __init__(self, consumers: Sequence[Consumer[V]], timeout: float | None) -> None:
+    def __init__(
+        self,
+        consumers: Sequence[Consumer[V]],
+        timeout: float | None,
+        limit: int = 1,
+        *,
+        is_ordered: bool = False,
+    ) -> None:
         self._consumers = consumers
         self._cluster = consumers[0].cluster
         self._locks = self._cluster.locks
+        self._hints = self._locks.hints
         self._deadline = _deadline_after(timeout)
+        self._limit = min(limit, MAX_BATCH)
+        self._is_ordered = is_ordered
 
-    async def receive(self) -> ReceivedJob[V]:
-        """Return a job of the queue with ready items that was served least recently."""
+    async def receive(self) -> list[ReceivedJob[V]]:
+        """Return at least one job."""
         while True:
-            ready = sorted(await self._wait_until_ready(), key=self._last_served)
-            has_skipped = False
-            for consumer in ready:
-                self._mark_served(consumer)
-                # Wait only at the last queue, so that an empty one does not hold up the others.
-                max_wait = self._max_wait() if consumer is ready[-1] else 0.0
-                try:
-                    job = await consumer.try_receive(_time_until(self._deadline), max_wait)
-                except UnavailableError:
-                    raise
-                except TimeoutError:  # another worker was faster
-                    continue
-                if job is not None:
-                    return job
-                has_skipped = True
-            if _now() >= self._deadline and not has_skipped:
+            ready = self._probably_ready() or await self._wait_until_ready()
+            usable = [queue for queue in ready if not await queue.is_stuck(self._deadline)]
+            jobs = await self._take(self._in_turn(usable)) if usable else []
+            if jobs:
+                return jobs
+            if not ready or _now() >= self._deadline + SKIP_TIME:
                 raise TimeoutError(f"no job arrived in time in {self._names()}")
 
+    def _probably_ready(self) -> list[Consumer[V]]:
+        """Return the queues that had items left a moment ago, if a batch covers the others too."""
+        if len(self._consumers) > MAX_SOURCES:
+            return []
+        if any(consumer.hint.has_undecodable for consumer in self._consumers):
+            return []
+        return [consumer for consumer in self._consumers if _now() < consumer.hint.busy_until]
+
+    def _in_turn(self, consumers: list[Consumer[V]]) -> list[Consumer[V]]:
+        if self._is_ordered:
+            return consumers
+        return sorted(consumers, key=lambda consumer: consumer.hint.last_turn)
+
+    async def _take(self, ready: list[Consumer[V]]) -> list[ReceivedJob[V]]:
+        """Take a batch. Fall back to a single claim, which can wait, and has no size limit."""
+        asked = ready[:MAX_SOURCES]
+        if len(self._consumers) <= MAX_SOURCES:  # the others may have items by now
+            asked = self._in_turn([queue for queue in self._consumers if queue.resume_at <= _now()])
+        for consumer in asked:
+            consumer.hint.busy_until = -NEVER
+        sources = [Source(queue.name, queue.kind, queue.retry) for queue in asked]
+        batch = BatchRequest(sources, self._is_ordered, self._limit)
+        while len(sources) > 1 and not self._cluster.fits(batch.command(LARGEST, LARGEST), None):
+            sources.pop()
+        if _now() < self._hints.try_batches_at:
+            return await self._take_one(ready)
+        timeout = _time_until(self._deadline)
+        items = await self._locks.take_batch(batch, timeout, f"a job of {self._names()}")
+        self._hints.has_batches = not batch.is_unsupported
+        if batch.is_unsupported:
+            self._hints.try_batches_at = _now() + UPGRADE_CHECK_INTERVAL
+        remaining = [queue for queue in asked if queue.name in batch.ready]
+        if not items:
+            is_drained = not (remaining or batch.is_unsupported) and len(sources) == len(asked)
+            if is_drained and (not self._max_wait() or _now() >= self._deadline):
+                return []
+            return await self._take_one(remaining or ready)
+        for consumer in remaining:
+            consumer.hint.busy_until = _now() + BUSY_TIME
+        jobs = self._jobs_of(items, asked)
+        if not jobs:
+            await self._locks.finish_release(items[-1].hold)
+        return jobs
+
+    def _jobs_of(self, items: list[TakenItem], asked: list[Consumer[V]]) -> list[ReceivedJob[V]]:
+        """Decode a batch, and release the items that cannot be decoded."""
+        by_name = {consumer.name: consumer for consumer in reversed(asked)}
+        jobs: list[ReceivedJob[V]] = []
+        for taken in items:
+            name = taken.hold.request.lock
+            self._hints.mark_served(name)
+            try:
+                job = by_name[name].job_of(taken)
+            except BaseException:  # from the code of the item's class
+                for other in reversed(items):
+                    self._locks.begin_release(other.hold, has_failed=other is taken)
+                raise
+            if job is None:
+                self._locks.begin_release(taken.hold, has_failed=True)
+            else:
+                jobs.append(job)
+        return jobs
+
+    async def _take_one(self, ready: list[Consumer[V]]) -> list[ReceivedJob[V]]:
+        for consumer in ready:
+            self._hints.mark_served(consumer.name)
+            # Wait only at the last queue, so that an empty one does not hold up the others.
+            max_wait = self._max_wait() if consumer is ready[-1] else 0.0
+            try:
+                job = await consumer.try_receive(_time_until(self._deadline), max_wait)
+            except UnavailableError:
+                raise
+            except TimeoutError:  # another worker was faster
+                if _now() >= self._deadline + SKIP_TIME:
+                    break
+            else:
+                return [] if job is None else [job]
+        return []
+
     def _max_wait(self) -> float:
-        return NEVER if len(self._consumers) == 1 else WAIT_IN_LINE
-
-    def _last_served(self, consumer: Consumer[V]) -> int:
-        return self._locks.turns.get(consumer.name, 0)
-
-    def _mark_served(self, consumer: Consumer[V]) -> None:
-        turns = self._locks.turns
-        latest = next(reversed(turns.values()), 0)
-        turns.pop(consumer.name, None)
-        turns[consumer.name] = latest + 1
-        if len(turns) > MAX_REMEMBERED:
-            del turns[next(iter(turns))]
+        if len(self._consumers) == 1:
+            return NEVER
+        return 0.0 if self._is_ordered else WAIT_IN_LINE
 
     async def _wait_until_ready(self) -> list[Consumer[V]]:
         """Return the consumers whose queues have items. There may be none after the deadline."""
@@ -226,22 +389,14 @@ class Receiver(Generic[V]):
                 else:
                     wake_at = min(wake_at, consumer.resume_at)
             call = Objects.ready_queues.call([(queue.name, queue.kind) for queue in active])
-            ready_indexes = await self._read(call)
+            read = partial(self._cluster.read, call)
+            ready_indexes = await _answer_by(self._deadline, self._cluster, read, self._names())
             if ready_indexes or _now() >= self._deadline:
                 break
             ready_indexes = await self._poll(call, wake_at)
             if ready_indexes:
                 break
         return [active[index] for index in ready_indexes]
-
-    async def _read(self, call: Call[list[int]]) -> list[int]:
-        """Read which queues have items, through any outage that ends before the deadline."""
-        limit = max(self._deadline, _now()) + CONFIRM_TIMEOUT
-        try:
-            async with self._locks.waiting_until(limit):
-                return await retrying(partial(self._cluster.read, call), self._names())
-        except TimeoutError:
-            raise self._locks.unavailable(f"a job of {self._names()}") from None
 
     async def _poll(self, call: Call[list[int]], until: float) -> list[int]:
         """Wait until a queue has items. Return an empty list at `until`, or after a fault."""
@@ -263,12 +418,24 @@ class Receiver(Generic[V]):
         return f"the {noun} {names:.200}"
 
 
+async def _answer_by(
+    deadline: float, cluster: ObjectClient, ask: Callable[[], Awaitable[R]], queues: str
+) -> R:
+    """Return the result of a read, through any outage that ends before the deadline."""
+    limit = max(deadline, _now()) + CONFIRM_TIMEOUT
+    try:
+        async with cluster.locks.waiting_until(limit):
+            return await retrying(ask, queues)
+    except TimeoutError:
+        raise cluster.locks.unavailable(f"a job of {queues}") from None
+
+
 def _now() -> float:
     return asyncio.get_running_loop().time()
 
 
 def _deadline_after(timeout: float | None) -> float:
-    return NEVER if timeout is None else _now() + timeout
+    return NEVER if timeout is None else _now() + max(0.0, timeout)
 
 
 def _time_until(deadline: float) -> float | None:

@@ -43,6 +43,8 @@ class Hold:
     """Whether the user of the handle has given it back."""
 
     was_lost: bool = False
+    is_unreachable: bool = False
+    """Whether the cluster stopped responding before the block could start."""
 
     @property
     def is_lost(self) -> bool:
@@ -96,13 +98,17 @@ class ReceivedJob(Generic[V_co]):
         queue: The name of its queue.
         attempt: The number of this attempt, from 1. It is 0 if the queue was opened without retry
             options, because attempts are then not counted.
+        redelivered: Whether a worker had taken the job before, so that it may have run already.
     """
 
-    def __init__(self, locks: Locks, hold: Hold, item: V_co, attempt: int) -> None:
+    def __init__(
+        self, locks: Locks, hold: Hold, item: V_co, attempt: int, redelivered: bool = False
+    ) -> None:
         """Take over a hold. Only `receive` calls this."""
         self.item = item
         self.queue = hold.request.lock
         self.attempt = attempt
+        self.redelivered = redelivered or attempt > 1
         self._locks = locks
         self._hold = hold
 
@@ -117,18 +123,29 @@ class ReceivedJob(Generic[V_co]):
         """
         return self._hold.is_lost
 
-    async def ack(self) -> None:
+    async def ack(self, *, wait: bool = True) -> None:
         """Remove the job from its queue, and wait until the cluster has confirmed that.
 
         Repeating this is harmless.
+
+        Args:
+            wait: With False, return at once. The acknowledgment is sent in the background, at the
+                latest when the cluster is closed. If it fails, `is_lost` becomes true, and nothing
+                is raised. If this process crashes first, the job is delivered again.
 
         Raises:
             LockLostError: The job was lost, and may be delivered again.
             MisuseError: You have already called `release` or `fail`.
         """
+        self._check_not_returned()
+        if wait:
+            await self._locks.acknowledge(self._hold)
+        else:
+            self._locks.begin_acknowledgment(self._hold)
+
+    def _check_not_returned(self) -> None:
         if self._hold.is_returned:
             raise MisuseError(f"{self!r} cannot be acknowledged: it was returned to its queue")
-        await self._locks.acknowledge(self._hold)
 
     async def release(self, *, delay: float | timedelta | None = None) -> None:
         """Return the job to the front of its queue, without counting the attempt.

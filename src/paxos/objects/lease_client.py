@@ -18,7 +18,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from itertools import islice
 from typing import Any, ClassVar, Final, TypeAlias
@@ -32,7 +32,7 @@ from paxos.objects.machine import Objects
 from paxos.objects.orders import RETRY_DELAY as RETRY_DELAY  # noqa: PLC0414 - as in 0.4.0
 from paxos.objects.orders import PendingCall as PendingCall  # noqa: PLC0414 - as in 0.4.0
 from paxos.objects.orders import Refusal
-from paxos.objects.records import PLAIN, Retry, Terms
+from paxos.objects.records import PLAIN, Batch, Retry, Source, Taken, Terms
 from paxos.state_machine.application import Call
 
 MARGIN: Final = 1.2
@@ -117,6 +117,9 @@ class LockRequest:
     return_delay: int = 0
     """The milliseconds until the released item is ready again. A delay also refunds its attempt."""
 
+    goes_to_back: bool = False
+    """Whether the released item is refunded and appended, even without a `return_delay`."""
+
     is_finishing: bool = False
     """Whether the item's acknowledgment was sent. Only its result says if the item was lost."""
 
@@ -136,6 +139,34 @@ class LockRequest:
     def is_there(self) -> bool:
         """Whether the request was granted, even if the lock has been lost since."""
         return self.token > 0 or self.is_lost
+
+
+@dataclass(eq=False, slots=True)
+class BatchRequest:
+    """A request for the items that are ready now. Each item that it gets is a `LockRequest`."""
+
+    sources: list[Source]
+    is_ordered: bool
+    limit: int
+
+    lease: int = 0
+    """The lease of the call that is in flight, or 0."""
+
+    first: int = 0
+    """The first of the `limit` claim numbers that are reserved for that call."""
+
+    send_at: float = -NEVER
+    is_done: bool = False
+    is_unsupported: bool = False
+    """Whether the log has not activated the version that batches need."""
+
+    granted: dict[LockRequest, Taken] = field(default_factory=dict[LockRequest, Taken])
+    ready: list[str] = field(default_factory=list[str])
+    """The queues that had items left."""
+
+    def command(self, lease: int, first: int) -> Call[Batch | None]:
+        """Return the command that takes the items."""
+        return Objects.take_many.call(self.sources, self.is_ordered, self.limit, lease, first)
 
 
 @dataclass(eq=False, slots=True)
@@ -188,6 +219,7 @@ class LeaseClient:
         """When to open or renew the lease."""
 
         self._requests: dict[int, LockRequest] = {}
+        self._batches: dict[BatchRequest, None] = {}  # those that are not done
         self._next_claim = 1
         self._releases: dict[Release, None] = {}  # an ordered set
         self._polled_under = 0
@@ -198,7 +230,12 @@ class LeaseClient:
     @property
     def is_idle(self) -> bool:
         """Whether there is nothing to send until the next lock, item or key is requested."""
-        return not (self._requests or self._releases) and self.keys.is_empty
+        return not (self._requests or self._batches or self._releases) and self.keys.is_empty
+
+    @property
+    def pending_releases(self) -> int:
+        """How many releases and acknowledgments the log has yet to answer."""
+        return len(self._releases)
 
     @property
     def requests(self) -> list[LockRequest]:
@@ -217,6 +254,23 @@ class LeaseClient:
             request = self._add_request(queue, partial(Objects.take_job.call, queue, kind, retry))
         request.is_item = True
         return request
+
+    def take_many(self, batch: BatchRequest) -> None:
+        """Request a batch. Either `cancel` it, or give back each of its granted requests."""
+        self._batches[batch] = None
+
+    def cancel(self, batch: BatchRequest) -> list[LockRequest]:
+        """Refund all that a batch has taken or may still take, and return those claims."""
+        self._batches.pop(batch, None)
+        if batch.lease:
+            return self._refund(batch.lease, batch.first, batch.limit)
+        for request in reversed(batch.granted):
+            self.give_back(request)
+        return list(batch.granted)
+
+    def abandon(self, request: LockRequest) -> None:
+        """Leave an item to the end of the lease, as a crash would. Call `give_back` next."""
+        request.lease = 0
 
     def acknowledge(self, request: LockRequest) -> None:
         """Remove a taken item from its queue. The request ends up acknowledged or lost."""
@@ -255,7 +309,7 @@ class LeaseClient:
         if self.lease and now >= self.good_until:
             self._end_lease()
         orders = [self._release(release) for release in self._releases if now >= release.send_at]
-        if not self._requests and self.keys.is_empty:
+        if not (self._requests or self._batches) and self.keys.is_empty:
             return orders
         if now >= self._next_call and not (self._is_opening or self._is_renewing):
             orders.append(self._renew(now) if self.lease else self._open(now))
@@ -266,6 +320,9 @@ class LeaseClient:
         waiting = [request for request in self._requests.values() if not request.token]
         to_claim = [request for request in waiting if self._should_claim(request, now)]
         orders += [self._claim(request, now) for request in to_claim]
+        if len(self._releases) < MAX_RELEASES:
+            unsent = [batch for batch in self._batches if not batch.lease]
+            orders += [self._take_batch(batch) for batch in unsent if now >= batch.send_at]
         may_poll = self._polled_under != self.lease and now >= self._poll_at
         if may_poll and any(request.in_line for request in waiting):
             orders.append(self._poll())
@@ -348,7 +405,8 @@ class LeaseClient:
         self._is_renewing = True
         held_tokens = self._claims_to_renew()
         # The log drops the claims below this number that the renewal does not name.
-        drop_below = self._next_claim
+        in_flight = [batch.first for batch in self._batches if batch.lease]
+        drop_below = min(in_flight, default=self._next_claim)
         if len(held_tokens) > MAX_RENEWED:  # check only the locks, and drop nothing
             held_tokens = self._lock_tokens()
             drop_below = 0
@@ -497,6 +555,55 @@ class LeaseClient:
         self._requests[request.number] = request
         return request
 
+    # Batches.
+
+    def _take_batch(self, batch: BatchRequest) -> PendingCall:
+        """Return the call that takes a batch. It is not idempotent, so each has new numbers."""
+        lease = self.lease
+        batch.lease = lease
+        batch.first = self._next_claim
+        self._next_claim += batch.limit
+
+        def answered(result: Batch | None, now: float) -> None:
+            batch.lease = 0
+            if result is None:
+                self._on_lease_ended(lease)
+            elif batch in self._batches and lease == self.lease and now < self.good_until:
+                self._grant_batch(batch, result)
+            else:  # also after `cancel`, whose refunds may have overtaken this call
+                self._refund(lease, batch.first, len(result.items))
+
+        def refused(refusal: Refusal, now: float) -> None:
+            batch.lease = 0
+            batch.send_at = now + RETRY_DELAY
+            if refusal is Refusal.UNSUPPORTED:
+                batch.is_unsupported = True
+                self._grant_batch(batch, Batch([], []))
+
+        def failed(now: float) -> None:
+            self._refund(lease, batch.first, batch.limit)
+            refused(Refusal.TEMPORARY, now)
+
+        call = batch.command(lease, batch.first)
+        return PendingCall(call, answered, failed, about=batch, refused=refused)
+
+    def _grant_batch(self, batch: BatchRequest, result: Batch) -> None:
+        self._batches.pop(batch, None)
+        batch.is_done = True
+        batch.ready = result.ready
+        for number, taken in enumerate(result.items, batch.first):
+            request = _claim_of_batch(taken.queue or "", self.lease, number)
+            request.token = taken.token
+            self._requests[number] = request
+            batch.granted[request] = taken
+
+    def _refund(self, lease: int, first: int, count: int) -> list[LockRequest]:
+        """Refund consecutive claims. The last goes first, because each returns to the front."""
+        requests = [_claim_of_batch("", lease, number) for number in range(first, first + count)]
+        for request in reversed(requests):
+            self._release_claim(request)
+        return requests
+
     # Releases.
 
     def _release_claim(self, request: LockRequest) -> None:
@@ -506,7 +613,7 @@ class LeaseClient:
         request.lease = 0
 
     def _release_of(self, request: LockRequest, lease: int, *, was_held: bool) -> Release:
-        if was_held and request.return_delay:
+        if was_held and (request.return_delay or request.goes_to_back):
             call = Objects.return_later.call(lease, request.number, request.return_delay)
         elif request.is_refundable:
             call = Objects.refund.call(lease, request.number)
@@ -557,6 +664,12 @@ class LeaseClient:
         return PendingCall(
             release.call, answered, failed, about=release, refused=refused, deadline=NEVER
         )
+
+
+def _claim_of_batch(queue: str, lease: int, number: int) -> LockRequest:
+    """Return the request for a claim that the log has made, so that it is never sent."""
+    claim = Objects.token_of.call
+    return LockRequest(queue, claim, number, lease=lease, is_refundable=True, is_item=True)
 
 
 # Earlier releases used these names.

@@ -31,6 +31,9 @@ RELEASE_TIMEOUT: Final = 1.0
 """How many seconds a block waits on exit for the release, which then continues in the background.
 """
 
+WITH_FALLBACK: Final = frozenset({Objects.put_again.name, Objects.take_many.name})
+"""The commands that do not wait for their version to be activated, because older ones will do."""
+
 CLOSED: Final = "the cluster was closed before this write was sent"
 
 log = logging.getLogger("paxos.objects")
@@ -250,7 +253,7 @@ class LeaseDriver:
             return await self._poll(call)
         if call.name == Objects.identify.name:
             return await self._identify(call)
-        if call.name == Objects.put_again.name:  # do not wait for version 4: there is a fallback
+        if call.name in WITH_FALLBACK:
             return call.decode(await cluster.client.submit(MARK + call.payload, cluster.timeout))
         if order.deadline is None:
             return await cluster.change(call)
@@ -285,9 +288,9 @@ class LeaseDriver:
         """
         name = order.call.name
         about = order.about  # the lock request or key write that waits for this call, if any
-        has_fallback = name == Objects.put_again.name and isinstance(error, UnknownCommandError)
+        has_fallback = name in WITH_FALLBACK and isinstance(error, UnknownCommandError)
         if name == Objects.identify.name or has_fallback:
-            return  # identifying is optional, and an unsupported `put_again` has a fallback
+            return  # identifying is optional
         if isinstance(error, FaultError):
             self._last_fault = error
         if isinstance(about, KeyWrite) and name != Objects.put_again.name:

@@ -12,7 +12,7 @@ import logging
 import os
 import socket
 import time
-from collections.abc import AsyncGenerator, Awaitable, Callable
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine
 from contextlib import AbstractAsyncContextManager, aclosing, asynccontextmanager, suppress
 from contextvars import ContextVar
 from functools import partial
@@ -28,7 +28,7 @@ from paxos.objects.contexts import ReusableContext, timed
 from paxos.objects.ephemeral_keys import CustomWrite, Ephemeral, KeyWrite, Put
 from paxos.objects.handles import AcquiredLock, Hold
 from paxos.objects.handles import OnLost as OnLost  # noqa: PLC0414 - 0.4.0 had it here
-from paxos.objects.lease_client import RETRY_DELAY, LeaseClient, LockRequest, claim_of
+from paxos.objects.lease_client import RETRY_DELAY, BatchRequest, LeaseClient, LockRequest, claim_of
 from paxos.objects.lease_driver import (
     IDENTIFY_TIMEOUT,  # noqa: F401 - 0.4.0 had it here
     RELEASE_TIMEOUT,
@@ -36,7 +36,8 @@ from paxos.objects.lease_driver import (
 )
 from paxos.objects.lock_handle import HeldLock, LockLostError, UnavailableError
 from paxos.objects.machine import Objects
-from paxos.objects.records import PLAIN, READ, WRITE, Claim, Retry, Terms
+from paxos.objects.queue_hints import QueueHints
+from paxos.objects.records import PLAIN, READ, WRITE, Claim, Retry, Taken, Terms
 from paxos.objects.serializers import Timeout, check_seconds, check_text
 from paxos.objects.signals import observe_shutdown
 from paxos.runtime.log_client import OverloadedError, answers
@@ -88,6 +89,7 @@ class TakenItem(NamedTuple):
     """The attempt's number. It is 0 without retry options, and None if the item must be skipped."""
 
     hold: Hold
+    is_redelivery: bool = False
 
 
 class Locks:
@@ -99,8 +101,9 @@ class Locks:
         process = socket.gethostname(), os.getpid()
         self._holder = LeaseClient(duration, cluster.client.rng, GRACE, process)
         self.lease = LeaseDriver(cluster, self._holder, self._update, self._fail_waiters)
-        self.turns: dict[str, int] = {}
-        """When `receive` last served each queue, as a running number, oldest first."""
+        self.hints = QueueHints()
+        self.has_crashed = False
+        """Whether an exception closes the cluster, so that its received jobs use an attempt."""
 
         self._limits = {LOCK: MAX_LOCKS, ITEM: MAX_LOCKS, JOB: MAX_JOBS}
         self._slots = {what: asyncio.Semaphore(limit) for what, limit in self._limits.items()}
@@ -108,6 +111,9 @@ class Locks:
 
         self._waiting: dict[LockRequest, asyncio.Future[None]] = {}
         """The requests that wait to be granted."""
+
+        self._batches: dict[BatchRequest, asyncio.Future[None]] = {}
+        """The batches that wait for their answer."""
 
         self._ending: dict[asyncio.Future[None], LockRequest] = {}
         """The requests that wait for the answer to their release or acknowledgment."""
@@ -121,7 +127,7 @@ class Locks:
         self._waits: dict[asyncio.Timeout, None] = {}
         """The timeouts of the blocks of `waiting_until`."""
 
-        self._callbacks: set[asyncio.Task[None]] = set()
+        self._callbacks: set[asyncio.Task[Any]] = set()
         self._is_closing = False
         self._clock: Callable[[], float] = time.monotonic
         """The clock of the event loop, once a lock has been granted. Threads may read it."""
@@ -239,6 +245,7 @@ class Locks:
                 async with asyncio.timeout_at(fetch_deadline):
                     taken = await self._fetch_item(hold, retry)
             except TimeoutError:
+                hold.is_unreachable = True
                 raise self.unavailable(f"{hold.what} {queue!r}") from None
             try:
                 yield taken  # any exception skips the acknowledgment
@@ -255,36 +262,105 @@ class Locks:
         """Read the item that a claim has taken, and count the attempt if there is a `retry`."""
         lease = hold.request.lease
         number = hold.request.number
-        read = partial(self._cluster.read, Objects.item.call(lease, number))
+        read = partial(self._read_item, hold, lease, number)
         # A claim keeps its item, so any node that has applied the grant may answer.
-        data = await retrying(partial(read, stale=True)) or await retrying(read)
-        if data is None:
+        taken = await retrying(partial(read, stale=True)) or await retrying(read)
+        if taken is None:
             raise self._report_loss(hold)
         attempt = 0 if retry is None else await self._begin_attempt(lease, number, retry)
-        return TakenItem(data, attempt, hold)
+        return TakenItem(taken.item, attempt, hold, taken.is_redelivery)
+
+    async def _read_item(
+        self, hold: Hold, lease: int, number: int, *, stale: bool = False
+    ) -> Taken | None:
+        if self.hints.has_batches:
+            return await self._cluster.read(Objects.delivery.call(lease, number), stale=stale)
+        item = await self._cluster.read(Objects.item.call(lease, number), stale=stale)
+        return None if item is None else Taken(hold.held.fencing_token, hold.held.lock, item)
 
     async def _begin_attempt(self, lease: int, number: int, retry: Retry) -> int | None:
         call = Objects.attempt.call(lease, number, retry)
         return await retrying(partial(self._cluster.change, call, timeout=NEVER))
 
+    async def take_batch(
+        self, batch: BatchRequest, timeout: float | None, description: str
+    ) -> list[TakenItem]:
+        """Take the items that are ready now. The caller must pass each to a handle, or end it."""
+        self._check_usable()
+        self._clock = asyncio.get_running_loop().time
+        capacity = self._slots[JOB]
+        timeout = await self._reserve(JOB, timeout)
+        reserved = 1
+        while reserved < batch.limit and not capacity.locked():
+            await capacity.acquire()  # returns at once
+            reserved += 1
+        batch.limit = reserved
+        try:
+            await self._wait_for_batch(batch, timeout, description)
+            reserved -= len(batch.granted)
+        except BaseException as error:
+            refunded = self._holder.cancel(batch)
+            self.lease.step()
+            if refunded and not isinstance(error, UnavailableError):
+                await self._wait_for_release(refunded[0], RELEASE_TIMEOUT)
+            raise
+        finally:
+            for _ in range(reserved):
+                capacity.release()
+        items: list[TakenItem] = []
+        for request, taken in batch.granted.items():
+            if self._has_expired(request):
+                self._give_back(request, JOB)
+                self.lease.step_soon()
+                continue
+            hold = self._new_hold(request, JOB, None)
+            self._handles[request] = hold
+            attempt = 0 if taken.retry is None else taken.attempts
+            items.append(TakenItem(taken.item, attempt, hold, taken.is_redelivery))
+        return items
+
+    async def _wait_for_batch(
+        self, batch: BatchRequest, timeout: float | None, description: str
+    ) -> None:
+        answered: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        deadline = NEVER if timeout is None else self._clock() + timeout + CONFIRM_TIMEOUT
+        self._batches[batch] = answered
+        self._holder.take_many(batch)
+        try:
+            self.lease.step_soon()
+            async with self.waiting_until(deadline):
+                await answered
+        except TimeoutError:
+            if not batch.is_done:
+                raise self.unavailable(description) from None
+        finally:
+            del self._batches[batch]
+        self._check_usable()
+
+    def begin_acknowledgment(self, hold: Hold) -> bool:
+        """Start to remove a taken item from its queue. Return False if its fate is known."""
+        if hold.request.is_acknowledged or hold.was_lost:
+            return False
+        self._cluster.client.check_loop()
+        self._holder.acknowledge(hold.request)
+        self.lease.step_soon()
+        return True
+
     async def acknowledge(self, hold: Hold) -> None:
         """Remove a taken item from its queue. Raises `LockLostError` if it was lost instead."""
-        request = hold.request
-        if not (request.is_acknowledged or hold.was_lost):
-            self._cluster.client.check_loop()
-            self._holder.acknowledge(request)
-            await self._wait_for_release(request, None)
-        if not request.is_acknowledged:
+        if self.begin_acknowledgment(hold):
+            await self._wait_for_release(hold.request, None)
+        if not hold.request.is_acknowledged:
             raise self._report_loss(hold)
 
-    async def release(self, hold: Hold, *, delay: int = 0, has_failed: bool = False) -> None:
-        """Give back what a handle holds. An item is ready again after `delay` milliseconds."""
+    def begin_release(self, hold: Hold, *, delay: int = 0, has_failed: bool = False) -> bool:
+        """Start to give back what a handle holds. Return False if it holds nothing."""
         request = hold.request
         if hold.is_returned or request.is_finishing:  # already released or acknowledged
-            return
+            return False
         if request not in self._handles:  # it was lost
             hold.is_returned = True
-            return
+            return False
         self._cluster.client.check_loop()
         if self._has_expired(request):
             self._holder.lose(request)
@@ -293,9 +369,18 @@ class Locks:
         if has_failed:
             request.is_refundable = False
         self._end_handle(hold)
-        if not request.is_lost:
-            await self._wait_for_release(request, RELEASE_TIMEOUT)
-        if request.is_lost:
+        return True
+
+    async def release(self, hold: Hold, *, delay: int = 0, has_failed: bool = False) -> None:
+        """Give back what a handle holds. An item is ready again after `delay` milliseconds."""
+        if self.begin_release(hold, delay=delay, has_failed=has_failed):
+            await self.finish_release(hold)
+
+    async def finish_release(self, hold: Hold) -> None:
+        """Wait briefly for the answer to `begin_release`."""
+        if not hold.request.is_lost:
+            await self._wait_for_release(hold.request, RELEASE_TIMEOUT)
+        if hold.request.is_lost:
             self._report_loss(hold)
 
     def _end_handle(self, hold: Hold) -> None:
@@ -371,10 +456,7 @@ class Locks:
 
         `what` is the category of the claim: `LOCK`, `ITEM` or `JOB`.
         """
-        if self._slots[what].locked():
-            timeout = await self._wait_for_slot(what, timeout)
-        else:
-            await self._slots[what].acquire()  # returns at once
+        timeout = await self._reserve(what, timeout)
         is_reachable = True
         request = make_request()
         try:
@@ -385,9 +467,8 @@ class Locks:
                 self._check_usable()
                 self._handles[request] = hold
         except UnavailableError:
-            # `is_there` means that the request was granted, so the error came from the block.
-            # Otherwise the cluster is not responding, and waiting for the release is pointless.
-            is_reachable = request.is_there
+            # Unless the error came from the caller's block, waiting for the release is pointless.
+            is_reachable = request in self._blocks and not self._blocks[request].is_unreachable
             raise
         finally:
             self._waiting.pop(request, None)
@@ -401,11 +482,14 @@ class Locks:
         if request.is_lost and not request.is_acknowledged:  # the release did not find the claim
             raise self._report_loss(hold)
 
-    async def _wait_for_slot(self, category: str, timeout: float | None) -> float | None:
+    async def _reserve(self, category: str, timeout: float | None) -> float | None:
         """Wait until this client is below its limit of claims. Return the remaining timeout.
 
         The wait always has a limit, because the other claims may depend on this one.
         """
+        if not self._slots[category].locked():
+            await self._slots[category].acquire()  # returns at once
+            return timeout
         clock = asyncio.get_running_loop().time
         deadline = clock() + (self._cluster.timeout if timeout is None else timeout)
         try:
@@ -472,17 +556,12 @@ class Locks:
         self, request: LockRequest, category: str, on_lost: OnLost
     ) -> AsyncGenerator[Hold]:
         """Cancel the block when the lock is lost, and raise `LockLostError`."""
-        thread = CALLING_THREAD.get()
-        self._clock = asyncio.get_running_loop().time
-        must_stop = partial(self._must_stop, request, thread)
-        held = HeldLock(request.lock, request.token, must_stop, category)
-        # `_update` postpones this timeout when the lease is renewed, and fires it after a loss.
-        guard = asyncio.timeout_at(self._holder.good_until)
-        hold = Hold(request, held, category, guard, asyncio.current_task(), thread, on_lost)
+        hold = self._new_hold(request, category, on_lost)
+        guard = hold.guard
         try:
             async with guard:
                 self._blocks[request] = hold
-                held.check()
+                hold.held.check()
                 yield hold
         except TimeoutError:
             if not guard.expired():
@@ -494,7 +573,16 @@ class Locks:
                 self._holder.lose(request)
                 self._report_loss(hold)
         if was_lost:
-            raise held.lost()
+            raise hold.held.lost()
+
+    def _new_hold(self, request: LockRequest, category: str, on_lost: OnLost) -> Hold:
+        thread = CALLING_THREAD.get()
+        self._clock = asyncio.get_running_loop().time
+        must_stop = partial(self._must_stop, request, thread)
+        held = HeldLock(request.lock, request.token, must_stop, category)
+        # `_update` postpones this timeout when the lease is renewed, and fires it after a loss.
+        guard = asyncio.timeout_at(self._holder.good_until)
+        return Hold(request, held, category, guard, asyncio.current_task(), thread, on_lost)
 
     def _has_expired(self, request: LockRequest) -> bool:
         return not request.token or self._clock() >= self._holder.good_until
@@ -518,9 +606,14 @@ class Locks:
     def _mark_lost(self, hold: Hold) -> None:
         hold.was_lost = True
         if hold.on_lost is not None:
-            callback = asyncio.create_task(_call_back(hold.on_lost))
-            self._callbacks.add(callback)
-            callback.add_done_callback(self._callbacks.discard)
+            self.in_background(_call_back(hold.on_lost))
+
+    def in_background(self, work: Coroutine[Any, Any, R]) -> asyncio.Task[R]:
+        """Start a task for which `close` waits briefly."""
+        task = asyncio.create_task(work)
+        self._callbacks.add(task)
+        task.add_done_callback(self._callbacks.discard)
+        return task
 
     def begin_closing(self) -> None:
         """Stop granting locks, wake all waiters, and make `held.check()` raise in threads."""
@@ -562,6 +655,8 @@ class Locks:
             # The first round lets the tasks clean up. The second interrupts those that still run.
             await self._cancel_holders(closer, interrupt_cleanup=False)
             await self._cancel_holders(closer, interrupt_cleanup=True)
+        for batch in self._batches:
+            self._holder.cancel(batch)
         await self._return_handles()
         running = self._running(closer)
         for request in self._holder.requests:
@@ -569,8 +664,11 @@ class Locks:
                 self._holder.give_back(request)
         self.lease.step()
         pending = [task for task in (*self.lease.calls, *self._callbacks) if task is not closer]
-        if pending:
+        while pending:  # for as long as the cluster answers releases and acknowledgments
+            before = self._holder.pending_releases
             await asyncio.wait(pending, timeout=RELEASE_TIMEOUT)
+            if not 0 < self._holder.pending_releases < before:
+                break
         await self.lease.close()
 
     async def _return_handles(self) -> None:
@@ -585,6 +683,8 @@ class Locks:
             for hold in batch:
                 if not hold.request.is_finishing:
                     self._mark_lost(hold)
+                if self.has_crashed and hold.what == JOB:
+                    self._holder.abandon(hold.request)
                 self._end_handle(hold)
             if self._handles and is_answering:
                 last = batch[-1].request
@@ -606,13 +706,19 @@ class Locks:
             is_granted = request.is_there and not self._holder.is_identifying
             if (is_granted or request.is_busy) and not granted.done():
                 granted.set_result(None)
+        for batch, answered in self._batches.items():
+            if batch.is_done and not (self._holder.is_identifying or answered.done()):
+                answered.set_result(None)
+        self._update_blocks(now)
+        self._update_handles()
+
+    def _update_blocks(self, now: float) -> None:
         for request, hold in self._blocks.items():
             if request.is_lost:
                 self._report_loss(hold)
             cancel_at = now if request.is_lost else self._holder.good_until
             if cancel_at != hold.guard.when() and not hold.guard.expired():
                 hold.guard.reschedule(cancel_at)
-        self._update_handles()
 
     def _update_handles(self) -> None:
         """End the handles that have been lost or acknowledged."""
@@ -632,7 +738,7 @@ class Locks:
     def _fail_waiters(self, error: PaxosError, about: object) -> bool:
         """Raise this error in the waiter for `about`, or all for None. Return if there was one."""
         has_waiter = False
-        for request, granted in self._waiting.items():
+        for request, granted in (*self._waiting.items(), *self._batches.items()):
             if about in {None, request} and not granted.done():
                 granted.set_exception(error)
                 has_waiter = True

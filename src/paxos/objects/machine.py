@@ -9,18 +9,18 @@ from typing import Any, ClassVar
 from msgspec.msgpack import decode
 
 from paxos.engine.long_poll import Topic, Topics
+from paxos.objects._machine.batches import BatchStore
 from paxos.objects._machine.expiry import ExpiryStore
 from paxos.objects._machine.lapsed_keys import LapsedKeyStore
 from paxos.objects._machine.processes import ProcessStore
 from paxos.objects._machine.queue_admin import QueueAdminStore
-from paxos.objects._machine.suspects import SuspectStore
 from paxos.objects._machine.transactions import TransactionStore
 from paxos.objects.records import Taken
 
 
 class Objects(
     QueueAdminStore,
-    SuspectStore,
+    BatchStore,
     ExpiryStore,
     LapsedKeyStore,
     ProcessStore,

@@ -1,5 +1,6 @@
 """Replicated queues, with delays, retries and dead letters."""
 
+import asyncio
 from collections.abc import AsyncGenerator, Iterable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import replace
@@ -60,8 +61,7 @@ class Queue(SharedObject, Generic[V]):
         Args:
             cluster: An open cluster.
             name: The name of the queue.
-            max_attempts: How many times an item is tried before it moves to `dead_letters`. If
-                this is above 1, a worker that crashes while it runs several items can add one try.
+            max_attempts: How many times an item is tried before it moves to `dead_letters`.
             retry_delay: Seconds until a failed item is ready again. This doubles with each attempt,
                 up to one day. The default is 0.
             dead_letters: The name of another queue of the same type. Pass it together with
@@ -115,7 +115,8 @@ class Queue(SharedObject, Generic[V]):
         """Remove and return the first item, or return None if the queue is empty.
 
         Delivery is at most once: the item is lost if this process crashes before it has handled it.
-        Use `take` to avoid that. Polling an empty queue writes nothing to the log.
+        Use `take` to avoid that. Polling an empty queue writes nothing to the log. If this call is
+        cancelled, an item that it has removed is appended again.
 
         Args:
             holding: Write only if this lock is still held.
@@ -126,14 +127,15 @@ class Queue(SharedObject, Generic[V]):
         # If the queue may well be empty, find out with a read, which adds nothing to the log.
         if holding is None and not self._has_popped and not await self.size():
             return None
-        data = await self._cluster.change(Objects.pop_first.call(self.name, self.kind), holding)
+        consumer = self._consumer(self._retry)
+        data = await consumer.pop(holding)
         self._has_popped = data is not None
         if data is None:
             return None
         try:
             return decode_item(self.name, self._item, data)
         except MisuseError as error:
-            await self._consumer(self._retry).requeue(data, error)
+            await asyncio.shield(self._cluster.locks.in_background(consumer.requeue(data, error)))
             raise
 
     def take(self, *, timeout: Timeout = None) -> AbstractAsyncContextManager[V]:
@@ -192,6 +194,13 @@ class Queue(SharedObject, Generic[V]):
         This is `ObjectCluster.receive` for one queue, and has the same `timeout` and errors.
         """
         return await receive_from(self._cluster, [self], timeout)
+
+    async def receive_many(self, limit: int, *, timeout: Timeout = None) -> list[ReceivedJob[V]]:
+        """Wait for the first item, and return up to `limit` jobs at once.
+
+        This is `ObjectCluster.receive_many` for one queue, and has the same arguments and errors.
+        """
+        return await receive_many_from(self._cluster, [self], limit, timeout)
 
     def _consumer(self, retry: Retry | None) -> Consumer[V]:
         return Consumer(self._cluster, self.name, self.kind, self._item, retry)
@@ -280,6 +289,14 @@ class Queue(SharedObject, Generic[V]):
             raise MisuseError(f"`limit` must be a non-negative int, not {limit!r:.100}")
         return await move_items(self._cluster, dead_letters, self.kind, self.name, limit)
 
+    async def delete_if_empty(self) -> bool:
+        """Delete the queue atomically, unless it has a ready, delayed or taken item.
+
+        Returns:
+            Whether it was empty or missing.
+        """
+        return await self._cluster.change(Objects.delete_if_empty.call(self.name, self.kind))
+
     @cached_property
     def _item(self) -> Coder[V]:
         return self._coders[0]
@@ -288,12 +305,27 @@ class Queue(SharedObject, Generic[V]):
 async def receive_from(
     cluster: ObjectClient, queues: Iterable[Queue[V]], timeout: Timeout
 ) -> ReceivedJob[V]:
-    """Check the arguments of `receive`, and wait for a job."""
+    """Wait for one job."""
+    (job,) = await receive_many_from(cluster, queues, 1, timeout)
+    return job
+
+
+async def receive_many_from(
+    cluster: ObjectClient,
+    queues: Iterable[Queue[V]],
+    limit: int,
+    timeout: Timeout,
+    *,
+    ordered: bool = False,
+) -> list[ReceivedJob[V]]:
+    """Check the arguments of `receive_many`, and wait for jobs."""
+    if type(limit) is not int or limit < 1:
+        raise MisuseError(f"`limit` must be a positive int, not {limit!r:.100}")
     seconds = check_seconds(timeout, is_strict=True)
     consumers = [_consumer_of(queue, cluster) for queue in _as_list(queues)]
     if not consumers:
         raise MisuseError("`receive` needs at least one queue")
-    return await Receiver(consumers, seconds).receive()
+    return await Receiver(consumers, seconds, limit, is_ordered=bool(ordered)).receive()
 
 
 def _as_list(queues: Iterable[Queue[V]]) -> list[Queue[V]]:

@@ -122,6 +122,25 @@ class Taken(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     retry: Annotated[Retry | None, Since(3)] = None
     """The retry options of the current attempt, or None if no attempt has been recorded."""
 
+    is_redelivery: Annotated[bool, Since(5)] = False
+    """Whether it had been taken before, and has returned to its queue."""
+
+
+class Source(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+    """A queue to take items from, and the retry options for them."""
+
+    name: str
+    kind: str
+    retry: Retry | None
+
+
+class Batch(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+    """The result of `take_many`."""
+
+    items: list[Taken]
+    ready: list[str]
+    """The queues that still have ready items."""
+
 
 class LockLease(Struct, forbid_unknown_fields=True):
     """The lease of one client. All its claims end with it."""

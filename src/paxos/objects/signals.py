@@ -12,6 +12,7 @@ import signal
 import sys
 from collections.abc import Callable, Generator
 from contextlib import contextmanager, suppress
+from contextvars import ContextVar
 from typing import Any, Final
 
 from paxos._forks import ParentOnlyHandler
@@ -20,6 +21,9 @@ from paxos.state_machine.errors import is_from_signal, is_raised_by
 
 DELAY: Final = 0.05
 """Seconds that a cancelled task has to cancel other tasks itself."""
+
+CALLERS_ERROR: ContextVar[BaseException | None] = ContextVar("callers_error", default=None)
+"""The exception that a thread was handling when it had this task enter a block."""
 
 log = logging.getLogger("paxos.objects")
 
@@ -61,16 +65,41 @@ def observe_shutdown() -> Callable[[BaseException], bool]:
         return any(_was_called(handler) for handler in handlers)
 
     arrived_before = has_signal_arrived()
+    earlier_error = CALLERS_ERROR.get() or sys.exception()
 
     def is_shutdown(error: BaseException) -> bool:
-        cause = error.__cause__ or error
-        if is_from_signal(cause, *signal_numbers) or is_raised_by(cause, handlers):
-            return True
+        for cause in _causes(error, until=earlier_error):
+            if is_from_signal(cause, *signal_numbers) or is_raised_by(cause, handlers):
+                return True
         if arrived_before and not isinstance(error, asyncio.CancelledError):
             return False
         return has_signal_arrived()
 
     return is_shutdown
+
+
+def is_crash(error: BaseException | None) -> bool:
+    """Whether an exception means that a program has failed, and not that it was told to stop."""
+    signal_numbers = signal.SIGINT, signal.SIGTERM
+    if not isinstance(error, Exception):
+        return False
+    for cause in _causes(error):
+        is_exit = not isinstance(cause, Exception | asyncio.CancelledError)  # a timeout cancels
+        if is_exit or is_from_signal(cause, *signal_numbers):
+            return False
+    return not any(_was_called(signal.getsignal(number)) for number in signal_numbers)
+
+
+def _causes(error: BaseException, until: BaseException | None = None) -> list[BaseException]:
+    """Return an exception and all that led to it, except `until` and what led to that."""
+    found: dict[int, BaseException] = {}
+    pending: list[BaseException | None] = [error]
+    while pending:
+        cause = pending.pop()
+        if cause is not None and cause is not until and id(cause) not in found:
+            found[id(cause)] = cause
+            pending += [cause.__cause__, cause.__context__]
+    return list(found.values())
 
 
 class _Observer:

@@ -44,8 +44,7 @@ class JobStore(TimerStore):
     @command(since=3)
     def take_job(self, name: str, kind: str, retry: Retry, lease: int, number: int) -> int | None:
         """Check the type of the dead-letter queue, and then `take` an item."""
-        if retry.dead_letters is not None:
-            self._lookup(retry.dead_letters, kind)
+        self._check_dead_letters(retry, kind)
         return self.take(name, kind, lease, number)
 
     @command(since=3)
@@ -57,7 +56,7 @@ class JobStore(TimerStore):
         """
         items = self._taken_by(lease)
         taken = items.get(number)
-        if taken is None:
+        if taken is None or not self._is_live(lease):
             return None
         if taken.retry is not None:  # it has been counted already
             return taken.attempts
@@ -82,7 +81,7 @@ class JobStore(TimerStore):
         taken = self._taken_by(lease).pop(number, None)
         was_found = self.release(lease, number)
         if taken is not None and taken.queue is not None:
-            self._enqueue(self.objects[taken.queue], taken.queue, taken.item, taken.attempts, delay)
+            self._append_again(taken, taken.queue, delay)
         return was_found
 
     @query_since_4
@@ -96,6 +95,10 @@ class JobStore(TimerStore):
         queue = self._lookup(name, kind) or Stored(kind)
         in_progress = self._takers.count(name, self.leases)
         return QueueStats(len(queue.entries), len(queue.delayed), in_progress)
+
+    def _check_dead_letters(self, retry: Retry, kind: str) -> None:
+        if retry.dead_letters is not None:
+            self._lookup(retry.dead_letters, kind)
 
     def _refund_attempt(self, lease: int, number: int) -> None:
         """Undo `attempt`, if it was called for this claim."""
@@ -131,7 +134,10 @@ class JobStore(TimerStore):
                 return
         doublings = min(taken.attempts - 1, MAX_BACKOFF.bit_length())
         backoff = min(retry.delay << doublings, MAX_BACKOFF)
-        self._enqueue(queue, name, taken.item, taken.attempts, max(retry.delay, backoff))
+        self._append_again(taken, name, max(retry.delay, backoff))
+
+    def _append_again(self, taken: Taken, name: str, delay: int) -> None:
+        self._enqueue(self.objects[name], name, taken.item, taken.attempts, delay)
 
     def _enqueue(self, queue: Stored, name: str, item: bytes, attempts: int, delay: int) -> None:
         if delay:
@@ -148,8 +154,11 @@ class JobStore(TimerStore):
         for kind, name, key in timers:
             queue = self.objects.get(name) if kind == DELAYED else None
             if queue is not None and key in queue.delayed:
-                item, attempts = queue.delayed.pop(key)
-                self._enqueue(queue, name, item, attempts, 0)
+                self._end_delay(queue, name, key)
+
+    def _end_delay(self, queue: Stored, name: str, key: bytes) -> None:
+        item, attempts = queue.delayed.pop(key)
+        self._enqueue(queue, name, item, attempts, 0)
 
 
 def is_spent(taken: Taken, retry: Retry) -> bool:

@@ -51,6 +51,9 @@ class LeaseStore(ObjectStore):
     ended: Annotated[dict[int, None], Since(BOUNDED)]
     """The leases that have ended but still own keys."""
 
+    ending: Annotated[dict[int, None], Since(5)]
+    """The leases that remain only until their items are back in their queues."""
+
     # Queues.
 
     @command
@@ -161,9 +164,9 @@ class LeaseStore(ObjectStore):
         Return `token_of` for each wanted claim, or None if the lease has ended. Claims from
         `next_claim` on were made after this call was sent.
         """
-        found = self.leases.get(lease)
-        if found is None:
+        if not self._is_live(lease):
             return None
+        found = self.leases[lease]
         self._prolong(lease)
         kept = {*wanted}
         unwanted = [number for number in found.claims if number < next_claim and number not in kept]
@@ -183,9 +186,9 @@ class LeaseStore(ObjectStore):
         self, kind: str, limit: int, lock: str, lease: int, number: int, note: str
     ) -> int | None:
         """Like `claim`, but for a lock that allows up to `limit` concurrent holders."""
-        lease_record = self.leases.get(lease)
-        if lease_record is None:
+        if not self._is_live(lease):
             return None
+        lease_record = self.leases[lease]
         if number not in lease_record.claims:
             wait_queue = self.locks.get(lock)
             if wait_queue and wait_queue[0].kind != kind:
@@ -261,7 +264,15 @@ class LeaseStore(ObjectStore):
         taken = self._taken_by(lease).get(number)
         return None if taken is None else taken.item
 
+    @query
+    def delivery(self, lease: int, number: int) -> Taken | None:
+        """Like `item`, but return the whole record. Nodes before version 5 lack this query."""
+        return self._taken_by(lease).get(number)
+
     # Helpers.
+
+    def _is_live(self, lease: int) -> bool:
+        return lease in self.leases and lease not in self.ending
 
     def _taken_by(self, lease: int) -> dict[int, Taken]:
         """Return the queue items of a lease by claim number. An ended lease has none."""
@@ -423,15 +434,31 @@ class LeaseStore(ObjectStore):
         queue = self.objects.get(name)
         while line and queue is not None and queue.first < queue.end:
             claim = line.pop(0)
-            self.token += 1
-            item, attempts = self._pop(queue, name)
-            self.leases[claim.lease].taken[claim.number] = Taken(self.token, name, item, attempts)
-            self._takers.add(name, claim.lease)
-            self._touched.add(claim.lease)
+            self._hand_over(name, claim.lease, claim.number)
         if line:
             self._touched.add(line[0].lease)  # it is next in line
         else:
             del self.locks[line_of(name)]
+
+    def _hand_over(self, name: str, lease: int, number: int) -> None:
+        """Move the first item of a queue to a claim."""
+        taken = self._next_delivery(name)
+        self.token = taken.token
+        self._pop(self.objects[name], name)
+        self.leases[lease].taken[number] = taken
+        self._takers.add(name, lease)
+        self._touched.add(lease)
+
+    def _next_delivery(self, name: str) -> Taken:
+        """Return the first item of a queue as the next claim would get it."""
+        queue = self.objects[name]
+        key = item_key(queue.first)
+        attempts = queue.attempts.get(key, 0)
+        is_redelivery = self._is_redelivery(name, queue.first)
+        return Taken(self.token + 1, name, queue.entries[key], attempts, None, is_redelivery)
+
+    def _is_redelivery(self, _name: str, _position: int, /) -> bool:
+        return False
 
     def _pop(self, queue: Stored, name: str) -> tuple[bytes, int]:
         """Remove the first item, and return it with its attempt count."""

@@ -5,8 +5,9 @@ from itertools import islice
 from typing import Annotated, Final, NamedTuple
 
 from paxos.objects._machine.grant_times import GrantTimeStore
-from paxos.objects._machine.jobs import DELAYED, JobStore
+from paxos.objects._machine.jobs import DELAYED
 from paxos.objects._machine.leases import QUEUE, item_key, line_of
+from paxos.objects._machine.redelivery import RedeliveryStore
 from paxos.objects._machine.store import digest_of, query_since_4, size_of
 from paxos.objects.records import Stored
 from paxos.state_machine.application import Since, command
@@ -51,7 +52,7 @@ class HeldCursor(NamedTuple):
     """How many of its items are left."""
 
 
-class QueueAdminStore(JobStore, GrantTimeStore):
+class QueueAdminStore(RedeliveryStore, GrantTimeStore):
     """Adds what operators need of queues.
 
     A cancelled item leaves a gap in the numbers of its queue. `Stored.first` is never in a gap.
@@ -74,23 +75,28 @@ class QueueAdminStore(JobStore, GrantTimeStore):
     def cancel(self, name: str, kind: str, is_delayed: bool, number: int, checksum: bytes) -> bool:
         """Remove a waiting item, and return whether it was there.
 
-        The checksum is needed because an item that returns to the front reuses a number.
+        `number` is that of its `WaitingItem`. Before version 5, those are reused, so the checksum
+        must match too.
         """
         queue = self._lookup(name, kind) or Stored(kind)
-        key = item_key(number)
+        position = number if is_delayed else self._position_of(name, number)
+        if position is None:
+            return False
+        key = item_key(position)
         if is_delayed:
             item, _ = queue.delayed.get(key, (None, 0))
         else:
             item = queue.entries.get(key)
         if item is None or checksum_of(item) != checksum:
             return False
+        self._unmark(name, position, is_delayed=is_delayed)
         if is_delayed:
             del queue.delayed[key]
             self._cancel_timer((DELAYED, name, key))
             return True
         self._set(queue, name, key, None)
         queue.attempts.pop(key, None)
-        self._add_gap(name, number)
+        self._add_gap(name, position)
         self._skip_gap(queue, name)
         return True
 
@@ -111,15 +117,29 @@ class QueueAdminStore(JobStore, GrantTimeStore):
             room -= len(item)
         return moved
 
+    @command(since=5)
+    def delete_if_empty(self, name: str, kind: str) -> bool:
+        """Delete a queue unless it has an item in any state. Return whether it is gone."""
+        queue = self._lookup(name, kind)
+        if queue is None:
+            return True
+        if queue.entries or queue.delayed:
+            return False
+        for lease in self.leases.values():
+            if any(taken.queue == name for taken in lease.taken.values()):
+                return False
+        self._delete(queue, name)
+        return True
+
     # Each page comes with the cursor for the next call. Pages run backward, from None to 0 or None.
 
     @query_since_4
     def ready_page(self, name: str, kind: str, end: int | None) -> tuple[int, list[WaitingItem]]:
-        """Return a page of the ready items whose numbers are below `end`."""
+        """Return a page of the ready items whose positions are below `end`."""
         queue = self._lookup(name, kind) or Stored(kind)
         end = queue.end if end is None else min(end, queue.end)
         numbers = [*islice(self._numbers_below(queue, name, end), self.page_items)]
-        items = (_ready_item(queue, number) for number in numbers)
+        items = (self._ready_item(queue, name, number) for number in numbers)
         page = self._page((_size_of_item(waiting), waiting) for waiting in items)
         cursor = numbers[len(page) - 1] if page else 0
         return cursor, [waiting for waiting in page if waiting is not None]
@@ -178,6 +198,13 @@ class QueueAdminStore(JobStore, GrantTimeStore):
         while number >= queue.first:
             yield number
             number = min(number, gaps.get(number, number)) - 1
+
+    def _ready_item(self, queue: Stored, name: str, position: int) -> WaitingItem | None:
+        key = item_key(position)
+        item = queue.entries.get(key)
+        if item is None:
+            return None
+        return WaitingItem(self._unique_number(name, position), item, queue.attempts.get(key, 0), 0)
 
     def _delayed_item(self, queue: Stored, name: str, key: bytes) -> WaitingItem:
         item, attempts = queue.delayed[key]
@@ -242,12 +269,6 @@ def checksum_of(item: bytes) -> bytes:
 
 def _size_of_item(waiting: WaitingItem | None) -> int:
     return size_of("", None, None if waiting is None else waiting.item)
-
-
-def _ready_item(queue: Stored, number: int) -> WaitingItem | None:
-    key = item_key(number)
-    item = queue.entries.get(key)
-    return None if item is None else WaitingItem(number, item, queue.attempts.get(key, 0), 0)
 
 
 def _delayed_numbers_below(queue: Stored, end: int) -> tuple[int, Iterator[int]]:

@@ -1,14 +1,14 @@
 """Keeps a job that kills its worker from taking its neighbors to the dead-letter queue.
 
 When a lease ends, nothing says which of its jobs was to blame, so all become suspects. Their
-attempts count as usual. But a suspect's last attempt never runs in the same client as another
-suspect: whichever of the two comes second is postponed.
+attempts count as usual. But a suspect never runs in the same client as another job's last retry:
+whichever of the two comes second is postponed.
 
-If that last attempt fails while the worker lives, the job is not the one that kills workers. It
-then gets back the attempt that it had lost in a crash beside other jobs.
+Version 4 protected only the last retries of suspects. If one failed while its worker lived, it got
+back the attempt that it had lost in the crash, and so exceeded `max_attempts`.
 """
 
-from typing import Annotated, Final, NamedTuple  # no future annotations: they slow the import
+from typing import Annotated, Final, NamedTuple, TypeVar  # no future annotations: they are slow
 
 from msgspec.structs import replace
 
@@ -18,11 +18,13 @@ from paxos.objects._machine.store import digest_of
 from paxos.objects.records import Retry, Taken
 from paxos.state_machine.application import Since, command
 
+T = TypeVar("T")
+
 MAX_SUSPECTS: Final = 10_000
 """How many suspects are remembered. One that is cancelled or deleted leaves only by this limit."""
 
 HASHED_BYTES: Final = 2048
-"""How much of each end of an item identifies it. A mix-up can postpone or add an attempt."""
+"""How much of each end of an item identifies it. A mix-up can postpone the wrong one."""
 
 SHORTEST_POSTPONEMENT: Final = 1000
 LONGEST_POSTPONEMENT: Final = 60_000
@@ -53,23 +55,47 @@ class SuspectStore(JobStore, GrantTimeStore):
     running_suspects: Annotated[dict[int, dict[int, RunningSuspect]], Since(4)]
     """The running suspects, by lease and claim number."""
 
+    last_retries: Annotated[dict[int, dict[int, None]], Since(5)]
+    """The claim numbers of the running last retries, by lease."""
+
     @command(since=3)
     def attempt(  # pyright: ignore[reportIncompatibleVariableOverride] - `self` is a subclass
         self, lease: int, number: int, retry: Retry
     ) -> int | None:
         """Count an attempt at a taken item. Return None also if the attempt is postponed."""
         taken = self._taken_by(lease).get(number)
-        suspect = None if taken is None else self._find_suspect(taken)
-        if taken is not None and suspect is not None:
-            is_last_attempt = taken.attempts + 1 == retry.max_attempts
-            for other_number, other in self.running_suspects.get(lease, {}).items():
-                if is_last_attempt or other.is_last:
-                    self._postpone(lease, number, other_number)
-                    return None
+        if taken is not None and taken.retry is None:
+            conflicting = self._conflicting_claim(taken, lease, retry)
+            if conflicting is not None:
+                self._postpone(lease, number, conflicting)
+                return None
+            self._record_start(taken, lease, number, retry)
+        return super().attempt(lease, number, retry)
+
+    def _conflicting_claim(self, taken: Taken, lease: int, retry: Retry | None) -> int | None:
+        """Return a running claim of this lease beside which an item must not be attempted."""
+        if retry is None:
+            return None
+        is_suspect = self._find_suspect(taken) is not None
+        is_protected = _is_last_retry(taken, retry) and (is_suspect or self.active_version >= 5)
+        running = self.running_suspects.get(lease)
+        if running:
+            number, other = next(iter(running.items()))  # one on its last retry is the only one
+            if is_protected or (is_suspect and other.is_last):
+                return number
+        if is_suspect and lease in self.last_retries:
+            return next(iter(self.last_retries[lease]))
+        return None
+
+    def _record_start(self, taken: Taken, lease: int, number: int, retry: Retry) -> None:
+        is_last = _is_last_retry(taken, retry)
+        if is_last and self.active_version >= 5:
+            self.last_retries.setdefault(lease, {})[number] = None
+        suspect = self._find_suspect(taken)
+        if suspect is not None:
             self._forget_suspect(suspect)
             running = self.running_suspects.setdefault(lease, {})
-            running[number] = RunningSuspect(is_last_attempt, suspect.had_neighbors)
-        return super().attempt(lease, number, retry)
+            running[number] = RunningSuspect(is_last, suspect.had_neighbors)
 
     def _find_suspect(self, taken: Taken) -> Suspect | None:
         is_between_attempts = taken.attempts > 0 and taken.retry is None
@@ -132,7 +158,9 @@ class SuspectStore(JobStore, GrantTimeStore):
         super()._drop(claims)
 
     def _restore_attempt(self, lease: int, number: int) -> None:
-        """Give a failing suspect its lost attempt back. That one runs apart from suspects too."""
+        """Give a failing suspect its lost attempt back, as only version 4 does."""
+        if self.active_version >= 5:
+            return
         items = self._taken_by(lease)
         taken = items.get(number)
         if taken is not None and taken.retry is not None:  # neither finished nor refunded
@@ -140,12 +168,21 @@ class SuspectStore(JobStore, GrantTimeStore):
             self._suspect(items[number], had_neighbors=False)
 
     def _dequeue(self, lease: int, number: int) -> str:
-        running = self.running_suspects.get(lease)
-        if running is not None:
-            running.pop(number, None)
-            if not running:
-                del self.running_suspects[lease]
+        _discard(self.running_suspects, lease, number)
+        _discard(self.last_retries, lease, number)
         return super()._dequeue(lease, number)
+
+
+def _discard(claims: dict[int, dict[int, T]], lease: int, number: int) -> None:
+    if lease in claims:
+        claims[lease].pop(number, None)
+        if not claims[lease]:
+            del claims[lease]
+
+
+def _is_last_retry(taken: Taken, retry: Retry) -> bool:
+    """Whether the next attempt at an item is its last, and not also its first."""
+    return taken.attempts > 0 and taken.attempts + 1 == retry.max_attempts
 
 
 def _hash_of(taken: Taken) -> bytes:

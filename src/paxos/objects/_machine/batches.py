@@ -1,0 +1,112 @@
+"""Moves queue items in batches of bounded size: to a worker, and back when its lease ends."""
+
+from collections import deque  # no future annotations: evaluating strings slows the import
+from itertools import islice
+from typing import ClassVar, Final
+
+from paxos.objects._machine.leases import line_of
+from paxos.objects._machine.suspects import SuspectStore
+from paxos.objects.records import Batch, Source, Taken
+from paxos.state_machine.application import CommandError, command
+
+MAX_BATCH: Final = 100
+"""How many items one `take_many` takes or skips."""
+
+MAX_BATCH_BYTES: Final = 1 << 16
+"""The total size of the items of a batch. The client's session has to cache them."""
+
+
+class BatchStore(SuspectStore):
+    """Adds batches."""
+
+    max_returned: ClassVar[int] = 200
+    """How many items of ending leases one command returns. Later ticks return the rest."""
+
+    @command(since=5)
+    def take_many(
+        self, sources: list[Source], is_ordered: bool, limit: int, lease: int, first: int
+    ) -> Batch | None:
+        """Take up to `limit` items, and count their attempts. Return None if the lease has ended.
+
+        The claims are numbered from `first` on. The queues take turns, unless `is_ordered`. This
+        never waits, and stops at an item that is too large for a batch: use `take` for that one.
+        """
+        if not self._is_live(lease):
+            return None
+        turns = deque(sources)
+        items: list[Taken] = []
+        room = MAX_BATCH_BYTES
+        for _ in range(MAX_BATCH):
+            while turns and not self._has_ready_item(turns[0]):
+                turns.popleft()
+            if not turns or len(items) >= limit:
+                break
+            source = turns[0]
+            upcoming = self._next_delivery(source.name)
+            if len(upcoming.item) > room:
+                break
+            if items and self._conflicting_claim(upcoming, lease, source.retry) is not None:
+                break  # it may not have to be postponed once this batch is done
+            taken = self._start(source, lease, first + len(items))
+            if taken is not None:
+                items.append(taken)
+                room -= len(taken.item)
+            if not is_ordered:
+                turns.rotate(-1)
+        ready = [source.name for source in sources if self._has_ready_item(source)]
+        return Batch(items, ready)
+
+    def _has_ready_item(self, source: Source) -> bool:
+        queue = self._lookup(source.name, source.kind)
+        return queue is not None and queue.first < queue.end
+
+    def _start(self, source: Source, lease: int, number: int) -> Taken | None:
+        """Take the first item of a queue. Return None if it is postponed or dead-lettered."""
+        claims = self.leases[lease].claims
+        if number in claims:
+            raise CommandError(f"the claim number {number} is in use")
+        claims[number] = line_of(source.name)
+        self._hand_over(source.name, lease, number)
+        if source.retry is not None:
+            self._check_dead_letters(source.retry, source.kind)
+            self.attempt(lease, number, source.retry)
+        return self._taken_by(lease).get(number)
+
+    def _end(self, *leases: int) -> None:
+        """End leases once their items are back. Each tick calls this, even with no leases."""
+        if self.active_version < 5:
+            super()._end(*leases)
+            return
+        finished = [lease for lease in leases if not self.leases[lease].taken]
+        for lease in finished:
+            self.ending.pop(lease, None)
+        self._stop_claims(leases)
+        room = self.max_returned
+        for lease in list(islice(self.ending, room)):
+            item_count = len(self.leases[lease].taken)
+            if item_count > room:
+                self._return_items(lease, room)
+                break
+            room -= item_count
+            del self.ending[lease]
+            finished.append(lease)
+        super()._end(*finished)
+
+    def _stop_claims(self, leases: tuple[int, ...]) -> None:
+        """Drop all claims that have no item, so that these leases are granted nothing more."""
+        claims: dict[int, list[int]] = {}
+        for lease in leases:
+            found = self.leases[lease]
+            claims[lease] = [number for number in found.claims if number not in found.taken]
+            if found.taken:
+                self.ending[lease] = None
+        self._drop(claims)
+
+    def _return_items(self, lease: int, count: int) -> None:
+        """Return some items of a lease, in such a way that they keep their order."""
+        items = self.leases[lease].taken
+        goes_to_front = next(iter(items.values())).retry is None
+        numbers = list(islice(reversed(items) if goes_to_front else items, count))
+        for number in numbers:
+            self._suspect(items[number], had_neighbors=True)
+        self._drop({lease: numbers})

@@ -1,0 +1,120 @@
+"""Marks the items that have returned to their queue, and gives each ready item a unique number.
+
+An item's position cannot identify it: one that returns to the front takes over a used position, and
+a queue that is created again starts at 0.
+"""
+
+from typing import Annotated, Final  # no future annotations: evaluating strings slows the import
+
+from msgspec import Struct
+
+from paxos.objects._machine.jobs import JobStore
+from paxos.objects.records import Stored, Taken
+from paxos.state_machine.application import Since, command
+
+RETURNED_FROM: Final = 10**17
+"""The unique number of a returned item is this plus the token of its previous delivery."""
+
+
+class QueueMarks(Struct, forbid_unknown_fields=True):
+    """The returned items of one queue, each with the token of its previous delivery."""
+
+    offset: int = 0
+    """The unique number of an item that has never been delivered is this plus its position."""
+
+    ready: dict[int, int] = {}
+    """The tokens by position."""
+
+    positions: dict[int, int] = {}
+    """The inverse of `ready`."""
+
+    delayed: dict[int, int] = {}
+    """The tokens by the number of the delayed item."""
+
+
+class RedeliveryStore(JobStore):
+    """Adds the marks. They move with their items, so they need no commands of their own."""
+
+    marks: Annotated[dict[str, QueueMarks], Since(5)]
+
+    @command
+    def append(  # pyright: ignore[reportIncompatibleVariableOverride] - `self` is a subclass
+        self, name: str, kind: str, item: bytes
+    ) -> None:
+        """Add an item to the end of a queue."""
+        if self.active_version >= 5 and self._get_or_create(name, kind).end == 0:
+            # Each item was a change, so no earlier queue of this name has reached this number.
+            self.marks[name] = QueueMarks(offset=self.last)
+        super().append(name, kind, item)
+
+    def _unique_number(self, name: str, position: int) -> int:
+        """Return the number that identifies a ready item."""
+        marks = self.marks.get(name) or QueueMarks()
+        if position in marks.ready:
+            return RETURNED_FROM + marks.ready[position]
+        return marks.offset + position
+
+    def _position_of(self, name: str, number: int) -> int | None:
+        """Return where the item with this unique number is, provided that it is still ready."""
+        marks = self.marks.get(name)
+        if marks is None:
+            return number
+        if number >= RETURNED_FROM:
+            return marks.positions.get(number - RETURNED_FROM)
+        position = number - marks.offset
+        return None if position < 0 or position in marks.ready else position
+
+    def _is_redelivery(self, name: str, position: int) -> bool:
+        return name in self.marks and position in self.marks[name].ready
+
+    def _mark(self, name: str, number: int, token: int, *, is_delayed: bool = False) -> None:
+        if self.active_version < 5:
+            return
+        if name not in self.marks:
+            self.marks[name] = QueueMarks()
+        marks = self.marks[name]
+        if is_delayed:
+            marks.delayed[number] = token
+        else:
+            marks.ready[number] = token
+            marks.positions[token] = number
+
+    def _unmark(self, name: str, number: int, *, is_delayed: bool = False) -> int | None:
+        """Remove the mark of an item, if it has one, and return its token."""
+        marks = self.marks.get(name)
+        if marks is None:
+            return None
+        if is_delayed:
+            return marks.delayed.pop(number, None)
+        token = marks.ready.pop(number, None)
+        if token is not None:
+            marks.positions.pop(token, None)
+        return token
+
+    def _pop(self, queue: Stored, name: str) -> tuple[bytes, int]:
+        self._unmark(name, queue.first)
+        return super()._pop(queue, name)
+
+    def _put_back(self, taken: Taken) -> None:
+        super()._put_back(taken)
+        if taken.queue in self.objects:
+            self._mark(taken.queue, self.objects[taken.queue].first, taken.token)
+
+    # An appended item may go straight to a waiter, so these two mark its place beforehand.
+
+    def _append_again(self, taken: Taken, name: str, delay: int) -> None:
+        if delay:
+            self._mark(name, self.timers_set, taken.token, is_delayed=True)
+        else:
+            self._mark(name, self.objects[name].end, taken.token)
+        super()._append_again(taken, name, delay)
+
+    def _end_delay(self, queue: Stored, name: str, key: bytes) -> None:
+        token = self._unmark(name, int.from_bytes(key), is_delayed=True)
+        if token is not None:
+            self._mark(name, queue.end, token)
+        super()._end_delay(queue, name, key)
+
+    def _delete(self, stored: Stored, name: str) -> None:
+        self.marks.pop(name, None)
+        super()._delete(stored, name)

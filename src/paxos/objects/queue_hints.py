@@ -1,0 +1,48 @@
+"""What a client remembers about queues from one call to the next. No item depends on it."""
+
+from dataclasses import dataclass
+from typing import Final
+
+from paxos.heartbeat import NEVER
+
+MAX_REMEMBERED: Final = 10_000
+"""How many queues a client remembers."""
+
+
+@dataclass(slots=True)
+class QueueHint:
+    """What a client has seen of one queue. Times are those of its event loop."""
+
+    last_turn: int = 0
+    """When it was last served, as a running number."""
+
+    busy_until: float = -NEVER
+    """Until when it probably has items, so that a receiver need not check that first."""
+
+    has_undecodable: bool = False
+    """Whether to look for an item that this client can decode before taking one."""
+
+
+class QueueHints:
+    """The hints of the queues that a client has used most recently."""
+
+    def __init__(self) -> None:
+        self.has_batches = False
+        """Whether the log is known to have activated the version that batches need."""
+
+        self.try_batches_at = -NEVER
+        self._hints: dict[str, QueueHint] = {}
+        self._turns = 0
+
+    def of(self, queue: str) -> QueueHint:
+        """Return the hint of a queue, to read or to change."""
+        hint = self._hints.pop(queue, None) or QueueHint()
+        self._hints[queue] = hint
+        if len(self._hints) > MAX_REMEMBERED:
+            del self._hints[next(iter(self._hints))]
+        return hint
+
+    def mark_served(self, queue: str) -> None:
+        """Record that a queue has had its turn."""
+        self._turns += 1
+        self.of(queue).last_turn = self._turns
