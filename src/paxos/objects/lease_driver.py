@@ -84,6 +84,11 @@ class LeaseDriver:
         self._is_step_scheduled = False
         self._has_timer = False
 
+    @property
+    def is_idle(self) -> bool:
+        """Whether no lock, job or ephemeral key is held, awaited or being released."""
+        return self._holder.is_idle
+
     # Ephemeral keys.
 
     async def write_key(self, write: KeyWrite) -> bool:
