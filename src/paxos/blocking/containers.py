@@ -308,6 +308,12 @@ class Dict(SharedObject, Generic[K, V]):
         """Yield every current entry, and then every change, in order."""
         return self._watch(prefix, timeout, on_error)
 
+    def wait_for_change(
+        self, seen: Mapping[K, V | None], *, timeout: Timeout = None
+    ) -> dict[K, V | None]:
+        """Wait until some keys differ from what you have seen, and return their new values."""
+        return self._wait(self._inner.wait_for_change(seen, timeout=timeout))
+
 
 class SetMaker(BlockingMaker[async_cluster.SetMaker]):
     """The type of `cluster.set`."""

@@ -39,6 +39,8 @@ class Objects(
         call: list[Any] = decode(query)
         if call[0] in {"tokens", "line", "first_in_line"}:
             return call[1:]
+        if call[0] == "get_many":
+            return [call[1]]
         if call[0] in {"news", "ready_queues"}:
             return [watched[0] for watched in call[1]]
         return None
