@@ -18,7 +18,7 @@ from paxos.objects._machine.batches import MAX_BATCH
 from paxos.objects._machine.store import LARGEST
 from paxos.objects.client import ObjectClient
 from paxos.objects.handles import ReceivedJob
-from paxos.objects.lease_client import BatchRequest
+from paxos.objects.lease_requests import BatchRequest
 from paxos.objects.lock_handle import HeldLock, LockLostError, UnavailableError
 from paxos.objects.locks import CONFIRM_TIMEOUT, TakenItem, retrying
 from paxos.objects.machine import Objects

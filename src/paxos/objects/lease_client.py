@@ -18,7 +18,6 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable
-from dataclasses import dataclass, field
 from functools import partial
 from itertools import islice
 from typing import Any, ClassVar, Final, TypeAlias
@@ -28,11 +27,14 @@ from paxos.heartbeat import NEVER
 from paxos.objects.ephemeral_keys import MAX_PUTS as MAX_PUTS  # noqa: PLC0414 - as in 0.4.0
 from paxos.objects.ephemeral_keys import CustomWrite, EphemeralKeys, Put
 from paxos.objects.ephemeral_keys import Ephemeral as Ephemeral  # noqa: PLC0414 - as in 0.4.0
+from paxos.objects.lease_requests import BatchRequest
+from paxos.objects.lease_requests import LockRequest as LockRequest  # noqa: PLC0414 - as in 0.5.0
+from paxos.objects.lease_requests import Release as Release  # noqa: PLC0414 - as in 0.5.0
 from paxos.objects.machine import Objects
 from paxos.objects.orders import RETRY_DELAY as RETRY_DELAY  # noqa: PLC0414 - as in 0.4.0
 from paxos.objects.orders import PendingCall as PendingCall  # noqa: PLC0414 - as in 0.4.0
 from paxos.objects.orders import Refusal
-from paxos.objects.records import PLAIN, Batch, Retry, Source, Taken, Terms
+from paxos.objects.records import PLAIN, Batch, Retry, Terms
 from paxos.state_machine.application import Call
 
 MARGIN: Final = 1.2
@@ -76,111 +78,6 @@ def claim_of(lock: str, note: str, terms: Terms, lease: int, number: int) -> Cal
     if terms == PLAIN:
         return Objects.claim.call(lock, lease, number, note)
     return Objects.claim_as.call(terms.kind, terms.limit, lock, lease, number, note)
-
-
-@dataclass(eq=False, slots=True)
-class LockRequest:
-    """A lock or a queue item that this client holds or is waiting for."""
-
-    lock: str
-    """The name of the lock or queue."""
-
-    claim: Callable[[int, int], Call[int | None]]
-    """Returns the command that claims it, given the lease and the claim number."""
-
-    number: int
-    token: int = 0
-    """The fencing token, or 0 while waiting."""
-
-    is_lost: bool = False
-    in_line: bool = False
-    """Whether the log has this claim under the current lease."""
-
-    lease: int = 0
-    """The lease under which the log may have this claim, or 0 if no claim has to be released."""
-
-    claimed_under: int = 0
-    """The lease of the claim that is in flight, or 0."""
-
-    claim_at: float = -NEVER
-    """The earliest time to send the claim again."""
-
-    deadline: float = NEVER
-    """When the caller stops waiting."""
-
-    is_busy: bool = False
-    """Whether the log has confirmed that the claim was still waiting after `deadline`."""
-
-    is_refundable: bool = False
-    """Whether releasing the item refunds its attempt."""
-
-    return_delay: int = 0
-    """The milliseconds until the released item is ready again. A delay also refunds its attempt."""
-
-    goes_to_back: bool = False
-    """Whether the released item is refunded and appended, even without a `return_delay`."""
-
-    is_finishing: bool = False
-    """Whether the item's acknowledgment was sent. Only its result says if the item was lost."""
-
-    is_acknowledged: bool = False
-    release_at: float = -NEVER
-    """The earliest time to release the claim. After a loss, its block gets time to stop."""
-
-    releases: int = 0
-    """How many of its releases and acknowledgments the log has yet to answer."""
-
-    may_be_released: bool = False
-    """Whether a release may have been applied unnoticed. The next one then finds no claim."""
-
-    is_item: bool = False
-
-    @property
-    def is_there(self) -> bool:
-        """Whether the request was granted, even if the lock has been lost since."""
-        return self.token > 0 or self.is_lost
-
-
-@dataclass(eq=False, slots=True)
-class BatchRequest:
-    """A request for the items that are ready now. Each item that it gets is a `LockRequest`."""
-
-    sources: list[Source]
-    is_ordered: bool
-    limit: int
-
-    lease: int = 0
-    """The lease of the call that is in flight, or 0."""
-
-    first: int = 0
-    """The first of the `limit` claim numbers that are reserved for that call."""
-
-    send_at: float = -NEVER
-    is_done: bool = False
-    is_unsupported: bool = False
-    """Whether the log has not activated the version that batches need."""
-
-    granted: dict[LockRequest, Taken] = field(default_factory=dict[LockRequest, Taken])
-    ready: list[str] = field(default_factory=list[str])
-    """The queues that had items left."""
-
-    def command(self, lease: int, first: int) -> Call[Batch | None]:
-        """Return the command that takes the items."""
-        return Objects.take_many.call(self.sources, self.is_ordered, self.limit, lease, first)
-
-
-@dataclass(eq=False, slots=True)
-class Release:
-    """A release, a refund or an acknowledgment that the log has not answered."""
-
-    request: LockRequest
-    lease: int
-    call: Call[bool]
-    was_held: bool
-    """Whether the claim was granted, and not known to be lost, when its block ended."""
-
-    send_at: float
-    """When to send it. NEVER while it is in flight."""
 
 
 class LeaseClient:

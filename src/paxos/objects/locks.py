@@ -28,12 +28,13 @@ from paxos.objects.contexts import ReusableContext, timed
 from paxos.objects.ephemeral_keys import CustomWrite, Ephemeral, KeyWrite, Put
 from paxos.objects.handles import AcquiredLock, Hold
 from paxos.objects.handles import OnLost as OnLost  # noqa: PLC0414 - 0.4.0 had it here
-from paxos.objects.lease_client import RETRY_DELAY, BatchRequest, LeaseClient, LockRequest, claim_of
+from paxos.objects.lease_client import RETRY_DELAY, LeaseClient, claim_of
 from paxos.objects.lease_driver import (
     IDENTIFY_TIMEOUT,  # noqa: F401 - 0.4.0 had it here
     RELEASE_TIMEOUT,
     LeaseDriver,
 )
+from paxos.objects.lease_requests import BatchRequest, LockRequest
 from paxos.objects.lock_handle import HeldLock, LockLostError, UnavailableError
 from paxos.objects.machine import Objects
 from paxos.objects.queue_hints import QueueHints
