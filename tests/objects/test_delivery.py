@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
-from dataclasses import make_dataclass
 from typing import Any
 
 import pytest
@@ -12,7 +10,7 @@ from objects.local import logged
 from objects.shared_node import after_read, record_commands
 from objects.test_dicts import NewJob, OldJob
 from paxos.blocking import CommandError, DecodeError, MisuseError, QueueStats, UnavailableError
-from paxos.objects import delivery
+from paxos.objects import delivery, queue_hints
 from paxos.objects.machine import Objects
 from paxos.testing import LocalCluster
 
@@ -36,40 +34,27 @@ def receive(queue: Any, timeout: float) -> Any:
 # Items that cannot be decoded.
 
 
-@pytest.mark.parametrize(
-    ("get", "items", "timeout", "expected", "message"),
-    [
-        (take, ["sms"], 1.2, [0, 1, 1.2], "the queue 'jobs' has no item that can be decoded"),
-        (take, ["sms", "fax"], 0.3, [0, 0, 0.3, 0.3], "the queue 'jobs' has no item"),
-        (receive, ["sms"], 1.2, [0, 1], "no job arrived in time in the queue 'jobs'$"),
-    ],
-)
-def test_a_worker_pauses_after_each_pass_through_undecodable_items_and_logs_each_once(
-    node: LocalCluster,
-    caplog: pytest.LogCaptureFixture,
-    get: Any,
-    items: list[str],
-    timeout: float,
-    expected: list[float],
-    message: str,
+@pytest.mark.parametrize("get", [take, receive])
+def test_undecodable_items_are_moved_only_to_reach_another_item(
+    node: LocalCluster, caplog: pytest.LogCaptureFixture, get: Any
 ) -> None:
-    tried_after: list[float] = []
-
-    def refuse(_: object) -> None:
-        tried_after.append(node.now - start)
-        raise ValueError("too new")
-
-    picky_job = make_dataclass("Job", [("by", str)], namespace={"__post_init__": refuse})
-    for by in items:
-        node.queue[NewJob]("jobs").put(NewJob(by))
-    start = node.now
-    with pytest.raises(TimeoutError, match=message):
-        get(node.queue[picky_job]("jobs"), timeout)
-    assert tried_after == pytest.approx(expected, abs=0.1)
-    assert len(logged(caplog)) == len(items)
-    assert f"<queue[Job] 'jobs'>: moving the item {UNDECODABLE} to the end" in logged(caplog)[0]
-    assert logged(caplog)[0].endswith("too new")
-    assert node.queue[NewJob]("jobs").copy() == [NewJob(by) for by in items]
+    jobs = node.queue[NewJob]("jobs")
+    jobs.put(NewJob("sms"))
+    with node.connect("worker") as worker:
+        with pytest.raises(TimeoutError):
+            get(worker.queue[OldJob]("jobs"), 0)
+        jobs.put(NewJob("fax"))
+        commands = record_commands(worker)
+        for timeout in (0, 0, 1.2):
+            with pytest.raises(TimeoutError, match="the queue 'jobs'"):
+                get(worker.queue[OldJob]("jobs"), timeout)
+        assert commands == []
+        moved, left = logged(caplog)
+        assert f"<queue[Job] 'jobs'>: moving the item {UNDECODABLE} to the end" in moved
+        assert "fax" in left
+        jobs.put(NewJob("mail"))
+        assert get(worker.queue[OldJob]("jobs"), 0) == OldJob("mail")
+    assert jobs.copy() == [NewJob("sms"), NewJob("fax")]
 
 
 @pytest.mark.parametrize("get", [take, receive])
@@ -161,7 +146,8 @@ def test_a_receiver_that_loses_the_only_item_soon_watches_all_queues_again(
     node: LocalCluster,
 ) -> None:
     async def empty_one_and_fill_the_other(other: Any) -> None:
-        await asyncio.gather(other.queue[str]("emptied").pop(), other.queue[str]("filled").put("b"))
+        await other.queue[str]("emptied").pop()
+        await other.queue[str]("filled").put("b", delay=0.1)
 
     node.queue[str]("emptied").put("a")
     after_read(node, Objects.ready_queues, empty_one_and_fill_the_other)
@@ -185,12 +171,12 @@ def test_a_receiver_that_loses_the_only_item_keeps_its_timeout(node: LocalCluste
 def test_a_client_remembers_only_the_queues_that_it_served_last(
     node: LocalCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(delivery, "MAX_REMEMBERED", 2)
+    monkeypatch.setattr(queue_hints, "MAX_REMEMBERED", 2)
     with node.connect("worker") as worker:
         for name in "abac":
             worker.queue[str](name).put("job")
             worker.queue[str](name).receive()
-        assert list(worker._inner.locks.turns) == ["a", "c"]
+        assert list(worker._inner.locks.hints._hints) == ["a", "c"]
 
 
 # Released jobs.

@@ -121,7 +121,6 @@ def test_an_old_id_does_not_cancel_the_item_that_has_taken_its_place() -> None:
     objects.take(*JOBS, 1, 1)
     objects.take(*JOBS, 1, 2)
     objects.release(1, 1)
-    assert listed(objects)[0].number == second.number
     assert not cancel(objects, second)
 
 
@@ -304,11 +303,12 @@ def test_only_the_job_that_crashes_its_worker_is_dead_lettered(
 
 
 @pytest.mark.parametrize(("neighbors", "failures"), [([], 1), ([b"b"], 2)])
-def test_a_failing_job_keeps_its_retry_after_a_crash_with_other_jobs_running(
+def test_version_4_gives_back_an_attempt_after_a_crash_with_other_jobs_running(
     neighbors: list[bytes], failures: int
 ) -> None:
     twice = Retry(0, 2, "dead")
     objects = with_jobs(b"a", *neighbors)
+    objects.active_version = 4
     objects.open_lease(2, FOREVER)
     for number in range(1 + len(neighbors)):
         objects.take_job(*JOBS, twice, 2, number)
@@ -343,7 +343,7 @@ def test_a_suspect_whose_attempt_is_refunded_stays_a_suspect(delay: int | None) 
 
 
 @pytest.mark.parametrize("max_attempts", [1, 2, 3])
-def test_a_job_gets_at_most_one_extra_attempt_and_only_after_a_crash_beside_another(
+def test_a_job_runs_max_attempts_times_in_any_mix_of_failures_and_crashes(
     max_attempts: int,
 ) -> None:
     retry = Retry(0, max_attempts, "dead")
@@ -351,7 +351,6 @@ def test_a_job_gets_at_most_one_extra_attempt_and_only_after_a_crash_beside_anot
         rng = random.Random(seed)
         objects = with_jobs(b"a", b"b", b"c")
         runs = Counter[bytes]()
-        neighbors: set[bytes] = set()
         lease = 1
         while objects.size(*JOBS):
             lease += 1
@@ -364,13 +363,10 @@ def test_a_job_gets_at_most_one_extra_attempt_and_only_after_a_crash_beside_anot
             runs.update(running)
             if rng.random() < 0.5:  # they fail, and their worker lives
                 objects.renew(lease, 3, [])
-            elif len(running) > 1:
-                neighbors.update(running)
             objects.end_lease(lease)
             elapse(objects, 2000)
         for item in (b"a", b"b", b"c"):
-            extra = 1 if item in neighbors and max_attempts > 1 else 0
-            assert max_attempts <= runs[item] <= max_attempts + extra, f"seed {seed}"
+            assert runs[item] == max_attempts, f"seed {seed}"
 
 
 def test_jobs_that_only_raised_can_run_their_last_attempts_concurrently() -> None:

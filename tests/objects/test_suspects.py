@@ -69,7 +69,7 @@ def test_a_similar_job_is_not_mistaken_for_a_suspect(queue: str, item: bytes) ->
     assert start(objects, 1, TWICE, TWICE) == [2, None]
     objects.append_attempted(queue, "queue", item, 1, 0)
     objects.take_job(queue, "queue", TWICE, 1, 5)
-    assert objects.attempt(1, 5, TWICE) == 2
+    assert objects.attempt(1, 5, THRICE) == 2
 
 
 def test_a_job_with_unlimited_attempts_is_not_a_suspect() -> None:
@@ -89,4 +89,15 @@ def test_the_oldest_suspect_is_forgotten_at_the_limit(monkeypatch: pytest.Monkey
     monkeypatch.setattr(suspects, "MAX_SUSPECTS", 2)
     objects = with_jobs(b"a", b"b", b"c")
     crash(objects, TWICE, TWICE, TWICE)
-    assert start(objects, 1, TWICE, TWICE, TWICE) == [2, 2, None]
+    assert start(objects, 1, THRICE, TWICE, TWICE) == [2, 2, None]
+
+
+@pytest.mark.parametrize("is_suspect_first", [False, True])
+def test_the_last_retry_of_any_job_is_kept_apart_from_a_suspect(is_suspect_first: bool) -> None:
+    objects = with_jobs(b"fatal")
+    if not is_suspect_first:
+        objects.append_attempted(*JOBS, b"failed twice", 2, 0)
+    crash(objects, THRICE)
+    if is_suspect_first:
+        objects.append_attempted(*JOBS, b"failed twice", 2, 0)
+    assert start(objects, 1, THRICE, THRICE) == [2 if is_suspect_first else 3, None]

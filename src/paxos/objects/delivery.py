@@ -168,6 +168,7 @@ class Consumer(Generic[V]):
                 self._log_move(taken.data, error)
             taken.hold.request.goes_to_back = True
             self.hint.has_undecodable = True
+            self.hint.last_reported = hash(taken.data)
             self._skips_left -= 1
             return None
 
@@ -215,11 +216,19 @@ class Consumer(Generic[V]):
                 self.hint.has_undecodable = False
                 self._skips_left = 0 if page is None else page.start + len(page.entries)
                 return False
+            if end is None:
+                _, newest = page.entries[0]
+                self._report_once(newest)
             if _now() >= deadline + SKIP_TIME:
                 return False  # the pages that are left may have one
             end = page.start
         self.resume_at = _now() + UNREADABLE_DELAY
         return True
+
+    def _report_once(self, data: bytes) -> None:
+        if hash(data) != self.hint.last_reported:
+            self.hint.last_reported = hash(data)
+            log.warning("%s: leaving the undecodable item %.200r in the queue", self._label, data)
 
     async def _can_decode_any(self, entries: list[tuple[bytes, bytes]]) -> bool:
         for _, data in entries:

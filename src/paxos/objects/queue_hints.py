@@ -22,6 +22,9 @@ class QueueHint:
     has_undecodable: bool = False
     """Whether to look for an item that this client can decode before taking one."""
 
+    last_reported: int | None = None
+    """The hash of the undecodable item that was logged last."""
+
 
 class QueueHints:
     """The hints of the queues that a client has used most recently."""
