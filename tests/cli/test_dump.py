@@ -18,6 +18,8 @@ from paxos.cli import dump, main
 
 __all__ = ["cluster", "node", "paxos"]
 
+WHOLE = Path(__file__).parent / "fixtures" / "dump-2.jsonl"
+
 VALUES = [
     *(None, True, 2**64 - 1, -(2**63), 1.0, -0.0, 1e300, float("nan"), float("inf")),
     *("", "é\n\u2028", b"\xff", datetime(2030, 1, 2, tzinfo=UTC), {1: 2}, {"a": [1.5, None]}),
@@ -80,7 +82,7 @@ def test_a_dump_omits_ephemeral_keys_and_saves_running_jobs_as_ready(cluster, pa
     with jobs.take_with_attempt():
         paxos("dump", str(tmp_path / "dump"))
     cluster.dict[str, int]("alive").pop("worker")
-    assert [*map(json.loads, (tmp_path / "dump").read_text().splitlines())] == [
+    assert [*map(json.loads, (tmp_path / "dump").read_text().splitlines()[1:-1])] == [
         {"name": "alive", "type": "dict[str, int]"},
         {"name": "jobs", "type": "queue[str]", "value": "running"},
         {"name": "jobs", "type": "queue[str]", "value": "next"},
@@ -106,11 +108,42 @@ def test_a_dump_can_go_through_a_pipe(cluster, capsys, monkeypatch):
     cluster.counter("hits").add(7)
     assert main(["objects", "dump", "-"]) == 0
     text = capsys.readouterr().out
-    assert text == '{"name":"hits","type":"counter","value":7}\n'
+    assert text == WHOLE.read_text()
     cluster.counter("hits").delete()
     monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(text.encode())))
     assert main(["objects", "load", "-"]) == 0
     assert cluster.counter("hits").get() == 7
+
+
+def test_a_dump_that_is_cut_at_any_byte_is_refused():
+    whole = WHOLE.read_bytes().rstrip()
+    for length in range(len(whole)):
+        for part in (whole[:length], whole[length + 1 :], whole + b"\n" + whole[: length or 1]):
+            with pytest.raises(MisuseError, match="Nothing was loaded"):
+                dump._read_lines(io.BytesIO(part), "dump")
+
+
+def test_nothing_is_loaded_from_the_first_lines_of_a_dump(cluster, paxos, tmp_path):
+    (tmp_path / "dump").write_text("\n".join(WHOLE.read_text().splitlines()[:-1]))
+    assert "is incomplete" in paxos("load", str(tmp_path / "dump"), code=1)
+    assert cluster.list_objects() == []
+
+
+EDITS = {
+    "sorted": (sorted, 1),
+    "reformatted": (lambda lines: [json.dumps(json.loads(line)) for line in lines], 1),
+    "without an object": (lambda lines: [line for line in lines if "hits" not in line], 0),
+    "only one object": (lambda lines: [line for line in lines if "hits" in line], 1),
+    "extended": (lambda lines: [*lines, json.dumps(STOCK)], 2),
+    "joined": (lambda lines: lines + [line.replace("hits", "more") for line in lines], 2),
+}
+
+
+@pytest.mark.usefixtures("cluster")
+@pytest.mark.parametrize(("edit", "count"), EDITS.values(), ids=EDITS)
+def test_an_edited_dump_loads(paxos, tmp_path, edit, count):
+    (tmp_path / "dump").write_text("\n".join(edit(WHOLE.read_text().splitlines())))
+    assert paxos("load", str(tmp_path / "dump"))["objects"] == count
 
 
 def test_an_interrupted_dump_leaves_the_earlier_file(tmp_path):
@@ -129,11 +162,12 @@ def test_an_interrupted_dump_leaves_the_earlier_file(tmp_path):
 def test_a_dump_keeps_the_mode_of_its_file_and_follows_a_link(cluster, paxos, tmp_path):
     cluster.counter("hits").add()
     file = tmp_path / "dump"
-    file.touch(0o600)
+    file.touch()
+    file.chmod(0o640)
     (tmp_path / "link").symlink_to(file)
     paxos("dump", str(tmp_path / "link"))
     assert "hits" in file.read_text()
-    assert file.stat().st_mode & 0o777 == 0o600
+    assert file.stat().st_mode & 0o777 == 0o640
 
 
 @pytest.mark.parametrize(

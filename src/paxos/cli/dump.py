@@ -26,6 +26,8 @@ from paxos.objects.base import first_that_fit
 from paxos.objects.job_list import read_jobs
 from paxos.objects.machine import Objects
 from paxos.objects.serializers import check_integer, milliseconds
+from paxos.runtime._backup.format import sync_directory
+from paxos.runtime._private_files import for_owner_only
 from paxos.state_machine.application import Call
 
 WRITES_PER_COMMAND: Final = 200
@@ -56,6 +58,14 @@ class Line(Struct, omit_defaults=True, forbid_unknown_fields=True):
     attempts: Annotated[int, Meta(ge=0, lt=LARGEST)] = 0
 
 
+START: Final = Line("", "dump-2-start")
+END: Final = Line("", "dump-2-end")
+"""The lines around a dump of format 2. They hold no count, because users edit dumps.
+
+They have the fields of an entry, so that scripts can select lines by name or type.
+"""
+
+
 class Write(NamedTuple):
     """The command that loads a line, and the plain write whose size counts against the limit."""
 
@@ -74,7 +84,7 @@ def dump(options: argparse.Namespace, out: Output) -> Answer:
             return lines
 
     lines = run_request(read())  # first, so that an outage does not leave a partial file
-    encoded_lines = (json.encode(line) + b"\n" for line in lines)
+    encoded_lines = (json.encode(line) + b"\n" for line in [START, *lines, END])
     if _is_replaceable(options.file):
         _replace_file(options.file.resolve(), encoded_lines)
     else:
@@ -89,11 +99,11 @@ def dump(options: argparse.Namespace, out: Output) -> Answer:
 def load(options: argparse.Namespace, out: Output) -> Answer:
     """Create the objects of a dump. Nothing is written if it is invalid, or if one exists."""
     with _opened(options.file, "rb") as file:
-        texts = file.readlines()
+        lines = _read_lines(file, name_of_file(options.file))
 
     async def write() -> int:
         async with connect(read_log_cluster(options), timeout=options.timeout) as cluster:
-            names, writes = _parse(cluster, texts, name_of_file(options.file))
+            names, writes = _parse(cluster, lines, name_of_file(options.file))
             for info in await cluster.list_objects():
                 if info.name in names:
                     raise MisuseError(
@@ -126,16 +136,18 @@ def _is_replaceable(file: Path | IO[bytes]) -> bool:
 
 
 def _replace_file(path: Path, texts: Iterable[bytes]) -> None:
-    """Write all of a file, or leave it unchanged. The first lines of a dump would load too."""
+    """Write all of a file, or leave it unchanged. An existing file keeps its mode."""
     partial = path.with_name(f"{path.name}.{os.getpid()}.partial")
     try:
-        with partial.open("wb") as file:
+        partial.unlink(missing_ok=True)  # a leftover would keep its own mode
+        with open(partial, "xb", opener=for_owner_only) as file:
             if path.exists():
                 shutil.copymode(path, partial)
             file.writelines(texts)
             file.flush()
             os.fsync(file.fileno())
         partial.replace(path)
+        sync_directory(path.parent)
     except OSError as error:
         raise MisuseError(f"cannot write {path}: {error.strerror}. Choose another file") from error
     finally:
@@ -195,17 +207,42 @@ def _as_field(name: str, data: bytes) -> dict[str, Any]:
 # Loading.
 
 
+def _read_lines(texts: Iterable[bytes], file: str) -> dict[int, Line]:
+    """Return the entries by line number. Raises `MisuseError` unless the dump is whole.
+
+    A handwritten file needs no `START` and `END`, and several dumps may be joined or sorted.
+    """
+    decoder = json_decoder(Line)
+    lines: dict[int, Line] = {}
+    for line_number, text in enumerate(texts, 1):
+        try:
+            if text.strip():
+                lines[line_number] = decoder.decode(text)
+        except (OverflowError, *UNREADABLE) as error:
+            raise _invalid_line(file, line_number, error) from error
+    remedy = "Nothing was loaded. Run `paxos objects dump` again, and check its exit code"
+    if not lines:
+        raise MisuseError(f"{file} is empty. {remedy}")
+    starts = sum(line == START for line in lines.values())
+    ends = sum(line == END for line in lines.values())
+    if starts != ends:
+        missing = json.encode(END if starts > ends else START).decode()
+        raise MisuseError(f"{file} is incomplete: the line {missing} is missing. {remedy}")
+    return {number: line for number, line in lines.items() if line not in (START, END)}
+
+
+def _invalid_line(file: str, line_number: int, error: Exception) -> MisuseError:
+    return MisuseError(f"{file}, line {line_number}: {error}. Nothing was loaded")
+
+
 def _parse(
-    cluster: ObjectCluster, texts: Iterable[bytes], file: str
+    cluster: ObjectCluster, lines: dict[int, Line], file: str
 ) -> tuple[set[str], list[Write]]:
     """Return the names of the objects in a dump, and the writes that create them."""
     objects: dict[str, Untyped] = {}
     writes: list[Write] = []
-    for line_number, text in enumerate(texts, 1):
-        if not text.strip():
-            continue
+    for line_number, line in lines.items():
         try:
-            line = json_decoder(Line).decode(text)
             if line.name not in objects:
                 objects[line.name] = Untyped(cluster, line.name, line.type)
                 _check_type(objects[line.name])
@@ -213,7 +250,7 @@ def _parse(
             cluster.check_size(write.sized_as)
             writes.append(write)
         except (MisuseError, OverflowError, *UNREADABLE) as error:
-            raise MisuseError(f"{file}, line {line_number}: {error}. Nothing was loaded") from error
+            raise _invalid_line(file, line_number, error) from error
     return set(objects), writes
 
 
