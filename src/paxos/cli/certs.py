@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import argparse
+import time
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar, cast
 
-from paxos.cli.output import OK, Answer, Output
+from paxos.cli.output import FAILED, OK, Answer, Output
+from paxos.cli.token_records import Issuer, key_id_of, record_replacement
 from paxos.engine.access import Grant
 from paxos.errors import MisuseError
 from paxos.runtime import Cluster, read_cluster_file
@@ -16,6 +18,8 @@ from paxos.runtime.tls import (
     CLIENT,
     TOKEN_ISSUER,
     TLSFiles,
+    client_certificate_hint,
+    expiry_warning,
     host_in_certificate,
     read_token_authority,
 )
@@ -84,10 +88,12 @@ def make_certificates(options: argparse.Namespace, out: Output) -> Answer:
         raise MisuseError(f"{authority_key} does not exist, but is needed to sign new certificates")
 
     created: list[str] = []
+    problems: list[str] = []
     for name, entry in files.items():
         _, certificate, key = entry.paths
         if certificate.exists():
             out.print(f"{name}  {certificate} exists, and is kept")
+            problems += _check_kept(name, entry, cluster, out)
             continue
         host = _host_of(name, cluster)
         make_certificate(name, host, certificate, key, signed_by=(authority, authority_key))
@@ -95,7 +101,25 @@ def make_certificates(options: argparse.Namespace, out: Output) -> Answer:
         created.append(name)
     if cluster.access is not None:
         _make_token_authority(cluster.access, out)
+    if problems:
+        remedy = "To renew a certificate, delete its file, and run `paxos certs` again"
+        return FAILED, {"made": created, "error": ". ".join([*problems, remedy])}
     return OK, {"made": created}
+
+
+def _check_kept(name: str, files: TLSFiles, cluster: Cluster, out: Output) -> list[str]:
+    """Return the reasons why a node would reject an existing certificate."""
+    try:
+        if name == CLIENT:
+            reason = f"it has expired, or is not from {files.authority}"
+            is_unusable = bool(client_certificate_hint(files.load_client()))
+        else:
+            tls = files.load(name).of_node(name, cluster.addresses[name].host)
+            reason, is_unusable = expiry_warning(tls, time.time())
+    except MisuseError as error:  # for example, its key was moved to the node
+        out.print(f"{name}  was not checked: {error}")
+        return []
+    return [f"{files.certificate}: {reason}"] if is_unusable else []
 
 
 def _host_of(name: str, cluster: Cluster) -> x509.GeneralName:
@@ -122,6 +146,10 @@ def _make_token_authority(access: Access, out: Output) -> None:
         read_token_authority(access.authority)  # raises unless it is a CA for tokens
         out.print(f"tokens  {access.authority} exists, and is kept")
         return
+    if key_path.exists():
+        out.print(f"tokens  {key_path} is kept, so earlier tokens stay valid")
+    else:
+        record_replacement(access)
     key = _load_or_create_key(key_path)
     subject = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, TOKEN_ISSUER)])
     # No intermediate CAs, because nodes recognize a token by its direct issuer.
@@ -134,7 +162,12 @@ def _make_token_authority(access: Access, out: Output) -> None:
 def make_token(tls: TLSFiles, access: Access, grant: Grant) -> str:
     """Return a new token. Raises `MisuseError` without the files that `paxos certs` creates."""
     key_path = access.authority.with_suffix(".key")
-    for path in (tls.authority, access.authority, key_path):
+    if access.authority.exists() and not key_path.exists():
+        raise MisuseError(
+            f"{key_path} does not exist: create tokens on the host that has it. If it is lost, "
+            f"delete {access.authority} and run `paxos certs`, which invalidates all tokens"
+        )
+    for path in (tls.authority, access.authority):
         if not path.exists():
             raise MisuseError(
                 f"{path} does not exist: run `paxos certs` first, and create tokens on that host"
@@ -156,6 +189,18 @@ def make_token(tls: TLSFiles, access: Access, grant: Grant) -> str:
         certificate.public_bytes(Encoding.DER),
         key.private_bytes(Encoding.DER, PrivateFormat.PKCS8, NoEncryption()),
     )
+
+
+def issuer_of(tls: TLSFiles, access: Access) -> Issuer:
+    """Return the CAs of the tokens that `make_token` creates."""
+    signer = _load_or_create_key(access.authority.with_suffix(".key"))
+    trusted = _read(tls.authority, x509.load_pem_x509_certificates)
+    return Issuer(_key_id(signer), [_key_id(authority) for authority in trusted])
+
+
+def _key_id(owner: CertificateIssuerPrivateKeyTypes | x509.Certificate) -> str:
+    as_in_a_certificate = serialization.PublicFormat.SubjectPublicKeyInfo
+    return key_id_of(owner.public_key().public_bytes(Encoding.DER, as_in_a_certificate))
 
 
 def make_certificate(

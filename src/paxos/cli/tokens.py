@@ -1,33 +1,23 @@
 """`paxos tokens`: create, list and revoke the tokens of a cluster with `[access]`.
 
-These commands work on files, on the host that has the key of the tokens' CA. Beside that key, a
-file records the ID and role of each token. The token itself is never stored.
+These commands work on files, on the host that has the key of the tokens' CA.
 """
 
 from __future__ import annotations
 
 import argparse
-import os
 import secrets
-from dataclasses import asdict, dataclass
-from datetime import UTC, datetime
+from dataclasses import asdict
 from pathlib import Path
 
 from paxos.cli.output import OK, Answer, Output, write_line
+from paxos.cli.token_records import Issuer, append, read_issued, read_issuers, record, records_of
 from paxos.engine.access import TOKEN_ID, Grant, Role
 from paxos.errors import MisuseError
+from paxos.runtime._authorities import read_authorities
 from paxos.runtime.cluster_file import read_cluster_file
 from paxos.runtime.tls import TLSFiles
 from paxos.runtime.tokens import Access, read_revoked
-
-
-@dataclass(frozen=True)
-class Issued:
-    """The record of a token."""
-
-    id: str
-    role: str
-    created: str
 
 
 def tokens(options: argparse.Namespace, out: Output) -> Answer:
@@ -45,11 +35,11 @@ def tokens(options: argparse.Namespace, out: Output) -> Answer:
         case "revoke":
             return _revoke(cluster.access, options.id, options.force, out)
         case _:
-            return _list(cluster.access, out)
+            return _list(cluster.tls, cluster.access, out)
 
 
 def _create(tls: TLSFiles, access: Access, name: str, role: Role, out: Output) -> Answer:
-    from paxos.cli.certs import make_token  # noqa: PLC0415 - only this needs `cryptography`
+    from paxos.cli.certs import issuer_of, make_token  # noqa: PLC0415 - needs `cryptography`
 
     token_id = f"{name}-{secrets.token_hex(4)}"
     if not TOKEN_ID.fullmatch(token_id):
@@ -57,44 +47,73 @@ def _create(tls: TLSFiles, access: Access, name: str, role: Role, out: Output) -
             f"{name!r} is not a valid name for a token: use 1 to 55 of the characters "
             "A-Z a-z 0-9 _ . -, and start with a letter or digit"
         )
-    token = make_token(tls, access, Grant(token_id, role))
+    grant = Grant(token_id, role)
+    token = make_token(tls, access, grant)
     # Record the ID before showing the token: without its ID, a token could not be revoked.
-    _append(_records_of(access), f"{token_id} {role.value} {datetime.now(UTC):%Y-%m-%d}")
+    record(access, grant, issuer_of(tls, access))
     if not out.quiet:
         notes = Output(stderr=True)
         notes.print(f"Created the {role.value} token {token_id}. It is shown only this once")
-        write_line(token)
+        if not write_line(token):
+            raise MisuseError("the token is lost, because nothing reads the output: create another")
     return OK, {"id": token_id, "role": role.value, "token": token}
 
 
-def _list(access: Access, out: Output) -> Answer:
+def _list(tls: TLSFiles, access: Access, out: Output) -> Answer:
     revoked = _revoked(access)
-    issued = _issued(access)
+    issued = read_issued(access)
+    issuers = read_issuers(access)
+    signers = _certificates_in(access.authority)
+    trusted = _certificates_in(tls.authority)
     width = max((len(token.id) for token in issued), default=0)
+    described: list[dict[str, object]] = []
     for token in issued:
-        state = "revoked" if token.id in revoked else "active"
+        is_revoked = token.id in revoked
+        state = "revoked" if is_revoked else _state_of(issuers.get(token.id), signers, trusted)
         out.print(f"{token.id:<{width}}  {token.role:<6}  {token.created}  {state}")
+        described.append(asdict(token) | {"revoked": is_revoked, "state": state})
     if not issued:
         notes = Output(stderr=True, quiet=out.quiet)
-        notes.print(f"{_records_of(access)} lists no tokens: see `paxos tokens create --help`")
-    described = [asdict(token) | {"revoked": token.id in revoked} for token in issued]
+        notes.print(f"{records_of(access)} lists no tokens: see `paxos tokens create --help`")
     return OK, {"tokens": described}
+
+
+def _certificates_in(path: Path) -> str:
+    """Return a file's CA certificates in hex, which contains their key IDs, or "" without any."""
+    try:
+        certificates = read_authorities(path).get_ca_certs(binary_form=True)
+    except MisuseError:
+        return ""
+    return b"".join(certificates).hex()
+
+
+def _state_of(issuer: Issuer | None, signers: str, trusted: str) -> str:
+    """Return the state of a token that is not revoked, given the certificates of both CAs."""
+    if not (signers and trusted):
+        return "unknown"
+    if issuer is None:  # of an earlier release, and no replacement was recorded since
+        return "active"
+    if issuer.signer not in signers:
+        return "invalid"
+    if not any(key_id in trusted for key_id in issuer.trusted):
+        return "outdated"
+    return "active"
 
 
 def _revoke(access: Access, token_id: str, is_forced: bool, out: Output) -> Answer:
     if not TOKEN_ID.fullmatch(token_id):
         raise MisuseError("give the ID of a token, such as web-1f2e3d4c: see `paxos tokens list`")
     if token_id not in _revoked(access):
-        is_known = any(token.id == token_id for token in _issued(access))
+        is_known = any(token.id == token_id for token in read_issued(access))
         if not (is_known or is_forced):  # a typo must not look like a revocation
             raise MisuseError(
-                f"{_records_of(access)} lists no token {token_id}: see `paxos tokens list`. If it "
+                f"{records_of(access)} lists no token {token_id}: see `paxos tokens list`. If it "
                 "was created on another host, use --force"
             )
-        _append(access.revoked, token_id)
+        append(access.revoked, token_id)
     out.print(
         f"{token_id} is listed in {access.revoked}. Copy that file to all nodes on other hosts: "
-        "they apply it within a second. `paxos status` shows how many tokens they have revoked"
+        "they apply it within a second. `paxos status` fails until they have"
     )
     return OK, {"id": token_id, "file": str(access.revoked)}
 
@@ -104,28 +123,3 @@ def _revoked(access: Access) -> set[str]:
     if problem:
         raise MisuseError(problem)
     return set(token_ids)
-
-
-def _records_of(access: Access) -> Path:
-    return access.authority.with_suffix(".issued")
-
-
-def _issued(access: Access) -> list[Issued]:
-    path = _records_of(access)
-    if not path.exists():
-        return []
-    rows = [line.split() for line in path.read_text("utf-8", "replace").splitlines()]
-    try:
-        return [Issued(*row) for row in rows if row]
-    except TypeError:
-        raise MisuseError(f"{path} is damaged: each line needs an ID, a role and a date") from None
-
-
-def _append(path: Path, line: str) -> None:
-    """Add a line durably, even if an editor has left the last one unfinished."""
-    with path.open("a+b") as file:
-        file.seek(max(0, file.tell() - 1))
-        separator = "" if file.read() in {b"", b"\n"} else "\n"
-        file.write(f"{separator}{line}\n".encode())
-        file.flush()
-        os.fsync(file.fileno())

@@ -1,0 +1,94 @@
+"""The records of issued tokens, beside the key of their CA. A token itself is never stored.
+
+`*.issued` has the ID, role and date of each token. `*.issuers` has the keys of its CAs, because
+earlier releases refuse further columns. Keys, unlike certificates, survive the renewal of a CA.
+"""
+
+import os
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from paxos.engine.access import Grant
+from paxos.errors import MisuseError
+from paxos.runtime._private_files import for_owner_only
+from paxos.runtime.tokens import Access
+
+KEY_ID_BYTES: Final = 16
+
+
+@dataclass(frozen=True)
+class Issued:
+    """The record of a token."""
+
+    id: str
+    role: str
+    created: str
+
+
+class Issuer(NamedTuple):
+    """The key IDs of the CA that signed a token, and of those with which it verifies the nodes."""
+
+    signer: str
+    trusted: list[str]
+
+
+def key_id_of(public_key: bytes) -> str:
+    """Return the end of a key in DER form, which can be found in a certificate without a parser."""
+    return public_key[-KEY_ID_BYTES:].hex()
+
+
+def records_of(access: Access) -> Path:
+    """Return the file that lists the issued tokens."""
+    return access.authority.with_suffix(".issued")
+
+
+def _issuers_of(access: Access) -> Path:
+    return access.authority.with_suffix(".issuers")
+
+
+def record(access: Access, grant: Grant, issuer: Issuer) -> None:
+    """Record a new token."""
+    append(_issuers_of(access), " ".join([grant.token_id, issuer.signer, *issuer.trusted]))
+    append(records_of(access), f"{grant.token_id} {grant.role.value} {datetime.now(UTC):%Y-%m-%d}")
+
+
+def record_replacement(access: Access) -> None:
+    """Record that the CA gets a new key, for the tokens of earlier releases, which name none."""
+    issuers = read_issuers(access)
+    for token_id, *_ in _rows(records_of(access)):
+        if token_id not in issuers:
+            append(_issuers_of(access), f"{token_id} replaced")
+
+
+def read_issued(access: Access) -> list[Issued]:
+    """Return all records. Raises `MisuseError` if the file is damaged."""
+    path = records_of(access)
+    try:
+        return [Issued(*row) for row in _rows(path)]
+    except TypeError:
+        raise MisuseError(f"{path} is damaged: each line needs an ID, a role and a date") from None
+
+
+def read_issuers(access: Access) -> dict[str, Issuer]:
+    """Return the issuers that are known, by token ID."""
+    rows = [row for row in _rows(_issuers_of(access)) if len(row) > 1]
+    return {token_id: Issuer(signer, trusted) for token_id, signer, *trusted in rows}
+
+
+def _rows(path: Path) -> list[list[str]]:
+    if not path.exists():
+        return []
+    lines = path.read_text("utf-8", "replace").splitlines()
+    return [line.split() for line in lines if line.strip()]
+
+
+def append(path: Path, line: str) -> None:
+    """Add a line durably, even if an editor has left the last one unfinished."""
+    with open(path, "a+b", opener=for_owner_only) as file:
+        file.seek(max(0, file.tell() - 1))
+        separator = "" if file.read() in {b"", b"\n"} else "\n"
+        file.write(f"{separator}{line}\n".encode())
+        file.flush()
+        os.fsync(file.fileno())
