@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ipaddress
+import logging
 import re
 import socket
 from dataclasses import dataclass
@@ -14,6 +15,8 @@ _HOST = re.compile(r"(?=.{1,253}$)[A-Za-z0-9_-]{1,63}(\.[A-Za-z0-9_-]{1,63})*\.?
 _IPV6 = re.compile(r"[0-9A-Fa-f:.]{2,45}(%[A-Za-z0-9_.-]{1,32})?")
 _LIKE_IPV4 = re.compile(r"[0-9]+(\.[0-9]+)+\.?")
 _PORT = re.compile(r"[0-9]{1,5}")
+
+log = logging.getLogger("paxos.runtime")
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,13 +68,24 @@ class Address:
         """Parse user input like `parse`, but also reject invalid IPv4 hosts such as 10.0.0.256.
 
         `parse` must accept those, because earlier versions may have written them to the log.
+
+        The resolver reads 010 as octal, and 10.1.2 as 10.1.0.2. Such hosts get a warning, not an
+        error, because a running cluster may use them.
         """
         address = cls.parse(text)
         try:
-            if _LIKE_IPV4.fullmatch(address.host):
-                socket.inet_aton(address.host)
+            resolved = socket.inet_ntoa(socket.inet_aton(address.host))
         except OSError:
-            raise _invalid_address(text) from None
+            if _LIKE_IPV4.fullmatch(address.host):
+                raise _invalid_address(text) from None
+            return address
+        unpadded = [part.lstrip("0") or "0" for part in address.host.split(".")]
+        if resolved != ".".join(unpadded):
+            log.warning(
+                "the address %s means the host %s: use four decimal numbers without leading zeros",
+                address,
+                resolved,
+            )
         return address
 
 
