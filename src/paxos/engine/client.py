@@ -26,7 +26,9 @@ from paxos.engine.poll_holds import HoldOffers
 from paxos.engine.rpc import (
     Answered,
     Ask,
+    AskForMembers,
     AskLogStatus,
+    AskToActivate,
     Declined,
     Denied,
     LogCall,
@@ -140,12 +142,15 @@ class Caller:
         self._renewals = Lane(is_limited=False)
         self._releases = Lane()
         self._others = Lane(is_limited=False)
-        """Long polls, which a node holds on purpose, and administrative requests."""
+        """Long polls, which a node holds on purpose, and administrative reads."""
+
+        self._admin_changes = Lane(is_limited=False)
 
         self._lanes = (
             self._renewals,
             self._releases,
             self._others,
+            self._admin_changes,
             self._commands,
             self._queries,
             self._stale_queries,
@@ -322,6 +327,8 @@ class Caller:
     def _lane_for(self, operation: PendingOperation) -> Lane:
         if operation.command is None:
             call = operation.call
+            if isinstance(call, (AskForMembers, AskToActivate)):
+                return self._admin_changes
             if not isinstance(call, Ask) or call.query.startswith(MARK):
                 return self._others
             return self._stale_queries if call.stale else self._queries
@@ -332,7 +339,12 @@ class Caller:
     @property
     def _status_at(self) -> float:
         """When to ask for the status: for the member list, or to probe a slow leader."""
-        if self._commands.in_flight or self._renewals.in_flight or self._releases.in_flight:
+        if (
+            self._commands.in_flight
+            or self._renewals.in_flight
+            or self._releases.in_flight
+            or self._admin_changes.in_flight
+        ):
             return min(self._refresh_members_at, self._liveness.probe_at)
         return self._refresh_members_at
 

@@ -37,6 +37,7 @@ from paxos.log.entries import MAX_MEMBERS, Configuration, Limits, Member
 from paxos.log.reads import Lease
 from paxos.quorum import Quorums
 from paxos.runtime.address import Address as Address  # noqa: PLC0414 - also exported here
+from paxos.runtime.errors import OtherNodeError
 from paxos.runtime.tls import CLIENT, TLS, TLSFiles, allow_plaintext, trust_tokens
 from paxos.runtime.tokens import Access
 from paxos.runtime.typos import typo_in
@@ -285,6 +286,21 @@ class Cluster:
                 f"{node_id!r} is not a node of this cluster: {', '.join(self.addresses)}"
             )
         return node_id
+
+    def require_answer_of(self, node_id: str, answering_id: str) -> None:
+        """Raise `UnreachableError` if another node has answered, such as this one's replacement.
+
+        :meta private:
+        """
+        address = self.addresses[node_id]
+        is_unnamed = node_id == str(address)  # a URL has no node IDs
+        if answering_id == node_id or is_unnamed:
+            return
+        detail = f"{answering_id} has that address"
+        raise OtherNodeError(
+            f"{node_id} ({address}) does not answer: {detail}. Correct the ID or the address",
+            detail=detail,
+        )
 
 
 class _Section(Struct, forbid_unknown_fields=True, omit_defaults=True):

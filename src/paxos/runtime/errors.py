@@ -12,6 +12,10 @@ class UnreachableError(FaultError):
         """Why the attempts failed, such as "Connection refused". Empty if that is unknown."""
 
 
+class OtherNodeError(UnreachableError):
+    """Another node has answered at the address of the one that was asked for."""
+
+
 class RefusedError(MisuseError):
     """The node refused the request. It had no effect."""
 

@@ -158,7 +158,8 @@ class LogClient:
     Args:
         cluster: The cluster's configuration. To use a token, get it from `find_cluster`.
         node_id: The node to try first. By default, a random one.
-        pinned: Use only that node, for example for stale queries or `status`.
+        pinned: Use only that node, for example for stale queries or `status`. If another node has
+            its address, reads raise `UnreachableError`.
         tls: A client context that overrides `[tls]` in the cluster file.
         rng: The source of session numbers and retry jitter.
     """
@@ -202,6 +203,9 @@ class LogClient:
 
         self._is_upgraded = False
         """Whether the node that last identified itself runs release 0.4.0 or later."""
+
+        self._answering_id = ""
+        """The ID of that node, if its release reports one."""
 
         self._polls_until = -NEVER
         """Until when watches poll, because the node does not support long polls."""
@@ -493,7 +497,9 @@ class LogClient:
             raise RefusedError(self._cluster.needs_upgrade([status.node_id]))
         return deadline - clock()
 
-    async def _request(self, call: rpc.LogCall, timeout: float, *, changes: bool = True) -> None:
+    async def _request(
+        self, call: rpc.LogCall, timeout: float | None, *, changes: bool = True
+    ) -> None:
         """Send an administrative request to the leader.
 
         Raises `MisuseError` if nodes could not decode it, because every retry would close the
@@ -504,9 +510,17 @@ class LogClient:
             wire.decode_call(frame[protocol.FRAME.size :])
         except MalformedError as error:
             raise MisuseError(f"cannot encode the request {call}: {error}") from error
+        if changes:
+            # Find a node that answers. After an attempt on a hung one, no refusal would be certain.
+            clock = asyncio.get_running_loop().time
+            started = clock()
+            with suppress(RefusedError):  # as during a bootstrap, which the request waits for
+                await self._read(rpc.AskLogStatus(_UNNUMBERED), timeout)
+            if timeout is not None:
+                timeout -= clock() - started
         await self._execute(PendingOperation(call, changes=changes), timeout)
 
-    def _read(self, call: rpc.LogCall, timeout: float) -> Awaitable[rpc.LogReply]:
+    def _read(self, call: rpc.LogCall, timeout: float | None) -> Awaitable[rpc.LogReply]:
         """Execute a request that changes nothing, so that its outcome is never unknown."""
         return self._execute(PendingOperation(call, changes=False), timeout)
 
@@ -539,7 +553,15 @@ class LogClient:
                 self._perform_soon()
         if operation.reply is None:
             raise _error_of(operation)
+        if self._pinned and not operation.changes:
+            self._check_sender(operation.reply)
         return operation.reply
+
+    def _check_sender(self, reply: rpc.LogReply) -> None:
+        """Raise `UnreachableError` if a reply describes another node than the pinned one."""
+        sender = reply.node_id if isinstance(reply, rpc.LogStatus) else self._answering_id
+        if self._first_node and sender:
+            self._cluster.require_answer_of(self._first_node, sender)
 
     def _wake(self, operation: PendingOperation) -> None:
         """Resume the task that waits for an operation, which has ended or timed out."""
@@ -570,6 +592,7 @@ class LogClient:
     def _pin(self, connection: NodeConnection, caller: Caller, info: NodeInfo) -> None:
         """Pin the first cluster ID, and fail permanently if a node reports another one."""
         self._is_upgraded = bool(info.library_version)
+        self._answering_id = info.node_id
         connection.may_identify = self._is_upgraded
         caller.sends_timed_submits = info.knows_timed_submit
         if not self.cluster_id:
@@ -722,7 +745,7 @@ async def log_status(
     """Return the status of one log node.
 
     Raises:
-        UnreachableError: The node did not answer within `timeout` seconds.
+        UnreachableError: The node did not answer within `timeout` seconds, or another node did.
     """
     async with LogClient(cluster, node_id=node_id, pinned=True, tls=tls) as client:
         return await client.status(timeout=timeout)

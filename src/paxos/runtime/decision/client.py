@@ -46,7 +46,9 @@ async def status(
     """Return a node's status. Raises `UnreachableError` or another `FaultError`."""
     async with _call(cluster, node_id, protocol.AskStatus(), tls) as reader:
         reply = await _reply(reader, cluster)
-        return protocol.expected(protocol.Status, reply, node_id)
+    answer = protocol.expected(protocol.Status, reply, node_id)
+    cluster.require_answer_of(node_id, answer.node_id)
+    return answer
 
 
 async def watch(
@@ -56,6 +58,8 @@ async def watch(
     async with _call(cluster, node_id, protocol.Watch(), tls) as reader:
         while True:
             reply = await _reply(reader, cluster)
+            if isinstance(reply, protocol.Status):
+                cluster.require_answer_of(node_id, reply.node_id)
             if isinstance(reply, protocol.Status | protocol.Happened):
                 yield reply
 
