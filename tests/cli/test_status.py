@@ -42,7 +42,7 @@ def ask(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Ask:
             return {}
 
         monkeypatch.setattr(command, "log_status", log_status)
-        monkeypatch.setattr(command, "_details", no_details)
+        monkeypatch.setattr(command, "details_of", no_details)
         return main(["status", "--cluster", str(path)])
 
     return run

@@ -20,7 +20,7 @@ from paxos.cli.output import (
     json_value,
     write_line,
 )
-from paxos.cli.status import cluster_of, newest_of, statuses_of, unreachable, with_node_ids
+from paxos.cli.status import cluster_of, find_newest, statuses_of, unreachable, with_node_ids
 from paxos.cli.values import utf8, value_of
 from paxos.errors import FaultError, MisuseError
 from paxos.log.entries import Member
@@ -38,7 +38,9 @@ from paxos.runtime import (
     protocol,
 )
 from paxos.runtime._net.dial import CONNECT_TIMEOUT
+from paxos.runtime._net.log_protocol import LogStatus
 from paxos.runtime.cluster_file import warn_of_unreachable
+from paxos.runtime.errors import OtherNodeError
 from paxos.runtime.protocol import text
 from paxos.runtime.typos import typo_in
 from paxos.state_machine.application import MalformedCommandError, UnknownCommandError
@@ -47,6 +49,9 @@ R = TypeVar("R")
 
 RETRY_DELAY = 0.1
 """Seconds before a membership change is retried, while a new node catches up."""
+
+MIN_ATTEMPT_SECONDS = 0.5
+"""The least time that an attempt gets, so that a busy leader's refusal still arrives."""
 
 OBJECTS_HINT = "`paxos get` shows only what `paxos put` has stored: see also `paxos objects`"
 
@@ -255,7 +260,8 @@ async def change_members(
     now = asyncio.get_running_loop().time
     deadline = now() + seconds
     status_timeout = min(CONNECT_TIMEOUT, seconds / 3)  # for nodes that may be down
-    current = await _current_members(cluster, status_timeout)
+    newest = await _newest_status(cluster, status_timeout)
+    current = tuple(Member(*fields) for fields in newest.members)
     current_ids = {member.node_id for member in current}
     if add and await _have_joined(add, current, cluster, status_timeout):
         # An earlier attempt succeeded, but its reply was lost or its client gave up.
@@ -263,48 +269,64 @@ async def change_members(
         remove = sorted(current_ids.intersection(remove))
     wanted = wanted_members(current, cluster, add, remove, move)
     if wanted == current and not (phase1 or phase2):
+        if not (newest.leads or newest.leader):
+            Output(stderr=True).print(
+                f"paxos: this list may be outdated, because it is from {newest.node_id}, which has "
+                "no leader: see `paxos status`"
+            )
         return current
     new_members = await _with_incarnations(cluster, wanted, current_ids, status_timeout)
-    async with LogClient(cluster) as log_client:
-        unknown_outcome: UnknownOutcomeError | None = None
-        while True:
-            asked_at = now()
-            try:
-                await log_client.change_members(
-                    new_members,
-                    expected=current,
-                    phase1=phase1,
-                    phase2=phase2,
-                    force=force,
-                    timeout=max(deadline - now(), RETRY_DELAY),
-                )
-            except UnknownOutcomeError as error:
-                unknown_outcome = error  # the request is idempotent
-                if now() + RETRY_DELAY > deadline:
+    responsive_id = newest.node_id if newest.node_id in cluster.addresses else None
+    async with LogClient(cluster, node_id=responsive_id) as log_client:
+        request = partial(
+            log_client.change_members,
+            new_members,
+            expected=current,
+            phase1=phase1,
+            phase2=phase2,
+            force=force,
+        )
+        await _retry_change(request, deadline, adds_members=bool(add))
+    return new_members
+
+
+async def _retry_change(
+    request: Callable[..., Awaitable[None]], deadline: float, *, adds_members: bool
+) -> None:
+    """Repeat a request until it succeeds, is refused for good, or the deadline is near."""
+    now = asyncio.get_running_loop().time
+    unknown_outcome: UnknownOutcomeError | None = None
+    while True:
+        asked_at = now()
+        try:
+            await request(timeout=max(deadline - now(), MIN_ATTEMPT_SECONDS))
+        except UnknownOutcomeError as error:
+            unknown_outcome = error  # the request is idempotent
+            if now() + RETRY_DELAY > deadline:
+                raise
+        except RefusedError as error:
+            # Only an addition is worth retrying, since its node may still be catching up.
+            # A retry that the deadline cuts short would turn a refusal into an unknown outcome.
+            round_trip = now() - asked_at
+            next_reply_at = now() + RETRY_DELAY + round_trip
+            is_final = not adds_members or isinstance(error, AccessDeniedError)
+            if is_final or next_reply_at + MIN_ATTEMPT_SECONDS > deadline:
+                if unknown_outcome is None:
                     raise
-            except RefusedError as error:
-                # Only an addition is worth retrying, since its node may still be catching up.
-                # A retry that the deadline cuts short would turn a refusal into an unknown outcome.
-                round_trip = now() - asked_at
-                next_reply_at = now() + RETRY_DELAY + round_trip
-                is_final = not add or isinstance(error, AccessDeniedError)
-                if is_final or next_reply_at + RETRY_DELAY > deadline:
-                    if unknown_outcome is None:
-                        raise
-                    # Despite this refusal, an earlier attempt may have succeeded.
-                    raise unknown_outcome from error
-            else:
-                return new_members
-            await asyncio.sleep(RETRY_DELAY)
+                # Despite this refusal, an earlier attempt may have succeeded.
+                raise unknown_outcome from error
+        else:
+            return
+        await asyncio.sleep(RETRY_DELAY)
 
 
-async def _current_members(cluster: Cluster, seconds: float) -> tuple[Member, ...]:
-    """Return the members according to the most up-to-date node that replies."""
+async def _newest_status(cluster: Cluster, seconds: float) -> LogStatus:
+    """Return the status of the most up-to-date node that replies."""
     statuses = await statuses_of(cluster, cluster.addresses, seconds)
-    newest = newest_of(statuses)
+    newest = await find_newest(cluster, statuses, seconds)
     if newest is None:
         raise UnreachableError("no node answers: " + "; ".join(map(str, statuses.values())))
-    return tuple(Member(*fields) for fields in newest.members)
+    return newest
 
 
 async def _have_joined(
@@ -341,6 +363,8 @@ async def _with_incarnation(cluster: Cluster, new: Member, seconds: float) -> Me
     alone = replace(cluster, addresses={new.node_id: address})
     try:
         status = await log_status(alone, new.node_id, timeout=seconds)
+    except OtherNodeError:
+        raise
     except FaultError:
         return new
     return Member(new.node_id, status.incarnation, new.address)
@@ -374,7 +398,8 @@ def wanted_members(
         node_id, address = _parse_member(argument, cluster)
         if node_id in members or node_id in remove:
             raise MisuseError(
-                f"{node_id} is already a member: a node with a new disk needs a new node ID"
+                f"{node_id} is already a member: if it has a new disk, give it a new node ID, or "
+                f"first run `paxos members --remove {node_id}`"
             )
         members[node_id] = Member(node_id, incarnation="", address=address)  # filled in later
     if not members:

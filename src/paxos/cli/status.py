@@ -13,10 +13,12 @@ from typing import TypeAlias, TypeVar
 from msgspec import structs
 
 from paxos.cli.output import FAILED, OK, Answer, Output, json_value
-from paxos.cli.status_access import summarize_access
-from paxos.cli.status_load import Load, load_as_json, load_in
+from paxos.cli.status_access import AccessSummary, summarize_access
+from paxos.cli.status_load import Load, Metrics, load_as_json, load_in
+from paxos.cli.status_trust import authority_problems, read_trust
 from paxos.engine.identity import NodeInfo
 from paxos.engine.stats import NODE_METRICS
+from paxos.engine.trust import Trust
 from paxos.errors import FaultError, MisuseError, PaxosError
 from paxos.runtime import (
     Address,
@@ -33,6 +35,7 @@ from paxos.runtime import (
 from paxos.runtime._net.dial import CONNECT_TIMEOUT
 from paxos.runtime._net.log_protocol import LogStatus
 from paxos.runtime.cluster_url import find_settings
+from paxos.runtime.errors import OtherNodeError
 from paxos.runtime.protocol import text
 from paxos.state_machine._typed.versions import parts_of, version_text
 from paxos.state_machine.snapshots import STATE_DIGESTS, differing
@@ -48,6 +51,9 @@ class NoStatus:
     is_silent: bool
     """Whether the node was not reached. Otherwise it replied, but not with a status."""
 
+    is_replaced: bool = False
+    """Whether another node has answered at its address."""
+
     def __str__(self) -> str:
         return self.message
 
@@ -61,9 +67,15 @@ class Details:
 
     info: NodeInfo = field(default_factory=NodeInfo)
     has_answered: bool = False
-    load: Load | None = None
+    trust: Trust | None = None
+    metrics: Metrics = field(default_factory=dict[str, float])
     digests: dict[int, bytes] = field(default_factory=dict[int, bytes])
     """The digests of its state, by slot."""
+
+    @property
+    def load(self) -> Load | None:
+        """What the metrics say about the node's load."""
+        return load_in(self.metrics)
 
 
 def cluster_of(options: argparse.Namespace) -> Cluster:
@@ -127,7 +139,7 @@ def status(options: argparse.Namespace, out: Output) -> Answer:
     nodes = [options.node] if options.node else list(cluster.addresses)
     cluster, statuses = asyncio.run(survey(cluster, nodes, all_members=not options.node))
     members = members_in(statuses)
-    details = asyncio.run(_details(cluster, statuses))
+    details = asyncio.run(details_of(cluster, statuses))
     for node_id, status in statuses.items():
         if not isinstance(status, NoStatus):
             out.print(f"{node_id}  {_line(status)}{_details_text(details.get(node_id))}")
@@ -137,13 +149,9 @@ def status(options: argparse.Namespace, out: Output) -> Answer:
             out.print(f"{node_id}  is not a member, and does not answer")
 
     problems = problems_in(statuses, members, _diverged_pairs(statuses, details))
-    infos = {node_id: node.info for node_id, node in details.items() if node.has_answered}
-    cluster_ids = {info.cluster_id for info in infos.values() if info.cluster_id}
-    if len(cluster_ids) > 1:
-        problems.append("the cluster IDs differ: stop the nodes that belong to another cluster")
-
+    problems += problems_in_details(cluster, members, details)
     result: dict[str, object] = {"nodes": _nodes_as_json(statuses, details)}
-    access = summarize_access(cluster, members, infos)
+    access = access_in(cluster, members, details)
     if access is not None:
         out.print(access.text)
         result["access"] = access.state
@@ -152,6 +160,33 @@ def status(options: argparse.Namespace, out: Output) -> Answer:
     if problems:
         return FAILED, result | {"error": "; ".join(problems)}
     return OK, result
+
+
+def problems_in_details(
+    cluster: Cluster, members: Collection[str], details: Mapping[str, Details]
+) -> list[str]:
+    """List the cluster IDs and CAs that differ, and the members that could not be compared."""
+    problems: list[str] = []
+    unchecked = [name for name in members if name in details and not details[name].has_answered]
+    if unchecked:
+        problems.append(f"{', '.join(unchecked)} stopped answering during the check: try again")
+    cluster_ids = {node.info.cluster_id for node in details.values() if node.info.cluster_id}
+    if len(cluster_ids) > 1:
+        problems.append("the cluster IDs differ: stop the nodes that belong to another cluster")
+    problems += authority_problems(cluster, _trusts_in(details))
+    return problems
+
+
+def access_in(
+    cluster: Cluster, members: Collection[str], details: Mapping[str, Details]
+) -> AccessSummary | None:
+    """Summarize access control, or return None if the cluster has none."""
+    infos = {node_id: node.info for node_id, node in details.items() if node.has_answered}
+    return summarize_access(cluster, members, infos, _trusts_in(details))
+
+
+def _trusts_in(details: Mapping[str, Details]) -> dict[str, Trust]:
+    return {node_id: node.trust for node_id, node in details.items() if node.trust is not None}
 
 
 def _diverged_pairs(statuses: Mapping[str, Described], details: Mapping[str, Details]) -> list[str]:
@@ -238,24 +273,26 @@ async def survey(
     Returns the cluster with the addresses of those members added, and the statuses.
     """
     statuses = await statuses_of(cluster, nodes, seconds)
-    newest = newest_of(statuses)
-    if all_members and newest is not None:
+    newest = await find_newest(cluster, statuses, seconds) if all_members else None
+    if newest is not None:
         members = _member_addresses(newest)
         omitted = {name: address for name, address in members.items() if name not in statuses}
         cluster = replace(cluster, addresses={**cluster.addresses, **omitted})
         statuses |= await statuses_of(cluster, omitted, seconds)
-    verified = {name: _verified(cluster, name, status) for name, status in statuses.items()}
-    return cluster, verified
+    return cluster, statuses
 
 
-def _verified(cluster: Cluster, node_id: str, status: Described) -> Described:
-    """Reject the status of another node, such as a replacement that has reused the address."""
-    address = cluster.addresses[node_id]
-    is_unnamed = node_id == str(address)  # a URL has no node IDs
-    if isinstance(status, NoStatus) or is_unnamed or status.node_id == node_id:
-        return status
-    message = f"{node_id} ({address}) does not answer: {status.node_id} has that address"
-    return NoStatus(message, is_silent=True)
+async def find_newest(
+    cluster: Cluster, statuses: Mapping[str, Described], seconds: float
+) -> LogStatus | None:
+    """Like `newest_of`, but also ask the nodes that have taken over an address in the file."""
+    reused: dict[str, Address] = {}
+    for node_id, status in statuses.items():
+        if isinstance(status, NoStatus) and status.is_replaced:
+            address = cluster.addresses[node_id]
+            reused[str(address)] = address  # unnamed, as in a URL
+    successors = await statuses_of(replace(cluster, addresses=reused), reused, seconds)
+    return newest_of({**statuses, **successors})
 
 
 async def status_of(
@@ -281,7 +318,8 @@ async def statuses_of(
             return await status_of(cluster, node_id, seconds)
         except (FaultError, RefusedError) as fault:
             is_silent = isinstance(fault, UnreachableError)
-            return NoStatus(unreachable(cluster, node_id, fault), is_silent)
+            is_replaced = isinstance(fault, OtherNodeError)
+            return NoStatus(unreachable(cluster, node_id, fault), is_silent, is_replaced)
 
     return await ask_each(tuple(nodes), ask)
 
@@ -294,7 +332,8 @@ async def ask_each(nodes: Collection[str], ask: Callable[[str], Awaitable[T]]) -
 
 def unreachable(cluster: Cluster, node_id: str, fault: Exception) -> str:
     """Describe an unreachable node, with the reason if it is known."""
-    where = f"{node_id} ({cluster.addresses[node_id]})"
+    address = str(cluster.addresses[node_id])
+    where = address if node_id == address else f"{node_id} ({address})"
     if not isinstance(fault, UnreachableError):
         return f"{where}: {fault}"
     if fault.detail:
@@ -333,19 +372,27 @@ def differing_copies(statuses: Mapping[str, Described]) -> list[str]:
     ]
 
 
-async def _details(cluster: Cluster, statuses: Mapping[str, Described]) -> dict[str, Details]:
-    """Fetch the details of each log node that replied."""
+async def details_of(
+    cluster: Cluster,
+    statuses: Mapping[str, Described],
+    seconds: float = CONNECT_TIMEOUT,
+    *,
+    with_digests: bool = True,
+) -> dict[str, Details]:
+    """Fetch the details of each log node that replied. Digests cost the node some work."""
 
     async def ask(node_id: str) -> Details:
         details = Details()
         with suppress(PaxosError):
             async with LogClient(cluster, node_id=node_id, pinned=True) as node:
-                details.info = await node.node_info(timeout=CONNECT_TIMEOUT)
+                details.info = await node.node_info(timeout=seconds)
+                if details.info.reports_trust:
+                    details.trust = await read_trust(node, seconds)
                 details.has_answered = True
                 with suppress(RefusedError):  # an older release has no metrics
-                    metrics = await node.ask(NODE_METRICS, stale=True, timeout=CONNECT_TIMEOUT)
-                    details.load = load_in(metrics)
-                details.digests = await node.ask(STATE_DIGESTS, stale=True, timeout=CONNECT_TIMEOUT)
+                    details.metrics = await node.ask(NODE_METRICS, stale=True, timeout=seconds)
+                if with_digests:
+                    details.digests = await node.ask(STATE_DIGESTS, stale=True, timeout=seconds)
         return details
 
     log_nodes = [node_id for node_id, status in statuses.items() if isinstance(status, LogStatus)]

@@ -3,10 +3,10 @@
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
-from paxos.engine.access import AccessStatus
+from paxos.cli.status_trust import revocation_problems
 from paxos.engine.identity import NodeInfo
+from paxos.engine.trust import Trust
 from paxos.runtime import Cluster
-from paxos.runtime.tokens import read_revoked
 
 
 @dataclass(frozen=True)
@@ -21,7 +21,10 @@ class AccessSummary:
 
 
 def summarize_access(
-    cluster: Cluster, members: Iterable[str], infos: Mapping[str, NodeInfo]
+    cluster: Cluster,
+    members: Iterable[str],
+    infos: Mapping[str, NodeInfo],
+    trusts: Mapping[str, Trust] | None = None,
 ) -> AccessSummary | None:
     """Summarize what the nodes report. Return None if nothing suggests access control."""
     reported = {node_id: info.access for node_id, info in infos.items()}
@@ -50,7 +53,11 @@ def summarize_access(
     if silent:
         facts.append(f"nothing is known about {', '.join(silent)}")
 
-    problem = _revocation_problem(cluster, enforcing)
+    older = [name for name in enforcing if not infos[name].reports_trust]
+    if older:
+        facts.append(f"upgrade {', '.join(older)} to compare CAs and all revoked IDs")
+
+    problem = "; ".join(revocation_problems(cluster, enforcing, trusts or {}))
     if enforcing and not problem:
         revoked_count = max(access.revoked for access in enforcing.values())
         facts.append(f"revoked tokens: {revoked_count}")
@@ -62,23 +69,3 @@ def summarize_access(
         return AccessSummary("unknown", f"Access may still be open: {details}", problem)
     details = "; ".join(["clients need a token or a certificate", *facts])
     return AccessSummary("closed", f"Access is closed: {details}", problem)
-
-
-def _revocation_problem(cluster: Cluster, nodes: Mapping[str, AccessStatus]) -> str:
-    """Return a message if a node lacks a revocation that another node, or this host, has."""
-    counts = ", ".join(f"{node_id}: {access.revoked}" for node_id, access in nodes.items())
-    if len({access.revoked_digest for access in nodes.values()}) > 1:
-        return (
-            f"the nodes have revoked different tokens ({counts}): copy the complete list of "
-            "revoked tokens to all of them"
-        )
-    if cluster.access is None:
-        return ""
-    token_ids, _ = read_revoked(cluster.access.revoked)  # a client's host need not have the list
-    local_count = len(set(token_ids))
-    if any(access.revoked < local_count for access in nodes.values()):
-        return (
-            f"the nodes have revoked fewer tokens ({counts}) than the {local_count} in "
-            f"{cluster.access.revoked}: copy that file to all of them"
-        )
-    return ""

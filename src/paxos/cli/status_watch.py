@@ -3,7 +3,7 @@
 import argparse
 import asyncio
 from collections.abc import Mapping
-from contextlib import nullcontext, suppress
+from contextlib import nullcontext
 from dataclasses import dataclass
 from datetime import datetime
 from time import monotonic, sleep, time
@@ -15,20 +15,20 @@ from paxos.cli.output import FAILED, OK, Answer, Output, encode_json, stop_if_ki
 from paxos.cli.status import (
     Described,
     NoStatus,
-    ask_each,
+    access_in,
+    details_of,
     differing_copies,
     members_in,
     newest_of,
     problems_in,
+    problems_in_details,
     status_as_json,
     survey,
 )
-from paxos.cli.status_access import AccessSummary, summarize_access
+from paxos.cli.status_access import AccessSummary
 from paxos.cli.status_load import Load, Metrics, duration, load_as_json, load_in
-from paxos.engine.identity import NodeInfo
-from paxos.engine.stats import NODE_METRICS
-from paxos.errors import FaultError, MisuseError
-from paxos.runtime import Cluster, LogClient, RefusedError
+from paxos.errors import MisuseError
+from paxos.runtime import Cluster
 from paxos.runtime._net.log_protocol import LogStatus
 
 INTERVAL = 2.0
@@ -58,6 +58,8 @@ class Sample:
     """Monotonic time, in seconds."""
 
     access: AccessSummary | None = None
+    problems: tuple[str, ...] = ()
+    """The problems that the statuses do not show."""
 
 
 @dataclass(frozen=True)
@@ -133,21 +135,15 @@ def _print(view: Comparison, options: argparse.Namespace, out: Output) -> bool:
 async def _sample(cluster: Cluster, nodes: list[str], *, all_members: bool) -> Sample:
     """Query these nodes and, with `all_members`, the members that the cluster file omits."""
     cluster, statuses = await survey(cluster, nodes, all_members=all_members, seconds=TIMEOUT)
-    infos: dict[str, NodeInfo] = {}
-
-    async def ask(node_id: str) -> Metrics:
-        if isinstance(statuses[node_id], LogStatus):
-            with suppress(FaultError, RefusedError):  # an older release has no metrics
-                async with LogClient(cluster, node_id=node_id, pinned=True) as client:
-                    infos[node_id] = await client.node_info(timeout=TIMEOUT)
-                    return await client.ask(NODE_METRICS, stale=True, timeout=TIMEOUT)
-        return {}
-
-    metrics = await ask_each(statuses, ask)
+    details = await details_of(cluster, statuses, TIMEOUT, with_digests=False)
     members = members_in(statuses)
-    access = summarize_access(cluster, members, dict(sorted(infos.items())))
     return Sample(
-        at=time(), statuses=statuses, metrics=metrics, measured_at=monotonic(), access=access
+        at=time(),
+        statuses=statuses,
+        metrics={node_id: node.metrics for node_id, node in details.items()},
+        measured_at=monotonic(),
+        access=access_in(cluster, members, details),
+        problems=tuple(problems_in_details(cluster, members, details)),
     )
 
 
@@ -159,7 +155,7 @@ def compare(sample: Sample, last: Sample | None) -> Comparison:
     last_metrics: Mapping[str, Metrics] = {} if last is None else last.metrics
     rows: dict[str, NodeLine] = {}
     for node_id, status in sample.statuses.items():
-        metrics = sample.metrics[node_id]
+        metrics = sample.metrics.get(node_id, {})
         previous = last_metrics.get(node_id, {})
         if isinstance(status, LogStatus) and newest is not None:
             saves = _growth(metrics, previous, "saves")
@@ -176,6 +172,7 @@ def compare(sample: Sample, last: Sample | None) -> Comparison:
         else:
             rows[node_id] = NodeLine(status, is_member=node_id in members)
     problems = problems_in(sample.statuses, sampled_members, differing_copies(sample.statuses))
+    problems += sample.problems
     if sample.access is not None and sample.access.problem:
         problems.append(sample.access.problem)
     rates = [_rate(sample, last, node_id, "commands") for node_id in sample.statuses]
@@ -189,7 +186,7 @@ def _rate(sample: Sample, last: Sample | None, node_id: str, name: str) -> float
     """Return the increase of a node's counter per second, or None unless both samples have it."""
     if last is None:
         return None
-    metrics = sample.metrics[node_id]
+    metrics = sample.metrics.get(node_id, {})
     previous = last.metrics.get(node_id, {})
     if name not in metrics or name not in previous:
         return None

@@ -95,6 +95,18 @@ def _role_to_activate(version: int) -> Role:
     return Role.ADMIN
 
 
+def digest_of(token_ids: set[str]) -> str:
+    """Return the `revoked_digest` of a node that has revoked exactly these tokens."""
+    return f"{_combined_hash(token_ids):016x}"
+
+
+def _combined_hash(token_ids: set[str]) -> int:
+    combined = 0
+    for token_id in token_ids:
+        combined ^= int.from_bytes(blake2b(token_id.encode(), digest_size=8).digest())
+    return combined
+
+
 class AccessPolicy:
     """Decides which requests of token holders one node serves."""
 
@@ -143,8 +155,7 @@ class AccessPolicy:
         """Revoke these tokens for good. Return those that were not revoked before."""
         new = set(token_ids) - self._revoked
         self._revoked |= new
-        for token_id in new:
-            self._digest ^= int.from_bytes(blake2b(token_id.encode(), digest_size=8).digest())
+        self._digest ^= _combined_hash(new)
         return new
 
     @property

@@ -1,0 +1,117 @@
+"""Compares the nodes' CAs and revoked tokens with each other, and with the files on this host."""
+
+import os
+from collections.abc import Collection, Iterator, Mapping
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from paxos.engine.access import AccessStatus, digest_of
+from paxos.engine.trust import IDS_PER_PAGE, Trust, ask_trust
+from paxos.errors import MisuseError
+from paxos.runtime import Cluster, LogClient
+from paxos.runtime._authorities import Authorities, authorities_of, read_authorities
+from paxos.runtime.tokens import read_revoked
+
+IDS_SHOWN = 5
+FINGERPRINT_SHOWN = 12
+
+
+async def read_trust(node: LogClient, seconds: float) -> Trust:
+    """Return whom a node trusts, with all pages of its revoked IDs."""
+    revoked: list[str] = []
+    while True:
+        page = await node.ask(ask_trust(len(revoked)), stale=True, timeout=seconds)
+        revoked += page.revoked
+        if len(page.revoked) < IDS_PER_PAGE:
+            return replace(page, revoked=tuple(revoked))
+
+
+def authority_problems(cluster: Cluster, trusts: Mapping[str, Trust]) -> Iterator[str]:
+    """Describe the CAs that differ between the nodes, or from those on this host."""
+    of_certificates = {name: trust.authorities for name, trust in trusts.items()}
+    of_tokens = {name: trust.token_authorities for name, trust in trusts.items()}
+    try:
+        # A client may trust other CAs than the nodes do. The host that signs certificates may not.
+        if cluster.tls is not None and _is_readable(cluster.tls.authority.with_suffix(".key")):
+            of_certificates["this host"] = _authorities_in(cluster.tls.authority).of_certificates
+        if cluster.access is not None:
+            of_tokens["this host"] = _authorities_in(cluster.access.authority).of_tokens
+    except MisuseError as error:
+        yield str(error)
+    yield from _differences("certificates", "[tls]", of_certificates)
+    yield from _differences("tokens", "[access]", of_tokens)
+    for name, trust in trusts.items():
+        if trust.has_outdated_connections:
+            yield f"{name} still serves connections from before the tokens' CA changed: restart it"
+
+
+def _is_readable(path: Path) -> bool:
+    """Whether this user can read the file. A client's host need not have those of a node."""
+    return os.access(path, os.R_OK)
+
+
+def _authorities_in(path: Path) -> Authorities:
+    return authorities_of(read_authorities(path)) if _is_readable(path) else Authorities()
+
+
+def _differences(signed: str, section: str, hosts: Mapping[str, frozenset[str]]) -> Iterator[str]:
+    known = {name: fingerprints for name, fingerprints in hosts.items() if fingerprints}
+    if len(set(known.values())) <= 1:
+        return
+    listed: list[str] = []
+    for name, fingerprints in known.items():
+        shortened = [fingerprint[:FINGERPRINT_SHOWN] for fingerprint in sorted(fingerprints)]
+        listed.append(f"{name}: {' and '.join(shortened)}")
+    yield (
+        f"the CAs for {signed} differ ({', '.join(listed)}): copy the current authority file of "
+        f"{section} to all hosts"
+    )
+
+
+def revocation_problems(
+    cluster: Cluster, nodes: Mapping[str, AccessStatus], trusts: Mapping[str, Trust]
+) -> Iterator[str]:
+    """Describe the revocations that a node lacks, or would forget in a restart."""
+    if len({access.revoked_digest for access in nodes.values()}) > 1:
+        counts = ", ".join(f"{name}: {access.revoked}" for name, access in nodes.items())
+        yield (
+            f"the nodes have revoked different tokens ({counts}): copy the complete list of "
+            "revoked tokens to all of them"
+        )
+    for name, trust in trusts.items():
+        if trust.is_list_damaged:
+            yield f"{name} cannot read its list of revoked tokens: copy the complete list to it"
+        elif trust.unlisted:
+            yield (
+                f"{name} would accept {_some_of(trust.unlisted)} again after a restart: put each "
+                "ID back into its list of revoked tokens"
+            )
+    if cluster.access is None or not _is_readable(cluster.access.revoked):
+        return
+    path = cluster.access.revoked
+    token_ids, problem = read_revoked(path)
+    if problem:
+        yield problem
+    for name, access in nodes.items():
+        missing = _missing(set(token_ids), access, trusts.get(name))
+        if missing:
+            yield (
+                f"{name} has not revoked {missing} in {path}: copy that file to it, after adding "
+                "any IDs that only the node has"
+            )
+
+
+def _missing(token_ids: set[str], access: AccessStatus, trust: Trust | None) -> str:
+    """Describe those of these IDs that a node has not revoked, or return an empty string."""
+    if trust is not None:
+        return _some_of(token_ids.difference(trust.revoked))
+    # An earlier release reports only a count and a digest, so a longer list cannot be compared.
+    if access.revoked <= len(token_ids) and access.revoked_digest != digest_of(token_ids):
+        return "all the tokens"
+    return ""
+
+
+def _some_of(token_ids: Collection[str]) -> str:
+    shown = ", ".join(sorted(token_ids)[:IDS_SHOWN])
+    return f"{shown} and others" if len(token_ids) > IDS_SHOWN else shown
