@@ -398,8 +398,8 @@ def wanted_members(
         node_id, address = _parse_member(argument, cluster)
         if node_id in members or node_id in remove:
             raise MisuseError(
-                f"{node_id} is already a member: if it has a new disk, give it a new node ID, or "
-                f"first run `paxos members --remove {node_id}`"
+                f"{node_id} is already a member: a node with a new disk needs a new node ID. To "
+                f"reuse this one, first run `paxos members --remove {node_id}`"
             )
         members[node_id] = Member(node_id, incarnation="", address=address)  # filled in later
     if not members:
