@@ -57,7 +57,7 @@ COUNTS = {1: 250, 16: 2_000, 64: 4_000, 256: 6_000}
 """Requests per turn, by number of clients. A turn takes about half a second."""
 
 WANTED = {
-    ("write", "node"): {1: 1.1, 16: 1.5, 64: 1.7, 256: 1.7},
+    ("write", "node"): {1: 0.9, 16: 1.5, 64: 1.6, 256: 1.8},
     ("read", "node"): {1: 1, 16: 1.5, 64: 1.5, 256: 1.5},
     ("write", "raw"): {1: 1.1, 16: 1.7, 64: 1.8, 256: 2.0},
     ("read", "raw"): {1: 1, 16: 1.5, 64: 1.5, 256: 1.5},

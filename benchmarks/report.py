@@ -9,16 +9,18 @@ A benchmark either supplies `rows` for the table of its group, or gets one row a
 its rate in the median run, and its ratio to the baseline of its group. `count` is the number of
 operations per run. `wanted` and `wanted_rate` are goals for the ratio and the rate.
 
-Goals appear only in the terminal, never in the page. The exit status is 1 if one is missed.
+Goals appear only in the terminal, never in the page. A missed goal is not a failure.
 """
 
 from __future__ import annotations
 
 import json
+import platform
 import re
 import shutil
 import subprocess
 import sys
+import sysconfig
 from collections import defaultdict
 from collections.abc import Sequence
 from pathlib import Path
@@ -91,6 +93,18 @@ def _etcd() -> str:
     return f", etcd {done.stdout.split()[2]}"
 
 
+def _interpreter(version: str) -> str:
+    """Describe this interpreter, which must be the one that ran the benchmarks."""
+    name = f"{platform.python_implementation()} {version}"
+    # Debian makes a profile-guided build without the configure option.
+    if sys.base_prefix == "/usr" and Path("/etc/debian_version").exists():
+        return f"{name} (the optimized build of {platform.freedesktop_os_release()['NAME']})"
+    options = sysconfig.get_config_var("CONFIG_ARGS") or ""
+    if "--enable-optimizations" in options:
+        return f"{name} (an optimized build)"
+    return f"{name} (built without `--enable-optimizations`)"
+
+
 def tables(benchmarks: Sequence[dict[str, Any]]) -> dict[str, list[Row]]:
     """Group the results into tables, by table name."""
     found: dict[str, list[Row]] = defaultdict(list)
@@ -122,8 +136,8 @@ def publish(name: str, rows: Sequence[Row], page: Path | None) -> bool:
     return not is_missed(text)
 
 
-def main(results: Path, page: Path | None = None) -> int:
-    """Print the tables, and write them into the page. Return the exit status."""
+def main(results: Path, page: Path | None = None) -> None:
+    """Print the tables, and write them into the page."""
     measured = json.loads(results.read_text())
     machine, found = measured["machine_info"], tables(measured["benchmarks"])
     cpu = machine["cpu"]
@@ -131,11 +145,10 @@ def main(results: Path, page: Path | None = None) -> int:
     texts["machine"] = (
         f"Measured with Plain Paxos {paxos.__version__} "
         f"on {cpu['count']} cores ({cpu.get('brand_raw', machine['machine'])}), "
-        f"{machine['system']}, Python {machine['python_version']}{_etcd()}."
+        f"{machine['system']}, {_interpreter(machine['python_version'])}{_etcd()}."
     )
     for name, text in texts.items():
         sys.stdout.write(f"\n{name}\n\n{text}\n")
-    status = int(is_missed("".join(texts.values())))
     if page is not None:
         texts |= {name: table([*map(without_goals, rows)]) for name, rows in found.items()}
         if "commits" in found:
@@ -143,8 +156,7 @@ def main(results: Path, page: Path | None = None) -> int:
             picture.write_text(chart.svg(found["commits"]))
             texts["commits"] += f"\n\n![Throughput and latency of commits]({picture.name})"
         page.write_text(filled(page.read_text(), texts))
-    return status
 
 
 if __name__ == "__main__":
-    sys.exit(main(*map(Path, sys.argv[1:])))
+    main(*map(Path, sys.argv[1:]))

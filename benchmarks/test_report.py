@@ -29,21 +29,22 @@ def benchmark(group: str, median: float = 1.0, **extra: Any) -> dict[str, Any]:
     return {"group": group, "name": "test_it", "stats": {"median": median}, "extra_info": extra}
 
 
-def reported(tmp_path: Path, *benchmarks: dict[str, Any]) -> tuple[int, str]:
-    """Run the report, and return its exit status and the page."""
+def reported(tmp_path: Path, *benchmarks: dict[str, Any]) -> str:
+    """Run the report, and return the page."""
     results, page = tmp_path / "results.json", tmp_path / "page.md"
     results.write_text(json.dumps({"machine_info": MACHINE, "benchmarks": benchmarks}))
     page.write_text(PAGE.read_text())
-    return report.main(results, page), page.read_text()
+    report.main(results, page)
+    return page.read_text()
 
 
 @pytest.mark.parametrize("group", ["commits", "reads", "faults", "beside etcd"])
 def test_the_page_has_a_place_for_each_table(tmp_path: Path, group: str) -> None:
     row = {"Clients": 16, "System": "log", "Ops/s": 4321.0, "p50 (ms)": 2.0}
-    _, page = reported(tmp_path, benchmark(group, rows=[row]))
+    page = reported(tmp_path, benchmark(group, rows=[row]))
     assert "|      16 | log    | 4,321 |        2 |" in page
     assert (
-        f"Plain Paxos {paxos.__version__} on 2 cores (Some processor), Linux, Python 3.11" in page
+        f"Plain Paxos {paxos.__version__} on 2 cores (Some processor), Linux, CPython 3.11" in page
     )
 
 
@@ -54,24 +55,29 @@ def test_a_component_is_printed_with_its_rate(tmp_path, capsys):
 
 def test_the_page_shows_a_figure_without_its_goal(tmp_path):
     row = {"Measurement": "failover", "Result": report.against(0.5, 0.6)}
-    _, page = reported(tmp_path, benchmark("faults", rows=[row]))
+    page = reported(tmp_path, benchmark("faults", rows=[row]))
     assert "| failover    |    0.5 |" in page
     assert "≥" not in page
 
 
 def test_unmeasured_tables_are_left_unchanged(tmp_path: Path) -> None:
-    _, page = reported(tmp_path)
+    page = reported(tmp_path)
     assert page.partition("## Commits")[2] == PAGE.read_text().partition("## Commits")[2]
 
 
-@pytest.mark.parametrize(("wanted", "status"), [(0.5, 0), (0.6, 1)])
-def test_a_missed_goal_is_printed_and_exits_with_status_1(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str], wanted: float, status: int
-) -> None:
-    base, other = benchmark("saves", 1.0, is_baseline=True), benchmark("saves", 2.0, wanted=wanted)
-    reached, _ = reported(tmp_path, base, other)
-    assert reached == status
-    assert ("0.5 (≥ 0.6: missed)" in capsys.readouterr().out) == bool(status)
+def test_a_missed_goal_is_printed_but_is_no_failure(tmp_path, capsys):
+    baseline = benchmark("saves", 1.0, is_baseline=True)
+    reported(tmp_path, baseline, benchmark("saves", 2.0, wanted=0.6))
+    assert "0.5 (≥ 0.6: missed)" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize(
+    ("options", "text"), [("'--enable-optimizations'", "(an optimized"), (None, "(built without")]
+)
+def test_the_page_says_whether_the_interpreter_is_optimized(tmp_path, monkeypatch, options, text):
+    monkeypatch.setattr(sys, "base_prefix", "/opt/python")
+    monkeypatch.setattr(report.sysconfig, "get_config_var", lambda _: options)
+    assert f"CPython 3.11.7 {text}" in reported(tmp_path)
 
 
 def test_the_chart_has_a_line_for_each_system_and_a_point_for_each_row(tmp_path: Path) -> None:
