@@ -89,7 +89,7 @@ def test_set_ttl_changes_only_the_ttl_of_existing_keys(paxos_cluster: LocalClust
 
 
 @pytest.mark.long
-def test_a_key_stays_ephemeral_only_if_it_is_not_changed(paxos_cluster: LocalCluster) -> None:
+def test_a_key_stays_ephemeral_unless_its_ttl_is_replaced(paxos_cluster: LocalCluster) -> None:
     with paxos_cluster.connect("other") as other:
         theirs = other.dict[str, int]("seen")
         for key in ("refused", "incremented", "kept", "expiring"):
@@ -103,7 +103,7 @@ def test_a_key_stays_ephemeral_only_if_it_is_not_changed(paxos_cluster: LocalClu
         paxos_cluster.heal()
         paxos_cluster.sleep(15)
         assert theirs.get("refused") == 1
-    assert [*paxos_cluster.dict[str, int]("seen")] == ["incremented", "kept", "expiring"]
+    assert [*paxos_cluster.dict[str, int]("seen")] == ["expiring"]
 
 
 def test_a_limit_refuses_only_positive_amounts_that_exceed_it(paxos_cluster: LocalCluster) -> None:

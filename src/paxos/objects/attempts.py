@@ -49,7 +49,9 @@ class Attempt:
         self._backoff = backoff
         self._draft = TransactionBuffer()
         self.unknown_fields = UnknownFields()
-        self._overwritten: list[Place] = []
+        self._written: dict[Place, bool] = {}
+        """The changed keys, and whether all writes of each keep it ephemeral."""
+
         self._has_read = False
         self._has_ended = False
 
@@ -89,8 +91,9 @@ class Attempt:
                 "the parent may commit: fork before or after `transact`"
             )
         if error is None and (draft.writes or self._holding is not None):
+            kept = {place for place, is_kept in self._written.items() if is_kept}
             is_valid = await cluster.overwrite(
-                draft.commit(), self._holding, self._overwritten, removes=True
+                draft.commit(), self._holding, self._written, removes=True, kept=kept
             )
         else:
             skips_validation = isinstance(error, UnknownOutcomeError) or not self._has_read
@@ -153,12 +156,20 @@ class Attempt:
         self._has_read = True
 
     async def overwrite(
-        self, call: Call[R], holding: HeldLock | None, places: Sequence[Place], **_: object
+        self,
+        call: Call[R],
+        holding: HeldLock | None,
+        places: Sequence[Place],
+        *,
+        kept: Sequence[Place] = (),
+        **_: object,
     ) -> R:
-        """Run a write in the draft. After the commit, these keys are no longer ephemeral."""
+        """Run a write in the draft. After the commit, only the `kept` keys stay ephemeral."""
         result = await self.change(call, holding)
-        if cast("object", result) is not False:
-            self._overwritten += places
+        # A write that keeps a key may have failed only because that key has to be restored first.
+        if kept or cast("object", result) is not False:
+            for place in places:
+                self._written[place] = place in kept and self._written.get(place, True)
         return result
 
     def fits(self, *_: object) -> bool:

@@ -90,11 +90,16 @@ class SharedObject:
         key: bytes | None = None,
         *,
         removes: bool = False,
+        keeps: bool = False,
         sized_as: Call[Any] | None = None,
     ) -> R:
-        """Change one key, or the whole object if `key` is None."""
+        """Change one key, or the whole object if `key` is None.
+
+        `keeps` says that the write keeps a TTL, so that an ephemeral key stays ephemeral.
+        """
+        places = [(self.name, key)]
         return await self._cluster.overwrite(
-            call, holding, [(self.name, key)], removes=removes, sized_as=sized_as
+            call, holding, places, removes=removes, sized_as=sized_as, kept=places if keeps else ()
         )
 
     async def _stored_key(

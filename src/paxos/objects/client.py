@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
+from collections.abc import AsyncGenerator, Awaitable, Callable, Container, Iterable
 from copy import copy
 from datetime import timedelta
 from functools import partial
@@ -17,6 +17,7 @@ from paxos._compat import compatible
 from paxos.errors import FaultError, MisuseError, PaxosError
 from paxos.objects.combined import MARK, EmptyMachine
 from paxos.objects.contexts import timed
+from paxos.objects.ephemeral_keys import Overwrite
 from paxos.objects.ephemeral_keys import Place as Place  # noqa: PLC0414 - 0.4.0 had it here
 from paxos.objects.lease_client import priority_of
 from paxos.objects.lock_handle import HeldLock
@@ -208,10 +209,13 @@ class ObjectClient:
         places: Iterable[Place],
         removes: bool,
         sized_as: Call[Any] | None = None,
+        *,
+        kept: Container[Place] = (),
     ) -> R:
         """Run a command that changes these keys.
 
-        This client stops maintaining the affected ephemeral keys, unless the write has no effect.
+        This client stops maintaining the affected ephemeral keys, unless they are `kept`, or the
+        write has no effect.
 
         :meta private:
         """
@@ -220,6 +224,7 @@ class ObjectClient:
         overwrite = lease.begin_overwrite(places)
         if overwrite is None:  # no ephemeral key is affected
             return await self.change(call, holding, sized_as=sized_as)
+        overwrite.keep(kept)
         clock = asyncio.get_running_loop().time
         has_changed = False
         may_have_removed = False
@@ -228,8 +233,7 @@ class ObjectClient:
             deadline = clock() + timeout
             await lease.wait_for_turn(overwrite, deadline - clock())
             try:
-                time_left = max(0.0, deadline - clock())
-                result = await self.change(call, holding, sized_as=sized_as, timeout=time_left)
+                result = await self._send_overwrite(overwrite, call, holding, sized_as, deadline)
             except (asyncio.CancelledError, UnknownOutcomeError, RequestError):
                 may_have_removed = removes
                 raise
@@ -241,6 +245,33 @@ class ObjectClient:
             lease.end_overwrite(
                 overwrite, has_changed=has_changed, may_have_removed=may_have_removed
             )
+
+    async def _send_overwrite(
+        self,
+        overwrite: Overwrite,
+        call: Call[R],
+        holding: HeldLock | None,
+        sized_as: Call[Any] | None,
+        deadline: float,
+    ) -> R:
+        """Send a write whose turn it is. If a key that it keeps has lapsed, restore that first."""
+        lease = self.locks.lease
+        guarded = _guarded(call, holding)
+
+        def time_left() -> float:
+            return max(0.0, deadline - asyncio.get_running_loop().time())
+
+        while overwrite.leases:
+            leased = self.marked(Objects.while_leased.call(overwrite.leases, guarded.payload))
+            try:
+                answer = leased.decode(await self.client.submit(leased.payload, time_left()))
+            except UnknownCommandError:  # before version 5, every write makes a key permanent
+                break
+            if isinstance(answer, bytes):
+                return call.decode(answer if holding is None else guarded.decode(answer))
+            lease.retry_overwrite(overwrite, ended_lease=answer)
+            await lease.wait_for_turn(overwrite, time_left())
+        return await self.change(call, holding, sized_as=sized_as, timeout=time_left())
 
     async def with_timeout(self, timeout: float | None) -> ObjectClient:
         """Return a copy with its own `timeout`. Its stale reads bypass the in-process node.

@@ -125,7 +125,8 @@ class Dict(SharedObject, Generic[K, V]):
             ephemeral: Remove the key when this client closes, or 12 to 14 seconds after it loses
                 contact. A client that reconnects sets the key again, unless another client has set
                 it in the meantime. Cannot be combined with `ttl`, `keep_ttl` or `holding`.
-            keep_ttl: Keep the TTL that the key has. `ttl` then applies only if it has none.
+            keep_ttl: Keep the TTL that the key has. `ttl` then applies only if it has none. An
+                ephemeral key stays ephemeral.
 
         Raises:
             MisuseError: The key or the value is too large, or would not be read back intact.
@@ -145,7 +146,7 @@ class Dict(SharedObject, Generic[K, V]):
             call = Objects.put_keeping.call(*entry, lifetime.ttl)
         elif lifetime.ttl:
             call = Objects.put_for.call(*entry, lifetime.ttl)
-        await self._write(call, holding, stored_key, sized_as=put)
+        await self._write(call, holding, stored_key, keeps=lifetime.keeps_ttl, sized_as=put)
 
     async def compare_and_set(
         self,
@@ -168,7 +169,8 @@ class Dict(SharedObject, Generic[K, V]):
             ttl: If the key is changed, remove it after this many seconds, as in `set`.
             holding: Write only if this lock is still held.
             ephemeral: If the key is changed, make it ephemeral, as in `set`.
-            keep_ttl: Keep the TTL that the key has. `ttl` then applies only if it has none.
+            keep_ttl: Keep the TTL that the key has. `ttl` then applies only if it has none. An
+                ephemeral key stays ephemeral.
             keep_unknown: Keep the fields of the stored value that this code does not know, such as
                 those that a newer release has added. With False, they are dropped.
 
@@ -244,8 +246,9 @@ class Dict(SharedObject, Generic[K, V]):
     ) -> int | None:
         """Atomically add to the value of a key, and return its new value.
 
-        The dict's values must be declared as `int`. A missing key counts as 0. This is not
-        idempotent: a retry after `UnknownOutcomeError` may count twice.
+        The dict's values must be declared as `int`. A missing key counts as 0, and an ephemeral key
+        stays ephemeral. This is not idempotent: a retry after `UnknownOutcomeError` may count
+        twice.
 
         Args:
             key: The key to change.
@@ -270,7 +273,7 @@ class Dict(SharedObject, Generic[K, V]):
         lifetime = lifetime_of(ttl)
         stored_key = await self._stored_key(key, to_store=True)
         call = Objects.increment.call(self.name, self.kind, stored_key, amount, lifetime.ttl, limit)
-        total = await self._write(call, holding, stored_key)
+        total = await self._write(call, holding, stored_key, keeps=True)
         return None if total is False else total  # False means that `limit` was exceeded
 
     async def set_ttl(
@@ -332,7 +335,9 @@ class Dict(SharedObject, Generic[K, V]):
             command = Objects.swap_keeping if lifetime.keeps_ttl else Objects.swap_for
             digest = fingerprint(before)
             call = command.call(self.name, self.kind, stored_key, digest, after, lifetime.ttl)
-            return await self._write(call, holding, stored_key, sized_as=put)
+            return await self._write(
+                call, holding, stored_key, keeps=lifetime.keeps_ttl, sized_as=put
+            )
 
         call = Objects.replace.call(self.name, self.kind, stored_key, before, after)
         if before is not None and not self._cluster.fits(call, holding):

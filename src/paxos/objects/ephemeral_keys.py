@@ -10,9 +10,9 @@ A key is restored under each new lease. The log decides whether it still belongs
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Container, Iterable
 from dataclasses import dataclass, field, replace
-from typing import Final, TypeAlias
+from typing import Any, Final, TypeAlias
 
 from msgspec.msgpack import decode
 
@@ -81,14 +81,28 @@ class CustomWrite(KeyWrite):
 
 @dataclass(eq=False, slots=True)
 class Overwrite:
-    """A write that removes ephemeral keys, or makes them permanent. Its caller sends it."""
+    """Any other write of ephemeral keys. Its caller sends it.
+
+    It removes the keys or makes them permanent, except for those that it keeps.
+    """
 
     keys: list[Ephemeral]
+    kept: list[Ephemeral] = field(default_factory=list["Ephemeral"])
 
     @property
     def may_be_sent(self) -> bool:
-        """Whether all earlier writes of these keys have ended."""
-        return all(key.next_write is self for key in self.keys)
+        """Whether all earlier writes of these keys have ended, and the kept ones are restored."""
+        has_turn = all(key.next_write is self for key in self.keys)
+        return has_turn and not any(key.has_lapsed for key in self.kept)
+
+    @property
+    def leases(self) -> list[int]:
+        """The leases of the kept keys. The write must be sent in `while_leased`, if it has any."""
+        return sorted({key.under for key in self.kept if key.value is not None})
+
+    def keep(self, places: Container[Place]) -> None:
+        """Declare that these keys stay ephemeral."""
+        self.kept = [key for key in self.keys if key.place in places]
 
 
 @dataclass(eq=False, slots=True)
@@ -113,6 +127,20 @@ class Ephemeral:
     is_restoring: bool = False
     writes: list[KeyWrite | Overwrite] = field(default_factory=list["KeyWrite | Overwrite"])
     """The writes that have not ended, oldest first."""
+
+    may_be_rewritten: bool = False
+    """Whether only the log may know the latest value, because this client has changed it."""
+
+    @property
+    def has_lapsed(self) -> bool:
+        """Whether an overwrite has found that the key's lease has ended."""
+        return self.value is not None and not self.under
+
+    @property
+    def blocks_overwrite(self) -> bool:
+        """Whether the next write waits for a restore of this key."""
+        write = self.next_write
+        return self.has_lapsed and isinstance(write, Overwrite) and self in write.kept
 
     @property
     def next_write(self) -> KeyWrite | Overwrite | None:
@@ -139,6 +167,7 @@ class Ephemeral:
         self.value = self.confirmed = value
         self.leases = [lease]
         self.under = lease
+        self.may_be_rewritten = False
 
     def may_be_under(self, lease: int) -> None:
         """Record that a write under this lease may have been applied."""
@@ -222,12 +251,22 @@ class EphemeralKeys:
             ephemeral.writes.append(overwrite)
         return overwrite
 
+    def retry_overwrite(self, overwrite: Overwrite, ended_lease: int) -> None:
+        """Restore the keys of an overwrite that `while_leased` has refused, before it is resent."""
+        self._on_lease_ended(ended_lease)
+        for ephemeral in overwrite.kept:
+            if ephemeral.under == ended_lease:
+                ephemeral.under = 0
+                self._advance(ephemeral)
+
     def end_overwrite(
         self, overwrite: Overwrite, *, has_changed: bool, may_have_removed: bool
     ) -> None:
         """Record what is known about the effect of an overwrite."""
         for ephemeral in overwrite.keys:
-            if has_changed:
+            if ephemeral in overwrite.kept:
+                ephemeral.may_be_rewritten = True
+            elif has_changed:
                 ephemeral.disown()
             elif may_have_removed:
                 ephemeral.confirmed = None
@@ -275,11 +314,11 @@ class EphemeralKeys:
         return write if has_put_again and is_ambiguous else None
 
     def _may_restore(self, ephemeral: Ephemeral) -> bool:
-        return not (ephemeral.writes or ephemeral.is_restoring)
+        return ephemeral.blocks_overwrite or not (ephemeral.writes or ephemeral.is_restoring)
 
     def _advance(self, ephemeral: Ephemeral) -> None:
         """Schedule what comes next for a key, or forget it."""
-        if ephemeral.writes:
+        if ephemeral.writes and not ephemeral.blocks_overwrite:
             self._to_write[ephemeral] = None
         elif ephemeral.value is not None:
             self._to_restore[ephemeral] = None
@@ -366,8 +405,9 @@ class EphemeralKeys:
             ephemeral.disown()
             self._advance(ephemeral)
             return []
+        call: Call[Any]
         if has_put_again:
-            was_set = ephemeral.confirmed is not None
+            was_set = ephemeral.confirmed is not None and not ephemeral.may_be_rewritten
             call = Objects.put_again.call(*place, value, lease, earlier, was_set)
         else:
             call = Objects.put_under.call(*place, value, lease, earlier)
@@ -376,7 +416,7 @@ class EphemeralKeys:
     def _send_restore(
         self,
         ephemeral: Ephemeral,
-        call: Call[bool | None],
+        call: Call[Any],
         value: bytes,
         lease: int,
         swap: KeyWrite | None,
@@ -390,11 +430,11 @@ class EphemeralKeys:
             self._in_flight -= 1
             self._advance(ephemeral)
 
-        def answered(is_set: bool | None, _now: float) -> None:
-            if is_set is None:
+        def answered(result: bool | bytes | None, _now: float) -> None:
+            if result is None:
                 self._on_lease_ended(lease)
-            elif is_set:
-                ephemeral.confirm(value, lease)
+            elif result:
+                ephemeral.confirm(value if result is True else result, lease)
                 self._fail_swap(ephemeral, swap)
             elif value != ephemeral.value:  # `put_under` may recognize the newer value
                 ephemeral.confirmed = ephemeral.value
@@ -419,7 +459,7 @@ class EphemeralKeys:
         return PendingCall(call, answered, failed, about=swap or ephemeral, refused=refused)
 
     def _fail_swap(self, ephemeral: Ephemeral, swap: KeyWrite | None) -> None:
-        """End the swap that waited for a restore, if any: the key has a different value."""
-        if swap is not None and not swap.has_ended:
+        """End the swap that waited for a restore, if the key has a different value."""
+        if swap is not None and not swap.has_ended and ephemeral.is_foreign(swap):
             swap.result = False
             self._end(ephemeral, swap)

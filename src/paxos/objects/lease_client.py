@@ -24,6 +24,7 @@ from typing import Any, ClassVar, Final, TypeAlias
 
 from paxos.engine.operations import Priority
 from paxos.heartbeat import NEVER
+from paxos.objects._machine.lapsed_keys import KEEPS_REWRITTEN
 from paxos.objects.ephemeral_keys import MAX_PUTS as MAX_PUTS  # noqa: PLC0414 - as in 0.4.0
 from paxos.objects.ephemeral_keys import CustomWrite, EphemeralKeys, Put
 from paxos.objects.ephemeral_keys import Ephemeral as Ephemeral  # noqa: PLC0414 - as in 0.4.0
@@ -266,7 +267,7 @@ class LeaseClient:
     # The lease.
 
     def _open(self, now: float) -> PendingCall:
-        lease = self._rng.getrandbits(62) + 1  # 0 stands for no lease
+        lease = self._rng.getrandbits(62) | KEEPS_REWRITTEN
         self._is_opening = True
 
         def answered(_: None, received_at: float) -> None:

@@ -142,6 +142,11 @@ class LeaseDriver:
         if not turn.done():
             raise self._not_sent()
 
+    def retry_overwrite(self, overwrite: Overwrite, ended_lease: int) -> None:
+        """Start to restore the keys that an overwrite keeps. It must wait for its turn again."""
+        self._holder.keys.retry_overwrite(overwrite, ended_lease)
+        self.step_soon()
+
     def end_overwrite(
         self, overwrite: Overwrite, *, has_changed: bool, may_have_removed: bool
     ) -> None:

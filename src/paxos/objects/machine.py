@@ -71,8 +71,7 @@ class Objects(
         self._end(*self.leases)
         while self.ended:  # the ended leases whose keys have yet to be removed
             self._remove_keys(self.max_removed)
-        self.lapsed_keys.clear()
-        self.expired_leases.clear()
+        self._forget_all_lapsed()
         self.changes.clear()
         self.change_bytes = 0
         self._touched.add_all()  # every watcher must read its object again, even a missing one

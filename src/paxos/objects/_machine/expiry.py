@@ -4,12 +4,11 @@ from typing import Final  # no future annotations: evaluating strings slows the 
 
 from msgspec.msgpack import decode, encode
 
+from paxos.objects._machine.lapsed_keys import LapsedKeyStore
 from paxos.objects._machine.store import LARGEST, ONLY, fingerprint, new_query, query_since_4
-from paxos.objects._machine.timers import PRECISE, Timer, TimerStore
+from paxos.objects._machine.timers import KEY, PRECISE, Timer
 from paxos.objects.records import Stored
 from paxos.state_machine.application import CommandError, command, validates_first
-
-KEY: Final = "key"
 
 THERE: Final = b""
 """The placeholder value of each set item. An encoded dict value is never empty."""
@@ -18,7 +17,7 @@ TRANSIENT: Final = -1
 """The lifetime of a key that is ephemeral or missing."""
 
 
-class ExpiryStore(TimerStore):
+class ExpiryStore(LapsedKeyStore):
     """Adds TTLs to the keys of dicts and sets, and to counters.
 
     A write of a key clears its TTL, unless it is an addition or asks to keep the TTL. The timers of
@@ -66,13 +65,16 @@ class ExpiryStore(TimerStore):
     @validates_first()
     @command(since=4)
     def put_keeping(self, name: str, kind: str, key: bytes, value: bytes, ttl: int) -> bool:
-        """Like `put_for`, but keep the key's TTL. A key without one gets `ttl`, unless it is 0."""
+        """Like `put_for`, but keep the key's TTL and lease. `ttl` applies if it has no TTL."""
         stored = self._get_or_create(name, kind)
         is_new = key not in stored.entries
         if is_new:
             self._set(stored, name, key, value)
         elif value != THERE:
+            lease = stored.leased.get(key)
             super()._set(stored, name, key, value)
+            if lease is not None:
+                self._keep_owner(stored, name, key, lease)
         if ttl and not self._has_timer((KEY, name, key)):
             self._set_timer((KEY, name, key), ttl)
         return is_new or value != THERE

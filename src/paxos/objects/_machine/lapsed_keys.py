@@ -3,14 +3,24 @@
 A key *lapses* when it is removed because its lease has expired. The log remembers that lease until
 the key is set again. So it can tell a key that only lapsed from one that another write displaced,
 even if both are missing now.
+
+A write that keeps a TTL also keeps a key ephemeral. The owner may not know the value of such a
+*rewritten* key, so the log remembers that too, and restores it instead of the owner's.
 """
 
-from typing import Annotated, ClassVar  # no future annotations: evaluating strings slows the import
+from typing import Annotated, ClassVar, Final  # no future annotations: strings slow the import
 
 from paxos.objects._machine.store import digest_of
-from paxos.objects._machine.timers import LEASE, Timer, TimerStore
+from paxos.objects._machine.timers import KEY, LEASE, Timer, TimerStore
 from paxos.objects.records import Stored
 from paxos.state_machine.application import Since, command
+
+KEEPS_REWRITTEN: Final = 1 << 62
+"""The bit of a lease ID that says that its client maintains rewritten keys.
+
+A client of an earlier release stops renewing after a rewrite, so its key becomes permanent instead.
+Unlike a new command, a bit also works for a lease that is opened before version 5 is active.
+"""
 
 
 class LapsedKeyStore(TimerStore):
@@ -19,11 +29,33 @@ class LapsedKeyStore(TimerStore):
     max_lapsed: ClassVar[int] = 10_000
     """How many lapsed keys and expired leases are remembered. Most owners never return."""
 
+    max_lapsed_bytes: ClassVar[int] = 8 << 20
+    """The total size of `lapsed_values`. A key whose value is dropped is not restored."""
+
     lapsed_keys: Annotated[dict[bytes, int], Since(4)]
     """The last lease of each lapsed key, by `_lapsed_id`, oldest first."""
 
     expired_leases: Annotated[dict[int, None], Since(4)]
     """The expired leases whose lapsed keys are all remembered, oldest first."""
+
+    rewritten: Annotated[dict[str, dict[bytes, None]], Since(5)]
+    """The rewritten keys that exist, by object."""
+
+    lapsed_values: Annotated[dict[bytes, bytes], Since(5)]
+    """The last value of each rewritten key in `lapsed_keys`, oldest first."""
+
+    lapsed_bytes: Annotated[int, Since(5)] = 0
+
+    @command(since=5)
+    def while_leased(self, leases: list[int], call: bytes) -> bytes | int:
+        """Apply another command, or return one of these leases that has ended.
+
+        Otherwise, an owner that rewrites a key that has just lapsed would create a permanent one.
+        """
+        for lease in leases:
+            if lease not in self.leases:
+                return lease
+        return self.apply(call)
 
     @command(since=4)
     def put_again(
@@ -35,10 +67,11 @@ class LapsedKeyStore(TimerStore):
         lease: int,
         earlier: list[int],
         was_set: bool,
-    ) -> bool | None:
+    ) -> bool | bytes | None:
         """Move an ephemeral key from one of a client's `earlier` leases to this one.
 
         Return False if another write has displaced the key, and None if the lease has ended.
+        A rewritten key keeps its last value, which is returned instead of True.
 
         `was_set` says that the client knows the key was set under `earlier[0]`. If the log no
         longer remembers that lease, the key is restored provided that it is missing.
@@ -51,11 +84,29 @@ class LapsedKeyStore(TimerStore):
         is_forgotten = was_set and not self._remembers(earlier[0])
         if not (is_own or (is_missing and is_forgotten)):
             return False
+        latest = self._rewritten_value(stored, name, key) if is_own else None
+        if latest is not None:
+            value = latest
         if key in stored.leased and stored.entries[key] == value:
             self._own(stored, name, key, lease)  # watchers see no change
+        else:  # with no earlier leases listed, `put_under` sets the key unconditionally
+            self.put_under(name, kind, key, value, lease, [])
+        if latest is None:
             return True
-        # With no earlier leases listed, `put_under` sets the key unconditionally.
-        return self.put_under(name, kind, key, value, lease, [])
+        self.rewritten.setdefault(name, {})[key] = None  # the reply may be lost
+        return latest
+
+    def _keep_owner(self, stored: Stored, name: str, key: bytes, lease: int) -> None:
+        """Give a key that has just been rewritten back to its lease."""
+        if self.active_version >= 5 and lease & KEEPS_REWRITTEN:
+            self._own(stored, name, key, lease)
+            self.rewritten.setdefault(name, {})[key] = None
+
+    def _rewritten_value(self, stored: Stored, name: str, key: bytes) -> bytes | None:
+        """Return the last value of a key if it was rewritten, even if it has lapsed since."""
+        if key not in stored.entries:
+            return self.lapsed_values.get(_lapsed_id(name, key))
+        return stored.entries[key] if key in self.rewritten.get(name, ()) else None
 
     def _last_owner(self, stored: Stored, name: str, key: bytes) -> int | None:
         """Return the lease that owns a key, or with which it has lapsed."""
@@ -82,18 +133,47 @@ class LapsedKeyStore(TimerStore):
             del self.expired_leases[next(iter(self.expired_leases))]
 
     def _remove_key(self, name: str, key: bytes, lease: int, /) -> None:
+        value = self._rewritten_value(self.objects[name], name, key)
+        would_lose_ttl = value is not None and self._has_timer((KEY, name, key))
         super()._remove_key(name, key, lease)
-        if lease not in self.expired_leases:
-            return
-        self.lapsed_keys[_lapsed_id(name, key)] = lease
+        if lease in self.expired_leases and not would_lose_ttl:
+            self._remember_lapsed(_lapsed_id(name, key), lease, value)
+
+    def _remember_lapsed(self, lapsed: bytes, lease: int, value: bytes | None) -> None:
+        self.lapsed_keys[lapsed] = lease
+        if value is not None:
+            self.lapsed_values[lapsed] = value
+            self.lapsed_bytes += len(value)
         if len(self.lapsed_keys) > self.max_lapsed:
-            oldest = self.lapsed_keys.pop(next(iter(self.lapsed_keys)))
-            self.expired_leases.pop(oldest, None)
+            oldest = next(iter(self.lapsed_keys))
+            self.expired_leases.pop(self.lapsed_keys[oldest], None)
+            self._forget_lapsed(oldest)
+        while self.lapsed_bytes > self.max_lapsed_bytes:
+            self._forget_lapsed(next(iter(self.lapsed_values)))
+
+    def _forget_lapsed(self, lapsed: bytes) -> None:
+        self.lapsed_keys.pop(lapsed, None)
+        self.lapsed_bytes -= len(self.lapsed_values.pop(lapsed, b""))
+
+    def _forget_all_lapsed(self) -> None:
+        self.lapsed_keys.clear()
+        self.expired_leases.clear()
+        self.lapsed_values.clear()
+        self.lapsed_bytes = 0
 
     def _set(self, stored: Stored, name: str, key: bytes, value: bytes | None) -> None:
         if self.lapsed_keys and key not in stored.entries:
-            self.lapsed_keys.pop(_lapsed_id(name, key), None)
+            self._forget_lapsed(_lapsed_id(name, key))
         super()._set(stored, name, key, value)
+
+    def _disown(self, stored: Stored, name: str, key: bytes) -> None:
+        if name in self.rewritten:
+            self.rewritten[name].pop(key, None)
+        super()._disown(stored, name, key)
+
+    def _delete(self, stored: Stored, name: str) -> None:
+        self.rewritten.pop(name, None)
+        super()._delete(stored, name)
 
 
 def _lapsed_id(name: str, key: bytes) -> bytes:

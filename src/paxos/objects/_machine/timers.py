@@ -34,6 +34,7 @@ MAX_DELAY: Final = 1 << 50
 """The bound on a delay from version 4 on. A deadline beyond 64 bits would fail every tick."""
 
 LEASE: Final = "lease"
+KEY: Final = "key"
 
 
 class TimerStore(LeaseStore):

@@ -5,7 +5,7 @@ from typing import NamedTuple
 
 from msgspec import msgpack
 
-from paxos.objects._machine.expiry import KEY
+from paxos.objects._machine.timers import KEY
 from paxos.objects.lease_client import PendingCall
 from paxos.objects.machine import Objects
 from paxos.proof.sim.log.activity import Activity, AppliedCall, entries_of
