@@ -15,6 +15,7 @@ from msgspec.structs import astuple
 from objects.commands import random_calls
 from paxos.objects._machine.store import LARGEST, digest_of
 from paxos.objects.machine import Objects
+from paxos.objects.records import Retry
 from paxos.state_machine import CommandError, MachineError
 from paxos.state_machine._typed.containers import SPARE_KEYS
 from paxos.state_machine.application import MachineMethod, command, validates_first
@@ -46,6 +47,11 @@ def more_calls(rng):
         Objects.add.call("hits", "counter", rng.choice([1, LARGEST, -LARGEST])),
         Objects.get.call(*place),
         Objects.size.call(*place[:2]),
+        Objects.get_many.call(*place[:2], [b"0", b"1"]),
+        Objects.ready_queues.call([("jobs", "queue")]),
+        Objects.tokens.call(1),
+        Objects.token_of.call(1, 1),
+        Objects.item.call(1, 1),
         failing_transaction(*place),
     ]
 
@@ -149,6 +155,16 @@ def test_a_local_failure_halfway_is_fatal_instead_of_being_retried(monkeypatch, 
     monkeypatch.setattr(objects._touched, "add", fail)
     with pytest.raises(MachineError, match="cannot be undone"):
         objects.apply(Objects.add.call("hits", "counter", 1).payload)
+
+
+def test_an_attempt_count_never_outgrows_a_snapshot():
+    objects = Objects()
+    objects.active_version = Objects.version
+    objects.open_lease(1, 1000)
+    objects.append_attempted("jobs", "queue", b"1", 2 * LARGEST + 1, 0)
+    objects.take("jobs", "queue", 1, 1)
+    assert objects.apply(Objects.attempt.call(1, 1, Retry()).payload) == encode(LARGEST)
+    assert [*objects.snapshot()]
 
 
 def test_a_dict_does_not_remember_every_key_that_was_removed_without_undo():

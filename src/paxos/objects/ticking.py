@@ -183,7 +183,8 @@ class Ticker:
 def interval(objects: Objects) -> float:
     """Return the seconds between two ticks."""
     is_due = bool(objects.schedule) and objects.schedule[0] <= objects.now
-    if is_due or objects.ended or objects.deleted or len(objects.starting) > objects.max_removed:
+    has_backlog = objects.ended or objects.ending or objects.deleted
+    if is_due or has_backlog or len(objects.starting) > objects.max_removed:
         return BUSY_TICK
     if objects.starting or (objects.leases and objects.last_tick is None):
         return TICK

@@ -375,8 +375,8 @@ def validates_first(*, since: int = 1) -> Callable[[M], M]:
     - It stores only values that a snapshot would restore unchanged.
     - It assigns no dict, list or record to an attribute or a field, and does not call `apply`.
 
-    The result of either must contain no dict of the state, and no field with `Since`. The tests and
-    the simulator also run each such method with undo, and compare the states.
+    The result of either must contain no dict of the state, and no field that is newer than `since`.
+    The tests and the simulator also run such methods with undo, and compare the states.
 
     Args:
         since: The version from which this applies. If forged calls can make a command fail halfway,

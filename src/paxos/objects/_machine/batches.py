@@ -7,7 +7,7 @@ from typing import ClassVar, Final
 from paxos.objects._machine.leases import line_of
 from paxos.objects._machine.suspects import SuspectStore
 from paxos.objects.records import Batch, Source, Taken
-from paxos.state_machine.application import CommandError, command
+from paxos.state_machine.application import CommandError, command, validates_first
 
 MAX_BATCH: Final = 100
 """How many items one `take_many` takes or skips."""
@@ -22,6 +22,7 @@ class BatchStore(SuspectStore):
     max_returned: ClassVar[int] = 200
     """How many items of ending leases one command returns. Later ticks return the rest."""
 
+    @validates_first(since=5)
     @command(since=5)
     def take_many(
         self, sources: list[Source], is_ordered: bool, limit: int, lease: int, first: int
@@ -33,6 +34,7 @@ class BatchStore(SuspectStore):
         """
         if not self._is_live(lease):
             return None
+        self._check_types(sources)
         turns = deque(sources)
         items: list[Taken] = []
         room = MAX_BATCH_BYTES
@@ -56,6 +58,12 @@ class BatchStore(SuspectStore):
         ready = [source.name for source in sources if self._has_ready_item(source)]
         return Batch(items, ready)
 
+    def _check_types(self, sources: list[Source]) -> None:
+        for source in sources:
+            self._lookup(source.name, source.kind)
+            if source.retry is not None:
+                self._check_dead_letters(source.retry, source.kind)
+
     def _has_ready_item(self, source: Source) -> bool:
         queue = self._lookup(source.name, source.kind)
         return queue is not None and queue.first < queue.end
@@ -68,7 +76,6 @@ class BatchStore(SuspectStore):
         claims[number] = line_of(source.name)
         self._hand_over(source.name, lease, number)
         if source.retry is not None:
-            self._check_dead_letters(source.retry, source.kind)
             self.attempt(lease, number, source.retry)
         return self._taken_by(lease).get(number)
 

@@ -9,10 +9,10 @@ from typing import Final  # no future annotations: evaluating strings slows the 
 from msgspec.structs import replace
 
 from paxos.objects._machine.leases import item_key
-from paxos.objects._machine.store import new_query, query_since_4
+from paxos.objects._machine.store import LARGEST, new_query, query_since_4
 from paxos.objects._machine.timers import Timer, TimerStore
 from paxos.objects.records import QueueStats, Retry, Stored, Taken
-from paxos.state_machine.application import CommandError, command
+from paxos.state_machine.application import CommandError, command, validates_first
 
 DELAYED: Final = "delayed"
 
@@ -27,6 +27,7 @@ class JobStore(TimerStore):
     that crashes needs to send nothing.
     """
 
+    @validates_first(since=5)
     @command(since=3)
     def append_later(self, name: str, kind: str, item: bytes, delay: int) -> None:
         """Add an item to the end of a queue after a delay."""
@@ -41,6 +42,7 @@ class JobStore(TimerStore):
             raise CommandError(f"`attempts` must not be negative, but it is {attempts}")
         self._enqueue(self._get_or_create(name, kind), name, item, attempts, delay)
 
+    @validates_first(since=5)
     @command(since=3)
     def take_job(self, name: str, kind: str, retry: Retry, lease: int, number: int) -> int | None:
         """Check the type of the dead-letter queue, and then `take` an item."""
@@ -65,8 +67,11 @@ class JobStore(TimerStore):
             items[number] = replace(taken, retry=retry)
             self.release(lease, number)
             return None
-        items[number] = replace(taken, attempts=taken.attempts + 1, retry=retry)
-        return taken.attempts + 1
+        attempts = taken.attempts + 1
+        if self.active_version >= 5:  # nothing else checks that the count fits into a snapshot
+            attempts = min(attempts, LARGEST)
+        items[number] = replace(taken, attempts=attempts, retry=retry)
+        return attempts
 
     @command(since=3)
     def refund(self, lease: int, number: int) -> bool:
@@ -84,6 +89,7 @@ class JobStore(TimerStore):
             self._append_again(taken, taken.queue, delay)
         return was_found
 
+    @validates_first()
     @query_since_4
     def ready_queues(self, queues: list[tuple[str, str]]) -> list[int]:
         """Return the indexes of the queues that have a ready item. Each has a name and a type."""

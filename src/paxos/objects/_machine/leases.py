@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from paxos.objects._machine.store import LARGEST, ObjectStore, size_of
 from paxos.objects.records import Claim, LockLease, QueuedClaim, Stored, Taken
-from paxos.state_machine.application import CommandError, Since, command, query
+from paxos.state_machine.application import CommandError, Since, command, query, validates_first
 
 LONGEST_TICK: Final = 2000
 """The maximum length of a tick in milliseconds, so a paused node cannot expire all leases."""
@@ -65,6 +65,7 @@ class LeaseStore(ObjectStore):
         if self.locks.get(line_of(name)):
             self._grant(line_of(name))
 
+    @validates_first(since=5)
     @command
     def pop_first(self, name: str, kind: str) -> bytes | None:
         """Remove the first item of a queue, and return it."""
@@ -82,6 +83,7 @@ class LeaseStore(ObjectStore):
         self._get_or_create(name, kind)
         return self.claim(line_of(name), lease, number, "")
 
+    @validates_first(since=5)
     @command(since=2)
     def finish(self, lease: int, number: int) -> bool:
         """Acknowledge a taken item. Return False if the claim no longer has it."""
@@ -157,6 +159,7 @@ class LeaseStore(ObjectStore):
         if lease in self.leases:
             self._end(lease)
 
+    @validates_first(since=5)
     @command
     def renew(self, lease: int, next_claim: int, wanted: list[int]) -> list[int | None] | None:
         """Renew a lease, and drop its claims below `next_claim` that are not in `wanted`.
@@ -173,6 +176,7 @@ class LeaseStore(ObjectStore):
         self._drop({lease: unwanted})
         return [self.token_of(lease, number) for number in wanted]
 
+    @validates_first(since=5)
     @command
     def claim(self, lock: str, lease: int, number: int, note: str) -> int | None:
         """Acquire a lock and return its token, or join its waiters and return 0.
@@ -181,6 +185,7 @@ class LeaseStore(ObjectStore):
         """
         return self.claim_as("lock", 1, lock, lease, number, note)
 
+    @validates_first(since=5)
     @command(since=3)
     def claim_as(
         self, kind: str, limit: int, lock: str, lease: int, number: int, note: str
@@ -204,6 +209,7 @@ class LeaseStore(ObjectStore):
             self._grant(lock)
         return self.token_of(lease, number)
 
+    @validates_first(since=5)
     @command
     def release(self, lease: int, number: int) -> bool:
         """Drop a claim. Return whether it existed."""
@@ -221,6 +227,7 @@ class LeaseStore(ObjectStore):
             raise CommandError(f"the lock {lock!r} is no longer held with token {token}")
         return self.apply(call)
 
+    @validates_first()
     @query
     def token_of(self, lease: int, number: int) -> int | None:
         """Return the token of a claim, 0 while it waits, or None if it is gone."""
@@ -238,6 +245,7 @@ class LeaseStore(ObjectStore):
             claim = line[self._place_of(line, lease, number) or 0]
         return claim.token if (claim.lease, claim.number) == (lease, number) else 0
 
+    @validates_first()
     @query
     def tokens(self, lease: int) -> dict[int, int] | None:
         """Return each claim's token (0 for a waiter), or None if the lease has ended."""
@@ -258,6 +266,7 @@ class LeaseStore(ObjectStore):
         line = self.locks.get(lock)
         return [_plain_claim(line[0])] if line else []
 
+    @validates_first()
     @query
     def item(self, lease: int, number: int) -> bytes | None:
         """Return the item that a claim has taken from a queue, or None if it has none."""

@@ -10,7 +10,7 @@ from paxos.objects._machine.leases import QUEUE, item_key, line_of
 from paxos.objects._machine.redelivery import RedeliveryStore
 from paxos.objects._machine.store import digest_of, query_since_4, size_of
 from paxos.objects.records import Stored
-from paxos.state_machine.application import Since, command
+from paxos.state_machine.application import Since, command, validates_first
 
 CHECKSUM_BYTES: Final = 4
 
@@ -61,6 +61,7 @@ class QueueAdminStore(RedeliveryStore, GrantTimeStore):
     gaps: Annotated[dict[str, dict[int, int]], Since(4)]
     """The gaps of each queue. The first and the last number of each gap map to each other."""
 
+    @validates_first(since=5)
     @command(since=2)
     def take(  # pyright: ignore[reportIncompatibleVariableOverride] - `self` is a subclass
         self, name: str, kind: str, lease: int, number: int

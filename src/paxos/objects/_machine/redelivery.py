@@ -10,7 +10,7 @@ from msgspec import Struct
 
 from paxos.objects._machine.jobs import JobStore
 from paxos.objects.records import Stored, Taken
-from paxos.state_machine.application import Since, command
+from paxos.state_machine.application import Since, command, validates_first
 
 RETURNED_FROM: Final = 10**17
 """The unique number of a returned item is this plus the token of its previous delivery."""
@@ -37,6 +37,7 @@ class RedeliveryStore(JobStore):
 
     marks: Annotated[dict[str, QueueMarks], Since(5)]
 
+    @validates_first(since=5)
     @command
     def append(  # pyright: ignore[reportIncompatibleVariableOverride] - `self` is a subclass
         self, name: str, kind: str, item: bytes

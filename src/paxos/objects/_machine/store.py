@@ -182,6 +182,7 @@ class ObjectStore(TypedStateMachine):
         found = self._lookup(name, kind)
         return None if found is None else found.entries.get(key)
 
+    @validates_first()
     @query_since_4
     def get_many(self, name: str, kind: str, keys: list[bytes]) -> list[bytes | None]:
         """Return the values of the first of these keys, as many as fit into one page."""

@@ -16,7 +16,7 @@ from paxos.objects._machine.grant_times import GrantTimeStore
 from paxos.objects._machine.jobs import JobStore, is_spent
 from paxos.objects._machine.store import digest_of
 from paxos.objects.records import Retry, Taken
-from paxos.state_machine.application import Since, command
+from paxos.state_machine.application import Since, command, validates_first
 
 T = TypeVar("T")
 
@@ -58,6 +58,7 @@ class SuspectStore(JobStore, GrantTimeStore):
     last_retries: Annotated[dict[int, dict[int, None]], Since(5)]
     """The claim numbers of the running last retries, by lease."""
 
+    @validates_first(since=5)
     @command(since=3)
     def attempt(  # pyright: ignore[reportIncompatibleVariableOverride] - `self` is a subclass
         self, lease: int, number: int, retry: Retry
