@@ -28,6 +28,7 @@ A release sends and understands each row from the one that introduced it.
 | `ForceMembers` | 0.5.0 | it treats every change as forced | `runtime.log_client` |
 | `TRUST_PREFIX` | 0.6.0 | its CAs are not compared | `cli.status_trust` |
 | `ENFORCES_ROLES` | 0.5.0 | the cluster accepts no tokens | `engine.access` |
+| `ASK_FOR_REPORT` | 0.6.0 | a stopping node waits until its timeout | `engine.last_reports` |
 """
 
 import re

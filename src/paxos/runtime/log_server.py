@@ -47,6 +47,7 @@ from paxos.engine.identity import (
     cluster_id_of,
     new_origin,
 )
+from paxos.engine.last_reports import EXCHANGE_TIMEOUT, LastReports
 from paxos.engine.link import SendQueue
 from paxos.engine.log_service import REFUSAL_LASTS, LogService
 from paxos.engine.rollback_detection import is_report
@@ -94,6 +95,9 @@ from paxos.state_machine.snapshots import APPLIED_BELOW
 from paxos.store.jobs import CloseStore, KeepNote
 
 log = logging.getLogger("paxos.runtime")
+
+EXCHANGE_POLL_INTERVAL = 0.002
+"""Seconds between the checks of whether a stopping node has its peers' last reports."""
 
 
 class StoppedLogStatus(LogStatus, tag="stopped log state", frozen=True):
@@ -167,6 +171,8 @@ async def serve_log(
             health.serves(server, data_dir)
             async with server._helpers:  # pyright: ignore[reportPrivateUsage] - its own factory
                 yield server
+            await server.world.transfer_leadership()
+            await server._exchange_last_reports()  # pyright: ignore[reportPrivateUsage] - as above
 
 
 @compatible
@@ -216,6 +222,7 @@ class LogServer(Embedding[M_co]):
             self._store.machine, self._store.window, replica.limits
         )
         self._peer_disks = found.peer_disks
+        self._last_reports = LastReports()
         self._note_timer: asyncio.TimerHandle | None = None
         self._known_to_clients = self._members()
         """The members as of the start, or of the last change that was broadcast to clients."""
@@ -460,7 +467,29 @@ class LogServer(Embedding[M_co]):
 
     def _disk_report(self, node_id: str) -> list[bytes]:
         report = self._peer_disks.report(node_id, self._store.synced)
-        return [wire.part_body(piece) for piece in report]
+        markers = self._last_reports.after_report_to(node_id, self.node.log.chosen_below)
+        return [wire.part_body(piece) for piece in (*report, *markers)]
+
+    async def _exchange_last_reports(self) -> None:
+        """Wait until this node and the connected members have recorded each other's last syncs."""
+        world = self.world
+        store = self._store
+        if self._service.is_outdated or self._succession.is_replaced or not self.node.log.is_member:
+            return
+        self._last_reports.is_stopping = True
+        world.peers.report_disk()
+        deadline = world.now() + EXCHANGE_TIMEOUT
+        while world.now() < deadline and not world.is_closed:
+            outgoing = world.peers.connected
+            peers = [
+                node_id
+                for node_id in self.node.log.voters
+                if outgoing.get(node_id) or self._service.is_connected(node_id)
+            ]
+            has_synced = store.synced > store.began
+            if self._last_reports.is_complete(peers, store.chosen_below, has_synced=has_synced):
+                return
+            await asyncio.sleep(EXCHANGE_POLL_INTERVAL)
 
     def _admit(self, peer: PeerHandshake) -> None:
         """Accept a peer's handshake, or raise `MalformedError` with the reason to refuse it."""
@@ -479,6 +508,7 @@ class LogServer(Embedding[M_co]):
                 "program with the same limits on all nodes"
             )
         self._older.connected(peer_id)
+        self._last_reports.forget(peer_id)
         self.world.peers.meet(peer_id, peer.address)
         if self._access is not None:
             self._access.policy.peer_connected(peer_id)
@@ -556,6 +586,8 @@ class LogServer(Embedding[M_co]):
         """Record a peer's report. Raises `MalformedError` if its data directory is stale."""
         self._peer_disks.is_member = self.node.log.is_member
         self._peer_disks.receive(peer.node_id, peer.incarnation, report, self._store.synced)
+        if self._last_reports.receive(peer.node_id, report):
+            self.world.peers.report_disk()
         if self._note_timer is None:
             self._save_note_when_due()
 
@@ -689,6 +721,7 @@ class LogServer(Embedding[M_co]):
 
     def _lost(self, connection: Connection) -> None:
         if connection.peer is not None:
+            self._last_reports.forget(connection.peer.node_id)
             self.world.feed_soon(PeerLost(connection.peer.node_id))
 
     def _on_event(self, event: LogEvent[bytes]) -> None:

@@ -197,12 +197,15 @@ class Peers:
         """
         if not self._has_synced:
             self._has_synced = True
-            self._report_disk()
+            self.report_disk()
         elif self._report_timer is None:
             loop = asyncio.get_running_loop()
-            self._report_timer = loop.call_later(DISK_DELAY, self._report_disk)
+            self._report_timer = loop.call_later(DISK_DELAY, self.report_disk)
 
-    def _report_disk(self) -> None:
+    def report_disk(self) -> None:
+        """Send a rollback detection report to all peers now."""
+        if self._report_timer is not None:
+            self._report_timer.cancel()
         self._report_timer = None
         for node_id, link in self._links.items():
             if report := self._hooks.disk_report(node_id):
@@ -210,9 +213,7 @@ class Peers:
 
     def stop(self) -> None:
         """Close all links."""
-        if self._report_timer is not None:
-            self._report_timer.cancel()
-        self._report_disk()
+        self.report_disk()
         self._monitor.cancel()
         for task in self._running.values():
             task.cancel()

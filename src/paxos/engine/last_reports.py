@@ -1,0 +1,66 @@
+"""The last exchange of disk reports, before a node stops cleanly. No I/O.
+
+Reports follow syncs with a delay, so a node that just closed its connections would lack the latest
+ones of its peers. So it sends its own with a request for theirs, and waits for the answers.
+
+A member may also stop so soon after its start that it has written nothing, while the others have
+moved on. A copy from before that start would then be as good as the original. So such a member
+first waits for its next sync.
+
+Both messages are pieces of a snapshot that does not exist, which earlier releases ignore.
+"""
+
+from collections.abc import Iterable
+from typing import Final
+
+from paxos.codec.decision import MAX_NUMBER
+from paxos.engine.rpc import Piece
+
+EXCHANGE_TIMEOUT = 0.5
+"""The longest wait, in seconds. A peer may be frozen, or run a release that does not answer."""
+
+ASK_FOR_REPORT: Final = Piece(MAX_NUMBER, 1, b"")
+
+_ANSWER_OFFSET: Final = 2
+"""Marks an answer. Its data is the first slot that the sender does not know to be chosen."""
+
+
+class LastReports:
+    """One node's side of the exchange, whether it is stopping or answering."""
+
+    def __init__(self) -> None:
+        self.is_stopping = False
+        self._asked_by: set[str] = set()
+        self._answers: dict[str, int] = {}
+
+    def after_report_to(self, node_id: str, chosen_below: int) -> list[Piece]:
+        """Return the messages that follow a report to this peer."""
+        pieces: list[Piece] = []
+        if node_id in self._asked_by:
+            pieces.append(Piece(MAX_NUMBER, _ANSWER_OFFSET, chosen_below.to_bytes(8)))
+        if self.is_stopping and node_id not in self._answers:
+            pieces.append(ASK_FOR_REPORT)
+        return pieces
+
+    def receive(self, node_id: str, piece: Piece) -> bool:
+        """Handle a message for which `is_report` is true. Return whether to report immediately."""
+        if piece == ASK_FOR_REPORT and node_id not in self._asked_by:
+            self._asked_by.add(node_id)
+            return True
+        is_answer = piece.chosen_below == MAX_NUMBER and piece.offset == _ANSWER_OFFSET
+        if is_answer and self.is_stopping:
+            self._answers[node_id] = int.from_bytes(piece.data)
+        return False
+
+    def forget(self, node_id: str) -> None:
+        """Drop a peer's request, because its connection has ended."""
+        self._asked_by.discard(node_id)
+
+    def is_complete(self, connected: Iterable[str], chosen_below: int, *, has_synced: bool) -> bool:
+        """Whether this node may stop. `chosen_below` is the value on its disk."""
+        for node_id in connected:
+            if node_id not in self._answers:
+                return False
+            if not has_synced and self._answers[node_id] > chosen_below:
+                return False
+        return True
