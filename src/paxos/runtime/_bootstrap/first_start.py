@@ -29,7 +29,7 @@ from paxos.log.entries import Configurations, Member
 from paxos.quorum import Quorums
 from paxos.runtime._bootstrap.from_backup import begin_restored
 from paxos.runtime._bootstrap.protocol import BootstrapServer, SilentError, ask, decode_record
-from paxos.runtime._data_dir.create import create_store
+from paxos.runtime._data_dir.create import create_store, require_cluster
 from paxos.runtime._driver.disk_thread import DiskThread
 from paxos.runtime._net.log_once import log_once
 from paxos.runtime.cluster_file import Address, Cluster
@@ -119,6 +119,13 @@ def _names(data_dir: Path, disk: durable.Disk | None) -> set[str]:
     return set()
 
 
+def _require_node(node_id: str, data_dir: Path, disk: durable.Disk | None) -> None:
+    """Raise `MisuseError` if the directory holds the log of another node."""
+    owner = durable.inspect(data_dir, disk=disk).owner
+    if owner is not None and owner.node_id != node_id:
+        raise MisuseError(f"{data_dir} belongs to node {owner.node_id}, not {node_id}")
+
+
 def _open(
     cluster: Cluster, node_id: str, data_dir: Path, disk: durable.Disk | None
 ) -> durable.Store | None:
@@ -127,9 +134,7 @@ def _open(
     Raises `MisuseError` if the cluster must have been bootstrapped without this directory.
     """
     bootstrap_dir = data_dir / BOOTSTRAP_DIR
-    log_owner = durable.inspect(data_dir, disk=disk).owner
-    if log_owner is not None and log_owner.node_id != node_id:
-        raise MisuseError(f"{data_dir} belongs to node {log_owner.node_id}, not {node_id}")
+    _require_node(node_id, data_dir, disk)
     owner = durable.inspect(bootstrap_dir, disk=disk).owner
     if owner is not None and (owner.cluster != cluster.name or owner.node_id != node_id):
         forget_unjoined(data_dir, disk)  # the record is from a start under another name
@@ -142,7 +147,9 @@ def _open(
         _discard_record(data_dir, disk)
         return None
     # With a record, any other files are parts of a restored log that a crash has left.
-    if not has_record:
+    if has_record:
+        require_cluster(data_dir, owner, cluster)
+    else:
         if entries - {BOOTSTRAP_DIR}:
             return None  # opening the log will report the error
         if bootstrap_entries:  # a restore was interrupted before it wrote the record
@@ -294,6 +301,8 @@ async def bootstrap_log(
             cluster = for_joining(cluster, node_id, members)
             join = partial(_join, cluster, node_id, data_dir, disk, is_bootstrapped=bool(members))
             await worker.run_blocking(join)
+        else:
+            await worker.run_blocking(partial(_require_node, node_id, data_dir, disk))
         return
     open_record = partial(_open, cluster, node_id, data_dir, disk)
     store = await worker.run_blocking(open_record, discard=_close)

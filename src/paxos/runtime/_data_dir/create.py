@@ -136,6 +136,9 @@ def open_node_log(data_dir: Path, cluster: Cluster, disk: durable.Disk | None = 
         error.add_note("If this process already started the node, exit that block first")
         error.add_note("To use a running node, call `connect`. Under gunicorn, pass --preload")
         raise
+    except durable.ForeignError:
+        require_cluster(data_dir, durable.inspect(data_dir, disk=disk).owner, cluster)
+        raise
     try:
         cluster.require(store.owner.node_id)
         if store.window != cluster.log_limits.window:
@@ -147,6 +150,16 @@ def open_node_log(data_dir: Path, cluster: Cluster, disk: durable.Disk | None = 
         store.close()
         raise
     return store
+
+
+def require_cluster(data_dir: Path, owner: durable.Owner | None, cluster: Cluster) -> None:
+    """Raise `ForeignError`, with the remedies, if the directory's owner is of another cluster."""
+    if owner is not None and owner.cluster != cluster.name:
+        raise durable.ForeignError(
+            data_dir,
+            f"it belongs to cluster {owner.cluster!r}, not to {cluster.name!r}. Correct the "
+            f"cluster name or the path. To join {cluster.name!r}, use an empty data directory",
+        )
 
 
 def _check_capacity(store: durable.Store, data_dir: Path, cluster: Cluster) -> None:
