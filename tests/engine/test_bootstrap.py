@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from paxos.engine.bootstrap import Bootstrapper, BootstrapRecord, Voter
+from paxos.engine.bootstrap import Bootstrapper, BootstrapRecord, Voter, members_to_join
 from paxos.errors import MisuseError
 from paxos.immutable import replace
 from paxos.log.entries import Configuration, Member
@@ -220,3 +220,16 @@ def test_a_waiting_node_says_what_it_waits_for(
     record: BootstrapRecord, answers: list[BootstrapRecord], reason: str
 ) -> None:
     assert having_heard(record, *answers).not_ready_reason.startswith(reason)
+
+
+@pytest.mark.parametrize("names", ["A", "AB", "ABD", "ABCD"])
+def test_a_restored_disk_refuses_any_other_members(names):
+    file = Configuration.of(Member(name, "") for name in names)
+    with pytest.raises(MisuseError, match="A was restored for the members A and B and C"):
+        Bootstrapper(replace(A, state="backup"), file)
+
+
+def test_a_peer_that_has_missed_a_removal_does_not_keep_the_name_from_being_reused():
+    behind = Voter("A", (("A", "a"), ("B", "b"), ("C", "old")), chosen_below=5)
+    current = Voter("B", (("A", "a"), ("B", "b")), (("A", "a:1"), ("B", "b:1")), chosen_below=9)
+    assert members_to_join("C", [behind, current]) == {"A": "a:1", "B": "b:1"}

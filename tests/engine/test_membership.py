@@ -12,7 +12,7 @@ from paxos.immutable import replace
 from paxos.log.entries import Configuration, Member
 from paxos.log.events import ChangeMembers
 
-TIMEOUT = 2.0
+TIMEOUT = 1.5
 START = 10.0
 WAIT = CHECK_TIMEOUTS * TIMEOUT
 
@@ -152,3 +152,20 @@ def test_a_reason_that_lists_many_nodes_is_truncated_to_fit_in_a_reply():
     unreachable.check(START)
     unreachable.check(START + WAIT)
     assert len(unreachable.reason()) == 1000
+
+
+def adding_d(incarnation):
+    leader = Leader(AskForMembers(1, (*members("ABC"), ("D", incarnation, "d:1"))))
+    leader.changes.incarnations["D"] = "running"
+    leader.check(START, B=START + 1)
+    return leader
+
+
+@pytest.mark.parametrize("requested", ["", "running"])
+def test_a_new_member_is_recorded_with_the_incarnation_that_is_connected(requested):
+    (order,) = adding_d(requested).out.orders
+    assert order.configuration.incarnation_of("D") == "running"
+
+
+def test_a_new_member_that_was_wiped_since_the_request_is_declined():
+    assert "D is connected from another data directory" in adding_d("wiped").reason()

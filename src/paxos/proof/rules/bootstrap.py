@@ -1,6 +1,6 @@
-"""A mutant that breaks the bootstrap rule. The Markdown file of the same name has the rule."""
+"""Mutants that break the bootstrap rules. The Markdown file of the same name has the rules."""
 
-from paxos.engine.bootstrap import Bootstrapper, BootstrapPlan
+from paxos.engine.bootstrap import Bootstrapper, BootstrapPlan, BootstrapRecord
 
 
 class VotesBeforeAllJoin(Bootstrapper):
@@ -8,3 +8,10 @@ class VotesBeforeAllJoin(Bootstrapper):
 
     def _is_agreed(self, plan: BootstrapPlan) -> bool:
         return True
+
+
+class TakesMembersFromSettings(Bootstrapper):
+    """Bootstraps a restored data directory with whichever members its settings list."""
+
+    def _restored_members(self, record: BootstrapRecord) -> tuple[str, ...]:
+        return ()

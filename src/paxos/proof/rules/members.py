@@ -119,6 +119,13 @@ class DoesNotRecordDisks(AnyLog):
         return LogStep(self)
 
 
+class IdentifiesItselfByName(AnyLog):
+    """Takes any member with its node ID for itself."""
+
+    def _has_own_id_with(self, *incarnations: str) -> bool:
+        return self.node_id in self.voters
+
+
 class VotesForNonMembers(LogNode[bytes]):
     """Votes for proposers that are not members according to its own log."""
 

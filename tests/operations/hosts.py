@@ -1,0 +1,216 @@
+"""The hosts of a simulated site: real servers and data directories, in virtual time."""
+
+import asyncio
+import gc
+import os
+import random
+import secrets
+import shutil
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass, field, replace
+from functools import partial
+from itertools import count
+from pathlib import Path
+from unittest.mock import patch
+
+from paxos import Quorums, Timing
+from paxos.engine.bootstrap import Bootstrapper
+from paxos.engine.budget import stopped_clock
+from paxos.errors import MisuseError
+from paxos.log.events import EntryChosen
+from paxos.proof.rules.mutants import log_node_without
+from paxos.runtime import Address, Cluster, LogServer, log_server, serve_log
+from paxos.runtime._bootstrap import first_start, from_backup
+from paxos.runtime._data_dir import create, recover
+from paxos.state_machine.key_values import KeyValues
+from paxos.store import create_log_store
+from paxos.store.archive import Archive
+from paxos.testing.virtual_network import HOST, Host, on
+from paxos.testing.virtual_threads import VirtualDiskThread
+
+PATIENCE = 20.0
+"""Seconds of virtual time within which every action must complete."""
+
+
+class SmallCluster(Cluster):
+    """With short pages, a node that catches up stops at each past set of members."""
+
+    @property
+    def log_limits(self):
+        return replace(super().log_limits, window=3, page=4)
+
+
+@contextmanager
+def simulated(seed, breakage):
+    """Seed all random sources, shrink the files, and substitute the classes of a mutant."""
+    rng = random.Random(f"{seed} system")
+    small_store = partial(create_log_store, segment_bytes=32 << 10, manifest_bytes=4096)
+    recover_node = LogServer._recover_node
+    replacements = [
+        (secrets, "token_hex", lambda size: rng.randbytes(size).hex()),
+        (secrets, "randbits", rng.getrandbits),
+        (random, "SystemRandom", lambda: rng),
+        (log_server, "running_clock", lambda: stopped_clock),
+        (os, "fsync", lambda _: None),  # processes are killed, but no host loses power
+        (os, "fdatasync", lambda _: None),
+        (gc, "collect", lambda: 0),
+        (recover, "warnings_of", lambda _: ()),  # it parses the machine's source at each start
+        (create, "create_log_store", small_store),
+        (first_start, "create_log_store", small_store),
+        (from_backup, "create_log_store", small_store),
+        (first_start, "MANIFEST_BYTES", 4096),
+        (recover, "Archive", partial(Archive, kept=2)),
+        (first_start, "Bootstrapper", breakage.part(Bootstrapper)),
+        (LogServer, "_recover_node", lambda *args: log_node_without(breakage, recover_node(*args))),
+    ]
+    with ExitStack() as stack:
+        for target, name, value in replacements:
+            stack.enter_context(patch.object(target, name, value, create=True))
+        yield
+
+
+@dataclass(eq=False)
+class Process:
+    """One start of a node."""
+
+    host: Host
+    must_stop: asyncio.Event = field(default_factory=asyncio.Event)
+    task: asyncio.Task | None = None
+    server: LogServer | None = None
+    refusal: str = ""
+    was_removed: bool = False
+
+
+@dataclass(eq=False)
+class Node:
+    """A data directory, with the settings and the process of its latest start."""
+
+    name: str
+    port: int
+    path: Path
+    settings: Cluster | None = None
+    process: Process | None = None
+
+    def __str__(self):
+        return f"{self.name}={HOST}:{self.port}"
+
+    @property
+    def is_running(self):
+        return self.process is not None and not self.process.task.done()
+
+    @property
+    def server(self):
+        return self.process.server if self.is_running else None
+
+
+class Site:
+    """Starts and kills nodes, and checks that each cluster name stands for one log."""
+
+    def __init__(self, root, rng, tasks):
+        self.network = asyncio.get_running_loop().network
+        self.network.rng = rng
+        self.now = self.network.loop.time
+        self.nodes = []
+        self._paths = (root / str(number) for number in count())
+        self._rng = rng
+        self._tasks = tasks
+        self._timing = Timing(0.1, 0.4, seed=rng.getrandbits(32))
+        self._snapshot_entries = rng.choice([10, 25, 10_000])
+        self._chosen = {}
+        self._conflicts = []
+
+    def new_path(self):
+        return next(self._paths)
+
+    def new_node(self, name, port):
+        self.nodes.append(Node(name, port, self.new_path()))
+        return self.nodes[-1]
+
+    def settings(self, cluster_name, nodes, joining=()):
+        addresses = {node.name: Address(HOST, node.port) for node in nodes}
+        return SmallCluster(
+            cluster_name,
+            dict(sorted(addresses.items())),
+            Quorums.majority(sorted(addresses.keys() - set(joining))),
+            timing=self._timing,
+            is_log=True,
+            joining=frozenset(joining),
+            snapshot_entries=self._snapshot_entries,
+        )
+
+    def start(self, node, settings):
+        node.settings = settings
+        node.process = Process(Host(node.name))
+        with on(node.process.host):
+            serving = self._serve(node.name, node.path, settings, node.process)
+            node.process.task = self._tasks.create_task(serving)
+
+    async def _serve(self, name, path, settings, process):
+        """Run a node as `paxos node` does: until it is stopped or removed."""
+        options = {"worker": VirtualDiskThread, "jitter": self._rng.random, "clock": self.now}
+        try:
+            async with serve_log(settings, path, KeyValues, node_id=name, **options) as server:
+                process.server = server
+                server.watch(partial(self._observe, settings.name, process))
+                removal = asyncio.create_task(self._stop_once_removed(process))
+                try:
+                    await process.must_stop.wait()
+                finally:
+                    removal.cancel()
+        except MisuseError as error:
+            process.refusal = str(error)
+
+    async def _stop_once_removed(self, process):
+        await process.server.removed()
+        process.was_removed = True
+        process.must_stop.set()
+
+    def _observe(self, cluster_name, process, event):
+        if isinstance(event, EntryChosen) and process.host.is_up:
+            entry = event.proposal.value
+            if self._chosen.setdefault((cluster_name, event.slot), entry) != entry:
+                self._conflicts.append(f"slot {event.slot} of {cluster_name}")
+
+    def check(self):
+        assert not self._conflicts, f"split brain: two entries in {self._conflicts[0]}"
+
+    def kill(self, node):
+        """End a process. The node continues with a copy of its files at this instant."""
+        if not node.is_running:
+            return
+        self.network.switch_off(node.process.host)
+        node.process.task.cancel()
+        node.process = None
+        copy = self.new_path()
+        if node.path.exists():
+            shutil.copytree(node.path, copy, copy_function=shutil.copyfile)
+        node.path = copy
+
+    async def stop(self, node):
+        if node.server is None:
+            self.kill(node)
+        else:
+            node.process.must_stop.set()
+            await asyncio.wait([node.process.task])
+
+    async def until(self, condition, what):
+        deadline = self.now() + PATIENCE
+        while not condition():
+            self.check()
+            assert self.now() < deadline, f"stuck: waiting until {what}"
+            await asyncio.sleep(0.02)
+
+    def describe(self):
+        """Return a line about each node that was started, and not killed."""
+        lines = []
+        for node in self.nodes:
+            if node.server is not None:
+                log = node.server.node.log
+                steps = [(slot, step.quorums.members) for slot, step in log.configurations.steps]
+                lines.append(
+                    f"{node} of {node.settings.name}: member {log.is_member}, leader "
+                    f"{node.server.leader!r}, slot {log.chosen_below}, {steps}"
+                )
+            elif node.process is not None and node.process.refusal:
+                lines.append(f"{node} refused: {node.process.refusal}")
+        return lines

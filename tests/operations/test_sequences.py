@@ -1,0 +1,30 @@
+"""Simulated sequences of an operator's actions: see `sequences.py`."""
+
+from collections import Counter
+
+import pytest
+
+from operations.sequences import WEIGHTS, run_sequence
+from paxos.proof.rules.mutants import LOG_MUTANTS
+
+pytestmark = pytest.mark.long
+
+
+def run_all(seeds, *breakage):
+    return sum((run_sequence(seed, *breakage) for seed in seeds), Counter())
+
+
+def test_sequences_of_all_actions_violate_nothing():
+    assert run_all(range(40)).keys() == WEIGHTS.keys()
+
+
+@pytest.mark.parametrize(
+    ("rule", "violation"),
+    [
+        ("directory-knows-its-cluster", "split brain"),
+        ("member-is-more-than-its-name", "stopped, but was not removed"),
+    ],
+)
+def test_the_sequences_find_the_mutant(rule, violation):
+    with pytest.raises(AssertionError, match=violation):
+        run_all(range(40), LOG_MUTANTS[rule])
