@@ -13,13 +13,15 @@ import ssl
 import zlib
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import Generator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
+from io import FileIO
 from pathlib import Path
 from typing import Final
 
 import msgspec
 
+from paxos._forks import fork_lock
 from paxos._redaction import TOKEN_PREFIX
 from paxos.codec.decision import UNREADABLE, MalformedError
 from paxos.engine.access import TOKEN_ID, Grant, Role
@@ -117,16 +119,16 @@ def _context_for(encoded: str) -> TokenContext | None:
 @contextmanager
 def _as_file(text: str) -> Generator[str]:
     """Yield a path that reads as this text once. `ssl` needs one, but no key may reach a disk."""
-    reading, writing = os.pipe()
-    try:
-        try:
-            os.set_blocking(writing, False)  # a real certificate or key always fits
-            os.write(writing, text.encode())
-        finally:
-            os.close(writing)
+    # The reader blocks while any copy of the write end is open. So no child may inherit it, and
+    # `FileIO` closes it, because gevent defers `os.close`.
+    with ExitStack() as stack:
+        with fork_lock:
+            reading, writing = os.pipe()
+            stack.enter_context(FileIO(reading))
+            with FileIO(writing, "w") as pipe:
+                os.set_blocking(writing, False)  # a real certificate or key always fits
+                pipe.write(text.encode())
         yield f"/dev/fd/{reading}"
-    finally:
-        os.close(reading)
 
 
 def problem_with_token(error: ssl.SSLError) -> str:
