@@ -10,7 +10,7 @@ from types import TracebackType
 from typing import Any, Generic, Never, Self, TypeVar
 
 from paxos.blocking.loop_thread import CLOSED, ClosedError, LoopThread
-from paxos.blocking.portal import Portal, ThreadBlock
+from paxos.blocking.portal import KeepAlive, Portal, ThreadBlock
 from paxos.errors import MisuseError
 from paxos.objects.cluster import Maker, ObjectCluster
 from paxos.objects.locks import OnLost, check_on_lost
@@ -32,7 +32,7 @@ class Blocking(Generic[A]):
     """
 
     _inner: A
-    _portal: Portal
+    _keep_alive: KeepAlive
 
     def __init_subclass__(cls) -> None:
         """Replace one-line docstrings with the full text from the asynchronous methods."""
@@ -55,6 +55,14 @@ class Blocking(Generic[A]):
         wrapper._inner = inner
         wrapper._portal = thread
         return wrapper
+
+    @property
+    def _portal(self) -> Portal:
+        return self._keep_alive.portal
+
+    @_portal.setter
+    def _portal(self, portal: Portal) -> None:
+        self._keep_alive = portal.keep_alive()
 
     def __repr__(self) -> str:
         return repr(self._inner)

@@ -187,10 +187,13 @@ class LoopThread:
         if call.wakeup is not None:
             call.wakeup.set()
 
+    def calls_of(self, gate: Gate) -> list[ThreadCall[Any]]:
+        """Return the unfinished calls that came through this gate."""
+        return [call for call in list(self._calls) if call.gate is gate]
+
     async def cancel_calls(self, gate: Gate) -> None:
         """Cancel the calls that came through this gate, and wait until they have ended."""
-        calls = [call for call in list(self._calls) if call.gate is gate]
-        tasks = [call.task for call in calls if call.task is not None]
+        tasks = [call.task for call in self.calls_of(gate) if call.task is not None]
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)

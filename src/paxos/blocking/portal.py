@@ -6,6 +6,8 @@ before entering it, so closing also ends the blocks that an interrupt has orphan
 
 In a forked child, the first call starts a new thread and reconnects. Blocks that were entered
 before the fork remain the parent's, so leaving them does nothing.
+
+A client that the program no longer refers to closes itself, as soon as it holds nothing.
 """
 
 from __future__ import annotations
@@ -16,10 +18,11 @@ import logging
 import os
 import sys
 import threading
+import weakref
 from collections.abc import Callable, Coroutine
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, nullcontext, suppress
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Generic, Never, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Generic, Never, TypeVar
 
 from paxos.blocking.forks import reconnected
 from paxos.blocking.loop_thread import ClosedError, LoopThread
@@ -33,7 +36,21 @@ from paxos.runtime._driver.forks import UWSGI_HOOKS, expects_unsafe_forks
 
 T = TypeVar("T")
 
+UNUSED_INTERVAL: Final = 0.1
+"""Seconds between checks of whether a client that is no longer referenced can be closed."""
+
 log = logging.getLogger("paxos.objects")
+
+
+class KeepAlive:
+    """Keeps a portal open. Every object through which a program can start a call refers to it.
+
+    References to the portal itself say nothing, because its thread and `atexit` have some.
+    """
+
+    def __init__(self, portal: Portal) -> None:
+        """Only `Portal.keep_alive` calls this."""
+        self.portal = portal
 
 
 class Portal:
@@ -59,6 +76,9 @@ class Portal:
 
         self._reconnect_locks: dict[int, threading.Lock] = {}
         """A lock for each process. The parent's may be held, or predate gevent's patches."""
+
+        self._keep_alive: Callable[[], KeepAlive | None] = lambda: None
+        """A weak reference."""
 
     @classmethod
     def deferred(cls, unopened: ObjectCluster) -> Portal:
@@ -188,6 +208,32 @@ class Portal:
 
     # Shutdown.
 
+    def keep_alive(self) -> KeepAlive:
+        """Return the object that keeps the cluster open while it is referenced."""
+        keep_alive = self._keep_alive()
+        if keep_alive is None:
+            keep_alive = KeepAlive(self)
+            self._keep_alive = weakref.ref(keep_alive, self._on_unreferenced)
+        return keep_alive
+
+    def _on_unreferenced(self, _: object) -> None:
+        """Start to close a client. The garbage collector calls this anywhere, so it cannot wait."""
+        cluster = self._cluster
+        if self.is_closing or cluster is None:
+            return
+        is_test_cluster = type(self._thread) is not LoopThread
+        if not is_test_cluster and cluster.server is None:  # a node still serves others
+            self.soon(self._close_when_unused(cluster))
+
+    async def _close_when_unused(self, cluster: ObjectCluster) -> None:
+        """Close the client once it has no lock, job or ephemeral key, which others could miss."""
+        while True:
+            await asyncio.sleep(UNUSED_INTERVAL)  # first, because finalizers may still make calls
+            if cluster.locks.lease.is_idle and not self._thread.calls_of(self):
+                break
+        if self._keep_alive() is None:
+            self.spawn(self.abort)
+
     def close(self, error: BaseException | None) -> None:
         """Close the cluster now, or when the last of the other threads exits its `with` block."""
         self._note_crash(error or sys.exception())
@@ -268,6 +314,7 @@ class ThreadBlock(AbstractContextManager[T], Generic[T]):
     def __init__(self, thread: Portal, inner: AbstractAsyncContextManager[T]) -> None:
         """Wrap an asynchronous context manager. Only the library calls this."""
         self._portal = thread
+        self._keep_alive = thread.keep_alive()
         self._inner = inner
         self._entered = OpenBlocks[TaskBlock[T]]()
 
