@@ -133,7 +133,7 @@ def test_a_stored_name_that_is_not_a_string_is_refused() -> None:
 
 
 def test_a_lossy_value_is_shown_with_what_would_be_read_back() -> None:
-    text = r"^Job\(.*tries=2\) would be read back as OlderJob\(name='wash'\), .* type is OlderJob"
+    text = r"store this as OlderJob: value \(Job\) would be read back as OlderJob\. Convert"
     with pytest.raises(MisuseError, match=text):
         Coder(OlderJob).encode(Job("wash", 2))
 

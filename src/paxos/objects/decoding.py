@@ -60,7 +60,9 @@ def decode_item(name: str, coder: Coder[T], data: bytes) -> T:
     try:
         return coder.decode(data)
     except MisuseError as error:
-        message = f"{name!r}, item {_without_type(data)!r:.200}: {error}"
+        # The stored form of a model shows the secrets that its `repr` would mask.
+        item = "an item" if coder.has_models else f"item {_without_type(data)!r:.200}"
+        message = f"{name!r}, {item}: {error}"
         raise DecodeError(message, name, None, data) from error.__cause__
 
 

@@ -3,13 +3,20 @@
 Pydantic itself serializes and validates the fields. It is imported only once there is a model.
 """
 
+import re
+import sys
 from contextlib import suppress
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import Any, Final
 
-from msgspec import inspect, msgpack
+from msgspec import UNSET, inspect, msgpack
 
 from paxos.codec.decoders import type_info
+
+_OLDEST_PYDANTIC: Final = (2, 11)
+
+_MAX_PROBLEMS: Final = 5
+"""How many of a model's validation errors a message lists."""
 
 _IS_ROOT: Final = "__pydantic_root_model__"
 """The attribute of every model class that says whether it is a `RootModel`."""
@@ -28,12 +35,78 @@ def is_model_type(declared: inspect.Type) -> bool:
     return isinstance(declared, inspect.CustomType) and is_model_class(declared.cls)
 
 
+def is_root_model(value: object) -> bool:
+    """Whether this is an instance of a `RootModel`."""
+    return getattr(type(value), _IS_ROOT, False)
+
+
+def is_secret(value: object) -> bool:
+    """Whether Pydantic masks this value, as it does a `SecretStr`."""
+    return hasattr(type(value), "get_secret_value")
+
+
+def excludes(value: Any, name: object) -> bool:
+    """Whether this is a model that can omit this field when it is serialized."""
+    if not is_model_class(value.__class__):
+        return False
+    field = value.__class__.model_fields.get(name)
+    return any(getattr(field, option, None) for option in ("exclude", "exclude_if"))
+
+
+def without_parameters(cls: type) -> type:
+    """Return `Page` for the generic model `Page[int]`, and any other class unchanged."""
+    return getattr(cls, "__pydantic_generic_metadata__", {}).get("origin") or cls
+
+
+def check_pydantic_version(cls: Any) -> None:
+    """Raise `TypeError` if this is a model of a Pydantic that cannot validate fields by name."""
+    needed = "models need Pydantic {}.{} or later".format(*_OLDEST_PYDANTIC)
+    if is_model_class(cls):
+        version = sys.modules["pydantic"].VERSION
+        if tuple(map(int, re.findall(r"\d+", version))) < _OLDEST_PYDANTIC:
+            raise TypeError(f"{needed}, but {version} is installed: run `pip install -U pydantic`")
+    elif hasattr(cls, "__fields__") and hasattr(cls, "parse_obj"):
+        raise TypeError(f"{needed}, but {cls.__name__} is a model of Pydantic 1: migrate it")
+
+
+def model_fields(model: Any) -> dict[str, Any]:
+    """Return the declared and the extra fields of a model, even if it overrides `__iter__`."""
+    fields: dict[str, Any] = model.__dict__.copy()
+    names = _field_names(model.__class__)
+    if fields.keys() != names:  # such as the result of a `cached_property`
+        _check_loaded(model)
+        fields = {name: value for name, value in fields.items() if name in names}
+    if extra := model.__pydantic_extra__:
+        fields.update(extra)
+    return fields
+
+
+@lru_cache(maxsize=1024)
+def _field_names(cls: Any) -> frozenset[str]:
+    return frozenset(cls.model_fields)
+
+
+def _check_loaded(model: Any) -> None:
+    """Raise `TypeError` for a SQLModel row that lacks fields, which it would silently omit."""
+    if "_sa_instance_state" in model.__dict__:
+        missing = ", ".join(sorted(_field_names(model.__class__) - model.__dict__.keys()))
+        if missing:
+            raise TypeError(f"the row has not loaded {missing}: call `session.refresh` first")
+
+
 def dump_model(model: Any) -> Any:
     """Convert a model to values that msgspec can encode. This is an `enc_hook`."""
-    if not is_model_class(model.__class__):
-        raise TypeError(f"Encoding objects of type {model.__class__.__name__} is unsupported")
+    cls = model.__class__
+    if not is_model_class(cls):
+        check_pydantic_version(cls)
+        raise TypeError(f"Encoding objects of type {cls.__name__} is unsupported")
+    _check_loaded(model)
     try:
-        fields = model.model_dump(round_trip=True, by_alias=False, warnings=False)
+        try:
+            fields = model.model_dump(round_trip=True, by_alias=False, warnings=False)
+        except TypeError:  # a subclass overrides the method without these options
+            serialize = cls.__pydantic_serializer__.to_python
+            fields = serialize(model, round_trip=True, by_alias=False, warnings=False)
         return _encodable(fields)
     except ValueError as error:
         raise TypeError(error) from error
@@ -43,22 +116,67 @@ def load_model(cls: Any, data: object) -> object:
     """Validate a decoded value as a model. This is a `dec_hook`."""
     if not is_model_class(cls):
         return data  # msgspec reports the mismatch
-    from pydantic import PydanticUserError  # noqa: PLC0415 - an optional dependency
+    pydantic = sys.modules["pydantic"]
+    try:
+        return _validate(cls, data)
+    except pydantic.PydanticUserError as error:  # such as a model that is not fully defined
+        raise TypeError(error.message) from error
+    except pydantic.ValidationError as error:  # its text quotes the input, which may be secret
+        problems: list[str] = []
+        for problem in error.errors()[:_MAX_PROBLEMS]:
+            path = ".".join(map(str, [cls.__name__, *problem["loc"]]))
+            problems.append(f"{path}: {problem['msg']}")
+        raise ValueError("; ".join(problems)) from None
 
+
+def _validate(cls: Any, data: object) -> object:
     try:
         return cls.model_validate(data, strict=False, by_alias=False, by_name=True)
-    except PydanticUserError as error:  # such as a model that is not fully defined
-        raise TypeError(error.message) from error
+    except TypeError:  # a subclass overrides the method without these options, as SQLModel does
+        validator = cls.__pydantic_validator__
+    validate = partial(validator.validate_python, strict=False, by_alias=False, by_name=True)
+    if not hasattr(cls, "__sqlmodel_relationships__"):
+        return validate(data)
+    # Bypass SQLModel's `__init__`, which ignores the options, and validates nothing for a table.
+    model = validate(data, self_instance=cls.__new__(cls))
+    if cls.model_config.get("table"):
+        return cls(**model_fields(model))  # SQLAlchemy tracks only what `__init__` has created
+    return model
+
+
+def parse(cls: Any, value: object) -> object:
+    """Return a value as Pydantic converts it to this class, or `UNSET` if it does not."""
+    pydantic = sys.modules.get("pydantic")
+    if pydantic is not None:
+        with suppress(TypeError, ValueError, pydantic.PydanticUserError):
+            return _adapter(cls).validate_python(value)
+    return UNSET
+
+
+@lru_cache(maxsize=1024)
+def _adapter(cls: Any) -> Any:
+    return sys.modules["pydantic"].TypeAdapter(cls)
 
 
 encode_any: Final = msgpack.Encoder(enc_hook=dump_model).encode
 """Encodes a value that may contain models."""
 
 
+def encode_part(value: object) -> bytes:
+    """Like `encode_any`, also for what can be stored only within a model, such as a URL."""
+    try:
+        return encode_any(value)
+    except TypeError:
+        return encode_any(_encodable(value))
+
+
 def _encodable(value: Any) -> Any:
     """Replace what only Pydantic can serialize, such as a URL, by its JSON form."""
-    with suppress(TypeError):
+    try:
         msgpack.encode(value)
+    except TypeError:
+        pass
+    else:
         return value
     known: object = value  # narrowing `value` itself would give its items an unknown type
     if isinstance(known, dict):

@@ -4,6 +4,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from copy import copy
 from datetime import timedelta
+from inspect import isfunction
 from math import ceil
 from typing import Any, Final, Generic, TypeAlias, TypeVar, cast
 
@@ -14,8 +15,16 @@ from paxos.codec.decision import UNREADABLE
 from paxos.codec.decoders import msgpack_decoder, type_info
 from paxos.errors import MisuseError
 from paxos.objects.cached import cached_property
-from paxos.objects.equality import are_equal, canonical, fields_of, is_preserved
-from paxos.objects.models import dump_model, encode_any, is_model_class, is_model_type, load_model
+from paxos.objects.equality import are_equal, canonical, fields_of, is_exact_copy, stored_name
+from paxos.objects.models import (
+    check_pydantic_version,
+    dump_model,
+    encode_any,
+    is_model_class,
+    is_model_type,
+    load_model,
+)
+from paxos.objects.round_trip import AlteredError, check_round_trip
 from paxos.state_machine._typed.annotations import origin_of
 from paxos.state_machine._typed.encoded import Record
 from paxos.state_machine.errors import shown
@@ -53,20 +62,23 @@ class Coder(Generic[T]):
         """Inspect the type. Raises `MisuseError` if msgspec does not support it."""
         try:
             info = type_info(annotation)
+            self._types = _types_in(info)
+            for inner in self._types:
+                if isinstance(inner, inspect.CustomType):
+                    check_pydantic_version(inner.cls)
             self.kind = _describe(info)
             self._decoder: msgspec.msgpack.Decoder[T] = msgpack_decoder(
                 annotation, dec_hook=load_model
             )
         except (TypeError, ValueError, RecursionError) as error:
             raise MisuseError(f"objects cannot hold {shown(annotation)}: {error}") from error
-        self._types = _types_in(info)
         self.is_exact = all(isinstance(inner, _EXACT) for inner in self._types)
         """Whether equal values always have equal bytes."""
 
         self.info = info
-        self._has_models = any(map(is_model_type, self._types))
+        self.has_models = any(map(is_model_type, self._types))
         self._records = [inner for inner in self._types if isinstance(inner, Record)]
-        self.has_records = self._has_models or bool(self._records)
+        self.has_records = self.has_models or bool(self._records)
         """Whether a stored value can have fields that this type lacks."""
 
     def encode(self, value: T, *, to_store: bool = True, is_key: bool = False) -> bytes:
@@ -79,22 +91,37 @@ class Coder(Generic[T]):
             MisuseError: The value has the wrong type, or it is `to_store` and would not be read
                 back intact.
         """
-        must_keep_type = is_key and (self._has_any or self._has_models)
         try:
-            # The round trip checks the type, and normalizes the value: 1 may become 1.0.
-            decoded = self._decoder.decode(_encode(value))
-            if not to_store or is_preserved(value, decoded, converts=not must_keep_type):
-                return _encode(decoded)
+            return self._encode_checked(value, to_store=to_store, is_key=is_key)
+        except AlteredError as error:
+            raise MisuseError(f"cannot store this as {self.kind}: {error}") from None
         except RecursionError:
             raise MisuseError(
                 f"this {self.kind} is nested too deeply, or contains itself: flatten it"
             ) from None
         except (TypeError, AttributeError, OverflowError, *UNREADABLE) as error:
-            raise MisuseError(f"expected {self.kind}, got {shown(value)} ({error})") from error
-        raise MisuseError(
-            f"{shown(value)} would be read back as {shown(decoded)}, because the declared type is "
-            f"{self.kind}: convert the value first, or declare its exact type"
-        )
+            may_be_secret = self.has_models or not isinstance(value, str | bytes | float | int)
+            got = type(value).__name__ if may_be_secret and value is not None else shown(value)
+            raise MisuseError(f"expected {self.kind}, got {got} ({error})") from error
+
+    def _encode_checked(self, value: T, *, to_store: bool, is_key: bool) -> bytes:
+        # The round trip checks the type, and normalizes the value: 1 may become 1.0.
+        given = _encode(value)
+        decoded = self._decoder.decode(given)
+        if not to_store:
+            return _encode(decoded)
+        if self._has_reliable_equality:
+            if are_equal(value, decoded):
+                return _encode(decoded)
+        elif not is_key and is_exact_copy(value, decoded):
+            return given
+
+        normalized = _encode(decoded)
+        if normalized != given:  # check what a reader gets, in which a secret may now be masked
+            decoded = self._decoder.decode(normalized)
+        must_keep_type = is_key and (self._has_any or self.has_models)
+        check_round_trip(value, decoded, converts=not must_keep_type)
+        return normalized
 
     def is_encoding_of(self, data: bytes, value: T) -> bool:
         """Whether `data` is exactly what this code would store for a decoded value."""
@@ -142,12 +169,17 @@ class Coder(Generic[T]):
     @cached_property
     def has_default_factories(self) -> bool:
         """Whether decoding the same bytes twice may give different values."""
-        if self._has_models:  # their fields are not in `_types`
+        if self.has_models:  # their fields are not in `_types`
             return True
         for record in self._records:
             if any(field.default_factory not in _CONSTANT_FACTORIES for field in record.fields):
                 return True
         return False
+
+    @cached_property
+    def _has_reliable_equality(self) -> bool:
+        """Whether `==`, which is much faster than `check_round_trip`, notices every change."""
+        return all(map(_compares_everything, self._types))
 
     @cached_property
     def _has_any(self) -> bool:
@@ -264,6 +296,13 @@ def _types_in(info: inspect.Type) -> list[inspect.Type]:
     return [part for part in parts if isinstance(part, inspect.Type)]
 
 
+def _compares_everything(info: inspect.Type) -> bool:
+    """Whether `==` is known to compare the class and all fields of a value of this type."""
+    if isinstance(info, inspect.StructType):
+        return not isfunction(origin_of(info.cls).__eq__)
+    return isinstance(info, inspect.TypedDictType) or not hasattr(info, "cls")
+
+
 def _describe(info: Any) -> str:
     """Describe a type. Constraints and fields are omitted, so that they can change."""
     match info:
@@ -295,19 +334,10 @@ def _describe(info: Any) -> str:
 def _describe_by_name(info: Any) -> str:
     """Describe a class, a scalar, or a collection with one type of item."""
     if hasattr(info, "cls"):
-        return _name_of(info.cls)
+        return stored_name(info.cls)
     name = type(info).__name__.removesuffix("Type").lower()
     if hasattr(info, "item_type"):
         return f"{name}[{_describe(info.item_type)}]"
-    return name
-
-
-def _name_of(annotation: Any) -> str:
-    """Return the name by which objects know a class. A subclass does not inherit it."""
-    cls: Any = origin_of(annotation)
-    name: object = cls.__dict__.get("__paxos_name__", cls.__name__)
-    if not isinstance(name, str):
-        raise TypeError(f"set {cls.__name__}.__paxos_name__ to a string, not {shown(name)}")
     return name
 
 

@@ -12,7 +12,7 @@ from msgspec import UNSET, inspect
 from paxos.codec.decoders import type_info
 from paxos.objects.cached import cached_property
 from paxos.objects.equality import Fields, fields_of
-from paxos.objects.models import as_record, encode_any
+from paxos.objects.models import as_record, encode_part
 from paxos.state_machine._typed import encoded
 from paxos.state_machine._typed.encoded import Record, Slot
 
@@ -131,7 +131,7 @@ def _parse_record(node: ValueNode, record: Record) -> None:
         if slot in slots:
             node.children[slot] = parse(declared.type, slots.pop(slot), field_value)
         elif field_value is not UNSET:  # a default, which was omitted or is newer than the data
-            node.children[slot] = parse(declared.type, encode_any(field_value))
+            node.children[slot] = parse(declared.type, encode_part(field_value))
             node.omitted.append(slot)
     node.unknown = slots
 
@@ -145,7 +145,7 @@ def _field_values(record: Any) -> Fields:
 
 def _parse_dict(node: ValueNode, declared: inspect.DictType) -> None:
     given = fields_of(node.value) or {}
-    values = {encode_any(key): value for key, value in given.items()}
+    values = {encode_part(key): value for key, value in given.items()}
     for key_data, data in encoded.entries_of(node.data):
         key = parse(declared.key_type, key_data)
         node.keys[key.known] = key

@@ -1,0 +1,337 @@
+"""Checks that a value would be read back as it was written.
+
+Each part must come back with the same class and equal contents, or through one of the conversions
+that `docs/objects.md` lists. A record's own `==` is not trusted, because it may ignore fields, and
+so the two values are compared part by part. Messages name classes, but never contents, which could
+be secret.
+"""
+
+from collections import OrderedDict, deque
+from collections.abc import Collection, Iterable, Iterator
+from contextlib import suppress
+from datetime import date, datetime, time, timedelta
+from decimal import Decimal
+from enum import Enum
+from itertools import count
+from types import NoneType
+from typing import Any, Final, TypeAlias
+from uuid import UUID
+
+from msgspec import UNSET, Raw, Struct, msgpack
+from msgspec.structs import astuple, replace
+
+from paxos.codec.decoders import msgpack_decoder
+from paxos.objects import models
+from paxos.objects.equality import Fields, are_equal, fields_of, is_exact_copy, stored_name
+from paxos.objects.places import MEMBER, PLAIN, Place
+
+Parts: TypeAlias = Iterable[tuple[Any, Any, Any]]
+"""For each part of a container: the step to it, its given value, and its decoded value."""
+
+_NUMBERS: Final[tuple[type, ...]] = (int, float, Decimal)
+_STORED_AS_TEXT: Final = frozenset({UUID, Decimal, datetime, date, time, timedelta})
+_SEQUENCES: Final[tuple[type, ...]] = (list, tuple, deque)
+_COLLECTIONS: Final[tuple[type, ...]] = (*_SEQUENCES, set, frozenset)
+
+_DECLARE: Final = "Convert the value first, or declare its exact type"
+_KEEP: Final = (
+    "Declare a type that can hold it, and check that no validator, serializer or `__post_init__` "
+    "changes it"
+)
+_DISTINGUISH: Final = (
+    "Classes are not stored, so the members of a union must differ in their data: give each "
+    "record a `Literal` field as a tag, or declare a single type that is validated"
+)
+_REVEAL: Final = (
+    "Pydantic masks secrets. Keep it elsewhere, or store it as plain text with a "
+    "`field_serializer` that returns `get_secret_value()`"
+)
+_INCLUDE: Final = "Pydantic excludes this field: remove that option, or leave it at its default"
+
+
+class AlteredError(Exception):
+    """A part of a value would not be read back as it was written."""
+
+    def __init__(self, place: Place, remedy: str) -> None:
+        """Describe the change. A known cause overrides the general remedy."""
+        if models.is_secret(place.given) or models.is_secret(place.decoded):
+            remedy = _REVEAL
+        elif _is_in_excluded_field(place):
+            remedy = _INCLUDE
+        given = type(place.given).__name__
+        decoded = type(place.decoded).__name__
+        if place.decoded is UNSET:
+            decoded = "missing"
+        elif place.decoded is None:
+            decoded = "None"
+        elif decoded == given:
+            decoded = f"a different {decoded}"
+        super().__init__(f"{place.path()} ({given}) would be read back as {decoded}. {remedy}")
+
+
+def check_round_trip(given: object, decoded: object, *, converts: bool = True) -> None:
+    """Raise `AlteredError` unless `decoded` is `given`, apart from the documented conversions.
+
+    Without `converts`, only conversions to an equal value are allowed.
+    """
+    _check([Place(given, decoded)], converts=converts)
+
+
+def _check(places: list[Place], *, converts: bool) -> None:
+    seen = set[tuple[int, int]]()  # a validator may link a record back to its parent
+    for place in places:  # grows during the loop
+        if type(place.given) is not type(place.decoded):
+            places += _to_compare(place, _converted_parts(place, converts=converts))
+        elif (pair := (id(place.given), id(place.decoded))) not in seen:
+            seen.add(pair)
+            places += _to_compare(place, _parts(place))
+
+
+def _to_compare(parent: Place, parts: Parts) -> list[Place]:
+    """Return the places of the parts that need a closer look."""
+    return [
+        Place(given, decoded, parent, step)
+        for step, given, decoded in parts
+        if not is_exact_copy(given, decoded)
+    ]
+
+
+def _converted_parts(place: Place, *, converts: bool) -> Parts:
+    """Check a change of class, and return the parts that remain to be compared."""
+    given = place.given
+    decoded = place.decoded
+    if _loses_declared_class(place):
+        raise AlteredError(place, _DISTINGUISH)
+    if not (converts or are_equal(given, decoded) or decoded.__class__ in given.__class__.__mro__):
+        raise AlteredError(place, _DECLARE)
+    if given.__class__ in _STORED_AS_TEXT and are_equal(decoded, _as_text(given)):
+        return ()  # the most frequent conversion
+    if decoded.__class__ not in PLAIN and _is_other_type(given, decoded):
+        raise AlteredError(place, _DECLARE)
+    try:
+        plain = replace(place, given=_unwrap(given), decoded=_unwrap(decoded))
+        if plain.given is not given or plain.decoded is not decoded:
+            if not is_exact_copy(plain.given, plain.decoded):
+                _check([plain], converts=converts)
+        elif models.is_model_class(given.__class__):
+            _check(_to_compare(place, _parts(place)), converts=converts)
+        else:
+            return _parts(place)
+    except AlteredError:
+        if not _restores_model(given, decoded):
+            raise
+    return ()
+
+
+def _parts(place: Place) -> Parts:
+    """Pair the parts of two containers. Two scalars are compared, and have no parts."""
+    given = place.given
+    decoded = place.decoded
+    given_class: type = given.__class__
+    decoded_class: type = decoded.__class__
+    if issubclass(given_class, _COLLECTIONS) and issubclass(decoded_class, _COLLECTIONS):
+        return _items(place)
+    if issubclass(given_class, dict) and issubclass(decoded_class, dict):
+        return _entries(place)
+    given_fields = fields_of(given)
+    decoded_fields = fields_of(decoded)
+    if given_fields is not None and decoded_fields is not None:
+        return _fields(place, given_fields, decoded_fields)
+    if _is_array(given) and _is_array(decoded):
+        return _array_fields(place)
+    if not _is_scalar_kept(given, decoded):
+        raise AlteredError(place, _KEEP)
+    return ()
+
+
+def _fields(place: Place, given: Fields, decoded: Fields) -> Parts:
+    """Pair the fields of two records, or of a record and a dict. Decoding may add defaults."""
+    record: object = place.given
+    if isinstance(record, Struct) and place.decoded.__class__ is dict:
+        # The dict has the encoded names, and lacks the defaults that the struct omits.
+        stored = msgpack.decode(models.encode_any(record))
+        renamed = zip(record.__struct_encode_fields__, astuple(record), strict=True)
+        given = stored | {name: value for name, value in renamed if name in stored}
+    elif type(record) is type(place.decoded):
+        for field in vars(type(record)).get("__dataclass_fields__", {}).values():
+            if not field.init and not field.compare:  # derived, and not part of the value
+                given.pop(field.name, None)
+    return [(name, value, decoded.get(name, UNSET)) for name, value in given.items()]
+
+
+def _is_array(value: object) -> bool:
+    if isinstance(value, Struct):
+        return value.__struct_config__.array_like
+    return isinstance(value, _SEQUENCES)
+
+
+def _array_fields(place: Place) -> Parts:
+    """Pair the fields of an `array_like` struct with the items of a sequence."""
+    stored = msgpack.decode(models.encode_any(place.given))  # it may omit defaults
+    decoded = _as_array(place.decoded)
+    if len(stored) > len(decoded):
+        raise AlteredError(place, _DECLARE)
+    return zip(count(), _as_array(place.given), decoded)
+
+
+def _as_array(value: Any) -> list[Any]:
+    if not isinstance(value, Struct):
+        return list(value)
+    tag = value.__struct_config__.tag
+    return [*astuple(value)] if tag is None else [tag, *astuple(value)]
+
+
+def _entries(place: Place) -> Iterator[tuple[Any, Any, Any]]:
+    """Pair the keys and the values of two dicts."""
+    given = place.given
+    decoded = place.decoded
+    if len(given) != len(decoded):
+        for key in given:
+            if key not in decoded:
+                raise AlteredError(Place(given[key], UNSET, place, key), _DECLARE)
+        raise AlteredError(place, _KEEP)
+    keys = _pair_unordered(place)
+    if issubclass(decoded.__class__, OrderedDict) and [key for _, key in keys] != list(decoded):
+        raise AlteredError(place, "Keys are stored in sorted order: use a list of pairs")
+    for given_key, decoded_key in keys:
+        yield MEMBER, given_key, decoded_key
+        yield given_key, given[given_key], decoded[decoded_key]
+
+
+def _items(place: Place) -> Parts:
+    """Pair the items of two lists, tuples or sets."""
+    given = place.given
+    decoded = place.decoded
+    is_sequence = issubclass(given.__class__, _SEQUENCES)
+    if is_sequence and issubclass(decoded.__class__, _SEQUENCES):
+        adds_defaults = len(given) < len(decoded) and hasattr(decoded, "_fields")
+        if len(given) != len(decoded) and not adds_defaults:
+            raise AlteredError(place, _KEEP)
+        return zip(count(), given, decoded)
+    if not is_sequence and len(given) != len(decoded):  # only a sequence has duplicates to drop
+        raise AlteredError(place, _KEEP)
+    return [(MEMBER, *pair) for pair in _pair_unordered(place)]
+
+
+def _pair_unordered(place: Place) -> list[tuple[Any, Any]]:
+    """Pair each given key or item with the decoded one that it has become."""
+    given: Collection[Any] = place.given
+    with suppress(TypeError):  # an unhashable item
+        equal = {item: item for item in place.decoded}
+        if equal.keys() == set(given):
+            return [(item, equal[item]) for item in given]
+
+    # Some were converted. A wrong pair can only cause a refusal, because each pair is compared.
+    encodings = [models.encode_part(item) for item in given]
+    decoded = {models.encode_part(item): item for item in place.decoded}
+    if len(set(encodings)) != len(decoded):
+        raise AlteredError(place, _KEEP)
+    partners = dict(zip(sorted(set(encodings)), sorted(decoded), strict=True))
+    return [(item, decoded[partners[data]]) for item, data in zip(given, encodings, strict=True)]
+
+
+def _is_scalar_kept(given: Any, decoded: Any) -> bool:
+    if are_equal(given, decoded):
+        return True
+    if isinstance(given, datetime) and isinstance(decoded, datetime):
+        are_aware = given.tzinfo is not None and decoded.tzinfo is not None
+        return are_aware and not given - decoded  # `==` fails in the repeated DST hour
+    if isinstance(given, _NUMBERS) and isinstance(decoded, _NUMBERS):
+        return _is_same_number(given, decoded)
+    if isinstance(decoded, str) and fields_of(given) is None and decoded == _as_text(given):
+        return True
+    return isinstance(given, str | bytes | int | float | date) and _parses_as(given, decoded)
+
+
+def _is_same_number(given: object, decoded: object) -> bool:
+    """Whether two numbers that are not equal have the same digits: NaN, or 0.1 for a Decimal."""
+    if isinstance(given, bool) or isinstance(decoded, bool):
+        return False
+    return Decimal(str(given)).compare_total(Decimal(str(decoded))) == 0
+
+
+def _as_text(value: object) -> object:
+    """Return the text that stands for a UUID, a URL or the like, or else `UNSET`."""
+    try:
+        return UNSET if models.is_secret(value) else msgpack.decode(models.encode_part(value))
+    except (TypeError, ValueError, ImportError):
+        return UNSET
+
+
+def _parses_as(given: object, decoded: object) -> bool:
+    """Whether the class of `decoded` parses `given` to that value, without a field's validators."""
+    cls = type(decoded)
+    try:
+        parsed = msgpack_decoder(cls).decode(msgpack.encode(given))
+    except (TypeError, ValueError):
+        parsed = models.parse(cls, given)
+    if isinstance(parsed, float | Decimal):
+        return are_equal(parsed, decoded) or _is_same_number(parsed, decoded)
+    return parsed is not UNSET and are_equal(parsed, decoded)
+
+
+def _unwrap(value: Any) -> Any:
+    """Return what is stored in place of an enum member or another wrapper, or else the value."""
+    if value.__class__ in PLAIN:
+        return value
+    if isinstance(value, Enum):
+        return value.value
+    if isinstance(value, Raw):
+        return msgpack.decode(value)
+    return value.root if models.is_root_model(value) else value
+
+
+def _loses_declared_class(place: Place) -> bool:
+    """Whether the given class is declared for this place, so that a reader relies on it."""
+    if not place.is_in_record():
+        return False  # msgspec has decoded it, and rejects the unions that are ambiguous
+    declared = [cls for cls in place.declared_classes() if cls not in (NoneType, Any)]
+    if isinstance(place.given, Enum) and all(cls is type(place.given) for cls in declared):
+        return False  # Pydantic's `use_enum_values` does not apply to defaults
+    lost = [cls for cls in type(place.given).__mro__ if cls not in type(place.decoded).__mro__]
+    return any(cls in declared for cls in lost)
+
+
+def _is_named(value: object) -> bool:
+    """Whether this is a record or an enum member, whose class is part of its meaning."""
+    if isinstance(value, Enum) or hasattr(type(value), "_fields"):
+        return True
+    if models.is_root_model(value) or issubclass(type(value), dict):
+        return False
+    return fields_of(value) is not None
+
+
+def _is_other_type(given: object, decoded: object) -> bool:
+    """Whether one record or enum became another. Two definitions of a stored name are one type."""
+    are_named = _is_named(given) and _is_named(decoded)
+    are_roots = models.is_root_model(given) and models.is_root_model(decoded)
+    if not are_named and not are_roots:
+        return False
+    given_class = models.without_parameters(type(given))
+    decoded_class = models.without_parameters(type(decoded))
+    if decoded_class in given_class.__mro__[1:]:
+        return True
+    return stored_name(given_class) != stored_name(decoded_class)
+
+
+def _restores_model(given: object, decoded: object) -> bool:
+    """Whether `given` is a model that can be validated from the form its serializers gave it."""
+    if not models.is_model_class(type(given)) or _is_named(decoded):
+        return False
+    try:
+        restored = models.load_model(type(given), decoded)
+        if type(restored) is not type(given):
+            return False
+        check_round_trip(given, restored)
+    except (AlteredError, TypeError, ValueError):
+        return False
+    return True
+
+
+def _is_in_excluded_field(place: Place) -> bool:
+    while place.parent is not None:
+        records = (place.parent.given, place.parent.decoded)
+        if any(models.excludes(record, place.step) for record in records):
+            return True
+        place = place.parent
+    return False
