@@ -1,5 +1,6 @@
 """Unknown fields through several reads and writes of one transaction, without a cluster."""
 
+from dataclasses import make_dataclass, replace
 from itertools import count
 from typing import Any, NamedTuple
 
@@ -199,3 +200,33 @@ def test_empty_collections_are_not_generated_defaults():
     empty = defstruct("Order", [("cents", int), ("tags", list[str], []), ("ids", set[int], set())])
     assert not Coder(empty).has_default_factories
     assert Coder(dict[str, Order]).has_default_factories
+
+
+Line = make_dataclass("Line", [("name", str), ("count", int)], frozen=True)
+NotedLine = make_dataclass("Line", [("note", str, "")], bases=(Line,), frozen=True)
+CART = [NotedLine("tea", 1, "green"), NotedLine("milk", 1, "oat"), NotedLine("jam", 1, "fig")]
+
+
+@pytest.mark.parametrize("declare", [lambda it: list[it], lambda it: tuple[it, ...]])
+@pytest.mark.parametrize("position", range(3))
+@pytest.mark.parametrize("keep", [lambda it: it, replace], ids=["same neighbors", "copies"])
+def test_the_only_changed_item_of_a_list_is_matched_by_position(declare, position, keep):
+    def change(lines):
+        return [replace(it, count=2) if it is lines[position] else keep(it) for it in lines]
+
+    assert list(rewritten(declare, CART, change, (Line, NotedLine))) == change(CART)
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        lambda it: [Line("rice", 5), it[1], it[2]],
+        lambda it: [it[1], it[2], Line("rice", 1)],
+        lambda it: [Line("milk", 2), Line("tea", 2), it[2]],
+        lambda it: [Line("milk", 2), it[2]],
+    ],
+    ids=["unrelated", "shifted", "two changes", "shorter"],
+)
+def test_a_position_does_not_match_if_it_could_belong_to_another_item(change):
+    with pytest.raises(MisuseError, match="cannot be matched"):
+        rewritten(lambda it: list[it], CART, change, (Line, NotedLine))

@@ -5,7 +5,8 @@ it writes gets the unknown fields of the record that it came from, which is the 
 
 1. The same Python object, if it was read.
 2. The record of the same class that was in its place: under the same key, or in the same field.
-3. In a list or set, where places mean nothing, an equal item.
+3. In a list or set, where items can move, an equal item.
+4. The item in its position, if it is the only one of its list that changed, and has kept a field.
 
 Any other record is new. If a new record appears while one of its class disappears with unknown
 fields, it may be a changed copy. That is refused, because the fields would be lost.
@@ -133,9 +134,9 @@ class UnknownFields:
                 raise MisuseError(
                     f"{object_name!r} has a record of the class {record_class.__name__} with "
                     f"fields that this code does not know ({names}). This write replaces it with "
-                    "one that cannot be matched to it, and would lose them. Upgrade this client, "
-                    "change the record in place in a transaction, or drop the fields with "
-                    "`compare_and_set(..., keep_unknown=False)`"
+                    "one that cannot be matched to it, and would lose them. If newer code added "
+                    "them, upgrade this client. If they were removed from the class, drop them "
+                    "first, with `compare_and_set(key, value, value, keep_unknown=False)`"
                 )
 
     def _parse_reads(self) -> None:
@@ -210,7 +211,10 @@ class UnknownFields:
         return encoded.array_of(merged)
 
     def _match_items(self, new: ValueNode, old: ValueNode) -> list[ValueNode | None]:
-        """Return for each item of a list or set the old item that it equals, or None."""
+        """Return for each item of a list or set the old item that it came from, or None."""
+        if self._changes_one_item(new, old):
+            return list(old.children.values())
+
         # Items are compared by `known`: their contents without the unknown fields.
         candidates = self._items_not_reused(new, old)
         matches: list[ValueNode | None] = []
@@ -229,6 +233,20 @@ class UnknownFields:
             if any(other.data != match.data for other in left_over):
                 self._new_classes.update(node.cls for node in item.walk())
         return matches
+
+    def _changes_one_item(self, new: ValueNode, old: ValueNode) -> bool:
+        """Whether one item of a list became a changed copy, and the others kept their places."""
+        is_ordered = isinstance(new.type, inspect.ListType | inspect.VarTupleType)
+        if not is_ordered or len(new.children) != len(old.children):
+            return False
+        changed: list[tuple[ValueNode, ValueNode]] = []
+        for item, before in zip(new.children.values(), old.children.values(), strict=True):
+            origin = self._origin(item)
+            if origin is not None and origin.data != before.data:
+                return False  # it has moved
+            if origin is None and item.known != before.known:
+                changed.append((item, before))
+        return len(changed) == 1 and _may_be_copy(*changed[0])
 
     def _items_not_reused(self, new: ValueNode, old: ValueNode) -> dict[Hashable, deque[ValueNode]]:
         """Return the old items whose Python objects are not in `new`, by their known fields."""
@@ -285,6 +303,18 @@ def _is_alike(old: ValueNode, new: ValueNode) -> bool:
     if old.type is None or encoded.is_map(old.data) != encoded.is_map(new.data):
         return False
     return old.cls == new.cls
+
+
+def _may_be_copy(new: ValueNode, old: ValueNode) -> bool:
+    """Whether an item has kept a field of another. If not, it is more likely unrelated."""
+    if not _is_alike(old, new):
+        return False
+    if isinstance(new.type, inspect.CollectionType):
+        return True  # its own items are matched in turn
+    places = new.children.keys() & old.children.keys()
+    if isinstance(new.type, encoded.Record):
+        places.discard(encoded.tag_slot(new.type))
+    return any(new.children[place].known == old.children[place].known for place in places)
 
 
 def _fields_of(record: ValueNode) -> _Fields:
