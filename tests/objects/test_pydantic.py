@@ -1,15 +1,18 @@
 """Pydantic models as keys, values and items."""
 
 import dataclasses
-from collections import deque
+from collections import OrderedDict, deque
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 from enum import Enum
+from functools import cached_property
 from ipaddress import IPv4Address
 from pathlib import Path
+from traceback import format_exception
 from typing import Annotated, Any, Generic, Literal, TypeVar
 from uuid import UUID, uuid4
 
+import pydantic
 import pytest
 from msgspec import Meta
 from pydantic import (
@@ -22,6 +25,7 @@ from pydantic import (
     SecretStr,
     computed_field,
     create_model,
+    field_serializer,
 )
 
 from paxos.blocking import DecodeError, MisuseError
@@ -261,3 +265,135 @@ def test_compare_and_set_accepts_a_generated_default(paxos_cluster: LocalCluster
     accounts = paxos_cluster.dict[str, newer]("accounts")
     assert not accounts.compare_and_set("alice", newer(cents=5), newer(cents=2))
     assert accounts.compare_and_set("alice", accounts.get("alice"), newer(cents=2))
+
+
+Credit = create_model("Credit", cents=int)
+Debit = create_model("Debit", cents=int)
+Login = create_model("Login", user=str, pin=SecretStr)
+Hashed = create_model("Hashed", pin=(str | None, Field(None, exclude=True)))
+
+
+@dataclasses.dataclass
+class Holder(Generic[T]):
+    items: list[T]
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value", "text"),
+    [
+        (list[Credit | Debit], [Debit(cents=1)], r"field\[0\] \(Debit\) .* as Credit.*`Literal`"),
+        (dict[str, UUID | str], {"a": UUID(int=7)}, r"field\['a'\] \(UUID\) .* as str"),
+        (Holder[Path | str], Holder([Path("/a")]), r"field\.items\[0\] \(\w*Path\) .* as str"),
+        (Hashed, Hashed(pin="a"), r"field\.pin \(str\) .* as None. Pydantic excludes"),
+        (Any, Login(user="a", pin="b"), r"field\.pin \(SecretStr\) .*field_serializer"),
+        (OrderedDict[str, int], OrderedDict(b=1, a=2), "list of pairs"),
+    ],
+)
+def test_a_refusal_has_the_path_and_a_remedy(annotation, value, text):
+    model, wrap, _ = in_field(annotation)
+    with pytest.raises(MisuseError, match=text):
+        Coder(model).encode(wrap(value))
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value"),
+    [
+        (Login, {"user": "a", "pin": "hunter2"}),
+        (Login, {"pin": "hunter2"}),
+        (Hashed, Hashed(pin="hunter2")),
+        (int, Hashed(pin="hunter2")),
+        (RootModel[SecretStr], "hunter2"),
+        (Any, RootModel[SecretStr]("hunter2")),
+    ],
+)
+def test_a_refusal_shows_no_secret(annotation, value):
+    with pytest.raises(MisuseError) as caught:
+        Coder(annotation).encode(value)
+    assert "hunter2" not in "".join(format_exception(caught.value))
+
+
+@pytest.mark.parametrize("is_declared", [True, False])
+def test_a_secret_is_stored_if_its_serializer_reveals_it(is_declared):
+    class Revealed(Login):
+        @field_serializer("pin")
+        def reveal(self, pin):
+            return pin.get_secret_value()
+
+    login = Revealed(user="a", pin="b")
+    data = Coder(Revealed if is_declared else Any).encode(login)
+    assert Coder(Revealed).decode(data) == login
+
+
+def test_a_dict_is_parsed_as_the_declared_model():
+    model = create_model("Hook", url=HttpUrl, tries=int, color=Color, wait=timedelta)
+    given = {"url": "https://example.com", "tries": "3", "color": "red", "wait": 5}
+    assert Coder(model).decode(Coder(model).encode(given)) == model(**given)
+
+
+def test_a_generic_model_is_accepted_without_its_parameters():
+    coder = Coder(Page[int])
+    assert coder.decode(coder.encode(Page(items=[1]))) == Page[int](items=[1])
+
+
+def test_a_subclass_may_override_and_add_methods():
+    class Custom(BaseModel):
+        size: int = Field(alias="Size")
+
+        @classmethod
+        def model_validate(cls, data):
+            return super().model_validate(data)
+
+        def model_dump(self):
+            return super().model_dump(by_alias=True)
+
+        def __iter__(self):
+            return iter(range(self.size))
+
+        @cached_property
+        def double(self):
+            return 2 * self.size
+
+    value = Custom(Size=2)
+    assert value.double == 4
+    assert Coder(Custom).decode(Coder(Custom).encode(value)) == value
+
+
+def test_an_old_pydantic_is_named(monkeypatch):
+    monkeypatch.setattr(pydantic, "VERSION", "2.9.2")
+    with pytest.raises(MisuseError, match=r"Pydantic 2\.11 or later, but 2\.9\.2 is installed"):
+        Coder(Holder[Point])
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("table", [False, True])
+def test_a_sqlmodel_round_trips(table):
+    import sqlmodel
+
+    class Product(sqlmodel.SQLModel, table=table):
+        id: UUID = sqlmodel.Field(default_factory=uuid4, primary_key=True)
+        price: Decimal = sqlmodel.Field(alias="Price")
+
+    products = [Product(Price=Decimal("3.50"))]
+    coder = Coder(list[Product])
+    assert coder.decode(coder.encode(products)) == products
+
+
+@pytest.mark.long
+def test_a_sqlmodel_row_is_stored_only_while_it_is_loaded():
+    import sqlmodel
+
+    class Row(sqlmodel.SQLModel, table=True):
+        id: int | None = sqlmodel.Field(default=None, primary_key=True)
+
+    coder = Coder(Row)
+    engine = sqlmodel.create_engine("sqlite://")
+    Row.__table__.create(engine)
+    with sqlmodel.Session(engine) as session:
+        row = coder.decode(coder.encode(Row(id=7)))
+        session.add(row)
+        session.commit()
+        with pytest.raises(MisuseError, match=r"not loaded id: call `session\.refresh`"):
+            coder.encode(row)
+        session.refresh(row)
+        assert coder.decode(coder.encode(row)).id == 7
+    engine.dispose()

@@ -120,7 +120,7 @@ class Coder(Generic[T]):
         if normalized != given:  # check what a reader gets, in which a secret may now be masked
             decoded = self._decoder.decode(normalized)
         must_keep_type = is_key and (self._has_any or self.has_models)
-        check_round_trip(value, decoded, converts=not must_keep_type)
+        check_round_trip(value, decoded, converts=not must_keep_type or are_equal(value, decoded))
         return normalized
 
     def is_encoding_of(self, data: bytes, value: T) -> bool:
