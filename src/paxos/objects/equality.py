@@ -60,7 +60,8 @@ def _pair_parts(cls: type, one: Any, other: Any) -> Iterable[tuple[Any, Any]] | 
         return None
     if one.keys() != other.keys():
         return None
-    return zip(one.values(), map(other.__getitem__, one))  # noqa: B905 - `strict` is slow
+    copies: Iterable[Any] = map(other.__getitem__, one)
+    return zip(one.values(), copies)  # noqa: B905 - `strict` is slow
 
 
 def are_equal(one: object, other: object) -> bool:

@@ -50,7 +50,7 @@ class Place(Struct):
         """Return the classes that the enclosing record's annotation names for this place."""
         annotations: list[Any] = []
         for parent, step in self._steps():
-            outer = [*annotations, type(parent.decoded)]
+            outer = [*annotations, parent.decoded.__class__]
             annotations = []
             for annotation in outer:
                 annotations += _alternatives(_inside(annotation, parent.decoded, step))
@@ -84,7 +84,7 @@ def _inside(annotation: Any, container: Any, step: Any) -> tuple[Any, ...]:
     arguments = get_args(annotation)
     if fields := _field_types(cls):
         is_named_tuple = isinstance(step, int) and hasattr(cls, "_fields")
-        name = cls._fields[step] if is_named_tuple else step
+        name: Any = cls._fields[step] if is_named_tuple else step
         variables = dict(zip(getattr(cls, "__parameters__", ()), arguments, strict=False))
         return (_substitute(fields.get(name, Any), variables),)
     if isinstance(container, Mapping) and step is not MEMBER:
