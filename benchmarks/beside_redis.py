@@ -1,4 +1,4 @@
-"""Measure Celery and `limits` on three nodes, and on Redis without persistence.
+"""Measure Celery and `limits` on three nodes, and on Redis without and with persistence.
 
     pip install redis
     python benchmarks/beside_redis.py celery
@@ -12,8 +12,10 @@ from __future__ import annotations
 import argparse
 import asyncio
 import os
+import statistics
 import subprocess
 import sys
+import tempfile
 import time
 from collections.abc import Callable, Generator
 from concurrent.futures import ThreadPoolExecutor
@@ -30,6 +32,7 @@ import paxos.contrib.limits  # noqa: F401 - these register paxos://
 from paxos.runtime._net.listen import free_addresses
 
 TASKS = 1000
+ROUND_TRIPS = 100
 SECONDS = 2
 THREADS = 16
 
@@ -63,7 +66,7 @@ def running(*command: str, **environment: str) -> Generator[None]:
 
 
 def measure_celery(url: str) -> Rates:
-    """Fill a queue from one thread, and then let one worker empty it."""
+    """Fill a queue from one thread, and then let one worker empty it. Then time single tasks."""
     sender = make_app(url)
     start = time.monotonic()
     results = [sender.send_task("now") for _ in range(TASKS)]
@@ -74,10 +77,19 @@ def measure_celery(url: str) -> Rates:
         while not results[-1].ready():
             time.sleep(0.5)
         times = [result.get() for result in results]
+        latency = statistics.median(round_trip(sender) for _ in range(ROUND_TRIPS))
     return {
-        "Sent by one thread": send_rate,
-        "Run by one worker": TASKS / (max(times) - min(times)),
+        "Tasks sent per second by one thread": send_rate,
+        "Tasks run per second by one worker": TASKS / (max(times) - min(times)),
+        "Microseconds from `delay` to the return of `get`, when idle (median)": latency * 1e6,
     }
+
+
+def round_trip(sender: Celery) -> float:
+    time.sleep(0.05)  # until the worker is idle again
+    start = time.monotonic()
+    sender.send_task("now").get()
+    return time.monotonic() - start
 
 
 def measure_limits(url: str) -> Rates:
@@ -115,9 +127,13 @@ async def on_paxos(measure: Callable[[str], Rates]) -> Rates:
         return await asyncio.to_thread(measure, f"paxos://{hosts}/{testbed.cluster.name}")
 
 
-def on_redis(measure: Callable[[str], Rates]) -> Rates:
+def on_redis(measure: Callable[[str], Rates], *options: str) -> Rates:
     (address,) = free_addresses(1)
-    with running("redis-server", "--bind", address.host, "--port", str(address.port), "--save", ""):
+    command = ["redis-server", "--bind", address.host, "--port", str(address.port), "--save", ""]
+    with (
+        tempfile.TemporaryDirectory() as directory,
+        running(*command, "--dir", directory, *options),
+    ):
         time.sleep(1)  # until it listens
         return measure(f"redis://{address}")
 
@@ -126,12 +142,18 @@ def main() -> None:
     measures = {"celery": measure_celery, "limits": measure_limits}
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("library", choices=measures)
-    measure = measures[parser.parse_args().library]
-    ours = asyncio.run(on_paxos(measure))
-    redis = on_redis(measure)
-    print("| Per second | Plain Paxos | Redis |\n|---|---|---|")  # noqa: T201 - the report
-    for name, rate in ours.items():
-        print(f"| {name} | {int(rate):,} | {int(redis[name]):,} |")  # noqa: T201 - the report
+    library = parser.parse_args().library
+    measure = measures[library]
+    columns = {"Plain Paxos": asyncio.run(on_paxos(measure)), "Redis": on_redis(measure)}
+    if library == "celery":
+        durable = on_redis(measure, "--appendonly", "yes", "--appendfsync", "always")
+        columns["Redis, `appendfsync always`"] = durable
+    rows = [["Per second" if library == "limits" else "", *columns], ["---"] * (len(columns) + 1)]
+    for name in columns["Redis"]:
+        figures = [f"{int(column[name]):,}" for column in columns.values()]
+        rows.append([name, *figures])
+    for row in rows:
+        print(f"| {' | '.join(row)} |")  # noqa: T201 - the report
 
 
 if __name__ == "__main__":

@@ -1,5 +1,6 @@
 """The application that the workers of test_celery_workers.py run."""
 
+import json
 import os
 import time
 from pathlib import Path
@@ -12,10 +13,18 @@ import paxos.contrib.celery  # noqa: F401 - registers paxos://
 def make_app(url):
     app = Celery("shop", broker=url, backend=url, set_as_current=False)
     app.conf.update(task_acks_late=True, result_backend_always_retry=True)
+    app.conf.update(json.loads(os.environ.get("SETTINGS", "{}")))
 
     @app.task(name="add", shared=False)
     def add(x, y):
         return x + y
+
+    @app.task(name="traced", shared=False)
+    def traced(value, label):
+        """Record this run, and return one more than the value, or than the sum of a list."""
+        with Path("runs").open("a") as runs:
+            runs.write(f"{label}\n")
+        return 1 + (sum(value) if isinstance(value, list) else value)
 
     @app.task(name="total", shared=False)
     def total(numbers):

@@ -287,7 +287,7 @@ def test_the_temporary_queue_of_a_dead_client_is_unbound_and_then_deleted(paxos_
 
     def queue_sizes():
         objects = paxos_cluster.list_objects()
-        return {info.name: info.size for info in objects if info.type == "queue[str]"}
+        return {info.name.split("#")[0]: info.size for info in objects if info.type == "queue[str]"}
 
     declare("dead")
     declare("alive")

@@ -71,13 +71,15 @@ class Deployment:
         running.callback(self.app.backend.close)
         running.callback(self.app.pool.force_close_all)
 
+    def start_worker(self, name, pool):
+        command = ["celery", "-A", "celery_tasks", "worker", "--loglevel=INFO"]
+        command += [f"--pool={pool}", "--concurrency=2", f"--hostname={name}"]
+        with (self.directory / f"{name}.log").open("w") as log:
+            self.workers[name] = self.shop.start(command, self.environment, stdout=log, stderr=log)
+
     def start_workers(self, *pools):
         for pool in pools:
-            command = ["celery", "-A", "celery_tasks", "worker", "--loglevel=INFO"]
-            command += [f"--pool={pool}", "--concurrency=2", f"--hostname={pool}@test"]
-            with (self.directory / f"{pool}@test.log").open("w") as log:
-                worker = self.shop.start(command, self.environment, stdout=log, stderr=log)
-            self.workers[f"{pool}@test"] = worker
+            self.start_worker(f"{pool}@test", pool)
         for name in self.workers:
             self.wait_for(name, f"{name} ready.")
 

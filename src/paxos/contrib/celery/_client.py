@@ -1,0 +1,144 @@
+"""One client for all of a process's connections and backends that have the same settings."""
+
+from __future__ import annotations
+
+import os
+import threading
+import time
+from collections.abc import Callable, Generator, Hashable
+from contextlib import contextmanager, suppress
+from typing import Any, Final
+from weakref import WeakSet, WeakValueDictionary
+
+from paxos import FaultError, blocking
+from paxos.contrib.celery._options import Options, seconds_of
+
+_FATAL_ERRORS: Final = blocking.ClusterMismatchError, blocking.SessionExpiredError
+"""The errors after which only a new client can continue."""
+
+CONNECTION_ERRORS: Final = (FaultError, *_FATAL_ERRORS)
+"""The errors after which Celery should connect again."""
+
+_OUTAGE_MEMORY: Final = 5.0
+"""Seconds for which a call that timed out is evidence of an outage."""
+
+_PROBE_WAIT: Final = 0.1
+"""Seconds that a new connection waits for the end of a known outage."""
+
+_RETRY_DELAY: Final = 1.0
+
+_clients: WeakValueDictionary[Hashable, SharedClient] = WeakValueDictionary()
+_locks: dict[int, threading.RLock] = {}
+
+
+def _lock() -> threading.RLock:
+    """Return this process's lock for `_clients`. The parent's may have been held at the fork."""
+    return _locks.setdefault(os.getpid(), threading.RLock())
+
+
+def acquire_client(user: object, url: str, options: Options) -> SharedClient:
+    """Return the client for these settings. It stays open until its last user releases it."""
+    given: blocking.ObjectCluster | None = options.get("cluster")
+    timeouts: dict[str, Any] = {}
+    for name in ("timeout", "session_ttl"):
+        if name in options:
+            timeouts[name] = seconds_of(name, options[name])
+    key = given or (url, os.environ.get("PAXOS_TOKEN"), *timeouts.items())
+    with _lock():
+        client = _clients.get(key)
+        if client is None or not client.is_usable:
+            cluster = given or blocking.connect(url, **timeouts)
+            client = SharedClient(cluster, is_owner=given is None)
+            _clients[key] = client
+        client.users.add(user)
+        return client
+
+
+class SharedClient:
+    """An open cluster, and what its users have learned about an outage."""
+
+    def __init__(self, cluster: blocking.ObjectCluster, *, is_owner: bool) -> None:
+        self.cluster = cluster
+        self.users = WeakSet[object]()
+        self.is_usable = True
+        self._is_owner = is_owner
+        self._failure = ""
+        self._down_until = 0.0
+        self._probe: threading.Thread | None = None
+        self._background: threading.Thread | None = None
+
+    def release(self, user: object) -> None:
+        """Close the cluster if this was its last user. This is idempotent.
+
+        In an outage, it stays open for kombu's retries, until nothing refers to it.
+        """
+        with _lock():
+            self.users.discard(user)
+            if self.users or not self._is_owner or self._is_down():
+                return
+            self.is_usable = False
+        self.cluster.close()
+
+    @contextmanager
+    def observing(self) -> Generator[None]:
+        """Learn from the calls in this block whether the cluster responds."""
+        try:
+            yield
+        except _FATAL_ERRORS:
+            self.is_usable = False
+            raise
+        except (blocking.UnreachableError, blocking.UnknownOutcomeError) as error:
+            self._failure = str(error)
+            self._down_until = time.monotonic() + _OUTAGE_MEMORY
+            raise
+        self._failure = ""
+
+    def _is_probing(self) -> bool:
+        return self._probe is not None and self._probe.is_alive()
+
+    def _is_down(self) -> bool:
+        is_recent = time.monotonic() < self._down_until or self._is_probing()
+        return bool(self._failure) and is_recent
+
+    def fail_if_down(self, read: Callable[[], object]) -> None:
+        """Act as a circuit breaker, so that not each of kombu's retries waits a whole timeout."""
+        if not self._is_down():
+            return
+        probe = self._probe
+        if probe is None or not probe.is_alive():
+            probe = _start_thread(lambda: self._attempt(read))
+            self._probe = probe
+        probe.join(_PROBE_WAIT)
+        if self._failure:
+            raise blocking.UnavailableError(f"the cluster is still unavailable: {self._failure}")
+
+    def clean_up(self, call: Callable[[], object]) -> None:
+        """Make an idempotent call. In an outage, continue in the background."""
+
+        def retry() -> None:
+            while not self._attempt(call):
+                time.sleep(_RETRY_DELAY)
+
+        if self._is_down() or not self._attempt(call):
+            _start_thread(retry)
+
+    def try_in_background(self, call: Callable[[], object]) -> None:
+        """Start a call that may be slow and may be skipped, unless the previous one still runs."""
+        if self._background is None or not self._background.is_alive():
+            self._background = _start_thread(lambda: self._attempt(call))
+
+    def _attempt(self, call: Callable[[], object]) -> bool:
+        """Make a call. Return False if it failed, but may succeed later."""
+        try:
+            with suppress(blocking.ClosedError, *_FATAL_ERRORS), self.observing():
+                call()
+        except FaultError:
+            return False
+        return True
+
+
+def _start_thread(target: Callable[[], object]) -> threading.Thread:
+    thread = threading.Thread(target=target, name="paxos-celery", daemon=True)
+    with suppress(RuntimeError):  # the interpreter is exiting, which ends the lease anyway
+        thread.start()
+    return thread

@@ -1,0 +1,66 @@
+"""What the broker reads from a stored message."""
+
+import json
+import time
+from contextvars import ContextVar
+from datetime import UTC, datetime
+from typing import Any, Final, TypeAlias
+
+Payload: TypeAlias = dict[str, Any]
+"""A message with its headers and properties. It is stored as JSON."""
+
+SENT_AT: Final = "sent-at"
+"""The key of the wall-clock time at which a transient message was sent."""
+
+LARGE_BODY: Final = "large-body"
+"""The key that says where the body is, if it is stored apart."""
+
+IS_CALLBACK: Final = ContextVar("is_callback", default=False)
+"""Set while a chord's callback is sent, whose arguments grow with the chord."""
+
+ETA_LEAD: Final = 30.0
+"""Seconds before its ETA at which a task goes to a worker, which runs it by the wall clock."""
+
+_TRANSIENT: Final = 1
+"""The `delivery_mode` of events, remote control commands and replies."""
+
+_MALFORMED: Final = KeyError, TypeError, ValueError
+
+
+def peek(item: str) -> Payload:
+    """Decode an item of a queue. The result is empty if it is not a JSON object."""
+    try:
+        return dict(json.loads(item))
+    except _MALFORMED:
+        return {}
+
+
+def is_task(payload: Payload) -> bool:
+    """Whether a message is a Celery task."""
+    return "task" in payload["headers"]
+
+
+def is_transient(payload: Payload) -> bool:
+    """Whether a message may be dropped if nobody is there to read it. A task never may."""
+    try:
+        return payload["properties"]["delivery_mode"] == _TRANSIENT and not is_task(payload)
+    except _MALFORMED:
+        return False
+
+
+def age_of(payload: Payload) -> float:
+    """Return the seconds since a transient message was sent, or 0 for any other."""
+    try:
+        return time.time() - float(payload[SENT_AT])
+    except _MALFORMED:
+        return 0.0
+
+
+def delay_of(payload: Payload) -> float | None:
+    """Return the seconds for which a task should wait in the cluster, or None without an ETA."""
+    try:
+        eta = datetime.fromisoformat(payload["headers"]["eta"])
+        seconds = (eta - datetime.now(UTC)).total_seconds()
+    except _MALFORMED:  # no ETA, or one that only the worker can interpret
+        return None
+    return max(0.0, seconds - ETA_LEAD)

@@ -1,0 +1,266 @@
+"""Chords, and storing and waiting for results, in virtual time. The tests act as the worker."""
+
+from itertools import product
+
+import pytest
+from celery import chord, exceptions, group
+from celery.app.task import Context
+from kombu import Queue
+
+from contrib.test_celery import WAIT, app
+from contrib.test_celery_broker import connect_older_worker
+from paxos import FaultError, MisuseError
+from paxos.contrib.celery import _options
+from paxos.contrib.celery._chord_state import ChordState
+from paxos.contrib.celery._values import LargeValues
+
+__all__ = ["app"]
+
+pytestmark = pytest.mark.long
+
+
+def take_requests(app):
+    """Empty the queue, and return its tasks as a worker sees them."""
+    requests = []
+    with app.connection() as connection:
+        while message := Queue("celery")(connection).get(no_ack=True):
+            args, _, workflow = message.payload
+            requests.append(Context(message.headers | workflow, args=args))
+    return requests
+
+
+def parts(app, count):
+    return [app.signature("part") for _ in range(count)]
+
+
+def send_chord(app, header):
+    result = chord(header, app.signature("callback"), app=app).delay()
+    return result, take_requests(app)
+
+
+def finish(app, request, value):
+    app.backend.mark_as_done(request.id, value, request)
+
+
+def callbacks(app):
+    return [request.args[0] for request in take_requests(app)]
+
+
+def repair(app):
+    for _ in range(2):  # the second round finds that nothing has changed
+        list(app.backend.repair_chords())
+
+
+def leftovers(cluster):
+    names = {info.name for info in cluster.list_objects() if info.size or ":chord:" in info.name}
+    return names - {"celery:results", "celery:bindings"}
+
+
+def test_a_chord_calls_back_once_in_every_order_of_repeated_parts(paxos_cluster, app):
+    for order in product(range(2), repeat=3):
+        _, requests = send_chord(app, parts(app, 2))
+        finished = set()
+        sent = []
+        for index in (*order, 0, 1):
+            finish(app, requests[index], "repeated" if index in finished else index)
+            finished.add(index)
+            sent += callbacks(app)
+            assert sent == ([[0, 1]] if len(finished) == 2 else []), order
+    assert not leftovers(paxos_cluster)
+
+
+@pytest.mark.parametrize(
+    ("header", "expected"),
+    [
+        (lambda app: parts(app, 3), [0, 1, 2]),
+        (lambda app: (part for part in parts(app, 3)), [0, 1, 2]),
+        (lambda app: [*parts(app, 1), group(parts(app, 2), app=app)], [0, 1, 2]),
+    ],
+    ids=["list", "generator", "group"],
+)
+def test_a_chord_outlives_the_results_of_its_parts(paxos_cluster, app, header, expected):
+    app.conf.result_expires = 5
+    _, requests = send_chord(app, header(app))
+    for index, request in enumerate(requests):
+        paxos_cluster.advance(80_000)
+        repair(app)
+        finish(app, request, index)
+    assert callbacks(app) == [expected]
+
+
+def test_the_results_of_a_chord_may_exceed_the_size_of_a_value(paxos_cluster, app):
+    _, requests = send_chord(app, parts(app, 3))
+    for request in requests:
+        finish(app, request, "x" * 150_000)
+    assert callbacks(app) == [["x" * 150_000] * 3]
+    assert not leftovers(paxos_cluster)
+
+
+def test_a_chain_may_lead_to_a_chord_that_exceeds_the_size_of_a_value(app):
+    header = [app.signature("part", ["x" * 150_000]) for _ in range(3)]
+    (app.signature("first") | chord(header, app.signature("callback"), app=app)).delay()
+    (request,) = take_requests(app)
+    assert str(request.chain).count("x" * 150_000) == 3
+
+
+def test_a_large_value_is_intact_around_the_size_of_a_chunk(paxos_cluster):
+    values = LargeValues(paxos_cluster.dict[str, bytes]("large"))
+    for size in (0, 59_999, 60_000, 60_001, 120_000):
+        values.set("key", bytes(size))
+        assert values.get("key") == bytes(size)
+        values.delete("key")
+        assert values.chunks.size() == 0
+
+
+def test_a_chord_waits_once_for_a_task_that_is_added_twice(app):
+    _, (first,) = send_chord(app, parts(app, 1))
+    for _ in range(2):
+        app.backend.add_to_chord(first.group, app.AsyncResult("added"))
+    finish(app, first, 1)
+    repair(app)
+    assert callbacks(app) == []
+    finish(app, Context(vars(first), id="added"), 2)
+    assert callbacks(app) == [[1, 2]]
+
+
+def test_a_failed_part_fails_the_callback(paxos_cluster, app):
+    result, (first, second) = send_chord(app, parts(app, 2))
+    app.backend.mark_as_failure(first.id, KeyError("tea"), request=first)
+    finish(app, second, 2)
+    assert str(result.result) == f"Dependency {first.id} raised KeyError('tea')"
+    assert not leftovers(paxos_cluster)
+
+
+def test_a_chord_completes_whichever_parts_were_stored_but_not_counted(paxos_cluster, app):
+    for counted in product([True, False], repeat=2):
+        _, requests = send_chord(app, parts(app, 2))
+        for index, request in enumerate(requests):
+            assert callbacks(app) == []
+            app.backend.mark_as_done(request.id, index, request if counted[index] else None)
+            repair(app)
+        assert callbacks(app) == [[0, 1]], counted
+    assert not leftovers(paxos_cluster)
+
+
+def test_results_of_an_earlier_run_do_not_complete_a_chord(app):
+    app.backend.mark_as_done("nightly", "yesterday")
+    send_chord(app, [app.signature("part", task_id="nightly")])
+    repair(app)
+    assert callbacks(app) == []
+
+
+@pytest.mark.parametrize(
+    "step", [(ChordState, "lock"), (ChordState, "remove"), (LargeValues, "delete")]
+)
+def test_a_chord_ends_although_its_last_worker_dies(paxos_cluster, app, monkeypatch, step):
+    def die(*_):
+        raise SystemExit
+
+    _, (request,) = send_chord(app, parts(app, 1))
+    with monkeypatch.context() as patch:
+        patch.setattr(*step, die)
+        with pytest.raises(SystemExit):
+            finish(app, request, 1)
+    repair(app)
+    assert callbacks(app)[0] == [1]
+    assert not leftovers(paxos_cluster)
+
+
+def test_a_chord_without_progress_fails_and_is_removed(paxos_cluster, app):
+    app.conf.result_chord_expires = 60
+    result, (first, _) = send_chord(app, parts(app, 2))
+    finish(app, first, 1)
+    paxos_cluster.advance(62)
+    repair(app)
+    assert "result_chord_expires" in str(result.result)
+    assert not leftovers(paxos_cluster)
+
+
+def test_beside_an_older_worker_only_polling_ends_a_chord(paxos_cluster, app):
+    connect_older_worker(paxos_cluster)
+    _, (unlock, request) = send_chord(app, parts(app, 1))
+    finish(app, request, 1)
+    assert unlock.task == "celery.chord_unlock"
+    assert not leftovers(paxos_cluster)
+
+
+def test_a_state_replaces_any_other_but_success(app):
+    for states in product(["STARTED", "SUCCESS", "CUSTOM"], repeat=3):
+        for index, state in enumerate(states):
+            app.backend.store_result(str(states), index, state)
+        expected = states.index("SUCCESS") if "SUCCESS" in states else 2
+        assert app.AsyncResult(str(states)).result == expected
+
+
+def test_durations_may_be_text(paxos_cluster, app):
+    app.conf.update(result_expires="3600", result_failure_expires="60")
+    app.backend.mark_as_done("good", 1)
+    app.backend.mark_as_failure("bad", KeyError())
+    results = paxos_cluster.dict[str, bytes]("celery:results")
+    assert [results.ttl(key) for key in results] == pytest.approx([3600, 60], abs=5)
+
+
+def test_an_invalid_duration_is_refused_by_name(app):
+    app.conf.result_expires = "an hour"
+    with pytest.raises(MisuseError, match="result_expires"):
+        _ = app.backend
+
+
+def test_a_setting_of_redis_is_logged_with_its_replacement(app, caplog):
+    _options._warn_once.cache_clear()
+    app.conf.redis_socket_timeout = 3
+    _ = app.backend
+    (message,) = caplog.messages
+    assert "`redis_socket_timeout` has no effect with paxos://: `timeout`" in message
+
+
+@pytest.fixture(params=["get", "join_native"])
+def wait(request, app):
+    """Waits for the task "id"."""
+    if request.param == "get":
+        return lambda **options: app.AsyncResult("id").get(**options)
+    return lambda **options: app.ResultSet([app.AsyncResult("id")]).get(**options)[0]
+
+
+def test_each_state_arrives_without_waiting_for_the_interval(app, wait):
+    seen = []
+
+    def on_message(meta):
+        seen.append(meta["status"])
+        app.backend.mark_as_done("id", 7)
+
+    app.backend.mark_as_started("id")
+    assert wait(interval=3600, on_message=on_message) == 7
+    assert seen == ["STARTED", "SUCCESS"]
+
+
+def test_a_timeout_of_zero_still_finds_a_result(app, wait):
+    with pytest.raises(exceptions.TimeoutError):
+        wait(timeout=0)
+    app.backend.mark_as_done("id", 7)
+    assert wait(timeout=0) == 7
+
+
+def test_a_failure_at_the_end_of_a_large_group_is_noticed(app):
+    results = app.ResultSet([app.AsyncResult(str(n)) for n in range(1500)])
+    with pytest.raises(KeyError):
+        results.get(WAIT, on_interval=lambda: app.backend.mark_as_failure("1499", KeyError()))
+
+
+@pytest.mark.parametrize(
+    ("retries", "error"), [(0, FaultError), (2, exceptions.BackendGetMetaError)]
+)
+def test_a_wait_retries_as_often_as_configured(paxos_cluster, app, wait, caplog, retries, error):
+    app.conf.update(result_backend_always_retry=retries > 0, result_backend_max_retries=retries)
+    paxos_cluster.crash("A", "B", "C")
+    with pytest.raises(error):
+        wait()
+    assert caplog.text.count("no answer about results") == retries
+
+
+def test_a_wait_with_a_retry_policy_outlasts_an_outage(paxos_cluster, app, wait):
+    policy = {"callback": lambda: paxos_cluster.start("A", "B", "C")}
+    app.conf.result_backend_transport_options["retry_policy"] = policy
+    app.backend.mark_as_done("id", 7)
+    paxos_cluster.crash("A", "B", "C")
+    assert wait() == 7

@@ -1,0 +1,291 @@
+"""What the broker does as Redis does: options, priorities, broadcasts, ETAs and redelivery."""
+
+import gc
+import threading
+import time
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta
+from itertools import product
+from types import SimpleNamespace
+
+import pytest
+from celery import Celery
+from kombu import Connection, Exchange, Queue
+from kombu.exceptions import OperationalError
+
+from contrib.test_celery import TASKS, URL, WAIT, app, connect, consume, get, get_all, publish
+from contrib.test_celery_workers import Deployment, running, wait_until
+from paxos import FaultError, MisuseError
+from paxos.contrib.celery import Binding, _channel, _messages, _options, _worker
+
+__all__ = ["app", "connect", "running"]
+
+pytestmark = pytest.mark.long
+
+MAIL = Queue("mail", Exchange("mail"), "mail")
+NEWS = Queue("news", Exchange("news", "fanout"), auto_delete=True)
+AS_TASK = {"headers": {"task": "add"}}
+
+
+def connection_with(cluster, **options):
+    return Connection("paxos://", transport_options={"cluster": cluster} | options)
+
+
+def connect_older_worker(cluster):
+    """Bind the queue for remote control as release 0.5.0 does."""
+    queue = "old@host.celery.pidbox"
+    bindings = cluster.dict[str, Binding]("celery:bindings")
+    bindings.set(f"celery.pidbox\n\n{queue}\nowner", Binding("", None, queue), ephemeral=True)
+
+
+def drain(connection, messages, count):
+    for _ in range(count):
+        connection.drain_events(timeout=WAIT)
+        messages[-1].ack()
+    return [message.payload for message in messages]
+
+
+def move_wall_clock(monkeypatch, seconds):
+    clock = SimpleNamespace(time=lambda: time.time() + seconds)
+    calendar = SimpleNamespace(
+        now=lambda zone: datetime.fromtimestamp(clock.time(), zone),
+        fromisoformat=datetime.fromisoformat,
+    )
+    for module in (_channel, _messages, _worker):
+        monkeypatch.setattr(module, "time", clock)
+    monkeypatch.setattr(_messages, "datetime", calendar)
+
+
+@pytest.mark.parametrize("option", ["global_keyprefix", "key_prefix"])
+def test_a_prefix_keeps_applications_apart(paxos_cluster, option):
+    with (
+        connection_with(paxos_cluster, **{option: "staging"}) as staging,
+        connection_with(paxos_cluster, **{option: "production"}) as production,
+    ):
+        for queue in (TASKS, NEWS):
+            queue(production).declare()
+            publish(staging, "test", queue=queue)
+            assert (get_all(production, queue), get_all(staging, queue)) == ([], ["test"])
+
+
+def test_a_worker_reports_the_tasks_outside_its_prefix_once(paxos_cluster, connect, caplog):
+    publish(connect("older"), 1, 2)
+    maintenance = _worker.Maintenance(None)
+    with connection_with(paxos_cluster, global_keyprefix="shop:") as worker:
+        for _ in range(2):
+            list(maintenance._check_queues(worker.Consumer([TASKS])))
+    assert caplog.text.count("2 tasks wait in 'celery:queue:tasks'") == 1
+
+
+def test_an_option_without_effect_is_logged_once_with_its_replacement(caplog):
+    _options._warn_once.cache_clear()
+    ours = {
+        "visibility_timeout": "session_ttl",
+        "socket_timeout": "`timeout`",
+        "fanout_prefix": "key_prefix",
+        "misspelled": "priority_steps",
+    }
+    options = dict.fromkeys([*ours, "global_keyprefix", "max_retries"], "1")
+    for _ in range(2):
+        Connection(URL, transport_options=options).as_uri()
+    for (name, replacement), message in zip(ours.items(), caplog.messages, strict=True):
+        assert f"`{name}` has no effect" in message
+        assert replacement in message
+
+
+@pytest.mark.parametrize("setting", ["broker_use_ssl", "redis_backend_use_ssl"])
+def test_a_request_for_tls_is_refused_on_a_plain_connection(setting):
+    app = Celery(broker=URL, backend=URL, set_as_current=False)
+    app.conf[setting] = {"ssl_cert_reqs": "required"}
+    with pytest.raises(MisuseError, match=setting):
+        _ = app.connection().transport, app.backend
+
+
+def test_a_report_shows_a_url_of_several_hosts():
+    assert f"results:{URL}" in Celery(broker=URL, backend=URL, set_as_current=False).bugreport()
+
+
+@pytest.mark.parametrize("prefetch", [1, 20])
+@pytest.mark.parametrize(
+    ("options", "order"),
+    [({}, [2, 1, 0, 5, 4, 3, 8, 7, 6, 9]), ({"priority_steps": range(10)}, list(range(10)))],
+)
+def test_priorities_have_the_steps_of_redis(paxos_cluster, options, order, prefetch):
+    with connection_with(paxos_cluster, **options) as worker:
+        for priority in reversed(range(10)):
+            publish(worker, priority, priority=priority)
+        _, messages = consume(worker, TASKS, prefetch_count=prefetch)
+        assert drain(worker, messages, 10) == order
+
+
+def test_size_and_purge_cover_all_priorities(connect):
+    worker = connect("worker")
+    for priority in range(10):
+        publish(worker, priority, priority=priority)
+    assert TASKS(worker).queue_declare().message_count == 10
+    assert TASKS(worker).purge() == 10
+    assert get(worker) is None
+
+
+def test_a_priority_does_not_hide_a_task_from_an_older_worker(paxos_cluster, connect):
+    connect_older_worker(paxos_cluster)
+    publish(connect("sender"), "task", priority=9)
+    assert paxos_cluster.queue[str]("celery:queue:tasks").size() == 1
+
+
+@pytest.mark.parametrize(
+    ("strategy", "order"), [("round_robin", "tmtm"), ("priority", "ttmm"), ("sorted", "mmtt")]
+)
+def test_queues_are_served_in_the_configured_order(paxos_cluster, strategy, order):
+    with connection_with(paxos_cluster, queue_order_strategy=strategy) as worker:
+        publish(worker, "t", "t")
+        publish(worker, "m", "m", queue=MAIL)
+        _, messages = consume(worker, TASKS, MAIL, prefetch_count=1)
+        assert drain(worker, messages, 4) == list(order)
+
+
+@pytest.mark.parametrize("cause", ["reject", "disconnect", "expiry"])
+def test_only_a_second_delivery_is_marked(paxos_cluster, connect, cause):
+    worker = connect("worker")
+    publish(worker, "task")
+    first = get(worker)
+    assert not first.delivery_info.get("redelivered")
+    if cause == "reject":
+        first.requeue()
+    elif cause == "disconnect":
+        worker.close()
+    else:
+        paxos_cluster.cut("worker")
+        paxos_cluster.sleep(10)
+    assert get(connect("other")).delivery_info["redelivered"]
+
+
+@pytest.mark.parametrize("is_late", [True, False])
+def test_only_a_late_acknowledgment_returns_without_the_cluster(paxos_cluster, connect, is_late):
+    worker = connect("worker")
+    publish(worker, "task")
+    message = get(worker)
+    request = SimpleNamespace(message=message, task=SimpleNamespace(acks_late=is_late))
+    _worker.note_late_acknowledgment(request)
+    paxos_cluster.cut("worker")
+    with suppress(FaultError):
+        message.ack()
+    assert message.acknowledged == is_late
+
+
+def test_a_broadcast_reaches_exactly_the_current_consumers_of_one_name(paxos_cluster, connect):
+    sender, first, second = connect("sender"), connect("first"), connect("second")
+    publish(sender, "too early", queue=NEWS, **AS_TASK)
+    _, all_along = consume(first, NEWS)
+    consumer, with_a_pause = consume(second, NEWS)
+    consumer.cancel()
+    publish(sender, "in the pause", queue=NEWS, **AS_TASK)
+    consumer.consume()
+    publish(sender, "to both", queue=NEWS, **AS_TASK)
+    assert drain(first, all_along, 2) == ["in the pause", "to both"]
+    assert drain(second, with_a_pause, 1) == ["to both"]
+    first.close()
+    second.close()
+    assert not any(info.size for info in paxos_cluster.list_objects())
+
+
+def test_a_subscription_that_ends_in_an_outage_is_removed_afterward(paxos_cluster, connect):
+    worker = connect("worker")
+    NEWS(worker).declare()
+    paxos_cluster.crash("A", "B", "C")
+    worker.close()
+    paxos_cluster.start("A", "B", "C")
+    wait_until(lambda: not any(info.size for info in paxos_cluster.list_objects()))
+
+
+def test_an_abandoned_queue_loses_only_transient_messages_that_are_not_tasks(
+    paxos_cluster, connect
+):
+    sender, worker = connect("sender"), connect("worker")
+    expected = {}
+    cases = product(["auto_delete", "exclusive"], [0, 9], [1, 2], [{}, AS_TASK])
+    for number, (flag, priority, mode, task) in enumerate(cases):
+        queue = Queue(f"q{number}", Exchange("work"), f"q{number}", **{flag: True})
+        publish(sender, "kept", queue=queue, priority=priority, delivery_mode=mode, **task)
+        expected[queue] = ["kept"] if task or mode == 2 else []
+    sender.close()
+    temporary = paxos_cluster.set[str]("celery:temporary-queues")
+    wait_until(lambda: temporary.copy() == {queue.name for queue in expected if expected[queue]})
+    assert {queue: get_all(worker, queue) for queue in expected} == expected
+
+
+def test_an_event_expires_after_the_message_ttl_but_a_task_does_not(connect, monkeypatch):
+    events = Queue("events", Exchange("events", delivery_mode=1), "events", message_ttl=600)
+    monitor = connect("monitor")
+    publish(monitor, "old", queue=events)
+    publish(monitor, "task", queue=events, **AS_TASK)
+    move_wall_clock(monkeypatch, 601)
+    publish(monitor, "new", queue=events)
+    _, messages = consume(monitor, events)
+    assert drain(monitor, messages, 2) == ["task", "new"]
+
+
+def test_a_monitor_that_keeps_up_gets_events_although_clocks_differ(connect, monkeypatch):
+    events = Queue("events", Exchange("events", delivery_mode=1), "events", message_ttl=600)
+    monitor = connect("monitor")
+    _, messages = consume(monitor, events, prefetch_count=10)
+    publish(monitor, 1, queue=events)
+    drain(monitor, messages, 1)
+    monkeypatch.setattr(_channel, "time", SimpleNamespace(time=lambda: 0.0))
+    publish(monitor, 2, queue=events)
+    assert drain(monitor, messages, 1) == [1, 2]
+
+
+@pytest.mark.parametrize("was_checked", [True, False])
+@pytest.mark.parametrize("outage", [0, 5, 100, 3590, 9000])
+def test_a_task_is_ready_by_its_eta_after_any_outage(
+    paxos_cluster, app, monkeypatch, outage, was_checked
+):
+    app.send_task("later", eta=datetime.now(UTC) + timedelta(seconds=3600))
+    with connection_with(paxos_cluster) as worker:
+        store = worker.default_channel.store
+        if was_checked:
+            list(_worker.correct_delays(store, "celery"))
+        move_wall_clock(monkeypatch, outage)  # while the log's clock stands still
+        list(_worker.correct_delays(store, "celery"))
+        (job,) = store.queue("celery").jobs()
+    assert 3500 - outage <= (job.ready_in or 0) <= max(0, 3600 - outage)
+
+
+def test_delay_waits_out_only_one_timeout_and_works_again_after_the_outage(tmp_path, running):
+    deployment = Deployment(tmp_path, running, "A")
+    deployment.start_nodes("A")
+    deployment.connect()
+    app = Celery(broker=deployment.shop.url, set_as_current=False)
+    app.conf.broker_transport_options = {"timeout": 3}
+    running.callback(app.pool.force_close_all)
+    app.send_task("before")
+    deployment.shop.kill(deployment.nodes["A"])
+    errors = []
+    with pytest.raises(OperationalError):
+        app.send_task("during", retry_policy={"errback": lambda error, _: errors.append(error)})
+    assert ["still unavailable" in str(error) for error in errors] == [False, True, True, True]
+    deployment.start_nodes("A")
+    deployment.cluster.list_objects()
+    app.send_task("after")
+    assert deployment.cluster.queue[str]("celery:queue:celery").size() == 2
+
+
+def test_an_application_shares_one_client_which_ends_when_it_is_discarded(tmp_path, running):
+    deployment = Deployment(tmp_path, running, "A")
+    deployment.start_nodes("A")
+    deployment.connect()
+    before = set(threading.enumerate())
+    app = Celery(broker=deployment.shop.url, backend=deployment.shop.url, set_as_current=False)
+    assert app.send_task("task").state == "PENDING"
+    with app.connection() as connection:
+        assert connection.default_channel.store.cluster is app.backend._store.cluster
+    with app.producer_or_acquire() as producer:
+        wakeups = producer.connection.transport._wakeup_reader
+    del app, connection, producer
+
+    def is_gone():
+        gc.collect()
+        return set(threading.enumerate()) <= before and wakeups.fileno() == -1
+
+    wait_until(is_gone)
