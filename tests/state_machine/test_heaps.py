@@ -3,10 +3,12 @@
 import heapq
 from heapq import heappush as push
 from types import ModuleType
+from typing import Annotated
 
 import pytest
-from msgspec import Struct
+from msgspec import Meta, Struct
 
+from paxos import MisuseError
 from paxos.state_machine import CommandError, TypedStateMachine, command
 from paxos.state_machine._typed import heaps
 
@@ -175,3 +177,139 @@ def test_a_normalized_item_is_tracked_like_any_other():
     machine.add()
     machine.run_undone(lambda: machine.rows[0].append(2.0))
     assert repr(machine.rows) == "[[1.0]]"
+
+
+# Values that no snapshot can hold.
+
+
+class Retry(Struct, order=True):
+    due: int
+    backoff: Annotated[int, Meta(ge=0)] = 1
+
+
+class Lane(Struct):
+    heap: list[Retry] = []
+    numbers: list[int] = []
+
+
+def change_after_the_push(heap, bad):
+    retry = heapq.heappop(heap)
+    push(heap, retry)
+    retry.backoff = bad
+
+
+def change_the_last_of_six(heap, bad):
+    retries = [heapq.heappop(heap) for _ in range(6)]
+    retries[-1].backoff = bad
+    for retry in reversed(retries):
+        push(heap, retry)
+
+
+def push_before_others(heap, bad):
+    for number in range(100):
+        push(heap, Retry(5000 + number, 1 if number else bad))
+
+
+def replace_the_top(heap, bad):
+    heapq.heapreplace(heap, Retry(5000, bad))
+
+
+def push_and_raise(heap, bad):
+    push(heap, Retry(5000, bad))
+    raise KeyError
+
+
+def push_and_reject(heap, bad):
+    push(heap, Retry(5000, bad))
+    raise CommandError("this would keep valid changes")
+
+
+MISTAKES = [
+    change_after_the_push,
+    change_the_last_of_six,
+    push_before_others,
+    replace_the_top,
+    push_and_raise,
+    push_and_reject,
+]
+HEAPS = {
+    "attribute": lambda machine: machine.heap,
+    "field": lambda machine: machine.lane.heap,
+    "field in a dict": lambda machine: machine.lanes["a"].heap,
+}
+
+
+def machine_with(heap_of, items, change):
+    """Return a machine with this heap, whose command `run` calls `change`."""
+
+    class Retries(TypedStateMachine):
+        heap: list[Retry]
+        lane: Lane = Lane()
+        lanes: dict[str, Lane] = {"a": Lane()}  # noqa: RUF012 - each machine gets a copy
+        short: Annotated[list[int], Meta(max_length=1)]
+        runs: int = 0
+
+        @command
+        def run(self) -> None:
+            heapq.heapify([])  # `change` is hidden in a closure
+            self.runs += 1
+            change(self)
+
+    machine = Retries()
+    machine.run_kept(lambda: heap_of(machine).extend(items))
+    return machine
+
+
+@pytest.mark.parametrize("mistake", MISTAKES)
+@pytest.mark.parametrize("heap_of", HEAPS.values(), ids=HEAPS)
+@pytest.mark.parametrize("bad", [1 << 64, -1, "text"])
+def test_a_command_that_spoils_a_small_heap_changes_nothing(mistake, heap_of, bad):
+    machine = machine_with(heap_of, map(Retry, range(9)), lambda it: mistake(heap_of(it), bad))
+    before = [*machine.snapshot()]
+    with pytest.raises((MisuseError, KeyError)):
+        machine.run()
+    assert [*machine.snapshot()] == before
+
+
+@pytest.mark.parametrize("mistake", MISTAKES)
+def test_a_command_that_spoils_a_large_heap_leaves_a_valid_one(mistake):
+    items = [Retry(due) for due in range(1500)]
+    machine = machine_with(HEAPS["attribute"], items, lambda it: mistake(it.heap, 1 << 64))
+    with pytest.raises((MisuseError, KeyError)):
+        machine.run()
+    copy = type(machine)()
+    copy.restore(machine.snapshot())
+    expected = items[1:] if mistake is replace_the_top else items
+    assert [heapq.heappop(copy.heap) for _ in expected] == expected
+
+
+@pytest.mark.parametrize(
+    ("heap_of", "bad"),
+    [
+        (lambda it: it.short, 2),
+        (lambda it: it.lane.numbers, 1 << 64),
+        (lambda it: it.lanes["a"].numbers, 0.5),
+    ],
+)
+def test_an_invalid_push_of_a_number_is_undone(heap_of, bad):
+    machine = machine_with(heap_of, [1], lambda it: push(heap_of(it), bad))
+    with pytest.raises(MisuseError):
+        machine.run()
+    assert heap_of(machine) == [1]
+
+
+def test_an_invalid_heap_that_the_command_discards_does_not_matter():
+    def change(machine):
+        push(machine.heap, Retry(1 << 64))
+        machine.heap = []
+
+    machine = machine_with(HEAPS["attribute"], [], change)
+    machine.run()
+    assert machine.runs == 1
+
+
+def test_another_failure_keeps_a_valid_push_so_that_old_logs_replay_alike():
+    machine = machine_with(HEAPS["attribute"], [], lambda it: push_and_raise(it.heap, 1))
+    with pytest.raises(KeyError):
+        machine.run()
+    assert machine.heap == [Retry(5000)]

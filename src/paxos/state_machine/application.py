@@ -43,7 +43,7 @@ from paxos.codec.decision import MAX_NAME_LENGTH, UNREADABLE, MalformedError
 from paxos.codec.decoders import msgpack_decoder, type_info
 from paxos.errors import MisuseError
 from paxos.state_machine._typed.chunking import encode_lazily
-from paxos.state_machine._typed.heaps import normalize_heaps, uses_heapq
+from paxos.state_machine._typed.heaps import HeapGuard, uses_heapq
 from paxos.state_machine._typed.joining import decode_parts, join_parts
 from paxos.state_machine._typed.lint import check_class_attributes
 from paxos.state_machine._typed.schemas import arguments_of, attributes_of, decoder_of
@@ -319,9 +319,9 @@ class MachineMethod(Generic[S, P, R]):
         return self._run_with_heaps if self._uses_heapq[cls] else self.function
 
     def _run_with_heaps(self, machine: Any, /, *args: Any, **kwargs: Any) -> R:
-        """Call a method that uses `heapq`, and have its lists normalized when it is settled."""
+        """Call a method that uses `heapq`, and have its lists checked when it is settled."""
         journal = _changes_of(machine).journal
-        journal.after_settling = partial(normalize_heaps, vars(machine), journal)
+        journal.heaps = HeapGuard(vars(machine), journal)
         return self.function(machine, *args, **kwargs)
 
     if not TYPE_CHECKING:  # let type checkers report this error at the call site

@@ -280,6 +280,11 @@ class StateList(_Logged, list[V]):
     def __reduce__(self) -> tuple[object, ...]:
         return list, (list(self),)  # a copy is a plain list
 
+    @property
+    def shape(self) -> CollectionShape:
+        """The list's declared type."""
+        return self._shape
+
     def _settle(self, added_at: int, value: V) -> None:
         """Replace a newly added value by a copy, searching outward from its original index."""
         inside = self._shape.inside
@@ -299,7 +304,7 @@ class StateList(_Logged, list[V]):
         try:
             copies = shape.check(items, journal)
         except MisuseError:
-            return  # failing the command would not undo what `heapq` has done
+            return  # the command has removed this list from the state
         if encode(copies) == encode(items):
             return
         for place, item, copy in zip(places, items, copies, strict=True):

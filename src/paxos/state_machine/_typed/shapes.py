@@ -216,6 +216,8 @@ class CollectionShape(Shape, frozen=True, kw_only=True):
     def visit(self, value: Any, journal: Journal, parent: object, place: object) -> None:
         for view in journal.views:
             view.setdefault(id(value), (value, self.contents(value, view)))
+        if journal.heaps is not None:
+            journal.heaps.save(value)
         if journal.is_open:
             journal.seen[id(value)] = value, parent, place
 
@@ -297,9 +299,9 @@ class RecordShape(Shape, frozen=True, kw_only=True):
         saved_fields = self._values(value)
         saved_dict = value.__dict__.copy() if self.has_dict else None
         # Undo can skip the dicts and lists that log their own changes, which `tracked` omits. A
-        # snapshot in progress (a view) needs the original of every mutable field.
+        # snapshot in progress (a view) needs the original of every mutable field, as do heaps.
         fields_to_visit = self.tracked
-        if journal.views:
+        if journal.views or journal.heaps is not None:
             fields_to_visit = self.mutable
             for view in journal.views:
                 view.setdefault(id(value), (value, saved_fields))

@@ -23,6 +23,7 @@ from paxos.state_machine.errors import CommandError, MachineError, Reach, reach_
 
 if TYPE_CHECKING:
     from paxos.state_machine._typed.containers import StateDict
+    from paxos.state_machine._typed.heaps import HeapGuard
     from paxos.state_machine._typed.shapes import RecordShape, Shape, View
     from paxos.state_machine._typed.versions import VersionedCodec
 
@@ -83,8 +84,8 @@ class Journal:
         self.views: tuple[View, ...] = ()
         """The snapshots that are being encoded."""
 
-        self.after_settling: Callable[[], None] | None = None
-        """Normalizes the changes of the running command that were not logged."""
+        self.heaps: HeapGuard | None = None
+        """Checks the changes that the running command makes with `heapq`, which are not logged."""
 
     def encode(self, codec: VersionedCodec[Any], value: object, version: int) -> bytes:
         """Encode a value that may contain dicts of the state, with their keys in order."""
@@ -125,7 +126,7 @@ class Journal:
         self.records = []
         self.seen = {}
         self.reduced.clear()
-        self.after_settling = None
+        self.heaps = None
 
 
 class Changes:
@@ -274,13 +275,15 @@ class Changes:
         """Check that the state can be stored in a snapshot. Raises `MisuseError` if not."""
         journal = self.journal
         self._settle_values(state)
+        if journal.heaps is not None:
+            journal.heaps.check()
         # Equal values may be stored differently: 1 and 1.0, or dicts in another order.
         settled = self._settled
         if state != settled or not all(map(is_, state.values(), settled.values())):
             self._settle_attributes(state)
             self.accept(state)
-        if journal.after_settling is not None:
-            journal.after_settling()
+        if journal.heaps is not None:
+            journal.heaps.normalize()
             journal.unsettled.clear()  # it changes no length
 
     def _settle_values(self, state: State) -> None:
@@ -347,5 +350,7 @@ class Changes:
             if len(state) > len(self._settled):  # the command has added attributes
                 for added in state.keys() - self._settled.keys():
                     del state[added]
+            if journal.heaps is not None:
+                journal.heaps.repair()
         except BaseException as error:
             raise MachineError(f"a command cannot be undone: {error!r}") from error
