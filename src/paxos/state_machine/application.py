@@ -315,7 +315,8 @@ class MachineMethod(Generic[S, P, R]):
     def _function_of(self, machine: object) -> Callable[..., R]:
         cls = type(machine)
         if cls not in self._uses_heapq:  # not earlier: its helpers may be defined below the class
-            self._uses_heapq[cls] = self.kind == "command" and uses_heapq(cls, self.function)
+            may_use = self.kind == "command" and getattr(cls, "_may_use_heapq", True)
+            self._uses_heapq[cls] = may_use and uses_heapq(cls, self.function)
         return self._run_with_heaps if self._uses_heapq[cls] else self.function
 
     def _run_with_heaps(self, machine: Any, /, *args: Any, **kwargs: Any) -> R:
@@ -437,6 +438,9 @@ class TypedStateMachine(StateMachine):
 
     _always_undoes: ClassVar[bool] = False
     """Whether to ignore `validates_first`. The simulator compares both kinds of machine."""
+
+    _may_use_heapq: ClassVar[bool] = True
+    """False saves the search for `heapq`, which delays the first use of each command."""
 
     _is_inspected_late: ClassVar[bool] = False
     """Whether to inspect the class for its first instance, so that clients import it quickly."""
