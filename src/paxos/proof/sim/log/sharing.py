@@ -22,6 +22,7 @@ from paxos.proof.sim.log.objects import Tickers
 from paxos.proof.sim.log.plan import LogPlan, Sharing
 from paxos.proof.sim.log.programs import Program
 from paxos.proof.sim.log.rate_limits import RateLimits
+from paxos.proof.sim.log.receivers import Receivers
 from paxos.proof.sim.log.tasks import JobHandles, Tasks
 from paxos.proof.sim.log.transfers import Transfers
 from paxos.proof.sim.log.watches import Watches
@@ -39,7 +40,7 @@ ACTIVITIES: tuple[type[Activity], ...] = (
     Watches,
 )
 
-EXTRA_ACTIVITIES: tuple[type[Activity], ...] = (EphemeralSwaps, JobHandles, RateLimits)
+EXTRA_ACTIVITIES: tuple[type[Activity], ...] = (EphemeralSwaps, JobHandles, RateLimits, Receivers)
 """These run together, and in fewer runs, so that most runs keep a light load."""
 
 SHARE_WITH_EXTRAS = 0.25

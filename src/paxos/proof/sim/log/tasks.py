@@ -33,20 +33,11 @@ class Tasks(Activity):
         self._attempts: dict[bytes, set[ClaimId]] = {}
         """The attempts that count against each item."""
 
-        self._shared_crashes = Counter[bytes]()
-        """For each item, how many attempts were lost in a crash along with other jobs' attempts.
-
-        The queue may refund these, because any of those jobs could have caused the crash.
-        """
-
-        self._started: dict[int, set[bytes]] = {}
-        """The items whose attempts each lease has been running during the current slot."""
-
         self._held: dict[ClaimId, Taken] = {}
         """The item that each claim held after the previous slot."""
 
-        self._waiting: list[tuple[bool, bytes, bytes]] = []
-        """The items that were waiting after the previous slot: whether delayed, key and item."""
+        self._waiting: list[tuple[bool, int, bytes]] = []
+        """The items that waited after the previous slot: whether delayed, number and item."""
 
         self._requeued = 0
         """How many dead letters the current slot has moved back."""
@@ -58,8 +49,8 @@ class Tasks(Activity):
         """Put an item, sometimes with a delay, or rarely cancel one."""
         draw = self.rng.random()
         if draw > 0.99 and self._waiting:
-            is_delayed, key, item = self.rng.choice(self._waiting)
-            cancel = Objects.cancel.call(*TASKS, is_delayed, int.from_bytes(key), checksum_of(item))
+            is_delayed, number, item = self.rng.choice(self._waiting)
+            cancel = Objects.cancel.call(*TASKS, is_delayed, number, checksum_of(item))
             program.line.begin(operation_of(cancel))
         elif draw < 0.07:
             item = msgpack.encode(self.rng.randbytes(6).hex())
@@ -72,7 +63,6 @@ class Tasks(Activity):
             self._follow(call)
         queue = objects.objects.get(TASKS[0]) or Stored("")
         self._remember_state(queue, objects)
-        self._count_shared_crashes(objects)
         if self._requeued:
             self._follow_requeued(queue)
         dead = [*entries_of(objects, DEAD).values()]
@@ -87,18 +77,14 @@ class Tasks(Activity):
         self._held = {}
         for lease_id, lease in objects.leases.items():
             for number, taken in lease.taken.items():
-                self._held[lease_id, number] = taken
-        self._waiting = [(False, key, item) for key, item in queue.entries.items()]
-        self._waiting += [(True, key, item) for key, (item, _) in queue.delayed.items()]
-
-    def _count_shared_crashes(self, objects: Objects) -> None:
-        for lease, items in self._started.items():
-            if lease not in objects.leases and len(items) > 1:
-                self._shared_crashes.update(items)
-        self._started = {}
-        for (lease, _), taken in self._held.items():
-            if taken.retry is not None:
-                self._started.setdefault(lease, set()).add(taken.item)
+                if taken.queue == TASKS[0]:
+                    self._held[lease_id, number] = taken
+        self._waiting = []
+        for key, item in queue.entries.items():
+            number = objects._unique_number(TASKS[0], int.from_bytes(key))  # pyright: ignore[reportPrivateUsage] - pages would be slow
+            self._waiting.append((False, number, item))
+        for key, (item, _) in queue.delayed.items():
+            self._waiting.append((True, int.from_bytes(key), item))
 
     def _follow_requeued(self, queue: Stored) -> None:
         """Find the dead letters that are back in the queue, with no attempts."""
@@ -111,7 +97,6 @@ class Tasks(Activity):
         for item in requeued:
             self._attempts[item] = set()
             self._ready_at[item] = 0
-            del self._shared_crashes[item]
         self._requeued = 0
 
     def _check_places(self, dead: list[bytes]) -> None:
@@ -125,12 +110,8 @@ class Tasks(Activity):
     def _check_attempts(self, dead: list[bytes]) -> None:
         too_early = [item for item in dead if len(self._attempts[item]) < MAX_ATTEMPTS]
         self._report("dead-lettered early", too_early)
-        too_often = [item for item in self._attempts if self._fewest_attempts(item) > MAX_ATTEMPTS]
+        too_often = [item for item in self._attempts if len(self._attempts[item]) > MAX_ATTEMPTS]
         self._report("retried too often", too_often)
-
-    def _fewest_attempts(self, item: bytes) -> int:
-        """Return how many attempts count against an item, if it got back all that it may."""
-        return len(self._attempts[item]) - self._shared_crashes[item]
 
     def _check_delays(self) -> None:
         ready = [item for is_delayed, _, item in self._waiting if not is_delayed]
@@ -179,8 +160,7 @@ class Tasks(Activity):
             self._ready_at.pop(item, None)
         elif call.name == Objects.attempt.name:
             attempts.add(claim)
-            self._started.setdefault(claim[0], set()).add(item)
-            doublings = max(self._fewest_attempts(item) - 1, 0)
+            doublings = len(attempts) - 1
             self._ready_at[item] = self._now + (RETRY.delay << doublings)
         elif call.name == Objects.return_later.name:
             attempts.discard(claim)
