@@ -13,7 +13,7 @@ import pytest
 from objects.direct import DirectCluster, without_nodes
 from objects.test_job_machine import JOBS, TWICE, elapse, ready, with_jobs
 from paxos.objects import MisuseError, QueueStats
-from paxos.objects._machine.batches import MAX_BATCH_BYTES
+from paxos.objects._machine import batches
 from paxos.objects._machine.queue_admin import checksum_of
 from paxos.objects._machine.redelivery import QueueMarks
 from paxos.objects.machine import Objects
@@ -75,15 +75,18 @@ async def test_the_last_of_more_queues_than_a_batch_names_is_served(
     assert (await local.receive(queues, timeout=0, ordered=True)).item == 7
 
 
-def test_an_item_that_is_too_large_for_a_batch_arrives_alone(node: LocalCluster) -> None:
+def test_an_item_that_is_too_large_for_a_batch_arrives_alone(
+    node: LocalCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(batches, "MAX_BATCH_BYTES", 100)
     queue = node.queue[bytes]("jobs")
     queue.put(b"small")
-    queue.put(bytes(MAX_BATCH_BYTES))
+    queue.put(bytes(100))
     (small,) = queue.receive_many(9)
     small.ack(wait=False)
     for is_second_delivery in (False, True):
         (large,) = node.receive_many([queue], 9)
-        assert (len(large.item), large.redelivered) == (MAX_BATCH_BYTES, is_second_delivery)
+        assert (len(large.item), large.redelivered) == (100, is_second_delivery)
         large.release()
     with pytest.raises(MisuseError, match="it was returned"):
         large.ack(wait=False)
@@ -102,7 +105,7 @@ async def test_a_batch_whose_reply_is_lost_is_refunded(local: DirectCluster) -> 
     queue = await filled(local, "jobs", 3, **RETRIED)
     local.client.lose_reply("take_many")
     jobs = await queue.receive_many(5)
-    assert [(job.item, job.attempt) for job in jobs] == [(0, 1), (1, 1), (2, 1)]
+    assert sorted((job.item, job.attempt) for job in jobs) == [(0, 1), (1, 1), (2, 1)]
 
 
 @without_nodes

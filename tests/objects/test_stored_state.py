@@ -1,6 +1,6 @@
 """Data from earlier versions of objects: results, snapshots, data directories and a backup.
 
-Release 0.4.0 has version 3, and 0.5.0 has version 4.
+Release 0.4.0 has version 3, 0.5.0 has version 4, and 0.6.0 has version 5.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ def test_nodes_of_both_versions_have_equal_results_and_snapshots() -> None:
     assert [*objects.snapshot()] == SNAPSHOT
 
 
-@pytest.mark.parametrize("version", range(2, 5))
+@pytest.mark.parametrize("version", range(2, Objects.version + 1))
 def test_commands_of_each_version_replay_to_the_same_snapshot(version: int) -> None:
     written, objects = json.loads((FIXTURES / f"state-{version}.json").read_text()), Objects()
     objects.active_version = version
@@ -61,7 +61,7 @@ def test_commands_of_each_version_replay_to_the_same_snapshot(version: int) -> N
     assert [chunk.hex() for chunk in objects.snapshot()] == written["snapshot"]
 
 
-@pytest.mark.parametrize("version", [3, 4])
+@pytest.mark.parametrize("version", [3, 4, 5])
 def test_queries_of_each_version_keep_their_results(version: int) -> None:
     written = json.loads((FIXTURES / f"queries-{version}.json").read_text())
     objects = Objects()
@@ -108,6 +108,18 @@ def test_a_snapshot_of_version_4_loads_with_its_running_suspects() -> None:
     objects.restore(snapshot)
     assert [*objects.snapshot()] == snapshot
     assert objects.running_suspects[13][1].is_last
+
+
+def test_a_snapshot_of_version_5_loads_and_goes_on_ending_its_lease() -> None:
+    written = json.loads((FIXTURES / "state-5.json").read_text())
+    snapshot = [bytes.fromhex(chunk) for chunk in written["snapshot"]]
+    objects = Objects()
+    objects.active_version = 5
+    objects.restore(snapshot)
+    assert [*objects.snapshot()] == snapshot
+    assert objects.size("bulk", "queue") == 200
+    objects.tick(objects.now, 1)
+    assert objects.size("bulk", "queue") == 203
 
 
 def test_a_snapshot_of_version_3_loads_and_continues_under_version_4() -> None:

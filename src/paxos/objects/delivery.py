@@ -178,7 +178,12 @@ class Consumer(Generic[V]):
         if not request.goes_to_back:
             raise _SkipError
         request.goes_to_back = False  # until the nodes are known to support that
-        if await self._answer(self._can_move_items, deadline):
+        try:
+            can_move = await self._answer(self._can_move_items, deadline)
+        except UnavailableError:
+            taken.hold.is_unreachable = True
+            raise
+        if can_move:
             request.goes_to_back = True
             raise _SkipError
         await self.requeue(taken.data, None)
