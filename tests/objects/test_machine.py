@@ -12,6 +12,7 @@ from paxos.objects.machine import Objects
 from paxos.objects.reader import applied
 from paxos.objects.records import RawChange, Watched
 from paxos.state_machine import CommandError, UnknownCommandError
+from paxos.state_machine._typed.heaps import uses_heapq
 
 STOCK = "stock", "dict[str, int]"
 JOBS = "jobs", "queue[int]"
@@ -343,3 +344,7 @@ def test_a_query_is_unknown_until_its_version_is_active() -> None:
             objects.query(call.payload)
         objects.active_version = version
         assert call.decode(objects.query(call.payload)) == result
+
+
+def test_no_command_uses_heapq_as_the_class_declares() -> None:
+    assert not any(uses_heapq(Objects, command.function) for command in Objects._commands)

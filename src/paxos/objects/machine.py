@@ -33,6 +33,7 @@ class Objects(
     """
 
     version: ClassVar[int] = 5
+    _may_use_heapq: ClassVar[bool] = False
 
     def topics_of(self, query: bytes) -> list[Topic] | None:
         """Return the lease or the names on which a long poll depends."""
