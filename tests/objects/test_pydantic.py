@@ -286,6 +286,7 @@ class Holder(Generic[T]):
         (Holder[Path | str], Holder([Path("/a")]), r"field\.items\[0\] \(\w*Path\) .* as str"),
         (Hashed, Hashed(pin="a"), r"field\.pin \(str\) .* as None. Pydantic excludes"),
         (Any, Login(user="a", pin="b"), r"field\.pin \(SecretStr\) .*field_serializer"),
+        (datetime | date, date(2030, 1, 2), r"field \(date\) .* as datetime"),
         (OrderedDict[str, int], OrderedDict(b=1, a=2), "list of pairs"),
     ],
 )

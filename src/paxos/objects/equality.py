@@ -1,5 +1,6 @@
 """Python's equality, for values that a cluster stores and compares as bytes."""
 
+from collections import deque
 from collections.abc import Callable, Iterable
 from dataclasses import fields, is_dataclass
 from datetime import UTC, date, datetime, time, timedelta
@@ -17,6 +18,7 @@ Fields: TypeAlias = dict[Any, Any]
 """The items of a dict, or the fields of a record by name."""
 
 _EXACT: Final = Context(prec=MAX_PREC, Emax=MAX_EMAX, Emin=MIN_EMIN)
+_CONTAINERS: Final[tuple[type, ...]] = (dict, list, tuple, set, frozenset, deque)
 _SCALARS: Final = frozenset({int, float, str, bytes, UUID, datetime, date, time, timedelta})
 
 
@@ -28,14 +30,26 @@ def is_exact_copy(one: Any, other: Any, depth: int = 16) -> bool:
     cls: type = one.__class__
     if cls is not other.__class__ or depth == 0:
         return False
-    if one is other:
-        return True
-    if cls in _SCALARS or cls is Decimal:
-        return are_equal(one, other)
-    pairs = _pair_parts(cls, one, other)
-    if pairs is None:
-        return False
-    for part, copy in pairs:
+    if cls is set or cls is frozenset:
+        return _have_same_keys(one, other)
+    if cls is list or cls is tuple:
+        return len(one) == len(other) and _are_exact_copies(one, other, depth)
+    if cls is dict:
+        return _have_same_keys(one, other) and _are_exact_copies(
+            one.values(), map(other.get, one), depth
+        )
+    read = _field_reader(cls)
+    if read is None or read is dict:
+        return not issubclass(cls, _CONTAINERS) and are_equal(one, other)
+    given = read(one)
+    copied = read(other)
+    return given.keys() == copied.keys() and _are_exact_copies(
+        given.values(), map(copied.get, given), depth
+    )
+
+
+def _are_exact_copies(parts: Iterable[Any], copies: Iterable[Any], depth: int) -> bool:
+    for part, copy in zip(parts, copies):  # noqa: B905 - the lengths match, and `strict` is slow
         if part is copy:
             continue
         cls = part.__class__
@@ -46,22 +60,10 @@ def is_exact_copy(one: Any, other: Any, depth: int = 16) -> bool:
     return True
 
 
-def _pair_parts(cls: type, one: Any, other: Any) -> Iterable[tuple[Any, Any]] | None:
-    """Pair the parts of two instances of a class. Return None unless that is straightforward."""
-    if cls is list or cls is tuple:
-        return zip(one, other) if len(one) == len(other) else None  # noqa: B905 - `strict` is slow
-    if cls is not dict:
-        read = _field_reader(cls)
-        if read is None or read is dict:
-            return None
-        one = read(one)
-        other = read(other)
-    elif not {*map(type, one), *map(type, other)} <= {str, int}:  # equal keys may differ in class
-        return None
-    if one.keys() != other.keys():
-        return None
-    copies: Iterable[Any] = map(other.__getitem__, one)
-    return zip(one.values(), copies)  # noqa: B905 - `strict` is slow
+def _have_same_keys(one: Iterable[object], other: Iterable[object]) -> bool:
+    """Whether two dicts or sets have equal keys of one plain class. `==` takes 1 for `True`."""
+    classes = {*map(type, one), *map(type, other)}
+    return len(classes) <= 1 and classes <= _SCALARS and set(one) == set(other)
 
 
 def are_equal(one: object, other: object) -> bool:

@@ -92,7 +92,7 @@ def _to_compare(parent: Place, parts: Parts) -> list[Place]:
     return [
         Place(given, decoded, parent, step)
         for step, given, decoded in parts
-        if not is_exact_copy(given, decoded)
+        if given is not decoded and not is_exact_copy(given, decoded)
     ]
 
 
@@ -288,6 +288,8 @@ def _loses_declared_class(place: Place) -> bool:
     declared = [cls for cls in place.declared_classes() if cls not in (NoneType, Any)]
     if isinstance(place.given, Enum) and all(cls is type(place.given) for cls in declared):
         return False  # Pydantic's `use_enum_values` does not apply to defaults
+    if type(place.given) in declared and type(place.decoded) in declared:
+        return True  # even if it became a subclass, as a date does in `datetime | date`
     lost = [cls for cls in type(place.given).__mro__ if cls not in type(place.decoded).__mro__]
     return any(cls in declared for cls in lost)
 
