@@ -64,6 +64,9 @@ WANTED = {
 }
 """Goals for the throughput of a system relative to that of etcd, by number of clients."""
 
+MAX_ATTEMPTS = 5
+"""How many times a measurement starts, if leader changes interrupt it."""
+
 SCRIPTS = {"node": "cli_node.py", "join": "object_node.py", "raw": "commit_node.py"}
 """The program of each kind of Plain Paxos node."""
 
@@ -292,12 +295,14 @@ def measure(
 ) -> list[Row]:
     """Return a table row for each target. Each is compared with the last one."""
     count = count or COUNTS.get(clients, 20 * clients)
-    while True:
+    for _ in range(MAX_ATTEMPTS):
         try:
             all_reached = take_turns(targets, clients, job, count, rounds)
             break
         except LeaderLostError:
             sys.stderr.write("a leader was lost: measuring again\n")
+    else:
+        raise LeaderLostError("no leader lasted through a measurement: use an idle host")
     rows: list[Row] = []
     baseline = targets[-1].kind
     for target, reached in zip(targets, all_reached, strict=True):
