@@ -226,11 +226,23 @@ def test_a_watcher_of_a_quiet_object_has_no_gap_on_a_restored_node(monkeypatch):
     assert [it.value for it in restored(objects).since("job", "dict", 1)] == [b"done"]
 
 
+def add_change(index, name):
+    index.extend([change_index.RawChange(index.last + 1, name, b"key", None)])
+
+
+def test_a_change_that_takes_the_number_of_an_undone_one_is_indexed():
+    objects = newest()
+    objects.put("a", "dict", b"key", b"1")
+    objects.run_undone(lambda: objects.delete("a", "dict"))  # which updates the index
+    objects.put("b", "dict", b"key", b"1")
+    assert [change.number for change in objects.since("b", "dict", 1)] == [2]
+
+
 def test_the_index_remembers_only_the_latest_searches_for_short_prefixes(monkeypatch):
     monkeypatch.setattr(change_index, "MAX_SEARCHES", 2)
     monkeypatch.setattr(change_index, "MAX_PREFIX_BYTES", len("inbox") + 1)
     index = change_index.ChangeIndex()
-    index.add("inbox")
+    add_change(index, "inbox")
     for prefix in (b"a", b"b", b"a", b"c", b"dd"):
         index.note_searched("inbox", prefix, 0)
     assert [index.searched("inbox", it, 0) for it in (b"a", b"b", b"c", b"dd")] == [1, 0, 1, 0]
@@ -240,8 +252,8 @@ def test_the_index_remembers_only_the_latest_searches_for_short_prefixes(monkeyp
 def test_two_searches_are_merged_only_if_no_change_lies_between_them(second, covered):
     index = change_index.ChangeIndex()
     for number in (1, second):
-        index.add("inbox")
-        index.add("inbox")
+        add_change(index, "inbox")
+        add_change(index, "inbox")
         index.note_searched("inbox", b"a", number)
     assert [index.searched("inbox", b"a", number) for number in range(4)] == covered
 
@@ -250,7 +262,7 @@ def test_the_index_forgets_the_object_whose_changes_were_dropped_first(monkeypat
     monkeypatch.setattr(change_index, "MAX_NAMES", 2)
     index = change_index.ChangeIndex()
     for number, name in enumerate("abac", start=1):
-        index.add(name)
+        add_change(index, name)
         index.drop_through(name, number)
     assert [index.dropped(name) for name in ("a", "b", "c", "never written")] == [3, 2, 4, 2]
 
@@ -263,7 +275,7 @@ def test_a_watcher_advances_only_if_it_lags_and_the_index_is_half_full(
     index = change_index.ChangeIndex()
     for number in range(1, 9):
         name = f"other {number % names}"
-        index.add(name)
+        add_change(index, name)
         index.drop_through(name, number)
     assert index.should_advance(index.last - lag) is advances
 
@@ -314,5 +326,5 @@ def test_an_index_of_takers_that_outgrows_its_room_is_discarded(
     assert index.count("jobs", leases) == 0  # this frees the room of the ended leases
     leases[1].taken[1] = Taken(1, "jobs", b"job")
     for number in range(added):
-        index.add(f"queue {number}", 1)
+        add_change(index, f"queue {number}", 1)
     assert index.count("jobs", leases) == is_collected_again

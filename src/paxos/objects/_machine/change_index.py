@@ -27,6 +27,9 @@ class ChangeIndex:
         self.last = 0
         """The number of the latest change."""
 
+        self.newest: RawChange | None = None
+        """That change itself. After an undo, another one may have its number."""
+
         self.count = 0
         """The number of changes in the history."""
 
@@ -42,11 +45,14 @@ class ChangeIndex:
         self._searches: OrderedDict[tuple[str, bytes], tuple[int, int]] = OrderedDict()
         """By object and prefix, a range `(start, end]` of change numbers that has no match."""
 
-    def add(self, name: str) -> None:
-        """Record the next change."""
-        self.last += 1
-        self.count += 1
-        self._numbers[name].append(self.last)
+    def extend(self, changes: list[RawChange]) -> None:
+        """Record the next changes."""
+        for change in changes:
+            self._numbers[change.name].append(change.number)
+        self.last += len(changes)
+        self.count += len(changes)
+        if changes:
+            self.newest = changes[-1]
 
     def drop_through(self, name: str, number: int) -> None:
         """Record that an object's changes up to and including this one have left the history."""
@@ -59,16 +65,16 @@ class ChangeIndex:
         self._set_dropped(name, number)
 
     def rebuild(self, history: list[RawChange], last: int) -> None:
-        """Index a history that has changed without `add` and `drop_through`."""
+        """Index a history that has changed without `extend` and `drop_through`."""
         dropped = last - len(history)
         if dropped > self.last - self.count:  # the index has not seen all the dropped changes
             self._dropped.clear()
             self._horizon = dropped
-        self.last = last
-        self.count = len(history)
+        self.last = dropped
+        self.newest = None
+        self.count = 0
         self._numbers.clear()
-        for change in history:
-            self._numbers[change.name].append(change.number)
+        self.extend(history)
 
     def numbers_after(self, name: str, number: int) -> list[int]:
         """Return the numbers of an object's changes in the history that come after this one."""

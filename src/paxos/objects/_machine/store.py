@@ -3,7 +3,17 @@
 from collections.abc import Callable, Iterable  # no future annotations: they slow the import
 from hashlib import blake2b
 from itertools import islice
-from typing import TYPE_CHECKING, Annotated, ClassVar, Concatenate, Final, ParamSpec, Self, TypeVar
+from typing import (
+    TYPE_CHECKING,
+    Annotated,
+    ClassVar,
+    Concatenate,
+    Final,
+    ParamSpec,
+    Self,
+    TypeVar,
+    cast,
+)
 
 from msgspec.msgpack import decode, encode
 
@@ -22,6 +32,9 @@ from paxos.state_machine.application import (
     query,
     validates_first,
 )
+
+if TYPE_CHECKING:
+    from paxos.state_machine._typed.containers import StateDict
 
 HISTORY_GROWTH: Final = 16
 """The factor by which version 3 raises `max_change_bytes`, to hold 64 of the largest values."""
@@ -370,11 +383,17 @@ class ObjectStore(TypedStateMachine):
         return self.last - len(self.changes)
 
     def _current_index(self) -> ChangeIndex:
-        """Return the index of the history. Rebuild it after a restore, or after an undo."""
-        if self._index.last != self.last or self._index.count != len(self.changes):
-            numbers = range(self._dropped + 1, self.last + 1)
-            self._index.rebuild([self.changes[number] for number in numbers], self.last)
-        return self._index
+        """Index the changes since the last call. Start over after a restore, or after an undo."""
+        index = self._index
+        has_same_start = index.last - index.count == self._dropped
+        if not has_same_start or self.changes.get(index.last) is not index.newest:
+            index.rebuild(self._changes_after(self._dropped), self.last)
+        elif index.last < self.last:
+            index.extend(self._changes_after(index.last))
+        return index
+
+    def _changes_after(self, number: int) -> list[RawChange]:
+        return [self.changes[later] for later in range(number + 1, self.last + 1)]
 
     def _lookup(self, name: str, kind: str) -> Stored | None:
         """Return an object, or None. Raises `CommandError` if it has a different type."""
@@ -403,7 +422,7 @@ class ObjectStore(TypedStateMachine):
 
     def _delete(self, stored: Stored, name: str) -> None:
         self._record_change(name, None, None)
-        self._index.note_deleted(name, stored.dropped)
+        self._current_index().note_deleted(name, stored.dropped)
         del self.objects[name]
 
     def _disown(self, stored: Stored, name: str, key: bytes) -> None:
@@ -412,7 +431,6 @@ class ObjectStore(TypedStateMachine):
 
     def _record_change(self, name: str, key: bytes | None, value: bytes | None) -> int:
         """Add a change to the history, and return its number. A key of None means all keys."""
-        self._current_index().add(name)
         self._touched.add(name)
         number = self.last + 1
         self.last = number
@@ -435,20 +453,16 @@ class ObjectStore(TypedStateMachine):
 
     def _trim_history(self, max_bytes: int) -> None:
         """Drop the oldest changes, until at most `max_changes` and `max_bytes` remain."""
-        changes = self.changes
-        number = self._dropped
-        must_drop_through = self.last - self.max_changes
-        size = self.change_bytes
-        latest_dropped: dict[str, int] = {}
-        while number < must_drop_through or size > max_bytes:
-            number += 1
-            oldest = changes[number]
-            del changes[number]
-            size -= size_of(oldest.name, oldest.key, oldest.value)
-            latest_dropped[oldest.name] = number
-        self.change_bytes = size
+        index = self._current_index()
+        changes = cast("StateDict[int, RawChange]", self.changes)
+        dropped = changes.pop_all(range(self._dropped + 1, self.last - self.max_changes + 1))
+        self.change_bytes -= sum([size_of(old.name, old.key, old.value) for old in dropped])
+        while self.change_bytes > max_bytes:
+            dropped.append(changes.pop(self._dropped + 1))
+            self.change_bytes -= _change_size(dropped[-1])
+        latest_dropped = {change.name: change.number for change in dropped}
         for name, number in latest_dropped.items():
-            self._index.drop_through(name, number)
+            index.drop_through(name, number)
             stored = self.objects.get(name)
             if stored is not None:
                 stored.dropped = number

@@ -209,6 +209,13 @@ class StateDict(_Logged, dict[K, V]):
         del self[key]
         return value
 
+    def pop_all(self, keys: Iterable[K]) -> list[V]:
+        """Remove these keys, and return their values. Without undo, the loop runs in C."""
+        if not self._journal.is_bypassed or self._shape.inside is not None:
+            return [self.pop(key) for key in keys]
+        self._forget_order()
+        return list(map(super().pop, keys))
+
     def popitem(self) -> tuple[K, V]:
         if not self:
             return super().popitem()
