@@ -230,3 +230,22 @@ def test_a_refused_write_is_retried_while_others_are_in_flight():
     client.heard(Overloaded(first.number), 0.0)
     assert client.deadline < 0.1
     assert commands_in(sent_by(client, client.deadline)) == [b"first"]
+
+
+@pytest.mark.parametrize("priority", Priority)
+def test_only_a_renewal_is_copied_and_only_once_after_it_has_waited(priority):
+    client = caller()
+    operation = write(priority=priority)
+    in_session(client, operation)
+    copies = [operation] if priority is Priority.RENEWAL else []
+    assert [client.blocked_renewals(now) for now in (0.0, 0.1, 0.3, 0.6)] == [[], [], copies, []]
+
+
+def test_the_late_reply_to_a_renewal_that_its_copy_has_ended_is_ignored():
+    client = caller()
+    renewal = write(priority=Priority.RENEWAL)
+    (sent,) = in_session(client, renewal)
+    reply = replace(answer_to(sent), number=99)
+    client.copy_answered(renewal, reply)
+    client.heard(answer_to(sent), 0.0)
+    assert (client.ready(0.0).ended, renewal.reply) == ([renewal], reply)

@@ -3,7 +3,7 @@
 import asyncio
 import logging
 from collections import Counter, defaultdict
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, aclosing
 
 import pytest
 
@@ -24,6 +24,9 @@ class Links:
         self.rate = self.client_rate = float("inf")
         self.round_trip = 0.0
         self.carried = 0
+        self.buffer_per_connection = False
+        """As with TCP, where most of a backlog waits in its sender's socket."""
+
         self._free_at = defaultdict(float)
 
     def deliver(self, pipe, call, *arguments):
@@ -42,6 +45,8 @@ class Links:
         rate = self.rate if is_between_nodes else self.client_rate
         delay = self.round_trip / 2 if is_between_nodes else 0.0
         self.carried += size if is_between_nodes else 0
+        if self.buffer_per_connection:
+            way = pipe
         self._free_at[way] = max(self._free_at[way], loop.time()) + size / rate + 1e-6
         pipe._last_arrival = max(pipe._last_arrival + 1e-6, self._free_at[way] + delay + 1e-4)
         loop.call_at(pipe._last_arrival, call, *arguments, context=pipe.other._context)
@@ -241,4 +246,42 @@ def test_closing_refunds_more_jobs_than_the_link_carries_in_a_second(links):
         await asyncio.sleep(20)
         assert await client.queue[int]("jobs").copy() == [*range(1000)]
 
+    run(scenario, nodes="A")
+
+
+async def first_change(files, key):
+    async with aclosing(files.watch(prefix=key)) as changes:
+        return await anext(changes)
+
+
+TRANSFERS = {
+    "reads": lambda files, key: files.get(key),
+    "stale reads": lambda files, key: files.get(key, stale=True),
+    "results": lambda files, key: files.pop(key),
+    "watches": first_change,
+    "writes": lambda files, key: files.set(key, LARGEST),
+}
+
+
+@pytest.mark.parametrize("small_writes", [0, pytest.param(200, marks=pytest.mark.long)])
+@pytest.mark.parametrize("kind", TRANSFERS)
+def test_a_lock_is_kept_while_transfers_fill_its_clients_connection(links, kind, small_writes):
+    """The small writes use up the session's window, because their replies are blocked too."""
+
+    async def scenario(cluster, _):
+        for key in "abcd":
+            await cluster.dict[str, bytes]("files").set(key, LARGEST)
+        async with cluster.connect("holder", session_ttl=2) as client:
+            files = client.dict[str, bytes]("files")
+            async with client.lock("export") as held:
+                links.client_rate = MBIT
+                started = cluster.now
+                calls = [asyncio.create_task(TRANSFERS[kind](files, key)) for key in "abcd"]
+                await asyncio.sleep(0.1)
+                calls += [client.counter("hits").add() for _ in range(small_writes)]
+                await asyncio.gather(*calls, return_exceptions=True)
+                assert cluster.now - started > 4
+                await cluster.counter("hits").add(holding=held)
+
+    links.buffer_per_connection = True
     run(scenario, nodes="A")

@@ -75,6 +75,9 @@ MAX_REFUSAL_DELAY = 1.0
 RESERVED_FOR_RENEWALS = 4
 """How many sequence numbers are reserved for renewals. At most half of the window is reserved."""
 
+BYPASS_DELAY = 0.25
+"""How many seconds a renewal waits behind transfers before it gets a connection of its own."""
+
 TOO_BUSY = "too many requests of this client are waiting"
 
 
@@ -281,6 +284,30 @@ class Caller:
         """Report that a part of a reply has arrived. On a slow link, the rest may take long."""
         self._liveness.progressed(self._reply_owed_from(now), owes_more=bool(self._in_flight))
 
+    def blocked_renewals(self, now: float) -> list[PendingOperation]:
+        """Return the renewals to copy to a new connection. Call this while a transfer is under way.
+
+        Nothing can overtake the data in a connection, and the size of replies is unknown until they
+        arrive. A copy needs its own session too, because blocked commands may fill the window.
+        """
+        lane = self._renewals
+        blocked: list[PendingOperation] = []
+        for operation in [*lane.in_flight, *lane.retries, *lane.unsent]:
+            may_copy = operation.priority is Priority.RENEWAL and not operation.has_copy
+            if may_copy and operation in self._pending:
+                operation.blocked_since = min(operation.blocked_since, now)
+                if now >= operation.blocked_since + BYPASS_DELAY:
+                    operation.has_copy = True
+                    operation.is_unclear = True
+                    blocked.append(operation)
+        return blocked
+
+    def copy_answered(self, operation: PendingOperation, reply: LogReply) -> None:
+        """End a renewal with the reply to its copy, unless it has ended already."""
+        if operation in self._pending:
+            operation.reply = reply
+            self._end(operation)
+
     def heard(self, reply: LogReply, now: float) -> None:
         """Handle a reply from the node."""
         if isinstance(reply, LogStatus) and not reply.number:  # requested by `_calls` itself
@@ -334,7 +361,7 @@ class Caller:
             return self._stale_queries if call.stale else self._queries
         if operation.priority is Priority.NORMAL:
             return self._commands
-        return self._renewals if operation.priority is Priority.RENEWAL else self._releases
+        return self._releases if operation.priority is Priority.RELEASE else self._renewals
 
     @property
     def _status_at(self) -> float:

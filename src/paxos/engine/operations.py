@@ -63,8 +63,11 @@ class Priority(enum.Enum):
     RELEASE = "release"
     """It waits until its own client's earlier commands are answered, and then overtakes all."""
 
-    RENEWAL = "renewal"
+    URGENT = "urgent"
     """It overtakes all commands, including those of its own client."""
+
+    RENEWAL = "renewal"
+    """It is urgent, and may be applied twice. So a copy can bypass a congested connection."""
 
 
 @dataclass(eq=False)
@@ -123,6 +126,12 @@ class PendingOperation:
 
     held_until: float = field(default=-NEVER, kw_only=True)
     """For a long poll in flight, until when the node may hold it. See `poll_holds`."""
+
+    blocked_since: float = field(default=NEVER, kw_only=True)
+    """For a renewal, when it was first seen waiting behind a transfer."""
+
+    has_copy: bool = field(default=False, kw_only=True)
+    """Whether a renewal was also sent on another connection."""
 
     @property
     def size(self) -> int:

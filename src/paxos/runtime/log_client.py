@@ -213,10 +213,14 @@ class LogClient:
         self._needs_relay = False
         """Whether the last redirect was unreachable, so that the next node should relay."""
 
+        self._targets = {node_id: str(address) for node_id, address in cluster.addresses.items()}
+        self._bypasses: set[asyncio.Task[None]] = set()
+        """The tasks that send copies of blocked renewals."""
+
     async def __aenter__(self) -> Self:
         if self._caller is not None:
             raise MisuseError("this client is already open: use it, or create another")
-        targets = {node_id: str(address) for node_id, address in self._cluster.addresses.items()}
+        targets = self._targets
         first = self._first_node or self.rng.choice(list(targets))
         silence = SILENCE_TIMEOUTS * self._cluster.timing.window
         self._loop = asyncio.get_running_loop()
@@ -249,6 +253,8 @@ class LogClient:
             if caller is not None and not answer.done():
                 caller.give_up(operation)
                 answer.set_result(None)
+        if self._bypasses:  # each ends with its operation
+            await asyncio.wait(self._bypasses)
 
     async def call(self, call: Call[R], *, timeout: float = DEFAULT_TIMEOUT) -> R:
         """Apply a command of a typed state machine, and return its result.
@@ -289,7 +295,7 @@ class LogClient:
             MisuseError: The command is not bytes, or is too large.
         """
         self._cluster.require_value(command)
-        priority = Priority.RENEWAL if urgent else Priority.NORMAL
+        priority = Priority.URGENT if urgent else Priority.NORMAL
         return await self.submit(command, timeout, priority)
 
     async def submit(
@@ -579,15 +585,42 @@ class LogClient:
             self._caller.heard(reply, asyncio.get_running_loop().time())
         else:  # the reply to `identify`, which `_write` sends without a number
             self._pin(connection, self._caller, _info_in(reply))
+        if reply.number < 0:  # the node reports that a request is arriving slowly
+            self.receiving(connection)
         self._perform_soon(is_alone=reply.number > 0 and len(self._answers) == 1)
 
     def receiving(self, connection: NodeConnection) -> None:
-        """Handle the arrival of a part of a large reply.
+        """Handle the progress of a large reply or request.
 
         :meta private:
         """
-        if connection is self._connection and self._caller is not None:
-            self._caller.receiving(asyncio.get_running_loop().time())
+        caller = self._caller
+        if connection is not self._connection or caller is None:
+            return
+        now = asyncio.get_running_loop().time()
+        caller.receiving(now)
+        for renewal in caller.blocked_renewals(now):
+            self._start_bypass(caller, renewal)
+
+    def _start_bypass(self, caller: Caller, renewal: PendingOperation) -> None:
+        task = asyncio.create_task(self._bypass(caller, renewal), context=self._context)
+        self._bypasses.add(task)
+        task.add_done_callback(self._bypasses.discard)
+        self._answers[renewal].add_done_callback(lambda _: task.cancel())
+
+    async def _bypass(self, caller: Caller, renewal: PendingOperation) -> None:
+        """Send a copy of a renewal to the same node, through a temporary client."""
+        other = LogClient(self._cluster, pinned=True, tls=self._tls, rng=self.rng)
+        other.cluster_id = self.cluster_id
+        other._targets = {caller.target: caller.target}
+        other._needs_relay = True  # in case that node is not the leader
+        call = rpc.Submit(_UNNUMBERED, b"")
+        copy = PendingOperation(call, renewal.command, priority=Priority.URGENT)
+        with suppress(FaultError, RefusedError):  # the original may still succeed
+            async with other:
+                reply = await other._execute(copy, renewal.timeout)
+            caller.copy_answered(renewal, reply)
+            self._perform_soon()
 
     def _pin(self, connection: NodeConnection, caller: Caller, info: NodeInfo) -> None:
         """Pin the first cluster ID, and fail permanently if a node reports another one."""
