@@ -120,6 +120,30 @@ style:
 	@report=$$($(BIN)/lint-imports --no-logo) || { echo "$$report"; exit 1; }
 	@$(BIN)/python tools/check_source.py src tests tools examples apps $(wildcard benchmarks)
 
+# The tests that depend on other libraries, or on details of the interpreter.
+INTEGRATION_TESTS = tests/contrib tests/objects/test_pydantic.py tests/blocking/test_hosts.py \
+    tests/blocking/test_greenlets.py $(wildcard apps/etcd/tests/test_import*.py)
+NEWEST_PYTHON ?= python3.14
+
+# Takes an interpreter, and a resolution strategy of uv. It ignores the lock files on purpose.
+define TEST_VERSIONS
+@$(BIN)/uv venv --quiet --clear --python '$(1)' $(VENV)/$@
+@$(BIN)/uv pip install --quiet --python $(VENV)/$@ --resolution $(2) \
+    --requirements pyproject.toml --all-extras --group test --group etcd
+@$(BIN)/uv pip install --quiet --python $(VENV)/$@ --no-deps --editable . --editable apps/etcd
+@$(VENV)/$@/bin/python -m pytest -q $(INTEGRATION_TESTS)
+endef
+
+.PHONY: test-versions test-lowest test-newest
+test-versions: $(DEV) ## test the integrations with the lowest allowed versions, and with the newest on the newest Python
+	@$(MAKE) --no-print-directory --keep-going test-lowest test-newest
+
+test-lowest: $(DEV)
+	$(call TEST_VERSIONS,$(BIN)/python,lowest-direct)
+
+test-newest: $(DEV)
+	$(call TEST_VERSIONS,$(NEWEST_PYTHON),highest)
+
 .PHONY: format
 format: $(DEV) ## format the code, and apply the linter's automatic fixes
 	@$(BIN)/ruff check --quiet --fix-only
