@@ -113,7 +113,8 @@ def test_a_large_moving_window_uses_little_space_and_never_overadmits(
     hits, times = [], []
     for _ in range(3000):
         clock.now += rng.expovariate(20)
-        hits = limits._with_hit(hits, 10**6, 60, 1)
+        hits = limits._recent(hits, 60)
+        limits._add_hit(hits, 1)
         times.append(clock.now)
         _, count = limits._moving_window(hits, 60)
         assert sum(at > clock.now - 60 for at in times) <= count
@@ -163,15 +164,15 @@ from paxos.contrib import limits
 
 storage = limits.PaxosStorage(sys.argv[1], timeout=30)
 entered, forked = threading.Event(), threading.Event()
-with_hit = limits._with_hit
+add_hit = limits._add_hit
 
 def pause(*args):
-    limits._with_hit = with_hit
+    limits._add_hit = add_hit
     entered.set()
     forked.wait()
-    return with_hit(*args)
+    return add_hit(*args)
 
-limits._with_hit = pause
+limits._add_hit = pause
 threading.Thread(target=storage.acquire_entry, args=("alice", 5, 600)).start()
 entered.wait()
 pid = os.fork()

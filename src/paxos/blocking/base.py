@@ -161,6 +161,28 @@ class Connected(Blocking[ObjectCluster]):
             self._portal.abort()
             raise
 
+    @property
+    def async_cluster(self) -> ObjectCluster:
+        """The cluster that this wraps, for the coroutines that `run_on_loop` runs.
+
+        :meta private:
+        """
+        return self._inner
+
+    def run_on_loop(self, coroutine: Coroutine[Any, Any, T]) -> T:
+        """Run a coroutine on the cluster's own event loop, and return its result.
+
+        :meta private:
+        """
+        return self._wait(coroutine)
+
+    async def await_on_loop(self, coroutine: Coroutine[Any, Any, T]) -> T:
+        """Like `run_on_loop`, for a task of another event loop.
+
+        :meta private:
+        """
+        return await self._portal.run_async(coroutine)
+
     def __enter__(self) -> Self:
         return self
 

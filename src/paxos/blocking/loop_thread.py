@@ -44,7 +44,8 @@ class ThreadCall(Generic[T]):
         self.caller = threading.current_thread()
         self.task: asyncio.Task[None] | None = None
         self.error: BaseException | None = None
-        self.wakeup: Wakeup | None = None
+        self.wake: Callable[[], None] | None = None
+        """Tells the caller that the call has ended. Any thread may call it."""
 
     def cancel(self) -> None:
         """Cancel the call. Only the loop's thread may do this."""
@@ -111,13 +112,35 @@ class LoopThread:
             raise MisuseError("a blocking call cannot be made from the cluster's own event loop")
         call = ThreadCall(coroutine, gate)
         wakeup = Wakeup()
-        call.wakeup = wakeup
+        call.wake = wakeup.set
         try:
             self._submit(call)
             wakeup.wait()
         except BaseException:
             self._post(call.cancel)
             raise
+        return self._outcome(call)
+
+    async def run_async(self, coroutine: Coroutine[Any, Any, T], gate: Gate) -> T:
+        """Like `run`, for a task of another event loop."""
+        callers_loop = asyncio.get_running_loop()
+        ended = asyncio.Event()
+
+        def wake() -> None:
+            with suppress(RuntimeError):  # that loop is closed
+                callers_loop.call_soon_threadsafe(ended.set)
+
+        call = ThreadCall(coroutine, gate)
+        call.wake = wake
+        try:
+            self._submit(call)
+            await ended.wait()
+        except BaseException:
+            self._post(call.cancel)
+            raise
+        return self._outcome(call)
+
+    def _outcome(self, call: ThreadCall[T]) -> T:
         if self.is_forked:  # a waiting greenlet survives a fork, but the outcome is the parent's
             raise ClosedError(FORKED)
         if call.error is not None:
@@ -184,8 +207,8 @@ class LoopThread:
             call.error.__cause__ = self._failure
             with suppress(RuntimeError):  # the loop died while this was running
                 call.coroutine.close()
-        if call.wakeup is not None:
-            call.wakeup.set()
+        if call.wake is not None:
+            call.wake()
 
     def calls_of(self, gate: Gate) -> list[ThreadCall[Any]]:
         """Return the unfinished calls that came through this gate."""

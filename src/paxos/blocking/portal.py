@@ -99,6 +99,14 @@ class Portal:
 
     def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Return the result of a coroutine. Raises `ClosedError` once the cluster is closing."""
+        return self._thread_for(coroutine).run(coroutine, self)
+
+    async def run_async(self, coroutine: Coroutine[Any, Any, T]) -> T:
+        """Like `run`, for a task of another event loop."""
+        return await self._thread_for(coroutine).run_async(coroutine, self)
+
+    def _thread_for(self, coroutine: Coroutine[Any, Any, object]) -> LoopThread:
+        """Return this process's thread. If it cannot be started, discard the coroutine."""
         if self._is_deferred or self._thread.is_forked:
             try:
                 lock = self._reconnect_locks.setdefault(os.getpid(), threading.Lock())
@@ -107,7 +115,7 @@ class Portal:
             except BaseException:
                 coroutine.close()
                 raise
-        return self._thread.run(coroutine, self)
+        return self._thread
 
     def _reconnect(self) -> None:
         """Start this process's thread and client, unless another thread has just done so."""

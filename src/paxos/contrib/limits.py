@@ -7,14 +7,17 @@ Importing this module registers the schemes `paxos://` and `async+paxos://`:
 """
 
 import asyncio
-import os
-import threading
 import time
+from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import suppress
+from dataclasses import dataclass, field
+from datetime import timedelta
+from functools import partial
+from itertools import accumulate
 from math import floor
-from typing import Any, Final, NamedTuple, TypeAlias
-from weakref import WeakValueDictionary
+from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
 
-from paxos import PaxosError, blocking, objects
+from paxos import MisuseError, PaxosError, blocking, objects
 from paxos.runtime import Cluster, find_cluster
 
 try:
@@ -27,6 +30,11 @@ except ModuleNotFoundError as error:
 
 __all__ = ["AsyncPaxosStorage", "PaxosStorage"]
 
+_T = TypeVar("_T")
+
+_Decide: TypeAlias = Callable[[list[int]], Awaitable[list[int] | None]]
+"""Takes the costs of a batch of hits, and returns their results, or None after a conflict."""
+
 _Hits: TypeAlias = list[tuple[int, int]]
 """The time in microseconds and the cost of each hit in a moving window, oldest first."""
 
@@ -37,6 +45,9 @@ _MAX_HITS: Final = 200
 
 _TIMEOUT: Final = 2.0
 """The default timeout in seconds. It outlasts a failover, and requests wait for it in an outage."""
+
+_GRACE: Final = 0.05
+"""Seconds added to a deadline, so that the client's own, more detailed error comes first."""
 
 _ERRORS: Final = PaxosError, TimeoutError
 
@@ -81,16 +92,11 @@ def _moving_window(hits: _Hits, expiry: int) -> tuple[float, int]:
     return oldest, sum(cost for _, cost in hits)
 
 
-def _with_hit(hits: _Hits, limit: int, expiry: int, amount: int) -> _Hits | None:
-    """Return the window with one more hit, or None if that would exceed the limit."""
-    hits = _recent(hits, expiry)
-    if sum(cost for _, cost in hits) + amount > limit:
-        return None
+def _add_hit(hits: _Hits, amount: int) -> None:
     hits.append((int(time.time() * _MICROSECONDS), amount))
     hits.sort()  # the clocks of workers may differ
     if len(hits) > _MAX_HITS:
         _merge_densest(hits)
-    return hits
 
 
 def _merge_densest(hits: _Hits) -> None:
@@ -104,6 +110,202 @@ def _merge_densest(hits: _Hits) -> None:
     _, earlier_cost = hits.pop(index)
     later_time, later_cost = hits[index]
     hits[index] = later_time, earlier_cost + later_cost
+
+
+def _whole(cost: float) -> int:
+    """Return a cost as an `int`. An invalid one must not fail the other hits of its batch."""
+    with suppress(TypeError, ValueError, OverflowError):
+        if int(cost) == cost:
+            return int(cost)
+    raise MisuseError(f"the cost of a hit must be a whole number, not {cost!r:.100}")
+
+
+def _admit(costs: list[int], room: int) -> tuple[list[int], int]:
+    """Return whether each hit still fits after the earlier ones, and the cost of those that do."""
+    verdicts: list[int] = []
+    total = 0
+    for cost in costs:
+        fits = total + cost <= room
+        verdicts.append(fits)
+        if fits:
+            total += cost
+    return verdicts, total
+
+
+@dataclass(eq=False, slots=True)
+class _Hit:
+    """A hit whose caller is waiting."""
+
+    cost: int
+    result: asyncio.Future[int] = field(default_factory=asyncio.Future[int])
+    has_conflicted: bool = False
+    """Whether the cluster has answered, but another client had changed the window first."""
+
+
+class _Batcher:
+    """Decides the hits on one window. All that arrive during one batch form the next."""
+
+    def __init__(self, decide: _Decide, random: Callable[[], float]) -> None:
+        self.waiting: dict[_Hit, None] = {}  # an ordered set
+        self.task = asyncio.create_task(self._run())
+        self._decide = decide
+        self._random = random
+
+    async def _run(self) -> None:
+        while batch := [hit for hit in self.waiting if not hit.result.done()]:
+            try:
+                await self._attempt(batch)
+            except Exception as error:  # noqa: BLE001 - the callers raise it
+                for hit in batch:
+                    if not hit.result.done():
+                        hit.result.set_exception(error)
+
+    async def _attempt(self, batch: list[_Hit]) -> None:
+        clock = asyncio.get_running_loop().time
+        started = clock()
+        results = await self._decide([hit.cost for hit in batch])
+        if results is None:
+            for hit in self.waiting:
+                hit.has_conflicted = True
+            # The backoff grows with the load. If it grew with each loss, a client could starve.
+            await asyncio.sleep(self._random() * (clock() - started))
+            return
+        for hit, result in zip(batch, results, strict=True):
+            if not hit.result.done():
+                hit.result.set_result(result)
+
+
+class _Limits:
+    """The operations of both storages. They run on the cluster's event loop."""
+
+    def __init__(
+        self, cluster: objects.ObjectCluster, key_prefix: str, timeout: float | timedelta | None
+    ) -> None:
+        if isinstance(timeout, timedelta):
+            timeout = timeout.total_seconds()
+        self._timeout = cluster.timeout if timeout is None else timeout
+        self._cluster = cluster
+        self._counts = cluster.dict[str, int](f"{key_prefix}:counts")
+        self._hits = cluster.dict[str, _Hits](f"{key_prefix}:hits")
+        self._batchers: dict[object, _Batcher] = {}
+
+    async def _in_time(self, call: Awaitable[_T], *, writes: bool = False) -> _T:
+        """Apply one deadline to all the waits and round trips of a call."""
+        try:
+            async with asyncio.timeout(self._timeout + _GRACE):
+                return await call
+        except TimeoutError:
+            reason = f"the cluster did not answer within {self._timeout:g} s"
+            if writes:
+                raise objects.UnknownOutcomeError(f"{reason}: the limit may have changed") from None
+            raise objects.UnreachableError(reason) from None
+
+    async def _hit(
+        self, cost: int, decide: Callable[..., Awaitable[list[int] | None]], *window: object
+    ) -> int:
+        """Return the result of one hit, which `decide(*window, costs)` computes in a batch."""
+        hit = _Hit(_whole(cost))
+        name = asyncio.get_running_loop(), decide, window  # a forked child has another loop
+        batcher = self._batchers.get(name)
+        if batcher is None or batcher.task.done():
+            batcher = _Batcher(partial(decide, *window), self._cluster.client.rng.random)
+            self._batchers[name] = batcher
+        batcher.waiting[hit] = None
+        try:
+            return await self._in_time(hit.result, writes=True)
+        except objects.UnknownOutcomeError:
+            if hit.has_conflicted:  # a burst across many workers is no failure of the storage
+                return False
+            raise
+        finally:
+            del batcher.waiting[hit]
+            if not batcher.waiting and self._batchers.get(name) is batcher:
+                del self._batchers[name]
+                batcher.task.cancel()
+
+    async def ping(self) -> None:
+        await self._in_time(self._counts.size())
+
+    async def reset(self) -> int:
+        async def delete() -> int:
+            count = await self._counts.size() + await self._hits.size()
+            await self._counts.delete()
+            await self._hits.delete()
+            return count
+
+        return await self._in_time(delete(), writes=True)
+
+    async def clear(self, key: str) -> None:
+        removals = asyncio.gather(self._counts.pop(key), self._hits.pop(key))
+        await self._in_time(removals, writes=True)
+
+    # Fixed windows.
+
+    async def hit_fixed(self, key: str, expiry: int, cost: int) -> int:
+        if _whole(cost).bit_length() > 32:  # alone, because it might overflow a batch's total
+            increment = self._counts.increment(key, _whole(cost), ttl=expiry)
+            return await self._in_time(increment, writes=True)
+        return await self._hit(cost, self._decide_fixed, key, expiry)
+
+    async def _decide_fixed(self, key: str, expiry: int, costs: list[int]) -> list[int]:
+        after = await self._counts.increment(key, sum(costs), ttl=expiry)
+        before = after - sum(costs)
+        return [before + added for added in accumulate(costs)]
+
+    async def get_count(self, key: str) -> int:
+        return await self._in_time(self._counts.get(key, 0))
+
+    async def get_expiry(self, key: str) -> float:
+        seconds_left = await self._in_time(self._counts.ttl(key))
+        return time.time() + (seconds_left or 0.0)
+
+    # Moving windows.
+
+    async def hit_moving(self, key: str, limit: int, expiry: int, cost: int) -> bool:
+        return bool(await self._hit(cost, self._decide_moving, key, limit, expiry))
+
+    async def _decide_moving(
+        self, key: str, limit: int, expiry: int, costs: list[int]
+    ) -> list[int] | None:
+        stored = await self._hits.get(key)
+        hits = _recent(stored or [], expiry)
+        verdicts, total = _admit(costs, limit - sum(cost for _, cost in hits))
+        if not total:
+            return verdicts
+        _add_hit(hits, total)
+        is_written = await self._hits.compare_and_set(key, stored, hits, ttl=expiry)
+        return verdicts if is_written else None
+
+    async def get_moving(self, key: str, expiry: int) -> tuple[float, int]:
+        hits = await self._in_time(self._hits.get(key))
+        return _moving_window(hits or [], expiry)
+
+    # Sliding windows.
+
+    async def hit_sliding(self, key: str, limit: int, expiry: int, cost: int) -> bool:
+        return bool(await self._hit(cost, self._decide_sliding, key, limit, expiry))
+
+    async def _decide_sliding(
+        self, key: str, limit: int, expiry: int, costs: list[int]
+    ) -> list[int] | None:
+        window = _sliding_window(key, expiry)
+        counts = await self._counts.get_many([window.previous_key, window.current_key])
+        room = window.room(limit, counts.get(window.previous_key, 0))
+        verdicts, total = _admit(costs, max(0, room - counts.get(window.current_key, 0)))
+        if not total:
+            return verdicts
+        count = await self._counts.increment(window.current_key, total, ttl=2 * expiry, limit=room)
+        return None if count is None else verdicts
+
+    async def get_sliding(self, key: str, expiry: int) -> tuple[int, float, int, float]:
+        window = _sliding_window(key, expiry)
+        keys = [window.previous_key, window.current_key]
+        return window.describe(await self._in_time(self._counts.get_many(keys)))
+
+    async def clear_sliding(self, key: str, expiry: int) -> None:
+        window = _sliding_window(key, expiry)
+        keys = [window.previous_key, window.current_key]
+        await self._in_time(asyncio.gather(*map(self._counts.pop, keys)), writes=True)
 
 
 class PaxosStorage(
@@ -132,21 +334,14 @@ class PaxosStorage(
             uri: The URL of the cluster. The default is as for `paxos.blocking.connect`.
             wrap_exceptions: Raise `limits.errors.StorageError` instead of this library's errors.
             key_prefix: The start of the names of the two dicts that hold the limits.
-            timeout: How many seconds each call to the cluster may take.
+            timeout: How many seconds each call of the storage may take, also with `cluster`.
             cluster: An open cluster to use instead of `uri`. `close` leaves it open.
             options: More arguments for `paxos.blocking.connect`.
         """
         super().__init__(uri, wrap_exceptions)
-        self._timeout = timeout
         self._owns_cluster = cluster is None
         self._cluster = cluster or blocking.connect(uri, timeout=timeout, **options)
-        self._counts = self._cluster.dict[str, int](f"{key_prefix}:counts")
-        self._hits = self._cluster.dict[str, _Hits](f"{key_prefix}:hits")
-        self._window_locks = WeakValueDictionary[tuple[int, str], threading.Lock]()
-        """A lock for each moving window in use, so that our own transactions do not conflict.
-
-        Each process has its own, because a forked child may inherit one that is held.
-        """
+        self._limits = _Limits(self._cluster.async_cluster, key_prefix, timeout)
 
     def close(self) -> None:
         """Close the connection."""
@@ -160,90 +355,53 @@ class PaxosStorage(
 
     def incr(self, key: str, expiry: int, amount: int = 1) -> int:
         """Add to a fixed window, and return its count."""
-        return self._counts.increment(key, amount, ttl=expiry)
+        return self._cluster.run_on_loop(self._limits.hit_fixed(key, expiry, amount))
 
     def get(self, key: str) -> int:
         """Return the count of a fixed window."""
-        return self._counts.get(key, 0)
+        return self._cluster.run_on_loop(self._limits.get_count(key))
 
     def get_expiry(self, key: str) -> float:
         """Return when a fixed window ends, as a Unix time."""
-        seconds_left = self._counts.ttl(key) or 0.0
-        return time.time() + seconds_left
+        return self._cluster.run_on_loop(self._limits.get_expiry(key))
 
     def check(self) -> bool:
         """Return whether a quorum responds."""
         try:
-            self._counts.size()
+            self._cluster.run_on_loop(self._limits.ping())
         except _ERRORS:
             return False
         return True
 
     def reset(self) -> int:
         """Clear all limits, and return how many keys they had."""
-        count = self._counts.size() + self._hits.size()
-        self._counts.delete()
-        self._hits.delete()
-        return count
+        return self._cluster.run_on_loop(self._limits.reset())
 
     def clear(self, key: str) -> None:
         """Clear a fixed or moving window."""
-        self._counts.pop(key)
-        self._hits.pop(key)
+        self._cluster.run_on_loop(self._limits.clear(key))
 
     def acquire_entry(self, key: str, limit: int, expiry: int, amount: int = 1) -> bool:
         """Add a hit to a moving window, unless that would exceed the limit."""
-
-        def add(tx: blocking.Transaction) -> bool:
-            windows = tx.dict[str, _Hits](self._hits.name)
-            earlier = windows.get(key) or []
-            hits = _with_hit(earlier, limit, expiry, amount)
-            if hits is None:
-                return False
-            windows.set(key, hits, ttl=expiry)
-            return True
-
-        # Threads take turns, so that their transactions on this key do not conflict.
-        lock = self._window_locks.setdefault((os.getpid(), key), threading.Lock())
-        if not lock.acquire(timeout=self._timeout):
-            raise TimeoutError(f"earlier hits of {key!r} are still waiting for the cluster")
-        try:
-            return self._cluster.transact(add)
-        finally:
-            lock.release()
+        return self._cluster.run_on_loop(self._limits.hit_moving(key, limit, expiry, amount))
 
     def get_moving_window(self, key: str, limit: int, expiry: int) -> tuple[float, int]:
         """Return the time of the oldest hit in a moving window, and the total cost."""
-        return _moving_window(self._hits.get(key) or [], expiry)
+        return self._cluster.run_on_loop(self._limits.get_moving(key, expiry))
 
     def acquire_sliding_window_entry(
         self, key: str, limit: int, expiry: int, amount: int = 1
     ) -> bool:
         """Add a hit to a sliding window, unless that would exceed the limit."""
-        window = _sliding_window(key, expiry)
-        previous = self._counts.get(window.previous_key, 0)
-        room = window.room(limit, previous)
-        count = self._counts.increment(window.current_key, amount, ttl=2 * expiry, limit=room)
-        return count is not None
+        return self._cluster.run_on_loop(self._limits.hit_sliding(key, limit, expiry, amount))
 
     def get_sliding_window(self, key: str, expiry: int) -> tuple[int, float, int, float]:
         """Return the count and the remaining seconds of the previous and the current window."""
-        window = _sliding_window(key, expiry)
-        return window.describe(self._counts.get_many([window.previous_key, window.current_key]))
+        return self._cluster.run_on_loop(self._limits.get_sliding(key, expiry))
 
     def clear_sliding_window(self, key: str, expiry: int) -> None:
         """Clear a sliding window."""
-        window = _sliding_window(key, expiry)
-        self._counts.pop(window.previous_key)
-        self._counts.pop(window.current_key)
-
-
-class _Tables(NamedTuple):
-    """An open cluster, and the dicts that hold the limits."""
-
-    cluster: objects.ObjectCluster
-    counts: objects.Dict[str, int]
-    hits: objects.Dict[str, _Hits]
+        self._cluster.run_on_loop(self._limits.clear_sliding(key, expiry))
 
 
 class AsyncPaxosStorage(
@@ -254,7 +412,8 @@ class AsyncPaxosStorage(
 ):
     """The storage for the strategies of `limits.aio`. It shares its limits with `PaxosStorage`.
 
-    It connects on first use, and stays connected until `close` or the end of the event loop.
+    It connects on first use. The connection has a thread of its own, so all event loops share it,
+    and none has to close it.
     """
 
     STORAGE_SCHEME = ["async+paxos"]  # noqa: RUF012 - as the base class declares it
@@ -275,54 +434,43 @@ class AsyncPaxosStorage(
         self._timeout = timeout
         self._options = options
         self._settings: Cluster | None = None
-        self._given_tables: _Tables | None = None
-        """The dicts in the caller's open cluster. Without one, each event loop connects itself."""
+        self._given: _Limits | None = None
+        """The limits in the caller's open cluster, if there is one."""
 
         if cluster is not None:
-            self._given_tables = self._tables_in(cluster)
+            self._given = _Limits(cluster, key_prefix, timeout)
         elif uri is not None:
             self._settings = find_cluster(uri.removeprefix("async+"))
         else:
             self._settings = find_cluster()
-        self._connections: dict[asyncio.AbstractEventLoop, _Connection] = {}
-        self._window_locks = WeakValueDictionary[tuple[int, str], asyncio.Lock]()
+        self._connection: tuple[blocking.ObjectCluster, _Limits] | None = None
+        self._running: set[object] = set()
+        """The operations in progress, in all event loops."""
 
-    def _tables_in(self, cluster: objects.ObjectCluster) -> _Tables:
-        counts = cluster.dict[str, int](f"{self._key_prefix}:counts")
-        hits = cluster.dict[str, _Hits](f"{self._key_prefix}:hits")
-        return _Tables(cluster, counts, hits)
-
-    async def _tables(self) -> _Tables:
-        """Return the dicts, and connect if this event loop has not done so yet."""
-        if self._given_tables is not None:
-            return self._given_tables
-        loop = asyncio.get_running_loop()
-        if loop not in self._connections:
-            opened: asyncio.Future[_Tables] = loop.create_future()
-            task = loop.create_task(self._stay_connected(opened))
-            task.add_done_callback(lambda _: self._connections.pop(loop))
-            task.add_done_callback(lambda _: opened.cancel())
-            self._connections[loop] = _Connection(task, opened)
-        return await asyncio.shield(self._connections[loop].opened)
-
-    async def _stay_connected(self, opened: asyncio.Future[_Tables]) -> None:
+    async def _run(self, operation: Callable[[_Limits], Coroutine[Any, Any, _T]]) -> _T:
+        if self._given is not None:
+            return await operation(self._given)
+        self._running.add(operation)
         try:
-            async with objects.connect(
-                self._settings, timeout=self._timeout, **self._options
-            ) as cluster:
-                opened.set_result(self._tables_in(cluster))
-                await asyncio.Event().wait()  # until this task is cancelled
-        except Exception as error:
-            if opened.done():
-                raise
-            opened.set_exception(error)
+            cluster, limits = self._connection or self._connect()
+            return await cluster.await_on_loop(operation(limits))
+        finally:
+            self._running.remove(operation)
+
+    def _connect(self) -> tuple[blocking.ObjectCluster, _Limits]:
+        """Start a client. This does not wait for the network."""
+        cluster = blocking.connect(self._settings, timeout=self._timeout, **self._options)
+        connection = cluster, _Limits(cluster.async_cluster, self._key_prefix, self._timeout)
+        self._connection = connection
+        return connection
 
     async def close(self) -> None:
-        """Close the connection of this event loop. The next call opens a new one."""
-        connection = self._connections.get(asyncio.get_running_loop())
-        if connection is not None:
-            connection.task.cancel()
-            await asyncio.wait([connection.task])
+        """Close the connection. The next call opens a new one."""
+        connection = self._connection
+        self._connection = None
+        if connection is not None and not self._running:  # otherwise, it closes itself later
+            cluster, _ = connection
+            await asyncio.to_thread(cluster.close)
 
     @property
     def base_exceptions(self) -> tuple[type[Exception], ...]:
@@ -331,97 +479,50 @@ class AsyncPaxosStorage(
 
     async def incr(self, key: str, expiry: int, amount: int = 1) -> int:
         """Add to a fixed window, and return its count."""
-        tables = await self._tables()
-        return await tables.counts.increment(key, amount, ttl=expiry)
+        return await self._run(lambda limits: limits.hit_fixed(key, expiry, amount))
 
     async def get(self, key: str) -> int:
         """Return the count of a fixed window."""
-        tables = await self._tables()
-        return await tables.counts.get(key, 0)
+        return await self._run(lambda limits: limits.get_count(key))
 
     async def get_expiry(self, key: str) -> float:
         """Return when a fixed window ends, as a Unix time."""
-        tables = await self._tables()
-        seconds_left = await tables.counts.ttl(key) or 0.0
-        return time.time() + seconds_left
+        return await self._run(lambda limits: limits.get_expiry(key))
 
     async def check(self) -> bool:
         """Return whether a quorum responds."""
         try:
-            tables = await self._tables()
-            await tables.counts.size()
+            await self._run(lambda limits: limits.ping())
         except _ERRORS:
             return False
         return True
 
     async def reset(self) -> int:
         """Clear all limits, and return how many keys they had."""
-        tables = await self._tables()
-        count = await tables.counts.size() + await tables.hits.size()
-        await tables.counts.delete()
-        await tables.hits.delete()
-        return count
+        return await self._run(lambda limits: limits.reset())
 
     async def clear(self, key: str) -> None:
         """Clear a fixed or moving window."""
-        tables = await self._tables()
-        await tables.counts.pop(key)
-        await tables.hits.pop(key)
+        await self._run(lambda limits: limits.clear(key))
 
     async def acquire_entry(self, key: str, limit: int, expiry: int, amount: int = 1) -> bool:
         """Add a hit to a moving window, unless that would exceed the limit."""
-        tables = await self._tables()
-
-        async def add(tx: objects.Transaction) -> bool:
-            windows = tx.dict[str, _Hits](tables.hits.name)
-            earlier = await windows.get(key) or []
-            hits = _with_hit(earlier, limit, expiry, amount)
-            if hits is None:
-                return False
-            await windows.set(key, hits, ttl=expiry)
-            return True
-
-        # Tasks that share a connection take turns, so that their transactions do not conflict.
-        lock = self._window_locks.setdefault((id(tables.cluster), key), asyncio.Lock())
-        async with asyncio.timeout(self._timeout):
-            await lock.acquire()
-        try:
-            return await tables.cluster.transact(add)
-        finally:
-            lock.release()
+        return await self._run(lambda limits: limits.hit_moving(key, limit, expiry, amount))
 
     async def get_moving_window(self, key: str, limit: int, expiry: int) -> tuple[float, int]:
         """Return the time of the oldest hit in a moving window, and the total cost."""
-        tables = await self._tables()
-        return _moving_window(await tables.hits.get(key) or [], expiry)
+        return await self._run(lambda limits: limits.get_moving(key, expiry))
 
     async def acquire_sliding_window_entry(
         self, key: str, limit: int, expiry: int, amount: int = 1
     ) -> bool:
         """Add a hit to a sliding window, unless that would exceed the limit."""
-        counts = (await self._tables()).counts
-        window = _sliding_window(key, expiry)
-        previous = await counts.get(window.previous_key, 0)
-        room = window.room(limit, previous)
-        count = await counts.increment(window.current_key, amount, ttl=2 * expiry, limit=room)
-        return count is not None
+        return await self._run(lambda limits: limits.hit_sliding(key, limit, expiry, amount))
 
     async def get_sliding_window(self, key: str, expiry: int) -> tuple[int, float, int, float]:
         """Return the count and the remaining seconds of the previous and the current window."""
-        counts = (await self._tables()).counts
-        window = _sliding_window(key, expiry)
-        return window.describe(await counts.get_many([window.previous_key, window.current_key]))
+        return await self._run(lambda limits: limits.get_sliding(key, expiry))
 
     async def clear_sliding_window(self, key: str, expiry: int) -> None:
         """Clear a sliding window."""
-        counts = (await self._tables()).counts
-        window = _sliding_window(key, expiry)
-        await counts.pop(window.previous_key)
-        await counts.pop(window.current_key)
-
-
-class _Connection(NamedTuple):
-    """The task that keeps a cluster open in one event loop."""
-
-    task: asyncio.Task[None]
-    opened: asyncio.Future[_Tables]
+        await self._run(lambda limits: limits.clear_sliding(key, expiry))
