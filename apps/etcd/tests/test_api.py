@@ -91,7 +91,7 @@ def etcdctl(cluster, *arguments, stdin=""):
         ("lease/grant", {"TTL": 10**10}, 11, errors.LEASE_TTL_TOO_LARGE),
         ("lease/revoke", {"ID": 404}, 5, errors.LEASE_NOT_FOUND),
         ("auth/authenticate", {}, 9, errors.AUTH_NOT_ENABLED),
-        ("cluster/member/add", {}, 12, "does not implement"),
+        ("maintenance/hash", {}, 12, "does not implement"),
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )

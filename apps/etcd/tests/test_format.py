@@ -1,6 +1,6 @@
 """The commands, results and snapshots of the store are frozen.
 
-Release 0.4.0 wrote the fixture of version 1, and 0.5.0 that of version 2. A change that breaks one
+Releases 0.4.0, 0.5.0 and 0.6.0 wrote the fixtures of versions 1, 2 and 3. A change that breaks one
 needs a new version, and a new fixture beside the old.
 """
 

@@ -46,7 +46,7 @@ ROUTES = {
     "/v3/lock/lock": ({"name": b64("lock"), "lease": 404}, 404, "lease not found"),
     "/v3/lock/unlock": (KEY, 200, "revision"),
     "/v3/cluster/member/list": ({}, 200, "clientURLs"),
-    "/v3/cluster/member/add": ({}, 501, "does not implement"),
+    "/v3/maintenance/hash": ({}, 501, "does not implement"),
     "/v3/maintenance/status": ({}, 200, "version"),
     "/v3/maintenance/alarm": ({}, 200, "revision"),
     "/v3/maintenance/defragment": ({}, 200, "revision"),

@@ -4,6 +4,7 @@ import asyncio
 import json
 import random
 from contextlib import AsyncExitStack, asynccontextmanager
+from dataclasses import replace
 from pathlib import Path
 
 from paxos import Quorums, Timing
@@ -12,6 +13,7 @@ from paxos.runtime import Address, Cluster, serve_log
 from paxos.testing import VirtualLoop
 from paxos.testing.virtual_network import HOST, Host, on
 from paxos.testing.virtual_threads import VirtualDiskThread
+from paxos_etcd.admission import follow_membership
 from paxos_etcd.api import Api
 from paxos_etcd.exchange import Exchange
 from paxos_etcd.grpc import PREFIX
@@ -24,6 +26,7 @@ from paxos_etcd.node import StoreNode
 from paxos_etcd.routes import Routes
 from paxos_etcd.server import COMMAND_BYTES
 from paxos_etcd.service import Service
+from paxos_etcd.tasks import race
 
 TIMEOUT = 600
 
@@ -167,16 +170,30 @@ async def _run(test, limits, seed):
     virtual = VirtualCluster()
     virtual.network.rng = rng = random.Random(seed)
 
-    async def serve(name):
-        async with _running(cluster, name, limits, rng) as node:
+    async def serve(name, configuration):
+        async with _running(configuration, name, limits, rng) as node:
             virtual.nodes[name] = VirtualNode(node)
-            await node.run()
+            await race(node.run(), follow_membership(node), node.server.removed())
+            del virtual.nodes[name]
 
+    def start(name, port=None):
+        """Start a node with an empty disk. With a port, it joins."""
+        configuration = cluster
+        if port is not None:
+            configuration = replace(
+                cluster,
+                addresses=addresses | {name: Address(HOST, port)},
+                quorums=Quorums.majority(sorted(addresses.keys() - {name})),
+                joining=frozenset({name}),
+            )
+        with on(Host(name)):
+            tasks.append(group.create_task(serve(name, configuration)))
+
+    virtual.start = start
     async with asyncio.timeout(TIMEOUT), asyncio.TaskGroup() as group:
         tasks = []
         for name in addresses:
-            with on(Host(name)):
-                tasks.append(group.create_task(serve(name)))
+            start(name)
         await until(lambda: len(virtual.nodes) == len(addresses))
         await until(lambda: not any(it.node.no_data_reason() for it in virtual.nodes.values()))
         await asyncio.sleep(2)  # for the first leader to settle

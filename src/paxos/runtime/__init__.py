@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     from paxos.runtime.decision import client
     from paxos.runtime.decision.client import decide, status, watch
     from paxos.runtime.decision.server import NodeServer, StoppedError, serve
-    from paxos.runtime.discovery import cluster_name_at
+    from paxos.runtime.discovery import cluster_expecting, cluster_name_at
     from paxos.runtime.event_loop import new_event_loop
     from paxos.runtime.log_server import LogServer, serve_log
     from paxos.runtime.work_budget import WorkBudget
@@ -95,6 +95,7 @@ __all__ = [
     "UnreachableError",
     "WorkBudget",
     "client",
+    "cluster_expecting",
     "cluster_name_at",
     "create_backup",
     "create_backup_from_dir",

@@ -1,16 +1,23 @@
-"""Finding the name of a cluster, for a program that knows only the address of a node."""
+"""Finding a running cluster, for a node that has no data directory yet."""
 
 import asyncio
 import ssl
+from contextlib import suppress
 
 from paxos.codec.compatibility import cluster_named_in
 from paxos.engine.rpc import AskLogStatus
 from paxos.errors import FaultError
 from paxos.runtime._net import log_protocol as wire
 from paxos.runtime._net.dial import CONNECT_TIMEOUT, close, open_streams, reason_of
+from paxos.runtime._net.listen import listen, stop_listening
+from paxos.runtime._net.outbound import LAST_RETRY
 from paxos.runtime.address import Address
+from paxos.runtime.cluster_file import Cluster
 from paxos.runtime.errors import UnreachableError
 from paxos.runtime.protocol import Refused, encode, read_frame
+
+REDIAL_TIME = 2 * LAST_RETRY
+"""Seconds in which a node tries both addresses of a lost member that has moved once."""
 
 
 async def cluster_name_at(
@@ -45,3 +52,47 @@ async def cluster_name_at(
     if name is None:
         raise UnreachableError(f"{address} refused the connection: {reply.reason}")
     return name
+
+
+async def cluster_expecting(
+    cluster: Cluster, node_id: str, *, tls: ssl.SSLContext | None = None
+) -> str | None:
+    """Listen at a node's address for two seconds, to see whether a cluster has it as a member.
+
+    Call this before bootstrapping a single node, which has no peer that it could ask.
+
+    Args:
+        cluster: The configuration with the node's address. Its name does not matter.
+        node_id: The node, which must not be running.
+        tls: A server context, if the cluster uses TLS.
+
+    Returns:
+        The name of a cluster whose member has tried to reach this node, or None.
+
+    Raises:
+        MisuseError: The address cannot be used.
+    """
+    found: asyncio.Future[str] = asyncio.get_running_loop().create_future()
+    writers = set[asyncio.StreamWriter]()
+
+    async def connected(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        writers.add(writer)
+        with suppress(OSError, FaultError):
+            handshake = wire.decode_handshake(await read_frame(reader, wire.HANDSHAKE_BYTES))
+            is_peer = isinstance(handshake, wire.LogPeerHandshake)
+            if is_peer and handshake.recipient == node_id and not found.done():
+                found.set_result(handshake.cluster)
+        writer.transport.abort()
+        writers.remove(writer)
+
+    def protocol() -> asyncio.StreamReaderProtocol:
+        return asyncio.StreamReaderProtocol(asyncio.StreamReader(), connected)
+
+    listener = await listen(cluster, node_id, protocol, tls)
+    try:
+        await asyncio.wait([found], timeout=REDIAL_TIME)
+    finally:
+        await stop_listening(listener)
+        for writer in writers:
+            writer.transport.abort()
+    return found.result() if found.done() else None

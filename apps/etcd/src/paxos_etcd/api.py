@@ -12,6 +12,7 @@ from paxos_etcd.errors import Code, EtcdError
 from paxos_etcd.locks import Locks
 from paxos_etcd.maintenance import Maintenance
 from paxos_etcd.node import StoreNode
+from paxos_etcd.reconfiguration import Reconfiguration
 from paxos_etcd.schema import messages
 from paxos_etcd.service import Send, Service
 from paxos_etcd.tasks import race
@@ -59,7 +60,7 @@ class Api:
         self.node = node
         service = Service(node)
         methods = _data_methods(service) + _lock_methods(Locks(service))
-        methods += _maintenance_methods(maintenance)
+        methods += _maintenance_methods(maintenance) + _member_methods(maintenance.members)
         self.by_grpc_path = {method.grpc_path: method for method in methods}
         self.by_json_path: dict[str, Method] = {}
         for method in methods:
@@ -96,11 +97,13 @@ class Api:
         await node.pacer.step()
         running: Awaitable[Any]
         if method.kind is Kind.BIDI_STREAM:
+            self._check_vote(method, request=None)
             running = _run_stream(method, receive, send)
         else:
             request = await receive()
             if request is None:
                 raise EtcdError("malformed request: it is empty")
+            self._check_vote(method, request)
             if method.kind is not Kind.SERVER_STREAM:
                 response = await method.handler(request)
                 await send(response)
@@ -111,6 +114,13 @@ class Api:
             await race(running, node.require_leader())
         else:
             await running
+
+    def _check_vote(self, method: Method, request: Any) -> None:
+        """As in etcd, the only data that a learner serves are serializable ranges."""
+        if self.node.has_vote or not method.needs_data:
+            return
+        if method.request is not messages.RangeRequest or not request.serializable:
+            raise EtcdError(errors.NOT_FOR_LEARNER)
 
 
 async def _run_stream(method: Method, receive: Receive, send: Send) -> None:
@@ -166,6 +176,24 @@ def _lock_methods(locks: Locks) -> list[Method]:
     ]
 
 
+def _member_methods(members: Reconfiguration) -> list[Method]:
+    grpc = "/etcdserverpb.Cluster/Member"
+    json = "cluster/member"
+    return [
+        Method(f"{grpc}List", f"{json}/list", messages.MemberListRequest, members.member_list),
+        Method(f"{grpc}Add", f"{json}/add", messages.MemberAddRequest, members.add),
+        Method(f"{grpc}Remove", f"{json}/remove", messages.MemberRequest, members.remove),
+        Method(f"{grpc}Update", f"{json}/update", messages.MemberRequest, members.update),
+        Method(f"{grpc}Promote", f"{json}/promote", messages.MemberRequest, members.promote),
+        Method(
+            "/etcdserverpb.Maintenance/MoveLeader",
+            "maintenance/transfer-leadership",
+            messages.MoveLeaderRequest,
+            members.move_leader,
+        ),
+    ]
+
+
 def _maintenance_methods(service: Maintenance) -> list[Method]:
     """The health checks have no JSON path: they exist only in gRPC."""
     maintenance = "/etcdserverpb.Maintenance"
@@ -173,12 +201,6 @@ def _maintenance_methods(service: Maintenance) -> list[Method]:
     health = "/grpc.health.v1.Health"
     stream = Kind.SERVER_STREAM
     need_data = [
-        Method(
-            "/etcdserverpb.Cluster/MemberList",
-            "cluster/member/list",
-            messages.MemberListRequest,
-            service.member_list,
-        ),
         Method(f"{maintenance}/Alarm", "maintenance/alarm", messages.AlarmRequest, service.alarm),
         Method(
             f"{maintenance}/Defragment",

@@ -20,6 +20,7 @@ from paxos_etcd.limits import Limits
 from paxos_etcd.maintenance import ETCD_VERSION
 from paxos_etcd.server import Settings, serve
 from paxos_etcd.settings import DEFAULT_CLUSTER, DEFAULT_LISTEN, settings_from, verify_as_etcd
+from paxos_etcd.snapshots import restore_snapshot, snapshot_parser
 from paxos_etcd.tasks import race
 from paxos_etcd.urls import parse_urls
 
@@ -54,7 +55,8 @@ def parser() -> argparse.ArgumentParser:
         prog="paxos-etcd",
         description="Run a node of an etcd-compatible store. Without options: a one-node cluster.",
         epilog=f"These flags of etcd, and their ETCD_* variables, work too:\n{flag_list}\n\n"
-        "To copy a running etcd into a new cluster, see `paxos-etcd import --help`.",
+        "To copy a running etcd into a new cluster, see `paxos-etcd import --help`.\n"
+        "To restore a snapshot, see `paxos-etcd snapshot restore --help`.",
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     add = command.add_argument
@@ -108,12 +110,14 @@ def import_parser() -> argparse.ArgumentParser:
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Run a node until SIGTERM or SIGINT, or run an import. Return the exit status."""
+    """Run a node until SIGTERM or SIGINT, an import, or a restore. Return the exit status."""
     arguments = sys.argv[1:] if arguments is None else arguments
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s")
     try:
         if arguments[:1] == ["import"]:
             _import(import_parser().parse_args(arguments[1:]))
+        elif arguments[:1] == ["snapshot"]:
+            print(restore_snapshot(snapshot_parser().parse_args(arguments[1:])))
         else:
             _run_node(arguments)
     except (PaxosError, OSError) as error:

@@ -157,6 +157,36 @@ class Import(Message, tag="import", frozen=True):
     records: tuple[Record, ...]
 
 
+class Stage(IntEnum):
+    """How far a registered member has come."""
+
+    JOINING = 0
+    """It asks for a vote as soon as it has caught up."""
+
+    LEARNER = 1
+    """It waits to be promoted."""
+
+    SETTLED = 2
+    """It is a member if it has a vote. Otherwise, it was removed."""
+
+
+class Registration(Message, frozen=True):
+    """A member as etcd's API knows it. Its name and incarnation are empty until it has started."""
+
+    member_id: Annotated[int, Meta(ge=0)]
+    stage: Stage
+    address: str
+    name: str = ""
+    incarnation: str = ""
+
+
+class Register(Message, tag="register", frozen=True):
+    """Replace the registrations, if they are still the expected ones. Since version 3."""
+
+    expected: tuple[Registration, ...]
+    registrations: tuple[Registration, ...]
+
+
 class Step(Message, frozen=True):
     """What one operation of a transaction did."""
 
@@ -179,9 +209,12 @@ class Result(Message, frozen=True):
 
 
 Operation: TypeAlias = Get | Put | Delete | Txn
+Versioned: TypeAlias = Alarm | Import | Register
 Command: TypeAlias = (
-    Txn | Grant | Renew | Revoke | Compact | Sweep | Lead | Advertise | Piece | Alarm | Import
+    Txn | Grant | Renew | Revoke | Compact | Sweep | Lead | Advertise | Piece | Versioned
 )
+
+SINCE_VERSION: dict[type[Versioned], int] = {Alarm: 2, Import: 2, Register: 3}
 
 encode = msgspec.msgpack.Encoder().encode
 decode_command: Callable[[bytes], Command] = msgspec.msgpack.Decoder(Command).decode

@@ -11,6 +11,7 @@ class Code(IntEnum):
 
     OK = 0
     CANCELED = 1
+    UNKNOWN = 2
     INVALID_ARGUMENT = 3
     NOT_FOUND = 5
     RESOURCE_EXHAUSTED = 8
@@ -39,6 +40,18 @@ LEASE_TTL_TOO_LARGE = "etcdserver: too large lease TTL"
 AUTH_NOT_ENABLED = "etcdserver: authentication is not enabled"
 NO_LEADER = "etcdserver: no leader"
 TIMED_OUT = "etcdserver: request timed out"
+MEMBER_NOT_FOUND = "etcdserver: member not found"
+PEER_URL_EXISTS = "etcdserver: Peer URLs already exists"
+BAD_MEMBER_URLS = "etcdserver: given member URLs are invalid"
+NOT_ENOUGH_STARTED = "etcdserver: re-configuration failed due to not enough started members"
+UNHEALTHY = "etcdserver: unhealthy cluster"
+NOT_LEARNER = "etcdserver: can only promote a learner member"
+LEARNER_NOT_READY = "etcdserver: can only promote a learner member which is in sync with leader"
+TOO_MANY_LEARNERS = "etcdserver: too many learner members in cluster"
+NOT_FOR_LEARNER = "etcdserver: rpc not supported for learner"
+NOT_LEADER = "etcdserver: not leader"
+BAD_TRANSFEREE = "etcdserver: bad leader transferee"
+TRANSFER_TIMED_OUT = "etcdserver: request timed out, leader transfer took too long"
 SESSION_EXPIRED = "mutex: session is expired"
 
 # These are not etcd's. The state machine returns them, so they are a stored format.
@@ -46,6 +59,7 @@ IMPORTING = "an import is in progress: wait for it, or run `paxos-etcd import` a
 NOT_EMPTY = "the cluster has been written to: import into a new one"
 IMPORT_REPLACED = "another import has replaced this one"
 IMPORT_INVALID = "malformed import: its revisions are out of order"
+MEMBERS_CHANGED = "the members were changed concurrently: check them, and try again"
 
 _CODES = {
     COMPACTED: Code.OUT_OF_RANGE,
@@ -59,6 +73,18 @@ _CODES = {
     NO_LEADER: Code.UNAVAILABLE,
     TIMED_OUT: Code.UNAVAILABLE,
     SESSION_EXPIRED: Code.FAILED_PRECONDITION,
+    MEMBER_NOT_FOUND: Code.NOT_FOUND,
+    NOT_ENOUGH_STARTED: Code.UNKNOWN,
+    TRANSFER_TIMED_OUT: Code.UNKNOWN,
+    NOT_FOR_LEARNER: Code.UNAVAILABLE,
+    UNHEALTHY: Code.UNAVAILABLE,
+    PEER_URL_EXISTS: Code.FAILED_PRECONDITION,
+    NOT_LEARNER: Code.FAILED_PRECONDITION,
+    LEARNER_NOT_READY: Code.FAILED_PRECONDITION,
+    TOO_MANY_LEARNERS: Code.FAILED_PRECONDITION,
+    NOT_LEADER: Code.FAILED_PRECONDITION,
+    BAD_TRANSFEREE: Code.FAILED_PRECONDITION,
+    MEMBERS_CHANGED: Code.FAILED_PRECONDITION,
     IMPORTING: Code.UNAVAILABLE,
     NOT_EMPTY: Code.FAILED_PRECONDITION,
     IMPORT_REPLACED: Code.FAILED_PRECONDITION,

@@ -74,7 +74,10 @@ REFUSED = {
     "discovery-srv": ((), _STATIC),
     "discovery-endpoints": ((), _STATIC),
     "discovery-token": ((), _STATIC),
-    "force-new-cluster": (("false",), "use `paxos backup --data-dir` and `paxos restore`"),
+    "force-new-cluster": (
+        ("false",),
+        "use `paxos backup --data-dir` and `paxos-etcd snapshot restore`",
+    ),
     "proxy": (("off",), "every node is a member"),
 }
 """Flags that cannot be ignored, because they restrict access or decide which cluster is started.

@@ -14,6 +14,7 @@ from msgspec import Struct
 from paxos.state_machine import CommandError, MalformedCommandError, StateMachine
 from paxos_etcd import errors
 from paxos_etcd.commands import (
+    SINCE_VERSION,
     Advertise,
     Alarm,
     Command,
@@ -26,6 +27,8 @@ from paxos_etcd.commands import (
     Lead,
     Piece,
     Put,
+    Register,
+    Registration,
     Renew,
     Result,
     Revoke,
@@ -33,6 +36,7 @@ from paxos_etcd.commands import (
     Sweep,
     Target,
     Txn,
+    Versioned,
     decode_command,
     encode,
 )
@@ -88,7 +92,7 @@ class Store(StateMachine):
     """One replica of the store."""
 
     machine_name = "paxos-etcd"
-    version = 2
+    version = 3
     undoes_failures = True
     snapshot_is_stable = True
 
@@ -97,6 +101,9 @@ class Store(StateMachine):
         self._seconds_left = seconds_left
         self.state = State()
         self.extras = Extras()
+        self.registrations: tuple[Registration, ...] = ()
+        """The state of version 3. Snapshots omit it while it is empty."""
+
         self.keys = KeySpace()
         self.attached: dict[int, set[bytes]] = {}
         """The keys of each lease. Derived from `keys`, so it is not in snapshots."""
@@ -146,22 +153,32 @@ class Store(StateMachine):
                 state.urls[node_id] = url
             case Piece():
                 return self._assemble(command)
-            case Alarm() | Import():
-                self._run_version_2(command)
+            case Alarm() | Import() | Register():
+                self._run_versioned(command)
             case _:
                 assert_never(command)
         return None
 
     def _check_allowed(self, command: Command) -> None:
-        if self.extras.import_id and not isinstance(command, Import | Piece | Lead | Advertise):
+        if not self.extras.import_id:
+            return
+        if not isinstance(command, Import | Piece | Lead | Advertise | Register):
             raise CommandError(errors.IMPORTING)
 
-    def _run_version_2(self, command: Alarm | Import) -> None:
-        if self.active_version < 2:
-            raise MalformedCommandError("this command needs version 2")
+    def _run_versioned(self, command: Versioned) -> None:
+        version = SINCE_VERSION[type(command)]
+        if self.active_version < version:
+            raise MalformedCommandError(f"this command needs version {version}")
         if isinstance(command, Import):
             self._import(command)
-            return
+        elif isinstance(command, Alarm):
+            self._set_alarm(command)
+        elif command.expected == self.registrations:
+            self.registrations = command.registrations
+        else:
+            raise CommandError(errors.MEMBERS_CHANGED)
+
+    def _set_alarm(self, command: Alarm) -> None:
         alarms = set(self.extras.alarms) - {command.member_id}
         if command.is_active:
             alarms.add(command.member_id)
@@ -375,10 +392,12 @@ class Store(StateMachine):
 
     def snapshot(self) -> Iterable[bytes]:
         """Copy the state now, and encode the records only as the chunks are read."""
-        header = encode((self.state, self.keys.oldest))
-        if self.extras != Extras():
-            header = encode((self.state, self.keys.oldest, self.extras))
-        return _chunks(header, self.keys.records())
+        header: list[object] = [self.state, self.keys.oldest]
+        if self.registrations:
+            header += [self.extras, self.registrations]
+        elif self.extras != Extras():
+            header.append(self.extras)
+        return _chunks(encode(header), self.keys.records())
 
     def restore(self, chunks: Iterable[bytes]) -> None:
         """Load the chunks of a snapshot."""
@@ -392,6 +411,7 @@ class Store(StateMachine):
         header = _decode_header(encoded_header)
         self.state = header.state
         self.extras = header.extras
+        self.registrations = header.registrations
         self.keys = KeySpace(header.oldest, records)
         self.attached = {lease: set() for lease in self.state.leases}
         all_keys = KeyRange(start=b"", end=None)
@@ -402,6 +422,7 @@ class Store(StateMachine):
     def on_new_cluster(self, position: int) -> None:
         """After a restore from a backup: end all leases, and invalidate every client's cache."""
         state = self.state
+        self.registrations = ()
         if not state.ballot and state.revision == 1:  # a new cluster, not a restored one
             return
         if self.extras.import_id:  # no client has seen this data
@@ -421,6 +442,7 @@ class _Header(Struct, array_like=True):
     state: State
     oldest: int
     extras: Extras = msgspec.field(default_factory=Extras)
+    registrations: tuple[Registration, ...] = ()
 
 
 _decode_header = msgspec.msgpack.Decoder(_Header).decode

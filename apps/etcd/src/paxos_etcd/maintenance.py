@@ -12,7 +12,8 @@ from paxos_etcd import errors
 from paxos_etcd.commands import Alarm, Import
 from paxos_etcd.errors import Code, EtcdError, unimplemented
 from paxos_etcd.mvcc import Record
-from paxos_etcd.node import StoreNode, numeric_id
+from paxos_etcd.node import StoreNode
+from paxos_etcd.reconfiguration import Reconfiguration
 from paxos_etcd.schema import messages
 from paxos_etcd.service import Send
 
@@ -33,39 +34,28 @@ HEALTH_INTERVAL = 1.0
 
 
 class Maintenance:
-    """Members, status, alarms, snapshots, health and imports."""
+    """Status, alarms, snapshots, health and imports."""
 
     def __init__(self, node: StoreNode, data_dir: Path, peer_scheme: str) -> None:
         """`peer_scheme` is the scheme of the peer URLs in the member list."""
         self._node = node
         self._data_dir = data_dir
-        self._peer_scheme = peer_scheme
+        self.members = Reconfiguration(node, peer_scheme)
         self._snapshots = asyncio.Semaphore(MAX_SNAPSHOTS)
-
-    async def member_list(self, request: Any) -> Any:
-        """List the members, with the client URLs that they have advertised."""
-        node = self._node
-        if request.linearizable:
-            await node.linearize()
-        response = messages.MemberListResponse()
-        urls = node.store.state.urls
-        for name, _, address in node.server.status().members:
-            member = response.members.add(ID=numeric_id(name), name=name)
-            member.peerURLs.append(f"{self._peer_scheme}://{address}")
-            if name in urls:
-                member.clientURLs.extend(urls[name].split(","))
-        return node.stamped(response)
 
     async def status(self, _: Any) -> Any:
         """Report the state of this node."""
         node = self._node
         status = node.server.status()
         store = node.store
+        roster = node.roster
+        member_ids = {member.name: member.member_id for member in roster.voting}
         response = messages.StatusResponse(
             version=ETCD_VERSION,
             dbSize=store.size,
             dbSizeInUse=store.size,
-            leader=numeric_id(status.leader) if status.leader else 0,
+            leader=member_ids.get(status.leader, 0),
+            isLearner=not roster.votes(node.node_id, node.incarnation),
             raftIndex=status.chosen_below,
             raftTerm=store.state.term,
             raftAppliedIndex=status.applied_below,

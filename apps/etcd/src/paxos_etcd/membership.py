@@ -1,6 +1,7 @@
-"""Turns etcd's flags for static clustering into the library's cluster file.
+"""Turns etcd's flags for static clustering into the library's `Cluster`.
 
-The file is kept in the data directory, where `paxos status` and the other tools can use it.
+The flags that begin with `initial-` decide the cluster and its members only for an empty data
+directory. After that, they can only say where the members are.
 """
 
 import hashlib
@@ -11,19 +12,10 @@ from dataclasses import replace
 from pathlib import Path
 
 from paxos import MisuseError, Quorums, Timing
-from paxos.runtime import (
-    Address,
-    Cluster,
-    TLSFiles,
-    inspect_store,
-    read_cluster_file,
-    write_cluster_file,
-)
+from paxos.runtime import Address, Cluster, LogBackup, StoredMembership, TLSFiles, read_membership
 from paxos_etcd.flags import Flag, Flags
+from paxos_etcd.saved_cluster import load_cluster
 from paxos_etcd.urls import Url, is_wildcard, parse_urls
-
-CLUSTER_FILE = ".cluster.toml"
-"""With a dot, because the library requires a new data directory to hold no other files."""
 
 DEFAULT_PEER_URL = "http://localhost:2380"
 NAME = re.compile(r"[A-Za-z0-9_.-]{1,64}")
@@ -31,53 +23,70 @@ NAME = re.compile(r"[A-Za-z0-9_.-]{1,64}")
 log = logging.getLogger("paxos_etcd")
 
 
-def cluster_from_flags(flags: Flags, node_id: str, data_dir: Path) -> Cluster:
-    """Return the cluster that the flags describe, and save its file.
-
-    As in etcd, the flags that begin with `initial-` may be left out after the first start.
-    """
-    if not NAME.fullmatch(node_id):
-        raise MisuseError(f"{node_id!r} is not a valid --name: use up to 64 of A-Z a-z 0-9 _ . -")
-    file = data_dir / CLUSTER_FILE
-    owner = None  # the node that the data directory belongs to; None on the first start
-    if data_dir.is_dir():
-        owner = inspect_store(data_dir).report.owner
-    saved_cluster = None
-    if owner is not None and file.exists():
-        saved_cluster = read_cluster_file(file)
-    if owner is not None and owner.node_id != node_id:
-        raise MisuseError(f"{data_dir} belongs to {owner.node_id}: pass that as --name")
-    peers = _peers(flags, node_id, saved_cluster)
-    if owner is None:
+def cluster_from_flags(flags: Flags, name: str, data_dir: Path) -> tuple[Cluster, str]:
+    """Return the cluster of a node, and its ID. `name` is empty if there is no `--name`."""
+    stored = read_membership(data_dir)
+    if stored is None:
+        node_id = name or "default"
+        cluster_name = _cluster_name(flags)
+        peers = _initial_peers(flags, node_id)
         is_joining = _is_joining(flags, peers)
     else:
-        is_joining = (
-            saved_cluster is not None and node_id in saved_cluster.joining and len(peers) > 1
-        )
-    joining = {node_id} if is_joining else set[str]()
-    cluster = Cluster(
-        name=_cluster_name(flags) if owner is None else owner.cluster,
-        addresses={name: url.address for name, url in sorted(peers.items())},
-        quorums=Quorums.majority(sorted(peers.keys() - joining)),
+        node_id = stored.node_id
+        cluster_name = stored.cluster
+        if name and name != node_id:
+            raise MisuseError(f"{data_dir} belongs to {node_id}: pass that as --name")
+        token = flags.get("initial-cluster-token")
+        if token is not None and not is_named_after(cluster_name, _cluster_name(flags)):
+            log.warning("ignoring %s: %s is of cluster %s", token.source, data_dir, cluster_name)
+        saved = load_cluster(data_dir)
+        if saved is not None and saved.name != cluster_name:  # left from before a restore
+            saved = None
+        peers = _stored_peers(flags, stored, saved, data_dir)
+        is_joining = saved is not None and node_id in saved.joining and len(peers) > 1
+    cluster = replace(
+        _cluster_of(cluster_name, peers, joining={node_id} if is_joining else set()),
         binds=_binds(flags, node_id, peers[node_id]),
         timing=_timing(flags),
-        is_log=True,
-        joining=frozenset(joining),
         tls=_tls_for(flags, peers),
     )
-    data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
-    if cluster != saved_cluster:
-        _save(cluster, file)
-    return replace(cluster, source=file.absolute())
+    return cluster, node_id
 
 
-def _save(cluster: Cluster, file: Path) -> None:
-    """Replace the cluster file atomically."""
-    unfinished = file.with_name(f"{CLUSTER_FILE}.new")
-    write_cluster_file(unfinished, cluster)
-    with unfinished.open("rb") as written:
-        os.fsync(written.fileno())
-    unfinished.replace(file)
+def new_cluster(flags: Flags, node_id: str) -> Cluster:
+    """Return the cluster that the flags of a restore describe."""
+    peers = _initial_peers(flags, node_id)
+    cluster = _cluster_of(_cluster_name(flags), peers, joining=set())
+    if not peers[node_id].has_tls:
+        return cluster
+    # The first start names the files. Until then, these keep it from falling back to plaintext.
+    unknown = Path(os.devnull)
+    return replace(cluster, tls=TLSFiles(unknown, unknown, unknown))
+
+
+def restored_name(cluster: Cluster, backup: LogBackup) -> str:
+    """Return a name that no node from before the restore accepts, even if it has the same token."""
+    digest = hashlib.sha256(" ".join([cluster.name, backup.id, *cluster.addresses]).encode())
+    return _restored_prefix(cluster.name) + digest.hexdigest()[:12]
+
+
+def is_named_after(cluster_name: str, token: str) -> bool:
+    """Return whether a cluster was bootstrapped or restored with this token."""
+    return cluster_name == token or cluster_name.startswith(_restored_prefix(token))
+
+
+def _restored_prefix(token: str) -> str:
+    return f"{token[:40]}-restored-"
+
+
+def _cluster_of(name: str, peers: dict[str, Url], joining: set[str]) -> Cluster:
+    return Cluster(
+        name=name,
+        addresses={node_id: url.address for node_id, url in sorted(peers.items())},
+        quorums=Quorums.majority(sorted(peers.keys() - joining)),
+        is_log=True,
+        joining=frozenset(joining),
+    )
 
 
 def peer_tls_files(flags: Flags) -> TLSFiles | None:
@@ -106,14 +115,63 @@ def whole_number(flag: Flag) -> int:
     return int(flag.value)
 
 
-def _peers(flags: Flags, node_id: str, saved: Cluster | None) -> dict[str, Url]:
+def _stored_peers(
+    flags: Flags, stored: StoredMembership, saved: Cluster | None, data_dir: Path
+) -> dict[str, Url]:
+    """Return the members of a data directory. A flag may have moved them, or may be stale."""
+    node_id = stored.node_id
+    flag = flags.get("initial-cluster")
+    listed = {} if flag is None else _parse_members(flag)
+    has_tls = peer_tls_files(flags) is not None or (saved is not None and saved.tls is not None)
+    if listed:
+        has_tls = any(url.has_tls for url in listed.values())
+    scheme = "https" if has_tls else "http"
+    addresses = {} if saved is None else dict(saved.addresses)
+    logged = {name: Address.parse(text) for name, text in stored.members.items() if text}
+    known = {name: Url(scheme, address) for name, address in (logged | addresses).items()}
+
+    # Only a restore by an earlier release leaves the members to the first start.
+    members = {*stored.members} or {*listed}
+    if stored.has_log and not members:  # opening the log will report the damage
+        members = {node_id}
+    if flag is not None and {*listed, node_id} != {*members, node_id}:
+        names = ", ".join(sorted(members))
+        log.warning("ignoring the members in %s: those of %s are %s", flag.source, data_dir, names)
+    own_urls = _urls_of(flags, "initial-advertise-peer-urls")
+    if listed.get(node_id) in own_urls:
+        own_urls = []
+    own_urls += [urls[node_id] for urls in (listed, known) if node_id in urls]
+    if node_id in logged:
+        own_urls.append(Url(scheme, logged[node_id]))
+    if members == {node_id} and not own_urls:
+        own_urls = parse_urls(DEFAULT_PEER_URL, source="")
+    if not members or not own_urls or members - {node_id, *listed, *known}:
+        raise MisuseError(
+            f"the first start of {data_dir} needs --initial-cluster with the peer URLs of "
+            f"{', '.join(sorted(members)) or 'all restored members'}"
+        )
+    listening = _urls_of(flags, "listen-peer-urls")
+    peers = {node_id: next((url for url in own_urls if url in listening), own_urls[0])}
+    for name in sorted(members - {node_id}):
+        # An address that the cluster knows under another name is from before a replacement.
+        is_moved = name in listed and listed[name] not in known.values()
+        url = listed[name] if is_moved or name not in known else known[name]
+        if url not in peers.values() or not stored.has_log:
+            peers[name] = url
+    return peers
+
+
+def _urls_of(flags: Flags, name: str) -> list[Url]:
+    return parse_urls(*flags[name]) if name in flags else []
+
+
+def _initial_peers(flags: Flags, node_id: str) -> dict[str, Url]:
+    if not NAME.fullmatch(node_id):
+        raise MisuseError(f"{node_id!r} is not a valid --name: use up to 64 of A-Z a-z 0-9 _ . -")
     advertised = flags.get("initial-advertise-peer-urls", Flag(DEFAULT_PEER_URL, source=""))
     own_urls = parse_urls(advertised.value, advertised.source)
     if "initial-cluster" in flags:
         peers = _parse_members(flags["initial-cluster"])
-    elif saved is not None:
-        scheme = "https" if saved.tls else "http"
-        return {name: Url(scheme, address) for name, address in saved.addresses.items()}
     else:
         peers = {node_id: own_urls[0]}
     if node_id not in peers:
@@ -135,6 +193,11 @@ def _parse_members(flag: Flag) -> dict[str, Url]:
         name, _, text = item.strip().partition("=")
         if not NAME.fullmatch(name) or not text:
             raise MisuseError(f"{item!r} in {flag.source} is not like infra0=http://10.0.0.1:2380")
+        if text.startswith("paxos://"):
+            raise MisuseError(
+                f"{name} in {flag.source} runs from a cluster file: add this node to that file "
+                "with joins = true, and start it with --cluster and --node"
+            )
         (url,) = parse_urls(text, flag.source)
         if name not in peers:
             peers[name] = url

@@ -1,7 +1,6 @@
 """The store on one node of the log: writes, linearizable reads, and periodic maintenance."""
 
 import asyncio
-import hashlib
 import logging
 import secrets
 import ssl
@@ -11,20 +10,21 @@ from itertools import islice
 from typing import Any, NoReturn
 
 from paxos import PaxosError
-from paxos.runtime import LogServer
+from paxos.runtime import LogServer, Member
 from paxos_etcd import errors
 from paxos_etcd.commands import (
+    SINCE_VERSION,
     Advertise,
-    Alarm,
     Command,
     Compact,
-    Import,
     Lead,
     Piece,
+    Registration,
     Renew,
     Result,
     Revoke,
     Sweep,
+    Versioned,
     decode_result,
     decode_seconds,
     encode,
@@ -34,6 +34,7 @@ from paxos_etcd.errors import EtcdError
 from paxos_etcd.leases import LeaseClock
 from paxos_etcd.limits import Limits
 from paxos_etcd.machine import Store
+from paxos_etcd.roster import Roster, numeric_id
 from paxos_etcd.sessions import REQUEST_TIMEOUT, Sessions
 from paxos_etcd.tasks import Pacer, race
 from paxos_etcd.watches import WatchHub
@@ -61,11 +62,6 @@ PIECE_OVERHEAD = 512
 log = logging.getLogger("paxos_etcd")
 
 
-def numeric_id(name: str) -> int:
-    """Return the member ID of the node with this name."""
-    return int.from_bytes(hashlib.sha256(name.encode()).digest()[:8])
-
-
 class StoreNode:
     """A running replica of the store."""
 
@@ -82,6 +78,7 @@ class StoreNode:
         self.limits = limits
         self.peer_tls = peer_tls
         self.node_id = server.identity.node_id
+        self.incarnation = server.identity.incarnation
         self.member_id = numeric_id(self.node_id)
         self.pacer = Pacer(server.work_budget)
         self.sessions = Sessions(server, peer_tls)
@@ -91,13 +88,13 @@ class StoreNode:
 
         self._lease_clock = lease_clock
         self._compactor = Compactor(limits)
-        self._advertisement = Advertise(self.node_id, url)
+        self.advertisement = Advertise(self.node_id, url)
         self._uploading = asyncio.Lock()
         self._next_barrier: asyncio.Task[bool] | None = None
         self._acknowledged = 0
         """The latest revision that a write through this node has returned."""
 
-        self._has_caught_up = False
+        self.has_caught_up = False
         self._changed = asyncio.Event()
         self._deferred: dict[Command, None] = {}
         """The commands of `write_later` that have yet to succeed, as an ordered set."""
@@ -105,6 +102,10 @@ class StoreNode:
         self._sweep_below = 0
         """The compacted revision as of the leader's previous round of maintenance."""
 
+        self._registrations: tuple[Registration, ...] = ()
+        """The registrations from which `member_id` was derived."""
+
+        self._update_member_id()
         self._had_alarm = False
         self._leader_timer: asyncio.TimerHandle | None = None
         server.on_applied(self._on_applied)
@@ -116,6 +117,17 @@ class StoreNode:
     def store(self) -> Store:
         """The local replica. Never keep it across an `await`: a snapshot may replace it."""
         return self.server.machine
+
+    @property
+    def roster(self) -> Roster:
+        """The members, as far as this node knows."""
+        voters = [Member(*fields) for fields in self.server.status().members]
+        return Roster(voters, self.store.registrations)
+
+    @property
+    def has_vote(self) -> bool:
+        """Whether this node votes. Without a vote, it follows no leader."""
+        return self.server.node.log.is_member
 
     @property
     def has_leader(self) -> bool:
@@ -133,8 +145,14 @@ class StoreNode:
         return response
 
     def _on_applied(self, _: int) -> None:
+        self._update_member_id()
         self.hub.notify()
         self._wake()
+
+    def _update_member_id(self) -> None:
+        if self.store.registrations is not self._registrations:
+            self._registrations = self.store.registrations
+            self.member_id = self.roster.id_of(self.node_id, self.incarnation)
 
     def _on_leader_changed(self, leader: str) -> None:
         loop = asyncio.get_running_loop()
@@ -151,7 +169,7 @@ class StoreNode:
         self._changed.set()
         self._changed.clear()
 
-    async def _until(self, holds: Callable[[], bool], timeout: float = REQUEST_TIMEOUT) -> bool:
+    async def until(self, holds: Callable[[], bool], timeout: float = REQUEST_TIMEOUT) -> bool:
         """Wait for a condition on the local replica, and return whether it holds."""
         if holds():
             return True
@@ -163,15 +181,20 @@ class StoreNode:
 
     # Readiness.
 
+    def mark_caught_up(self) -> None:
+        """Start to show the local replica to clients."""
+        self.has_caught_up = True
+        self._wake()
+
     def no_data_reason(self) -> str:
         """Return why the local replica must not be shown to clients, or an empty string."""
-        if not self._has_caught_up:
+        if not self.has_caught_up:
             return "the node has not caught up with the cluster since it started"
         return errors.IMPORTING if self.store.extras.import_id else ""
 
     async def require_data(self) -> None:
         """Wait until the replica has caught up since this process started, or raise `EtcdError`."""
-        if not await self._until(lambda: self._has_caught_up):
+        if not await self.until(lambda: self.has_caught_up):
             raise EtcdError(errors.TIMED_OUT)
         if self.store.extras.import_id:
             await self.linearize()  # the import may have ended
@@ -216,7 +239,7 @@ class StoreNode:
                 return True
             return store.keys.oldest >= store.state.revision - 1
 
-        if not await self._until(is_decided):
+        if not await self.until(is_decided):
             raise EtcdError(errors.NO_SPACE)
         if self.alarms():
             await self.catch_up()  # the client may just have made room
@@ -226,7 +249,7 @@ class StoreNode:
     async def swept(self) -> None:
         """Wait until the memory of the history that is compacted now has been freed."""
         compacted = self.store.state.compacted
-        if not await self._until(lambda: self.store.keys.oldest >= compacted, SWEEP_TIMEOUT):
+        if not await self.until(lambda: self.store.keys.oldest >= compacted, SWEEP_TIMEOUT):
             raise EtcdError(errors.TIMED_OUT)
 
     # Writes and reads.
@@ -252,10 +275,11 @@ class StoreNode:
                 result = await self._submit(encode(piece))
             return result
 
-    async def write_versioned(self, command: Alarm | Import) -> Result:
+    async def write_versioned(self, command: Versioned) -> Result:
         """Write a command that earlier releases do not know, once all members know it."""
-        if self.store.active_version < Store.version:
-            await self.sessions.activate(Store.version)
+        version = SINCE_VERSION[type(command)]
+        if self.store.active_version < version:
+            await self.sessions.activate(version)
         return await self.write(command)
 
     def write_later(self, command: Command) -> None:
@@ -327,8 +351,7 @@ class StoreNode:
         await self.server.caught_up()
         await self._attempt(self._own_commands())  # so that the member list includes this node
         await self._barrier()
-        self._has_caught_up = True
-        self._wake()
+        self.mark_caught_up()
         await asyncio.Future[None]()  # returning would end `run`
 
     async def _maintain(self) -> NoReturn:
@@ -354,7 +377,7 @@ class StoreNode:
                 self._log_alarm()
                 if writing.done():
                     writing.result()  # an unexpected error stops the node
-                    commands = self._own_commands() if self._has_caught_up else []
+                    commands = self._own_commands() if self.has_caught_up else []
                     if status.leads:
                         commands += self._leader_commands(status.promised, expired, compaction)
                     writing = asyncio.create_task(self._attempt(commands))
@@ -364,7 +387,7 @@ class StoreNode:
 
     def _log_alarm(self) -> None:
         has_alarm = bool(self.alarms())
-        if has_alarm == self._had_alarm or not self._has_caught_up:
+        if has_alarm == self._had_alarm or not self.has_caught_up:
             return
         self._had_alarm = has_alarm
         if not has_alarm:
@@ -382,8 +405,8 @@ class StoreNode:
     def _own_commands(self) -> list[Command]:
         """Return the commands that are due on any node."""
         commands = list(islice(self._deferred, MAX_DEFERRED_AT_ONCE))
-        if self.store.state.urls.get(self.node_id) != self._advertisement.url:
-            commands.append(self._advertisement)
+        if self.store.state.urls.get(self.node_id) != self.advertisement.url:
+            commands.append(self.advertisement)
         return commands
 
     def _leader_commands(

@@ -54,12 +54,17 @@ FIELDS = {
     "5 bytes[] keys",
     "LeaseTimeToLiveRequest": "1 int64 ID, 2 bool keys",
     "LeaseLeasesResponse": "1 ResponseHeader header, 2 LeaseID[] leases",
-    "Member": "1 uint64 ID, 2 string name, 3 string[] peerURLs, 4 string[] clientURLs",
+    "Member": "1 uint64 ID, 2 string name, 3 string[] peerURLs, 4 string[] clientURLs, "
+    "5 bool isLearner",
+    "MemberAddRequest": "1 string[] peerURLs, 2 bool isLearner",
+    "MemberAddResponse": "1 ResponseHeader header, 2 Member member, 3 Member[] members",
+    "MemberRequest": "1 uint64 ID, 2 string[] peerURLs",
+    "MoveLeaderRequest": "1 uint64 targetID",
     "MemberListRequest": "1 bool linearizable",
     "MemberListResponse": "1 ResponseHeader header, 2 Member[] members",
     "StatusResponse": "1 ResponseHeader header, 2 string version, 3 int64 dbSize, "
     "4 uint64 leader, 5 uint64 raftIndex, 6 uint64 raftTerm, 7 uint64 raftAppliedIndex, "
-    "8 string[] errors, 9 int64 dbSizeInUse",
+    "8 string[] errors, 9 int64 dbSizeInUse, 10 bool isLearner",
     "AlarmRequest": "1 GET|ACTIVATE|DEACTIVATE action, 2 uint64 memberID, "
     "3 NONE|NOSPACE|CORRUPT alarm",
     "AlarmMember": "1 uint64 memberID, 2 NONE|NOSPACE|CORRUPT alarm",

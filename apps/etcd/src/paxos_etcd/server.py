@@ -6,7 +6,9 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from paxos.runtime import TLS, Address, Cluster, serve_log
+from paxos_etcd.admission import follow_membership
 from paxos_etcd.api import Api
+from paxos_etcd.first_start import HOW_TO_ADD, checked_with_peers
 from paxos_etcd.leases import LeaseClock
 from paxos_etcd.limits import Limits
 from paxos_etcd.machine import Store
@@ -15,6 +17,7 @@ from paxos_etcd.metrics import Metrics
 from paxos_etcd.node import StoreNode
 from paxos_etcd.ports import Endpoint, Port, connection_limit
 from paxos_etcd.routes import Routes
+from paxos_etcd.saved_cluster import keep_cluster_saved, save_cluster
 from paxos_etcd.tasks import race
 
 COMMAND_BYTES = 256 << 10
@@ -45,30 +48,42 @@ class Settings:
     """Overrides `cluster.tls`."""
 
     peer_scheme: str = "paxos"
+    is_from_flags: bool = False
+    """Whether etcd's flags describe the cluster, so that the node maintains its cluster file."""
 
 
 async def serve(settings: Settings) -> None:
     """Run a node until it is removed from the cluster."""
-    cluster = replace(settings.cluster, value_bytes=COMMAND_BYTES)
+    cluster = settings.cluster
     node_id = settings.node_id
+    data_dir = settings.data_dir
     limits = settings.limits
     peer_tls = settings.peer_tls or cluster.load_tls(node_id)
+    connecting = peer_tls.connecting if peer_tls else None
+    if settings.is_from_flags:
+        cluster = await checked_with_peers(cluster, node_id, data_dir, peer_tls)
+        save_cluster(cluster, data_dir)
     lease_clock = LeaseClock()
     async with serve_log(
-        cluster, settings.data_dir, lambda: Store(lease_clock.left), node_id=node_id, tls=peer_tls
+        replace(cluster, value_bytes=COMMAND_BYTES),
+        data_dir,
+        lambda: Store(lease_clock.left),
+        node_id=node_id,
+        tls=peer_tls,
     ) as server:
         client_urls = ",".join(settings.urls)
-        node = StoreNode(
-            server, lease_clock, client_urls, limits, peer_tls.connecting if peer_tls else None
-        )
-        api = Api(node, Maintenance(node, settings.data_dir, settings.peer_scheme))
+        node = StoreNode(server, lease_clock, client_urls, limits, connecting)
+        maintenance = Maintenance(node, data_dir, settings.peer_scheme)
+        api = Api(node, maintenance)
         metrics = Metrics(api)
         server.add_metrics(metrics.collect)
         routes = Routes(api, metrics)
         max_connections = connection_limit(limits.max_connections)
         client_port = Port(routes.serve_client, node.pacer, max_connections, limits.max_streams)
         # If `node.run` fails, the node stops: a leader without it would never expire a lease.
-        work = [server.removed(), node.run(), client_port.serve(settings.endpoints)]
+        work = [_removed(node, maintenance), node.run(), client_port.serve(settings.endpoints)]
+        if settings.is_from_flags:
+            work.append(keep_cluster_saved(server, cluster, data_dir))
         if settings.monitoring:
             monitoring_port = Port(
                 routes.serve_monitoring,
@@ -80,9 +95,20 @@ async def serve(settings: Settings) -> None:
         log.info("%s serves etcd clients at %s", node_id, client_urls)
         try:
             await race(*work)
-            log.info("%s is no longer a member, exiting", node_id)
+            log.warning(
+                "%s is no longer a member, exiting: this member has been permanently removed from "
+                "the cluster. To use the node again, delete %s, %s",
+                node_id,
+                data_dir,
+                HOW_TO_ADD,
+            )
         finally:
             await node.sessions.close()
+
+
+async def _removed(node: StoreNode, maintenance: Maintenance) -> None:
+    await race(node.server.removed(), follow_membership(node))
+    await maintenance.members.finished()
 
 
 async def serve_store(

@@ -2,11 +2,19 @@
 
 import asyncio
 import ssl
+from collections.abc import Sequence
 from contextlib import AsyncExitStack
 from dataclasses import replace
 
 from paxos import PaxosError
-from paxos.runtime import Address, LogClient, LogServer, OverloadedError
+from paxos.runtime import (
+    Address,
+    LogClient,
+    LogServer,
+    Member,
+    OverloadedError,
+    UnknownOutcomeError,
+)
 from paxos.state_machine import CommandError, SessionLimits
 from paxos_etcd import errors
 from paxos_etcd.errors import Code, EtcdError
@@ -101,6 +109,19 @@ class Sessions:
         except PaxosError as error:
             reason = f"this needs all members to be running and up to date: {error}"
             raise EtcdError(reason, Code.FAILED_PRECONDITION) from error
+
+    async def change_members(self, voters: Sequence[Member], expected: Sequence[Member]) -> None:
+        """Change the voters. Raises the errors of `LogClient.change_members`."""
+        refusal_delay = 2 * self._server.cluster.timing.window
+        timeout = REQUEST_TIMEOUT + refusal_delay
+        async with self._server.client() as client:
+            try:
+                await client.change_members(voters, expected=expected, timeout=timeout)
+            except UnknownOutcomeError as unknown:  # the request is idempotent
+                try:
+                    await client.change_members(voters, expected=expected, timeout=timeout)
+                except PaxosError as error:  # the first attempt may still succeed
+                    raise unknown from error
 
     async def ask_leader(self, query: bytes) -> bytes | None:
         """Run a query on the leader. Return None if this node leads, or if there is no answer."""

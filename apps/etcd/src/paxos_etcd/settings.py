@@ -15,6 +15,7 @@ from paxos_etcd.kv import MAX_TOTAL_OPERATIONS
 from paxos_etcd.limits import Limits
 from paxos_etcd.membership import cluster_from_flags, is_on, peer_tls_files, whole_number
 from paxos_etcd.ports import Endpoint
+from paxos_etcd.saved_cluster import CLUSTER_FILE
 from paxos_etcd.server import Settings
 from paxos_etcd.urls import Url, is_wildcard, parse_urls
 
@@ -51,10 +52,11 @@ def settings_from(options: argparse.Namespace, flags: Flags) -> Settings:
     limits = _limits(options, flags)
     peer_files = peer_tls_files(flags)
     data_dir = Path(flags["data-dir"].value) if "data-dir" in flags else None
-    if options.cluster is None and _starts_as_etcd(flags):
-        node_id = options.node or flags.get("name", Flag("default", source="")).value
-        data_dir = _check_data_dir(data_dir or Path(f"{node_id}.etcd"))
-        cluster = cluster_from_flags(flags, node_id, data_dir)
+    is_from_flags = options.cluster is None and (_starts_as_etcd(flags) or _ran_as_etcd(data_dir))
+    if is_from_flags:
+        name = options.node or flags.get("name", Flag("", source="")).value
+        data_dir = _check_data_dir(data_dir or Path(f"{name or 'default'}.etcd"))
+        cluster, node_id = cluster_from_flags(flags, name, data_dir)
         peer_scheme = "https" if cluster.tls else "http"
     else:
         cluster_file = options.cluster or _default_cluster_file(listen_urls[0].address)
@@ -78,6 +80,7 @@ def settings_from(options: argparse.Namespace, flags: Flags) -> Settings:
         monitoring=metrics_endpoints,
         peer_tls=peer_tls,
         peer_scheme=peer_scheme,
+        is_from_flags=is_from_flags,
     )
 
 
@@ -108,6 +111,10 @@ def _starts_as_etcd(flags: Flags) -> bool:
     if "data-dir" in flags and flags["data-dir"].is_variable:
         return True
     return any(name in flags for name in (*CLUSTER_FLAGS, "listen-client-urls"))
+
+
+def _ran_as_etcd(data_dir: Path | None) -> bool:
+    return data_dir is not None and (data_dir / CLUSTER_FILE).exists()
 
 
 def _without_variables(flags: Flags) -> Flags:

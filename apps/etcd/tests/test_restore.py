@@ -1,0 +1,119 @@
+"""What a restore checks, and what flags can do to the directory that it creates."""
+
+import shutil
+from contextlib import closing
+from itertools import combinations
+from pathlib import Path
+
+import pytest
+
+from etcd_cluster import PAXOS_ETCD, RealCluster, run
+from etcd_operator import needs_etcdctl
+from paxos import MisuseError
+from paxos.runtime import create_store
+from paxos_etcd.cli import main, parser
+from paxos_etcd.flags import read_flags
+from paxos_etcd.saved_cluster import save_cluster
+from paxos_etcd.settings import settings_from
+
+
+def initial_cluster(names, scheme="http"):
+    return "--initial-cluster=" + ",".join(f"{it}={scheme}://127.0.0.1:{ord(it)}" for it in names)
+
+
+def restore(*flags):
+    return main(["snapshot", "restore", "snapshot.db", "--name=A", *flags])
+
+
+def cluster_with(*arguments):
+    flags, others = read_flags(["--data-dir=A.etcd", *arguments], {})
+    return settings_from(parser().parse_args(others), flags).cluster
+
+
+@pytest.fixture(scope="module")
+def backup(tmp_path_factory):
+    with closing(RealCluster(tmp_path_factory.mktemp("restore"), "A")) as cluster:
+        cluster.start_all()["A"].put("key", "value")
+        cluster.paxos("backup", "snapshot.db")
+    return cluster.root / "snapshot.db"
+
+
+@pytest.fixture(autouse=True)
+def snapshot(tmp_path, backup, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    return Path(shutil.copy(backup, tmp_path))
+
+
+@pytest.mark.parametrize("size", range(5))
+def test_no_flag_changes_the_cluster_of_a_restored_directory(size, caplog):
+    assert restore(initial_cluster("ABC")) == 0
+    restored = cluster_with()
+    assert [*restored.addresses] == [*"ABC"]
+    for names in combinations("ABCD", size):
+        caplog.clear()
+        stale = "--initial-cluster-token=other", "--initial-cluster-state=existing"
+        assert cluster_with(initial_cluster(names), *stale) == restored
+        assert "ignoring --initial-cluster-token" in caplog.text
+        is_contradicted = bool(names) and {*names, "A"} != {*"ABC"}
+        assert ("ignoring the members in --initial-cluster" in caplog.text) == is_contradicted
+
+
+def test_a_directory_without_addresses_asks_for_the_flag_that_has_them():
+    restore(initial_cluster("ABC"))
+    Path("A.etcd/.cluster.toml").unlink()  # as after `paxos restore`
+    with pytest.raises(MisuseError, match="needs --initial-cluster with the peer URLs of A, B, C"):
+        cluster_with("--name=A")
+    assert [*cluster_with(initial_cluster("ABC")).addresses] == [*"ABC"]
+
+
+def test_a_member_that_was_restored_with_https_does_not_start_without_certificates():
+    restore(initial_cluster("ABC", "https"))
+    with pytest.raises(MisuseError, match="needs --peer-cert-file"):
+        cluster_with()
+
+
+def test_a_named_member_is_not_restored_as_a_cluster_of_one_by_default(capsys):
+    assert restore() == 2
+    assert "needs --initial-cluster" in capsys.readouterr().err
+
+
+def test_a_restore_leaves_a_used_directory_alone():
+    restore(initial_cluster("ABC"))
+    before = cluster_with()
+    assert restore(initial_cluster("A")) == 2
+    assert cluster_with() == before
+
+
+def test_only_its_owner_can_read_a_restored_directory():
+    restore(initial_cluster("A"))
+    paths = [Path("A.etcd"), Path("A.etcd/founding/backup")]
+    assert [path.stat().st_mode & 0o777 for path in paths] == [0o700, 0o600]
+
+
+def test_a_snapshot_that_is_cut_short_or_damaged_creates_nothing(snapshot):
+    whole = snapshot.read_bytes()
+    for data in b"", whole[:40], whole[:-1], whole.replace(b"value", b"VALUE"):
+        snapshot.write_bytes(data)
+        assert restore(initial_cluster("A"), "--skip-hash-check") != 0
+        assert not Path("A.etcd").exists()
+
+
+@needs_etcdctl
+@pytest.mark.skipif(shutil.which("etcd") is None, reason="needs etcd")
+def test_a_snapshot_of_etcd_is_refused_with_the_way_to_import_it(static_cluster, capsys):
+    source = static_cluster("source", ["etcd"], 1)["infra0"]
+    run("etcdctl", f"--endpoints={source.url}", "snapshot", "save", "snapshot.db")
+    assert restore(initial_cluster("A")) == 2
+    assert "paxos-etcd import" in capsys.readouterr().err
+
+
+def test_a_blank_directory_with_the_wrong_token_says_to_delete_it(new_cluster):
+    running = new_cluster("B")
+    urls = [f"{name}=http://127.0.0.1:{running.ports[name][1]}" for name in "AB"]
+    flags = ["--name=A", f"--initial-cluster={','.join(urls)}", "--initial-cluster-state=existing"]
+    cluster = cluster_with(*flags)
+    create_store(cluster, "A", "A.etcd")  # as 0.5.0 did, without asking the peers
+    save_cluster(cluster, Path("A.etcd"))
+    status, output = run(*PAXOS_ETCD, *flags, f"--listen-client-urls={running['A'].url}")
+    assert status == 2
+    assert "delete A.etcd" in output
