@@ -318,8 +318,8 @@ async def bootstrap_log(
         await _agree(bootstrapper, cluster, tls, save=partial(_save, store, worker))
         plan = bootstrapper.record.plan
         assert plan is not None  # noqa: S101 - `_agree` returns only once there is a plan
-        members = ", ".join(member.node_id for member in plan.configuration.members)
-        log.warning("%s: bootstrapping a new cluster with the initial members %s", node_id, members)
+        names = ", ".join(member.node_id for member in plan.configuration.members)
+        log.warning("%s: bootstrapping a new cluster with the initial members %s", node_id, names)
         create = partial(_create_log, cluster, bootstrapper.record, plan, data_dir, make, disk)
         await worker.run_blocking(create)
     await worker.run_blocking(partial(_discard_record, data_dir, disk))
