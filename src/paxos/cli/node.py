@@ -28,8 +28,9 @@ from paxos.runtime import (
     serve,
     serve_log,
 )
-from paxos.runtime._backup.format import regular_path
+from paxos.runtime._backup.format import read_backup, regular_path
 from paxos.runtime._bootstrap.first_start import (
+    BOOTSTRAP_DIR,
     data_dir_of,
     for_joining,
     forget_unjoined,
@@ -37,6 +38,7 @@ from paxos.runtime._bootstrap.first_start import (
     is_unused,
     members_without,
 )
+from paxos.runtime._bootstrap.from_backup import BACKUP
 from paxos.runtime._data_dir.inspect import LogInspection, inspect_log
 from paxos.runtime._data_dir.recover import OtherMachineError
 from paxos.runtime._driver.disk_thread import InlineDisk
@@ -253,6 +255,8 @@ def inspect(options: argparse.Namespace, out: Output) -> Answer:
         return _show_log(options.data_dir, log_inspection, out)
     record = inspect_bootstrap(options.data_dir)
     if record is not None:
+        if record.state:  # raises if the node could not start from its copy of the backup
+            read_backup(options.data_dir / BOOTSTRAP_DIR / BACKUP)
         return _show_bootstrap(record, out)
     return _show_decision(options.data_dir, out)
 
