@@ -1,6 +1,6 @@
 """What the backends keep in a cluster, where workers of different releases share it.
 
-Each fixture is a dump of the objects that release 0.5.0 wrote.
+Each fixture is a dump of the objects that a release wrote: 0.6.0 for `celery-2`, otherwise 0.5.0.
 """
 
 import json
@@ -13,6 +13,7 @@ from kombu import Connection, Exchange, Queue
 from limits import parse, strategies
 
 from cli.test_objects import cluster, node, paxos
+from contrib.test_celery_backend import callbacks, repair, take_requests
 from paxos.contrib import limits
 from paxos.contrib.celery import PaxosBackend
 from paxos.contrib.limits import PaxosStorage
@@ -50,11 +51,11 @@ def backend(cluster):
 
 
 def lines_of(dump):
-    """Return the lines of a dump, without the TTLs, which count down."""
+    """Return the lines of a dump, without its markers, and without the TTLs, which count down."""
     lines = [json.loads(text) for text in dump.read_text().splitlines()]
     for line in lines:
         line["ttl"] = "ttl" in line
-    return lines
+    return [line for line in lines if line["name"]]
 
 
 def test_stored_limits_still_count(limiters, paxos):
@@ -102,3 +103,15 @@ def test_celery_uses_the_objects_and_keys_of_the_fixture(connection, backend, pa
             line.pop("value", None)
             line.pop("value_msgpack", None)
     assert written == frozen
+
+
+def test_a_stored_chord_with_priorities_and_a_separate_body_completes(cluster, paxos):
+    paxos("load", str(FIXTURES / "celery-2.jsonl"))
+    options = {"cluster": cluster, "global_keyprefix": "shop:"}
+    with Celery(broker="paxos://", backend="paxos://", set_as_current=False) as app:
+        app.conf.update(broker_transport_options=options, result_backend_transport_options=options)
+        (request,) = take_requests(app)
+        app.backend.mark_as_done(request.id, 2)
+        repair(app)
+        assert callbacks(app) == [[1, 2]]
+        app.pool.force_close_all()
