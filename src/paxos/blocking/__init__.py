@@ -18,6 +18,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Generator, Iterable
+from contextvars import Context
 from datetime import timedelta
 from functools import partial
 from inspect import iscoroutine
@@ -369,11 +370,11 @@ def connect(
     if expects_unsafe_forks():  # start no thread until the first call, which a worker makes
         unopened = async_cluster.unopened_client(cluster, timeout, session_ttl, rng, token)
         return ObjectCluster.opened_on_first_call(unopened)
-    return ObjectCluster.opened(
-        async_cluster.connect(
-            cluster, timeout=timeout, session_ttl=session_ttl, rng=rng, token=token
-        )
+    opening = async_cluster.connect(
+        cluster, timeout=timeout, session_ttl=session_ttl, rng=rng, token=token
     )
+    # A context variable, such as Flask's current app, may refer to the client and keep it open.
+    return Context().run(ObjectCluster.opened, opening)
 
 
 @compatible

@@ -233,9 +233,15 @@ class LeaseDriver:
             if self._poller is not None:
                 self._poller.cancel()  # it polls an earlier lease
             self._poller = task
+            task.add_done_callback(self._forget_poller)
         else:
             self.calls.add(task)
             task.add_done_callback(self.calls.discard)
+
+    def _forget_poller(self, ended: asyncio.Task[None]) -> None:
+        """Free the task's context variables, which may refer to a discarded client."""
+        if self._poller is ended:
+            self._poller = None
 
     async def _perform(self, order: PendingCall) -> None:
         """Send a call, and report its outcome to the holder."""
