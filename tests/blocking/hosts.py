@@ -8,6 +8,8 @@ import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from contextvars import Context, ContextVar
+from pathlib import Path
 
 from paxos import blocking, objects
 from paxos.contrib.limits import AsyncPaxosStorage, PaxosStorage
@@ -24,9 +26,12 @@ def use(cluster, storage):
 def in_threads(where, options):
     cluster = blocking.connect(where, **options)
     storage = PaxosStorage(where, **options)
+    request = Context()
+    request.run(ContextVar("current app").set, storage)
     with ThreadPoolExecutor(3) as pool:
         for call in [pool.submit(use, cluster, storage) for _ in range(3)]:
             call.result()
+    assert request.run(storage.incr, "alice", 60)
 
 
 def in_asyncio(where, options):
@@ -63,7 +68,7 @@ def after_fork(where, options):
 
 def resources():
     """Count the native threads and the descriptors."""
-    return len(sys._current_frames()), len(os.listdir("/dev/fd"))
+    return len(sys._current_frames()), len([*Path("/dev/fd").iterdir()])
 
 
 def wait_until_freed(before):
@@ -82,5 +87,5 @@ def main():
     for name, (where, options, token_variable) in json.load(sys.stdin).items():
         os.environ["PAXOS_TOKEN"] = token_variable
         host(where, {"timeout": TIMEOUT, **options})
-        print(name, flush=True)
+        os.write(1, f"{name}\n".encode())
     wait_until_freed(before)

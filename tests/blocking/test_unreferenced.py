@@ -3,6 +3,8 @@
 import asyncio
 import gc
 import threading
+from contextlib import suppress
+from contextvars import Context, ContextVar
 
 import pytest
 
@@ -88,3 +90,37 @@ def test_a_discarded_client_closes_after_its_last_release(file):
     lock.release()
     thread.join(60)
     assert not thread.is_alive()
+
+
+def wait_for_busy_lock(client):
+    with suppress(TimeoutError):
+        client.acquire("busy", timeout=0.3)
+
+
+def watch_a_change(client):
+    counter = client.counter("watched")
+    changes = counter.watch()
+    for _ in range(2):
+        assert counter.add() == next(changes)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("use", [wait_for_busy_lock, watch_a_change])
+def test_the_context_of_an_earlier_request_does_not_keep_a_client_open(file, use):
+    def handle_request():
+        app = {}
+        ContextVar("current app").set(app)
+        app["client"] = blocking.connect(file)
+        use(app["client"])
+        return app["client"]._portal
+
+    with blocking.connect(file, session_ttl=600) as other, other.lock("busy"):
+        before = set(threading.enumerate())
+        its_portal = Context().run(handle_request)
+        for thread in set(threading.enumerate()) - before:
+            for _ in range(300):
+                # asyncio keeps its last canceled timer, and that one's context, until it wakes up.
+                its_portal.soon(asyncio.sleep(0))
+                gc.collect()
+                thread.join(0.1)
+            assert not thread.is_alive()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Callable, Coroutine, Generator, Iterable
 from contextlib import AbstractAsyncContextManager
+from contextvars import Context
 from functools import partial
 from inspect import iscoroutinefunction, isfunction
 from types import TracebackType
@@ -172,9 +173,11 @@ class Connected(Blocking[ObjectCluster]):
     def run_on_loop(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine on the cluster's own event loop, and return its result.
 
+        It gets no context variables, which its timers would keep alive while that loop sleeps.
+
         :meta private:
         """
-        return self._wait(coroutine)
+        return Context().run(self._wait, coroutine)
 
     async def await_on_loop(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Like `run_on_loop`, for a task of another event loop.

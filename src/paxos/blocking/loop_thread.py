@@ -9,6 +9,7 @@ import os
 import threading
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
+from contextvars import Context
 from typing import Any, Generic, Protocol, TypeVar
 
 from paxos.blocking.green import NativeThread, Wakeup
@@ -107,7 +108,7 @@ class LoopThread:
 
         Raises `ClosedError` once the gate is closing, or the thread has ended.
         """
-        if not self.is_forked and self.native.is_current:
+        if self.native.is_current and not self.is_forked:
             coroutine.close()
             raise MisuseError("a blocking call cannot be made from the cluster's own event loop")
         call = ThreadCall(coroutine, gate)
@@ -122,7 +123,7 @@ class LoopThread:
         return self._outcome(call)
 
     async def run_async(self, coroutine: Coroutine[Any, Any, T], gate: Gate) -> T:
-        """Like `run`, for a task of another event loop."""
+        """Like `run`, for a task of another event loop. Its context variables stay behind."""
         callers_loop = asyncio.get_running_loop()
         ended = asyncio.Event()
 
@@ -133,7 +134,7 @@ class LoopThread:
         call = ThreadCall(coroutine, gate)
         call.wake = wake
         try:
-            self._submit(call)
+            Context().run(self._submit, call)
             await ended.wait()
         except BaseException:
             self._post(call.cancel)
@@ -153,14 +154,9 @@ class LoopThread:
 
     def _submit(self, call: ThreadCall[Any]) -> None:
         self._calls[call] = None  # first, so that an exiting thread finds it
-        if self.is_forked:
-            self._end(call, FORKED)
-        elif self._is_ending:
-            self._end(call, CLOSED)
-        else:
-            is_posted = self._post(lambda: self._begin(call))
-            if not is_posted:
-                self._end(call, CLOSED)
+        is_posted = not self._is_ending and self._post(lambda: self._begin(call))
+        if not is_posted:
+            self._end(call, FORKED if self.is_forked else CLOSED)
 
     def _post(self, callback: Callable[[], object]) -> bool:
         """Schedule a callback in the loop, in order. Return False if there is no loop."""

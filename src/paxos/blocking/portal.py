@@ -21,6 +21,7 @@ import threading
 import weakref
 from collections.abc import Callable, Coroutine
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, nullcontext, suppress
+from contextvars import Context
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Generic, Never, TypeVar
 
@@ -111,7 +112,7 @@ class Portal:
             try:
                 lock = self._reconnect_locks.setdefault(os.getpid(), threading.Lock())
                 with lock:
-                    self._reconnect()
+                    Context().run(self._reconnect)  # without context variables, as in `connect`
             except BaseException:
                 coroutine.close()
                 raise

@@ -681,7 +681,8 @@ class LogClient:
         if deadline < self._timer_at:  # an early timer is harmless
             if self._timer is not None:
                 self._timer.cancel()
-            self._timer = loop.call_at(deadline, self._tick)
+            # The timer renews itself, so it would keep a caller's context variables alive.
+            self._timer = loop.call_at(deadline, self._tick, context=self._context.copy())
             self._timer_at = deadline
 
     def _tick(self) -> None:
