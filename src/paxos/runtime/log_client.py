@@ -543,7 +543,7 @@ class LogClient:
         # A timer is much cheaper than `asyncio.timeout`. The operation records what is known.
         operation.timeout = NEVER if timeout is None else timeout
         operation.deadline = loop.time() + operation.timeout
-        timer = loop.call_later(operation.timeout, self._wake, operation)
+        timer = loop.call_later(operation.timeout, self._wake, operation, context=self._context)
         woken = loop.create_future()
         self._answers[operation] = woken
         caller.begin(operation)
