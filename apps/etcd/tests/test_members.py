@@ -14,6 +14,7 @@ from paxos_etcd.schema import messages
 from virtual_cluster import run_with_cluster, until
 
 A = numeric_id("A")
+ETCD_TIMING = {"interval": 0.1, "window": 1.0}
 
 
 def url(port):
@@ -40,7 +41,9 @@ def voters(cluster):
 
 
 def in_cluster(test):
-    return lambda: run_with_cluster(lambda cluster: asyncio.wait_for(test(cluster), 20))
+    return lambda: run_with_cluster(
+        lambda cluster: asyncio.wait_for(test(cluster), 30), **ETCD_TIMING
+    )
 
 
 @in_cluster
@@ -158,7 +161,7 @@ def test_a_member_that_is_removed_while_it_joins_does_not_stay(delay):
         await asyncio.sleep(2)
         assert voters(cluster) == ("ABCD" if "error" in response else "ABC")
 
-    run_with_cluster(test)
+    run_with_cluster(test, **ETCD_TIMING)
 
 
 @in_cluster

@@ -163,9 +163,9 @@ async def _running(cluster, name, limits, rng):
         yield node
 
 
-async def _run(test, limits, seed):
+async def _run(test, limits, seed, timing):
     addresses = {name: Address(HOST, port) for port, name in enumerate("ABC", 1)}
-    settings = {"timing": Timing(seed=seed), "value_bytes": COMMAND_BYTES, "is_log": True}
+    settings = {"timing": Timing(**timing, seed=seed), "value_bytes": COMMAND_BYTES, "is_log": True}
     cluster = Cluster("etcd", addresses, Quorums.majority("ABC"), **settings)
     virtual = VirtualCluster()
     virtual.network.rng = rng = random.Random(seed)
@@ -202,11 +202,11 @@ async def _run(test, limits, seed):
             task.cancel()
 
 
-def run_with_cluster(test, limits=Limits(), seed=0):  # noqa: B008 - it is frozen
-    """Run `test(cluster)`, with the default election timeout."""
+def run_with_cluster(test, limits=Limits(), seed=0, **timing):  # noqa: B008 - it is frozen
+    """Run `test(cluster)`, by default with the library's election timeout."""
     print("seed", seed)  # noqa: T201 - pytest shows it after a failure
     with asyncio.Runner(loop_factory=MeteredLoop) as runner:
-        runner.run(_run(test, limits, seed))
+        runner.run(_run(test, limits, seed, timing))
 
 
 async def until(holds):
