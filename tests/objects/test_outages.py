@@ -45,8 +45,8 @@ OUTAGES: dict[str, Callable[[str], list[str]]] = {
     "no node runs": lambda _: [*"ABC"],
 }
 BLOCKS = {"lock", "semaphore", "read", "write", "lead", "take", "take_with_attempt"}
-WAITS = {*BLOCKS, "acquire", "receive"}
-LOCAL = {"rwlock", "check", "close", "counter", "election", "around", "opened"}
+WAITS = {*BLOCKS, "acquire", "receive", "receive_many"}
+LOCAL = {"rwlock", "check", "close", "counter", "election", "around", "opened", "await_on_loop"}
 """The methods that need no node."""
 
 
