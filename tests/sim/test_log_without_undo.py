@@ -1,0 +1,26 @@
+"""The simulator compares every command that validates first with a node that keeps its undo log."""
+
+import pytest
+
+from objects.test_validates_first import declared
+from paxos.objects.machine import Objects
+from paxos.proof.sim.log.other_writes import OtherWrites
+from paxos.proof.sim.log.plan import LogSimOptions, draw_log_plan
+from paxos.proof.sim.log.sharing import has_extra_activities
+from paxos.proof.sim.outcome import simulate
+
+
+@pytest.mark.long
+def test_the_simulator_runs_every_command_that_validates_first(monkeypatch):
+    names = declared(Objects.version)
+    missing = {name for name in names if getattr(Objects, name).kind == "command"}
+
+    def record(_self, calls, _objects):
+        missing.difference_update(call.name for call in calls)
+
+    monkeypatch.setattr(OtherWrites, "applied", record)
+    for seed in range(1000):
+        plan = draw_log_plan(seed, LogSimOptions())
+        if missing and plan.sharing and has_extra_activities(plan):
+            assert simulate(seed, LogSimOptions()).broken is None, f"seed {seed}"
+    assert not missing
