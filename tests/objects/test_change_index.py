@@ -326,5 +326,5 @@ def test_an_index_of_takers_that_outgrows_its_room_is_discarded(
     assert index.count("jobs", leases) == 0  # this frees the room of the ended leases
     leases[1].taken[1] = Taken(1, "jobs", b"job")
     for number in range(added):
-        add_change(index, f"queue {number}", 1)
+        index.add(f"queue {number}", 1)
     assert index.count("jobs", leases) == is_collected_again
