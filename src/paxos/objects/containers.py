@@ -7,7 +7,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Mapping
 from datetime import timedelta
 from typing import Any, ClassVar, Generic, TypeVar, overload
 
-from msgspec.inspect import IntType
+from msgspec.inspect import BoolType, BytesType, IntType, StrType
 from msgspec.msgpack import encode
 
 from paxos._compat import compatible
@@ -35,6 +35,9 @@ __all__ = ["Changed", "Counter", "Dict", "Queue", "Set"]
 K = TypeVar("K")
 V = TypeVar("V")
 D = TypeVar("D")
+
+ALWAYS_READABLE = (BoolType(), BytesType(), IntType(), StrType())
+"""The types without constraints whose values every client can decode."""
 
 
 @compatible
@@ -368,7 +371,7 @@ class Dict(SharedObject, Generic[K, V]):
             DecodeError: This client cannot decode the value. The entry stays in the dict.
         """
         stored_key = await self._stored_key(key)
-        if not self._value.is_exact:
+        if self._value.info not in ALWAYS_READABLE:
             # Fail before the removal, because putting an entry back loses its TTL or owner.
             data = await self._get(stored_key)
             if data:
