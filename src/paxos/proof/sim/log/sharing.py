@@ -13,12 +13,14 @@ from paxos.proof.sim.log.activity import Activity, AppliedCall
 from paxos.proof.sim.log.clients import SimulatedObjectClient
 from paxos.proof.sim.log.commands import Applied
 from paxos.proof.sim.log.ephemeral import EphemeralKeys
+from paxos.proof.sim.log.ephemeral_counts import EphemeralCounts
 from paxos.proof.sim.log.ephemeral_swaps import EphemeralSwaps
 from paxos.proof.sim.log.expiring import ExpiringKeys
 from paxos.proof.sim.log.idle_client import IdleClient
 from paxos.proof.sim.log.locks import LockChecker, SharedLocks
 from paxos.proof.sim.log.nodes import store_of
 from paxos.proof.sim.log.objects import Tickers
+from paxos.proof.sim.log.other_writes import OtherWrites
 from paxos.proof.sim.log.plan import LogPlan, Sharing
 from paxos.proof.sim.log.programs import Program
 from paxos.proof.sim.log.rate_limits import RateLimits
@@ -40,7 +42,14 @@ ACTIVITIES: tuple[type[Activity], ...] = (
     Watches,
 )
 
-EXTRA_ACTIVITIES: tuple[type[Activity], ...] = (EphemeralSwaps, JobHandles, RateLimits, Receivers)
+EXTRA_ACTIVITIES: tuple[type[Activity], ...] = (
+    EphemeralSwaps,
+    JobHandles,
+    RateLimits,
+    Receivers,
+    EphemeralCounts,
+    OtherWrites,
+)
 """These run together, and in fewer runs, so that most runs keep a light load."""
 
 SHARE_WITH_EXTRAS = 0.25
