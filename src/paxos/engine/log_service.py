@@ -440,6 +440,8 @@ class LogService(Generic[M]):
         elif now < self._election_paused_until and _is_pre_vote(message):
             return False  # a promise for the current election is still in transit
         self.stats.observe(message, before.heartbeats, now)
+        if isinstance(message, ChosenBelow) and message.slot <= before.log.chosen_below:
+            return False  # an idle leader repeats this with each heartbeat
         machine.receive(envelope, now)
         self._thrifty.observe(envelope, before, machine.node, now)
         if isinstance(message, Heartbeat) and not self.leads:

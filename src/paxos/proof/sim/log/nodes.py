@@ -301,8 +301,8 @@ class LogMemory:
         sizes = sizes_of(cluster)
         # `breakage.part` returns the given class, or the mutant that replaces it in this run.
         replica_class: Any = breakage.part(Replica[KeyValueMachine])
-        # The shared objects skip some checks for their trusted methods, except on node B. Replicas
-        # are compared, so a method that the others trust wrongly shows up as a difference.
+        # Only node B runs the commands that validate first with undo and checks. Replicas are
+        # compared, so a wrong declaration shows up as a difference.
         is_checked = self.identity.node_id == "B"
         replica = _watched(replica_class)(
             machine_of(cluster.typed, breakage, cluster.changes, is_checked=is_checked),
