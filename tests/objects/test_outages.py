@@ -45,8 +45,9 @@ OUTAGES: dict[str, Callable[[str], list[str]]] = {
     "no node runs": lambda _: [*"ABC"],
 }
 BLOCKS = {"lock", "semaphore", "read", "write", "lead", "take", "take_with_attempt"}
-WAITS = {*BLOCKS, "acquire", "receive", "receive_many"}
-LOCAL = {"rwlock", "check", "close", "counter", "election", "around", "opened", "await_on_loop"}
+WAITS = {*BLOCKS, "acquire", "receive", "receive_many", "wait_for_change"}
+LOCAL = {"rwlock", "check", "close", "counter", "election", "around", "opened"}
+LOCAL |= {"await_on_loop", "run_on_loop"}
 """The methods that need no node."""
 
 
@@ -67,6 +68,7 @@ def public_calls(cluster: Any) -> Iterator[tuple[str, Callable[[], Any]]]:
                 continue
             known = {"name": "lock", "lock": "lock", "claim": Claim(1, 1, "", 1)}
             known |= {"keys": [1], "job": "ready-0-00000000", "queues": [targets[blocking.Queue]]}
+            known["seen"] = {1: None}
             known["function"] = lambda tx: tx.queue[int]("queue").put(1)
             known["call"] = Tally.add.call() if name == "call" else Tally.get.call()
             _, *parameters = inspect.signature(function).parameters.values()
