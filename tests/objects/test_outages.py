@@ -45,7 +45,7 @@ OUTAGES: dict[str, Callable[[str], list[str]]] = {
     "no node runs": lambda _: [*"ABC"],
 }
 BLOCKS = {"lock", "semaphore", "read", "write", "lead", "take", "take_with_attempt"}
-WAITS = {*BLOCKS, "acquire", "receive", "receive_many", "wait_for_change"}
+WAITS = {*BLOCKS, "acquire", "receive", "receive_many"}
 LOCAL = {"rwlock", "check", "close", "counter", "election", "around", "opened"}
 LOCAL |= {"await_on_loop", "run_on_loop"}
 """The methods that need no node."""
