@@ -51,7 +51,8 @@ def test_the_description_of_a_node_keeps_its_format():
     access = AccessStatus(True, 1, 2, ("B",), 3, "00000000000000ab")
     info = NodeInfo("36b57ac65ccccc29", "0.5.0", "paxos.objects", True, True, access)
     assert msgpack.decode(INFO_OF_0_5_0, type=NodeInfo) == info
-    assert msgpack.encode(info) == INFO_OF_0_5_0
+    added = {"node_id": "", "reports_trust": False}  # earlier releases skip unknown keys
+    assert msgpack.encode(info) == msgpack.encode(msgpack.decode(INFO_OF_0_5_0) | added)
 
 
 @pytest.mark.parametrize(
