@@ -131,6 +131,17 @@ def test_a_failed_part_fails_the_callback(paxos_cluster, app):
     assert not leftovers(paxos_cluster)
 
 
+def test_a_part_that_fails_during_get_raises_its_own_error(app):
+    result, (request,) = send_chord(app, parts(app, 1))
+    app.backend.mark_as_started(result.id)
+
+    def fail(_):
+        app.backend.mark_as_failure(request.id, KeyError("tea"), request=request)
+
+    with pytest.raises(KeyError):
+        result.get(interval=3600, on_message=fail)
+
+
 def test_a_chord_completes_whichever_parts_were_stored_but_not_counted(paxos_cluster, app):
     for counted in product([True, False], repeat=2):
         _, requests = send_chord(app, parts(app, 2))

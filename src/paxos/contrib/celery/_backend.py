@@ -173,6 +173,8 @@ class PaxosBackend(KeyValueStoreBackend):
         """Wait for a task, and return its result. `AsyncResult.get` calls this."""
         meta = self.wait_for(result.id, timeout, interval, no_ack, on_interval, on_message)
         result._maybe_set_cache(meta)
+        if meta["status"] in states.PROPAGATE_STATES and on_interval is not None:
+            on_interval()  # it raises the error of a parent, which is the cause of this one
         return result.maybe_throw(propagate=propagate, callback=callback)
 
     def wait_for(
