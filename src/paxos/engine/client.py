@@ -114,6 +114,9 @@ class Caller:
     _must_hang_up = False
     """Whether the next `ready` must close the current connection."""
 
+    _abandoned = ""
+    """The reason given to `abandon`, or an empty string."""
+
     _session_window = DEFAULT_LIMITS.window
     """The cluster's `SessionLimits.window`, as far as refused commands have revealed it."""
 
@@ -186,8 +189,6 @@ class Caller:
         """When the first refused operation is due again."""
 
         self._ended: list[PendingOperation] = []
-        self._abandoned = ""
-        """The reason given to `abandon`, or an empty string."""
 
     @property
     def deadline(self) -> float:
