@@ -51,6 +51,8 @@ SCALARS = [
     *[unchanged(enum, st.sampled_from(enum)) for enum in (Color, Grade, Level)],
 ]
 ONLY_IN_MODELS = [
+    # Pydantic gives other items of a deque their JSON form, which `plain` does not model.
+    unchanged(deque[int], st.just(deque([2, 1]))),
     unchanged(pydantic.SecretStr, st.just(pydantic.SecretStr("hunter2"))),
     unchanged(pydantic.SecretBytes, st.just(pydantic.SecretBytes(b"hunter2"))),
     unchanged(PurePosixPath, TEXTS.map(PurePosixPath)),
@@ -86,7 +88,7 @@ def types(draw, depth=3, *, in_model=False, is_exact=False):
         scalars,
         records(inner()),
         st.builds(union, member, member if in_model else scalars),
-        st.builds(collection, st.sampled_from([list, deque] if in_model else [list]), inner()),
+        st.builds(collection, st.just(list), inner()),
         st.builds(collection, st.sampled_from([set, frozenset]), keys),
         st.builds(pair, inner(), inner()),
         st.builds(mapping, keys, inner()),

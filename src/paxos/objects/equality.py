@@ -28,7 +28,8 @@ def is_exact_copy(one: Any, other: Any, depth: int = 16) -> bool:
     This is a quick test. It gives up on unusual classes, and below `depth` levels of nesting.
     """
     cls: type = one.__class__
-    if cls is not other.__class__ or depth == 0:
+    other_class: type = other.__class__
+    if cls is not other_class or depth == 0:
         return False
     if cls is set or cls is frozenset:
         return _have_same_keys(one, other)

@@ -5,7 +5,6 @@ Pydantic itself serializes and validates the fields. It is imported only once th
 
 import re
 import sys
-from collections import deque
 from contextlib import suppress
 from functools import lru_cache, partial
 from typing import Any, Final
@@ -184,7 +183,7 @@ def _encodable(value: Any) -> Any:
         return {_encodable(key): _encodable(value[key]) for key in value}
     if isinstance(known, set | frozenset):
         return frozenset(map(_encodable, value))
-    if isinstance(known, list | tuple | deque):
+    if isinstance(known, list | tuple):
         return tuple(map(_encodable, value))
     from pydantic_core import to_jsonable_python  # noqa: PLC0415 - an optional dependency
 
