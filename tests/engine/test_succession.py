@@ -5,7 +5,8 @@ import pytest
 from log.by_hand import A1, identity, new_log, page
 from paxos import Envelope
 from paxos.engine.rpc import LogStatus
-from paxos.engine.succession import PeerStatus, Succession
+from paxos.engine.succession import PeerStatus, Succession, conflicting_incarnation
+from paxos.log.entries import Configuration, Configurations, Member
 from paxos.log.messages import AcceptedIn, Confirmed, Decisions, SavedBelow
 
 LOG = new_log("A")
@@ -23,6 +24,22 @@ def after_status(log=LOG, *, cluster="ours", has_origin=True, a="first", b=NEW, 
     succession = Succession()
     succession.record(PeerStatus(cluster, LogStatus(**defaults | fields)), log, "ours", has_origin)
     return succession
+
+
+@pytest.mark.parametrize(
+    ("start", "members", "incarnation", "conflict"),
+    [
+        (0, "ABC", "initial", None),
+        (0, "ABC", NEW, ""),
+        (5, "ABC", NEW, ""),
+        (5, "ABD", NEW, None),
+        (0, "BC", NEW, None),  # A is joining, and has these members from its settings
+    ],
+)
+def test_a_joining_node_never_passes_for_an_initial_member(start, members, incarnation, conflict):
+    unnamed = Configuration.of(Member(name, "") for name in members)
+    log = new_log("A", "AB").install(9, Configurations(((start, unnamed),))).node
+    assert conflicting_incarnation(log, "C", incarnation) == conflict
 
 
 def test_only_the_directory_that_is_a_member_in_later_slots_is_a_successor():

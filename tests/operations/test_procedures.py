@@ -9,7 +9,7 @@ import pytest
 
 from operations.sequences import run_procedure
 from paxos import Quorums, durable
-from paxos.runtime import LogClient, RefusedError, read_membership, restore
+from paxos.runtime import LogClient, RefusedError, create_store, read_membership, restore
 from paxos.runtime._bootstrap import first_start
 from paxos.state_machine.key_values import KeyValues
 
@@ -54,6 +54,38 @@ def test_a_member_that_missed_a_rebuild_catches_up_from_the_rebuilt_node_alone()
         operator.start(a, a.settings)
         await asyncio.sleep(3)
         assert a.server.status().members == operator.members[-1].server.status().members
+
+    run_procedure(procedure)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("has_caught_up", [False, True])
+def test_a_member_that_never_met_a_node_does_not_count_its_successor_for_it(has_caught_up):
+    async def procedure(operator):
+        site = operator.site
+        operator.members = [site.new_node(name, port) for port, name in enumerate("ABC", 1)]
+        a, b, c = operator.members
+        for node in operator.members:
+            create_store(operator.settings(), node.name, node.path)
+        for node in (a, b):
+            operator.start(node, operator.settings())
+        await operator.check_available()
+        site.kill(b)
+        operator.start(c, operator.settings())
+        d = site.new_node("D", 4)
+        await operator.join(d)
+        await operator.leave(c)
+        new_c = site.new_node("C", c.port)
+        if has_caught_up:
+            await operator.join(new_c)
+        site.kill(a)
+        site.kill(d)
+        operator.start(new_c, operator.settings(new_c))
+        operator.start(b, b.settings)
+        await asyncio.sleep(3)
+        site.check()
+        assert not b.server.leader
+        assert ("D" in b.server.node.log.voters) is has_caught_up
 
     run_procedure(procedure)
 

@@ -376,7 +376,7 @@ def _restored_for_others(record: BootstrapRecord, file: Configuration) -> str:
     return (
         f"{record.node_id} was restored for the members {_listing(record.initial_members)}, but "
         f"its settings list {_listing(file.quorums.members)}. Start it with the cluster file that "
-        "was used to restore it, or restore the backup again on all the members that you want"
+        "was used to restore it, or restore the backup again, into empty directories on all members"
     )
 
 

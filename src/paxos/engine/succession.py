@@ -31,13 +31,23 @@ class PeerStatus(NamedTuple):
         return incarnations.get(node_id, "")
 
 
-def conflicting_incarnation(log: Log[bytes], node_id: str, incarnation: str) -> str:
-    """Return the other incarnation under which this log knows a member, or an empty string."""
+def conflicting_incarnation(log: Log[bytes], node_id: str, incarnation: str) -> str | None:
+    """Return the other incarnation under which this log knows a member, or None.
+
+    It is empty for an initial member that this node has never met. A joining node is not that
+    member, which may have voted while this node was down.
+    """
     # The node of unused slots, `blank`, holds the incarnations that apply to all slots.
     for member, known in log.slots.blank.incarnations:
-        if member == node_id and known != incarnation:
-            return known
-    return ""
+        if member == node_id:
+            return None if known == incarnation else known
+    if has_joined(incarnation):
+        for start, configuration in log.configurations.steps:
+            # The log of a joining node starts with any members that it was told about.
+            is_guess = not start and configuration.incarnation_of(log.node_id) is None
+            if not is_guess and configuration.incarnation_of(node_id) == "":
+                return ""
+    return None
 
 
 class Succession:

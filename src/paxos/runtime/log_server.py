@@ -514,7 +514,7 @@ class LogServer(Embedding[M_co]):
             self._access.policy.peer_connected(peer_id)
         self.world.feed_soon(PeerConnected(peer_id, peer.version, peer.incarnation))
 
-    def _check_incarnation(self, peer: PeerHandshake) -> str:
+    def _check_incarnation(self, peer: PeerHandshake) -> str | None:
         """Raise `MalformedError` unless both nodes may be the current ones with their IDs.
 
         Return the incarnation of the peer's predecessor if the log still has it as a member.
@@ -524,7 +524,7 @@ class LogServer(Embedding[M_co]):
             raise MalformedError(f"this is an earlier {own_id}, which was removed: stop it")
         own_log = self.node.log
         known = conflicting_incarnation(own_log, peer.node_id, peer.incarnation)
-        if not known or self._succession.is_successor(peer.node_id, peer.incarnation, own_log):
+        if known is None or self._succession.is_successor(peer.node_id, peer.incarnation, own_log):
             return known
         assert isinstance(peer, wire.LogPeerHandshake)  # noqa: S101 - from `decode_handshake`
         self._ask_status(peer.node_id, peer.address)
@@ -558,7 +558,7 @@ class LogServer(Embedding[M_co]):
             if kind == wire.ENVELOPE:
                 envelope = decode_envelope(body[1:], envelope_type=CheckedEnvelope)
                 require_own(peer, envelope)
-                if not predecessor:
+                if predecessor is None:
                     inputs.append(envelope)
                 elif reduced := self._succession.for_learning(envelope, predecessor):
                     inputs.append(reduced)
