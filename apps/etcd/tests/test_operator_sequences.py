@@ -4,6 +4,7 @@ PAXOS_SEQUENCES, PAXOS_STEPS and PAXOS_SEED select a larger or another run.
 """
 
 import os
+import random
 from contextlib import ExitStack, closing
 
 from hypothesis import HealthCheck, Phase, seed, settings
@@ -22,7 +23,7 @@ from etcd_operator import NAMES, TOKEN, Operator, Writer, needs_etcdctl
 
 SEED = int(os.environ.get("PAXOS_SEED", "0"))
 SEQUENCES = int(os.environ.get("PAXOS_SEQUENCES", "2"))
-STEPS = int(os.environ.get("PAXOS_STEPS", "4"))
+STEPS = int(os.environ.get("PAXOS_STEPS", "2"))
 
 randoms = st.randoms(use_true_random=True)
 
@@ -149,3 +150,32 @@ def test_no_sequence_splits_the_cluster_or_loses_a_write(tmp_path_factory):
     )
     new_acts = seed(SEED)(lambda: Acts(tmp_path_factory.mktemp("sequence")))
     run_state_machine_as_test(new_acts, settings=options)
+
+
+@needs_etcdctl
+def test_all_acts_work_in_a_random_order(tmp_path):
+    """The first examples of Hypothesis are short, and repeat one act."""
+    print("seed", SEED)  # noqa: T201 - pytest shows it after a failure
+    rng = random.Random(SEED)
+    acts = Acts(tmp_path)
+
+    def coin():
+        return rng.random() < 0.5
+
+    steps = [  # with the number of members that each needs
+        (2, lambda: acts.remove_and_start_again(rng, is_down=coin())),
+        (3, lambda: acts.lose_a_disk_and_follow_the_refusal(rng, knows_peers=coin())),
+        (1, lambda: acts.crash_and_restart(rng)),
+        (1, lambda: acts.move_a_member(rng)),
+        (1, lambda: acts.move_the_leader(rng)),
+        (1, lambda: acts.restore_and_start_an_old_node(rng)),
+    ]
+    rng.shuffle(steps)
+    with acts.stack:
+        acts.bootstrap(3)
+        for size, step in steps:
+            while len(acts.operator.members) < size:
+                acts.add(rng, learner=coin(), elsewhere=coin())
+            acts.one_cluster_has_every_acknowledged_write()
+            step()
+        acts.one_cluster_has_every_acknowledged_write()

@@ -12,6 +12,7 @@ from msgspec import structs
 
 from paxos import PaxosError
 from paxos.runtime import Address, LogClient
+from paxos.state_machine import CommandError
 from paxos_etcd.commands import Register, Registration, Stage, decode_result, encode
 from paxos_etcd.errors import EtcdError
 from paxos_etcd.node import TICK, StoreNode
@@ -45,7 +46,7 @@ async def follow_membership(node: StoreNode) -> None:
             problem = await _advance(node, roster, own)
             delay = TICK
         except (EtcdError, PaxosError) as error:
-            problem = str(error)
+            problem = "it is catching up" if isinstance(error, CommandError) else str(error)
             delay = min(2 * delay, MAX_RETRY_DELAY)
         if problem not in ("", last_problem) and now() >= quiet_until and not has_voted:
             log.warning("%s has no vote: %s", node.node_id, problem)
