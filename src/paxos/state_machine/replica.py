@@ -24,7 +24,7 @@ import msgspec
 from msgspec.structs import replace
 
 from paxos._compat import compatible, get_hook
-from paxos.codec.decision import MAX_VALUE_BYTES, UNREADABLE, MalformedError
+from paxos.codec.decision import MAX_VALUE_BYTES, UNREADABLE
 from paxos.errors import FaultError, MisuseError
 from paxos.log.entries import NO_CONFIGURATIONS, Change, Commands, Configurations, Entry
 from paxos.state_machine._typed.versions import (
@@ -57,12 +57,13 @@ from paxos.state_machine.sessions import (
     OpenSession,
     Origin,
     Outcome,
+    Request,
     SessionID,
     SessionLimits,
     Sessions,
     Verdict,
     answered,
-    decode_request,
+    decode_requests,
 )
 from paxos.state_machine.snapshots import (
     APPLIED_BELOW,
@@ -202,6 +203,9 @@ class Replica(Generic[M]):
         self._uncached_answers: dict[int, bytes] = {}
         """Results of the current entry that are too large to cache, by command index."""
 
+        self._requests: list[Request | str] = []
+        """The decoded commands of the current entry."""
+
         self._outcomes: list[Outcome] = []
         """The outcomes of those commands of the current entry that have run."""
 
@@ -254,6 +258,7 @@ class Replica(Generic[M]):
             outcomes = self._outcomes
             if len(outcomes) < len(entry.commands):  # `apply_part` may have run some or all
                 self._run_commands(entry.commands)
+            self._requests = []
             self._outcomes = []
             self._finisher = None
             self.is_blank = False
@@ -298,13 +303,22 @@ class Replica(Generic[M]):
     ) -> None:
         """Run those commands of the current entry that have no outcome yet."""
         outcomes = self._outcomes
+        if not outcomes:
+            self._requests = decode_requests(commands)
+        apply_once = self._sessions.apply
+        run = self._run
+        is_cached = self._is_cached
         clock = self._clock
         started = clock()
-        for command in commands[len(outcomes) :]:
-            outcome = self._apply_command(command)
+        for request in self._requests[len(outcomes) :]:
+            if isinstance(request, ClientRequest):
+                outcome = apply_once(request, run, is_cached)
+            else:
+                outcome = self._apply_control(request)
             ended = clock()
             if ended >= started + SLOW:
-                self._report_slow(self._where, "command", _call_in(command), ended - started)
+                call = _call_in(commands[len(outcomes)])
+                self._report_slow(self._where, "command", call, ended - started)
             started = ended
             outcomes.append(outcome)
             if must_pause is not None and must_pause():
@@ -346,7 +360,10 @@ class Replica(Generic[M]):
                 self._report_slow(f"before slot {self.applied_below}", "query", query, took)
 
     def _run_query(self, query: bytes) -> bytes:
-        return _bytes(self.machine.query(query))
+        answer = self.machine.query(query)
+        if type(answer) is not bytes:
+            _reject_answer(answer)
+        return answer
 
     def snapshot(self) -> SnapshotStream:
         """Start a snapshot of the current state, and return an iterator over its chunks.
@@ -466,15 +483,13 @@ class Replica(Generic[M]):
         slot, place = self._position
         return f"slot {slot}, command {place}"
 
-    def _apply_command(self, command: bytes) -> Outcome:
-        try:
-            request = decode_request(command)
-        except MalformedError:
-            # The result must not quote the error, whose text may change with msgspec.
-            return Outcome(None, 0, Verdict.MALFORMED, b"this is no request")
-        if isinstance(request, ClientRequest):  # the common request; `match` is slower
-            return self._sessions.apply(request, self._run, self._is_cached)
+    def _apply_control(
+        self, request: OpenSession | CloseSession | ActivateVersion | str
+    ) -> Outcome:
+        """Apply a request that contains no command for the machine."""
         match request:
+            case str():  # the result must not quote this error, whose text may change with msgspec
+                return Outcome(None, 0, Verdict.MALFORMED, b"this is no request")
             case OpenSession(number):
                 return self._sessions.open(self._position, number)
             case CloseSession(session):
@@ -495,7 +510,9 @@ class Replica(Generic[M]):
     def _run(self, command: bytes, *, is_retry: bool = False) -> bytes:
         """Apply a command to the machine. Errors that occur on all nodes become results."""
         try:
-            answer = _bytes(self.machine.apply(command))
+            answer = self.machine.apply(command)
+            if type(answer) is not bytes:
+                _reject_answer(answer)
         except CommandError:  # its earlier changes are kept
             if self._savepoint is not None:
                 self._savepoint.steps.append(command)
@@ -508,8 +525,13 @@ class Replica(Generic[M]):
             if self.limits.answer_bytes < len(answer) <= MAX_VALUE_BYTES:
                 self._uncached_answers[self._position.place] = answer
             return answer
-        # The command failed unexpectedly. That can be its result only if it fails on every node.
-        # So retry once if stack or resources ran out, and stop this node if the cause is local.
+        return self._handle_failure(command, error, is_retry=is_retry)
+
+    def _handle_failure(self, command: bytes, error: BaseException, *, is_retry: bool) -> bytes:
+        """Make an unexpected error the command's result, but only if it occurs on every node.
+
+        Retry once if stack or resources ran out, and stop this node if the cause is local.
+        """
         causes = causes_of(error, before=being_handled())
         reach = max(map(reach_of, causes))
         self._undo(causes)
@@ -729,11 +751,8 @@ def _session_parts(chunks: Iterable[bytes]) -> Iterator[bytes]:
 
 def _call_in(command: bytes) -> bytes:
     """Return the call that a client's request contains, and any other command unchanged."""
-    with suppress(MalformedError):
-        request = decode_request(command)
-        if isinstance(request, ClientRequest):
-            return request.command
-    return command
+    (request,) = decode_requests((command,))
+    return request.command if isinstance(request, ClientRequest) else command
 
 
 def _hash(record: object) -> bytes:
@@ -745,7 +764,5 @@ def _stopped_clock() -> float:
     return 0.0
 
 
-def _bytes(answer: object) -> bytes:
-    if type(answer) is not bytes:
-        raise TypeError(f"a machine must return bytes, not {type(answer).__name__}: encode it")
-    return answer
+def _reject_answer(answer: object) -> NoReturn:
+    raise TypeError(f"a machine must return bytes, not {type(answer).__name__}: encode it")

@@ -160,21 +160,31 @@ def encode_request(request: Request) -> bytes:
 
 def decode_request(data: bytes) -> Request:
     """Decode a request. Raises only `MalformedError`."""
-    if len(data) > MAX_VALUE_BYTES:
-        raise MalformedError(
-            f"the request has {len(data)} bytes, but the limit is {MAX_VALUE_BYTES}"
-        )
-    if data[:1] != REQUEST_VERSION:
-        raise MalformedError(
-            f"unsupported request version {data[:1].hex()}, expected {REQUEST_VERSION.hex()}"
-        )
-    try:
-        request = _decoder.decode(data[1:])
-    except UNREADABLE as error:
-        raise MalformedError(f"{len(data)} bytes are not a valid request: {error}") from error
-    if type(request) is ClientRequest and request.acknowledged_below > request.sequence:
-        raise MalformedError("a request cannot acknowledge its own answer")
+    (request,) = decode_requests((data,))
+    if isinstance(request, str):
+        raise MalformedError(request)
     return request
+
+
+def decode_requests(commands: Iterable[bytes]) -> list[Request | str]:
+    """Decode the commands of an entry. In place of an invalid one, return what is wrong with it."""
+    requests: list[Request | str] = []
+    for data in commands:
+        decoded: Request | str
+        if len(data) > MAX_VALUE_BYTES:
+            decoded = f"the request has {len(data)} bytes, but the limit is {MAX_VALUE_BYTES}"
+        elif data[:1] != REQUEST_VERSION:
+            version = data[:1].hex()
+            decoded = f"unsupported request version {version}, expected {REQUEST_VERSION.hex()}"
+        else:
+            try:
+                decoded = _decoder.decode(data[1:])
+            except UNREADABLE as error:
+                decoded = f"{len(data)} bytes are not a valid request: {error}"
+        if type(decoded) is ClientRequest and decoded.acknowledged_below > decoded.sequence:
+            decoded = "a request cannot acknowledge its own answer"
+        requests.append(decoded)
+    return requests
 
 
 class Verdict(Enum):
@@ -361,7 +371,12 @@ class Sessions:
         if sequence >= session.first + self.limits.window:
             return Outcome(session_id, sequence, Verdict.TOO_FAR_AHEAD)
         outcome = answered(session_id, sequence, run, request.command, self.limits, is_exempt)
-        self._keep(session, outcome)
+        session.answers[sequence] = outcome
+        size = len(outcome.answer) + ANSWER_OVERHEAD
+        session.kept += size
+        self._kept += size
+        if self._kept > self.limits.kept_bytes:
+            self._evict()
         return outcome
 
     def parts(self) -> Iterator[bytes]:
@@ -389,14 +404,6 @@ class Sessions:
                 sessions._opened_by[session.number] = session.id
                 sessions._kept += session.kept
         return sessions
-
-    def _keep(self, session: _Session, outcome: Outcome) -> None:
-        size = len(outcome.answer) + ANSWER_OVERHEAD
-        session.answers[outcome.sequence] = outcome
-        session.kept += size
-        self._kept += size
-        if self._kept > self.limits.kept_bytes:
-            self._evict()
 
     def _forget(self, session: _Session, below: int) -> None:
         """Drop the results below this sequence number.

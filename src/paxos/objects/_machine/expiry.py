@@ -148,9 +148,13 @@ class ExpiryStore(LapsedKeyStore):
         return lifetimes
 
     def _set(self, stored: Stored, name: str, key: bytes, value: bytes | None) -> None:
-        has_timers = self.starting or self.deadlines
-        if has_timers and (key != ONLY or key not in stored.entries):
-            self._cancel_timer((KEY, name, key))
+        is_new = key not in stored.entries
+        timer = KEY, name, key
+        has_ttl = timer in self.starting or timer in self.deadlines
+        if has_ttl and (is_new or key != ONLY):
+            self._cancel_timer(timer)
+        if is_new and self.lapsed_keys:
+            self._displace(name, key)
         super()._set(stored, name, key, value)
 
     def _fire(self, timers: list[Timer]) -> None:

@@ -161,10 +161,9 @@ class LapsedKeyStore(TimerStore):
         self.lapsed_values.clear()
         self.lapsed_bytes = 0
 
-    def _set(self, stored: Stored, name: str, key: bytes, value: bytes | None) -> None:
-        if self.lapsed_keys and key not in stored.entries:
-            self._forget_lapsed(_lapsed_id(name, key))
-        super()._set(stored, name, key, value)
+    def _displace(self, name: str, key: bytes) -> None:
+        """Keep a lapsed key from being restored, because another write creates it."""
+        self._forget_lapsed(_lapsed_id(name, key))
 
     def _disown(self, stored: Stored, name: str, key: bytes) -> None:
         if name in self.rewritten:

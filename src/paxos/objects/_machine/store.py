@@ -399,15 +399,17 @@ class ObjectStore(TypedStateMachine):
         """Return an object, or None. Raises `CommandError` if it has a different type."""
         found = self.objects.get(name)
         if found is not None and found.kind != kind:
-            raise CommandError(f"{name!r} is a {found.kind}, not a {kind}")
+            raise _wrong_type(name, found, kind)
         return found
 
     def _get_or_create(self, name: str, kind: str) -> Stored:
-        found = self._lookup(name, kind)
+        found = self.objects.get(name)
         if found is None:
             # Changes of an earlier object of this name may have been dropped by now.
             found = Stored(kind, dropped=self._dropped)
             self.objects[name] = found
+        elif found.kind != kind:
+            raise _wrong_type(name, found, kind)
         return found
 
     def _set(self, stored: Stored, name: str, key: bytes, value: bytes | None) -> None:
@@ -489,6 +491,10 @@ def has_prefix(key: bytes | None, prefix: bytes) -> bool:
 def size_of(name: str, key: bytes | None, value: bytes | None) -> int:
     """Return the approximate size of an entry or a change, in bytes."""
     return ITEM_BYTES + len(name) + len(key or b"") + len(value or b"")
+
+
+def _wrong_type(name: str, found: Stored, kind: str) -> CommandError:
+    return CommandError(f"{name!r} is a {found.kind}, not a {kind}")
 
 
 def _sized_if_matching(entry: Entry, prefix: bytes) -> tuple[int, Entry | None]:

@@ -4,24 +4,37 @@
 The rules are described in the Markdown file of the same name.
 """
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 from paxos.engine.client import Caller
 from paxos.engine.rpc import LogStatus
 from paxos.proof.sim.log.key_value import KeyValueMachine, RecordMachine
 from paxos.state_machine._typed.undo import Changes, State
 from paxos.state_machine.replica import Replica
-from paxos.state_machine.sessions import ClientRequest, Outcome, answered, decode_request
+from paxos.state_machine.sessions import ClientRequest, Outcome, Sessions, answered
+
+
+class _SessionsWithoutCache(Sessions):
+    """Runs each request, without looking for an earlier result."""
+
+    def apply(
+        self,
+        request: ClientRequest,
+        run: Callable[[bytes], bytes],
+        is_exempt: Callable[[bytes], bool] | None = None,
+    ) -> Outcome:
+        command = request.command
+        return answered(request.session, request.sequence, run, command, self.limits, is_exempt)
 
 
 class AppliesRetries(Replica[KeyValueMachine]):
     """Applies a repeated request each time that it is chosen."""
 
-    def _apply_command(self, command: bytes) -> Outcome:
-        request = decode_request(command)
-        if not isinstance(request, ClientRequest):
-            return super()._apply_command(command)
-        return answered(request.session, request.sequence, self._run, request.command, self.limits)
+    def _run_commands(
+        self, commands: tuple[bytes, ...], must_pause: Callable[[], bool] | None = None
+    ) -> None:
+        self._sessions.__class__ = _SessionsWithoutCache
+        super()._run_commands(commands, must_pause)
 
 
 class NondeterministicMachine(KeyValueMachine):
