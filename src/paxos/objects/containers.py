@@ -17,6 +17,7 @@ from paxos.objects.attempts import unknown_fields_of
 from paxos.objects.base import SharedObject, paced
 from paxos.objects.cached import cached_property
 from paxos.objects.changed import Changed
+from paxos.objects.client import OlderNodeError
 from paxos.objects.counters import Counter
 from paxos.objects.decoding import DecodeError, OnError, decode_key, decode_value, readable, report
 from paxos.objects.ephemeral_keys import KeyWrite
@@ -28,7 +29,7 @@ from paxos.objects.queues import Queue
 from paxos.objects.serializers import Coder, Timeout, check_integer, check_seconds
 from paxos.objects.sets import Set
 from paxos.objects.unknown_fields import UnknownFields, differs_only_in_defaults
-from paxos.state_machine.application import Call
+from paxos.state_machine.application import Call, UnknownCommandError
 
 __all__ = ["Changed", "Counter", "Dict", "Queue", "Set"]
 
@@ -466,6 +467,7 @@ class Dict(SharedObject, Generic[K, V]):
         Raises:
             FaultError: The cluster did not respond. You can call this again.
         """
+        seen = dict(seen)  # another task may change it meanwhile
         async with asyncio.timeout(check_seconds(timeout, is_strict=True)):
             stored_keys = [await self._stored_key(key) for key in seen]
             expected = [
@@ -475,16 +477,21 @@ class Dict(SharedObject, Generic[K, V]):
             call = Objects.get_many.call(self.name, self.kind, stored_keys)
             known = encode(expected)
             while True:
-                known = await self._cluster.read_when_changed(call, known) or known
-                found = call.decode(known)  # one page, which may omit the last keys
+                try:
+                    known = await self._cluster.read_when_changed(call, known) or known
+                except (OlderNodeError, UnknownCommandError):
+                    known = encode(await self._cluster.read(call))  # this activates the query
+                page = call.decode(known)
+                omitted_keys = stored_keys[len(page) :]  # a new value may have overfilled the page
+                found = page + await self._ask_about(Objects.get_many.call, omitted_keys)
                 changes = {
                     key: None if data is None else decode_value(self.name, key, self._value, data)
-                    for key, old_data, data in zip(seen, expected, found, strict=False)
+                    for key, old_data, data in zip(seen, expected, found, strict=True)
                     if not self._matches(data, old_data, seen[key])
                 }
                 if changes:
                     return changes
-                if len(found) < len(seen):
+                if omitted_keys:
                     raise MisuseError("`seen` is too large for one request: use `watch` instead")
 
     def _change(self, key: bytes, value: bytes | None) -> Changed[K, V] | DecodeError:
