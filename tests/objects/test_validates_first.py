@@ -5,7 +5,8 @@ Set PAXOS_SEEDS to compare more runs.
 
 import os
 import random
-from itertools import islice
+from contextlib import suppress
+from itertools import islice, product
 
 import pytest
 from msgspec import Struct
@@ -15,7 +16,7 @@ from msgspec.structs import astuple
 from objects.commands import random_calls
 from paxos.objects._machine.store import LARGEST, digest_of
 from paxos.objects.machine import Objects
-from paxos.objects.records import Retry
+from paxos.objects.records import Retry, Source
 from paxos.state_machine import CommandError, MachineError
 from paxos.state_machine._typed.containers import SPARE_KEYS
 from paxos.state_machine.application import MachineMethod, command, validates_first
@@ -185,3 +186,44 @@ def test_a_snapshot_in_progress_does_not_see_a_command_without_undo():
     objects.apply(Objects.put.call("a", "dict", b"key", b"new").payload)
     assert [*chunks] == expected
     assert objects.query(Objects.get.call("a", "dict", b"key").payload) == encode(b"new")
+
+
+def with_two_jobs():
+    objects = Objects()
+    objects.active_version = Objects.version
+    objects.open_lease(1, 1000)
+    objects.append_attempted("jobs", "queue", b"1", 0, 0)
+    objects.append_attempted("jobs", "queue", b"2", 1, 0)
+    return objects
+
+
+@pytest.mark.parametrize("first", EXTREMES[int])
+def test_no_claim_number_or_retry_option_loses_a_job_or_breaks_snapshots(first):
+    for delay, max_attempts in product(EXTREMES[int], [None, 2, 0, -1]):
+        objects = with_two_jobs()
+        sources = [Source("jobs", "queue", Retry(delay, max_attempts))]
+        with suppress(CommandError):
+            objects.apply(Objects.take_many.call(sources, True, 2, 1, first).payload)
+        assert [*objects.snapshot()]
+        objects.apply(Objects.release.call(1, first).payload)
+        assert sum(astuple(objects.stats("jobs", "queue"))) == 2
+
+
+@pytest.mark.parametrize("max_attempts", [0, -1])
+def test_a_job_that_is_allowed_no_attempt_is_not_lost(max_attempts):
+    objects = with_two_jobs()
+    objects.take("jobs", "queue", 1, 1)
+    outcome(objects, "command", Objects.attempt.call(1, 1, Retry(0, max_attempts)).payload)
+    assert sum(astuple(objects.stats("jobs", "queue"))) == 2
+
+
+def test_cleaning_up_after_a_failure_does_not_undo_an_earlier_one_again():
+    objects = Objects()
+    objects.active_version = Objects.version
+    place = "a", "dict", b"key"
+    put = Objects.put.call(*place, encode("text"))
+    for call in (put, failing_transaction(*place), put, Objects.increment.call(*place, 1, 0, None)):
+        outcome(objects, "command", call.payload)
+    expected = state_of(objects)
+    objects.run_undone(lambda: None)
+    assert state_of(objects) == expected

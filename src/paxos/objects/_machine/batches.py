@@ -5,6 +5,7 @@ from itertools import islice
 from typing import ClassVar, Final
 
 from paxos.objects._machine.leases import line_of
+from paxos.objects._machine.store import LARGEST
 from paxos.objects._machine.suspects import SuspectStore
 from paxos.objects.records import Batch, Source, Taken
 from paxos.state_machine.application import CommandError, command, validates_first
@@ -34,6 +35,8 @@ class BatchStore(SuspectStore):
         """
         if not self._is_live(lease):
             return None
+        if first > LARGEST:
+            raise CommandError(f"the claim numbers from {first} on would exceed 64 bits")
         self._check_types(sources)
         turns = deque(sources)
         items: list[Taken] = []

@@ -139,6 +139,8 @@ class JobStore(TimerStore):
                 self.append(retry.dead_letters, queue.kind, taken.item)
                 return
         doublings = min(taken.attempts - 1, MAX_BACKOFF.bit_length())
+        if self.active_version >= 5:  # a `max_attempts` of 0 fails an item before any attempt
+            doublings = max(doublings, 0)
         backoff = min(retry.delay << doublings, MAX_BACKOFF)
         self._append_again(taken, name, max(retry.delay, backoff))
 

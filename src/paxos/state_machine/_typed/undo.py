@@ -206,6 +206,7 @@ class Changes:
             return run(*args)
         journal.is_bypassed = True
         self._is_ahead = True
+        self._failed.clear()
         try:
             return run(*args)
         except BaseException as error:
