@@ -48,7 +48,7 @@ from paxos.state_machine._typed.joining import decode_parts, join_parts
 from paxos.state_machine._typed.lint import check_class_attributes
 from paxos.state_machine._typed.schemas import arguments_of, attributes_of, decoder_of
 from paxos.state_machine._typed.shapes import Shape
-from paxos.state_machine._typed.undo import NEWEST, Changes, Journal, State
+from paxos.state_machine._typed.undo import NEWEST, Changes, Journal, State, checking_state
 from paxos.state_machine._typed.versions import Since, VersionedCodec, loses
 from paxos.state_machine.errors import (
     MAX_REASON_LENGTH,
@@ -455,7 +455,7 @@ class TypedStateMachine(StateMachine):
         if not cls._is_inspected_late:
             cls._inspect_class()
         if "__init__" in vars(cls):
-            cls.__init__ = _checking_state(cls.__init__)  # type: ignore[method-assign]  # same signature
+            cls.__init__ = checking_state(cls.__init__)  # type: ignore[method-assign]  # same signature
 
     @classmethod
     def _inspect_class(cls) -> None:
@@ -567,20 +567,6 @@ class TypedStateMachine(StateMachine):
 def _changes_of(machine: TypedStateMachine) -> Changes:
     changes: Changes = vars(machine)[Changes.KEY]
     return changes
-
-
-def _checking_state(init: Callable[..., None]) -> Callable[..., None]:
-    """Wrap an `__init__` so that it rejects an initial state that cannot be encoded."""
-
-    @wraps(init)
-    def checked_init(machine: TypedStateMachine, /, *args: Any, **kwargs: Any) -> None:
-        init(machine, *args, **kwargs)
-        if type(machine).__init__ is checked_init:  # otherwise a subclass has more to do
-            changes = _changes_of(machine)
-            changes.accept({})  # treat every attribute as unchecked
-            changes.settle(vars(machine))
-
-    return checked_init
 
 
 def _operations_of(cls: type) -> list[AnyMethod]:

@@ -12,6 +12,7 @@ The library's own most frequent commands need neither undo nor checks: see `vali
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from functools import wraps
 from itertools import chain
 from math import inf
 from operator import is_
@@ -355,3 +356,17 @@ class Changes:
                 journal.heaps.repair()
         except BaseException as error:
             raise MachineError(f"a command cannot be undone: {error!r}") from error
+
+
+def checking_state(init: Callable[..., None]) -> Callable[..., None]:
+    """Wrap an `__init__` so that it rejects an initial state that cannot be encoded."""
+
+    @wraps(init)
+    def checked_init(machine: object, /, *args: Any, **kwargs: Any) -> None:
+        init(machine, *args, **kwargs)
+        if type(machine).__init__ is checked_init:  # otherwise a subclass has more to do
+            changes: Changes = vars(machine)[Changes.KEY]
+            changes.accept({})  # treat every attribute as unchecked
+            changes.settle(vars(machine))
+
+    return checked_init
