@@ -1,7 +1,11 @@
 """A list that `heapq` changes is the same with or without a restart."""
 
+import cProfile
 import heapq
+import sys
+from contextlib import nullcontext
 from heapq import heappush as push
+from random import Random
 from types import ModuleType
 from typing import Annotated
 
@@ -9,8 +13,10 @@ import pytest
 from msgspec import Meta, Struct
 
 from paxos import MisuseError
+from paxos.objects import with_objects
 from paxos.state_machine import CommandError, TypedStateMachine, command
 from paxos.state_machine._typed import heaps
+from paxos.state_machine._typed.versions import version_of
 
 
 class Job(Struct, order=True):
@@ -313,3 +319,64 @@ def test_another_failure_keeps_a_valid_push_so_that_old_logs_replay_alike():
     with pytest.raises(KeyError):
         machine.run()
     assert machine.heap == [Retry(5000)]
+
+
+@pytest.mark.parametrize("seed", range(12))
+def test_any_item_that_passes_through_a_large_heap_is_checked(seed):
+    random = Random(seed)
+    heap_of = [*HEAPS.values()][seed % 3]
+
+    def change(machine):
+        heap = heap_of(machine)
+        held = [heapq.heappop(heap) for _ in range(150)]
+        held += [Retry(0) for _ in range(150)]
+        for retry in held:
+            retry.due = random.randrange(2000, 3000)
+            random.choice([push, heapq.heapreplace, heapq.heappushpop])(heap, retry)
+        random.choice(held).backoff = 1 << 64
+
+    machine = machine_with(heap_of, map(Retry, range(1100)), change)
+    with pytest.raises(MisuseError):
+        machine.run()
+    type(machine)().restore(machine.snapshot())
+
+
+@pytest.mark.parametrize("count", [9, 1100])
+def test_an_invalid_item_that_heapify_has_moved_is_removed(count):
+    def change(machine):
+        machine.heap.append(Retry(-1, -1))
+        heapq.heapify(machine.heap)
+
+    machine = machine_with(HEAPS["attribute"], map(Retry, range(count)), change)
+    with pytest.raises(MisuseError):
+        machine.run()
+    assert Retry(-1, -1) not in machine.heap
+
+
+@pytest.mark.parametrize("count", [9, 1100])
+def test_invalid_items_from_an_earlier_release_can_be_popped_one_by_one(count):
+    machine = machine_with(HEAPS["attribute"], [], lambda it: heapq.heappop(it.heap))
+    list.extend(machine.heap, [Retry(due, -1) for due in range(count)])
+    machine.run()
+    assert len(machine.heap) == count - 1
+
+
+@pytest.mark.parametrize(("objects_version", "is_checked"), [(0, True), (4, False), (5, True)])
+def test_heaps_are_checked_only_once_all_nodes_do(objects_version, is_checked):
+    own = type(machine_with(HEAPS["attribute"], [], lambda it: push(it.heap, Retry(0.5))))
+    machine = with_objects(own)()
+    machine.active_version = version_of(objects_version, 1)
+    with pytest.raises(MisuseError) if is_checked else nullcontext():
+        machine.apply(own.run.call().payload)
+    assert machine.own.heap == ([] if is_checked else [Retry(0.5)])
+
+
+@pytest.mark.parametrize("profiler", [nullcontext, cProfile.Profile])
+def test_a_command_leaves_the_profiler_as_it_was(profiler):
+    items = map(Retry, range(1100))
+    machine = machine_with(HEAPS["attribute"], items, lambda it: replace_the_top(it.heap, -1))
+    with profiler():
+        before = sys.getprofile()
+        with pytest.raises(MisuseError):
+            machine.run()
+        assert sys.getprofile() is before

@@ -323,7 +323,8 @@ class MachineMethod(Generic[S, P, R]):
         """Call a method that uses `heapq`, and have its lists checked when it is settled."""
         journal = _changes_of(machine).journal
         journal.heaps = HeapGuard(vars(machine), journal)
-        return self.function(machine, *args, **kwargs)
+        with journal.heaps.watching():
+            return self.function(machine, *args, **kwargs)
 
     if not TYPE_CHECKING:  # let type checkers report this error at the call site
 

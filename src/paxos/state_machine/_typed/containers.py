@@ -311,7 +311,7 @@ class StateList(_Logged, list[V]):
         try:
             copies = shape.check(items, journal)
         except MisuseError:
-            return  # the command has removed this list from the state
+            return  # `HeapGuard` decides whether that fails the command
         if encode(copies) == encode(items):
             return
         for place, item, copy in zip(places, items, copies, strict=True):

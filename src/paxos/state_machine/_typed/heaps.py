@@ -1,8 +1,8 @@
 """Checks and normalizes lists that `heapq` has changed. It bypasses the methods that do that."""
 
 import sys
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import suppress
+from collections.abc import Callable, Generator, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from heapq import heapify
 from inspect import getattr_static, isbuiltin, isfunction, unwrap
 from types import CodeType, FunctionType, ModuleType
@@ -15,9 +15,6 @@ HEAP_FUNCTIONS: Final = frozenset({"heappush", "heappop", "heapify", "heapreplac
 
 SMALL_HEAP: Final = 1000
 """A list with at most this many items is checked in full."""
-
-EDGE: Final = 63
-"""How many items at each end of a larger list are checked, so that the cost stays bounded."""
 
 _LIST: Final[type[list[Any]]] = list
 _raw: Final[Callable[[list[Any], Any], Any]] = _LIST.__getitem__
@@ -53,19 +50,51 @@ class HeapGuard:
     """
 
     def __init__(self, state: State, journal: Journal) -> None:
-        """Save the lists that the command can already reach. Shapes report the others later."""
+        """Prepare for one command."""
         self._state = state
         self._journal = journal
-        self._saved: dict[int, _SavedList] = {}
+        self._saved: dict[int, _SmallList | _LargeList] = {}
+        self._large: list[_LargeList] = []
+        self._is_watching = False
         self._has_rejected = False
-        for items, parent, place in self._reached():
-            journal.seen.setdefault(id(items), (items, parent, place))  # for `was_removed`
-            self.save(items)
+
+    @contextmanager
+    def watching(self) -> Generator[None]:
+        """Watch the lists that the command can already reach. Shapes report the others later."""
+        profiler: Any = sys.getprofile()
+        self._is_watching = self._journal.checks_heaps
+        try:
+            for items, parent, place in self._reached():
+                self._journal.seen.setdefault(id(items), (items, parent, place))  # `was_removed`
+                self.save(items)
+            yield
+        finally:
+            self._is_watching = False
+            if self._large:
+                sys.setprofile(profiler if callable(profiler) else None)
+                _resume_cprofile(profiler)
 
     def save(self, value: Any) -> None:
         """Save a list before the command gets it. Other values are ignored."""
-        if issubclass(value.__class__, StateList) and id(value) not in self._saved:
-            self._saved[id(value)] = _SavedList(value, self._journal)
+        is_new_list = issubclass(value.__class__, StateList) and id(value) not in self._saved
+        if not is_new_list or not self._is_watching:
+            return
+        if len(value) <= SMALL_HEAP or value.shape.has_minimum:  # pops may have to be undone
+            self._saved[id(value)] = _SmallList(value, self._journal)
+            return
+        large = _LargeList(value, self._journal)
+        self._saved[id(value)] = large
+        self._large.append(large)
+        sys.setprofile(self._on_event)  # the only way to see C functions without replacing them
+
+    def _on_event(self, _frame: object, event: str, function: Any) -> None:
+        """Report a call of `heapq` to all large lists, because its arguments are not visible."""
+        if event.startswith("c_") and function.__name__ in HEAP_FUNCTIONS:
+            for large in self._large:
+                if event == "c_call":
+                    large.before_call(function.__name__)
+                else:
+                    large.after_call()
 
     def check(self) -> None:
         """Raise an error if a list of the state has become invalid."""
@@ -83,6 +112,8 @@ class HeapGuard:
 
     def repair(self) -> None:
         """After the undo of a failed command, restore the lists if one of them was invalid."""
+        for large in self._large:
+            large.suspect_appended()
         if self._has_rejected or any(saved.find_error() for saved in self._saved.values()):
             for saved in reversed(self._saved.values()):  # inner lists first
                 saved.restore()
@@ -97,75 +128,148 @@ class HeapGuard:
         return [entry for entry in distinct.values() if issubclass(entry[0].__class__, StateList)]
 
 
-class _SavedList:
-    """A list before a command: all of a small one, and the top of a large one."""
+class _WatchedList:
+    """A list that a command has reached. What was invalid before is not the command's fault."""
 
     def __init__(self, items: StateList[Any], journal: Journal) -> None:
         self.items = items
         self._journal = journal
         self._shape = items.shape
         self._length = len(items)
-        self._is_small = len(items) <= SMALL_HEAP
-        self._top: list[Any] = _raw(items, slice(None if self._is_small else EDGE))
-        self._sift_path = [] if self._is_small else _sift_path(items)
-        self._encoded_top = b""
-        with suppress(Exception):  # an invalid item has escaped an earlier check
-            self._encoded_top = journal.encode(self._shape.codec, self._top, journal.version)
 
-    def find_error(self) -> Exception | None:
-        """Return the reason why a snapshot cannot hold the list, if there is one."""
-        try:
-            self._shape.check_length(self.items)
-            # A suspect may have left the list, so only the whole list is conclusive.
-            if self._is_small or not self._are_valid(self._suspects()):
-                self._shape.check(_raw(self.items, slice(None)), self._journal)
-        except Exception as error:  # noqa: BLE001 - a `__post_init__` may raise anything
-            return error
+    def _encode(self, items: list[Any]) -> bytes:
+        with suppress(Exception):
+            return self._journal.encode(self._shape.codec, items, self._journal.version)
+        return b""
+
+    def _decode(self, data: bytes) -> list[Any] | None:
+        """Return tracked copies of saved items, or None if they were invalid."""
+        with suppress(Exception):  # a `__post_init__` may raise anything
+            return _LIST.copy(self._shape.hold(self._shape.codec.decode(data), self._journal))
         return None
 
-    def restore(self) -> None:
-        """Restore a small list. In a large one, restore the invalid items, or else drop them."""
-        originals: list[Any] = []
-        with suppress(Exception):
-            decoded = self._shape.codec.decode(self._encoded_top)
-            originals = _raw(self._shape.hold(decoded, self._journal), slice(None))
-        if len(originals) == self._length:
-            _LIST.__setitem__(self.items, slice(None), originals)
-        elif self.find_error() is not None:
-            _LIST.__setitem__(self.items, slice(None), self._valid_heap(originals))
+    def _error_in(self, items: list[Any]) -> Exception | None:
+        return _error_of(self._shape.check, items, self._journal)
 
-    def _valid_heap(self, originals: list[Any]) -> list[Any]:
-        original_of = dict(zip(map(id, self._top), originals, strict=False))
-        heap: list[Any] = []
-        for item in _raw(self.items, slice(None)):
-            if self._are_valid([item]):
-                heap.append(item)
-            elif id(item) in original_of:
-                heap.append(original_of.pop(id(item)))
-        with suppress(TypeError):  # its items have no order
+    def _length_error(self) -> Exception | None:
+        was_invalid = _error_of(self._shape.check_length, range(self._length))
+        return None if was_invalid else _error_of(self._shape.check_length, self.items)
+
+
+class _SmallList(_WatchedList):
+    """A list that is saved and checked in full."""
+
+    def __init__(self, items: StateList[Any], journal: Journal) -> None:
+        super().__init__(items, journal)
+        self._before = self._encode(_LIST.copy(items))
+
+    def find_error(self) -> Exception | None:
+        """Return the reason why a snapshot can no longer hold the list, if there is one."""
+        error = self._length_error() or self._error_in(_LIST.copy(self.items))
+        return error if error and self._decode(self._before) is not None else None
+
+    def restore(self) -> None:
+        """Restore all items."""
+        originals = self._decode(self._before)
+        if originals is not None:
+            _LIST.__setitem__(self.items, slice(None), originals)
+
+
+class _LargeList(_WatchedList):
+    """A list of which only the items that pass through `heapq` are saved and checked.
+
+    A call can return only the top, and can put a new item only on one path from the top to a leaf.
+    """
+
+    def __init__(self, items: StateList[Any], journal: Journal) -> None:
+        super().__init__(items, journal)
+        self._suspects: dict[int, Any] = {}
+        """The items that the command may have added or changed, by ID."""
+
+        self._before: dict[int, bytes] = {}
+        """The encoding of each suspect that is not new."""
+
+        self._path: list[int] = []
+        self._were_on_path: dict[int, Any] = {}
+
+    def before_call(self, name: str) -> None:
+        """Save the item that this function may return, and note where it may add one."""
+        for top in _raw(self.items, slice(1)):
+            if id(top) not in self._suspects:
+                self._suspects[id(top)] = top
+                self._before[id(top)] = self._encode([top])
+        if name == "heappush":
+            self._path = _path_to_root(len(self.items))
+        elif name in {"heapreplace", "heappushpop"}:
+            self._path = _sift_path(self.items)
+        else:
+            self._path = []
+        self._were_on_path = self._on_path()
+
+    def after_call(self) -> None:
+        """Find the item that the call has added, if any."""
+        for key, item in self._on_path().items():
+            if key not in self._were_on_path:
+                self._suspects[key] = item
+
+    def suspect_appended(self) -> None:
+        """Suspect all new values. Undo removes an item by its index, which `heapq` can change."""
+        if self._suspects and any(step[1] is self.items for step in self._journal.undo):
+            for key, (value, parent, _) in self._journal.seen.items():
+                if parent is None:
+                    self._suspects[key] = value
+                    self._before.pop(key, None)
+
+    def find_error(self) -> Exception | None:
+        """Return the reason why a snapshot can no longer hold the list, if there is one."""
+        spoiled = [*self._spoiled().values()]
+        return self._error_in(spoiled[:1]) if spoiled else self._length_error()
+
+    def restore(self) -> None:
+        """Restore the items that have become invalid, and drop the new ones that are."""
+        if self.find_error() is None:
+            return
+        spoiled = self._spoiled()
+        heap = [item for item in _LIST.copy(self.items) if id(item) not in spoiled]
+        for key in spoiled:
+            if key in self._before:
+                heap += self._decode(self._before[key]) or []
+        with suppress(Exception):  # not every list is a heap
             heapify(heap)
         if self._shape.lengths is not None and len(heap) > self._shape.lengths[1]:
             del heap[self._length :]
-        return heap
+        _LIST.__setitem__(self.items, slice(None), heap)
 
-    def _suspects(self) -> list[Any]:
-        """Return the items that a few pops, pushes and one replacement can have touched."""
+    def _on_path(self) -> dict[int, Any]:
         length = len(self.items)
-        places = {place for place in self._sift_path if place < length}
-        first = max(min(length, self._length) - EDGE, 0)
-        end = length
-        while end > 0:  # the last leaves, and then their ancestors, level by level
-            places.update(range(first, end))
-            first = max(first - 1, 0) // 2
-            end //= 2
-        return self._top + [_raw(self.items, place) for place in sorted(places)]
+        items = [_raw(self.items, place) for place in self._path if place < length]
+        return dict(zip(map(id, items), items, strict=True))
 
-    def _are_valid(self, items: list[Any]) -> bool:
-        try:
-            self._shape.check(items, self._journal)
-        except Exception:  # noqa: BLE001 - a `__post_init__` may raise anything
-            return False
-        return True
+    def _spoiled(self) -> dict[int, Any]:
+        """Return the items in the list that the command has made invalid, by ID."""
+        if self._error_in([*self._suspects.values()]) is None:
+            return {}
+        present = {*map(id, _LIST.copy(self.items))}
+        spoiled: dict[int, Any] = {}
+        for key, item in self._suspects.items():
+            was_invalid = key in self._before and self._decode(self._before[key]) is None
+            if key in present and not was_invalid and self._error_in([item]):
+                spoiled[key] = item
+        return spoiled
+
+
+def _error_of(check: Callable[..., object], *arguments: object) -> Exception | None:
+    try:
+        check(*arguments)
+    except Exception as error:  # noqa: BLE001 - a `__post_init__` may raise anything
+        return error
+    return None
+
+
+def _resume_cprofile(profiler: Any) -> None:
+    """In Python 3.11, `cProfile` uses the same hook, but cannot be passed to `setprofile`."""
+    if not callable(profiler) and hasattr(profiler, "enable"):
+        profiler.enable()
 
 
 def _path_to_root(place: int) -> list[int]:

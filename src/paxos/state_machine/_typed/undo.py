@@ -88,6 +88,9 @@ class Journal:
         self.heaps: HeapGuard | None = None
         """Checks the changes that the running command makes with `heapq`, which are not logged."""
 
+        self.checks_heaps = True
+        """False while the log may have nodes that accept invalid values from `heapq`."""
+
     def encode(self, codec: VersionedCodec[Any], value: object, version: int) -> bytes:
         """Encode a value that may contain dicts of the state, with their keys in order."""
         data = codec.encode(value, version)
