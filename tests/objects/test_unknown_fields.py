@@ -221,11 +221,12 @@ def test_the_only_changed_item_of_a_list_is_matched_by_position(declare, positio
     "change",
     [
         lambda it: [Line("rice", 5), it[1], it[2]],
+        lambda it: [Line("rice", 1), it[1], it[2]],
         lambda it: [it[1], it[2], Line("rice", 1)],
         lambda it: [Line("milk", 2), Line("tea", 2), it[2]],
         lambda it: [Line("milk", 2), it[2]],
     ],
-    ids=["unrelated", "shifted", "two changes", "shorter"],
+    ids=["unrelated", "common count", "shifted", "two changes", "shorter"],
 )
 def test_a_position_does_not_match_if_it_could_belong_to_another_item(change):
     with pytest.raises(MisuseError, match="cannot be matched"):

@@ -6,7 +6,8 @@ it writes gets the unknown fields of the record that it came from, which is the 
 1. The same Python object, if it was read.
 2. The record of the same class that was in its place: under the same key, or in the same field.
 3. In a list or set, where items can move, an equal item.
-4. The item in its position, if it is the only one of its list that changed, and has kept a field.
+4. The item in its position, if it is the only one of its list that changed, and the fields that
+   it has kept fit no other item.
 
 Any other record is new. If a new record appears while one of its class disappears with unknown
 fields, it may be a changed copy. That is refused, because the fields would be lost.
@@ -246,7 +247,10 @@ class UnknownFields:
                 return False  # it has moved
             if origin is None and item.known != before.known:
                 changed.append((item, before))
-        return len(changed) == 1 and _may_be_copy(*changed[0])
+        if len(changed) != 1:
+            return False
+        item, before = changed[0]
+        return _may_be_copy(item, before, old)
 
     def _items_not_reused(self, new: ValueNode, old: ValueNode) -> dict[Hashable, deque[ValueNode]]:
         """Return the old items whose Python objects are not in `new`, by their known fields."""
@@ -305,16 +309,28 @@ def _is_alike(old: ValueNode, new: ValueNode) -> bool:
     return old.cls == new.cls
 
 
-def _may_be_copy(new: ValueNode, old: ValueNode) -> bool:
-    """Whether an item has kept a field of another. If not, it is more likely unrelated."""
+def _may_be_copy(new: ValueNode, old: ValueNode, old_list: ValueNode) -> bool:
+    """Whether the fields that `new` shares with `old` identify that item in its list."""
     if not _is_alike(old, new):
         return False
     if isinstance(new.type, inspect.CollectionType):
         return True  # its own items are matched in turn
+    kept = _shared_fields(new, old)
+    for other in old_list.children.values():
+        if (
+            other.known != old.known
+            and _is_alike(other, new)
+            and kept <= _shared_fields(new, other)
+        ):
+            return False
+    return bool(kept)
+
+
+def _shared_fields(new: ValueNode, old: ValueNode) -> set[Hashable]:
     places = new.children.keys() & old.children.keys()
     if isinstance(new.type, encoded.Record):
         places.discard(encoded.tag_slot(new.type))
-    return any(new.children[place].known == old.children[place].known for place in places)
+    return {place for place in places if new.children[place].known == old.children[place].known}
 
 
 def _fields_of(record: ValueNode) -> _Fields:
