@@ -243,6 +243,8 @@ def plain_scalar(value):
 
 def is_same(expected, found):
     """Whether two values have the same classes and contents. No record's `==` is used."""
+    if isinstance(expected, Grade | Level) and type(found) is type(expected.value):
+        return expected == found  # the documented conversion, in a union with that type
     if type(found) is not (list if isinstance(expected, AnyOrder) else type(expected)):
         return False
     if attributes(expected) is not None:

@@ -9,6 +9,7 @@ be secret.
 from collections import OrderedDict, deque
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
+from dataclasses import fields, is_dataclass
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
@@ -153,10 +154,17 @@ def _fields(place: Place, given: Fields, decoded: Fields) -> Parts:
         renamed = zip(record.__struct_encode_fields__, astuple(record), strict=True)
         given = stored | {name: value for name, value in renamed if name in stored}
     elif type(record) is type(place.decoded):
-        for field in vars(type(record)).get("__dataclass_fields__", {}).values():
-            if not field.init and not field.compare:  # derived, and not part of the value
-                given.pop(field.name, None)
+        for name in _derived_fields(type(record)):
+            given.pop(name, None)
     return [(name, value, decoded.get(name, UNSET)) for name, value in given.items()]
+
+
+def _derived_fields(cls: type) -> list[str]:
+    """Return the fields that are neither passed nor compared, and so not part of the value."""
+    if is_dataclass(cls):
+        return [field.name for field in fields(cls) if not field.init and not field.compare]
+    attributes: Iterable[Any] = getattr(cls, "__attrs_attrs__", ())
+    return [field.name for field in attributes if not field.init and not field.eq]
 
 
 def _is_array(value: object) -> bool:
@@ -220,6 +228,12 @@ def _pair_unordered(place: Place) -> list[tuple[Any, Any]]:
         equal = {item: item for item in place.decoded}
         if equal.keys() == set(given):
             return [(item, equal[item]) for item in given]
+        classes = {*map(type, equal)}
+        if len(classes) == 1 and all(isinstance(item, str) for item in given):
+            (cls,) = classes
+            parsed = [_parse(cls, item) for item in given]  # which may sort differently
+            if equal.keys() == set(parsed):
+                return list(zip(given, map(equal.get, parsed), strict=True))
 
     # Some were converted. A wrong pair can only cause a refusal, because each pair is compared.
     encodings = [models.encode_part(item) for item in given]
@@ -260,14 +274,17 @@ def _as_text(value: object) -> object:
 
 def _parses_as(given: object, decoded: object) -> bool:
     """Whether the class of `decoded` parses `given` to that value, without a field's validators."""
-    cls = type(decoded)
-    try:
-        parsed = msgpack_decoder(cls).decode(msgpack.encode(given))
-    except (TypeError, ValueError):
-        parsed = models.parse(cls, given)
+    parsed = _parse(type(decoded), given)
     if isinstance(parsed, float | Decimal):
         return are_equal(parsed, decoded) or _is_same_number(parsed, decoded)
     return parsed is not UNSET and are_equal(parsed, decoded)
+
+
+def _parse(cls: Any, plain: object) -> object:
+    try:
+        return msgpack_decoder(cls).decode(msgpack.encode(plain))
+    except (TypeError, ValueError):
+        return models.parse(cls, plain)
 
 
 def _unwrap(value: Any) -> Any:
@@ -285,6 +302,8 @@ def _loses_declared_class(place: Place) -> bool:
     """Whether the given class is declared for this place, so that a reader relies on it."""
     if not place.is_in_record():
         return False  # msgspec has decoded it, and rejects the unions that are ambiguous
+    if isinstance(place.given, Enum) and type(place.decoded) in type(place.given).__mro__:
+        return False  # as in `KnownModel | str`: a member of a `StrEnum` is that string
     declared = [cls for cls in place.declared_classes() if cls not in (NoneType, Any)]
     if isinstance(place.given, Enum) and all(cls is type(place.given) for cls in declared):
         return False  # Pydantic's `use_enum_values` does not apply to defaults
@@ -309,11 +328,18 @@ def _is_other_type(given: object, decoded: object) -> bool:
     are_roots = models.is_root_model(given) and models.is_root_model(decoded)
     if not are_named and not are_roots:
         return False
+    if _labels(given) and _labels(given) == _labels(decoded) and are_equal(given, decoded):
+        return False
     given_class = models.without_parameters(type(given))
     decoded_class = models.without_parameters(type(decoded))
     if decoded_class in given_class.__mro__[1:]:
         return True
     return stored_name(given_class) != stored_name(decoded_class)
+
+
+def _labels(value: object) -> object:
+    """Return the name of an enum member, or the field names of a named tuple. `==` ignores them."""
+    return value.name if isinstance(value, Enum) else getattr(type(value), "_fields", None)
 
 
 def _restores_model(given: object, decoded: object) -> bool:

@@ -3,6 +3,7 @@
 from collections.abc import Callable
 from contextlib import suppress
 from copy import copy
+from dataclasses import fields, is_dataclass
 from datetime import timedelta
 from inspect import isfunction
 from math import ceil
@@ -269,10 +270,10 @@ def _in_order(value: Any, map_scalar: Callable[[object], object] = _unchanged) -
     if is_model_class(type(inspected)):
         return _in_order(dump_model(value), map_scalar)
 
-    fields = fields_of(value)
-    if fields is None:
+    by_name = fields_of(value)
+    if by_name is None:
         return map_scalar(value)
-    ordered_fields = {name: _in_order(field, map_scalar) for name, field in fields.items()}
+    ordered_fields = {name: _in_order(field, map_scalar) for name, field in by_name.items()}
     if not isinstance(inspected, msgspec.Struct):
         return ordered_fields
     struct = copy(inspected)  # `replace` would pass lists to a `__post_init__` that expects sets
@@ -300,7 +301,21 @@ def _compares_everything(info: inspect.Type) -> bool:
     """Whether `==` is known to compare the class and all fields of a value of this type."""
     if isinstance(info, inspect.StructType):
         return not isfunction(origin_of(info.cls).__eq__)
+    if isinstance(info, inspect.DataclassType):
+        return _has_generated_equality(origin_of(info.cls))
+    if isinstance(info, inspect.EnumType):
+        return origin_of(info.cls).__eq__ is object.__eq__
     return isinstance(info, inspect.TypedDictType) or not hasattr(info, "cls")
+
+
+def _has_generated_equality(cls: Any) -> bool:
+    """Whether `dataclass` wrote the `__eq__` of this very class, and included all fields."""
+    method = vars(cls).get("__eq__")
+    if not isfunction(method) or not is_dataclass(cls):
+        return False
+    code = method.__code__
+    compared = {"__class__", *(field.name for field in fields(cls))}
+    return code.co_filename == "<string>" and compared <= set(code.co_names)
 
 
 def _describe(info: Any) -> str:
