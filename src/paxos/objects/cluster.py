@@ -25,8 +25,9 @@ from paxos.objects.containers import Counter, Dict, Queue, Set
 from paxos.objects.contexts import block
 from paxos.objects.handles import AcquiredLock, ReceivedJob
 from paxos.objects.lock_handle import HeldLock
-from paxos.objects.locks import LEASE_DURATION, Election, OnLost, ReadWriteLock
+from paxos.objects.locks import LEASE_DURATION, OnLost
 from paxos.objects.machine import Objects
+from paxos.objects.named_locks import Election, ReadWriteLock
 from paxos.objects.queues import QueueOptions, receive_many_from
 from paxos.objects.records import Claim, Contender, LockInfo, ObjectInfo, semaphore_of
 from paxos.objects.serializers import Timeout, check_seconds, milliseconds

@@ -1,0 +1,392 @@
+"""The life cycle that locks and queue items share: waiting, holding, losing and giving back."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import socket
+import time
+from collections.abc import AsyncGenerator, Callable, Coroutine
+from contextlib import asynccontextmanager
+from contextvars import ContextVar
+from functools import partial
+from inspect import isawaitable
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+from paxos.errors import MisuseError, PaxosError
+from paxos.heartbeat import NEVER
+from paxos.objects.handles import Hold, OnLost
+from paxos.objects.lease_client import LeaseClient
+from paxos.objects.lease_driver import RELEASE_TIMEOUT, LeaseDriver
+from paxos.objects.lease_requests import BatchRequest, LockRequest
+from paxos.objects.lock_handle import HeldLock, LockLostError, UnavailableError
+from paxos.runtime.log_client import OverloadedError
+
+if TYPE_CHECKING:
+    from paxos.objects.client import ObjectClient
+
+R = TypeVar("R")
+
+GRACE: Final = 2.0
+"""The minimum seconds between a client giving up its locks and their expiry in the log."""
+
+CONFIRM_TIMEOUT: Final = 1.0
+"""How many seconds past its timeout a waiter waits for confirmation that the lock is busy."""
+
+LOCK: Final = "the lock"
+ITEM: Final = "the hold on an item of the queue"
+JOB: Final = "a job of the queue"
+CLOSED: Final = "the cluster was closed before this lock was free"
+
+CALLING_THREAD: ContextVar[object] = ContextVar("asking", default=None)
+"""The thread on whose behalf a task requests a lock. None if the task requests it for itself."""
+
+log = logging.getLogger("paxos.objects")
+
+
+class Holds:
+    """Connects the claims of one client's lease to the tasks and handles that depend on them."""
+
+    def __init__(self, cluster: ObjectClient, duration: float, limits: dict[str, int]) -> None:
+        """Start without claims. `limits` has the maximum number for each category."""
+        self._cluster = cluster
+        process = socket.gethostname(), os.getpid()
+        self._holder = LeaseClient(duration, cluster.client.rng, GRACE, process)
+        self.lease = LeaseDriver(cluster, self._holder, self._update, self._fail_waiters)
+        self._limits = limits
+        self._slots = {what: asyncio.Semaphore(limit) for what, limit in self._limits.items()}
+        """The free capacity for each category of claim. These are unrelated to log slots."""
+
+        self._waiting: dict[LockRequest, asyncio.Future[None]] = {}
+        """The requests that wait to be granted."""
+
+        self._batches: dict[BatchRequest, asyncio.Future[None]] = {}
+        """The batches that wait for their answer."""
+
+        self._ending: dict[asyncio.Future[None], LockRequest] = {}
+        """The requests that wait for the answer to their release or acknowledgment."""
+
+        self._blocks: dict[LockRequest, Hold] = {}
+        """What is held by a running `async with` block."""
+
+        self._handles: dict[LockRequest, Hold] = {}
+        """What has outlived its block, and is held by a handle."""
+
+        self._waits: dict[asyncio.Timeout, None] = {}
+        """The timeouts of the blocks of `waiting_until`."""
+
+        self._callbacks: set[asyncio.Task[Any]] = set()
+        self._is_closing = False
+        self._clock: Callable[[], float] = time.monotonic
+        """The clock of the event loop, once a lock has been granted. Threads may read it."""
+
+    def _check_usable(self) -> None:
+        self._cluster.client.check_loop()
+        if self._is_closing:
+            raise MisuseError("the cluster is closed: use it inside its `async with` block")
+
+    @asynccontextmanager
+    async def _holding(
+        self,
+        make_request: Callable[[], LockRequest],
+        timeout: float | None,
+        what: str,
+        on_lost: OnLost = None,
+    ) -> AsyncGenerator[Hold]:
+        """Wait for a lock or an item, and give it back on exit, unless a handle takes over.
+
+        `what` is the category of the claim: `LOCK`, `ITEM` or `JOB`.
+        """
+        timeout = await self._reserve(what, timeout)
+        is_reachable = True
+        request = make_request()
+        try:
+            await self._wait_for_grant(request, timeout, f"{what} {request.lock!r}")
+            async with self._guarding(request, what, on_lost) as hold:
+                yield hold
+            if hold.has_handle:
+                self._check_usable()
+                self._handles[request] = hold
+        except UnavailableError:
+            # Unless the error came from the caller's block, waiting for the release is pointless.
+            is_reachable = request in self._blocks and not self._blocks[request].is_unreachable
+            raise
+        finally:
+            self._waiting.pop(request, None)
+            self._blocks.pop(request, None)
+            if request not in self._handles:
+                self._give_back(request, what)
+                self.lease.step()
+                has_pending_release = request.releases > 0
+                if has_pending_release and is_reachable and not request.is_lost:
+                    await self._wait_for_release(request, RELEASE_TIMEOUT)
+        if request.is_lost and not request.is_acknowledged:  # the release did not find the claim
+            raise self._report_loss(hold)
+
+    async def _reserve(self, category: str, timeout: float | None) -> float | None:
+        """Wait until this client is below its limit of claims. Return the remaining timeout.
+
+        The wait always has a limit, because the other claims may depend on this one.
+        """
+        if not self._slots[category].locked():
+            await self._slots[category].acquire()  # returns at once
+            return timeout
+        clock = asyncio.get_running_loop().time
+        deadline = clock() + (self._cluster.timeout if timeout is None else timeout)
+        try:
+            async with asyncio.timeout_at(deadline):
+                await self._slots[category].acquire()
+        except TimeoutError:
+            claims = "locks" if category == LOCK else "queue items"
+            raise OverloadedError(
+                f"this client already holds or waits for {self._limits[category]} {claims}, which "
+                "is the limit: retry later, or spread the work over more clients"
+            ) from None
+        if self._is_closing:
+            self._slots[category].release()
+            raise MisuseError(CLOSED)
+        return None if timeout is None else max(0.0, deadline - clock())
+
+    async def _wait_for_grant(
+        self, request: LockRequest, timeout: float | None, description: str
+    ) -> None:
+        """Wait for a lock or an item. A plain `TimeoutError` means the log confirmed it is busy."""
+        loop = asyncio.get_running_loop()
+        decided: asyncio.Future[None] = loop.create_future()
+        self._waiting[request] = decided
+        if timeout is not None:
+            request.deadline = min(request.deadline, loop.time() + timeout)
+        self.lease.step()
+        if timeout:
+            await asyncio.wait([decided], timeout=timeout)
+            self.lease.step()
+        try:
+            # `decided` completes when the request is granted, or the log confirms that it is busy.
+            async with asyncio.timeout(None if timeout is None else CONFIRM_TIMEOUT):
+                await decided
+        except TimeoutError:
+            # `is_there` means that it was granted. In that case, only the optional call that
+            # records this client's host and process ID is late.
+            if not request.is_there:
+                raise self.unavailable(description) from None
+        if self._is_closing:
+            raise MisuseError(CLOSED)
+        if not request.is_there:
+            raise TimeoutError(f"{description} was not granted in time")
+
+    async def _wait_for_release(self, request: LockRequest, timeout: float | None) -> None:
+        """Wait for the answer to a release or an acknowledgment, which continues in any case."""
+        answered: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._ending[answered] = request
+        try:
+            self.lease.step_soon()
+            await asyncio.wait([answered], timeout=timeout)
+        finally:
+            del self._ending[answered]
+
+    def unavailable(self, what: str) -> UnavailableError:
+        """Return the error for a wait that timed out without an answer from the cluster."""
+        refusal = self._cluster.refusal and f", or {self._cluster.refusal}"
+        return UnavailableError(
+            f"{what} was not granted in time, because the cluster did not respond: check "
+            f"that a quorum of its nodes is running and reachable{refusal}"
+        )
+
+    @asynccontextmanager
+    async def _guarding(
+        self, request: LockRequest, category: str, on_lost: OnLost
+    ) -> AsyncGenerator[Hold]:
+        """Cancel the block when the lock is lost, and raise `LockLostError`."""
+        hold = self._new_hold(request, category, on_lost)
+        guard = hold.guard
+        try:
+            async with guard:
+                self._blocks[request] = hold
+                hold.held.check()
+                yield hold
+        except TimeoutError:
+            if not guard.expired():
+                raise
+        finally:
+            has_expired = guard.expired() or self._has_expired(request)
+            was_lost = has_expired and not request.is_acknowledged
+            if was_lost:
+                self._holder.lose(request)
+                self._report_loss(hold)
+        if was_lost:
+            raise hold.held.lost()
+
+    def _new_hold(self, request: LockRequest, category: str, on_lost: OnLost) -> Hold:
+        thread = CALLING_THREAD.get()
+        self._clock = asyncio.get_running_loop().time
+        must_stop = partial(self._must_stop, request, thread)
+        held = HeldLock(request.lock, request.token, must_stop, category)
+        # `_update` postpones this timeout when the lease is renewed, and fires it after a loss.
+        guard = asyncio.timeout_at(self._holder.good_until)
+        return Hold(request, held, category, guard, asyncio.current_task(), thread, on_lost)
+
+    def _has_expired(self, request: LockRequest) -> bool:
+        return not request.token or self._clock() >= self._holder.good_until
+
+    def _must_stop(self, request: LockRequest, thread: object) -> bool:
+        """Whether `held.check()` raises. That is how closing stops a thread."""
+        return self._has_expired(request) or (self._is_closing and thread is not None)
+
+    def _report_loss(self, hold: Hold) -> LockLostError:
+        """Log the loss of a lock and call `on_lost`, once. Return the error to raise."""
+        if not hold.was_lost:
+            log.warning(
+                "%s %r was lost: somebody else may have it by now",
+                hold.what,
+                hold.held.lock,
+                extra={"error_type": LockLostError},
+            )
+            self._mark_lost(hold)
+        return hold.held.lost()
+
+    def _mark_lost(self, hold: Hold) -> None:
+        hold.was_lost = True
+        if hold.on_lost is not None:
+            self.in_background(_call_back(hold.on_lost))
+
+    def in_background(self, work: Coroutine[Any, Any, R]) -> asyncio.Task[R]:
+        """Start a task for which `close` waits briefly."""
+        task = asyncio.create_task(work)
+        self._callbacks.add(task)
+        task.add_done_callback(self._callbacks.discard)
+        return task
+
+    def begin_acknowledgment(self, hold: Hold) -> bool:
+        """Start to remove a taken item from its queue. Return False if its fate is known."""
+        if hold.request.is_acknowledged or hold.was_lost:
+            return False
+        self._cluster.client.check_loop()
+        self._holder.acknowledge(hold.request)
+        self.lease.step_soon()
+        return True
+
+    async def acknowledge(self, hold: Hold) -> None:
+        """Remove a taken item from its queue. Raises `LockLostError` if it was lost instead."""
+        if self.begin_acknowledgment(hold):
+            await self._wait_for_release(hold.request, None)
+        if not hold.request.is_acknowledged:
+            raise self._report_loss(hold)
+
+    def begin_release(self, hold: Hold, *, delay: int = 0, has_failed: bool = False) -> bool:
+        """Start to give back what a handle holds. Return False if it holds nothing."""
+        request = hold.request
+        if hold.is_returned or request.is_finishing:  # already released or acknowledged
+            return False
+        if request not in self._handles:  # it was lost
+            hold.is_returned = True
+            return False
+        self._cluster.client.check_loop()
+        if self._has_expired(request):
+            self._holder.lose(request)
+        hold.is_returned = True
+        request.return_delay = delay
+        if has_failed:
+            request.is_refundable = False
+        self._end_handle(hold)
+        return True
+
+    async def release(self, hold: Hold, *, delay: int = 0, has_failed: bool = False) -> None:
+        """Give back what a handle holds. An item is ready again after `delay` milliseconds."""
+        if self.begin_release(hold, delay=delay, has_failed=has_failed):
+            await self.finish_release(hold)
+
+    async def finish_release(self, hold: Hold) -> None:
+        """Wait briefly for the answer to `begin_release`."""
+        if not hold.request.is_lost:
+            await self._wait_for_release(hold.request, RELEASE_TIMEOUT)
+        if hold.request.is_lost:
+            self._report_loss(hold)
+
+    def _end_handle(self, hold: Hold) -> None:
+        del self._handles[hold.request]
+        if hold.request.is_lost:
+            hold.request.is_refundable = False
+        self._give_back(hold.request, hold.what)
+        self.lease.step_soon()
+
+    def _give_back(self, request: LockRequest, what: str) -> None:
+        self._slots[what].release()
+        self._holder.give_back(request)
+
+    @asynccontextmanager
+    async def waiting_until(self, deadline: float) -> AsyncGenerator[None]:
+        """Like `asyncio.timeout_at`, but also raise `MisuseError` once the cluster is closing."""
+        self._check_usable()
+        limit = asyncio.timeout_at(None if deadline == NEVER else deadline)
+        try:
+            async with limit:
+                self._waits[limit] = None
+                yield
+        except TimeoutError:
+            self._check_usable()
+            raise
+        finally:
+            self._waits.pop(limit, None)
+
+    def _update(self, now: float) -> None:
+        """Wake the waiters, and cancel the blocks that have lost their locks."""
+        is_closed = self.lease.is_closed
+        for answered, request in self._ending.items():
+            has_ended = is_closed or request.is_lost or request.releases == 0
+            if has_ended and not answered.done():
+                answered.set_result(None)
+        if is_closed:
+            self._fail_waiters(MisuseError(CLOSED), about=None)
+            return
+        for request, granted in self._waiting.items():
+            # `is_there` means granted. The waiter also waits until the log has its process ID.
+            is_granted = request.is_there and not self._holder.is_identifying
+            if (is_granted or request.is_busy) and not granted.done():
+                granted.set_result(None)
+        for batch, answered in self._batches.items():
+            if batch.is_done and not (self._holder.is_identifying or answered.done()):
+                answered.set_result(None)
+        self._update_blocks(now)
+        self._update_handles()
+
+    def _update_blocks(self, now: float) -> None:
+        for request, hold in self._blocks.items():
+            if request.is_lost:
+                self._report_loss(hold)
+            cancel_at = now if request.is_lost else self._holder.good_until
+            if cancel_at != hold.guard.when() and not hold.guard.expired():
+                hold.guard.reschedule(cancel_at)
+
+    def _update_handles(self) -> None:
+        """End the handles that have been lost or acknowledged."""
+        ended = [request for request in self._handles if request.is_lost or request.is_acknowledged]
+        lost_jobs = 0
+        for request in ended:
+            hold = self._handles[request]
+            if request.is_lost and hold.what == JOB:  # there may be thousands: log them together
+                self._mark_lost(hold)
+                lost_jobs += 1
+            elif request.is_lost:
+                self._report_loss(hold)
+            self._end_handle(hold)
+        if lost_jobs:
+            log.warning("%d received jobs were lost: other workers may have them by now", lost_jobs)
+
+    def _fail_waiters(self, error: PaxosError, about: object) -> bool:
+        """Raise this error in the waiter for `about`, or all for None. Return if there was one."""
+        has_waiter = False
+        for request, granted in (*self._waiting.items(), *self._batches.items()):
+            if about in {None, request} and not granted.done():
+                granted.set_exception(error)
+                has_waiter = True
+        return has_waiter
+
+
+async def _call_back(on_lost: Callable[[], object]) -> None:
+    try:
+        result = on_lost()
+        if isawaitable(result):
+            await result
+    except Exception:
+        log.exception("the on_lost callback of a lock raised an exception")
