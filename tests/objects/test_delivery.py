@@ -172,6 +172,7 @@ def test_a_client_remembers_only_the_queues_that_it_served_last(
     node: LocalCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(queue_hints, "MAX_REMEMBERED", 2)
+    monkeypatch.setattr(delivery, "MAX_REMEMBERED", 2)
     with node.connect("worker") as worker:
         for name in "abac":
             worker.queue[str](name).put("job")

@@ -28,7 +28,7 @@ from paxos.objects.lock_handle import HeldLock
 from paxos.objects.locks import LEASE_DURATION, OnLost
 from paxos.objects.machine import Objects
 from paxos.objects.named_locks import Election, ReadWriteLock
-from paxos.objects.queues import QueueOptions, receive_many_from
+from paxos.objects.queues import QueueOptions, receive_from, receive_many_from
 from paxos.objects.records import Claim, Contender, LockInfo, ObjectInfo, semaphore_of
 from paxos.objects.serializers import Timeout, check_seconds, milliseconds
 from paxos.objects.signals import cancel_on_sigterm, is_crash
@@ -281,8 +281,7 @@ class ObjectCluster(ObjectClient):
             OverloadedError: This client already holds 10,000 jobs, and none ended in time.
             CommandError: A queue or its dead-letter queue has another type.
         """
-        (job,) = await receive_many_from(self, queues, 1, timeout, ordered=ordered)
-        return job
+        return await receive_from(self, queues, timeout, ordered=ordered)
 
     async def receive_many(
         self,

@@ -23,7 +23,7 @@ from paxos.objects.lock_handle import HeldLock, LockLostError, UnavailableError
 from paxos.objects.locks import CONFIRM_TIMEOUT, TakenItem, retrying
 from paxos.objects.machine import Objects
 from paxos.objects.orders import RETRY_DELAY
-from paxos.objects.queue_hints import QueueHint
+from paxos.objects.queue_hints import MAX_REMEMBERED, QueueHint
 from paxos.objects.records import Retry, Source
 from paxos.objects.serializers import Coder
 from paxos.state_machine.application import Call, UnknownCommandError
@@ -284,7 +284,6 @@ class Receiver(Generic[V]):
         self,
         consumers: Sequence[Consumer[V]],
         timeout: float | None,
-        limit: int = 1,
         *,
         is_ordered: bool = False,
     ) -> None:
@@ -293,15 +292,19 @@ class Receiver(Generic[V]):
         self._locks = self._cluster.locks
         self._hints = self._locks.hints
         self._deadline = _deadline_after(timeout)
-        self._limit = min(limit, MAX_BATCH)
         self._is_ordered = is_ordered
 
-    async def receive(self) -> list[ReceivedJob[V]]:
+    async def receive(self) -> ReceivedJob[V]:
+        """Return one job."""
+        (job,) = await self.receive_many(1)
+        return job
+
+    async def receive_many(self, limit: int) -> list[ReceivedJob[V]]:
         """Return at least one job."""
         while True:
             ready = self._probably_ready() or await self._wait_until_ready()
             usable = [queue for queue in ready if not await queue.is_stuck(self._deadline)]
-            jobs = await self._take(self._in_turn(usable)) if usable else []
+            jobs = await self._take(self._in_turn(usable), limit) if usable else []
             if jobs:
                 return jobs
             if not ready or _now() >= self._deadline + SKIP_TIME:
@@ -318,9 +321,17 @@ class Receiver(Generic[V]):
     def _in_turn(self, consumers: list[Consumer[V]]) -> list[Consumer[V]]:
         if self._is_ordered:
             return consumers
-        return sorted(consumers, key=lambda consumer: consumer.hint.last_turn)
+        return sorted(consumers, key=lambda consumer: self._locks.turns.get(consumer.name, 0))
 
-    async def _take(self, ready: list[Consumer[V]]) -> list[ReceivedJob[V]]:
+    def _mark_served(self, queue: str) -> None:
+        turns = self._locks.turns
+        latest = next(reversed(turns.values()), 0)
+        turns.pop(queue, None)
+        turns[queue] = latest + 1
+        if len(turns) > MAX_REMEMBERED:
+            del turns[next(iter(turns))]
+
+    async def _take(self, ready: list[Consumer[V]], limit: int) -> list[ReceivedJob[V]]:
         """Take a batch. Fall back to a single claim, which can wait, and has no size limit."""
         asked = ready[:MAX_SOURCES]
         if len(self._consumers) <= MAX_SOURCES:  # the others may have items by now
@@ -328,7 +339,7 @@ class Receiver(Generic[V]):
         for consumer in asked:
             consumer.hint.busy_until = -NEVER
         sources = [Source(queue.name, queue.kind, queue.retry) for queue in asked]
-        batch = BatchRequest(sources, self._is_ordered, self._limit)
+        batch = BatchRequest(sources, self._is_ordered, min(limit, MAX_BATCH))
         while len(sources) > 1 and not self._cluster.fits(batch.command(LARGEST, LARGEST), None):
             sources.pop()
         if _now() < self._hints.try_batches_at:
@@ -357,7 +368,7 @@ class Receiver(Generic[V]):
         jobs: list[ReceivedJob[V]] = []
         for taken in items:
             name = taken.hold.request.lock
-            self._hints.mark_served(name)
+            self._mark_served(name)
             try:
                 job = by_name[name].job_of(taken)
             except BaseException:  # from the code of the item's class
@@ -372,7 +383,7 @@ class Receiver(Generic[V]):
 
     async def _take_one(self, ready: list[Consumer[V]]) -> list[ReceivedJob[V]]:
         for consumer in ready:
-            self._hints.mark_served(consumer.name)
+            self._mark_served(consumer.name)
             # Wait only at the last queue, so that an empty one does not hold up the others.
             max_wait = self._max_wait() if consumer is ready[-1] else 0.0
             try:

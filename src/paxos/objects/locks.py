@@ -87,6 +87,9 @@ class Locks(Holds):
         """Start without locks. The lease lasts `duration` seconds."""
         super().__init__(cluster, duration, {LOCK: MAX_LOCKS, ITEM: MAX_LOCKS, JOB: MAX_JOBS})
         self.hints = QueueHints()
+        self.turns: dict[str, int] = {}
+        """When `receive` last served each queue, as a running number, oldest first."""
+
         self.has_crashed = False
         """Whether an exception closes the cluster, so that its received jobs use an attempt."""
 

@@ -13,9 +13,6 @@ MAX_REMEMBERED: Final = 10_000
 class QueueHint:
     """What a client has seen of one queue. Times are those of its event loop."""
 
-    last_turn: int = 0
-    """When it was last served, as a running number."""
-
     busy_until: float = -NEVER
     """Until when it probably has items, so that a receiver need not check that first."""
 
@@ -35,7 +32,6 @@ class QueueHints:
 
         self.try_batches_at = -NEVER
         self._hints: dict[str, QueueHint] = {}
-        self._turns = 0
 
     def of(self, queue: str) -> QueueHint:
         """Return the hint of a queue, to read or to change."""
@@ -44,8 +40,3 @@ class QueueHints:
         if len(self._hints) > MAX_REMEMBERED:
             del self._hints[next(iter(self._hints))]
         return hint
-
-    def mark_served(self, queue: str) -> None:
-        """Record that a queue has had its turn."""
-        self._turns += 1
-        self.of(queue).last_turn = self._turns

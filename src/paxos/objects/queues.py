@@ -303,11 +303,10 @@ class Queue(SharedObject, Generic[V]):
 
 
 async def receive_from(
-    cluster: ObjectClient, queues: Iterable[Queue[V]], timeout: Timeout
+    cluster: ObjectClient, queues: Iterable[Queue[V]], timeout: Timeout, *, ordered: bool = False
 ) -> ReceivedJob[V]:
-    """Wait for one job."""
-    (job,) = await receive_many_from(cluster, queues, 1, timeout)
-    return job
+    """Check the arguments of `receive`, and wait for a job."""
+    return await _receiver(cluster, queues, timeout, ordered=ordered).receive()
 
 
 async def receive_many_from(
@@ -321,11 +320,17 @@ async def receive_many_from(
     """Check the arguments of `receive_many`, and wait for jobs."""
     if type(limit) is not int or limit < 1:
         raise MisuseError(f"`limit` must be a positive int, not {limit!r:.100}")
+    return await _receiver(cluster, queues, timeout, ordered=ordered).receive_many(limit)
+
+
+def _receiver(
+    cluster: ObjectClient, queues: Iterable[Queue[V]], timeout: Timeout, *, ordered: bool
+) -> Receiver[V]:
     seconds = check_seconds(timeout, is_strict=True)
     consumers = [_consumer_of(queue, cluster) for queue in _as_list(queues)]
     if not consumers:
         raise MisuseError("`receive` needs at least one queue")
-    return await Receiver(consumers, seconds, limit, is_ordered=bool(ordered)).receive()
+    return Receiver(consumers, seconds, is_ordered=bool(ordered))
 
 
 def _as_list(queues: Iterable[Queue[V]]) -> list[Queue[V]]:
