@@ -185,6 +185,35 @@ def test_only_a_worker_that_dies_of_an_error_uses_an_attempt(
     assert [job.attempts for job in node.queue[int]("jobs").jobs("ready")] == [attempts]
 
 
+@pytest.mark.parametrize("calls_close", [False, True])
+def test_a_thread_that_handles_an_unrelated_error_uses_no_attempt(
+    node: LocalCluster, calls_close: bool
+) -> None:
+    node.queue[int]("jobs").put(7)
+    try:
+        int("unrelated")
+    except ValueError:
+        with node.connect("worker") as worker:
+            worker.queue[int]("jobs", **RETRIED).receive()
+            if calls_close:
+                worker.close()
+    assert [job.attempts for job in node.queue[int]("jobs").jobs("ready")] == [0]
+
+
+@pytest.mark.parametrize("version", [4, 5])
+@without_nodes
+async def test_a_task_that_handles_an_unrelated_error_uses_no_attempt(
+    local: DirectCluster, version: int
+) -> None:
+    local.log.start_at(version)
+    try:
+        int("unrelated")
+    except ValueError:
+        async with local.connect("worker") as worker:
+            await (await filled(worker, "jobs", 1, **RETRIED)).receive()
+    assert [job.attempts for job in await local.queue[int]("jobs").jobs("ready")] == [0]
+
+
 @without_nodes
 async def test_the_jobs_of_a_worker_that_dies_of_an_error_are_suspects(
     local: DirectCluster,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import AsyncGenerator, Callable, Coroutine, Generator, Iterable
 from contextlib import AbstractAsyncContextManager
 from contextvars import Context
@@ -205,6 +206,8 @@ class Connected(Blocking[ObjectCluster]):
         or `take` block keeps its lock and the connection until it leaves the block or the process
         exits. Its `HeldLock.check` raises.
         """
+        if self._is_owner:
+            self._portal.note_closing_error(sys.exception())
         self.__exit__(None, None, None)
 
     def check(self) -> None:

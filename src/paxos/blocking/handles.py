@@ -7,6 +7,7 @@ remains its parent's.
 from __future__ import annotations
 
 import os
+import sys
 import threading
 from collections.abc import Callable, Coroutine
 from dataclasses import dataclass, field
@@ -19,6 +20,7 @@ from paxos.blocking.portal import Portal
 from paxos.objects import handles
 from paxos.objects.lock_handle import HeldLock, LockLostError
 from paxos.objects.locks import CALLING_THREAD
+from paxos.objects.signals import CALLERS_ERROR
 
 V = TypeVar("V")
 V_co = TypeVar("V_co", covariant=True)
@@ -220,9 +222,11 @@ def _wait_for_handle(
 ) -> W:
     """Run a request. If an interrupt comes too late to cancel it, release the handle instead."""
     caller = threading.current_thread()
+    handled = sys.exception()
     arrived: list[H] = []  # holds the handle once the request has succeeded
 
     async def wait() -> H:
+        CALLERS_ERROR.set(handled)
         CALLING_THREAD.set(caller)
         handle = await request()
         arrived.append(handle)

@@ -32,7 +32,7 @@ from paxos.objects.cluster import ObjectCluster
 from paxos.objects.contexts import OpenBlocks
 from paxos.objects.lock_handle import LockLostError
 from paxos.objects.locks import CALLING_THREAD
-from paxos.objects.signals import CALLERS_ERROR, is_crash
+from paxos.objects.signals import CALLERS_ERROR
 from paxos.runtime._driver.forks import UWSGI_HOOKS, expects_unsafe_forks
 
 T = TypeVar("T")
@@ -245,7 +245,7 @@ class Portal:
 
     def close(self, error: BaseException | None) -> None:
         """Close the cluster now, or when the last of the other threads exits its `with` block."""
-        self._note_crash(error or sys.exception())
+        self.note_closing_error(error)
         closer = threading.current_thread()
 
         def is_other_live_thread(thread: threading.Thread) -> bool:
@@ -261,12 +261,13 @@ class Portal:
         """Close the cluster, and release the locks of all threads: the process is exiting."""
         is_interactive = hasattr(sys, "ps1")
         if not is_interactive:
-            self._note_crash(getattr(sys, "last_value", None))  # the uncaught exception
+            self.note_closing_error(getattr(sys, "last_value", None))  # the uncaught exception
         self._close(None, lambda _: False)
 
-    def _note_crash(self, error: BaseException | None) -> None:
-        if self._cluster is not None and is_crash(error):
-            self._cluster.locks.has_crashed = True
+    def note_closing_error(self, error: BaseException | None) -> None:
+        """Record the exception, if any, during which the cluster is closed."""
+        if self._cluster is not None:
+            self._cluster.locks.note_closing_error(error)
 
     def _close(
         self, error: BaseException | None, is_running: Callable[[threading.Thread], bool]

@@ -31,7 +31,7 @@ from paxos.objects.named_locks import Election, ReadWriteLock
 from paxos.objects.queues import QueueOptions, receive_from, receive_many_from
 from paxos.objects.records import Claim, Contender, LockInfo, ObjectInfo, semaphore_of
 from paxos.objects.serializers import Timeout, check_seconds, milliseconds
-from paxos.objects.signals import cancel_on_sigterm, is_crash
+from paxos.objects.signals import cancel_on_sigterm
 from paxos.objects.ticking import Ticker, ticking
 from paxos.objects.watch import ChangePoller
 from paxos.runtime._driver.cleanup import run_to_completion
@@ -408,6 +408,7 @@ class ObjectCluster(ObjectClient):
         Leaving the block of `join` or `connect` does this for you. A cancellation of this call
         takes effect only after the cleanup.
         """
+        self.locks.note_closing_error(sys.exception())
         await _close(self, cancel_holders=True)
 
 
@@ -557,6 +558,9 @@ async def running_node(
 async def _closing(cluster: ObjectCluster, *, cancel_holders: bool) -> AsyncGenerator[None]:
     try:
         yield
+    except Exception as error:
+        cluster.locks.note_closing_error(error)
+        raise
     finally:
         await _close(cluster, cancel_holders=cancel_holders)
 
@@ -568,8 +572,6 @@ async def _close(cluster: ObjectCluster, *, cancel_holders: bool) -> None:
         await cluster.locks.close(closer, cancel_holders=cancel_holders)
         await cluster.poller.close()
 
-    if is_crash(sys.exception()):
-        cluster.locks.has_crashed = True
     cluster.locks.begin_closing()
     await run_to_completion(close())
 

@@ -46,6 +46,9 @@ class Hold:
     is_unreachable: bool = False
     """Whether the cluster stopped responding before the block could start."""
 
+    earlier_error: BaseException | None = None
+    """The exception that the caller was already handling. This job cannot have caused it."""
+
     @property
     def is_lost(self) -> bool:
         """Whether it ended before its user ended it. This is safe to read from any thread."""

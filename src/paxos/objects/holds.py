@@ -21,6 +21,7 @@ from paxos.objects.lease_client import LeaseClient
 from paxos.objects.lease_driver import RELEASE_TIMEOUT, LeaseDriver
 from paxos.objects.lease_requests import BatchRequest, LockRequest
 from paxos.objects.lock_handle import HeldLock, LockLostError, UnavailableError
+from paxos.objects.signals import callers_error
 from paxos.runtime.log_client import OverloadedError
 
 if TYPE_CHECKING:
@@ -224,7 +225,10 @@ class Holds:
         held = HeldLock(request.lock, request.token, must_stop, category)
         # `_update` postpones this timeout when the lease is renewed, and fires it after a loss.
         guard = asyncio.timeout_at(self._holder.good_until)
-        return Hold(request, held, category, guard, asyncio.current_task(), thread, on_lost)
+        hold = Hold(request, held, category, guard, asyncio.current_task(), thread, on_lost)
+        if category == JOB:
+            hold.earlier_error = callers_error()
+        return hold
 
     def _has_expired(self, request: LockRequest) -> bool:
         return not request.token or self._clock() >= self._holder.good_until
@@ -305,6 +309,7 @@ class Holds:
 
     def _end_handle(self, hold: Hold) -> None:
         del self._handles[hold.request]
+        hold.earlier_error = None  # its frames may keep a discarded client open
         if hold.request.is_lost:
             hold.request.is_refundable = False
         self._give_back(hold.request, hold.what)

@@ -42,7 +42,7 @@ from paxos.objects.named_locks import ReadWriteLock as ReadWriteLock  # noqa: PL
 from paxos.objects.queue_hints import QueueHints
 from paxos.objects.records import PLAIN, READ, Retry, Taken, Terms
 from paxos.objects.serializers import Timeout, check_seconds, check_text
-from paxos.objects.signals import observe_shutdown
+from paxos.objects.signals import is_crash, observe_shutdown
 
 if TYPE_CHECKING:
     from paxos.objects.client import ObjectClient
@@ -90,8 +90,8 @@ class Locks(Holds):
         self.turns: dict[str, int] = {}
         """When `receive` last served each queue, as a running number, oldest first."""
 
-        self.has_crashed = False
-        """Whether an exception closes the cluster, so that its received jobs use an attempt."""
+        self._crash: BaseException | None = None
+        """The exception that closes the cluster, so that its received jobs use an attempt."""
 
     def block(
         self,
@@ -328,6 +328,11 @@ class Locks(Holds):
             self._holder.remember(ephemeral)
         self.lease.step_soon()
 
+    def note_closing_error(self, error: BaseException | None) -> None:
+        """Record the exception, if any, during which the cluster is closed. Threads may do this."""
+        if self._crash is None and is_crash(error):
+            self._crash = error
+
     def begin_closing(self) -> None:
         """Stop granting locks, wake all waiters, and make `held.check()` raise in threads."""
         self._is_closing = True
@@ -396,7 +401,8 @@ class Locks(Holds):
             for hold in batch:
                 if not hold.request.is_finishing:
                     self._mark_lost(hold)
-                if self.has_crashed and hold.what == JOB:
+                has_crashed = self._crash is not None and self._crash is not hold.earlier_error
+                if has_crashed and hold.what == JOB:
                     self._holder.abandon(hold.request)
                 self._end_handle(hold)
             if self._handles and is_answering:

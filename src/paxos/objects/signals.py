@@ -23,7 +23,7 @@ DELAY: Final = 0.05
 """Seconds that a cancelled task has to cancel other tasks itself."""
 
 CALLERS_ERROR: ContextVar[BaseException | None] = ContextVar("callers_error", default=None)
-"""The exception that a thread was handling when it had this task enter a block."""
+"""The exception that a thread was handling when it had this task enter a block or get a job."""
 
 log = logging.getLogger("paxos.objects")
 
@@ -51,6 +51,11 @@ def cancel_on_sigterm() -> Generator[None]:
         handler.leave(task)
 
 
+def callers_error() -> BaseException | None:
+    """Return the exception that this task, or the thread for which it works, is handling."""
+    return CALLERS_ERROR.get() or sys.exception()
+
+
 def observe_shutdown() -> Callable[[BaseException], bool]:
     """Return a function that tells whether SIGTERM or SIGINT may have caused an exception.
 
@@ -65,7 +70,7 @@ def observe_shutdown() -> Callable[[BaseException], bool]:
         return any(_was_called(handler) for handler in handlers)
 
     arrived_before = has_signal_arrived()
-    earlier_error = CALLERS_ERROR.get() or sys.exception()
+    earlier_error = callers_error()
 
     def is_shutdown(error: BaseException) -> bool:
         for cause in _causes(error, until=earlier_error):
