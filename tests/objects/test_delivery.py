@@ -178,6 +178,7 @@ def test_a_client_remembers_only_the_queues_that_it_served_last(
             worker.queue[str](name).put("job")
             worker.queue[str](name).receive()
         assert list(worker._inner.locks.hints._hints) == ["a", "c"]
+        assert list(worker._inner.locks.turns) == ["a", "c"]
 
 
 # Released jobs.
