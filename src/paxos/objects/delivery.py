@@ -12,14 +12,14 @@ from typing import Final, Generic, TypeVar
 
 from msgspec.msgpack import encode
 
-from paxos.errors import FaultError, MisuseError, PaxosError
+from paxos.errors import FaultError, MisuseError
 from paxos.heartbeat import NEVER
 from paxos.objects._machine.batches import MAX_BATCH
 from paxos.objects._machine.store import LARGEST
 from paxos.objects.client import ObjectClient
 from paxos.objects.handles import ReceivedJob
 from paxos.objects.lease_requests import BatchRequest
-from paxos.objects.lock_handle import HeldLock, LockLostError, UnavailableError
+from paxos.objects.lock_handle import LockLostError, UnavailableError
 from paxos.objects.locks import CONFIRM_TIMEOUT, TakenItem, retrying
 from paxos.objects.machine import Objects
 from paxos.objects.orders import RETRY_DELAY
@@ -127,24 +127,6 @@ class Consumer(Generic[V]):
                 return job
         return None
 
-    async def pop(self, holding: HeldLock | None) -> bytes | None:
-        """Remove the first item. If the caller is cancelled meanwhile, append it again."""
-        call = Objects.pop_first.call(self.name, self.kind)
-        popping = asyncio.create_task(self.cluster.change(call, holding))
-        try:
-            return await asyncio.shield(popping)
-        except asyncio.CancelledError:
-            self.cluster.locks.in_background(self._undo_pop(popping))
-            raise
-
-    async def _undo_pop(self, popping: Awaitable[bytes | None]) -> None:
-        try:
-            data = await popping
-            if data is not None:
-                await self.requeue(data, None)
-        except PaxosError as error:
-            log.warning("%s: a cancelled `pop` may have lost an item: %s", self._label, error)
-
     def job_of(self, taken: TakenItem) -> ReceivedJob[V] | None:
         """Like `decode`, but return a job."""
         delivery = self.decode(taken)
@@ -165,7 +147,7 @@ class Consumer(Generic[V]):
                 return None
             if hash(taken.data) not in self._logged:
                 self._logged.add(hash(taken.data))
-                self._log_move(taken.data, error)
+                self.log_move(taken.data, error)
             taken.hold.request.goes_to_back = True
             self.hint.has_undecodable = True
             self.hint.last_reported = hash(taken.data)
@@ -200,10 +182,11 @@ class Consumer(Generic[V]):
     async def requeue(self, data: bytes, error: MisuseError | None) -> None:
         """Append an item again, and log `error`, if given."""
         if error is not None:
-            self._log_move(data, error)
+            self.log_move(data, error)
         await self.cluster.change(Objects.append.call(self.name, self.kind, data))
 
-    def _log_move(self, data: bytes, error: MisuseError) -> None:
+    def log_move(self, data: bytes, error: MisuseError) -> None:
+        """Log that an undecodable item goes to the end of the queue."""
         log.warning("%s: moving the item %.200r to the end: %s", self._label, data, error)
 
     async def is_stuck(self, deadline: float) -> bool:

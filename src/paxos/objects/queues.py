@@ -1,6 +1,5 @@
 """Replicated queues, with delays, retries and dead letters."""
 
-import asyncio
 from collections.abc import AsyncGenerator, Iterable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import replace
@@ -22,6 +21,7 @@ from paxos.objects.handles import ReceivedJob
 from paxos.objects.job_list import JobInfo, JobState, cancel_call, move_items, read_jobs
 from paxos.objects.lock_handle import HeldLock
 from paxos.objects.machine import Objects
+from paxos.objects.popping import Popper
 from paxos.objects.records import QueueStats, Retry
 from paxos.objects.serializers import Coder, Timeout, check_seconds, check_text, milliseconds
 
@@ -68,9 +68,6 @@ class Queue(SharedObject, Generic[V]):
                 `max_attempts`.
         """
         super().__init__(cluster, name)
-        self._has_popped = False
-        """Whether the latest `pop` returned an item, so that the next one probably will."""
-
         if max_attempts is not None or dead_letters is not None:
             if dead_letters is None or check_text("`dead_letters`", dead_letters) == name:
                 raise MisuseError("`max_attempts` requires `dead_letters`: name another queue")
@@ -124,19 +121,7 @@ class Queue(SharedObject, Generic[V]):
         Raises:
             DecodeError: This client cannot decode the item. It is moved to the end of the queue.
         """
-        # If the queue may well be empty, find out with a read, which adds nothing to the log.
-        if holding is None and not self._has_popped and not await self.size():
-            return None
-        consumer = self._consumer(self._retry)
-        data = await consumer.pop(holding)
-        self._has_popped = data is not None
-        if data is None:
-            return None
-        try:
-            return decode_item(self.name, self._item, data)
-        except MisuseError as error:
-            await asyncio.shield(self._cluster.locks.in_background(consumer.requeue(data, error)))
-            raise
+        return await self._popper.pop(holding)
 
     def take(self, *, timeout: Timeout = None) -> AbstractAsyncContextManager[V]:
         """Return a context manager that waits for the first item and holds it for the block.
@@ -296,6 +281,10 @@ class Queue(SharedObject, Generic[V]):
             Whether it was empty or missing.
         """
         return await self._cluster.change(Objects.delete_if_empty.call(self.name, self.kind))
+
+    @cached_property
+    def _popper(self) -> Popper[V]:
+        return Popper(self._consumer(None))
 
     @cached_property
     def _item(self) -> Coder[V]:

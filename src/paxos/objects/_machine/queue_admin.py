@@ -1,8 +1,11 @@
 """Listing, cancelling and moving the items of queues, and removing queues that were never used."""
 
-from collections.abc import Iterator  # no future annotations: evaluating strings slows the import
+from collections.abc import (  # no future annotations: evaluating strings slows the import
+    Callable,
+    Iterator,
+)
 from itertools import islice
-from typing import Annotated, Final, NamedTuple
+from typing import Annotated, Concatenate, Final, NamedTuple, ParamSpec, TypeVar
 
 from paxos.objects._machine.grant_times import GrantTimeStore
 from paxos.objects._machine.jobs import DELAYED
@@ -10,7 +13,11 @@ from paxos.objects._machine.leases import QUEUE, item_key, line_of
 from paxos.objects._machine.redelivery import RedeliveryStore
 from paxos.objects._machine.store import digest_of, query_since_4, size_of
 from paxos.objects.records import Stored
-from paxos.state_machine.application import Since, command, validates_first
+from paxos.state_machine.application import MachineMethod, Since, command, validates_first
+
+P = ParamSpec("P")
+S = TypeVar("S")
+T = TypeVar("T")
 
 CHECKSUM_BYTES: Final = 4
 
@@ -50,6 +57,11 @@ class HeldCursor(NamedTuple):
 
     items: int
     """How many of its items are left."""
+
+
+def query_since_5(function: Callable[Concatenate[S, P], T]) -> MachineMethod[S, P, T]:
+    """Declare a query that is refused until version 5 is active."""
+    return MachineMethod(function, "query", 5)
 
 
 class QueueAdminStore(RedeliveryStore, GrantTimeStore):
@@ -117,6 +129,24 @@ class QueueAdminStore(RedeliveryStore, GrantTimeStore):
             moved += 1
             room -= len(item)
         return moved
+
+    @command(since=5)
+    def move_to_end(self, name: str, kind: str, digest: bytes) -> bool:
+        """Move the first item to the end if it has this hash, and return whether it did."""
+        item = self.first_item(name, kind)
+        if item is None or digest_of(item) != digest:
+            return False
+        taken = self._next_delivery(name)
+        self.token = taken.token
+        self._pop(self.objects[name], name)
+        self._append_again(taken, name, 0)
+        return True
+
+    @query_since_5
+    def first_item(self, name: str, kind: str) -> bytes | None:
+        """Return the item that `pop_first` would remove."""
+        queue = self._lookup(name, kind)
+        return None if queue is None else queue.entries.get(item_key(queue.first))
 
     @command(since=5)
     def delete_if_empty(self, name: str, kind: str) -> bool:
