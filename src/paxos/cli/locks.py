@@ -17,7 +17,7 @@ from paxos.cli.periods import AlreadyClaimedError, Period
 from paxos.cli.supervisor import Supervisor, caller_environment, fatal_signals
 from paxos.objects import HeldLock
 from paxos.objects.cluster import ObjectCluster, connect
-from paxos.objects.errors import FaultError, LockLostError
+from paxos.objects.errors import FaultError, LockLostError, UnavailableError
 from paxos.objects.locks import LEASE_DURATION
 from paxos.objects.records import Contender, LockInfo
 
@@ -169,6 +169,10 @@ async def _lock_once_per_period(
         if not options.quiet:
             await _report_skip(period, options.name)
         raise
+    except LockLostError as error:
+        if supervisor.has_started:
+            raise
+        raise UnavailableError(f"{error}. The command was not started") from error
     finally:
         if not supervisor.has_started:
             await period.withdraw_claim()
