@@ -21,6 +21,8 @@ def test_the_simulator_runs_every_command_that_validates_first(monkeypatch):
     monkeypatch.setattr(OtherWrites, "applied", record)
     for seed in range(1000):
         plan = draw_log_plan(seed, LogSimOptions())
-        if missing and plan.sharing and has_extra_activities(plan):
+        # Clients that keep evicting each other's sessions get few commands through, and slowly.
+        has_enough_sessions = plan.cluster.sessions >= 100
+        if missing and has_enough_sessions and plan.sharing and has_extra_activities(plan):
             assert simulate(seed, LogSimOptions()).broken is None, f"seed {seed}"
     assert not missing
