@@ -14,7 +14,7 @@ from msgspec import structs
 
 from paxos.cli.output import FAILED, OK, Answer, Output, json_value
 from paxos.cli.status_access import AccessSummary, summarize_access
-from paxos.cli.status_load import Load, Metrics, load_as_json, load_in
+from paxos.cli.status_load import Load, load_as_json, load_in
 from paxos.cli.status_trust import authority_problems, read_trust
 from paxos.engine.identity import NodeInfo
 from paxos.engine.stats import NODE_METRICS
@@ -68,7 +68,7 @@ class Details:
     info: NodeInfo = field(default_factory=NodeInfo)
     has_answered: bool = False
     trust: Trust | None = None
-    metrics: Metrics = field(default_factory=dict[str, float])
+    metrics: dict[str, float] = field(default_factory=dict[str, float])
     digests: dict[int, bytes] = field(default_factory=dict[int, bytes])
     """The digests of its state, by slot."""
 
