@@ -1,4 +1,11 @@
-"""What each command claims by succeeding, and a test in which that claim is false."""
+"""What each command claims by succeeding, and a test in which that claim is false.
+
+The claims of these commands are tested beside their other behavior:
+
+- `decide` (test_cli.py): a quorum has chosen the value, and `yours` says whether it is this one.
+- `lock` (test_locks.py): the command has run and succeeded, and held the lock until its end.
+- `init` (test_cli.py, test_bootstrap.py): the directory is new, and is for a node of the cluster.
+"""
 
 import asyncio
 import json
