@@ -82,9 +82,9 @@ def test_a_dump_omits_ephemeral_keys_and_saves_running_jobs_as_ready(cluster, pa
     with jobs.take_with_attempt():
         paxos("dump", str(tmp_path / "dump"))
     cluster.dict[str, int]("alive").pop("worker")
-    assert [*map(json.loads, (tmp_path / "dump").read_text().splitlines()[1:-1])] == [
-        {"name": "alive", "type": "dict[str, int]"},
+    assert [*map(json.loads, (tmp_path / "dump").read_text().splitlines())] == [
         {"name": "jobs", "type": "queue[str]", "value": "running"},
+        {"name": "alive", "type": "dict[str, int]"},
         {"name": "jobs", "type": "queue[str]", "value": "next"},
     ]
 
@@ -106,21 +106,47 @@ def test_a_dump_of_release_0_5_0_loads(cluster, paxos):
 
 def test_a_dump_can_go_through_a_pipe(cluster, capsys, monkeypatch):
     cluster.counter("hits").add(7)
+    jobs = cluster.queue[str]("jobs")
+    jobs.put("first")
+    jobs.put("second")
     assert main(["objects", "dump", "-"]) == 0
     text = capsys.readouterr().out
     assert text == WHOLE.read_text()
     cluster.counter("hits").delete()
+    jobs.delete()
     monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(text.encode())))
     assert main(["objects", "load", "-"]) == 0
     assert cluster.counter("hits").get() == 7
+    assert [job.item for job in jobs.jobs()] == ["first", "second"]
 
 
-def test_a_dump_that_is_cut_at_any_byte_is_refused():
-    whole = WHOLE.read_bytes().rstrip()
+def dump_of(names):
+    lines = [dump.Line(name, "queue[int]", value=number) for number, name in enumerate(names)]
+    return list(dump._encode_lines(dump._enclosed(lines)))
+
+
+@pytest.mark.parametrize("names", ["", "a", "abc", "aab", "abbbcc"])
+def test_a_script_finds_exactly_one_entry_in_each_line(names):
+    entries = sorted(map(json.loads, dump_of(names)), key=lambda entry: entry["name"])
+    assert entries == [
+        {"name": name, "type": "queue[int]", "value": number} for number, name in enumerate(names)
+    ]
+
+
+@pytest.mark.parametrize("names", ["a", "abc", "abbc"])
+def test_a_dump_that_is_cut_at_any_byte_is_refused(names):
+    whole = b"".join(dump_of(names)).rstrip()
     for length in range(len(whole)):
-        for part in (whole[:length], whole[length + 1 :], whole + b"\n" + whole[: length or 1]):
+        for part in (whole[:length], whole + b"\n" + whole[: length or 1]):
             with pytest.raises(MisuseError, match="Nothing was loaded"):
                 dump._read_lines(io.BytesIO(part), "dump")
+
+
+@pytest.mark.parametrize("names", ["aabc", "abbc", "abcc", "aabbcc"])
+def test_any_objects_can_be_removed_from_a_dump(names):
+    for kept in ("a", "b", "c", "ab", "ac", "bc"):
+        texts = [text for text in dump_of(names) if json.loads(text)["name"] in kept]
+        assert len(dump._read_lines(texts, "dump")) == len(texts)
 
 
 def test_nothing_is_loaded_from_the_first_lines_of_a_dump(cluster, paxos, tmp_path):
@@ -130,12 +156,12 @@ def test_nothing_is_loaded_from_the_first_lines_of_a_dump(cluster, paxos, tmp_pa
 
 
 EDITS = {
-    "sorted": (sorted, 1),
-    "reformatted": (lambda lines: [json.dumps(json.loads(line)) for line in lines], 1),
-    "without an object": (lambda lines: [line for line in lines if "hits" not in line], 0),
-    "only one object": (lambda lines: [line for line in lines if "hits" in line], 1),
-    "extended": (lambda lines: [*lines, json.dumps(STOCK)], 2),
-    "joined": (lambda lines: lines + [line.replace("hits", "more") for line in lines], 2),
+    "sorted": (sorted, 2),
+    "reformatted": (lambda lines: [json.dumps(json.loads(line)) for line in lines], 2),
+    "without the first entry": (lambda lines: lines[1:], 2),
+    "shortened as advised": (lambda lines: [lines[0].replace("\t", "")], 1),
+    "extended": (lambda lines: [*lines, json.dumps(STOCK)], 3),
+    "joined": (lambda lines: lines + [line.replace("hits", "more") for line in lines], 3),
 }
 
 

@@ -51,11 +51,11 @@ def backend(cluster):
 
 
 def lines_of(dump):
-    """Return the lines of a dump, without its markers, and without the TTLs, which count down."""
+    """Return the lines of a dump by object, without the TTLs, which count down."""
     lines = [json.loads(text) for text in dump.read_text().splitlines()]
     for line in lines:
         line["ttl"] = "ttl" in line
-    return [line for line in lines if line["name"]]
+    return sorted(lines, key=lambda line: line["name"])
 
 
 def test_stored_limits_still_count(limiters, paxos):

@@ -5,7 +5,8 @@
 import argparse
 import os
 import shutil
-from collections.abc import Iterable
+from collections import Counter
+from collections.abc import Iterable, Iterator
 from contextlib import nullcontext, suppress
 from pathlib import Path
 from typing import IO, Annotated, Any, Final, NamedTuple
@@ -58,11 +59,12 @@ class Line(Struct, omit_defaults=True, forbid_unknown_fields=True):
     attempts: Annotated[int, Meta(ge=0, lt=LARGEST)] = 0
 
 
-START: Final = Line("", "dump-2-start")
-END: Final = Line("", "dump-2-end")
-"""The lines around a dump of format 2. They hold no count, because users edit dumps.
+START: Final = b"\t \t}"
+END: Final = b"\t\t\t}"
+"""How the first and the last line of a dump end, so that `load` can tell if it was cut short.
 
-They have the fields of an entry, so that scripts can select lines by name or type.
+The marks are whitespace, because scripts expect an entry in each line, and earlier releases refuse
+unknown fields. They precede the brace, so that a line that is cut before its mark is invalid.
 """
 
 
@@ -84,7 +86,7 @@ def dump(options: argparse.Namespace, out: Output) -> Answer:
             return lines
 
     lines = run_request(read())  # first, so that an outage does not leave a partial file
-    encoded_lines = (json.encode(line) + b"\n" for line in [START, *lines, END])
+    encoded_lines = _encode_lines(_enclosed(lines))
     if _is_replaceable(options.file):
         _replace_file(options.file.resolve(), encoded_lines)
     else:
@@ -128,6 +130,27 @@ def _opened(file: Path | IO[bytes], mode: str) -> IO[bytes] | nullcontext[IO[byt
 
 
 # Dumping.
+
+
+def _enclosed(lines: list[Line]) -> list[Line]:
+    """Begin and end with the same object, if one has several lines. Each object keeps its order.
+
+    Removing an object then removes both marks or neither, and so does not look like a cut.
+    """
+    counts = Counter(line.name for line in lines)
+    for name, count in counts.items():
+        if count > 1:
+            *first, last = [line for line in lines if line.name == name]
+            others = [line for line in lines if line.name != name]
+            return [*first, *others, last]
+    return lines
+
+
+def _encode_lines(lines: list[Line]) -> Iterator[bytes]:
+    endings = {0: START, len(lines) - 1: END} if len(lines) > 1 else {}
+    for index, line in enumerate(lines):
+        unclosed = json.encode(line).removesuffix(b"}")
+        yield unclosed + endings.get(index, b"}") + b"\n"
 
 
 def _is_replaceable(file: Path | IO[bytes]) -> bool:
@@ -214,7 +237,9 @@ def _read_lines(texts: Iterable[bytes], file: str) -> dict[int, Line]:
     """
     decoder = json_decoder(Line)
     lines: dict[int, Line] = {}
+    unfinished_dumps = 0
     for line_number, text in enumerate(texts, 1):
+        unfinished_dumps += text.count(START) - text.count(END)
         try:
             if text.strip():
                 lines[line_number] = decoder.decode(text)
@@ -223,12 +248,12 @@ def _read_lines(texts: Iterable[bytes], file: str) -> dict[int, Line]:
     remedy = "Nothing was loaded. Run `paxos objects dump` again, and check its exit code"
     if not lines:
         raise MisuseError(f"{file} is empty. {remedy}")
-    starts = sum(line == START for line in lines.values())
-    ends = sum(line == END for line in lines.values())
-    if starts != ends:
-        missing = json.encode(END if starts > ends else START).decode()
-        raise MisuseError(f"{file} is incomplete: the line {missing} is missing. {remedy}")
-    return {number: line for number, line in lines.items() if line not in (START, END)}
+    if unfinished_dumps > 0:
+        raise MisuseError(
+            f"{file} is incomplete: its last line is missing. {remedy}. If you removed or rewrote "
+            r"that line on purpose, filter the dump through `tr -d '\t'`"
+        )
+    return lines
 
 
 def _invalid_line(file: str, line_number: int, error: Exception) -> MisuseError:
