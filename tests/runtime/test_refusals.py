@@ -22,7 +22,7 @@ def url_of(settings):
 
 
 @pytest.mark.parametrize("uses_url", [False, True])
-@pytest.mark.parametrize("window", [0.3, 1.0, 5.0, 20.0])
+@pytest.mark.parametrize("window", [0.3, 1.0, 5.0, 80.0])
 def test_each_refusal_arrives_within_the_default_timeout(window, uses_url):
     local = AsyncLocalCluster()
     timing = Timing(interval=window / 10, window=window, seed=local.seed)
@@ -31,7 +31,7 @@ def test_each_refusal_arrives_within_the_default_timeout(window, uses_url):
 
     async def run():
         async with local:
-            await asyncio.sleep(5 * window)
+            await asyncio.sleep(2 * window)
             down, other = sorted(set("ABC") - {await local.leader()})
             await local.stop(down)
             with pytest.raises(RefusedError, match="would lose its quorum"):
@@ -47,6 +47,20 @@ def test_each_refusal_arrives_within_the_default_timeout(window, uses_url):
                 with pytest.raises(RefusedError, match="knows version"):
                     await client.activate_version(2)
             assert len(await change_members(cluster, TIMEOUT, [], [other], force=True)) == 2
+
+    run_in_virtual_time(run())
+
+
+def test_a_change_does_not_wait_for_a_rare_heartbeat():
+    local = AsyncLocalCluster()
+    timing = Timing(interval=30, window=90, seed=local.seed)
+    settings = local._own_settings = replace(local._own_settings, timing=timing)
+
+    async def run():
+        async with local:
+            await asyncio.sleep(2 * timing.window)
+            follower = min(set("ABC") - {await local.leader()})
+            assert len(await change_members(url_of(settings), 2.0, [], [follower])) == 2
 
     run_in_virtual_time(run())
 

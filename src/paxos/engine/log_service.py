@@ -278,6 +278,7 @@ class LogService(Generic[M]):
             batches_due,
             self._admission.expires_at,
             self._leader_transfer.due,
+            self._members.heartbeat_due,
             self._requests.due,
             self._thrifty.due,
         )
@@ -496,6 +497,8 @@ class LogService(Generic[M]):
 
         out = self._out
         send = self._thrifty.filter(ready.send, self._now)
+        if self._now >= self._members.heartbeat_due and self._machine.stopped is None:
+            send = (*send, *self._members.extra_heartbeat(self.node, self._now))
         effects = Ready(
             ready.persist,
             send,

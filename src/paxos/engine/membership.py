@@ -9,6 +9,9 @@ from paxos.errors import MisuseError
 from paxos.heartbeat import NEVER, Heartbeats
 from paxos.log.entries import Configuration, Member
 from paxos.log.events import ChangeMembers
+from paxos.log.log_node import LogNode
+from paxos.log.messages import LogMessage
+from paxos.messages import Envelope, Heartbeat
 from paxos.state_machine._typed.versions import knows, version_text
 
 CHECK_TIMEOUTS = 2.0
@@ -19,6 +22,9 @@ It is long enough for a member that is busy or reconnecting.
 
 MAX_CHECK_SECONDS = 3.0
 """The longest wait beyond a heartbeat's round trip, so that a refusal beats a client's timeout."""
+
+CHECK_INTERVAL = 0.5
+"""The most seconds between heartbeats during that wait, whatever the configured interval."""
 
 _MAX_REASON_LENGTH = 1000
 """The length limit of `rpc.Reason`."""
@@ -76,6 +82,9 @@ class MemberChanges:
         self.incarnations: dict[str, str] = {}
         """The incarnation of each connected peer."""
 
+        self.heartbeat_due = NEVER
+        """When to call `extra_heartbeat`."""
+
         self._out = out
         self._pending: tuple[Configuration, Client, int] | None = None
         self._checking_since = NEVER
@@ -99,6 +108,8 @@ class MemberChanges:
                 reason = why_no_quorum(outcome, reachable)
                 if reason:
                     if now < self._checking_since + _check_duration(heartbeats):
+                        if heartbeats.timing.interval > CHECK_INTERVAL:
+                            self.heartbeat_due = min(self.heartbeat_due, now + CHECK_INTERVAL)
                         return  # more members may still answer
                     outcome = Declined(call.number, reason[:_MAX_REASON_LENGTH])
             self.waiting.popleft()
@@ -108,6 +119,16 @@ class MemberChanges:
                 self._out.orders.append(ChangeMembers(outcome))
             else:
                 self._out.replies.append((client, outcome))
+
+    def extra_heartbeat(
+        self, node: LogNode[bytes], now: float
+    ) -> tuple[Envelope[LogMessage[bytes]], ...]:
+        """Ask the members to answer now, because a client would not wait for the next round."""
+        if not (self.waiting and node.heartbeats.leads):
+            self.heartbeat_due = NEVER
+            return ()
+        self.heartbeat_due = now + CHECK_INTERVAL
+        return node.log.to_others(Heartbeat(node.heartbeats.ballot, now))
 
     def _with_incarnations(
         self, number: int, present: Configuration, wanted: Configuration
@@ -157,7 +178,7 @@ class MemberChanges:
 
 def _check_duration(heartbeats: Heartbeats) -> float:
     """Return how many seconds a change waits for a quorum to answer."""
-    until_replies = heartbeats.timing.interval + heartbeats.link_lag
+    until_replies = min(heartbeats.timing.interval, CHECK_INTERVAL) + heartbeats.link_lag
     return min(CHECK_TIMEOUTS * heartbeats.timeout, until_replies + MAX_CHECK_SECONDS)
 
 
