@@ -44,6 +44,9 @@ NODE_METRICS_QUERY: Final = b"\0figures of this node"
 IDENTIFY_PREFIX: Final = b"\0identify"
 """Starts the query for a `NodeInfo`. The cluster ID that the client expects follows."""
 
+TRUST_PREFIX: Final = b"\0trust"
+"""Starts the query for a `Trust`. The position of the first revoked ID to return follows."""
+
 LONG_POLL_PREFIX: Final = b"\0when changed"
 """Starts a long poll. The digest of the last result and the query follow."""
 

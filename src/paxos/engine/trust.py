@@ -5,11 +5,11 @@ from typing import Final
 
 from msgspec import Struct
 
+from paxos.codec import compatibility
 from paxos.codec.decoders import msgpack_decoder
 from paxos.state_machine.application import Call
 
-TRUST_PREFIX: Final = b"\0trust"
-"""Starts the query. The position of the first revoked ID to return follows."""
+TRUST_PREFIX: Final = compatibility.TRUST_PREFIX
 
 IDS_PER_PAGE: Final = 1000
 
