@@ -71,15 +71,18 @@ def test_the_first_of_three_nodes_reports_which_peers_it_is_waiting_for(folder: 
         assert "WARNING" in read_until(node, "A is waiting for B and C: bootstrap needs all")
 
 
-@pytest.mark.parametrize("state", ["", "ab" * 32])
-def test_inspect_reports_a_node_that_has_not_bootstrapped(
-    folder: Path, state: str, capsys: pytest.CaptureFixture[str]
-) -> None:
-    prepare(read_cluster_file(folder / "cluster.toml"), "A", folder / "a", state=state)
+def test_inspect_reports_a_node_that_has_not_bootstrapped(folder: Path, capsys) -> None:
+    prepare(read_cluster_file(folder / "cluster.toml"), "A", folder / "a")
     assert main(["inspect", str(folder / "a")]) == 0
     said = capsys.readouterr().out
     assert "has not started yet: node A has not joined a bootstrap" in said
-    assert ("will start from a backup" in said) == bool(state)
+    assert "will start from a backup" not in said
+
+
+def test_inspect_fails_if_a_restored_directory_has_lost_its_backup(folder: Path, capsys) -> None:
+    prepare(read_cluster_file(folder / "cluster.toml"), "A", folder / "a", state="ab" * 16)
+    assert main(["inspect", str(folder / "a")]) == 1
+    assert "founding/backup" in capsys.readouterr().err
 
 
 def test_init_does_not_overwrite_a_node_that_joined_a_bootstrap_plan(

@@ -256,6 +256,7 @@ async def test_inspect_backup_and_restore_claim_that_their_input_is_whole(tmp_pa
     write_cluster_file(tmp_path / "new.toml", replace(log.cluster, name="shop-2"))
     restored = tmp_path / "restored"
     paxos("restore", backup, "--node=A", restored, "--cluster", tmp_path / "new.toml")
+    assert "will start from a backup" in paxos("inspect", restored)["what"]
     for file in (backup, restored / "founding/backup", *log.folder("A").glob("snapshot-????????")):
         data = bytearray(file.read_bytes())
         data[-40] ^= 1
