@@ -3,14 +3,14 @@
 from itertools import product
 
 import pytest
-from celery import chord, exceptions, group
+from celery import Celery, chord, exceptions, group
 from celery.app.task import Context
 from kombu import Queue
 
 from contrib.test_celery import WAIT, app
 from contrib.test_celery_broker import connect_older_worker
-from paxos import FaultError, MisuseError
-from paxos.contrib.celery import _options
+from paxos import FaultError, MisuseError, blocking
+from paxos.contrib.celery import PaxosBackend, _options
 from paxos.contrib.celery._chord_state import ChordState
 from paxos.contrib.celery._values import LargeValues
 
@@ -103,6 +103,31 @@ def test_a_chain_may_lead_to_a_chord_that_exceeds_the_size_of_a_value(app):
     assert str(request.chain).count("x" * 150_000) == 3
 
 
+@pytest.mark.parametrize("is_connected", [True, False])
+def test_an_older_worker_never_sees_a_large_message(paxos_cluster, app, monkeypatch, is_connected):
+    monkeypatch.setattr("paxos.contrib.celery._store._WORKER_CHECK_PERIOD", 0)
+    _, requests = send_chord(app, parts(app, 2))
+    if is_connected:
+        connect_older_worker(paxos_cluster)
+    for request in requests:
+        finish(app, request, "x" * 150_000)
+    assert paxos_cluster.queue[str]("celery:queue:celery").size() == 0
+    assert callbacks(app) == [["x" * 150_000] * 2]
+
+
+@pytest.mark.parametrize("error", [FaultError, blocking.RefusedError])
+def test_a_large_message_outlasts_a_failure_to_read_its_body(app, monkeypatch, error):
+    def fail(*_):
+        raise error("not now")
+
+    (app.signature("first") | app.signature("second", ["x" * 300_000])).delay()
+    with monkeypatch.context() as patch:
+        patch.setattr(LargeValues, "get", fail)
+        with pytest.raises(error):
+            take_requests(app)
+    assert len(take_requests(app)) == 1
+
+
 def test_a_large_value_is_intact_around_the_size_of_a_chunk(paxos_cluster):
     values = LargeValues(paxos_cluster.dict[str, bytes]("large"))
     for size in (0, 59_999, 60_000, 60_001, 120_000):
@@ -151,6 +176,18 @@ def test_a_chord_completes_whichever_parts_were_stored_but_not_counted(paxos_clu
             repair(app)
         assert callbacks(app) == [[0, 1]], counted
     assert not leftovers(paxos_cluster)
+
+
+def test_a_worker_repairs_the_chord_of_a_sender_with_another_url(paxos_cluster, app, monkeypatch):
+    monkeypatch.setattr(blocking, "connect", lambda _: paxos_cluster.connect("sender"))
+    url = "paxos://127.0.0.1:7003/shop"
+    with Celery(broker=url, backend=url, set_as_current=False) as sender:
+        _, (request,) = send_chord(sender, parts(sender, 1))
+        sender.pool.force_close_all()
+        sender.backend.close()
+    app.backend.mark_as_done(request.id, 1)
+    repair(app)
+    assert callbacks(app) == [[1]]
 
 
 def test_results_of_an_earlier_run_do_not_complete_a_chord(app):
@@ -243,6 +280,19 @@ def test_each_state_arrives_without_waiting_for_the_interval(app, wait):
     app.backend.mark_as_started("id")
     assert wait(interval=3600, on_message=on_message) == 7
     assert seen == ["STARTED", "SUCCESS"]
+
+
+def test_a_subclass_can_transform_what_is_stored(app, wait):
+    class Reversing(PaxosBackend):
+        def set(self, key, value):
+            super().set(key, value[::-1])
+
+        def get(self, key):
+            return (super().get(key) or b"")[::-1]
+
+    app._backend = Reversing(app)
+    app.backend.mark_as_done("id", 7)
+    assert wait() == 7
 
 
 def test_a_timeout_of_zero_still_finds_a_result(app, wait):

@@ -211,7 +211,9 @@ class PaxosBackend(KeyValueStoreBackend):
             else:
                 id_of[self._key_of(task_id)] = task_id
         watcher = ResultWatcher(self._store.results, id_of)
-        for key, data in self._changes(watcher, timeout, interval, on_interval, max_iterations):
+        has_own_get = type(self).get is not PaxosBackend.get  # a subclass may transform results
+        for key, stored in self._changes(watcher, timeout, interval, on_interval, max_iterations):
+            data = self.get(key) if has_own_get else stored
             if not data:
                 continue
             meta: Any = self.decode_result(data)

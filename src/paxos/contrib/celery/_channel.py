@@ -20,9 +20,8 @@ from kombu.transport import virtual
 from kombu.transport.base import to_rabbitmq_queue_arguments
 from kombu.utils import json
 
-from paxos import FaultError, blocking
+from paxos import FaultError, PaxosError, blocking
 from paxos.contrib.celery import _messages as messages
-from paxos.contrib.celery._client import CONNECTION_ERRORS
 from paxos.contrib.celery._messages import Payload
 from paxos.contrib.celery._options import queue_order
 from paxos.contrib.celery._receiver import Receiver
@@ -152,9 +151,10 @@ class Channel(virtual.Channel):
             super().basic_publish(message, exchange, routing_key, **options)
 
     def _put(self, queue: str, message: Payload, **_: Any) -> None:
-        name = self.store.level_for(queue, self._get_message_priority(message))
         text = json.dumps(message)
-        if len(text) > MAX_BYTES and self._may_be_large(message):
+        is_large = len(text) > MAX_BYTES and self._may_be_large(message)
+        name = self.store.level_for(queue, self._get_message_priority(message), is_large=is_large)
+        if is_large:
             key = uuid4().hex
             self.store.large_bodies(name).set(key, json.dumps(message["body"]).encode())
             text = json.dumps(message | {"body": None, messages.LARGE_BODY: key})
@@ -163,10 +163,12 @@ class Channel(virtual.Channel):
 
     def _may_be_large(self, message: Payload) -> bool:
         """Whether a message grows with a workflow, so that its sender cannot keep it small."""
-        if not messages.is_task(message) or self.store.has_older_workers():
+        if not messages.is_task(message):
             return False
         if messages.IS_CALLBACK.get():
             return True
+        if self.store.has_older_workers():  # there may be no worker that can read it
+            return False
         body: Any = self.Message(message, channel=self, accept=[message["content-type"]]).decode()
         match body:
             case [_, _, dict() as later_steps]:
@@ -273,7 +275,7 @@ class Channel(virtual.Channel):
         try:
             payload = self._load(job)
             message = self.Message(payload, channel=self)
-        except CONNECTION_ERRORS:
+        except PaxosError:  # a large body could not be read
             job.release()
             raise
         except Exception:  # left in the queue, this item would stop every worker in turn

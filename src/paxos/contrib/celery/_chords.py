@@ -223,7 +223,10 @@ class Chords:
         with self._app.connection_for_write() as connection:
             options = connection.transport_options
             prefix = f"{options.get('global_keyprefix') or ''}{options.get('key_prefix', 'celery')}"
-            return f"{connection.as_uri()} {prefix} {self._app.conf.task_default_queue}"
+            url = connection.as_uri()
+            if url == self._backend.url:  # other processes may reach this cluster by other URLs
+                url = "paxos://"
+            return f"{url} {prefix} {self._app.conf.task_default_queue}"
 
     def _encode(self, record: _Plan | _Part) -> bytes:
         return bytes(ensure_bytes(self._backend.encode(list(record))))

@@ -1,7 +1,7 @@
 """The broker's objects in a cluster.
 
-One of kombu's queues is stored as several: one for each level of priority, and one for each
-subscriber to its broadcasts.
+One of kombu's queues is stored as several: one for each level of priority, one for each subscriber
+to its broadcasts, and one for large messages, which a worker of 0.5.0 would discard if it saw them.
 """
 
 import os
@@ -23,6 +23,7 @@ CONTROL: Final = ".pidbox"
 
 _SUBSCRIBER: Final = "#subscriber-"
 _PRIORITY: Final = "#priority-"
+_LARGE: Final = "#large"
 
 _WORKER_CHECK_PERIOD: Final = 1.0
 """Seconds for which the result of `has_older_workers` is cached."""
@@ -76,18 +77,19 @@ class Store:
         return self.cluster.queue[str](self.queue_prefix + name)
 
     def levels(self, name: str) -> list[str]:
-        """Return the stored queues for a queue's priorities, in the order of delivery."""
+        """Return the stored queues of a queue, in the order of delivery."""
         if _is_private(name):
             return [name]
-        return [name, *(f"{name}{_PRIORITY}{step}" for step in self.steps[1:])]
+        return [name + _LARGE, name, *(f"{name}{_PRIORITY}{step}" for step in self.steps[1:])]
 
-    def level_for(self, name: str, priority: int) -> str:
+    def level_for(self, name: str, priority: int, *, is_large: bool) -> str:
         """Return the stored queue for a message with this priority."""
-        levels = zip(self.steps, self.levels(name), strict=False)
-        reached = [level for step, level in levels if step <= priority]
-        if len(reached) == 1 or self.has_older_workers():
+        if _is_private(name):
             return name
-        return reached[-1]
+        step = max(step for step in self.steps if step <= priority)
+        if step != self.steps[0] and not self.has_older_workers():
+            return f"{name}{_PRIORITY}{step}"
+        return name + _LARGE if is_large else name
 
     def large_bodies(self, name: str) -> LargeValues:
         """Return the bodies that do not fit into the messages of a stored queue."""
