@@ -16,7 +16,7 @@ from kombu.exceptions import OperationalError
 from contrib.test_celery import TASKS, URL, WAIT, app, connect, consume, get, get_all, publish
 from contrib.test_celery_workers import Deployment, running, wait_until
 from paxos import FaultError, MisuseError
-from paxos.contrib.celery import Binding, _channel, _messages, _options, _worker
+from paxos.contrib.celery import Binding, _channel, _messages, _options, _receiver, _worker
 
 __all__ = ["app", "connect", "running"]
 
@@ -171,6 +171,32 @@ def test_only_a_late_acknowledgment_returns_without_the_cluster(paxos_cluster, c
     with suppress(FaultError):
         message.ack()
     assert message.acknowledged == is_late
+
+
+@pytest.mark.parametrize("cause", ["room", "time", "close"])
+def test_a_busy_worker_sends_the_acknowledgments_that_it_has_collected(
+    paxos_cluster, connect, monkeypatch, cause
+):
+    if cause != "time":
+        monkeypatch.setattr(_receiver, "_LINGER", 3600)
+    worker = connect("worker")
+    publish(worker, *range(5))
+    channel = worker.default_channel
+    channel.min_batch = 4
+    _, messages = consume(worker, TASKS, prefetch_count=5)
+    for _ in range(5):
+        worker.drain_events(timeout=WAIT)
+    receiver = channel._receiver
+    messages[0].ack()
+    wait_until(lambda: cause == "time" or receiver._is_lingering)
+    count = 4 if cause == "room" else 3
+    for message in messages[1:count]:
+        channel.allow_background_ack(message.delivery_tag)
+        message.ack()
+    if cause == "close":
+        worker.close()
+    queue = paxos_cluster.queue[str]("celery:queue:tasks")
+    wait_until(lambda: len(list(queue.jobs())) == 5 - count)
 
 
 def test_a_broadcast_reaches_exactly_the_current_consumers_of_one_name(paxos_cluster, connect):

@@ -55,6 +55,9 @@ class Channel(virtual.Channel):
         super().__init__(connection, **options)
         self.store: Store = connection.store
         self.queue_order = queue_order(connection.client.transport_options)
+        self.min_batch = 1
+        """How many messages it pays to take at once, because the consumer has work meanwhile."""
+
         self._unacknowledged: dict[str, _Delivery] = {}
         """The delivery of each tag, oldest first."""
 
@@ -358,8 +361,12 @@ class Channel(virtual.Channel):
             job.ack()
             self.store.client.clean_up(partial(self._bodies_of(job).delete, delivery.large_body))
         elif delivery.may_repeat:
-            job.ack(wait=False)
             self._last_background_ack = job
+            receiver = self._receiver
+            if receiver is None:
+                job.ack(wait=False)
+            else:
+                receiver.acknowledge_soon(job)
         else:
             job.ack()
 

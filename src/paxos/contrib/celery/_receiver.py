@@ -25,6 +25,9 @@ _RECEIVE_TIMEOUT: Final = 1.0
 
 _MAX_BATCH: Final = 100
 
+_LINGER: Final = 0.05
+"""Seconds that a busy worker waits for room for its `min_batch`. Its acknowledgments wait too."""
+
 log = logging.getLogger("paxos.contrib.celery")
 
 
@@ -54,6 +57,10 @@ class Receiver(threading.Thread):
 
         self._changed = threading.Condition()
         self._undelivered: deque[blocking.ReceivedJob[str]] = deque()
+        self._finished: list[blocking.ReceivedJob[str]] = []
+        """The jobs whose acknowledgments are sent along with the request for the next batch."""
+
+        self._is_lingering = False
         self._is_delivery_pending = False
         self._is_delivering = False
         self._is_stopped = False
@@ -76,11 +83,32 @@ class Receiver(threading.Thread):
     def _wait_for_room(self) -> bool:
         with self._changed:
             self._drop_expired()
-            has_room = self._changed.wait_for(self._has_room, _RECEIVE_TIMEOUT)
-            return has_room and not self._is_stopped
+            if not self._changed.wait_for(self._has_room, _RECEIVE_TIMEOUT):
+                return False
+            self._is_lingering = True
+            self._changed.wait_for(self._has_room, _LINGER)
+            self._is_lingering = False
+            self._send_acknowledgments()
+            return self._has_room() and not self._is_stopped
 
     def _has_room(self) -> bool:
-        return not self._undelivered and not self._is_delivering and self._qos.can_consume()
+        if self._undelivered or self._is_delivering:
+            return False
+        room: int | None = self._qos.can_consume_max_estimate()
+        needed = self._channel.min_batch if self._is_lingering else 1
+        return room is None or room >= min(needed, self._qos.prefetch_count)
+
+    def acknowledge_soon(self, job: blocking.ReceivedJob[str]) -> None:
+        """Acknowledge a job in the background."""
+        with self._changed:
+            self._finished.append(job)
+            if not self._is_lingering:
+                self._send_acknowledgments()
+
+    def _send_acknowledgments(self) -> None:
+        for job in self._finished:
+            job.ack(wait=False)
+        self._finished.clear()
 
     def _receive(self) -> list[blocking.ReceivedJob[str]]:
         by_priority = chain.from_iterable(zip_longest(*self._sources.values()))
@@ -160,6 +188,9 @@ class Receiver(threading.Thread):
         """Deliver nothing more. The thread ends by itself."""
         with self._changed:
             self._is_stopped = True
+            self._is_lingering = False
+            self._send_acknowledgments()
+            self._changed.notify()
             jobs = list(self._undelivered)
             self._undelivered.clear()
         for job in reversed(jobs):  # each goes to the front of its queue

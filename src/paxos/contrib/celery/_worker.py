@@ -67,6 +67,8 @@ class Maintenance(bootsteps.StartStopStep):
         self._stopped = threading.Event()
         consumer = parent.task_consumer
         if isinstance(consumer.channel, Channel):
+            if parent.prefetch_multiplier > 1:  # half of its tasks keep the whole pool busy
+                consumer.channel.min_batch = parent.initial_prefetch_count // 2
             self._repeat(partial(self._check_queues, consumer), rest_factor=0)
         if isinstance(parent.app.backend, PaxosBackend):
             self._repeat(parent.app.backend.repair_chords, _REST_FACTOR)
