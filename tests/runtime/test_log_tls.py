@@ -2,18 +2,23 @@
 
 from __future__ import annotations
 
+import asyncio
+import socket
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, suppress
 from types import SimpleNamespace
 from typing import cast
 
 import pytest
 import uvloop
 
-from paxos.runtime import TLS, LogClient, UnreachableError, log_status, serve_log, status
+from paxos.runtime import TLS, Address, LogClient, UnreachableError, log_status, serve_log, status
+from paxos.runtime._net.dial import connect
 from paxos.runtime.log_client import NodeConnection
 from paxos.runtime.protocol import Status
 from runtime.event_loop import in_event_loop, until
 from runtime.log_loopback import Ledger, LogLoopback
-from runtime.loopback import Loopback
+from runtime.loopback import HOST, Loopback
 from runtime.test_tls import Certificate, foreign, ours, tls
 
 __all__ = ["foreign", "ours", "tls"]  # fixtures
@@ -70,3 +75,32 @@ async def test_a_client_with_another_certificate_changes_nothing(
             with pytest.raises(Exception, match=r"nothing was done|no answer in time"):
                 await client.call(TEA, timeout=0.1)
         assert server.replica.machine.counts == {}
+
+
+def test_a_connect_that_is_canceled_as_its_handshake_ends_leaves_nothing_open(tls):
+    lost = []
+
+    async def cancel_connect(address):
+        class Canceler(asyncio.Protocol):
+            def connection_made(self, transport):
+                connecting.cancel()
+
+            def connection_lost(self, exc):
+                lost.append(exc)
+
+        connecting = asyncio.create_task(connect(Canceler, address, tls.connecting))
+        await asyncio.wait([connecting])
+
+    def accept_and_stay_silent():
+        accepted, _ = listener.accept()
+        accepted.settimeout(60)
+        with suppress(OSError):  # the client may be gone already
+            stack.enter_context(tls.listening.wrap_socket(accepted, server_side=True))
+
+    with ExitStack() as stack, ThreadPoolExecutor() as pool:
+        listener = stack.enter_context(socket.create_server((HOST, 0)))
+        listener.settimeout(60)
+        accepting = pool.submit(accept_and_stay_silent)
+        asyncio.run(cancel_connect(Address(*listener.getsockname())))
+        accepting.result()
+    assert lost

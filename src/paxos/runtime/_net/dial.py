@@ -121,7 +121,13 @@ async def _connect(
     name = host_in_certificate(address.host) if tls else None
     async with asyncio.timeout(CONNECT_TIMEOUT):
         sock = await _connected_socket(address, rotation or AddressRotation())
-        return await loop.create_connection(make, sock=sock, ssl=tls, server_hostname=name)
+        try:
+            return await loop.create_connection(make, sock=sock, ssl=tls, server_hostname=name)
+        except asyncio.CancelledError:
+            # After the handshake, asyncio would wait for the peer to end TLS, and outlive its loop.
+            with suppress(OSError):
+                sock.shutdown(socket.SHUT_RDWR)
+            raise
 
 
 async def open_streams(
