@@ -285,3 +285,22 @@ def test_a_lock_is_kept_while_transfers_fill_its_clients_connection(links, kind,
 
     links.buffer_per_connection = True
     run(scenario, nodes="A")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("crash_after", [0.5, 1.5, 2.5])
+def test_a_renewal_finds_the_new_leader_while_old_replies_still_arrive(links, crash_after):
+    async def scenario(cluster, _):
+        await cluster.dict[str, bytes]("files").set("a", LARGEST)
+        async with cluster.connect("holder", session_ttl=4) as client:
+            files = client.dict[str, bytes]("files")
+            async with client.lock("export") as held:
+                links.client_rate = MBIT
+                reads = [asyncio.create_task(files.get("a")) for _ in range(4)]
+                await asyncio.sleep(crash_after)
+                await cluster.crash(await cluster.leader())
+                await asyncio.gather(*reads, return_exceptions=True)
+                await client.counter("hits").add(holding=held)
+
+    links.buffer_per_connection = True
+    run(scenario)

@@ -609,10 +609,13 @@ class LogClient:
         self._answers[renewal].add_done_callback(lambda _: task.cancel())
 
     async def _bypass(self, caller: Caller, renewal: PendingOperation) -> None:
-        """Send a copy of a renewal to the same node, through a temporary client."""
-        other = LogClient(self._cluster, pinned=True, tls=self._tls, rng=self.rng)
+        """Send a copy of a renewal through a temporary client, which starts at the same node."""
+        target = caller.target
+        other = LogClient(self._cluster, pinned=self._pinned, tls=self._tls, rng=self.rng)
         other.cluster_id = self.cluster_id
-        other._targets = {caller.target: caller.target}
+        fallbacks = {node: address for node, address in self._targets.items() if address != target}
+        other._targets = {target: target, **fallbacks}
+        other._first_node = target
         other._needs_relay = True  # in case that node is not the leader
         call = rpc.Submit(_UNNUMBERED, b"")
         copy = PendingOperation(call, renewal.command, priority=Priority.URGENT)
