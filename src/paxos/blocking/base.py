@@ -165,26 +165,18 @@ class Connected(Blocking[ObjectCluster]):
 
     @property
     def async_cluster(self) -> ObjectCluster:
-        """The cluster that this wraps, for the coroutines that `run_on_loop` runs.
-
-        :meta private:
-        """
+        """The asyncio API of this cluster. Await its calls only through `run_on_loop`."""
         return self._inner
 
     def run_on_loop(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine on the cluster's own event loop, and return its result.
 
-        It gets no context variables, which its timers would keep alive while that loop sleeps.
-
-        :meta private:
+        It must not block, because that loop also renews locks. It gets no context variables.
         """
         return Context().run(self._wait, coroutine)
 
     async def await_on_loop(self, coroutine: Coroutine[Any, Any, T]) -> T:
-        """Like `run_on_loop`, for a task of another event loop.
-
-        :meta private:
-        """
+        """Like `run_on_loop`, for a task of another event loop."""
         return await self._portal.run_async(coroutine)
 
     def __enter__(self) -> Self:
