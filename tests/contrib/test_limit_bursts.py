@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import sys
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 
@@ -14,6 +15,7 @@ from objects.local import programs
 from objects.test_slow_networks import links, run
 from paxos import FaultError, MisuseError
 from paxos.contrib.limits import AsyncPaxosStorage, PaxosStorage
+from paxos.objects import UnreachableError
 
 __all__ = ["links"]
 
@@ -128,3 +130,54 @@ def test_threads_get_the_same_limit_and_deadline(paxos_cluster, strategy):
     with pytest.raises(FaultError):
         limiter.hit(THREE)
     assert 1 <= paxos_cluster.now - started < 1.1
+
+
+@each_strategy
+def test_a_burst_that_stalls_its_worker_beyond_the_timeout_is_refused(monkeypatch, strategy):
+    async def slow_request(limiter):
+        asyncio.get_running_loop()._virtual_selector.now += 0.2  # uses the CPU
+        return await limiter.hit(THREE)
+
+    async def scenario(cluster, client):
+        follow_clock(monkeypatch, cluster)
+        limiter = limiter_of(strategy, client, timeout=2)
+        assert sum(await asyncio.gather(*(slow_request(limiter) for _ in range(20)))) == 3
+
+    run(scenario, nodes="A")
+
+
+@each_strategy
+def test_hits_that_reach_no_node_time_out_and_are_known_to_have_no_effect(strategy):
+    async def scenario(cluster, client):
+        client.timeout = 1
+        limiter = limiter_of(strategy, client)
+        await cluster.crash("A")
+        hits = [after(n / 4, limiter.hit(THREE)) for n in range(1, 9)]
+        for error in await asyncio.gather(*hits, return_exceptions=True):
+            assert isinstance(error, UnreachableError)
+            assert isinstance(error, TimeoutError)
+
+    run(scenario, nodes="A")
+
+
+@pytest.mark.parametrize(("of_cluster", "of_storage"), [(10, None), (1, 10)])
+def test_a_hit_outlasts_an_outage_that_is_shorter_than_its_timeout(of_cluster, of_storage):
+    async def scenario(cluster, client):
+        client.timeout = of_cluster
+        options = {"timeout": of_storage} if of_storage else {}
+        await cluster.crash("A")
+        hit = asyncio.create_task(limiter_of("moving-window", client, **options).hit(THREE))
+        await after(4, cluster.start("A"))
+        assert await hit
+
+    run(scenario, nodes="A")
+
+
+@pytest.mark.skipif(sys.version_info < (3, 12), reason="needs eager tasks")
+def test_hits_work_with_eager_tasks():
+    async def scenario(_, client):
+        limiter = limiter_of("moving-window", client)
+        asyncio.get_running_loop().set_task_factory(asyncio.eager_task_factory)
+        assert sum(await asyncio.gather(*(limiter.hit(THREE) for _ in range(5)))) == 3
+
+    run(scenario, nodes="A")

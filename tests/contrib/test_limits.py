@@ -196,9 +196,11 @@ async def test_an_unknown_option_fails_the_first_asynchronous_call() -> None:
 
 
 def test_integrations_import_only_public_names() -> None:
-    for path in Path(limits.__file__).parent.glob("*.py"):
+    for path in Path(limits.__file__).parent.parent.rglob("*.py"):
         for node in ast.walk(ast.parse(path.read_text())):
             if isinstance(node, ast.ImportFrom) and node.module.startswith("paxos"):
+                if node.module.startswith(f"paxos.contrib.{path.parent.name}"):
+                    continue
                 assert node.module.count(".") <= 1
                 public = {*import_module(node.module).__all__, "blocking", "objects"}
                 assert {alias.name for alias in node.names} <= public

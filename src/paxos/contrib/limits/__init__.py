@@ -10,7 +10,6 @@ import asyncio
 import time
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
-from dataclasses import dataclass, field
 from datetime import timedelta
 from functools import partial
 from itertools import accumulate
@@ -18,6 +17,7 @@ from math import floor
 from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
 
 from paxos import MisuseError, PaxosError, blocking, objects
+from paxos.contrib.limits._batches import GRACE, Batcher, no_answer
 from paxos.runtime import Cluster, find_cluster
 
 try:
@@ -32,9 +32,6 @@ __all__ = ["AsyncPaxosStorage", "PaxosStorage"]
 
 _T = TypeVar("_T")
 
-_Decide: TypeAlias = Callable[[list[int]], Awaitable[list[int] | None]]
-"""Takes the costs of a batch of hits, and returns their results, or None after a conflict."""
-
 _Hits: TypeAlias = list[tuple[int, int]]
 """The time in microseconds and the cost of each hit in a moving window, oldest first."""
 
@@ -45,9 +42,6 @@ _MAX_HITS: Final = 200
 
 _TIMEOUT: Final = 2.0
 """The default timeout in seconds. It outlasts a failover, and requests wait for it in an outage."""
-
-_GRACE: Final = 0.05
-"""Seconds added to a deadline, so that the client's own, more detailed error comes first."""
 
 _ERRORS: Final = PaxosError, TimeoutError
 
@@ -132,49 +126,6 @@ def _admit(costs: list[int], room: int) -> tuple[list[int], int]:
     return verdicts, total
 
 
-@dataclass(eq=False, slots=True)
-class _Hit:
-    """A hit whose caller is waiting."""
-
-    cost: int
-    result: asyncio.Future[int] = field(default_factory=asyncio.Future[int])
-    has_conflicted: bool = False
-    """Whether the cluster has answered, but another client had changed the window first."""
-
-
-class _Batcher:
-    """Decides the hits on one window. All that arrive during one batch form the next."""
-
-    def __init__(self, decide: _Decide, random: Callable[[], float]) -> None:
-        self.waiting: dict[_Hit, None] = {}  # an ordered set
-        self.task = asyncio.create_task(self._run())
-        self._decide = decide
-        self._random = random
-
-    async def _run(self) -> None:
-        while batch := [hit for hit in self.waiting if not hit.result.done()]:
-            try:
-                await self._attempt(batch)
-            except Exception as error:  # noqa: BLE001 - the callers raise it
-                for hit in batch:
-                    if not hit.result.done():
-                        hit.result.set_exception(error)
-
-    async def _attempt(self, batch: list[_Hit]) -> None:
-        clock = asyncio.get_running_loop().time
-        started = clock()
-        results = await self._decide([hit.cost for hit in batch])
-        if results is None:
-            for hit in self.waiting:
-                hit.has_conflicted = True
-            # The backoff grows with the load. If it grew with each loss, a client could starve.
-            await asyncio.sleep(self._random() * (clock() - started))
-            return
-        for hit, result in zip(batch, results, strict=True):
-            if not hit.result.done():
-                hit.result.set_result(result)
-
-
 class _Limits:
     """The operations of both storages. They run on the cluster's event loop."""
 
@@ -187,41 +138,32 @@ class _Limits:
         self._cluster = cluster
         self._counts = cluster.dict[str, int](f"{key_prefix}:counts")
         self._hits = cluster.dict[str, _Hits](f"{key_prefix}:hits")
-        self._batchers: dict[object, _Batcher] = {}
+        self._batchers: dict[object, Batcher] = {}
 
     async def _in_time(self, call: Awaitable[_T], *, writes: bool = False) -> _T:
         """Apply one deadline to all the waits and round trips of a call."""
         try:
-            async with asyncio.timeout(self._timeout + _GRACE):
+            async with asyncio.timeout(self._timeout + GRACE):
                 return await call
         except TimeoutError:
-            reason = f"the cluster did not answer within {self._timeout:g} s"
-            if writes:
-                raise objects.UnknownOutcomeError(f"{reason}: the limit may have changed") from None
-            raise objects.UnreachableError(reason) from None
+            raise no_answer(self._timeout, writes=writes) from None
 
     async def _hit(
         self, cost: int, decide: Callable[..., Awaitable[list[int] | None]], *window: object
     ) -> int:
         """Return the result of one hit, which `decide(*window, costs)` computes in a batch."""
-        hit = _Hit(_whole(cost))
+        cost = _whole(cost)
         name = asyncio.get_running_loop(), decide, window  # a forked child has another loop
         batcher = self._batchers.get(name)
-        if batcher is None or batcher.task.done():
-            batcher = _Batcher(partial(decide, *window), self._cluster.client.rng.random)
+        if batcher is None or batcher.has_ended:
+            random = self._cluster.client.rng.random
+            batcher = Batcher(partial(decide, *window), self._counts.size, random, self._timeout)
             self._batchers[name] = batcher
-        batcher.waiting[hit] = None
         try:
-            return await self._in_time(hit.result, writes=True)
-        except objects.UnknownOutcomeError:
-            if hit.has_conflicted:  # a burst across many workers is no failure of the storage
-                return False
-            raise
+            return await batcher.hit(cost)
         finally:
-            del batcher.waiting[hit]
             if not batcher.waiting and self._batchers.get(name) is batcher:
                 del self._batchers[name]
-                batcher.task.cancel()
 
     async def ping(self) -> None:
         await self._in_time(self._counts.size())
@@ -324,7 +266,7 @@ class PaxosStorage(
         wrap_exceptions: bool = False,
         *,
         key_prefix: str = "limits",
-        timeout: float = _TIMEOUT,
+        timeout: float | timedelta | None = None,
         cluster: blocking.ObjectCluster | None = None,
         **options: Any,
     ) -> None:
@@ -334,13 +276,15 @@ class PaxosStorage(
             uri: The URL of the cluster. The default is as for `paxos.blocking.connect`.
             wrap_exceptions: Raise `limits.errors.StorageError` instead of this library's errors.
             key_prefix: The start of the names of the two dicts that hold the limits.
-            timeout: How many seconds each call of the storage may take, also with `cluster`.
+            timeout: How many seconds each call of the storage may take. The default is 2, or the
+                timeout of `cluster`.
             cluster: An open cluster to use instead of `uri`. `close` leaves it open.
             options: More arguments for `paxos.blocking.connect`.
         """
         super().__init__(uri, wrap_exceptions)
         self._owns_cluster = cluster is None
-        self._cluster = cluster or blocking.connect(uri, timeout=timeout, **options)
+        seconds = _TIMEOUT if timeout is None else timeout
+        self._cluster = cluster or blocking.connect(uri, timeout=seconds, **options)
         self._limits = _Limits(self._cluster.async_cluster, key_prefix, timeout)
 
     def close(self) -> None:
@@ -424,14 +368,14 @@ class AsyncPaxosStorage(
         wrap_exceptions: bool = False,
         *,
         key_prefix: str = "limits",
-        timeout: float = _TIMEOUT,
+        timeout: float | timedelta | None = None,
         cluster: objects.ObjectCluster | None = None,
         **options: Any,
     ) -> None:
         """Refer to a cluster. The arguments are those of `PaxosStorage`."""
         super().__init__(uri, wrap_exceptions)
         self._key_prefix = key_prefix
-        self._timeout = timeout
+        self._timeout = _TIMEOUT if timeout is None else timeout
         self._options = options
         self._settings: Cluster | None = None
         self._given: _Limits | None = None
