@@ -1,4 +1,4 @@
-"""What the library promises a typed machine, as "The contract" in docs/state-machines.md says."""
+"""What the library promises a typed machine: "The contract" in docs/state-machine-reference.md."""
 
 import copy
 import inspect
