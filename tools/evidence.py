@@ -5,7 +5,7 @@
     python tools/evidence.py render     run nothing, and write the page from the complete chapters
 
 Each result is saved in .evidence/ at once, so an interrupted chapter continues where it stopped.
-A chapter starts over, and leaves the page, when a file changes that its commands have loaded.
+A chapter's results are discarded when any file that its commands have loaded changes.
 """
 
 from __future__ import annotations
@@ -456,7 +456,7 @@ def render(records: Mapping[str, Record], commit: str) -> str:
     """Render the page. If all chapters ran on the same host, it is named only once."""
     hosts = {record.host for record in records.values()}
     parts = [INTRODUCTION.format(release=paxos.__version__)]
-    parts.append(f"Every file that these commands loaded was that of commit `{commit[:8]}`.")
+    parts.append(f"Every file that these commands loaded matches commit `{commit[:8]}`.")
     if len(hosts) == 1:
         parts.append(_provenance(*hosts))
     for name, chapter in CHAPTERS.items():
@@ -488,7 +488,7 @@ def main(arguments: Sequence[str]) -> int:
         if name not in (*CHAPTERS, "render"):
             raise SystemExit(f"{name!r} is not one of {', '.join(CHAPTERS)}, render")
     cache = Cache(ROOT)
-    cache.commit()  # report uncommitted changes now, not hours later
+    cache.current_commit()  # report uncommitted changes now, not hours later
     failed: list[str] = []
     for name in arguments or CHAPTERS:
         if name != "render":
@@ -501,7 +501,7 @@ def main(arguments: Sequence[str]) -> int:
     if "render" in arguments and not records:
         raise SystemExit("there are no results to render: run `make verify`")
     if "render" in arguments or not missing:
-        PAGE.write_text(render(records, cache.commit()))
+        PAGE.write_text(render(records, cache.current_commit()))
         print(f"wrote {PAGE}")
         failed = []
         for record in records.values():

@@ -36,7 +36,7 @@ class Cache:
         self._root = root
         self._directory = root / ".evidence"
 
-    def commit(self) -> str:
+    def current_commit(self) -> str:
         """Return the current commit. Exit if the code differs from it."""
         changes = self._git("status", "--porcelain", "--", "src", "tests")
         if changes:

@@ -67,7 +67,7 @@ async def test_an_urgent_item_overtakes_a_busy_queue(local: DirectCluster) -> No
 
 @pytest.mark.parametrize("count", [25, 40])
 @without_nodes
-async def test_the_last_of_more_queues_than_a_batch_names_is_served(
+async def test_a_queue_beyond_the_source_limit_of_a_batch_is_served(
     local: DirectCluster, count: int
 ) -> None:
     queues = [local.queue[int](str(n), max_attempts=2, dead_letters="d" * 50) for n in range(count)]
@@ -142,7 +142,9 @@ async def test_a_failed_background_acknowledgment_loses_its_job(local: DirectClu
 
 
 @without_nodes
-async def test_only_a_queue_without_any_item_is_deleted_as_empty(local: DirectCluster) -> None:
+async def test_delete_if_empty_keeps_a_queue_with_an_item_in_any_state(
+    local: DirectCluster,
+) -> None:
     queue = await filled(local, "jobs", 1)
     assert not await queue.delete_if_empty()
     job = await queue.receive()
@@ -254,7 +256,7 @@ RETURNS = {
 
 @pytest.mark.parametrize("retry", [None, Retry(), Retry(100)])
 @pytest.mark.parametrize("how", RETURNS)
-def test_only_an_item_that_has_returned_is_marked(how: str, retry: Retry | None) -> None:
+def test_only_a_returned_item_is_marked_as_redelivered(how: str, retry: Retry | None) -> None:
     objects = with_jobs(b"returned", b"new")
     objects.open_lease(2, 5000)
     objects.take_many([Source(*JOBS, retry)], False, 1, 2, 1)

@@ -119,7 +119,7 @@ READS = ["size", "stats", "copy", "jobs"]
 USES = [name for name in vars(Worker) if not name.startswith("_")]
 
 
-def test_the_sweep_has_every_coroutine_of_a_queue() -> None:
+def test_the_sweep_covers_every_async_method_of_a_queue() -> None:
     methods = inspect.getmembers(Queue, inspect.iscoroutinefunction)
     public = {method.__name__ for name, method in methods if not name.startswith("_")}
     assert public <= {*USES, *READS}
@@ -143,7 +143,7 @@ async def run_cancelled(worker: Worker, use: str, run: Run, where: object, *, cl
 @pytest.mark.parametrize("version", [4, 5])
 @pytest.mark.parametrize("use", USES)
 @in_virtual_time
-async def test_a_cancellation_neither_loses_nor_copies_an_item(use: str, version: int) -> None:
+async def test_a_cancellation_neither_loses_nor_duplicates_an_item(use: str, version: int) -> None:
     all_options = OPTIONS if use.startswith(("take", "receive")) else [{}]
     contents = [[]] if use == "locks" else CONTENTS
     runs = 0

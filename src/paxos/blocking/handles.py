@@ -222,11 +222,11 @@ def _wait_for_handle(
 ) -> W:
     """Run a request. If an interrupt comes too late to cancel it, release the handle instead."""
     caller = threading.current_thread()
-    handled = sys.exception()
+    callers_error = sys.exception()
     arrived: list[H] = []  # holds the handle once the request has succeeded
 
     async def wait() -> H:
-        CALLERS_ERROR.set(handled)
+        CALLERS_ERROR.set(callers_error)
         CALLING_THREAD.set(caller)
         handle = await request()
         arrived.append(handle)

@@ -162,8 +162,9 @@ async def _lock_once_per_period(
 ) -> AsyncGenerator[HeldLock]:
     """Hold the lock, and claim the period. The claim remains only if the command starts."""
     period = Period(cluster, options.name, options.once_per)
+    block = cluster.lock(options.name, timeout=options.timeout)
     try:
-        async with period.claim_under(cluster.lock(options.name, timeout=options.timeout)) as held:
+        async with period.lock_and_claim(block) as held:
             yield held
     except AlreadyClaimedError:
         if not options.quiet:

@@ -22,7 +22,7 @@ CLAIM_TIMEOUT: Final = 2.0
 """How many seconds to wait for the claim of a host that may have just acquired the lock."""
 
 MAX_SCHEDULE_SKEW: Final = 3600.0
-"""By how many seconds the start of one scheduled run may differ between hosts."""
+"""The maximum difference in seconds between the times at which hosts start the same run."""
 
 
 class AlreadyClaimedError(Exception):
@@ -41,7 +41,7 @@ class Period:
         self._own_claim: str | None = None
 
     @asynccontextmanager
-    async def claim_under(
+    async def lock_and_claim(
         self, lock: AbstractAsyncContextManager[HeldLock]
     ) -> AsyncGenerator[HeldLock]:
         """Acquire the lock, and only then claim the period, so that giving up claims nothing.

@@ -35,7 +35,7 @@ _AMBIGUOUS_WORDS: Final = (
     (r"\s*[+-]?(nan|inf|infinity)\s*", "1", "a number"),
     (r"\s*[+-]?(\d*\.\d+|\d+\.|\d+(_\d+)+)\s*", "1", "a number"),
 )
-"""Words that are just as likely meant as text, in the same form."""
+"""Like `_MALFORMED`, but these may just as well be text, so they cause only a warning."""
 
 _LABELED_TEXT: Final = re.compile(r"""[\[{][^][{}"',\s]+[]}][^][{}]*\w[^][{}]*""")
 """A word in brackets that more text follows, as in "[INFO] ready" or "[::1]:80". Never JSON."""

@@ -90,16 +90,17 @@ class SharedObject:
         key: bytes | None = None,
         *,
         removes: bool = False,
-        keeps: bool = False,
+        keeps_ttl: bool = False,
         sized_as: Call[Any] | None = None,
     ) -> R:
         """Change one key, or the whole object if `key` is None.
 
-        `keeps` says that the write keeps a TTL, so that an ephemeral key stays ephemeral.
+        With `keeps_ttl`, an ephemeral key stays ephemeral.
         """
         places = [(self.name, key)]
+        kept = places if keeps_ttl else ()
         return await self._cluster.overwrite(
-            call, holding, places, removes=removes, sized_as=sized_as, kept=places if keeps else ()
+            call, holding, places, removes=removes, sized_as=sized_as, kept=kept
         )
 
     async def _stored_key(

@@ -150,7 +150,7 @@ class Dict(SharedObject, Generic[K, V]):
             call = Objects.put_keeping.call(*entry, lifetime.ttl)
         elif lifetime.ttl:
             call = Objects.put_for.call(*entry, lifetime.ttl)
-        await self._write(call, holding, stored_key, keeps=lifetime.keeps_ttl, sized_as=put)
+        await self._write(call, holding, stored_key, keeps_ttl=lifetime.keeps_ttl, sized_as=put)
 
     async def compare_and_set(
         self,
@@ -277,7 +277,7 @@ class Dict(SharedObject, Generic[K, V]):
         lifetime = lifetime_of(ttl)
         stored_key = await self._stored_key(key, to_store=True)
         call = Objects.increment.call(self.name, self.kind, stored_key, amount, lifetime.ttl, limit)
-        total = await self._write(call, holding, stored_key, keeps=True)
+        total = await self._write(call, holding, stored_key, keeps_ttl=True)
         return None if total is False else total  # False means that `limit` was exceeded
 
     async def set_ttl(
@@ -340,7 +340,7 @@ class Dict(SharedObject, Generic[K, V]):
             digest = fingerprint(before)
             call = command.call(self.name, self.kind, stored_key, digest, after, lifetime.ttl)
             return await self._write(
-                call, holding, stored_key, keeps=lifetime.keeps_ttl, sized_as=put
+                call, holding, stored_key, keeps_ttl=lifetime.keeps_ttl, sized_as=put
             )
 
         call = Objects.replace.call(self.name, self.kind, stored_key, before, after)
@@ -484,15 +484,22 @@ class Dict(SharedObject, Generic[K, V]):
                 page = call.decode(known)
                 omitted_keys = stored_keys[len(page) :]  # a new value may have overfilled the page
                 found = page + await self._ask_about(Objects.get_many.call, omitted_keys)
-                changes = {
-                    key: None if data is None else decode_value(self.name, key, self._value, data)
-                    for key, old_data, data in zip(seen, expected, found, strict=True)
-                    if not self._matches(data, old_data, seen[key])
-                }
+                changes = self._differences(seen, expected, found)
                 if changes:
                     return changes
                 if omitted_keys:
                     raise MisuseError("`seen` is too large for one request: use `watch` instead")
+
+    def _differences(
+        self, seen: Mapping[K, V | None], expected: list[bytes | None], found: list[bytes | None]
+    ) -> dict[K, V | None]:
+        """Decode the `found` values that differ from `seen`, whose encodings are `expected`."""
+        changes: dict[K, V | None] = {}
+        for key, old_data, data in zip(seen, expected, found, strict=True):
+            if self._matches(data, old_data, seen[key]):
+                continue
+            changes[key] = None if data is None else decode_value(self.name, key, self._value, data)
+        return changes
 
     def _change(self, key: bytes, value: bytes | None) -> Changed[K, V] | DecodeError:
         try:

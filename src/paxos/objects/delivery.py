@@ -40,14 +40,14 @@ WAIT_IN_LINE: Final = 0.25
 Meanwhile it gets the next item directly, so that not every item makes all idle workers write.
 """
 
-SKIP_TIME: Final = 0.5
-"""How many seconds past its timeout a worker goes on skipping items, to find one that may run."""
+SKIP_GRACE: Final = 0.5
+"""How many seconds past its timeout a worker keeps skipping items, to find one that may run."""
 
-BUSY_TIME: Final = 1.0
-"""For how many seconds a queue that had items left is assumed to have some."""
+BUSY_HINT_TTL: Final = 1.0
+"""Seconds for which a queue that had items left is assumed to be non-empty."""
 
 MAX_SOURCES: Final = 32
-"""How many queues one batch names, because their names go into the log."""
+"""The maximum number of queues in one batch, because their names are written to the log."""
 
 UPGRADE_CHECK_INTERVAL: Final = 5.0
 """Seconds after which a client tries a batch again, while nodes run an earlier release."""
@@ -105,7 +105,7 @@ class Consumer(Generic[V]):
                         yield delivery
                         return
                     await self._skip(taken, deadline)
-            if _now() >= deadline + SKIP_TIME:
+            if _now() >= deadline + SKIP_GRACE:
                 raise TimeoutError(f"no item of the queue {self.name!r} could be started in time")
 
     async def try_receive(self, timeout: float | None, max_wait: float) -> ReceivedJob[V] | None:
@@ -161,7 +161,7 @@ class Consumer(Generic[V]):
             raise _SkipError
         request.goes_to_back = False  # until the nodes are known to support that
         try:
-            can_move = await self._answer(self._can_move_items, deadline)
+            can_move = await self._read(self._can_move_items, deadline)
         except UnavailableError:
             taken.hold.is_unreachable = True
             raise
@@ -199,7 +199,7 @@ class Consumer(Generic[V]):
         end = None
         while end != 0:
             call = Objects.page.call(self.name, self.kind, end, 0)
-            page = await self._answer(partial(self.cluster.read, call), deadline)
+            page = await self._read(partial(self.cluster.read, call), deadline)
             if page is None or not page.entries or await self._can_decode_any(page.entries):
                 self.hint.has_undecodable = False
                 self._skips_left = 0 if page is None else page.start + len(page.entries)
@@ -207,8 +207,8 @@ class Consumer(Generic[V]):
             if end is None:
                 _, newest = page.entries[0]
                 self._report_once(newest)
-            if _now() >= deadline + SKIP_TIME:
-                return False  # the pages that are left may have one
+            if _now() >= deadline + SKIP_GRACE:
+                return False  # the remaining pages may have a decodable item
             end = page.start
         self.resume_at = _now() + UNREADABLE_DELAY
         return True
@@ -230,8 +230,8 @@ class Consumer(Generic[V]):
                 return True
         return False
 
-    async def _answer(self, ask: Callable[[], Awaitable[R]], deadline: float) -> R:
-        return await _answer_by(deadline, self.cluster, ask, f"the queue {self.name!r}")
+    async def _read(self, read: Callable[[], Awaitable[R]], deadline: float) -> R:
+        return await _read_with_retries(deadline, self.cluster, read, f"the queue {self.name!r}")
 
     @property
     def _has_dead_letters(self) -> bool:
@@ -287,10 +287,10 @@ class Receiver(Generic[V]):
         while True:
             ready = self._probably_ready() or await self._wait_until_ready()
             usable = [queue for queue in ready if not await queue.is_stuck(self._deadline)]
-            jobs = await self._take(self._in_turn(usable), limit) if usable else []
+            jobs = await self._take(self._in_serving_order(usable), limit) if usable else []
             if jobs:
                 return jobs
-            if not ready or _now() >= self._deadline + SKIP_TIME:
+            if not ready or _now() >= self._deadline + SKIP_GRACE:
                 raise TimeoutError(f"no job arrived in time in {self._names()}")
 
     def _probably_ready(self) -> list[Consumer[V]]:
@@ -301,7 +301,7 @@ class Receiver(Generic[V]):
             return []
         return [consumer for consumer in self._consumers if _now() < consumer.hint.busy_until]
 
-    def _in_turn(self, consumers: list[Consumer[V]]) -> list[Consumer[V]]:
+    def _in_serving_order(self, consumers: list[Consumer[V]]) -> list[Consumer[V]]:
         if self._is_ordered:
             return consumers
         return sorted(consumers, key=lambda consumer: self._locks.turns.get(consumer.name, 0))
@@ -318,32 +318,42 @@ class Receiver(Generic[V]):
         """Take a batch. Fall back to a single claim, which can wait, and has no size limit."""
         asked = ready[:MAX_SOURCES]
         if len(self._consumers) <= MAX_SOURCES:  # the others may have items by now
-            asked = self._in_turn([queue for queue in self._consumers if queue.resume_at <= _now()])
+            active = [queue for queue in self._consumers if queue.resume_at <= _now()]
+            asked = self._in_serving_order(active)
         for consumer in asked:
             consumer.hint.busy_until = -NEVER
-        sources = [Source(queue.name, queue.kind, queue.retry) for queue in asked]
-        batch = BatchRequest(sources, self._is_ordered, min(limit, MAX_BATCH))
-        while len(sources) > 1 and not self._cluster.fits(batch.command(LARGEST, LARGEST), None):
-            sources.pop()
         if _now() < self._hints.try_batches_at:
             return await self._take_one(ready)
+
+        batch = self._batch_for(asked, limit)
         timeout = _time_until(self._deadline)
         items = await self._locks.take_batch(batch, timeout, f"a job of {self._names()}")
-        self._hints.has_batches = not batch.is_unsupported
+        self._hints.supports_batches = not batch.is_unsupported
         if batch.is_unsupported:
             self._hints.try_batches_at = _now() + UPGRADE_CHECK_INTERVAL
+            return await self._take_one(ready)
+
         remaining = [queue for queue in asked if queue.name in batch.ready]
         if not items:
-            is_drained = not (remaining or batch.is_unsupported) and len(sources) == len(asked)
-            if is_drained and (not self._max_wait() or _now() >= self._deadline):
+            are_all_empty = not remaining and len(batch.sources) == len(asked)
+            may_wait = self._max_wait() > 0 and _now() < self._deadline
+            if are_all_empty and not may_wait:
                 return []
             return await self._take_one(remaining or ready)
         for consumer in remaining:
-            consumer.hint.busy_until = _now() + BUSY_TIME
+            consumer.hint.busy_until = _now() + BUSY_HINT_TTL
         jobs = self._jobs_of(items, asked)
         if not jobs:
             await self._locks.finish_release(items[-1].hold)
         return jobs
+
+    def _batch_for(self, consumers: list[Consumer[V]], limit: int) -> BatchRequest:
+        """Return a request for as many of these queues as fit into one command."""
+        sources = [Source(queue.name, queue.kind, queue.retry) for queue in consumers]
+        batch = BatchRequest(sources, self._is_ordered, min(limit, MAX_BATCH))
+        while len(sources) > 1 and not self._cluster.fits(batch.command(LARGEST, LARGEST), None):
+            sources.pop()
+        return batch
 
     def _jobs_of(self, items: list[TakenItem], asked: list[Consumer[V]]) -> list[ReceivedJob[V]]:
         """Decode a batch, and release the items that cannot be decoded."""
@@ -354,7 +364,7 @@ class Receiver(Generic[V]):
             self._mark_served(name)
             try:
                 job = by_name[name].job_of(taken)
-            except BaseException:  # from the code of the item's class
+            except BaseException:  # raised by user code, such as a validator
                 for other in reversed(items):
                     self._locks.begin_release(other.hold, has_failed=other is taken)
                 raise
@@ -374,7 +384,7 @@ class Receiver(Generic[V]):
             except UnavailableError:
                 raise
             except TimeoutError:  # another worker was faster
-                if _now() >= self._deadline + SKIP_TIME:
+                if _now() >= self._deadline + SKIP_GRACE:
                     break
             else:
                 return [] if job is None else [job]
@@ -398,7 +408,9 @@ class Receiver(Generic[V]):
                     wake_at = min(wake_at, consumer.resume_at)
             call = Objects.ready_queues.call([(queue.name, queue.kind) for queue in active])
             read = partial(self._cluster.read, call)
-            ready_indexes = await _answer_by(self._deadline, self._cluster, read, self._names())
+            ready_indexes = await _read_with_retries(
+                self._deadline, self._cluster, read, self._names()
+            )
             if ready_indexes or _now() >= self._deadline:
                 break
             ready_indexes = await self._poll(call, wake_at)
@@ -426,14 +438,14 @@ class Receiver(Generic[V]):
         return f"the {noun} {names:.200}"
 
 
-async def _answer_by(
-    deadline: float, cluster: ObjectClient, ask: Callable[[], Awaitable[R]], queues: str
+async def _read_with_retries(
+    deadline: float, cluster: ObjectClient, read: Callable[[], Awaitable[R]], queues: str
 ) -> R:
-    """Return the result of a read, through any outage that ends before the deadline."""
+    """Retry a read until it succeeds. Raises `UnavailableError` shortly after the deadline."""
     limit = max(deadline, _now()) + CONFIRM_TIMEOUT
     try:
         async with cluster.locks.waiting_until(limit):
-            return await retrying(ask, queues)
+            return await retrying(read, queues)
     except TimeoutError:
         raise cluster.locks.unavailable(f"a job of {queues}") from None
 

@@ -81,7 +81,7 @@ class CustomWrite(KeyWrite):
 
 @dataclass(eq=False, slots=True)
 class Overwrite:
-    """Any other write of ephemeral keys. Its caller sends it.
+    """A regular write that affects ephemeral keys. Its caller sends it.
 
     It removes the keys or makes them permanent, except for those that it keeps.
     """
@@ -434,7 +434,8 @@ class EphemeralKeys:
             if result is None:
                 self._on_lease_ended(lease)
             elif result:
-                ephemeral.confirm(value if result is True else result, lease)
+                restored = value if result is True else result  # bytes if it was rewritten
+                ephemeral.confirm(restored, lease)
                 self._fail_swap(ephemeral, swap)
             elif value != ephemeral.value:  # `put_under` may recognize the newer value
                 ephemeral.confirmed = ephemeral.value

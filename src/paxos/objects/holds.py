@@ -56,8 +56,8 @@ class Holds:
         self._holder = LeaseClient(duration, cluster.client.rng, GRACE, process)
         self.lease = LeaseDriver(cluster, self._holder, self._update, self._fail_waiters)
         self._limits = limits
-        self._slots = {what: asyncio.Semaphore(limit) for what, limit in self._limits.items()}
-        """The free capacity for each category of claim. These are unrelated to log slots."""
+        self._capacity = {what: asyncio.Semaphore(limit) for what, limit in self._limits.items()}
+        """The free capacity for each category of claim."""
 
         self._waiting: dict[LockRequest, asyncio.Future[None]] = {}
         """The requests that wait to be granted."""
@@ -77,7 +77,7 @@ class Holds:
         self._waits: dict[asyncio.Timeout, None] = {}
         """The timeouts of the blocks of `waiting_until`."""
 
-        self._callbacks: set[asyncio.Task[Any]] = set()
+        self._background_tasks: set[asyncio.Task[Any]] = set()
         self._is_closing = False
         self._clock: Callable[[], float] = time.monotonic
         """The clock of the event loop, once a lock has been granted. Threads may read it."""
@@ -130,14 +130,14 @@ class Holds:
 
         The wait always has a limit, because the other claims may depend on this one.
         """
-        if not self._slots[category].locked():
-            await self._slots[category].acquire()  # returns at once
+        if not self._capacity[category].locked():
+            await self._capacity[category].acquire()  # returns at once
             return timeout
         clock = asyncio.get_running_loop().time
         deadline = clock() + (self._cluster.timeout if timeout is None else timeout)
         try:
             async with asyncio.timeout_at(deadline):
-                await self._slots[category].acquire()
+                await self._capacity[category].acquire()
         except TimeoutError:
             claims = "locks" if category == LOCK else "queue items"
             raise OverloadedError(
@@ -145,7 +145,7 @@ class Holds:
                 "is the limit: retry later, or spread the work over more clients"
             ) from None
         if self._is_closing:
-            self._slots[category].release()
+            self._capacity[category].release()
             raise MisuseError(CLOSED)
         return None if timeout is None else max(0.0, deadline - clock())
 
@@ -257,12 +257,12 @@ class Holds:
     def in_background(self, work: Coroutine[Any, Any, R]) -> asyncio.Task[R]:
         """Start a task for which `close` waits briefly."""
         task = asyncio.create_task(work)
-        self._callbacks.add(task)
-        task.add_done_callback(self._callbacks.discard)
+        self._background_tasks.add(task)
+        task.add_done_callback(self._background_tasks.discard)
         return task
 
     def begin_acknowledgment(self, hold: Hold) -> bool:
-        """Start to remove a taken item from its queue. Return False if its fate is known."""
+        """Start removing a taken item from its queue. Return False if already removed or lost."""
         if hold.request.is_acknowledged or hold.was_lost:
             return False
         self._cluster.client.check_loop()
@@ -316,7 +316,7 @@ class Holds:
         self.lease.step_soon()
 
     def _give_back(self, request: LockRequest, what: str) -> None:
-        self._slots[what].release()
+        self._capacity[what].release()
         self._holder.give_back(request)
 
     @asynccontextmanager

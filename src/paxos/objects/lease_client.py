@@ -158,7 +158,7 @@ class LeaseClient:
         self._batches[batch] = None
 
     def cancel(self, batch: BatchRequest) -> list[LockRequest]:
-        """Refund all that a batch has taken or may still take, and return those claims."""
+        """Refund everything that a batch has taken or may still take, and return those claims."""
         self._batches.pop(batch, None)
         if batch.lease:
             return self._refund(batch.lease, batch.first, batch.limit)
@@ -456,7 +456,7 @@ class LeaseClient:
     # Batches.
 
     def _take_batch(self, batch: BatchRequest) -> PendingCall:
-        """Return the call that takes a batch. It is not idempotent, so each has new numbers."""
+        """Return the call that takes a batch. It is not idempotent: a retry gets new numbers."""
         lease = self.lease
         batch.lease = lease
         batch.first = self._next_claim
@@ -565,8 +565,8 @@ class LeaseClient:
 
 
 def _claim_of_batch(queue: str, lease: int, number: int) -> LockRequest:
-    """Return the request for a claim that the log has made, so that it is never sent."""
-    claim = Objects.token_of.call
+    """Return the request that tracks one claim of a batch."""
+    claim = Objects.token_of.call  # a placeholder, because `take_many` makes the claim
     return LockRequest(queue, claim, number, lease=lease, is_refundable=True, is_item=True)
 
 

@@ -31,8 +31,8 @@ RELEASE_TIMEOUT: Final = 1.0
 """How many seconds a block waits on exit for the release, which then continues in the background.
 """
 
-WITH_FALLBACK: Final = frozenset({Objects.put_again.name, Objects.take_many.name})
-"""The commands that do not wait for their version to be activated, because older ones will do."""
+COMMANDS_WITH_FALLBACK: Final = frozenset({Objects.put_again.name, Objects.take_many.name})
+"""These do not wait for their version to be activated: the client falls back to older commands."""
 
 CLOSED: Final = "the cluster was closed before this write was sent"
 
@@ -269,7 +269,7 @@ class LeaseDriver:
             return await self._poll(call)
         if call.name == Objects.identify.name:
             return await self._identify(call)
-        if call.name in WITH_FALLBACK:
+        if call.name in COMMANDS_WITH_FALLBACK:
             return call.decode(await cluster.client.submit(MARK + call.payload, cluster.timeout))
         if order.deadline is None:
             return await cluster.change(call)
@@ -304,7 +304,7 @@ class LeaseDriver:
         """
         name = order.call.name
         about = order.about  # the lock request or key write that waits for this call, if any
-        has_fallback = name in WITH_FALLBACK and isinstance(error, UnknownCommandError)
+        has_fallback = name in COMMANDS_WITH_FALLBACK and isinstance(error, UnknownCommandError)
         if name == Objects.identify.name or has_fallback:
             return  # identifying is optional
         if isinstance(error, FaultError):

@@ -48,9 +48,6 @@ class LockRequest:
     return_delay: int = 0
     """The milliseconds until the released item is ready again. A delay also refunds its attempt."""
 
-    goes_to_back: bool = False
-    """Whether the released item is refunded and appended, even without a `return_delay`."""
-
     is_finishing: bool = False
     """Whether the item's acknowledgment was sent. Only its result says if the item was lost."""
 
@@ -65,6 +62,8 @@ class LockRequest:
     """Whether a release may have been applied unnoticed. The next one then finds no claim."""
 
     is_item: bool = False
+    goes_to_back: bool = False
+    """Whether the released item is refunded and appended, even without a `return_delay`."""
 
     @property
     def is_there(self) -> bool:

@@ -91,7 +91,7 @@ class Locks(Holds):
         """When `receive` last served each queue, as a running number, oldest first."""
 
         self._crash: BaseException | None = None
-        """The exception that closes the cluster, so that its received jobs use an attempt."""
+        """The exception that closed the cluster, if any. It costs each received job an attempt."""
 
     def block(
         self,
@@ -234,7 +234,7 @@ class Locks(Holds):
     async def _read_item(
         self, hold: Hold, lease: int, number: int, *, stale: bool = False
     ) -> Taken | None:
-        if self.hints.has_batches:
+        if self.hints.supports_batches:
             return await self._cluster.read(Objects.delivery.call(lease, number), stale=stale)
         item = await self._cluster.read(Objects.item.call(lease, number), stale=stale)
         return None if item is None else Taken(hold.held.fencing_token, hold.held.lock, item)
@@ -249,7 +249,7 @@ class Locks(Holds):
         """Take the items that are ready now. The caller must pass each to a handle, or end it."""
         self._check_usable()
         self._clock = asyncio.get_running_loop().time
-        capacity = self._slots[JOB]
+        capacity = self._capacity[JOB]
         timeout = await self._reserve(JOB, timeout)
         reserved = 1
         while reserved < batch.limit and not capacity.locked():
@@ -381,7 +381,9 @@ class Locks(Holds):
             if request not in running:
                 self._holder.give_back(request)
         self.lease.step()
-        pending = [task for task in (*self.lease.calls, *self._callbacks) if task is not closer]
+        pending = [
+            task for task in (*self.lease.calls, *self._background_tasks) if task is not closer
+        ]
         while pending:  # for as long as the cluster answers releases and acknowledgments
             before = self._holder.pending_releases
             await asyncio.wait(pending, timeout=RELEASE_TIMEOUT)

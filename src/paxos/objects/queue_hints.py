@@ -1,4 +1,4 @@
-"""What a client remembers about queues from one call to the next. No item depends on it."""
+"""What a client remembers about queues between calls. Correctness does not depend on it."""
 
 from dataclasses import dataclass
 from typing import Final
@@ -14,7 +14,7 @@ class QueueHint:
     """What a client has seen of one queue. Times are those of its event loop."""
 
     busy_until: float = -NEVER
-    """Until when it probably has items, so that a receiver need not check that first."""
+    """Until this time, a receiver assumes that the queue has items, and skips the check."""
 
     has_undecodable: bool = False
     """Whether to look for an item that this client can decode before taking one."""
@@ -27,10 +27,12 @@ class QueueHints:
     """The hints of the queues that a client has used most recently."""
 
     def __init__(self) -> None:
-        self.has_batches = False
+        self.supports_batches = False
         """Whether the log is known to have activated the version that batches need."""
 
         self.try_batches_at = -NEVER
+        """When to try a batch again, after the log has refused one as unsupported."""
+
         self._hints: dict[str, QueueHint] = {}
 
     def of(self, queue: str) -> QueueHint:

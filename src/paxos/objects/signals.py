@@ -23,7 +23,7 @@ DELAY: Final = 0.05
 """Seconds that a cancelled task has to cancel other tasks itself."""
 
 CALLERS_ERROR: ContextVar[BaseException | None] = ContextVar("callers_error", default=None)
-"""The exception that a thread was handling when it had this task enter a block or get a job."""
+"""In the blocking API, the exception that the calling thread is handling."""
 
 log = logging.getLogger("paxos.objects")
 
@@ -52,7 +52,7 @@ def cancel_on_sigterm() -> Generator[None]:
 
 
 def callers_error() -> BaseException | None:
-    """Return the exception that this task, or the thread for which it works, is handling."""
+    """Return the exception that this task, or the thread that called it, is handling."""
     return CALLERS_ERROR.get() or sys.exception()
 
 
@@ -89,14 +89,15 @@ def is_crash(error: BaseException | None) -> bool:
     if not isinstance(error, Exception):
         return False
     for cause in _causes(error):
-        is_exit = not isinstance(cause, Exception | asyncio.CancelledError)  # a timeout cancels
+        # A cancellation is not an exit, because it is also the cause of an asyncio timeout.
+        is_exit = not isinstance(cause, Exception | asyncio.CancelledError)
         if is_exit or is_from_signal(cause, *signal_numbers):
             return False
     return not any(_was_called(signal.getsignal(number)) for number in signal_numbers)
 
 
 def _causes(error: BaseException, until: BaseException | None = None) -> list[BaseException]:
-    """Return an exception and all that led to it, except `until` and what led to that."""
+    """Return an exception's chain, up to `until`. Unlike `causes_of`, skip members of groups."""
     found: dict[int, BaseException] = {}
     pending: list[BaseException | None] = [error]
     while pending:

@@ -441,7 +441,7 @@ class TypedStateMachine(StateMachine):
     """Whether to ignore `validates_first`. The simulator compares both kinds of machine."""
 
     _may_use_heapq: ClassVar[bool] = True
-    """False saves the search for `heapq`, which delays the first use of each command."""
+    """False skips the search for `heapq`, which delays the first use of each command."""
 
     _is_inspected_late: ClassVar[bool] = False
     """Whether to inspect the class for its first instance, so that clients import it quickly."""

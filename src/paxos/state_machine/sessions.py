@@ -167,7 +167,7 @@ def decode_request(data: bytes) -> Request:
 
 
 def decode_requests(commands: Iterable[bytes]) -> list[Request | str]:
-    """Decode the commands of an entry. In place of an invalid one, return what is wrong with it."""
+    """Decode the commands of an entry. An invalid command yields an error message instead."""
     requests: list[Request | str] = []
     for data in commands:
         decoded: Request | str

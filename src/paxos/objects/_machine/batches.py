@@ -11,14 +11,14 @@ from paxos.objects.records import Batch, Source, Taken
 from paxos.state_machine.application import CommandError, command, validates_first
 
 MAX_BATCH: Final = 100
-"""How many items one `take_many` takes or skips."""
+"""The maximum number of items that one `take_many` takes or skips."""
 
 MAX_BATCH_BYTES: Final = 1 << 16
-"""The total size of the items of a batch. The client's session has to cache them."""
+"""The size limit of a batch, because the client's session has to cache it."""
 
 
 class BatchStore(SuspectStore):
-    """Adds batches."""
+    """Adds `take_many`, and spreads the return of a lease's items over several ticks."""
 
     max_returned: ClassVar[int] = 200
     """How many items of ending leases one command returns. Later ticks return the rest."""
@@ -51,8 +51,8 @@ class BatchStore(SuspectStore):
             if len(upcoming.item) > room:
                 break
             if items and self._conflicting_claim(upcoming, lease, source.retry) is not None:
-                break  # it may not have to be postponed once this batch is done
-            taken = self._start(source, lease, first + len(items))
+                break  # instead of postponing it, because the conflict may end with this batch
+            taken = self._take_first(source, lease, first + len(items))
             if taken is not None:
                 items.append(taken)
                 room -= len(taken.item)
@@ -71,7 +71,7 @@ class BatchStore(SuspectStore):
         queue = self._lookup(source.name, source.kind)
         return queue is not None and queue.first < queue.end
 
-    def _start(self, source: Source, lease: int, number: int) -> Taken | None:
+    def _take_first(self, source: Source, lease: int, number: int) -> Taken | None:
         """Take the first item of a queue. Return None if it is postponed or dead-lettered."""
         claims = self.leases[lease].claims
         if number in claims:
@@ -90,7 +90,7 @@ class BatchStore(SuspectStore):
         finished = [lease for lease in leases if not self.leases[lease].taken]
         for lease in finished:
             self.ending.pop(lease, None)
-        self._stop_claims(leases)
+        self._begin_ending(leases)
         room = self.max_returned
         for lease in list(islice(self.ending, room)):
             item_count = len(self.leases[lease].taken)
@@ -102,8 +102,8 @@ class BatchStore(SuspectStore):
             finished.append(lease)
         super()._end(*finished)
 
-    def _stop_claims(self, leases: tuple[int, ...]) -> None:
-        """Drop all claims that have no item, so that these leases are granted nothing more."""
+    def _begin_ending(self, leases: tuple[int, ...]) -> None:
+        """Drop the claims that have no item, and mark the leases that have items as `ending`."""
         claims: dict[int, list[int]] = {}
         for lease in leases:
             found = self.leases[lease]
@@ -113,7 +113,7 @@ class BatchStore(SuspectStore):
         self._drop(claims)
 
     def _return_items(self, lease: int, count: int) -> None:
-        """Return some items of a lease, in such a way that they keep their order."""
+        """Return `count` items of a lease to their queues, preserving their order."""
         items = self.leases[lease].taken
         goes_to_front = next(iter(items.values())).retry is None
         numbers = list(islice(reversed(items) if goes_to_front else items, count))

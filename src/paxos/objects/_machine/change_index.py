@@ -28,7 +28,7 @@ class ChangeIndex:
         """The number of the latest change."""
 
         self.newest: RawChange | None = None
-        """That change itself. After an undo, another one may have its number."""
+        """The latest change. Its number cannot identify it, because an undo reuses numbers."""
 
         self.count = 0
         """The number of changes in the history."""

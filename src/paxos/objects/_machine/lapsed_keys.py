@@ -16,7 +16,7 @@ from paxos.objects.records import Stored
 from paxos.state_machine.application import Since, command
 
 KEEPS_REWRITTEN: Final = 1 << 62
-"""The bit of a lease ID that says that its client maintains rewritten keys.
+"""A flag in a lease ID: the lease's client maintains rewritten keys.
 
 A client of an earlier release stops renewing after a rewrite, so its key becomes permanent instead.
 Unlike a new command, a bit also works for a lease that is opened before version 5 is active.
@@ -30,7 +30,7 @@ class LapsedKeyStore(TimerStore):
     """How many lapsed keys and expired leases are remembered. Most owners never return."""
 
     max_lapsed_bytes: ClassVar[int] = 8 << 20
-    """The total size of `lapsed_values`. A key whose value is dropped is not restored."""
+    """The size limit of `lapsed_values`. A key whose value is dropped is not restored."""
 
     lapsed_keys: Annotated[dict[bytes, int], Since(4)]
     """The last lease of each lapsed key, by `_lapsed_id`, oldest first."""
@@ -48,9 +48,9 @@ class LapsedKeyStore(TimerStore):
 
     @command(since=5)
     def while_leased(self, leases: list[int], call: bytes) -> bytes | int:
-        """Apply another command, or return one of these leases that has ended.
+        """Apply another command if all these leases exist. Otherwise, return one that has ended.
 
-        Otherwise, an owner that rewrites a key that has just lapsed would create a permanent one.
+        Without this check, rewriting a key that has just lapsed would create a permanent one.
         """
         for lease in leases:
             if lease not in self.leases:

@@ -462,11 +462,13 @@ class LeaseStore(ObjectStore):
         """Return the first item of a queue as the next claim would get it."""
         queue = self.objects[name]
         key = item_key(queue.first)
+        item = queue.entries[key]
         attempts = queue.attempts.get(key, 0)
         is_redelivery = self._is_redelivery(name, queue.first)
-        return Taken(self.token + 1, name, queue.entries[key], attempts, None, is_redelivery)
+        return Taken(self.token + 1, name, item, attempts, is_redelivery=is_redelivery)
 
     def _is_redelivery(self, _name: str, _position: int, /) -> bool:
+        """Whether a ready item was delivered before. `RedeliveryStore` keeps track of that."""
         return False
 
     def _pop(self, queue: Stored, name: str) -> tuple[bytes, int]:

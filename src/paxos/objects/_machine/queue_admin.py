@@ -88,7 +88,7 @@ class QueueAdminStore(RedeliveryStore, GrantTimeStore):
     def cancel(self, name: str, kind: str, is_delayed: bool, number: int, checksum: bytes) -> bool:
         """Remove a waiting item, and return whether it was there.
 
-        `number` is that of its `WaitingItem`. Before version 5, those are reused, so the checksum
+        `number` comes from its `WaitingItem`. Before version 5, numbers are reused, so the checksum
         must match too.
         """
         queue = self._lookup(name, kind) or Stored(kind)

@@ -12,7 +12,7 @@ from paxos.objects._machine.jobs import JobStore
 from paxos.objects.records import Stored, Taken
 from paxos.state_machine.application import Since, command, validates_first
 
-RETURNED_FROM: Final = 10**17
+RETURNED_OFFSET: Final = 10**17
 """The unique number of a returned item is this plus the token of its previous delivery."""
 
 
@@ -52,7 +52,7 @@ class RedeliveryStore(JobStore):
         """Return the number that identifies a ready item."""
         marks = self.marks.get(name) or QueueMarks()
         if position in marks.ready:
-            return RETURNED_FROM + marks.ready[position]
+            return RETURNED_OFFSET + marks.ready[position]
         return marks.offset + position
 
     def _position_of(self, name: str, number: int) -> int | None:
@@ -60,8 +60,8 @@ class RedeliveryStore(JobStore):
         marks = self.marks.get(name)
         if marks is None:
             return number
-        if number >= RETURNED_FROM:
-            return marks.positions.get(number - RETURNED_FROM)
+        if number >= RETURNED_OFFSET:
+            return marks.positions.get(number - RETURNED_OFFSET)
         position = number - marks.offset
         return None if position < 0 or position in marks.ready else position
 

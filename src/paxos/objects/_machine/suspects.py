@@ -74,14 +74,15 @@ class SuspectStore(JobStore, GrantTimeStore):
         return super().attempt(lease, number, retry)
 
     def _conflicting_claim(self, taken: Taken, lease: int, retry: Retry | None) -> int | None:
-        """Return a running claim of this lease beside which an item must not be attempted."""
+        """Return a claim of this lease that must not run at the same time as this item."""
         if retry is None:
             return None
         is_suspect = self._find_suspect(taken) is not None
         is_protected = _is_last_retry(taken, retry) and (is_suspect or self.active_version >= 5)
         running = self.running_suspects.get(lease)
         if running:
-            number, other = next(iter(running.items()))  # one on its last retry is the only one
+            # A suspect on its last retry runs without others, so checking the first is enough.
+            number, other = next(iter(running.items()))
             if is_protected or (is_suspect and other.is_last):
                 return number
         if is_suspect and lease in self.last_retries:

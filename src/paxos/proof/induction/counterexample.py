@@ -128,7 +128,7 @@ def _ballots_and_promises(state: State) -> list[ID]:
 
 def _contains_only(relation: Relation, ids: Sequence[ID], values: Sequence[Term]) -> Term:
     """Return the claim that each row of the relation consists of these IDs and values."""
-    id_count, has_value = divmod(relation.width, 2)
+    id_count, has_value = divmod(relation.width, 2)  # an ID takes two columns, a value one
     row: list[Term] = []
     conditions: list[Term] = []
     for index in range(id_count):

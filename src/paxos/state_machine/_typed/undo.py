@@ -53,7 +53,7 @@ class Journal:
 
     def __init__(self) -> None:
         self.is_open = False
-        """Whether a command or query is running that may have to be undone."""
+        """Whether a command or query is running with undo."""
 
         self.version = NEWEST
         """The active version, while a command runs."""
@@ -143,7 +143,7 @@ class Changes:
 
     __slots__ = (
         "_failed",
-        "_is_ahead",
+        "_is_settled_stale",
         "_names",
         "_settled",
         "_shapes",
@@ -166,7 +166,7 @@ class Changes:
         self._settled: State = {}
         """The state after the last command."""
 
-        self._is_ahead = False
+        self._is_settled_stale = False
         """Whether commands have run without undo, and so without updating `_settled`."""
 
         self._failed: list[SavedRecord] = []
@@ -209,14 +209,14 @@ class Changes:
         if journal.is_open:  # the outer command may still fail
             return run(*args)
         journal.is_bypassed = True
-        self._is_ahead = True
+        self._is_settled_stale = True
         self._failed.clear()
         try:
             return run(*args)
         except BaseException as error:
-            # No validation rules out a lack of memory or stack, and a retry could apply half twice.
+            # Memory or stack can run out halfway, and a retry would repeat the earlier changes.
             if reach_of(error) in {Reach.DEEP, Reach.SHORT}:
-                raise MachineError(f"a command cannot be undone: {error!r}") from error
+                raise _cannot_undo(error) from error
             raise
         finally:
             journal.is_bypassed = False
@@ -228,7 +228,7 @@ class Changes:
         try:
             self._settle_values(state)
         except BaseException as error:
-            raise MachineError(f"a command cannot be undone: {error!r}") from error
+            raise _cannot_undo(error) from error
         self.journal.close()
 
     def run_and_undo(self, state: State, run: Callable[..., R], args: tuple[object, ...] = ()) -> R:
@@ -253,7 +253,7 @@ class Changes:
     def _begin(self, state: State) -> None:
         """Open the journal, and save the attributes whose changes would not be logged."""
         journal = self.journal
-        if self._is_ahead:
+        if self._is_settled_stale:
             self.accept(state)
         if journal.unsettled or state != self._settled:
             # The state was changed outside of a command, as in tests. Check those changes first.
@@ -338,7 +338,7 @@ class Changes:
     def accept(self, state: State) -> None:
         """Accept the state without checks, as when it comes from a snapshot."""
         self._settled = state.copy()
-        self._is_ahead = False
+        self._is_settled_stale = False
 
     def _undo_all(self, state: State, max_reordered: float) -> None:
         """Undo the running command. Restore the order of dicts with up to `max_reordered` keys."""
@@ -358,7 +358,11 @@ class Changes:
             if journal.heaps is not None:
                 journal.heaps.repair()
         except BaseException as error:
-            raise MachineError(f"a command cannot be undone: {error!r}") from error
+            raise _cannot_undo(error) from error
+
+
+def _cannot_undo(error: BaseException) -> MachineError:
+    return MachineError(f"a command cannot be undone: {error!r}")
 
 
 def checking_state(init: Callable[..., None]) -> Callable[..., None]:

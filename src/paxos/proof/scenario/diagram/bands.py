@@ -38,7 +38,7 @@ class Label(NamedTuple):
 def label_bands(
     bands: Sequence[Band], picture_width: float, width_of: Callable[[str], float]
 ) -> dict[Band, Label]:
-    """Label the first band of each ballot, and then every other band that has room."""
+    """Label the first band of each ballot, and then any remaining band that has room."""
     preferred = {band: _longest_label(band, width_of) for band in bands}
     first_bands: dict[ProposalID, Band] = {}
     for band in bands:
@@ -56,8 +56,8 @@ def label_bands(
         right_limit = right - label.width - _GAP
 
     for band, label in preferred.items():
-        fits = label.width <= band.width and not any(map(label.overlaps, labels.values()))
-        if fits:
+        overlaps = any(label.overlaps(other) for other in labels.values())
+        if label.width <= band.width and not overlaps:
             labels.setdefault(band, label)
     return labels
 

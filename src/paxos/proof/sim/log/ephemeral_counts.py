@@ -27,41 +27,41 @@ class EphemeralCounts(Activity):
 
     def act(self, program: Program) -> None:
         """Set the process's key once, and then increment it, as the asyncio client does."""
-        holder = program.holder
-        write = self._first_writes.get(holder)
-        overwrite = self._increments.get(holder)
+        client = program.holder
+        write = self._first_writes.get(client)
+        overwrite = self._increments.get(client)
         if write is None:
             key = msgpack.encode(len(self._first_writes))
             self._counts[key] = 0
-            self._first_writes[holder] = KeyWrite(*COUNTS, key, msgpack.encode(0))
-            holder.keys.write(self._first_writes[holder])
+            self._first_writes[client] = KeyWrite(*COUNTS, key, msgpack.encode(0))
+            client.keys.write(self._first_writes[client])
         elif overwrite is None:
             if write.result and self.rng.random() < 0.2:
-                self._begin(holder, write.key)
+                self._begin(client, write.key)
         elif overwrite.may_be_sent and overwrite not in self._in_flight:
             self._send(program, overwrite, write.key)
 
-    def _begin(self, holder: LeaseClient, key: bytes) -> None:
+    def _begin(self, client: LeaseClient, key: bytes) -> None:
         places = [(COUNTS[0], key)]
-        overwrite = holder.keys.begin_overwrite(places)
+        overwrite = client.keys.begin_overwrite(places)
         if overwrite is None:
             self.verdicts.report(self.claim, f"the owner of {key!r} has given it up")
             return
         overwrite.keep(places)
-        self._increments[holder] = overwrite
+        self._increments[client] = overwrite
 
     def _send(self, program: Program, overwrite: Overwrite, key: bytes) -> None:
-        holder = program.holder
+        client = program.holder
         self._in_flight.add(overwrite)
 
         def ended(_now: float) -> None:
-            del self._increments[holder]
-            holder.keys.end_overwrite(overwrite, has_changed=False, may_have_removed=False)
+            del self._increments[client]
+            client.keys.end_overwrite(overwrite, has_changed=False, may_have_removed=False)
 
         def answered(result: bytes | int, now: float) -> None:
             self._in_flight.remove(overwrite)
             if isinstance(result, int):
-                holder.keys.retry_overwrite(overwrite, result)
+                client.keys.retry_overwrite(overwrite, result)
             else:
                 ended(now)
 

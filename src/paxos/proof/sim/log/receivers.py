@@ -37,8 +37,8 @@ class Receivers(Activity):
         self._claims: dict[tuple[int, int], bytes] = {}
         """The item that each claim was given, by lease and claim number."""
 
-        self._runs = Counter[bytes]()
-        """How many runs of each item have failed in a worker."""
+        self._failures = Counter[bytes]()
+        """How many times each item has failed in a worker."""
 
         self._waiting = set[LeaseClient]()
         self._batches: dict[LeaseClient, BatchRequest] = {}
@@ -91,8 +91,8 @@ class Receivers(Activity):
                 request.goes_to_back = True
             elif taken.retry is not None:
                 request.is_refundable = False
-                self._runs[taken.item] += 1
-                if self._runs[taken.item] > MAX_ATTEMPTS:
+                self._failures[taken.item] += 1
+                if self._failures[taken.item] > MAX_ATTEMPTS:
                     self._report(taken.item, "retried too often")
             client.give_back(request)
 
@@ -129,11 +129,11 @@ class Receivers(Activity):
                 return
             for number, taken in enumerate(batch.items, first):
                 self._claims[lease, number] = taken.item
-                self._check_mark(taken)
+                self._check_redelivery(taken)
                 if is_ordered and taken.queue != NAMES[0] and NAMES[0] in batch.ready:
                     self._report(taken.item, "delivered ahead of a more urgent one")
 
-    def _check_mark(self, taken: Taken) -> None:
+    def _check_redelivery(self, taken: Taken) -> None:
         if taken.is_redelivery != (taken.item in self._delivered):
             self._report(taken.item, f"delivered with redelivered={taken.is_redelivery}")
         self._delivered.add(taken.item)
@@ -148,7 +148,7 @@ class Receivers(Activity):
             program.drain(0)
             self._drain(program)
         left = len(self._unfinished) - len(entries_of(objects, DEAD))
-        return f"{left} items have reached no receiver" if left else None
+        return f"{left} items have not reached a receiver" if left else None
 
     def _drain(self, program: Program) -> None:
         for client in list(self._batches):
