@@ -36,17 +36,17 @@ def is_exact_copy(one: Any, other: Any, depth: int = 16) -> bool:
     if cls is list or cls is tuple:
         return len(one) == len(other) and _are_exact_copies(one, other, depth)
     if cls is dict:
-        return _have_same_keys(one, other) and _are_exact_copies(
-            one.values(), map(other.get, one), depth
-        )
+        if not _have_same_keys(one, other):
+            return False
+        return _are_exact_copies(one.values(), map(other.get, one), depth)
     read = _field_reader(cls)
     if read is None or read is dict:
         return not issubclass(cls, _CONTAINERS) and are_equal(one, other)
     given = read(one)
     copied = read(other)
-    return given.keys() == copied.keys() and _are_exact_copies(
-        given.values(), map(copied.get, given), depth
-    )
+    if given.keys() != copied.keys():
+        return False
+    return _are_exact_copies(given.values(), map(copied.get, given), depth)
 
 
 def _are_exact_copies(parts: Iterable[Any], copies: Iterable[Any], depth: int) -> bool:
@@ -62,7 +62,7 @@ def _are_exact_copies(parts: Iterable[Any], copies: Iterable[Any], depth: int) -
 
 
 def _have_same_keys(one: Iterable[object], other: Iterable[object]) -> bool:
-    """Whether two dicts or sets have equal keys of one plain class. `==` takes 1 for `True`."""
+    """Whether two dicts or sets have equal keys of one plain class. `==` confuses 1 and True."""
     classes = {*map(type, one), *map(type, other)}
     return len(classes) <= 1 and classes <= _SCALARS and set(one) == set(other)
 

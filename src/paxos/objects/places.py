@@ -28,7 +28,7 @@ class Place(Struct):
     """The field name, key or index in the parent, or `MEMBER`."""
 
     def path(self) -> str:
-        """Describe the way from the whole value to this place, as in `value.lines[2]`."""
+        """Return the path from the root to this place, such as `value.lines[2]`."""
         path = "value"
         for parent, step in self._steps():
             if step is MEMBER:
@@ -57,7 +57,7 @@ class Place(Struct):
         return [origin_of(annotation) for annotation in annotations]
 
     def _steps(self) -> list[tuple[Place, Any]]:
-        """Return each enclosing place with the step that leads on from it, outermost first."""
+        """Return each enclosing place with the step to its child, outermost first."""
         steps: list[tuple[Place, Any]] = []
         place = self
         while place.parent is not None:

@@ -34,20 +34,22 @@ _STORED_AS_TEXT: Final = frozenset({UUID, Decimal, datetime, date, time, timedel
 _SEQUENCES: Final[tuple[type, ...]] = (list, tuple, deque)
 _COLLECTIONS: Final[tuple[type, ...]] = (*_SEQUENCES, set, frozenset)
 
-_DECLARE: Final = "Convert the value first, or declare its exact type"
-_KEEP: Final = (
+_TYPE_REMEDY: Final = "Convert the value first, or declare its exact type"
+_CONTENT_REMEDY: Final = (
     "Declare a type that can hold it, and check that no validator, serializer or `__post_init__` "
     "changes it"
 )
-_DISTINGUISH: Final = (
+_UNION_REMEDY: Final = (
     "Classes are not stored, so the members of a union must differ in their data: give each "
     "record a `Literal` field as a tag, or declare a single type that is validated"
 )
-_REVEAL: Final = (
+_MASKED_REMEDY: Final = (
     "Pydantic masks secrets. Keep it elsewhere, or store it as plain text with a "
     "`field_serializer` that returns `get_secret_value()`"
 )
-_INCLUDE: Final = "Pydantic excludes this field: remove that option, or leave it at its default"
+_EXCLUDED_REMEDY: Final = (
+    "Pydantic excludes this field: remove that option, or leave it at its default"
+)
 
 
 class AlteredError(Exception):
@@ -56,9 +58,9 @@ class AlteredError(Exception):
     def __init__(self, place: Place, remedy: str) -> None:
         """Describe the change. A known cause overrides the general remedy."""
         if models.is_secret(place.given) or models.is_secret(place.decoded):
-            remedy = _REVEAL
+            remedy = _MASKED_REMEDY
         elif _is_in_excluded_field(place):
-            remedy = _INCLUDE
+            remedy = _EXCLUDED_REMEDY
         given = type(place.given).__name__
         decoded = type(place.decoded).__name__
         if place.decoded is UNSET:
@@ -102,13 +104,13 @@ def _converted_parts(place: Place, *, converts: bool) -> Parts:
     given = place.given
     decoded = place.decoded
     if _loses_declared_class(place):
-        raise AlteredError(place, _DISTINGUISH)
+        raise AlteredError(place, _UNION_REMEDY)
     if not (converts or are_equal(given, decoded) or decoded.__class__ in given.__class__.__mro__):
-        raise AlteredError(place, _DECLARE)
+        raise AlteredError(place, _TYPE_REMEDY)
     if given.__class__ in _STORED_AS_TEXT and are_equal(decoded, _as_text(given)):
         return ()  # the most frequent conversion
     if decoded.__class__ not in PLAIN and _is_other_type(given, decoded):
-        raise AlteredError(place, _DECLARE)
+        raise AlteredError(place, _TYPE_REMEDY)
     try:
         plain = replace(place, given=_unwrap(given), decoded=_unwrap(decoded))
         if plain.given is not given or plain.decoded is not decoded:
@@ -140,8 +142,8 @@ def _parts(place: Place) -> Parts:
         return _fields(place, given_fields, decoded_fields)
     if _is_array(given) and _is_array(decoded):
         return _array_fields(place)
-    if not _is_scalar_kept(given, decoded):
-        raise AlteredError(place, _KEEP)
+    if not _is_scalar_preserved(given, decoded):
+        raise AlteredError(place, _CONTENT_REMEDY)
     return ()
 
 
@@ -178,7 +180,7 @@ def _array_fields(place: Place) -> Parts:
     stored = msgpack.decode(models.encode_any(place.given))  # it may omit defaults
     decoded = _as_array(place.decoded)
     if len(stored) > len(decoded):
-        raise AlteredError(place, _DECLARE)
+        raise AlteredError(place, _TYPE_REMEDY)
     return zip(count(), _as_array(place.given), decoded)
 
 
@@ -196,8 +198,8 @@ def _entries(place: Place) -> Iterator[tuple[Any, Any, Any]]:
     if len(given) != len(decoded):
         for key in given:
             if key not in decoded:
-                raise AlteredError(Place(given[key], UNSET, place, key), _DECLARE)
-        raise AlteredError(place, _KEEP)
+                raise AlteredError(Place(given[key], UNSET, place, key), _TYPE_REMEDY)
+        raise AlteredError(place, _CONTENT_REMEDY)
     keys = _pair_unordered(place)
     if issubclass(decoded.__class__, OrderedDict) and [key for _, key in keys] != list(decoded):
         raise AlteredError(place, "Keys are stored in sorted order: use a list of pairs")
@@ -214,10 +216,10 @@ def _items(place: Place) -> Parts:
     if is_sequence and issubclass(decoded.__class__, _SEQUENCES):
         adds_defaults = len(given) < len(decoded) and hasattr(decoded, "_fields")
         if len(given) != len(decoded) and not adds_defaults:
-            raise AlteredError(place, _KEEP)
+            raise AlteredError(place, _CONTENT_REMEDY)
         return zip(count(), given, decoded)
     if not is_sequence and len(given) != len(decoded):  # only a sequence has duplicates to drop
-        raise AlteredError(place, _KEEP)
+        raise AlteredError(place, _CONTENT_REMEDY)
     return [(MEMBER, *pair) for pair in _pair_unordered(place)]
 
 
@@ -239,12 +241,12 @@ def _pair_unordered(place: Place) -> list[tuple[Any, Any]]:
     encodings = [models.encode_part(item) for item in given]
     decoded = {models.encode_part(item): item for item in place.decoded}
     if len(set(encodings)) != len(decoded):
-        raise AlteredError(place, _KEEP)
+        raise AlteredError(place, _CONTENT_REMEDY)
     partners = dict(zip(sorted(set(encodings)), sorted(decoded), strict=True))
     return [(item, decoded[partners[data]]) for item, data in zip(given, encodings, strict=True)]
 
 
-def _is_scalar_kept(given: Any, decoded: Any) -> bool:
+def _is_scalar_preserved(given: Any, decoded: Any) -> bool:
     if are_equal(given, decoded):
         return True
     if isinstance(given, datetime) and isinstance(decoded, datetime):
@@ -313,7 +315,7 @@ def _loses_declared_class(place: Place) -> bool:
     return any(cls in declared for cls in lost)
 
 
-def _is_named(value: object) -> bool:
+def _is_record_or_enum(value: object) -> bool:
     """Whether this is a record or an enum member, whose class is part of its meaning."""
     if isinstance(value, Enum) or hasattr(type(value), "_fields"):
         return True
@@ -324,7 +326,7 @@ def _is_named(value: object) -> bool:
 
 def _is_other_type(given: object, decoded: object) -> bool:
     """Whether one record or enum became another. Two definitions of a stored name are one type."""
-    are_named = _is_named(given) and _is_named(decoded)
+    are_named = _is_record_or_enum(given) and _is_record_or_enum(decoded)
     are_roots = models.is_root_model(given) and models.is_root_model(decoded)
     if not are_named and not are_roots:
         return False
@@ -344,7 +346,7 @@ def _labels(value: object) -> object:
 
 def _restores_model(given: object, decoded: object) -> bool:
     """Whether `given` is a model that can be validated from the form its serializers gave it."""
-    if not models.is_model_class(type(given)) or _is_named(decoded):
+    if not models.is_model_class(type(given)) or _is_record_or_enum(decoded):
         return False
     try:
         restored = models.load_model(type(given), decoded)

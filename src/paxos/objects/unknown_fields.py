@@ -317,11 +317,8 @@ def _may_be_copy(new: ValueNode, old: ValueNode, old_list: ValueNode) -> bool:
         return True  # its own items are matched in turn
     kept = _shared_fields(new, old)
     for other in old_list.children.values():
-        if (
-            other.known != old.known
-            and _is_alike(other, new)
-            and kept <= _shared_fields(new, other)
-        ):
+        is_candidate = other.known != old.known and _is_alike(other, new)
+        if is_candidate and kept <= _shared_fields(new, other):
             return False
     return bool(kept)
 
