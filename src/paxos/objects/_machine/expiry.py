@@ -5,7 +5,7 @@ from typing import Final  # no future annotations: evaluating strings slows the 
 from msgspec.msgpack import decode, encode
 
 from paxos.objects._machine.lapsed_keys import LapsedKeyStore
-from paxos.objects._machine.store import LARGEST, ONLY, fingerprint, new_query, query_since_4
+from paxos.objects._machine.store import LARGEST, ONLY, fingerprint, query_since
 from paxos.objects._machine.timers import KEY, PRECISE, Timer
 from paxos.objects.records import Stored
 from paxos.state_machine.application import CommandError, command, validates_first
@@ -132,12 +132,12 @@ class ExpiryStore(LapsedKeyStore):
             self._cancel_timer((KEY, name, key))
         return is_replaced
 
-    @new_query
+    @query_since(3)
     def time_left(self, name: str, kind: str, key: bytes) -> int | None:
         """Return a key's remaining TTL, or None if the key is permanent or missing."""
         return None if self.get(name, kind, key) is None else self._time_left((KEY, name, key))
 
-    @query_since_4
+    @query_since(4)
     def lifetimes(self, name: str, kind: str, keys: list[bytes]) -> list[int | None]:
         """Return `time_left` or `TRANSIENT` for one page of these keys."""
         stored = self._lookup(name, kind) or Stored(kind)

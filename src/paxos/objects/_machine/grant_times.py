@@ -7,7 +7,7 @@ from bisect import bisect_left  # no future annotations: evaluating strings slow
 from itertools import pairwise
 from typing import Annotated, Final
 
-from paxos.objects._machine.store import query_since_4
+from paxos.objects._machine.store import query_since
 from paxos.objects._machine.timers import Timer, TimerStore
 from paxos.state_machine.application import Since
 
@@ -24,7 +24,7 @@ class GrantTimeStore(TimerStore):
     grant_times: Annotated[list[tuple[int, int]], Since(4)]
     """Tokens, each with the log time by which it and all earlier ones had been granted."""
 
-    @query_since_4
+    @query_since(4)
     def held_for(self, tokens: list[int]) -> list[int]:
         """Return at least how many milliseconds ago each of these tokens was granted."""
         return [*map(self._held_for, tokens)]

@@ -9,7 +9,7 @@ from typing import Final  # no future annotations: evaluating strings slows the 
 from msgspec.structs import replace
 
 from paxos.objects._machine.leases import item_key
-from paxos.objects._machine.store import LARGEST, new_query, query_since_4
+from paxos.objects._machine.store import LARGEST, query_since
 from paxos.objects._machine.timers import Timer, TimerStore
 from paxos.objects.records import QueueStats, Retry, Stored, Taken
 from paxos.state_machine.application import CommandError, command, validates_first
@@ -90,12 +90,12 @@ class JobStore(TimerStore):
         return was_found
 
     @validates_first()
-    @query_since_4
+    @query_since(4)
     def ready_queues(self, queues: list[tuple[str, str]]) -> list[int]:
         """Return the indexes of the queues that have a ready item. Each has a name and a type."""
         return [index for index, (name, kind) in enumerate(queues) if self.size(name, kind)]
 
-    @new_query
+    @query_since(3)
     def stats(self, name: str, kind: str) -> QueueStats:
         """Count the items of a queue. The cost does not depend on how many are waiting."""
         queue = self._lookup(name, kind) or Stored(kind)

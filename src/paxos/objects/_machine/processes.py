@@ -2,7 +2,7 @@
 
 # No future annotations: evaluating strings slows the import.
 from paxos.objects._machine.leases import QUEUE, LeaseStore
-from paxos.objects._machine.store import new_query, size_of
+from paxos.objects._machine.store import query_since, size_of
 from paxos.objects.records import Contender, LockInfo, QueuedClaim
 from paxos.state_machine.application import command
 
@@ -19,7 +19,7 @@ class ProcessStore(LeaseStore):
         if lease in self.leases:
             self.leases[lease].process = host, pid
 
-    @new_query
+    @query_since(3)
     def lock_page(self, end: int | None) -> tuple[int, list[LockInfo]]:
         """Return the cursor for the next call, and one page of locks.
 

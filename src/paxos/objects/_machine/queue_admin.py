@@ -1,23 +1,16 @@
 """Listing, cancelling and moving the items of queues, and removing queues that were never used."""
 
-from collections.abc import (  # no future annotations: evaluating strings slows the import
-    Callable,
-    Iterator,
-)
+from collections.abc import Iterator  # no future annotations: evaluating strings slows the import
 from itertools import islice
-from typing import Annotated, Concatenate, Final, NamedTuple, ParamSpec, TypeVar
+from typing import Annotated, Final, NamedTuple
 
 from paxos.objects._machine.grant_times import GrantTimeStore
 from paxos.objects._machine.jobs import DELAYED
 from paxos.objects._machine.leases import QUEUE, item_key, line_of
 from paxos.objects._machine.redelivery import RedeliveryStore
-from paxos.objects._machine.store import digest_of, query_since_4, size_of
+from paxos.objects._machine.store import digest_of, query_since, size_of
 from paxos.objects.records import Stored
-from paxos.state_machine.application import MachineMethod, Since, command, validates_first
-
-P = ParamSpec("P")
-S = TypeVar("S")
-T = TypeVar("T")
+from paxos.state_machine.application import Since, command, validates_first
 
 CHECKSUM_BYTES: Final = 4
 
@@ -57,11 +50,6 @@ class HeldCursor(NamedTuple):
 
     items: int
     """How many of its items are left."""
-
-
-def query_since_5(function: Callable[Concatenate[S, P], T]) -> MachineMethod[S, P, T]:
-    """Declare a query that is refused until version 5 is active."""
-    return MachineMethod(function, "query", 5)
 
 
 class QueueAdminStore(RedeliveryStore, GrantTimeStore):
@@ -142,7 +130,7 @@ class QueueAdminStore(RedeliveryStore, GrantTimeStore):
         self._append_again(taken, name, 0)
         return True
 
-    @query_since_5
+    @query_since(5)
     def first_item(self, name: str, kind: str) -> bytes | None:
         """Return the item that `pop_first` would remove."""
         queue = self._lookup(name, kind)
@@ -164,7 +152,7 @@ class QueueAdminStore(RedeliveryStore, GrantTimeStore):
 
     # Each page comes with the cursor for the next call. Pages run backward, from None to 0 or None.
 
-    @query_since_4
+    @query_since(4)
     def ready_page(self, name: str, kind: str, end: int | None) -> tuple[int, list[WaitingItem]]:
         """Return a page of the ready items whose positions are below `end`."""
         queue = self._lookup(name, kind) or Stored(kind)
@@ -175,7 +163,7 @@ class QueueAdminStore(RedeliveryStore, GrantTimeStore):
         cursor = numbers[len(page) - 1] if page else 0
         return cursor, [waiting for waiting in page if waiting is not None]
 
-    @query_since_4
+    @query_since(4)
     def delayed_page(self, name: str, kind: str, end: int | None) -> tuple[int, list[WaitingItem]]:
         """Return a page of the delayed items whose numbers are below `end`. It may be empty."""
         queue = self._lookup(name, kind)
@@ -190,7 +178,7 @@ class QueueAdminStore(RedeliveryStore, GrantTimeStore):
         is_full = len(page) == self.page_items or len(page) < len(numbers)
         return page[-1].number if is_full else searched_from, page
 
-    @query_since_4
+    @query_since(4)
     def held_page(
         self, name: str, kind: str, end: HeldCursor | None
     ) -> tuple[HeldCursor | None, list[HeldItem]]:

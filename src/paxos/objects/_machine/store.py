@@ -67,14 +67,15 @@ Entry = tuple[bytes, bytes]
 Prefix = Annotated[bytes, Since(3)]
 
 
-def new_query(function: Callable[Concatenate[S, P], T]) -> application.MachineMethod[S, P, T]:
-    """Declare a query that is refused until version 3 is active, so that all nodes agree."""
-    return application.MachineMethod(function, "query", 3)
+def query_since(
+    version: int,
+) -> Callable[[Callable[Concatenate[S, P], T]], application.MachineMethod[S, P, T]]:
+    """Declare a query that is refused until this version is active, so that all nodes agree."""
 
+    def declare(function: Callable[Concatenate[S, P], T]) -> application.MachineMethod[S, P, T]:
+        return application.MachineMethod(function, "query", version)
 
-def query_since_4(function: Callable[Concatenate[S, P], T]) -> application.MachineMethod[S, P, T]:
-    """Declare a query that is refused until version 4 is active."""
-    return application.MachineMethod(function, "query", 4)
+    return declare
 
 
 class ObjectStore(TypedStateMachine):
@@ -196,7 +197,7 @@ class ObjectStore(TypedStateMachine):
         return None if found is None else found.entries.get(key)
 
     @validates_first()
-    @query_since_4
+    @query_since(4)
     def get_many(self, name: str, kind: str, keys: list[bytes]) -> list[bytes | None]:
         """Return the values of the first of these keys, as many as fit into one page."""
         found = self._lookup(name, kind)
@@ -211,7 +212,7 @@ class ObjectStore(TypedStateMachine):
         found = self._lookup(name, kind)
         return 0 if found is None else len(found.entries)
 
-    @new_query
+    @query_since(3)
     def catalog(self, end: int | None) -> tuple[int, list[ObjectInfo]]:
         """Return the cursor for the next call, and one page of objects, backward as in `page`."""
         end, names = self._names_before(end, self.objects)

@@ -2,7 +2,7 @@
 
 from typing import TypeAlias  # no future annotations: evaluating strings slows the import
 
-from paxos.objects._machine.store import ObjectStore, fingerprint, new_query
+from paxos.objects._machine.store import ObjectStore, fingerprint, query_since
 from paxos.state_machine.application import CommandError, command
 
 Reads: TypeAlias = dict[str, tuple[str, dict[bytes, bytes | None]]]
@@ -12,7 +12,7 @@ Reads: TypeAlias = dict[str, tuple[str, dict[bytes, bytes | None]]]
 class TransactionStore(ObjectStore):
     """Adds transactions. Their writes are ordinary commands, with the usual behavior."""
 
-    @new_query
+    @query_since(3)
     def is_current(self, reads: Reads) -> bool:
         """Return whether all these keys still have the types and values that were read."""
         for name, (kind, keys) in reads.items():
