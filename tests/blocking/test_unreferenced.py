@@ -48,7 +48,7 @@ def file(tmp_path_factory):
 
 @pytest.fixture(autouse=True)
 def frequent_checks(monkeypatch):
-    monkeypatch.setattr(portal, "UNUSED_INTERVAL", 0.001)
+    monkeypatch.setattr(portal, "IDLE_CHECK_INTERVAL", 0.001)
 
 
 def discarded_client(file, use):
@@ -59,7 +59,7 @@ def discarded_client(file, use):
     kept, its_portal = use(client), client._portal
     del client
     gc.collect()
-    its_portal.run_cleanup(asyncio.sleep(10 * portal.UNUSED_INTERVAL))
+    its_portal.run_cleanup(asyncio.sleep(10 * portal.IDLE_CHECK_INTERVAL))
     return kept, its_portal, thread
 
 

@@ -123,7 +123,7 @@ class LoopThread:
         return self._outcome(call)
 
     async def run_async(self, coroutine: Coroutine[Any, Any, T], gate: Gate) -> T:
-        """Like `run`, for a task of another event loop. Its context variables stay behind."""
+        """Like `run`, for a task of another event loop. Context variables are not copied."""
         callers_loop = asyncio.get_running_loop()
         ended = asyncio.Event()
 

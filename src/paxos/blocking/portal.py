@@ -37,7 +37,7 @@ from paxos.runtime._driver.forks import UWSGI_HOOKS, expects_unsafe_forks
 
 T = TypeVar("T")
 
-UNUSED_INTERVAL: Final = 0.1
+IDLE_CHECK_INTERVAL: Final = 0.1
 """Seconds between checks of whether a client that is no longer referenced can be closed."""
 
 log = logging.getLogger("paxos.objects")
@@ -46,7 +46,7 @@ log = logging.getLogger("paxos.objects")
 class KeepAlive:
     """Keeps a portal open. Every object through which a program can start a call refers to it.
 
-    References to the portal itself say nothing, because its thread and `atexit` have some.
+    The portal itself is never garbage collected, because its thread and `atexit` refer to it.
     """
 
     def __init__(self, portal: Portal) -> None:
@@ -169,10 +169,10 @@ class Portal:
         return self.run(self._enter(block, threading.current_thread(), sys.exception()))
 
     async def _enter(
-        self, block: TaskBlock[T], owner: threading.Thread, handled: BaseException | None
+        self, block: TaskBlock[T], owner: threading.Thread, callers_error: BaseException | None
     ) -> T:
         CALLING_THREAD.set(owner)
-        CALLERS_ERROR.set(handled)
+        CALLERS_ERROR.set(callers_error)
         self._blocks[block] = owner
         return await block.enter()
 
@@ -235,9 +235,11 @@ class Portal:
             self.soon(self._close_when_unused(cluster))
 
     async def _close_when_unused(self, cluster: ObjectCluster) -> None:
-        """Close the client once it has no lock, job or ephemeral key, which others could miss."""
+        """Close the client once it has no lock, job or ephemeral key, which others may rely on."""
         while True:
-            await asyncio.sleep(UNUSED_INTERVAL)  # first, because finalizers may still make calls
+            await asyncio.sleep(
+                IDLE_CHECK_INTERVAL
+            )  # first, because finalizers may still make calls
             if cluster.locks.lease.is_idle and not self._thread.calls_of(self):
                 break
         if self._keep_alive() is None:

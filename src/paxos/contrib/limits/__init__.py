@@ -17,7 +17,7 @@ from math import floor
 from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
 
 from paxos import MisuseError, PaxosError, blocking, objects
-from paxos.contrib.limits._batches import GRACE, Batcher, no_answer
+from paxos.contrib.limits._batches import GRACE, Batcher, timeout_error
 from paxos.runtime import Cluster, find_cluster
 
 try:
@@ -106,7 +106,7 @@ def _merge_densest(hits: _Hits) -> None:
     hits[index] = later_time, earlier_cost + later_cost
 
 
-def _whole(cost: float) -> int:
+def _check_cost(cost: float) -> int:
     """Return a cost as an `int`. An invalid one must not fail the other hits of its batch."""
     with suppress(TypeError, ValueError, OverflowError):
         if int(cost) == cost:
@@ -140,19 +140,19 @@ class _Limits:
         self._hits = cluster.dict[str, _Hits](f"{key_prefix}:hits")
         self._batchers: dict[object, Batcher] = {}
 
-    async def _in_time(self, call: Awaitable[_T], *, writes: bool = False) -> _T:
+    async def _with_deadline(self, call: Awaitable[_T], *, writes: bool = False) -> _T:
         """Apply one deadline to all the waits and round trips of a call."""
         try:
             async with asyncio.timeout(self._timeout + GRACE):
                 return await call
         except TimeoutError:
-            raise no_answer(self._timeout, writes=writes) from None
+            raise timeout_error(self._timeout, writes=writes) from None
 
     async def _hit(
         self, cost: int, decide: Callable[..., Awaitable[list[int] | None]], *window: object
     ) -> int:
         """Return the result of one hit, which `decide(*window, costs)` computes in a batch."""
-        cost = _whole(cost)
+        cost = _check_cost(cost)
         name = asyncio.get_running_loop(), decide, window  # a forked child has another loop
         batcher = self._batchers.get(name)
         if batcher is None or batcher.has_ended:
@@ -166,7 +166,7 @@ class _Limits:
                 del self._batchers[name]
 
     async def ping(self) -> None:
-        await self._in_time(self._counts.size())
+        await self._with_deadline(self._counts.size())
 
     async def reset(self) -> int:
         async def delete() -> int:
@@ -175,18 +175,19 @@ class _Limits:
             await self._hits.delete()
             return count
 
-        return await self._in_time(delete(), writes=True)
+        return await self._with_deadline(delete(), writes=True)
 
     async def clear(self, key: str) -> None:
         removals = asyncio.gather(self._counts.pop(key), self._hits.pop(key))
-        await self._in_time(removals, writes=True)
+        await self._with_deadline(removals, writes=True)
 
     # Fixed windows.
 
     async def hit_fixed(self, key: str, expiry: int, cost: int) -> int:
-        if _whole(cost).bit_length() > 32:  # alone, because it might overflow a batch's total
-            increment = self._counts.increment(key, _whole(cost), ttl=expiry)
-            return await self._in_time(increment, writes=True)
+        cost = _check_cost(cost)
+        if cost.bit_length() > 32:  # send it alone, because it might overflow a batch's total
+            increment = self._counts.increment(key, cost, ttl=expiry)
+            return await self._with_deadline(increment, writes=True)
         return await self._hit(cost, self._decide_fixed, key, expiry)
 
     async def _decide_fixed(self, key: str, expiry: int, costs: list[int]) -> list[int]:
@@ -195,10 +196,10 @@ class _Limits:
         return [before + added for added in accumulate(costs)]
 
     async def get_count(self, key: str) -> int:
-        return await self._in_time(self._counts.get(key, 0))
+        return await self._with_deadline(self._counts.get(key, 0))
 
     async def get_expiry(self, key: str) -> float:
-        seconds_left = await self._in_time(self._counts.ttl(key))
+        seconds_left = await self._with_deadline(self._counts.ttl(key))
         return time.time() + (seconds_left or 0.0)
 
     # Moving windows.
@@ -219,7 +220,7 @@ class _Limits:
         return verdicts if is_written else None
 
     async def get_moving(self, key: str, expiry: int) -> tuple[float, int]:
-        hits = await self._in_time(self._hits.get(key))
+        hits = await self._with_deadline(self._hits.get(key))
         return _moving_window(hits or [], expiry)
 
     # Sliding windows.
@@ -242,12 +243,12 @@ class _Limits:
     async def get_sliding(self, key: str, expiry: int) -> tuple[int, float, int, float]:
         window = _sliding_window(key, expiry)
         keys = [window.previous_key, window.current_key]
-        return window.describe(await self._in_time(self._counts.get_many(keys)))
+        return window.describe(await self._with_deadline(self._counts.get_many(keys)))
 
     async def clear_sliding(self, key: str, expiry: int) -> None:
         window = _sliding_window(key, expiry)
         keys = [window.previous_key, window.current_key]
-        await self._in_time(asyncio.gather(*map(self._counts.pop, keys)), writes=True)
+        await self._with_deadline(asyncio.gather(*map(self._counts.pop, keys)), writes=True)
 
 
 class PaxosStorage(

@@ -26,7 +26,7 @@ class _UnknownOutcomeTimeoutError(objects.UnknownOutcomeError, TimeoutError):
     """A call reached its deadline, and may have taken effect."""
 
 
-def no_answer(timeout: float, *, writes: bool) -> PaxosError:
+def timeout_error(timeout: float, *, writes: bool) -> PaxosError:
     reason = f"the cluster did not answer within {timeout:g} s"
     if writes:
         return _UnknownOutcomeTimeoutError(f"{reason}: the limit may have changed")
@@ -71,7 +71,7 @@ def _undecided(hits: Iterable[_Hit]) -> list[_Hit]:
 
 
 class Batcher:
-    """Decides the hits on one window. All that arrive during one batch form the next."""
+    """Decides the hits on one window. Hits that arrive during one batch form the next."""
 
     def __init__(
         self,
@@ -121,10 +121,10 @@ class Batcher:
         outage = self._outage
         if isinstance(outage, objects.UnreachableError):
             hit.result.set_exception(_UnreachableTimeoutError(str(outage), detail=outage.detail))
-        elif hit.has_conflicted:  # a burst across many workers is no failure of the storage
+        elif hit.has_conflicted:  # a burst across many workers is not a storage failure
             hit.result.set_result(False)
         else:
-            hit.result.set_exception(copy(outage) or no_answer(self._timeout, writes=True))
+            hit.result.set_exception(copy(outage) or timeout_error(self._timeout, writes=True))
 
     async def _run(self) -> None:
         while batch := _undecided(self.waiting):
