@@ -122,7 +122,7 @@ def test_a_dump_can_go_through_a_pipe(cluster, capsys, monkeypatch):
 
 def dump_of(names):
     lines = [dump.Line(name, "queue[int]", value=number) for number, name in enumerate(names)]
-    return list(dump._encode_lines(dump._enclosed(lines)))
+    return list(dump._encode_lines(dump._order_for_marks(lines)))
 
 
 @pytest.mark.parametrize("names", ["", "a", "abc", "aab", "abbbcc"])

@@ -241,7 +241,7 @@ def test_only_a_renewal_is_copied_and_only_once_after_it_has_waited(priority):
     assert [client.blocked_renewals(now) for now in (0.0, 0.1, 0.3, 0.6)] == [[], [], copies, []]
 
 
-def test_the_late_reply_to_a_renewal_that_its_copy_has_ended_is_ignored():
+def test_a_late_reply_is_ignored_once_the_copy_of_a_renewal_is_answered():
     client = caller()
     renewal = write(priority=Priority.RENEWAL)
     (sent,) = in_session(client, renewal)

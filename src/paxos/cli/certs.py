@@ -93,7 +93,7 @@ def make_certificates(options: argparse.Namespace, out: Output) -> Answer:
         _, certificate, key = entry.paths
         if certificate.exists():
             out.print(f"{name}  {certificate} exists, and is kept")
-            problems += _check_kept(name, entry, cluster, out)
+            problems += _check_existing(name, entry, cluster, out)
             continue
         host = _host_of(name, cluster)
         make_certificate(name, host, certificate, key, signed_by=(authority, authority_key))
@@ -107,7 +107,7 @@ def make_certificates(options: argparse.Namespace, out: Output) -> Answer:
     return OK, {"made": created}
 
 
-def _check_kept(name: str, files: TLSFiles, cluster: Cluster, out: Output) -> list[str]:
+def _check_existing(name: str, files: TLSFiles, cluster: Cluster, out: Output) -> list[str]:
     """Return the reasons why a node would reject an existing certificate."""
     try:
         if name == CLIENT:
@@ -199,8 +199,8 @@ def issuer_of(tls: TLSFiles, access: Access) -> Issuer:
 
 
 def _key_id(owner: CertificateIssuerPrivateKeyTypes | x509.Certificate) -> str:
-    as_in_a_certificate = serialization.PublicFormat.SubjectPublicKeyInfo
-    return key_id_of(owner.public_key().public_bytes(Encoding.DER, as_in_a_certificate))
+    certificate_format = serialization.PublicFormat.SubjectPublicKeyInfo
+    return key_id_of(owner.public_key().public_bytes(Encoding.DER, certificate_format))
 
 
 def make_certificate(

@@ -51,7 +51,7 @@ RETRY_DELAY = 0.1
 """Seconds before a membership change is retried, while a new node catches up."""
 
 MIN_ATTEMPT_SECONDS = 0.5
-"""The least time that an attempt gets, so that a busy leader's refusal still arrives."""
+"""The minimum timeout of an attempt, so that a busy leader's refusal still arrives."""
 
 OBJECTS_HINT = "`paxos get` shows only what `paxos put` has stored: see also `paxos objects`"
 

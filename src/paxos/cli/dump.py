@@ -59,8 +59,8 @@ class Line(Struct, omit_defaults=True, forbid_unknown_fields=True):
     attempts: Annotated[int, Meta(ge=0, lt=LARGEST)] = 0
 
 
-START: Final = b"\t \t}"
-END: Final = b"\t\t\t}"
+START_MARK: Final = b"\t \t}"
+END_MARK: Final = b"\t\t\t}"
 """How the first and the last line of a dump end, so that `load` can tell if it was cut short.
 
 The marks are whitespace, because scripts expect an entry in each line, and earlier releases refuse
@@ -86,7 +86,7 @@ def dump(options: argparse.Namespace, out: Output) -> Answer:
             return lines
 
     lines = run_request(read())  # first, so that an outage does not leave a partial file
-    encoded_lines = _encode_lines(_enclosed(lines))
+    encoded_lines = _encode_lines(_order_for_marks(lines))
     if _is_replaceable(options.file):
         _replace_file(options.file.resolve(), encoded_lines)
     else:
@@ -132,10 +132,10 @@ def _opened(file: Path | IO[bytes], mode: str) -> IO[bytes] | nullcontext[IO[byt
 # Dumping.
 
 
-def _enclosed(lines: list[Line]) -> list[Line]:
+def _order_for_marks(lines: list[Line]) -> list[Line]:
     """Begin and end with the same object, if one has several lines. Each object keeps its order.
 
-    Removing an object then removes both marks or neither, and so does not look like a cut.
+    Removing an object then removes both marks or neither, and so does not look like truncation.
     """
     counts = Counter(line.name for line in lines)
     for name, count in counts.items():
@@ -147,7 +147,7 @@ def _enclosed(lines: list[Line]) -> list[Line]:
 
 
 def _encode_lines(lines: list[Line]) -> Iterator[bytes]:
-    endings = {0: START, len(lines) - 1: END} if len(lines) > 1 else {}
+    endings = {0: START_MARK, len(lines) - 1: END_MARK} if len(lines) > 1 else {}
     for index, line in enumerate(lines):
         unclosed = json.encode(line).removesuffix(b"}")
         yield unclosed + endings.get(index, b"}") + b"\n"
@@ -231,15 +231,15 @@ def _as_field(name: str, data: bytes) -> dict[str, Any]:
 
 
 def _read_lines(texts: Iterable[bytes], file: str) -> dict[int, Line]:
-    """Return the entries by line number. Raises `MisuseError` unless the dump is whole.
+    """Return the entries by line number. Raises `MisuseError` unless the dump is complete.
 
-    A handwritten file needs no `START` and `END`, and several dumps may be joined or sorted.
+    A handwritten file needs no marks, and dumps may be concatenated or sorted.
     """
     decoder = json_decoder(Line)
     lines: dict[int, Line] = {}
     unfinished_dumps = 0
     for line_number, text in enumerate(texts, 1):
-        unfinished_dumps += text.count(START) - text.count(END)
+        unfinished_dumps += text.count(START_MARK) - text.count(END_MARK)
         try:
             if text.strip():
                 lines[line_number] = decoder.decode(text)

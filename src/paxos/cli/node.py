@@ -32,11 +32,11 @@ from paxos.runtime._backup.format import read_backup, regular_path
 from paxos.runtime._bootstrap.first_start import (
     BOOTSTRAP_DIR,
     data_dir_of,
-    for_joining,
+    discover_members,
     forget_unjoined,
     inspect_bootstrap,
     is_unused,
-    members_without,
+    settings_for_joining,
 )
 from paxos.runtime._bootstrap.from_backup import BACKUP
 from paxos.runtime._data_dir.inspect import LogInspection, inspect_log
@@ -59,13 +59,13 @@ def init(options: argparse.Namespace, out: Output) -> Answer:
                 f"{options.cluster} has no node {options.node}: add [nodes.{options.node}] with "
                 "its address, and with joins = true if the cluster has run before"
             )
-        members = asyncio.run(members_without(cluster, options.node))
+        members = asyncio.run(discover_members(cluster, options.node))
         if members and options.node not in cluster.joining:
             out.print(
                 f"The cluster runs without {options.node}, so this is a joining node. Set joins = "
                 f"true under [nodes.{options.node}] in {options.cluster}"
             )
-        cluster = for_joining(cluster, options.node, members)
+        cluster = settings_for_joining(cluster, options.node, members)
         # A refused or interrupted first start may have left a bootstrap record.
         forget_unjoined(options.data_dir)
         if inspect_bootstrap(options.data_dir) is not None:

@@ -13,8 +13,8 @@ from paxos.runtime import Cluster, LogClient
 from paxos.runtime._authorities import Authorities, authorities_of, read_authorities
 from paxos.runtime.tokens import read_revoked
 
-IDS_SHOWN = 5
-FINGERPRINT_SHOWN = 12
+MAX_IDS_SHOWN = 5
+FINGERPRINT_DIGITS = 12
 
 
 async def read_trust(node: LogClient, seconds: float) -> Trust:
@@ -32,7 +32,7 @@ def authority_problems(cluster: Cluster, trusts: Mapping[str, Trust]) -> Iterato
     of_certificates = {name: trust.authorities for name, trust in trusts.items()}
     of_tokens = {name: trust.token_authorities for name, trust in trusts.items()}
     try:
-        # A client may trust other CAs than the nodes do. The host that signs certificates may not.
+        # A client's CAs may differ from the nodes', so compare only on the host with the CA's key.
         if cluster.tls is not None and _is_readable(cluster.tls.authority.with_suffix(".key")):
             of_certificates["this host"] = _authorities_in(cluster.tls.authority).of_certificates
         if cluster.access is not None:
@@ -47,7 +47,7 @@ def authority_problems(cluster: Cluster, trusts: Mapping[str, Trust]) -> Iterato
 
 
 def _is_readable(path: Path) -> bool:
-    """Whether this user can read the file. A client's host need not have those of a node."""
+    """Whether this user can read the file. A client's host may lack the nodes' files."""
     return os.access(path, os.R_OK)
 
 
@@ -61,7 +61,7 @@ def _differences(signed: str, section: str, hosts: Mapping[str, frozenset[str]])
         return
     listed: list[str] = []
     for name, fingerprints in known.items():
-        shortened = [fingerprint[:FINGERPRINT_SHOWN] for fingerprint in sorted(fingerprints)]
+        shortened = [fingerprint[:FINGERPRINT_DIGITS] for fingerprint in sorted(fingerprints)]
         listed.append(f"{name}: {' and '.join(shortened)}")
     yield (
         f"the CAs for {signed} differ ({', '.join(listed)}): copy the current authority file of "
@@ -84,8 +84,8 @@ def revocation_problems(
             yield f"{name} cannot read its list of revoked tokens: copy the complete list to it"
         elif trust.unlisted:
             yield (
-                f"{name} would accept {_some_of(trust.unlisted)} again after a restart: put each "
-                "ID back into its list of revoked tokens"
+                f"{name} would accept {_abbreviated(trust.unlisted)} again after a restart: put "
+                "each ID back into its list of revoked tokens"
             )
     if cluster.access is None or not _is_readable(cluster.access.revoked):
         return
@@ -103,15 +103,15 @@ def revocation_problems(
 
 
 def _missing(token_ids: set[str], access: AccessStatus, trust: Trust | None) -> str:
-    """Describe those of these IDs that a node has not revoked, or return an empty string."""
+    """Describe which of these IDs a node has not revoked, or return an empty string."""
     if trust is not None:
-        return _some_of(token_ids.difference(trust.revoked))
+        return _abbreviated(token_ids.difference(trust.revoked))
     # An earlier release reports only a count and a digest, so a longer list cannot be compared.
     if access.revoked <= len(token_ids) and access.revoked_digest != digest_of(token_ids):
         return "all the tokens"
     return ""
 
 
-def _some_of(token_ids: Collection[str]) -> str:
-    shown = ", ".join(sorted(token_ids)[:IDS_SHOWN])
-    return f"{shown} and others" if len(token_ids) > IDS_SHOWN else shown
+def _abbreviated(token_ids: Collection[str]) -> str:
+    shown = ", ".join(sorted(token_ids)[:MAX_IDS_SHOWN])
+    return f"{shown} and others" if len(token_ids) > MAX_IDS_SHOWN else shown

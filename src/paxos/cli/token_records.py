@@ -39,32 +39,33 @@ def key_id_of(public_key: bytes) -> str:
     return public_key[-KEY_ID_BYTES:].hex()
 
 
-def records_of(access: Access) -> Path:
+def issued_path(access: Access) -> Path:
     """Return the file that lists the issued tokens."""
     return access.authority.with_suffix(".issued")
 
 
-def _issuers_of(access: Access) -> Path:
+def _issuers_path(access: Access) -> Path:
     return access.authority.with_suffix(".issuers")
 
 
-def record(access: Access, grant: Grant, issuer: Issuer) -> None:
+def record_token(access: Access, grant: Grant, issuer: Issuer) -> None:
     """Record a new token."""
-    append(_issuers_of(access), " ".join([grant.token_id, issuer.signer, *issuer.trusted]))
-    append(records_of(access), f"{grant.token_id} {grant.role.value} {datetime.now(UTC):%Y-%m-%d}")
+    append_line(_issuers_path(access), " ".join([grant.token_id, issuer.signer, *issuer.trusted]))
+    today = datetime.now(UTC).date()
+    append_line(issued_path(access), f"{grant.token_id} {grant.role.value} {today}")
 
 
 def record_replacement(access: Access) -> None:
-    """Record that the CA gets a new key, for the tokens of earlier releases, which name none."""
+    """Mark the tokens without a recorded issuer as invalid, because the CA is getting a new key."""
     issuers = read_issuers(access)
-    for token_id, *_ in _rows(records_of(access)):
+    for token_id, *_ in _rows(issued_path(access)):
         if token_id not in issuers:
-            append(_issuers_of(access), f"{token_id} replaced")
+            append_line(_issuers_path(access), f"{token_id} replaced")
 
 
 def read_issued(access: Access) -> list[Issued]:
     """Return all records. Raises `MisuseError` if the file is damaged."""
-    path = records_of(access)
+    path = issued_path(access)
     try:
         return [Issued(*row) for row in _rows(path)]
     except TypeError:
@@ -73,7 +74,7 @@ def read_issued(access: Access) -> list[Issued]:
 
 def read_issuers(access: Access) -> dict[str, Issuer]:
     """Return the issuers that are known, by token ID."""
-    rows = [row for row in _rows(_issuers_of(access)) if len(row) > 1]
+    rows = [row for row in _rows(_issuers_path(access)) if len(row) > 1]
     return {token_id: Issuer(signer, trusted) for token_id, signer, *trusted in rows}
 
 
@@ -84,7 +85,7 @@ def _rows(path: Path) -> list[list[str]]:
     return [line.split() for line in lines if line.strip()]
 
 
-def append(path: Path, line: str) -> None:
+def append_line(path: Path, line: str) -> None:
     """Add a line durably, even if an editor has left the last one unfinished."""
     with open(path, "a+b", opener=for_owner_only) as file:
         file.seek(max(0, file.tell() - 1))

@@ -11,7 +11,14 @@ from dataclasses import asdict
 from pathlib import Path
 
 from paxos.cli.output import OK, Answer, Output, write_line
-from paxos.cli.token_records import Issuer, append, read_issued, read_issuers, record, records_of
+from paxos.cli.token_records import (
+    Issuer,
+    append_line,
+    issued_path,
+    read_issued,
+    read_issuers,
+    record_token,
+)
 from paxos.engine.access import TOKEN_ID, Grant, Role
 from paxos.errors import MisuseError
 from paxos.runtime._authorities import read_authorities
@@ -50,7 +57,7 @@ def _create(tls: TLSFiles, access: Access, name: str, role: Role, out: Output) -
     grant = Grant(token_id, role)
     token = make_token(tls, access, grant)
     # Record the ID before showing the token: without its ID, a token could not be revoked.
-    record(access, grant, issuer_of(tls, access))
+    record_token(access, grant, issuer_of(tls, access))
     if not out.quiet:
         notes = Output(stderr=True)
         notes.print(f"Created the {role.value} token {token_id}. It is shown only this once")
@@ -63,8 +70,8 @@ def _list(tls: TLSFiles, access: Access, out: Output) -> Answer:
     revoked = _revoked(access)
     issued = read_issued(access)
     issuers = read_issuers(access)
-    signers = _certificates_in(access.authority)
-    trusted = _certificates_in(tls.authority)
+    signers = _certificates_as_hex(access.authority)
+    trusted = _certificates_as_hex(tls.authority)
     width = max((len(token.id) for token in issued), default=0)
     described: list[dict[str, object]] = []
     for token in issued:
@@ -74,11 +81,11 @@ def _list(tls: TLSFiles, access: Access, out: Output) -> Answer:
         described.append(asdict(token) | {"revoked": is_revoked, "state": state})
     if not issued:
         notes = Output(stderr=True, quiet=out.quiet)
-        notes.print(f"{records_of(access)} lists no tokens: see `paxos tokens create --help`")
+        notes.print(f"{issued_path(access)} lists no tokens: see `paxos tokens create --help`")
     return OK, {"tokens": described}
 
 
-def _certificates_in(path: Path) -> str:
+def _certificates_as_hex(path: Path) -> str:
     """Return a file's CA certificates in hex, which contains their key IDs, or "" without any."""
     try:
         certificates = read_authorities(path).get_ca_certs(binary_form=True)
@@ -91,7 +98,7 @@ def _state_of(issuer: Issuer | None, signers: str, trusted: str) -> str:
     """Return the state of a token that is not revoked, given the certificates of both CAs."""
     if not (signers and trusted):
         return "unknown"
-    if issuer is None:  # of an earlier release, and no replacement was recorded since
+    if issuer is None:  # from an earlier release, and no new CA key was recorded since
         return "active"
     if issuer.signer not in signers:
         return "invalid"
@@ -107,13 +114,13 @@ def _revoke(access: Access, token_id: str, is_forced: bool, out: Output) -> Answ
         is_known = any(token.id == token_id for token in read_issued(access))
         if not (is_known or is_forced):  # a typo must not look like a revocation
             raise MisuseError(
-                f"{records_of(access)} lists no token {token_id}: see `paxos tokens list`. If it "
+                f"{issued_path(access)} lists no token {token_id}: see `paxos tokens list`. If it "
                 "was created on another host, use --force"
             )
-        append(access.revoked, token_id)
+        append_line(access.revoked, token_id)
     out.print(
         f"{token_id} is listed in {access.revoked}. Copy that file to all nodes on other hosts: "
-        "they apply it within a second. `paxos status` fails until they have"
+        "they apply it within a second. `paxos status` fails until they do"
     )
     return OK, {"id": token_id, "file": str(access.revoked)}
 

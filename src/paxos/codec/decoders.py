@@ -1,4 +1,4 @@
-"""The only place where msgspec is asked to analyze a type. It admits one thread at a time.
+"""Thread-safe wrappers for the msgspec calls that analyze a type.
 
 msgspec caches its description of a class before it has filled in the fields, and runs Python code
 in between. A second thread that decodes with the half-built description crashes the process. A

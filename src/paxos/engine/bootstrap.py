@@ -326,7 +326,7 @@ def members_to_join(node_id: str, voters: list[Voter]) -> dict[str, str]:
     """Return the address of each member if the cluster runs without this node, or else nothing.
 
     Raises `MisuseError` if another data directory is a member under this ID. A peer that is behind
-    may not know that it was removed, so the peers that know most are asked first.
+    may not know that it was removed, so the most up-to-date peers take precedence.
     """
     for voter in sorted(voters, key=lambda voter: voter.chosen_below, reverse=True):
         incarnations = dict(voter.members)

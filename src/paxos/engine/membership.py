@@ -23,8 +23,8 @@ It is long enough for a member that is busy or reconnecting.
 MAX_CHECK_SECONDS = 3.0
 """The longest wait beyond a heartbeat's round trip, so that a refusal beats a client's timeout."""
 
-CHECK_INTERVAL = 0.5
-"""The most seconds between heartbeats during that wait, whatever the configured interval."""
+EXTRA_HEARTBEAT_INTERVAL = 0.5
+"""Seconds between heartbeats during that wait, if the configured interval is longer."""
 
 _MAX_REASON_LENGTH = 1000
 """The length limit of `rpc.Reason`."""
@@ -108,8 +108,7 @@ class MemberChanges:
                 reason = why_no_quorum(outcome, reachable)
                 if reason:
                     if now < self._checking_since + _check_duration(heartbeats):
-                        if heartbeats.timing.interval > CHECK_INTERVAL:
-                            self.heartbeat_due = min(self.heartbeat_due, now + CHECK_INTERVAL)
+                        self._schedule_extra_heartbeat(heartbeats, now)
                         return  # more members may still answer
                     outcome = Declined(call.number, reason[:_MAX_REASON_LENGTH])
             self.waiting.popleft()
@@ -120,6 +119,10 @@ class MemberChanges:
             else:
                 self._out.replies.append((client, outcome))
 
+    def _schedule_extra_heartbeat(self, heartbeats: Heartbeats, now: float) -> None:
+        if heartbeats.timing.interval > EXTRA_HEARTBEAT_INTERVAL:
+            self.heartbeat_due = min(self.heartbeat_due, now + EXTRA_HEARTBEAT_INTERVAL)
+
     def extra_heartbeat(
         self, node: LogNode[bytes], now: float
     ) -> tuple[Envelope[LogMessage[bytes]], ...]:
@@ -127,7 +130,7 @@ class MemberChanges:
         if not (self.waiting and node.heartbeats.leads):
             self.heartbeat_due = NEVER
             return ()
-        self.heartbeat_due = now + CHECK_INTERVAL
+        self.heartbeat_due = now + EXTRA_HEARTBEAT_INTERVAL
         return node.log.to_others(Heartbeat(node.heartbeats.ballot, now))
 
     def _with_incarnations(
@@ -178,7 +181,7 @@ class MemberChanges:
 
 def _check_duration(heartbeats: Heartbeats) -> float:
     """Return how many seconds a change waits for a quorum to answer."""
-    until_replies = min(heartbeats.timing.interval, CHECK_INTERVAL) + heartbeats.link_lag
+    until_replies = min(heartbeats.timing.interval, EXTRA_HEARTBEAT_INTERVAL) + heartbeats.link_lag
     return min(CHECK_TIMEOUTS * heartbeats.timeout, until_replies + MAX_CHECK_SECONDS)
 
 

@@ -13,7 +13,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from paxos.engine.rpc import LogStatus
-from paxos.log.entries import has_joined
+from paxos.log.entries import is_joiner
 from paxos.log.log import Log
 from paxos.log.messages import Decisions, Learn, LogMessage
 from paxos.messages import Envelope, Heartbeat, HeartbeatAnswer
@@ -41,10 +41,10 @@ def conflicting_incarnation(log: Log[bytes], node_id: str, incarnation: str) -> 
     for member, known in log.slots.blank.incarnations:
         if member == node_id:
             return None if known == incarnation else known
-    if has_joined(incarnation):
+    if is_joiner(incarnation):
         for start, configuration in log.configurations.steps:
             # The log of a joining node starts with any members that it was told about.
-            is_guess = not start and configuration.incarnation_of(log.node_id) is None
+            is_guess = start == 0 and configuration.incarnation_of(log.node_id) is None
             if not is_guess and configuration.incarnation_of(node_id) == "":
                 return ""
     return None
@@ -69,7 +69,7 @@ class Succession:
         if cluster_id and peer.cluster_id != cluster_id:
             return
         # Without an origin, a second cluster has the same ID. But its nodes have not joined it.
-        if has_origin or has_joined(status.incarnation) or has_joined(log.identity.incarnation):
+        if has_origin or is_joiner(status.incarnation) or is_joiner(log.identity.incarnation):
             self._ahead[status.node_id] = status
 
         successor = peer.incarnation_of(log.node_id)
@@ -77,7 +77,7 @@ class Succession:
             return
         # A follower may list the predecessor of a node that is waiting to join.
         is_later = log.is_listed or status.leads
-        if is_later and (has_origin or has_joined(successor)):
+        if is_later and (has_origin or is_joiner(successor)):
             self.is_replaced = True
 
     def is_successor(self, node_id: str, incarnation: str, log: Log[bytes]) -> bool:
@@ -92,7 +92,7 @@ class Succession:
     ) -> Envelope[LogMessage[bytes]] | None:
         """Reduce a successor's message to what it says about chosen slots, if anything.
 
-        That is true whoever says it, so it can pass under the incarnation that the log knows. A
+        Such facts do not depend on the sender, so they are attributed to the `known` incarnation. A
         successor's promises and votes must never count as those of its predecessor.
         """
         message = envelope.message

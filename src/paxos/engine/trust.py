@@ -20,7 +20,7 @@ class Trust(Struct, frozen=True):
     """The CAs that a node accepts, as SHA-256 fingerprints, and the tokens that it does not."""
 
     authorities: frozenset[str] = frozenset()
-    """The CAs of certificates. Like those of tokens, they are reported only over TLS."""
+    """The CAs that sign certificates. Both sets of CAs are reported only over TLS."""
 
     token_authorities: frozenset[str] = frozenset()
     has_outdated_connections: bool = False
@@ -30,7 +30,7 @@ class Trust(Struct, frozen=True):
     """One page of the revoked IDs."""
 
     unlisted: tuple[str, ...] = ()
-    """Some of the revoked IDs that the node's file has lost, and that a restart would forget."""
+    """Some of the revoked IDs missing from the node's file. A restart would forget them."""
 
     is_list_damaged: bool = False
 

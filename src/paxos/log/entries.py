@@ -42,8 +42,8 @@ JOINED_SUFFIX: Final = "-joined"
 """Ends the incarnation of a data directory that was created to join an existing cluster."""
 
 
-def has_joined(incarnation: str) -> bool:
-    """Whether this incarnation shows that its node is not an initial member."""
+def is_joiner(incarnation: str) -> bool:
+    """Whether this data directory was created to join a cluster. It may not be a member yet."""
     return incarnation.endswith(JOINED_SUFFIX)
 
 

@@ -32,7 +32,7 @@ from msgspec.structs import replace
 
 from paxos.errors import MisuseError
 from paxos.immutable import Immutable
-from paxos.log.entries import C, Change, Configuration, Configurations, Entry, Limits, has_joined
+from paxos.log.entries import C, Change, Configuration, Configurations, Entry, Limits, is_joiner
 from paxos.log.events import EntriesWanted, EntryChosen, LogEvent, LogStep, MembersChanged, Removed
 from paxos.log.messages import (
     EVERY_LATER_SLOT,
@@ -183,7 +183,7 @@ class Log(Immutable, Generic[C]):
         A joining node may replay entries that have its predecessor without an incarnation.
         """
         incarnation = self.identity.incarnation
-        return self._has_own_id_with(incarnation) if has_joined(incarnation) else self.is_member
+        return self._has_own_id_with(incarnation) if is_joiner(incarnation) else self.is_member
 
     @property
     def may_lead(self) -> bool:
@@ -191,7 +191,7 @@ class Log(Immutable, Generic[C]):
 
         No entry lists the initial members, so a joining node has them only from its settings.
         """
-        relies_on_settings = has_joined(self.identity.incarnation) and not self.configurations.start
+        relies_on_settings = is_joiner(self.identity.incarnation) and not self.configurations.start
         return self.is_member and not relies_on_settings
 
     def _has_own_id_with(self, *incarnations: str) -> bool:

@@ -1,4 +1,4 @@
-"""The checks that compare the members, or a change of them, with a node's settings."""
+"""The checks that compare the members, or a membership change, with a node's settings."""
 
 import logging
 from collections.abc import Iterable
@@ -36,12 +36,12 @@ def why_unsafe_to_grow(cluster: Cluster) -> str:
             cluster = read_cluster_file(cluster.source)
     risk = why_not_grow(cluster.addresses)
     if risk and cluster.source is None:  # built in code: the next start may get the new nodes
-        (own,) = cluster.addresses
+        (node_id,) = cluster.addresses
         log.warning(
             "the configuration of %s names no other node, so %s would bootstrap a second cluster "
             "if it lost its data directory. List the new nodes in its settings",
-            own,
-            own,
+            node_id,
+            node_id,
         )
         return ""
     return risk

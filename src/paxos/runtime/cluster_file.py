@@ -287,7 +287,7 @@ class Cluster:
             )
         return node_id
 
-    def require_answer_of(self, node_id: str, answering_id: str) -> None:
+    def require_answer_from(self, node_id: str, answering_id: str) -> None:
         """Raise `UnreachableError` if another node has answered, such as this one's replacement.
 
         :meta private:

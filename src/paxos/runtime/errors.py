@@ -13,7 +13,7 @@ class UnreachableError(FaultError):
 
 
 class OtherNodeError(UnreachableError):
-    """Another node has answered at the address of the one that was asked for."""
+    """A different node answered at the requested node's address."""
 
 
 class RefusedError(MisuseError):

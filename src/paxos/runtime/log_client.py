@@ -564,10 +564,10 @@ class LogClient:
         return operation.reply
 
     def _check_sender(self, reply: rpc.LogReply) -> None:
-        """Raise `UnreachableError` if a reply describes another node than the pinned one."""
+        """Raise `UnreachableError` if a reply is not from the pinned node."""
         sender = reply.node_id if isinstance(reply, rpc.LogStatus) else self._answering_id
         if self._first_node and sender:
-            self._cluster.require_answer_of(self._first_node, sender)
+            self._cluster.require_answer_from(self._first_node, sender)
 
     def _wake(self, operation: PendingOperation) -> None:
         """Resume the task that waits for an operation, which has ended or timed out."""

@@ -57,7 +57,7 @@ from paxos.engine.succession import PeerStatus, Succession, conflicting_incarnat
 from paxos.engine.thrifty import Thrifty
 from paxos.engine.trust import TRUST_PREFIX
 from paxos.errors import FaultError
-from paxos.log.entries import has_joined
+from paxos.log.entries import is_joiner
 from paxos.log.events import LogEvent, MembersChanged, Removed
 from paxos.log.log_node import LogMachine, LogNode
 from paxos.log.slots import LogState
@@ -441,7 +441,7 @@ class LogServer(Embedding[M_co]):
         return addresses
 
     def _peers(self) -> dict[str, str]:
-        """Return the nodes to connect to. An empty address stands for that in the cluster file."""
+        """Return the nodes to connect to. An empty address means the one in the cluster file."""
         if self.node.log.is_member:
             return self._members()
         peers = dict.fromkeys(self.node.contacts, "") | self._members()
@@ -607,7 +607,7 @@ class LogServer(Embedding[M_co]):
         own = self.identity
         if is_lost_disk(reason, own.node_id):
             self._ask_status(node_id, self.world.peers.address_of(node_id))
-        is_newcomer = has_joined(own.incarnation) or own.node_id in self.cluster.joining
+        is_newcomer = is_joiner(own.incarnation) or own.node_id in self.cluster.joining
         if not is_newcomer:  # a lagging peer refuses a newcomer
             self._disputes.refused(node_id, reason, self.world.now() + REFUSAL_LASTS)
         self.world.feed(RefusedByNode(node_id, reason))

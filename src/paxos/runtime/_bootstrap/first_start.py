@@ -297,8 +297,8 @@ async def bootstrap_log(
     tls = tls or cluster.load_tls(cluster.require(node_id))
     if node_id in cluster.joining:
         if await worker.run_blocking(partial(_has_no_log, data_dir, disk)):
-            members = await members_without(cluster, node_id)
-            cluster = for_joining(cluster, node_id, members)
+            members = await discover_members(cluster, node_id)
+            cluster = settings_for_joining(cluster, node_id, members)
             join = partial(_join, cluster, node_id, data_dir, disk, is_bootstrapped=bool(members))
             await worker.run_blocking(join)
         else:
@@ -311,7 +311,7 @@ async def bootstrap_log(
     with store:
         record = decode_record(store.state)
         bootstrapper = Bootstrapper(record, cluster.initial_configuration)
-        if record.state and not record.initial_members:  # an earlier release has restored it
+        if record.state and not record.initial_members:  # restored by an earlier release
             await _save(store, worker, bootstrapper.record)
         if bootstrapper.others:
             on_waiting()
@@ -405,7 +405,7 @@ def _log_silence(node: Member, error: SilentError) -> None:
         log.info("%s does not answer: %s", where, str(error))
 
 
-def for_joining(cluster: Cluster, node_id: str, members: dict[str, str]) -> Cluster:
+def settings_for_joining(cluster: Cluster, node_id: str, members: dict[str, str]) -> Cluster:
     """Return the settings for a new log: the `members` of a running cluster override the file's."""
     if not members or members.keys() == cluster.addresses.keys() - cluster.joining:
         return cluster
@@ -420,16 +420,15 @@ def for_joining(cluster: Cluster, node_id: str, members: dict[str, str]) -> Clus
 
 
 async def require_unknown(cluster: Cluster, node_id: str) -> bool:
-    """Return whether the cluster was bootstrapped without this node: see `members_without`."""
-    return bool(await members_without(cluster, node_id))
+    """Return whether the cluster was bootstrapped without this node: see `discover_members`."""
+    return bool(await discover_members(cluster, node_id))
 
 
-async def members_without(cluster: Cluster, node_id: str) -> dict[str, str]:
-    """Check that no reachable peer has seen this node with another data directory.
+async def discover_members(cluster: Cluster, node_id: str) -> dict[str, str]:
+    """Return the members' addresses if a peer reports that the cluster runs without this node.
 
-    Return the address of each member if one reports that the cluster runs without this node. Raises
-    `MisuseError` if a peer has seen another directory or expects this node as an initial member,
-    because it would refuse a new directory.
+    Otherwise, the result is empty. Raises `MisuseError` if a peer knows this node by another data
+    directory or expects it as an initial member, because that peer would refuse a new directory.
     """
     try:
         tls = cluster.load_tls(node_id)

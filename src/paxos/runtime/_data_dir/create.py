@@ -153,7 +153,7 @@ def open_node_log(data_dir: Path, cluster: Cluster, disk: durable.Disk | None = 
 
 
 def require_cluster(data_dir: Path, owner: durable.Owner | None, cluster: Cluster) -> None:
-    """Raise `ForeignError`, with the remedies, if the directory's owner is of another cluster."""
+    """Raise `ForeignError`, with the remedies, if the directory belongs to another cluster."""
     if owner is not None and owner.cluster != cluster.name:
         raise durable.ForeignError(
             data_dir,

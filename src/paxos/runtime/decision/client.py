@@ -47,7 +47,7 @@ async def status(
     async with _call(cluster, node_id, protocol.AskStatus(), tls) as reader:
         reply = await _reply(reader, cluster)
     answer = protocol.expected(protocol.Status, reply, node_id)
-    cluster.require_answer_of(node_id, answer.node_id)
+    cluster.require_answer_from(node_id, answer.node_id)
     return answer
 
 
@@ -59,7 +59,7 @@ async def watch(
         while True:
             reply = await _reply(reader, cluster)
             if isinstance(reply, protocol.Status):
-                cluster.require_answer_of(node_id, reply.node_id)
+                cluster.require_answer_from(node_id, reply.node_id)
             if isinstance(reply, protocol.Status | protocol.Happened):
                 yield reply
 
