@@ -41,13 +41,15 @@ def run_patiently(*command, **options):
 
 
 class Operator:
-    def __init__(self, root):
+    def __init__(self, root, *tls_flags):
         self.root = root
+        self.tls_flags = tls_flags
         self.processes = {}
         self.members = []
         self._reserved = ExitStack()
         self.client_ports = {name: self.new_address().port for name in NAMES}
-        self.peer_urls = {name: f"http://{self.new_address()}" for name in NAMES}
+        scheme = "https" if tls_flags else "http"
+        self.peer_urls = {name: f"{scheme}://{self.new_address()}" for name in NAMES}
 
     def new_address(self):
         return self._reserved.enter_context(free_addresses(1))[0]
@@ -81,7 +83,7 @@ class Operator:
             f"--listen-peer-urls={self.peer_urls[name]}",
             f"--initial-advertise-peer-urls={self.peer_urls[name]}",
         ]
-        self.spawn(name, [*usual, *flags], variables)
+        self.spawn(name, [*usual, *self.tls_flags, *flags], variables)
 
     def kill(self, *names):
         for name in self.processes.keys() & names:

@@ -7,14 +7,18 @@ import shutil
 import ssl
 import sys
 from contextlib import suppress
+from itertools import permutations
+from pathlib import Path
 
 import pytest
 
 from etcd_cluster import PAXOS_ETCD, Endpoint, RealCluster, RequestError, eventually, run
 from paxos import MisuseError
+from paxos.runtime import create_store
 from paxos_etcd import flags
 from paxos_etcd.cli import LIMIT_HELP, _client_tls, parser
 from paxos_etcd.limits import Limits
+from paxos_etcd.saved_cluster import CLUSTER_FILE, load_cluster, save_cluster
 from paxos_etcd.settings import settings_from
 from runtime.loopback import free_addresses
 
@@ -198,6 +202,43 @@ def test_leftover_variables_do_not_hide_the_data_of_a_node_without_options():
 
 def test_the_variable_for_the_data_directory_applies_to_every_start():
     assert [str(settings(ETCD_DATA_DIR="data").data_dir) for _ in range(2)] == ["data", "data"]
+
+
+def member_a(ports, names="ABC"):
+    urls = [f"{name}=http://127.0.0.1:{port}" for name, port in zip(names, ports, strict=True)]
+    return f"--name=A --initial-cluster={','.join(urls)}"
+
+
+def create_directory(line):
+    cluster = settings(line).cluster
+    create_store(cluster, "A", "A.etcd")
+    save_cluster(cluster, Path("A.etcd"))
+    return cluster
+
+
+def test_the_flags_can_move_members_to_any_addresses():
+    create_directory(member_a([1, 2, 3]))
+    for ports in permutations([1, 2, 3, 4], 3):
+        addresses = settings(member_a(ports)).cluster.addresses
+        assert tuple(address.port for address in addresses.values()) == ports
+
+
+@pytest.mark.parametrize("urls", ["http://127.0.0.1:9,http://127.0.0.1:1", "https://127.0.0.1:1"])
+def test_an_advertised_url_that_was_never_used_does_not_move_a_member(urls):
+    cluster = create_directory(member_a([1, 2, 3]))
+    assert settings(f"--name=A --initial-advertise-peer-urls={urls}").cluster == cluster
+
+
+def test_a_joining_node_whose_log_has_only_former_members_keeps_its_contacts():
+    create_directory(f"{member_a([1, 2, 3])} --initial-cluster-state=existing")
+    assert {*settings(member_a([1, 2, 5], "ADE")).cluster.addresses} >= {*"ADE"}
+
+
+def test_a_first_start_replaces_a_damaged_cluster_file(tmp_path):
+    (tmp_path / CLUSTER_FILE).write_text("[")
+    cluster = settings(member_a([1, 2, 3])).cluster
+    save_cluster(cluster, tmp_path)
+    assert load_cluster(tmp_path) == cluster
 
 
 def test_a_data_directory_of_etcd_is_left_alone(tmp_path):

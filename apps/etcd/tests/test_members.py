@@ -164,6 +164,39 @@ def test_a_member_that_is_removed_while_it_joins_does_not_stay(delay):
     run_with_cluster(test, **ETCD_TIMING)
 
 
+@pytest.mark.parametrize("delay", [0.3, 0.52])
+def test_a_member_joins_although_the_leader_is_lost_meanwhile(delay):
+    async def test(cluster):
+        await add(cluster)
+        cluster.start("D", 4)
+        await asyncio.sleep(delay)
+        cluster.cut(cluster.leader)
+        await until(lambda: "D" in cluster.nodes and cluster.nodes["D"].node.has_caught_up)
+        assert "error" not in await cluster.nodes["D"]("kv/put", key=b64("key"))
+
+    in_cluster(test)()
+
+
+@pytest.mark.parametrize("delay", [0.005, 0.02])
+def test_an_interrupted_removal_can_be_repeated_through_another_member(delay):
+    async def test(cluster):
+        member_id = await add(cluster)
+        await join(cluster)
+        leader, other = cluster.leader, cluster.follower
+        call = leader.post("cluster/member/remove", ID=member_id)
+        await asyncio.sleep(delay)
+        call.task.cancel()
+        cluster.cut(leader)
+        await asyncio.sleep(4)
+        response = await other("cluster/member/remove", ID=member_id)
+        assert response.get("error") in (None, errors.MEMBER_NOT_FOUND)
+        cluster.heal()
+        await until(lambda: "D" not in cluster.nodes)
+        assert [voter.node_id for voter in other.node.roster.voters] == [*"ABC"]
+
+    in_cluster(test)()
+
+
 @in_cluster
 async def test_an_alarm_activates_only_the_version_that_it_needs(cluster):
     await cluster.leader("maintenance/alarm", action="ACTIVATE", alarm="NOSPACE")

@@ -58,6 +58,12 @@ def test_no_flag_changes_the_cluster_of_a_restored_directory(size, caplog):
         assert ("ignoring the members in --initial-cluster" in caplog.text) == is_contradicted
 
 
+def test_the_urls_from_before_a_restore_do_not_keep_its_members_apart(caplog):
+    restore(initial_cluster("ABC"))
+    assert cluster_with(initial_cluster("ABC").replace(".1:", ".1:1")) == cluster_with()
+    assert "ignoring the URLs in --initial-cluster" in caplog.text
+
+
 def test_a_directory_without_addresses_asks_for_the_flag_that_has_them():
     restore(initial_cluster("ABC"))
     Path("A.etcd/.cluster.toml").unlink()  # as after `paxos restore`

@@ -4,6 +4,7 @@ import os
 import re
 import shlex
 import shutil
+import ssl
 import sys
 from collections import defaultdict
 from contextlib import closing
@@ -12,8 +13,9 @@ from pathlib import Path
 import pytest
 
 from docs.manual import blocks_of, commands_in
-from etcd_cluster import eventually
+from etcd_cluster import BROKEN, RealCluster, eventually
 from etcd_operator import NAMES, TIMEOUTS, Operator, Writer, needs_etcdctl, run_patiently
+from paxos_etcd.saved_cluster import load_cluster
 
 pytestmark = needs_etcdctl
 
@@ -97,7 +99,8 @@ def test_a_member_with_an_empty_directory_is_refused_whatever_its_flags(history,
     flags = ["--data-dir=empty", "--initial-cluster-token=etcd-cluster-1"]
     if state != "no peers":
         flags += [operator.initial_cluster(THREE), f"--initial-cluster-state={state}"]
-    operator.start("infra2", *flags)
+    flags += [f"--listen-client-urls={operator['infra2'].url}", "--name=infra2"]
+    operator.spawn("infra2", [*flags, f"--listen-peer-urls={operator.peer_urls['infra2']}"])
     message = operator.last_words("infra2")
     operator.start("infra2")
     operator.wait_for(*THREE)
@@ -124,6 +127,47 @@ def test_every_procedure_of_the_operations_page_works_as_written(history):
     reader.run(rescue)
     reader.run_on_each_host(restore)
     operator.check(before_snapshot)
+
+
+def test_members_change_over_tls_with_a_certificate_that_names_none_of_them(tmp_path):
+    RealCluster(tmp_path, "A", tls=True).close()
+    flags = "--peer-cert-file=A.pem", "--peer-key-file=A.key", "--peer-trusted-ca-file=ca.pem"
+    with closing(Operator(tmp_path, *flags)) as operator:
+        operator.bootstrap(["infra0"])
+        operator.add("infra1")
+        operator.add("infra2", learner=True)
+        operator.remove("infra0")
+        operator.check([])
+
+
+def test_the_cluster_file_keeps_an_address_that_only_the_flags_have_changed(tmp_path):
+    def saved_urls():
+        addresses = load_cluster(tmp_path / "infra0.etcd").addresses
+        return {name: f"http://{address}" for name, address in addresses.items()}
+
+    with closing(Operator(tmp_path)) as operator:
+        operator.bootstrap(THREE)
+        operator.kill(*THREE)
+        urls = operator.peer_urls
+        urls["infra0"], urls["infra1"] = urls["infra1"], urls["infra3"]
+        for name in THREE:
+            operator.start(name, operator.initial_cluster(THREE))
+        operator.wait_for(*THREE)
+        operator.remove("infra2")
+        eventually(lambda: "infra2" not in saved_urls())
+        assert saved_urls() == {name: urls[name] for name in operator.members}
+
+
+def test_the_tls_flags_in_the_readme_require_a_client_certificate(tmp_path):
+    (block,) = blocks_of(PAGES / "README.md")["TLS"]
+    with closing(RealCluster(tmp_path, "A", tls=True)) as files, closing(Operator(tmp_path)) as it:
+        node = files["A"]
+        command = block.replace("...", f"--cluster=cluster.toml --listen=127.0.0.1:{node.port}")
+        it.spawn("A", command.split()[1:])
+        eventually(lambda: node.put("key", "value"))
+        node.tls = ssl.create_default_context(cafile=tmp_path / "ca.pem")
+        with pytest.raises(BROKEN):
+            node.get("key")
 
 
 def test_the_flags_in_the_readme_start_a_cluster(tmp_path):

@@ -79,8 +79,8 @@ async def cluster_expecting(
         writers.add(writer)
         with suppress(OSError, FaultError):
             handshake = wire.decode_handshake(await read_frame(reader, wire.HANDSHAKE_BYTES))
-            is_peer = isinstance(handshake, wire.LogPeerHandshake)
-            if is_peer and handshake.recipient == node_id and not found.done():
+            recipient = handshake.recipient if isinstance(handshake, wire.LogPeerHandshake) else ""
+            if recipient == node_id and not found.done():
                 found.set_result(handshake.cluster)
         writer.transport.abort()
         writers.remove(writer)

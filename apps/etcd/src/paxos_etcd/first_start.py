@@ -72,7 +72,8 @@ async def _require_unexpected(
     cluster: Cluster, node_id: str, data_dir: Path, tls: TLS | None
 ) -> None:
     """The flags of a restored member, or of the first one of a cluster, may name no peer."""
-    if f"http://{cluster.addresses[node_id]}" == DEFAULT_PEER_URL:  # a local trial starts at once
+    is_local_trial = f"http://{cluster.addresses[node_id]}" == DEFAULT_PEER_URL
+    if is_local_trial and not cluster.binds:  # it starts at once
         return
     if await cluster_expecting(cluster, node_id, tls=tls.listening if tls else None):
         raise _lost_directory(node_id, data_dir)

@@ -19,6 +19,7 @@ from paxos_etcd.urls import Url, is_wildcard, parse_urls
 
 DEFAULT_PEER_URL = "http://localhost:2380"
 NAME = re.compile(r"[A-Za-z0-9_.-]{1,64}")
+RESTORED_NAME = re.compile(r".+-restored-[0-9a-f]{12}")
 
 log = logging.getLogger("paxos_etcd")
 
@@ -122,13 +123,10 @@ def _stored_peers(
     node_id = stored.node_id
     flag = flags.get("initial-cluster")
     listed = {} if flag is None else _parse_members(flag)
-    has_tls = peer_tls_files(flags) is not None or (saved is not None and saved.tls is not None)
-    if listed:
-        has_tls = any(url.has_tls for url in listed.values())
-    scheme = "https" if has_tls else "http"
+    scheme = _peer_scheme(flags, listed, saved)
+    logged = {name: Url(scheme, Address.parse(at)) for name, at in stored.members.items() if at}
     addresses = {} if saved is None else dict(saved.addresses)
-    logged = {name: Address.parse(text) for name, text in stored.members.items() if text}
-    known = {name: Url(scheme, address) for name, address in (logged | addresses).items()}
+    known = logged | {name: Url(scheme, address) for name, address in addresses.items()}
 
     # Only a restore by an earlier release leaves the members to the first start.
     members = {*stored.members} or {*listed}
@@ -137,28 +135,43 @@ def _stored_peers(
     if flag is not None and {*listed, node_id} != {*members, node_id}:
         names = ", ".join(sorted(members))
         log.warning("ignoring the members in %s: those of %s are %s", flag.source, data_dir, names)
-    own_urls = _urls_of(flags, "initial-advertise-peer-urls")
-    if listed.get(node_id) in own_urls:
-        own_urls = []
-    own_urls += [urls[node_id] for urls in (listed, known) if node_id in urls]
-    if node_id in logged:
-        own_urls.append(Url(scheme, logged[node_id]))
-    if members == {node_id} and not own_urls:
-        own_urls = parse_urls(DEFAULT_PEER_URL, source="")
-    if not members or not own_urls or members - {node_id, *listed, *known}:
+    if saved is not None and not stored.has_log and RESTORED_NAME.fullmatch(saved.name):
+        # Restored members find each other only if all use the URLs of `snapshot restore`.
+        if flag is not None and not listed.items() <= known.items():
+            log.warning("ignoring the URLs in %s: the restore has set others", flag.source)
+        return known
+    own = _own_url(flags, [urls[node_id] for urls in (listed, known, logged) if node_id in urls])
+    if own is None and members == {node_id}:
+        (own,) = parse_urls(DEFAULT_PEER_URL, source="")
+    if not members or own is None or members - {node_id, *listed, *known}:
         raise MisuseError(
             f"the first start of {data_dir} needs --initial-cluster with the peer URLs of "
             f"{', '.join(sorted(members)) or 'all restored members'}"
         )
-    listening = _urls_of(flags, "listen-peer-urls")
-    peers = {node_id: next((url for url in own_urls if url in listening), own_urls[0])}
-    for name in sorted(members - {node_id}):
-        # An address that the cluster knows under another name is from before a replacement.
-        is_moved = name in listed and listed[name] not in known.values()
-        url = listed[name] if is_moved or name not in known else known[name]
-        if url not in peers.values() or not stored.has_log:
-            peers[name] = url
+    if saved is not None and node_id in saved.joining:
+        members |= {*listed, *known}  # a log that is catching up may name only former members
+    peers = {node_id: own}
+    # A stale URL does no harm, because the node also tries the one in its log.
+    for name, url in [*listed.items(), *known.items()]:
+        if name in members and (url not in peers.values() or not stored.has_log):
+            peers.setdefault(name, url)
     return peers
+
+
+def _peer_scheme(flags: Flags, listed: dict[str, Url], saved: Cluster | None) -> str:
+    has_tls = peer_tls_files(flags) is not None or (saved is not None and saved.tls is not None)
+    if listed:
+        has_tls = any(url.has_tls for url in listed.values())
+    return "https" if has_tls else "http"
+
+
+def _own_url(flags: Flags, candidates: list[Url]) -> Url | None:
+    """Prefer a URL at which the node listens, then an advertised one, then the first candidate."""
+    advertised = _urls_of(flags, "initial-advertise-peer-urls")
+    listening = _urls_of(flags, "listen-peer-urls")
+    urls = candidates + advertised
+    usable = [url for url in urls if url.scheme == urls[0].scheme]
+    return max(usable, key=lambda url: (url in listening, url in advertised), default=None)
 
 
 def _urls_of(flags: Flags, name: str) -> list[Url]:

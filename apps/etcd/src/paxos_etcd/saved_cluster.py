@@ -6,12 +6,21 @@ The `paxos` tools read it, and so does a later start without `--initial-cluster`
 import asyncio
 import logging
 import os
+import ssl
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import NoReturn
 
-from paxos import MisuseError, Quorums
-from paxos.runtime import Address, Cluster, LogServer, read_cluster_file, write_cluster_file
+from paxos import MisuseError, PaxosError, Quorums
+from paxos.runtime import (
+    Address,
+    Cluster,
+    LogServer,
+    log_status,
+    read_cluster_file,
+    write_cluster_file,
+)
 
 CLUSTER_FILE = ".cluster.toml"
 """With a dot, because the library requires a new data directory to hold no other files."""
@@ -30,8 +39,9 @@ def load_cluster(data_dir: Path) -> Cluster | None:
 def save_cluster(cluster: Cluster, data_dir: Path) -> None:
     """Replace the file atomically. An unchanged one is kept, because the disk may be full."""
     data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
-    if cluster == load_cluster(data_dir):
-        return
+    with suppress(MisuseError):  # a damaged file is replaced
+        if cluster == load_cluster(data_dir):
+            return
     unfinished = data_dir / f"{CLUSTER_FILE}.new"
     write_cluster_file(unfinished, cluster)
     with unfinished.open("rb") as written:
@@ -39,14 +49,21 @@ def save_cluster(cluster: Cluster, data_dir: Path) -> None:
     unfinished.replace(data_dir / CLUSTER_FILE)
 
 
-async def keep_cluster_saved(server: LogServer, started_with: Cluster, data_dir: Path) -> NoReturn:
+async def keep_cluster_saved(
+    server: LogServer, started_with: Cluster, data_dir: Path, tls: ssl.SSLContext | None
+) -> NoReturn:
     """Write the members to the file whenever they have changed."""
     node_id = server.identity.node_id
-    saved = started_with
+    at_start = _members_of(server)
     await server.caught_up()
     while True:
-        addresses = {name: Address.parse(address) for name, _, address in server.status().members}
-        addresses[node_id] = started_with.addresses[node_id]
+        members = _members_of(server)
+        addresses = members | {node_id: started_with.addresses[node_id]}
+        for name, address in started_with.addresses.items():
+            # Either the flags are stale, or the member has moved and only the flags say so.
+            is_disputed = name in members and address != addresses[name] == at_start.get(name)
+            if is_disputed and not await _answers(started_with, name, members[name], tls):
+                addresses[name] = address
         joining = started_with.joining if len(addresses) > 1 else frozenset[str]()
         current = replace(
             started_with,
@@ -54,10 +71,23 @@ async def keep_cluster_saved(server: LogServer, started_with: Cluster, data_dir:
             quorums=Quorums.majority(sorted(addresses.keys() - joining)),
             joining=joining,
         )
-        if current != saved:
-            saved = current
-            try:
-                await asyncio.to_thread(save_cluster, current, data_dir)
-            except (OSError, MisuseError) as error:
-                log.warning("cannot update %s: %s", data_dir / CLUSTER_FILE, error)
-        await asyncio.sleep(CHECK_INTERVAL)
+        try:
+            await asyncio.to_thread(save_cluster, current, data_dir)
+        except (OSError, MisuseError) as error:
+            log.warning("cannot update %s: %s", data_dir / CLUSTER_FILE, error)
+        while _members_of(server) == members:  # noqa: ASYNC110 - a snapshot can change them too
+            await asyncio.sleep(CHECK_INTERVAL)
+
+
+def _members_of(server: LogServer) -> dict[str, Address]:
+    return {name: Address.parse(address) for name, _, address in server.status().members}
+
+
+async def _answers(
+    cluster: Cluster, name: str, address: Address, tls: ssl.SSLContext | None
+) -> bool:
+    try:
+        await log_status(replace(cluster, addresses={name: address}), name, tls=tls)
+    except PaxosError:
+        return False
+    return True

@@ -83,7 +83,7 @@ async def serve(settings: Settings) -> None:
         # If `node.run` fails, the node stops: a leader without it would never expire a lease.
         work = [_removed(node, maintenance), node.run(), client_port.serve(settings.endpoints)]
         if settings.is_from_flags:
-            work.append(keep_cluster_saved(server, cluster, data_dir))
+            work.append(keep_cluster_saved(server, cluster, data_dir, connecting))
         if settings.monitoring:
             monitoring_port = Port(
                 routes.serve_monitoring,
