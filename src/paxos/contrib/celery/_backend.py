@@ -84,21 +84,23 @@ class PaxosBackend(KeyValueStoreBackend):
 
     def get(self, key: str) -> bytes | None:
         """Return an encoded result, or None."""
-        return self._with_policy(lambda: self._store.results.get(key))
+        return self._with_retry_policy(lambda: self._store.results.get(key))
 
     def mget(self, keys: list[str]) -> dict[str, bytes]:
-        """Return those of these results that exist."""
-        return self._with_policy(partial(self._store.results.get_many, keys))
+        """Return the encoded results, omitting missing keys."""
+        return self._with_retry_policy(partial(self._store.results.get_many, keys))
 
     def set(self, key: str, value: str | bytes) -> None:
         """Store an encoded result."""
         data = _as_bytes(value)
         check_size("this result", len(data))
-        self._with_policy(partial(self._store.results.set, key, data, ttl=self.expires or None))
+        self._with_retry_policy(
+            partial(self._store.results.set, key, data, ttl=self.expires or None)
+        )
 
     def delete(self, key: str) -> None:
         """Remove a result."""
-        self._with_policy(lambda: self._store.results.pop(key))
+        self._with_retry_policy(lambda: self._store.results.pop(key))
 
     def store_result(
         self,
@@ -140,7 +142,7 @@ class PaxosBackend(KeyValueStoreBackend):
         if state == states.FAILURE and self._failure_ttl is not None:
             ttl = self._failure_ttl
         key = self._key_of(task_id)
-        self._with_policy(partial(self._set_unless_successful, key, data, ttl or None))
+        self._with_retry_policy(partial(self._set_unless_successful, key, data, ttl or None))
         self._last_unfinished = {} if state in states.READY_STATES else {key: data}
         return result
 
@@ -288,8 +290,8 @@ class PaxosBackend(KeyValueStoreBackend):
         """Whether `result_backend_always_retry` applies. Every write here is idempotent."""
         return isinstance(exc, FaultError)
 
-    def _with_policy(self, call: Callable[[], T]) -> T:
-        """Make a call, and retry it as the option `retry_policy` says."""
+    def _with_retry_policy(self, call: Callable[[], T]) -> T:
+        """Make a call, and retry it according to the `retry_policy` option."""
         if self._retry_policy is None:
             return call()
         result: Any = retry_over_time(call, FaultError, **self.retry_policy | self._retry_policy)
@@ -309,7 +311,7 @@ class PaxosBackend(KeyValueStoreBackend):
         retries = 0
         while True:
             try:
-                return self._with_policy(call)
+                return self._with_retry_policy(call)
             except FaultError as error:
                 if not self.always_retry:
                     raise

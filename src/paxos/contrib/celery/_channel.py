@@ -201,7 +201,7 @@ class Channel(virtual.Channel):
         self._replace_receiver()
 
     def basic_cancel(self, consumer_tag: str) -> None:
-        """Stop a consumer. It keeps the messages that it has got."""
+        """Stop a consumer. It keeps the messages that it has received."""
         consumer = self._consumer_by_tag.pop(consumer_tag, None)
         if consumer is not None:
             self._replace_receiver()

@@ -38,7 +38,7 @@ class _Plan(NamedTuple):
     """What is known when a chord is sent. It is stored as a list."""
 
     header: _Header
-    """It is empty for a generator."""
+    """The task IDs. The list is empty if the header is a generator."""
 
     callback: Any = None
     broker: str = ""
@@ -79,12 +79,13 @@ class Chords:
     def start(self, group_id: str, results: Iterable[Any], callback: Any) -> None:
         """Open a chord, before its tasks are sent."""
         chord = self.state_of(group_id)
-        chord.open(self._ttl and max(self._ttl, _TIME_TO_START))
+        chord.open(None if self._ttl is None else max(self._ttl, _TIME_TO_START))
         if chord.plans.get(chord.id) is not None:
             return
         is_lazy = type(results) not in (list, tuple)  # Celery wraps a generator in a list subclass
         header = [] if is_lazy else _header_of(results)
-        plan = _Plan(header, callback, self._broker(), bool(self._stored_parts(header, [])))
+        has_earlier_results = bool(self._stored_parts(header, []))
+        plan = _Plan(header, callback, self._broker(), has_earlier_results)
         try:
             data = self._encode(plan)
         except EncodeError:  # the callback needs the task serializer. Only `repair` will miss it

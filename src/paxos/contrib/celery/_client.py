@@ -19,7 +19,7 @@ _FATAL_ERRORS: Final = blocking.ClusterMismatchError, blocking.SessionExpiredErr
 CONNECTION_ERRORS: Final = (FaultError, *_FATAL_ERRORS)
 """The errors after which Celery should connect again."""
 
-_OUTAGE_MEMORY: Final = 5.0
+_OUTAGE_TTL: Final = 5.0
 """Seconds for which a call that timed out is evidence of an outage."""
 
 _PROBE_WAIT: Final = 0.1
@@ -89,7 +89,7 @@ class SharedClient:
             raise
         except (blocking.UnreachableError, blocking.UnknownOutcomeError) as error:
             self._failure = str(error)
-            self._down_until = time.monotonic() + _OUTAGE_MEMORY
+            self._down_until = time.monotonic() + _OUTAGE_TTL
             raise
         self._failure = ""
 
@@ -101,7 +101,7 @@ class SharedClient:
         return bool(self._failure) and is_recent
 
     def fail_if_down(self, read: Callable[[], object]) -> None:
-        """Act as a circuit breaker, so that not each of kombu's retries waits a whole timeout."""
+        """Act as a circuit breaker, so that kombu's retries fail fast during an outage."""
         if not self._is_down():
             return
         probe = self._probe

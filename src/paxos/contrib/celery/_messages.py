@@ -13,7 +13,7 @@ SENT_AT: Final = "sent-at"
 """The key of the wall-clock time at which a transient message was sent."""
 
 LARGE_BODY: Final = "large-body"
-"""The key that says where the body is, if it is stored apart."""
+"""The key that says where the body is, if it is stored separately."""
 
 IS_CALLBACK: Final = ContextVar("is_callback", default=False)
 """Set while a chord's callback is sent, whose arguments grow with the chord."""
@@ -41,7 +41,7 @@ def is_task(payload: Payload) -> bool:
 
 
 def is_transient(payload: Payload) -> bool:
-    """Whether a message may be dropped if nobody is there to read it. A task never may."""
+    """Whether a message may be dropped if nobody is there to read it. Tasks never are."""
     try:
         return payload["properties"]["delivery_mode"] == _TRANSIENT and not is_task(payload)
     except _MALFORMED:

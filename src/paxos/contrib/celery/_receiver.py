@@ -66,7 +66,7 @@ class Receiver(threading.Thread):
         self._is_stopped = False
         self._is_unavailable = False
         self._last_empty = -math.inf
-        """A monotonic time before which nothing was sent that is still in the queues."""
+        """Every message that is still in the queues was sent after this monotonic time."""
 
         self._batch_sent_after = -math.inf
 

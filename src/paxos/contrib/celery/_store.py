@@ -19,7 +19,7 @@ from paxos.contrib.celery._options import Options, priority_steps
 from paxos.contrib.celery._values import LargeValues
 
 CONTROL: Final = ".pidbox"
-"""How the names of the exchanges and queues for remote control end."""
+"""The suffix of the exchanges and queues for remote control."""
 
 _SUBSCRIBER: Final = "#subscriber-"
 _PRIORITY: Final = "#priority-"
@@ -139,7 +139,7 @@ class Store:
     def has_older_workers(self) -> bool:
         """Whether a worker of 0.5.0 is connected. It knows neither priorities nor native chords."""
         if time.monotonic() >= self._next_worker_check:
-            self._has_older_workers = any(map(_is_of_older_worker, self.bindings))
+            self._has_older_workers = any(map(_belongs_to_older_worker, self.bindings))
             self._next_worker_check = time.monotonic() + _WORKER_CHECK_PERIOD
         return self._has_older_workers
 
@@ -171,7 +171,7 @@ class Store:
         self._delete_abandoned_queues()
 
     def _delete_abandoned_queues(self) -> None:
-        """Delete the temporary queues that have no binding left, and nothing of value."""
+        """Delete the temporary queues that have no binding left, and no message to keep."""
         temporary = self._temporary.copy()  # first, because a queue is bound before it is added
         bound = {binding.queue for binding in self.bindings.copy().values()}
         others: list[str] = []
@@ -204,7 +204,7 @@ def _is_private(queue: str) -> bool:
     return queue.endswith(CONTROL) or _SUBSCRIBER in queue
 
 
-def _is_of_older_worker(binding_key: str) -> bool:
+def _belongs_to_older_worker(binding_key: str) -> bool:
     """Whether a live connection gets remote control commands without a subscription."""
     exchange, *_, queue, owner = binding_key.split("\n")
     is_control = exchange.endswith(CONTROL) and not exchange.startswith("reply.")

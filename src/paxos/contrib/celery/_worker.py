@@ -1,4 +1,4 @@
-"""What a Celery worker does in addition, if it uses this broker or backend."""
+"""Signal handlers and background maintenance for Celery workers."""
 
 # Celery has no type annotations, and kombu has few.
 # mypy: disable-error-code="assignment, import-untyped, misc, no-untyped-call, override"
@@ -52,7 +52,7 @@ def note_late_acknowledgment(request: Any, **_: Any) -> None:
 
 
 class Maintenance(bootsteps.StartStopStep):
-    """Looks after delayed tasks and chords, in threads, while the worker is connected."""
+    """Maintains delayed tasks and chords, in threads, while the worker is connected."""
 
     requires = ("celery.worker.consumer.tasks:Tasks",)
 
@@ -140,8 +140,10 @@ def correct_delays(store: Store, name: str) -> Iterator[None]:
         return
     markers = store.cluster.dict[str, float](f"{store.prefix}:clocks")
     time_left = markers.ttl(name)
-    if time_left is not None and time.time() + time_left - markers.get(name, 0.0) < _MAX_LAG:
-        return
+    if time_left is not None:
+        lag = time.time() + time_left - markers.get(name, 0.0)
+        if lag < _MAX_LAG:
+            return
     with suppress(TimeoutError), store.cluster.lock(queue.name, timeout=0) as held:
         # An expected time of 0 says that the correction is unfinished.
         start = time.time()
