@@ -31,7 +31,7 @@ from pydantic import (
 from paxos.blocking import DecodeError, MisuseError
 from paxos.objects.serializers import Coder
 from paxos.objects.unknown_fields import UnknownFields
-from paxos.testing import LocalCluster
+from paxos.testing import AsyncLocalCluster, LocalCluster, run_in_virtual_time
 
 T = TypeVar("T")
 
@@ -311,6 +311,22 @@ def test_a_refusal_shows_no_secret(annotation, value):
     with pytest.raises(MisuseError) as caught:
         Coder(annotation).encode(value)
     assert "hunter2" not in "".join(format_exception(caught.value))
+
+
+@pytest.mark.parametrize("options", [{}, {"max_attempts": 1, "dead_letters": "failed"}])
+def test_the_warning_about_an_undecodable_model_shows_no_secret(options, caplog):
+    written = create_model("Account", pin=str)
+    expected = create_model("Account", pin=SecretStr, user=str)
+
+    async def main():
+        async with AsyncLocalCluster(seed=1) as cluster:
+            await cluster.queue[written]("jobs").put(written(pin="hunter2"))
+            with pytest.raises(TimeoutError):
+                await cluster.queue[expected]("jobs", **options).receive(timeout=1)
+
+    run_in_virtual_time(main())
+    assert "bytes>" in caplog.text
+    assert "hunter2" not in caplog.text
 
 
 @pytest.mark.parametrize("is_declared", [True, False])

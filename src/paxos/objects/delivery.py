@@ -143,7 +143,8 @@ class Consumer(Generic[V]):
             return self.coder.decode(taken.data), taken.attempt
         except MisuseError as error:
             if self._has_dead_letters:
-                log.warning("%s: attempt at %.200r failed: %s", self._label, taken.data, error)
+                item = self._quote(taken.data)
+                log.warning("%s: attempt at %s failed: %s", self._label, item, error)
                 return None
             if hash(taken.data) not in self._logged:
                 self._logged.add(hash(taken.data))
@@ -187,7 +188,7 @@ class Consumer(Generic[V]):
 
     def log_move(self, data: bytes, error: MisuseError) -> None:
         """Log that an undecodable item goes to the end of the queue."""
-        log.warning("%s: moving the item %.200r to the end: %s", self._label, data, error)
+        log.warning("%s: moving the item %s to the end: %s", self._label, self._quote(data), error)
 
     async def is_stuck(self, deadline: float) -> bool:
         """Whether the queue has only items that cannot be decoded. If so, set `resume_at`.
@@ -216,7 +217,12 @@ class Consumer(Generic[V]):
     def _report_once(self, data: bytes) -> None:
         if hash(data) != self.hint.last_reported:
             self.hint.last_reported = hash(data)
-            log.warning("%s: leaving the undecodable item %.200r in the queue", self._label, data)
+            item = self._quote(data)
+            log.warning("%s: leaving the undecodable item %s in the queue", self._label, item)
+
+    def _quote(self, data: bytes) -> str:
+        """Describe an item for the log. The stored form of a model may show its secrets."""
+        return f"<{len(data)} bytes>" if self.coder.has_models else f"{data!r:.200}"
 
     async def _can_decode_any(self, entries: list[tuple[bytes, bytes]]) -> bool:
         for _, data in entries:
