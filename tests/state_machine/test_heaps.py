@@ -269,7 +269,7 @@ def machine_with(heap_of, items, change):
 @pytest.mark.parametrize("mistake", MISTAKES)
 @pytest.mark.parametrize("heap_of", HEAPS.values(), ids=HEAPS)
 @pytest.mark.parametrize("bad", [1 << 64, -1, "text"])
-def test_a_command_that_spoils_a_small_heap_changes_nothing(mistake, heap_of, bad):
+def test_a_command_that_corrupts_a_small_heap_changes_nothing(mistake, heap_of, bad):
     machine = machine_with(heap_of, map(Retry, range(9)), lambda it: mistake(heap_of(it), bad))
     before = [*machine.snapshot()]
     with pytest.raises((MisuseError, KeyError)):
@@ -278,7 +278,7 @@ def test_a_command_that_spoils_a_small_heap_changes_nothing(mistake, heap_of, ba
 
 
 @pytest.mark.parametrize("mistake", MISTAKES)
-def test_a_command_that_spoils_a_large_heap_leaves_a_valid_one(mistake):
+def test_a_command_that_corrupts_a_large_heap_leaves_a_valid_one(mistake):
     items = [Retry(due) for due in range(1500)]
     machine = machine_with(HEAPS["attribute"], items, lambda it: mistake(it.heap, 1 << 64))
     with pytest.raises((MisuseError, KeyError)):

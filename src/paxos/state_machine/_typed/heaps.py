@@ -17,7 +17,7 @@ SMALL_HEAP: Final = 1000
 """A list with at most this many items is checked in full."""
 
 _LIST: Final[type[list[Any]]] = list
-_raw: Final[Callable[[list[Any], Any], Any]] = _LIST.__getitem__
+_read_untracked: Final[Callable[[list[Any], Any], Any]] = _LIST.__getitem__
 """Reads an item or a slice without telling the journal."""
 
 
@@ -65,7 +65,8 @@ class HeapGuard:
         self._is_watching = self._journal.checks_heaps
         try:
             for items, parent, place in self._reached():
-                self._journal.seen.setdefault(id(items), (items, parent, place))  # `was_removed`
+                # `Journal.was_removed` needs to know where the list was.
+                self._journal.seen.setdefault(id(items), (items, parent, place))
                 self.save(items)
             yield
         finally:
@@ -194,7 +195,7 @@ class _LargeList(_WatchedList):
 
     def before_call(self, name: str) -> None:
         """Save the item that this function may return, and note where it may add one."""
-        for top in _raw(self.items, slice(1)):
+        for top in _read_untracked(self.items, slice(1)):
             if id(top) not in self._suspects:
                 self._suspects[id(top)] = top
                 self._before[id(top)] = self._encode([top])
@@ -222,16 +223,16 @@ class _LargeList(_WatchedList):
 
     def find_error(self) -> Exception | None:
         """Return the reason why a snapshot can no longer hold the list, if there is one."""
-        spoiled = [*self._spoiled().values()]
-        return self._error_in(spoiled[:1]) if spoiled else self._length_error()
+        invalid = [*self._invalid_items().values()]
+        return self._error_in(invalid[:1]) if invalid else self._length_error()
 
     def restore(self) -> None:
         """Restore the items that have become invalid, and drop the new ones that are."""
         if self.find_error() is None:
             return
-        spoiled = self._spoiled()
-        heap = [item for item in _LIST.copy(self.items) if id(item) not in spoiled]
-        for key in spoiled:
+        invalid = self._invalid_items()
+        heap = [item for item in _LIST.copy(self.items) if id(item) not in invalid]
+        for key in invalid:
             if key in self._before:
                 heap += self._decode(self._before[key]) or []
         with suppress(Exception):  # not every list is a heap
@@ -242,20 +243,20 @@ class _LargeList(_WatchedList):
 
     def _on_path(self) -> dict[int, Any]:
         length = len(self.items)
-        items = [_raw(self.items, place) for place in self._path if place < length]
+        items = [_read_untracked(self.items, place) for place in self._path if place < length]
         return dict(zip(map(id, items), items, strict=True))
 
-    def _spoiled(self) -> dict[int, Any]:
+    def _invalid_items(self) -> dict[int, Any]:
         """Return the items in the list that the command has made invalid, by ID."""
         if self._error_in([*self._suspects.values()]) is None:
             return {}
         present = {*map(id, _LIST.copy(self.items))}
-        spoiled: dict[int, Any] = {}
+        invalid: dict[int, Any] = {}
         for key, item in self._suspects.items():
             was_invalid = key in self._before and self._decode(self._before[key]) is None
             if key in present and not was_invalid and self._error_in([item]):
-                spoiled[key] = item
-        return spoiled
+                invalid[key] = item
+        return invalid
 
 
 def _error_of(check: Callable[..., object], *arguments: object) -> Exception | None:
@@ -283,7 +284,9 @@ def _sift_path(heap: list[Any]) -> list[int]:
     path = [0]
     with suppress(Exception):  # not every list is a heap
         while (child := 2 * path[-1] + 1) < len(heap):
-            if child + 1 < len(heap) and not _raw(heap, child) < _raw(heap, child + 1):
+            if child + 1 < len(heap) and not _read_untracked(heap, child) < _read_untracked(
+                heap, child + 1
+            ):
                 child += 1
             path.append(child)
     return path
