@@ -80,7 +80,7 @@ SHOWN_BY = {
     "key-writes-take-turns": 1393,
     "writes-report-their-outcome": 701,
     "hung-disk-is-silence": 143,
-    "outdated-nodes-never-vote": 335,
+    "outdated-nodes-never-vote": 12883,
     "chosen-by-the-ballot": 9,
     "deposed-leader-is-silent": 9,
     "old-members-stay": 10,
