@@ -153,7 +153,7 @@ def test_no_sequence_splits_the_cluster_or_loses_a_write(tmp_path_factory):
 
 
 @needs_etcdctl
-def test_all_acts_work_in_a_random_order(tmp_path):
+def test_all_operations_work_in_a_random_order(tmp_path):
     """The first examples of Hypothesis are short, and repeat one act."""
     print("seed", SEED)  # noqa: T201 - pytest shows it after a failure
     rng = random.Random(SEED)

@@ -286,7 +286,7 @@ class Caller:
         self._liveness.progressed(self._reply_owed_from(now), owes_more=bool(self._in_flight))
 
     def blocked_renewals(self, now: float) -> list[PendingOperation]:
-        """Return the renewals to copy to a new connection. Call this while a transfer is under way.
+        """Return the renewals to copy to a new connection. Call this during a transfer.
 
         Nothing can overtake the data in a connection, and the size of replies is unknown until they
         arrive. A copy needs its own session too, because blocked commands may fill the window.

@@ -35,7 +35,7 @@ async def follow_membership(node: StoreNode) -> None:
     has_voted = False
     while True:
         roster = node.roster
-        own = roster.of_node(node.node_id, node.incarnation)
+        own = roster.registration_of(node.node_id, node.incarnation)
         has_voted = has_voted or node.has_vote
         try:
             # For a voter, `LogServer.removed` decides when the others can do without it.
@@ -78,7 +78,7 @@ async def _claim(node: StoreNode, roster: Roster) -> str:
     member = next((member for member in roster.pending if member.address == address), None)
     if member is None:
         url = f"{'http' if node.peer_tls is None else 'https'}://{address}"
-        return f"unless you have, run `etcdctl member add {node.node_id} --peer-urls={url}`"
+        return f"if you have not yet, run `etcdctl member add {node.node_id} --peer-urls={url}`"
     claimed = structs.replace(member, name=node.node_id, incarnation=node.incarnation)
     async with _client_of_peers(node, roster) as client:
         await client.command(encode(node.advertisement))
@@ -87,7 +87,7 @@ async def _claim(node: StoreNode, roster: Roster) -> str:
 
 
 async def _ask_for_vote(node: StoreNode, roster: Roster, own: Registration) -> None:
-    """A removal can overtake the request. The node then gives its vote back."""
+    """Add this node to the voters, and undo that if it was removed in the meantime."""
     voters = [*roster.voters, as_voter(own)]
     async with _client_of_peers(node, roster) as client:
         await _confirm(client, roster)
@@ -105,7 +105,7 @@ async def _confirm(client: LogClient, roster: Roster) -> int:
 
 
 def _client_of_peers(node: StoreNode, roster: Roster) -> LogClient:
-    """A client of this node would first wait in vain for it to find a leader."""
+    """Return a client that connects to the voters, because this node knows no leader."""
     addresses = {voter.node_id: Address.parse(voter.address) for voter in roster.voters}
     cluster = replace(node.server.cluster, addresses=addresses)
     return LogClient(cluster, node_id=min(addresses), tls=node.peer_tls)

@@ -33,9 +33,7 @@ class Peer(NamedTuple):
     status: LogStatus
 
 
-async def checked_with_peers(
-    cluster: Cluster, node_id: str, data_dir: Path, tls: TLS | None
-) -> Cluster:
+async def consult_peers(cluster: Cluster, node_id: str, data_dir: Path, tls: TLS | None) -> Cluster:
     """Return the cluster to start with. As in etcd, a new member needs no token.
 
     Raises `MisuseError` if the running cluster would refuse this node.
@@ -45,7 +43,7 @@ async def checked_with_peers(
     if stored is not None and not (is_joining and stored.is_blank):
         return cluster
     if len(cluster.addresses) == 1:
-        await _require_unexpected(cluster, node_id, data_dir, tls)
+        await _require_not_a_member(cluster, node_id, data_dir, tls)
     connecting = tls.connecting if tls else None
     peer = await _newest_peer(cluster, node_id, connecting, wait=is_joining and stored is None)
     if peer is None:
@@ -68,10 +66,10 @@ async def checked_with_peers(
     return replace(cluster, name=peer.cluster_name)
 
 
-async def _require_unexpected(
+async def _require_not_a_member(
     cluster: Cluster, node_id: str, data_dir: Path, tls: TLS | None
 ) -> None:
-    """The flags of a restored member, or of the first one of a cluster, may name no peer."""
+    """Listen for former peers, which the flags of a restored or first member may not name."""
     is_local_trial = f"http://{cluster.addresses[node_id]}" == DEFAULT_PEER_URL
     if is_local_trial and not cluster.binds:  # it starts at once
         return
@@ -99,7 +97,7 @@ async def _newest_peer(
             return max(peers, key=lambda peer: peer.status.chosen_below, default=None)
         problems = "; ".join(map(str, answers))
         if problems != last_problems:
-            log.warning("%s waits for a member of --initial-cluster: %s", node_id, problems)
+            log.warning("%s is waiting for a member of --initial-cluster: %s", node_id, problems)
         last_problems = problems
         await asyncio.sleep(RETRY_DELAY)
 

@@ -39,7 +39,9 @@ def cluster_from_flags(flags: Flags, name: str, data_dir: Path) -> tuple[Cluster
             raise MisuseError(f"{data_dir} belongs to {node_id}: pass that as --name")
         token = flags.get("initial-cluster-token")
         if token is not None and not is_named_after(cluster_name, _cluster_name(flags)):
-            log.warning("ignoring %s: %s is of cluster %s", token.source, data_dir, cluster_name)
+            log.warning(
+                "ignoring %s: %s belongs to cluster %s", token.source, data_dir, cluster_name
+            )
         saved = load_cluster(data_dir)
         if saved is not None and saved.name != cluster_name:  # left from before a restore
             saved = None
@@ -129,7 +131,7 @@ def _stored_peers(
     known = logged | {name: Url(scheme, address) for name, address in addresses.items()}
 
     # Only a restore by an earlier release leaves the members to the first start.
-    members = {*stored.members} or {*listed}
+    members = set(stored.members or listed)
     if stored.has_log and not members:  # opening the log will report the damage
         members = {node_id}
     if flag is not None and {*listed, node_id} != {*members, node_id}:
@@ -138,7 +140,7 @@ def _stored_peers(
     if saved is not None and not stored.has_log and RESTORED_NAME.fullmatch(saved.name):
         # Restored members find each other only if all use the URLs of `snapshot restore`.
         if flag is not None and not listed.items() <= known.items():
-            log.warning("ignoring the URLs in %s: the restore has set others", flag.source)
+            log.warning("ignoring the URLs in %s: using those from the restore", flag.source)
         return known
     own = _own_url(flags, [urls[node_id] for urls in (listed, known, logged) if node_id in urls])
     if own is None and members == {node_id}:

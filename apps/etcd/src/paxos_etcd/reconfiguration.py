@@ -29,6 +29,7 @@ PROBE_TIMEOUT = 2.0
 """Seconds in which a healthy member answers. etcdctl waits 5 for the whole call."""
 
 MAX_ADDRESS_LENGTH = 255
+REGISTER_ATTEMPTS = 3
 
 log = logging.getLogger("paxos_etcd")
 
@@ -66,7 +67,7 @@ class Reconfiguration:
         return self._with_members(messages.MemberAddResponse(member=self._message(member)))
 
     async def remove(self, request: Any) -> Any:
-        """Remove a member, unless the running ones among the others would not form a quorum."""
+        """Remove a member, if enough of the others are running to form a quorum."""
         async with self._change() as roster:
             member = roster.find(request.ID)
             if member in roster.pending:
@@ -78,17 +79,17 @@ class Reconfiguration:
         return self._with_members(messages.MemberListResponse())
 
     async def _remove_voter(self, roster: Roster, member: Registration) -> None:
-        """Its registration makes it exit if it starts again. That is not needed for safety."""
+        """Remove a voter, and try to record that, so that it exits if it is started again."""
         node = self._node
         try:
             await self._register(roster.settle(member))
         except EtcdError:
-            if roster.of_node(member.name, member.incarnation) is not None:
+            if roster.registration_of(member.name, member.incarnation) is not None:
                 raise  # a member that has only just joined would join again
         await self._set_voters(roster, roster.voters_without(member), errors.UNHEALTHY)
         # The first registration needs all members to be running, which may be true only now.
-        for _ in range(3):
-            if node.roster.of_node(member.name, member.incarnation) is not None:
+        for _ in range(REGISTER_ATTEMPTS):
+            if node.roster.registration_of(member.name, member.incarnation) is not None:
                 return
             await asyncio.sleep(TICK)
             with suppress(EtcdError):

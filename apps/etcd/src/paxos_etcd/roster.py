@@ -30,7 +30,7 @@ class Roster:
         self.voters = tuple(voters)
         self.registrations = registrations
 
-    def of_node(self, name: str, incarnation: str) -> Registration | None:
+    def registration_of(self, name: str, incarnation: str) -> Registration | None:
         """Return the registration of the node with this name and data directory."""
         for registration in self.registrations:
             if (registration.name, registration.incarnation) == (name, incarnation):
@@ -39,7 +39,7 @@ class Roster:
 
     def id_of(self, name: str, incarnation: str) -> int:
         """Return the member ID of a node."""
-        registration = self.of_node(name, incarnation)
+        registration = self.registration_of(name, incarnation)
         return numeric_id(name) if registration is None else registration.member_id
 
     def votes(self, name: str, incarnation: str) -> bool:
@@ -54,8 +54,10 @@ class Roster:
         """The voters, whether or not they are registered."""
         members: list[Registration] = []
         for voter in self.voters:
-            node = voter.node_id, voter.incarnation
-            members.append(Registration(self.id_of(*node), Stage.SETTLED, voter.address, *node))
+            name = voter.node_id
+            member_id = self.id_of(name, voter.incarnation)
+            member = Registration(member_id, Stage.SETTLED, voter.address, name, voter.incarnation)
+            members.append(member)
         return members
 
     @property

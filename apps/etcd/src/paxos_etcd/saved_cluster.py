@@ -60,8 +60,9 @@ async def keep_cluster_saved(
         members = _members_of(server)
         addresses = members | {node_id: started_with.addresses[node_id]}
         for name, address in started_with.addresses.items():
+            is_unchanged = name in members and addresses[name] == at_start.get(name)
             # Either the flags are stale, or the member has moved and only the flags say so.
-            is_disputed = name in members and address != addresses[name] == at_start.get(name)
+            is_disputed = is_unchanged and address != addresses[name]
             if is_disputed and not await _answers(started_with, name, members[name], tls):
                 addresses[name] = address
         joining = started_with.joining if len(addresses) > 1 else frozenset[str]()

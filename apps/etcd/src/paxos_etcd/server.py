@@ -8,7 +8,7 @@ from pathlib import Path
 from paxos.runtime import TLS, Address, Cluster, serve_log
 from paxos_etcd.admission import follow_membership
 from paxos_etcd.api import Api
-from paxos_etcd.first_start import HOW_TO_ADD, checked_with_peers
+from paxos_etcd.first_start import HOW_TO_ADD, consult_peers
 from paxos_etcd.leases import LeaseClock
 from paxos_etcd.limits import Limits
 from paxos_etcd.machine import Store
@@ -61,7 +61,7 @@ async def serve(settings: Settings) -> None:
     peer_tls = settings.peer_tls or cluster.load_tls(node_id)
     connecting = peer_tls.connecting if peer_tls else None
     if settings.is_from_flags:
-        cluster = await checked_with_peers(cluster, node_id, data_dir, peer_tls)
+        cluster = await consult_peers(cluster, node_id, data_dir, peer_tls)
         save_cluster(cluster, data_dir)
     lease_clock = LeaseClock()
     async with serve_log(

@@ -253,9 +253,11 @@ def _limits(options: argparse.Namespace, flags: Flags) -> Limits:
             values[field] = whole_number(flags[name])
     for field, default in vars(Limits()).items():
         value = getattr(options, field, None)
-        if value is not None:
-            # As in etcd, 0 turns compaction off, and selects the default of any other limit.
-            values[field] = value if field == "keep_revisions" else value or default
+        # As in etcd, 0 turns compaction off, and selects the default of any other limit.
+        if value == 0 and field != "keep_revisions":
+            values[field] = default
+        elif value is not None:
+            values[field] = value
     limits = replace(Limits(), **values)
     if limits.max_txn_ops > MAX_TOTAL_OPERATIONS:
         log.warning("a transaction holds at most %d operations in all", MAX_TOTAL_OPERATIONS)
