@@ -30,7 +30,7 @@ from paxos.contrib.celery._options import (
     seconds_of,
     warn_of_unused,
 )
-from paxos.contrib.celery._store import Store
+from paxos.contrib.celery._store import CeleryStore
 from paxos.contrib.celery._values import MAX_BYTES, check_size
 from paxos.contrib.celery._waiting import ResultWatcher
 
@@ -67,7 +67,7 @@ class PaxosBackend(KeyValueStoreBackend):
         self._failure_ttl = seconds_of("result_failure_expires", conf.get("result_failure_expires"))
         self._retry_policy = transport_options.get("retry_policy")
         self.thread_safe = True  # so all threads share one backend
-        self._store = Store(self.url, transport_options)
+        self._store = CeleryStore(self.url, transport_options)
         self._chords = Chords(self, self._store, transport_options)
         self._last_unfinished: dict[str, bytes] = {}
         """The latest state that this process has stored, unless it was a final one."""

@@ -31,7 +31,7 @@ from paxos.contrib.celery._options import (
     require_tls,
     warn_of_unused,
 )
-from paxos.contrib.celery._store import Store
+from paxos.contrib.celery._store import CeleryStore
 
 _apps_with_finalizer = weakref.WeakSet[object]()
 
@@ -90,7 +90,7 @@ class PaxosTransport(virtual.Transport):
 
     def establish_connection(self) -> PaxosTransport:
         """Connect, and check that a quorum responds."""
-        self.store = Store(self._url, self._options)
+        self.store = CeleryStore(self._url, self._options)
         connection: Any = self.client
         # kombu replaces the transport when it reconnects. This remembers an outage meanwhile.
         connection._paxos_client = self.store.client

@@ -25,7 +25,7 @@ from paxos.contrib.celery import _messages as messages
 from paxos.contrib.celery._messages import Payload
 from paxos.contrib.celery._options import queue_order
 from paxos.contrib.celery._receiver import Receiver
-from paxos.contrib.celery._store import CONTROL, Binding, Store
+from paxos.contrib.celery._store import CONTROL, Binding, CeleryStore
 from paxos.contrib.celery._values import MAX_BYTES, LargeValues, check_size
 
 log = logging.getLogger("paxos.contrib.celery")
@@ -53,7 +53,7 @@ class Channel(virtual.Channel):
 
     def __init__(self, connection: Any, **options: Any) -> None:
         super().__init__(connection, **options)
-        self.store: Store = connection.store
+        self.store: CeleryStore = connection.store
         self.queue_order = queue_order(connection.client.transport_options)
         self.min_batch = 1
         """How many messages it pays to take at once, because the consumer has work meanwhile."""

@@ -3,7 +3,7 @@
 from typing import Final
 
 from paxos import blocking
-from paxos.contrib.celery._store import Store
+from paxos.contrib.celery._store import CeleryStore
 from paxos.contrib.celery._values import LargeValues
 
 _UNSIZED: Final = -1
@@ -13,7 +13,7 @@ _CLOSED: Final = -2
 """In place of a size: the chord has ended, and its state is being removed."""
 
 
-def chord_sizes(store: Store) -> blocking.Dict[str, int]:
+def chord_sizes(store: CeleryStore) -> blocking.Dict[str, int]:
     """Return the dict that lists every chord that has any state, by group ID."""
     return store.cluster.dict[str, int](f"{store.prefix}:chords")
 
@@ -21,7 +21,7 @@ def chord_sizes(store: Store) -> blocking.Dict[str, int]:
 class ChordState:
     """The state of one chord. Its parts have no TTL: they are removed when the chord ends."""
 
-    def __init__(self, store: Store, group_id: str) -> None:
+    def __init__(self, store: CeleryStore, group_id: str) -> None:
         self.id = group_id
         self._cluster = store.cluster
         self._name = f"{store.prefix}:chord:{group_id}"

@@ -22,7 +22,7 @@ from paxos import FaultError, MisuseError
 from paxos.contrib.celery._chord_state import ChordState, chord_sizes
 from paxos.contrib.celery._messages import IS_CALLBACK
 from paxos.contrib.celery._options import Options, seconds_of
-from paxos.contrib.celery._store import Store
+from paxos.contrib.celery._store import CeleryStore
 
 _DAY: Final = 86_400.0
 _TIME_TO_START: Final = 30 * _DAY
@@ -58,7 +58,7 @@ class _Part(NamedTuple):
 class Chords:
     """The chords of one backend."""
 
-    def __init__(self, backend: Any, store: Store, options: Options) -> None:
+    def __init__(self, backend: Any, store: CeleryStore, options: Options) -> None:
         self._backend = backend
         self._app = backend.app
         self._store = store

@@ -39,7 +39,7 @@ class Binding(NamedTuple):
     queue: str
 
 
-class Store:
+class CeleryStore:
     """The objects of one application, as one connection sees them."""
 
     def __init__(self, url: str, options: Options) -> None:

@@ -20,7 +20,7 @@ from paxos import FaultError, blocking
 from paxos.contrib.celery._backend import PaxosBackend
 from paxos.contrib.celery._channel import Channel
 from paxos.contrib.celery._messages import ETA_LEAD, delay_of, peek
-from paxos.contrib.celery._store import Store
+from paxos.contrib.celery._store import CeleryStore
 
 _PERIOD: Final = 3.0
 """Seconds between two rounds of maintenance."""
@@ -88,7 +88,7 @@ class Maintenance(bootsteps.StartStopStep):
         self._threads.append(thread)
 
     def _check_queues(self, consumer: Any) -> Iterator[None]:
-        store: Store = consumer.channel.store
+        store: CeleryStore = consumer.channel.store
         for queue in consumer.queues:
             if store.global_prefix and queue.name not in self._reported:
                 self._report_unprefixed_tasks(store, queue.name)
@@ -96,7 +96,7 @@ class Maintenance(bootsteps.StartStopStep):
                 yield from correct_delays(store, name)
                 yield
 
-    def _report_unprefixed_tasks(self, store: Store, name: str) -> None:
+    def _report_unprefixed_tasks(self, store: CeleryStore, name: str) -> None:
         unprefixed = store.queue(name).name.removeprefix(store.global_prefix)
         stats = store.cluster.queue[str](unprefixed).stats()
         if stats.ready or stats.delayed:
@@ -129,7 +129,7 @@ def _run_rounds(
         stopped.wait(_PERIOD)
 
 
-def correct_delays(store: Store, name: str) -> Iterator[None]:
+def correct_delays(store: CeleryStore, name: str) -> Iterator[None]:
     """Keep the tasks of a stored queue on time. This yields after each one that it moves.
 
     Delays run on the log's clock, which stops while there is no leader. So does the TTL of a marker
