@@ -78,7 +78,7 @@ def _list(tls: TLSFiles, access: Access, out: Output) -> Answer:
         is_revoked = token.id in revoked
         state = "revoked" if is_revoked else _state_of(issuers.get(token.id), signers, trusted)
         out.print(f"{token.id:<{width}}  {token.role:<6}  {token.created}  {state}")
-        described.append(asdict(token) | {"revoked": is_revoked, "state": state})
+        described.append({**asdict(token), "revoked": is_revoked, "state": state})
     if not issued:
         notes = Output(stderr=True, quiet=out.quiet)
         notes.print(f"{issued_path(access)} lists no tokens: see `paxos tokens create --help`")

@@ -2,6 +2,7 @@
 
 from collections import deque
 from collections.abc import Callable, Container, Iterable, Mapping
+from typing import Any
 
 from paxos.engine.events import Client, Outbox
 from paxos.engine.rpc import AskForMembers, Declined, Done, ForceMembers, LogReply
@@ -10,7 +11,6 @@ from paxos.heartbeat import NEVER, Heartbeats
 from paxos.log.entries import Configuration, Member
 from paxos.log.events import ChangeMembers
 from paxos.log.log_node import LogNode
-from paxos.log.messages import LogMessage
 from paxos.messages import Envelope, Heartbeat
 from paxos.state_machine._typed.versions import knows, version_text
 
@@ -123,9 +123,7 @@ class MemberChanges:
         if heartbeats.timing.interval > EXTRA_HEARTBEAT_INTERVAL:
             self.heartbeat_due = min(self.heartbeat_due, now + EXTRA_HEARTBEAT_INTERVAL)
 
-    def extra_heartbeat(
-        self, node: LogNode[bytes], now: float
-    ) -> tuple[Envelope[LogMessage[bytes]], ...]:
+    def extra_heartbeat(self, node: LogNode[bytes], now: float) -> tuple[Envelope[Any], ...]:
         """Ask the members to answer now, because a client would not wait for the next round."""
         if not (self.waiting and node.heartbeats.leads):
             self.heartbeat_due = NEVER

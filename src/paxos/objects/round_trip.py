@@ -161,7 +161,7 @@ def _fields(place: Place, given: Fields, decoded: Fields) -> Parts:
     return [(name, value, decoded.get(name, UNSET)) for name, value in given.items()]
 
 
-def _derived_fields(cls: type) -> list[str]:
+def _derived_fields(cls: Any) -> list[str]:
     """Return the fields that are neither passed nor compared, and so not part of the value."""
     if is_dataclass(cls):
         return [field.name for field in fields(cls) if not field.init and not field.compare]

@@ -310,7 +310,7 @@ def _compares_everything(info: inspect.Type) -> bool:
 
 def _has_generated_equality(cls: Any) -> bool:
     """Whether `dataclass` wrote the `__eq__` of this very class, and included all fields."""
-    method = vars(cls).get("__eq__")
+    method: object = cls.__dict__.get("__eq__")
     if not isfunction(method) or not is_dataclass(cls):
         return False
     code = method.__code__

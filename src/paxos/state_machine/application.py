@@ -34,7 +34,6 @@ from typing import (
 )
 
 import msgspec
-import msgspec.inspect
 from msgspec import Struct
 from msgspec.structs import astuple
 
@@ -293,7 +292,7 @@ class MachineMethod(Generic[S, P, R]):
 
     def run(self, machine: TypedStateMachine, arguments: Struct) -> bytes:
         """Call the method and return its encoded result. Add its name to any exception."""
-        state = machine.__dict__
+        state: Any = machine.__dict__
         changes: Changes = state[Changes.KEY]
         try:
             if machine.active_version < self.validates_first_since or machine._always_undoes:  # pyright: ignore[reportPrivateUsage] - same module
@@ -322,7 +321,7 @@ class MachineMethod(Generic[S, P, R]):
     def _run_with_heaps(self, machine: Any, /, *args: Any, **kwargs: Any) -> R:
         """Call a method that uses `heapq`, and have its lists checked when it is settled."""
         journal = _changes_of(machine).journal
-        journal.heaps = HeapGuard(vars(machine), journal)
+        journal.heaps = HeapGuard(machine.__dict__, journal)
         with journal.heaps.watching():
             return self.function(machine, *args, **kwargs)
 

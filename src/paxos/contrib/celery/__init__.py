@@ -44,4 +44,4 @@ signals.worker_init.connect(prepare_worker)
 signals.task_received.connect(note_late_acknowledgment)
 
 if version_info < (5, 7):  # its reports fail on a URL of several hosts, and offer no hook
-    reports.maybe_sanitize_url = _url_for_report
+    reports.maybe_sanitize_url = _url_for_report  # pyright: ignore[reportAttributeAccessIssue] - older Celery

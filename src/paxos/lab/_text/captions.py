@@ -30,6 +30,7 @@ from paxos.messages import (
     Prepare,
     Promise,
     Proposal,
+    ProposalID,
     Request,
     Stopped,
     ValueChosen,
@@ -507,11 +508,15 @@ def _restart(facts: StepFacts) -> Caption:
 
 def _forgotten(facts: StepFacts, disk: DurableState[str]) -> str | None:
     """Name what a restarted node had sent, but no longer finds on its disk."""
-    sent = [letter.message for letter in facts.run.letters if letter.ends[0] == facts.node_id]
-    votes = [ballot_of(message) for message in sent if isinstance(message, Accepted)]
+    sent = [letter for letter in facts.run.letters if letter.ends[0] == facts.node_id]
+
+    def ballots_in(kind: type[object]) -> list[ProposalID]:
+        return [ballot_of(letter.message) for letter in sent if isinstance(letter.message, kind)]
+
+    votes = ballots_in(Accepted)
     if votes and (disk.accepted is NOTHING_ACCEPTED or disk.accepted.id < max(votes)):
         return "vote"
-    promises = [ballot_of(message) for message in sent if isinstance(message, Promise)]
+    promises = ballots_in(Promise)
     if promises and max(promises) > max([disk.promised, *votes]):
         return "promise"
     return None
