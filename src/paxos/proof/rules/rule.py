@@ -121,7 +121,7 @@ class Rule:
     note: str = ""
     way: Way | None = None
     reported_as: str = ""
-    """The invariant that a simulated log violates before `breaks`, if any.
+    """The invariant that a simulated log usually violates in place of `breaks`, if any.
 
     A run ends at its first violation, such as a broken promise, before two values are chosen.
     """
