@@ -22,7 +22,9 @@ class PaxosError(Exception):
 
 
 def _new(kind: type[PaxosError], args: tuple[object, ...]) -> PaxosError:
-    return kind.__new__(kind, *args)
+    error = kind.__new__(kind, *args)
+    error.args = args  # `OSError.__new__` ignores them if a subclass has its own `__init__`
+    return error
 
 
 class MisuseError(PaxosError):

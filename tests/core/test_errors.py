@@ -29,6 +29,7 @@ ERRORS = [kind for kind in kinds(PaxosError) if kind.__module__.startswith("paxo
 @pytest.mark.parametrize("kind", ERRORS)
 def test_an_error_survives_copying(kind) -> None:
     error = kind.__new__(kind, "the text", 7)
+    error.args = "the text", 7
     error.path = "store"
     arrived = copy.copy(error)  # this asks the error for the same as pickle does
     assert (type(arrived), arrived.args, vars(arrived)) == (kind, error.args, {"path": "store"})

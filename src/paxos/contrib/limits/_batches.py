@@ -21,6 +21,8 @@ _RETRY_DELAY: Final = 0.1
 class _UnreachableTimeoutError(objects.UnreachableError, TimeoutError):
     """A call reached its deadline, and had no effect."""
 
+    __str__ = Exception.__str__  # `OSError` would read two arguments as an errno and its text
+
 
 class _UnknownOutcomeTimeoutError(objects.UnknownOutcomeError, TimeoutError):
     """A call reached its deadline, and may have taken effect."""
