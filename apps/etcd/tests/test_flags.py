@@ -17,7 +17,7 @@ from paxos import MisuseError
 from paxos.runtime import create_store
 from paxos_etcd import flags
 from paxos_etcd.cli import LIMIT_HELP, _client_tls, parser
-from paxos_etcd.limits import Limits
+from paxos_etcd.limits import OFF_AT_ZERO, Limits
 from paxos_etcd.saved_cluster import CLUSTER_FILE, load_cluster, save_cluster
 from paxos_etcd.settings import settings_from
 from runtime.loopback import free_addresses
@@ -140,7 +140,7 @@ def test_a_flag_sets_its_limit(line, field, value):
     assert getattr(settings(line).limits, field) == value
 
 
-@pytest.mark.parametrize("field", sorted(LIMIT_HELP.keys() - {"keep_revisions"}))
+@pytest.mark.parametrize("field", sorted(LIMIT_HELP.keys() - OFF_AT_ZERO))
 def test_a_limit_of_zero_selects_the_default(field):
     assert settings(f"--{field.replace('_', '-')}=0").limits == Limits()
 

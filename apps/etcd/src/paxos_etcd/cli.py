@@ -75,7 +75,7 @@ def parser() -> argparse.ArgumentParser:
         metavar="FILE",
         help="require client certificates signed by this CA",
     )
-    add = command.add_argument_group("limits, where 0 selects the default").add_argument
+    add = command.add_argument_group("limits").add_argument
     for field, description in LIMIT_HELP.items():
         option = f"--{field.replace('_', '-')}"
         default = getattr(Limits, field)

@@ -2,6 +2,9 @@
 
 from dataclasses import dataclass
 
+OFF_AT_ZERO = frozenset({"keep_revisions", "max_streams", "max_watchers"})
+"""The limits for which 0 turns the feature off. For any other, 0 selects the default."""
+
 
 @dataclass(frozen=True)
 class Limits:

@@ -12,7 +12,7 @@ from paxos import MisuseError
 from paxos.runtime import Address, Cluster, read_cluster_file
 from paxos_etcd.flags import CLUSTER_FLAGS, SHARED, Flag, Flags, check_supported
 from paxos_etcd.kv import MAX_TOTAL_OPERATIONS
-from paxos_etcd.limits import Limits
+from paxos_etcd.limits import OFF_AT_ZERO, Limits
 from paxos_etcd.membership import cluster_from_flags, is_on, peer_tls_files, whole_number
 from paxos_etcd.ports import Endpoint
 from paxos_etcd.saved_cluster import CLUSTER_FILE
@@ -253,9 +253,8 @@ def _limits(options: argparse.Namespace, flags: Flags) -> Limits:
             values[field] = whole_number(flags[name])
     for field, default in vars(Limits()).items():
         value = getattr(options, field, None)
-        # As in etcd, 0 turns compaction off, and selects the default of any other limit.
-        if value == 0 and field != "keep_revisions":
-            values[field] = default
+        if value == 0 and field not in OFF_AT_ZERO:
+            values[field] = default  # as in etcd
         elif value is not None:
             values[field] = value
     limits = replace(Limits(), **values)
