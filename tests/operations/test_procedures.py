@@ -42,6 +42,33 @@ def test_an_old_directory_whose_id_was_reused_stops_and_says_what_to_do(caplog):
 
 
 @pytest.mark.long
+def test_a_link_to_an_old_directory_moves_to_the_member_when_that_connects():
+    async def procedure(operator):
+        site = operator.site
+        operator.members = [site.new_node(name, port) for port, name in enumerate("ABC", 1)]
+        a, b, old = operator.members
+        first_settings = operator.settings()
+        for node in operator.members:
+            create_store(first_settings, node.name, node.path)
+        for node in (a, b):
+            operator.start(node, first_settings)
+        await operator.check_available()
+        await rebuild(operator, old, port=4)
+        new = operator.members[-1]
+        await operator.check_replica(a)
+        site.kill(new)
+        operator.start(old, first_settings)  # it never ran, so it cannot recognize its cluster
+        operator.start(a, first_settings)
+        await asyncio.sleep(3)
+        site.kill(b)
+        operator.start(new, new.settings)
+        await operator.check_available()
+        await operator.check_replica(new)
+
+    run_procedure(procedure)
+
+
+@pytest.mark.long
 def test_a_member_that_missed_a_rebuild_catches_up_from_the_rebuilt_node_alone():
     async def procedure(operator):
         a, b, c, d, e = await found(operator, "ABCDE")

@@ -528,6 +528,7 @@ class LogServer(Embedding[M_co]):
             return known
         assert isinstance(peer, wire.LogPeerHandshake)  # noqa: S101 - from `decode_handshake`
         self._ask_status(peer.node_id, peer.address)
+        self.world.peers.avoid(peer.node_id, peer.address)
         if not own_log.is_member:
             raise MalformedError(f"{own_id} is catching up, and knows another {peer.node_id}")
         raise MalformedError(lost_disk(peer.node_id))

@@ -153,6 +153,18 @@ class Peers:
         if node_id in self._links:
             self._links[node_id].wake()
 
+    def avoid(self, node_id: str, address: str) -> None:
+        """Stop sending to another node with this ID, if the member is connected from elsewhere.
+
+        A handshake names only the recipient's ID, so a link cannot tell the two apart by itself.
+        """
+        link = self._links.get(node_id)
+        if link is None or node_id not in self._connected_to_us:
+            return
+        latest_address = self._addresses[node_id][0]
+        if str(link.address) == address and link.address != latest_address:
+            link.try_next_address()
+
     def disconnect_all(self) -> None:
         """Close all links permanently, so that no peer receives anything from this node."""
         self._is_disconnected = True
@@ -360,6 +372,12 @@ class Link:
         current = [self.address] if self.is_connected else []
         others = [address for address in addresses if address not in current]
         self._addresses = deque(current + others)
+
+    def try_next_address(self) -> None:
+        """End the current connection, if there is one, and continue with the next address."""
+        if self._transport is not None and not self._transport.is_closing():
+            self._addresses.rotate(-1)
+            self._transport.abort()
 
     def wake(self) -> None:
         """Skip all retry delays, because the peer has just become able to reply."""
