@@ -115,6 +115,20 @@ class NativeThread:
         else:
             start()
 
+    def spawn_cleanup(self, function: Callable[[], object]) -> None:
+        """Like `spawn`, for a function that may run while the program forks.
+
+        A greenlet survives a fork, and then fails if `threading` has started it.
+        """
+
+        def start() -> None:
+            _thread.start_new_thread(function, ())
+
+        if self._is_green:
+            self._relayed.append(start)
+        else:
+            self.spawn(function)
+
     def _run(self) -> None:
         self._ident = self._get_ident()
         try:

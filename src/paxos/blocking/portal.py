@@ -237,13 +237,12 @@ class Portal:
     async def _close_when_unused(self, cluster: ObjectCluster) -> None:
         """Close the client once it has no lock, job or ephemeral key, which others may rely on."""
         while True:
-            await asyncio.sleep(
-                IDLE_CHECK_INTERVAL
-            )  # first, because finalizers may still make calls
+            # Wait first, because finalizers may still make calls.
+            await asyncio.sleep(IDLE_CHECK_INTERVAL)
             if cluster.locks.lease.is_idle and not self._thread.calls_of(self):
                 break
         if self._keep_alive() is None:
-            self.spawn(self.abort)
+            self._thread.native.spawn_cleanup(self.abort)
 
     def close(self, error: BaseException | None) -> None:
         """Close the cluster now, or when the last of the other threads exits its `with` block."""
