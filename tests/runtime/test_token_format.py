@@ -58,7 +58,9 @@ async def test_a_revoked_token_stays_revoked(secured: Secured) -> None:
 
 @pytest.mark.long
 def test_the_record_of_issued_tokens_is_still_readable(secured: Secured) -> None:
-    assert secured.run("tokens")["tokens"] == [
+    tokens = secured.run("tokens")["tokens"]
+    assert [token.pop("state") for token in tokens] == ["active", "revoked"]
+    assert tokens == [
         {"id": READER.id, "role": "reader", "created": "2026-12-26", "revoked": False},
         {"id": REVOKED.id, "role": "admin", "created": "2026-12-26", "revoked": True},
     ]
