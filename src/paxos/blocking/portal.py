@@ -222,7 +222,8 @@ class Portal:
         keep_alive = self._keep_alive()
         if keep_alive is None:
             keep_alive = KeepAlive(self)
-            self._keep_alive = weakref.ref(keep_alive, self._on_unreferenced)
+            if not self.is_closing:
+                self._keep_alive = weakref.ref(keep_alive, self._on_unreferenced)
         return keep_alive
 
     def _on_unreferenced(self, _: object) -> None:
@@ -277,6 +278,7 @@ class Portal:
         if self._is_closed:
             return
         self.is_closing = True
+        self._keep_alive = lambda: None  # Python would ignore a Ctrl-C during its callback
         with suppress(ClosedError):
             is_drained = self._thread.run(self._drain(is_running))
             if not is_drained:
