@@ -7,7 +7,7 @@ from itertools import permutations
 
 import pytest
 
-from operations.sequences import run_procedure
+from operations.sequences import run_procedure, run_sequence
 from paxos import Quorums, durable
 from paxos.runtime import LogClient, RefusedError, create_store, read_membership, restore
 from paxos.runtime._bootstrap import first_start
@@ -66,6 +66,12 @@ def test_a_link_to_an_old_directory_moves_to_the_member_when_that_connects():
         await operator.check_replica(new)
 
     run_procedure(procedure)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", [532, 1173, 1175])
+def test_a_joining_node_stays_connected_to_a_member_whose_old_directory_runs(seed):
+    assert run_sequence(seed)["start_removed"]
 
 
 @pytest.mark.long

@@ -24,6 +24,8 @@ class PeerStatus(NamedTuple):
 
     cluster_id: str
     status: LogStatus
+    address: str = ""
+    """Where it was asked."""
 
     def incarnation_of(self, node_id: str) -> str:
         """Return the incarnation that the peer's log records for a member, or an empty string."""
@@ -48,6 +50,12 @@ def conflicting_incarnation(log: Log[bytes], node_id: str, incarnation: str) -> 
             if not is_guess and configuration.incarnation_of(node_id) == "":
                 return ""
     return None
+
+
+def is_predecessor(status: LogStatus, log: Log[bytes]) -> bool:
+    """Whether a peer has the ID of another member, and is too far behind to be its successor."""
+    is_other = conflicting_incarnation(log, status.node_id, status.incarnation) is not None
+    return is_other and status.chosen_below < log.chosen_below
 
 
 class Succession:

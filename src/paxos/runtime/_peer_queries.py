@@ -55,6 +55,6 @@ class PeerQueries:
             async with client:
                 info = await client.node_info(timeout=QUERY_TIMEOUT)
                 status = await client.status(timeout=QUERY_TIMEOUT)
-            self._on_status(PeerStatus(info.cluster_id, status))
+            self._on_status(PeerStatus(info.cluster_id, status, address))
         await asyncio.sleep(QUERY_INTERVAL)
         del self._running[node_id]

@@ -53,7 +53,7 @@ from paxos.engine.log_service import REFUSAL_LASTS, LogService
 from paxos.engine.rollback_detection import is_report
 from paxos.engine.rpc import LogStatus
 from paxos.engine.stats import NODE_METRICS, Stats
-from paxos.engine.succession import PeerStatus, Succession, conflicting_incarnation
+from paxos.engine.succession import PeerStatus, Succession, conflicting_incarnation, is_predecessor
 from paxos.engine.thrifty import Thrifty
 from paxos.engine.trust import TRUST_PREFIX
 from paxos.errors import FaultError
@@ -528,7 +528,6 @@ class LogServer(Embedding[M_co]):
             return known
         assert isinstance(peer, wire.LogPeerHandshake)  # noqa: S101 - from `decode_handshake`
         self._ask_status(peer.node_id, peer.address)
-        self.world.peers.avoid(peer.node_id, peer.address)
         if not own_log.is_member:
             raise MalformedError(f"{own_id} is catching up, and knows another {peer.node_id}")
         raise MalformedError(lost_disk(peer.node_id))
@@ -540,6 +539,8 @@ class LogServer(Embedding[M_co]):
     def _on_peer_status(self, peer: PeerStatus) -> None:
         has_origin = self.replica.origin is not None
         self._succession.record(peer, self.node.log, self.cluster_id, has_origin)
+        if is_predecessor(peer.status, self.node.log):
+            self.world.peers.avoid(peer.status.node_id, peer.address)
         if self._succession.is_replaced:
             self.world.peers.disconnect_all()
             if not self._removed.done():
