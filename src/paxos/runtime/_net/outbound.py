@@ -154,15 +154,12 @@ class Peers:
             self._links[node_id].wake()
 
     def avoid(self, node_id: str, address: str) -> None:
-        """Stop sending to another node with this ID, if the member is connected from elsewhere.
+        """Try the member's other addresses, because its predecessor runs at this one.
 
         A handshake names only the recipient's ID, so a link cannot tell the two apart by itself.
         """
         link = self._links.get(node_id)
-        if link is None or node_id not in self._connected_to_us:
-            return
-        latest_address = self._addresses[node_id][0]
-        if str(link.address) == address and link.address != latest_address:
+        if link is not None and str(link.address) == address and len(self._addresses[node_id]) > 1:
             link.try_next_address()
 
     def disconnect_all(self) -> None:
