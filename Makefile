@@ -85,8 +85,9 @@ pytest: $(DEV) ## run only the quick tests
 test-long: $(DEV) ## run the slow checks and tests: pyright, coverage, larger explorations, more seeds and processes
 	$(call WITH_TIME,$(MAKE) --no-print-directory --keep-going pyright mypy-apps coverage long)
 
+# Many of these tests wait for processes, so one more worker keeps the cores busy.
 long:
-	@$(BIN)/python -m pytest -q -n logical -m long
+	@$(BIN)/python -m pytest -q -n $$(($$(getconf _NPROCESSORS_ONLN) + 1)) -m long
 
 coverage: ## check that the quick tests cover every line and branch of the algorithm and its storage
 	@$(BIN)/python -m pytest -q -m 'not long' --cov --cov-report= $(ALGORITHM_TESTS)
