@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from objects.test_job_machine import FOREVER, JOBS, TWICE, with_jobs
+from objects.test_job_machine import FOREVER, JOBS, TWICE, elapse, ready, with_jobs
 from paxos.objects._machine import suspects
 from paxos.objects._machine.suspects import HASHED_BYTES
 from paxos.objects.machine import Objects
@@ -53,6 +53,25 @@ def test_a_new_job_that_equals_a_suspect_is_not_postponed() -> None:
     crash(objects, TWICE, TWICE)
     objects.append(*JOBS, b"b")
     assert start(objects, 1, TWICE, TWICE, TWICE) == [2, None, 1]
+
+
+@pytest.mark.parametrize("ending", ["finish", "release", "end_lease"])
+@pytest.mark.parametrize(("version", "woken"), [(4, set()), (5, {b"c"})])
+def test_the_end_of_a_job_wakes_the_latest_one_that_it_postponed(
+    ending: str, version: int, woken: set[bytes]
+) -> None:
+    objects = with_jobs(b"a", b"b", b"c")
+    objects.active_version = version
+    crash(objects, TWICE, TWICE, TWICE)
+    assert start(objects, 1, TWICE, TWICE, TWICE) == [2, None, None]
+    objects.restore([*objects.snapshot()])
+    if ending == "end_lease":
+        objects.end_lease(1)
+    else:
+        getattr(objects, ending)(1, 0)
+    elapse(objects, 50)
+    assert set(ready(objects)) - {b"a"} == woken
+    assert objects.successors == {}
 
 
 LARGE = bytes(3 * HASHED_BYTES)

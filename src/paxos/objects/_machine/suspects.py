@@ -13,8 +13,9 @@ from typing import Annotated, Final, NamedTuple, TypeVar  # no future annotation
 from msgspec.structs import replace
 
 from paxos.objects._machine.grant_times import GrantTimeStore
-from paxos.objects._machine.jobs import JobStore, is_spent
+from paxos.objects._machine.jobs import DELAYED, JobStore, is_spent
 from paxos.objects._machine.store import digest_of
+from paxos.objects._machine.timers import Timer
 from paxos.objects.records import Retry, Taken
 from paxos.state_machine.application import Since, command, validates_first
 
@@ -57,6 +58,9 @@ class SuspectStore(JobStore, GrantTimeStore):
 
     last_retries: Annotated[dict[int, dict[int, None]], Since(5)]
     """The claim numbers of the running last retries, by lease."""
+
+    successors: Annotated[dict[int, dict[int, Timer]], Since(5)]
+    """The timer of the latest job that each claim has postponed. It fires when the claim ends."""
 
     @validates_first(since=5)
     @command(since=3)
@@ -115,7 +119,11 @@ class SuspectStore(JobStore, GrantTimeStore):
         started = self._granted_at(items[other].token)
         running_for = 0 if started is None else self.now - started
         delay = min(max(running_for, SHORTEST_POSTPONEMENT), LONGEST_POSTPONEMENT)
+        queue = items[number].queue
         self.return_later(lease, number, delay)
+        if queue is not None and self.active_version >= 5:
+            key = next(reversed(self.objects[queue].delayed))
+            self.successors.setdefault(lease, {})[other] = DELAYED, queue, key
 
     def _forget_suspect(self, suspect: Suspect) -> None:
         self.suspects[suspect] -= 1
@@ -170,6 +178,10 @@ class SuspectStore(JobStore, GrantTimeStore):
             self._suspect(items[number], had_neighbors=False)
 
     def _dequeue(self, lease: int, number: int) -> str:
+        successor = self.successors.get(lease, {}).get(number)
+        if successor is not None and self._has_timer(successor):
+            self._set_timer(successor, 0)
+        _discard(self.successors, lease, number)
         _discard(self.running_suspects, lease, number)
         _discard(self.last_retries, lease, number)
         return super()._dequeue(lease, number)
