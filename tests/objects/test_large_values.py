@@ -110,7 +110,8 @@ async def test_pop_returns_a_large_value_although_its_reply_is_lost(
     heard, lost = cluster.client.heard, list[Any]()
 
     def lose_first(connection: Any, reply: Any) -> None:
-        is_first = isinstance(reply, Answered) and not reply.outcome.repeated
+        is_write = isinstance(reply, Answered) and reply.outcome.session is not None
+        is_first = is_write and not reply.outcome.repeated
         if is_first and len(reply.outcome.answer) > len(LARGE):
             lost.append(reply := Unclear(reply.number))
         heard(connection, reply)
