@@ -51,8 +51,12 @@ class PaxosBackend(KeyValueStoreBackend):
     key_t = str
     supports_autoexpire = True
     supports_failure_expires = True
+    """Failures can expire after a different time than other results."""
+
     supports_native_join = True
     supports_result_compression = True
+    """Results are stored as bytes, so they can be compressed."""
+
     implements_incr = False  # a counter would count a redelivered task of a chord twice
 
     def __init__(self, app: Celery, url: str | None = None, **options: Any) -> None:
