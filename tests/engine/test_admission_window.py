@@ -220,10 +220,3 @@ def test_the_pending_limit_depends_on_size_and_urgency(size, is_urgent, accepted
 def test_large_commands_do_not_crowd_out_small_ones():
     leader = Leader(max_pending=6)
     assert [leader.offer(cost) for cost in (LARGE, LARGE, SMALL)] == [True, False, True]
-
-
-def test_urgent_commands_leave_room_for_ordinary_ones():
-    leader = Leader(max_pending=6)
-    for _ in range(6):
-        assert leader.offer(1 + REQUEST_COST, is_urgent=True)
-    assert sum(bool(leader.offer(1 + REQUEST_COST)) for _ in range(30)) == 6

@@ -160,18 +160,6 @@ def test_the_delay_after_a_refusal_doubles_up_to_a_limit():
     assert delays == pytest.approx([0.01, 0.02, 0.04, 0.08, 0.16, 0.32, 0.5, 0.5, 0.5])
 
 
-def test_a_served_write_restarts_the_backoff_of_the_next():
-    client = caller()
-    first, second = in_session(client, write(), write())
-    for now in range(9):
-        client.heard(Overloaded(first.number), now)
-        client.heard(Overloaded(second.number), now)
-        first, second = sent_by(client, now + 1)
-    client.heard(answer_to(first), 9.0)
-    client.heard(Overloaded(second.number), 9.0)
-    assert client.deadline == pytest.approx(9.01)
-
-
 def test_later_writes_wait_for_a_refused_one():
     client = caller()
     (sent,) = in_session(client, write(b"first"))

@@ -87,8 +87,6 @@ class Admission:
         """When the oldest batch in flight reached the front of the pipeline."""
 
         self._last_dequeued = b""
-        self._urgent: deque[bytes] = deque(maxlen=max_pending)
-        """The latest urgent commands, from the oldest one that may still be pending."""
 
     @property
     def has_commands(self) -> bool:
@@ -108,8 +106,6 @@ class Admission:
         """Admit or queue a command. Return False if it must be refused."""
         request = call.request
         is_urgent = isinstance(call, TimedSubmit) and call.is_urgent
-        while self._urgent and not self._requests.is_pending(self._urgent[0]):
-            self._urgent.popleft()
         if self._is_full(request, is_urgent=is_urgent):
             return False
         # The queue's cost is 0 only if it is empty. A command must not overtake queued ones.
@@ -118,8 +114,6 @@ class Admission:
             # `wait_for` returns False for a duplicate, which shares the original's reply.
             if self._requests.wait_for(request, client, call.number):
                 self.batcher.waiting.append(request)
-                if is_urgent:
-                    self._urgent.append(request)
             return True
         deadline = now + self._max_wait(call)
         if deadline <= now or self._queue.has_standing_queue(client, now):
@@ -181,11 +175,9 @@ class Admission:
         """Whether memory forbids another command. Large ones cannot crowd out small ones."""
         if is_urgent:
             return self._requests.waiting >= URGENT_HEADROOM * self._max_pending
-        # Urgent commands use their own headroom. Otherwise, steady renewals would starve the rest.
-        limit = self._max_pending + len(self._urgent)
         if len(request) < REQUEST_BYTES:
-            return self._requests.count >= limit
-        return self._requests.waiting >= limit
+            return self._requests.count >= self._max_pending
+        return self._requests.waiting >= self._max_pending
 
     def _max_wait(self, call: Submit) -> float:
         """Return how many seconds a command may spend in the queue."""

@@ -520,9 +520,7 @@ class Caller:
         self._retry_delay = RETRY_DELAY
         self._redirects = 0
         self._last_failure = ""
-        lane = self._pending[operation]
-        lane.refusals = 0
-        is_query = lane is self._queries
+        is_query = self._pending[operation] is self._queries
         self._liveness.served(self._queries.latency if is_query else 0.0)
         if is_query or operation.command is not None:
             self._addresses.served()
@@ -563,11 +561,7 @@ class Caller:
     def _send_later(self, operation: PendingOperation, now: float) -> None:
         operation.refused("the leader is overloaded", Problem.OVERLOADED)
         weight = 1 + operation.size // RETRY_BYTES
-        # Progress restarts the backoff. Otherwise, each operation of an old backlog would hold up
-        # its lane for the longest delay, and clients with newer operations would starve this one.
-        lane = self._pending[operation]
-        backoff = weight * self._retry_delay * 2 ** min(operation.refusals, lane.refusals, 10)
-        lane.refusals += 1
+        backoff = weight * self._retry_delay * 2 ** min(operation.refusals, 10)
         operation.refusals += 1
         delay = min(backoff, MAX_REFUSAL_DELAY) * (0.5 + self._rng.random())
         self._retry(operation, now + delay)
