@@ -1,0 +1,57 @@
+"""A newcomer follows the README, the tutorial and the job queue guide on one cluster."""
+
+import os
+import re
+import subprocess
+import sys
+from contextlib import ExitStack, contextmanager
+
+import pytest
+
+from docs.pages import ROOT
+from paxos import Quorums
+from paxos.runtime import Cluster, write_cluster_file
+from runtime.loopback import free_addresses
+
+
+def programs_of(page):
+    return re.findall(
+        r"^```python\n(.*?)^```$", (ROOT / page).read_text(), re.DOTALL | re.MULTILINE
+    )
+
+
+@contextmanager
+def running(directory, program, *arguments):
+    with subprocess.Popen(
+        [sys.executable, "-u", "-c", program, *arguments],
+        cwd=directory,
+        env=os.environ | {"PAXOS_CLUSTER": "cluster.toml"},
+        stdout=subprocess.PIPE,
+        text=True,
+    ) as process:
+        try:
+            yield process
+        finally:
+            process.kill()
+
+
+@pytest.mark.long
+def test_the_first_three_pages_work_in_order_on_three_nodes(tmp_path):
+    (shop,) = [program for program in programs_of("README.md") if "join(" in program]
+    *steps, _in_one_process, on_a_real_cluster = programs_of("docs/objects-tutorial.md")
+    tutorial = "\n".join([*steps, on_a_real_cluster])
+    worker, producer = programs_of("docs/job-queue.md")
+
+    with free_addresses(3) as addresses, ExitStack() as stack:
+        members = dict(zip("ABC", addresses, strict=True))
+        cluster = Cluster("shop", members, Quorums.majority("ABC"), is_log=True)
+        write_cluster_file(tmp_path / "cluster.toml", cluster)
+        nodes = [stack.enter_context(running(tmp_path, shop, name)) for name in "ABC"]
+        for node in nodes:
+            assert "A 3\n" in node.stdout
+
+        for program in (tutorial, producer):
+            with running(tmp_path, program) as process:
+                assert process.wait() == 0
+        with running(tmp_path, worker) as process:
+            assert "hello\n" in process.stdout
