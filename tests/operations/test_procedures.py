@@ -7,10 +7,12 @@ from itertools import permutations
 
 import pytest
 
-from operations.sequences import run_procedure, run_sequence
+from operations.sequences import run_procedure
 from paxos import Quorums, durable
+from paxos.engine.succession import is_predecessor
 from paxos.runtime import LogClient, RefusedError, create_store, read_membership, restore
 from paxos.runtime._bootstrap import first_start
+from paxos.runtime.discovery import cluster_expecting
 from paxos.state_machine.key_values import KeyValues
 
 
@@ -42,6 +44,29 @@ def test_an_old_directory_whose_id_was_reused_stops_and_says_what_to_do(caplog):
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("order", [*permutations(range(3))], ids=str)
+def test_all_non_members_that_run_under_one_id_hear_from_the_cluster(order):
+    async def procedure(operator):
+        site = operator.site
+        *_, unaware = await found(operator, "ABC")
+        await rebuild(operator, unaware, port=4)
+        aware = operator.members[-1]
+        await operator.leave(aware)
+        await site.until(lambda: not aware.is_running, "the second C stops")
+        empty = site.new_node("C", 5)
+        for index in order:
+            node = (unaware, aware, empty)[index]
+            operator.start(node, operator.settings(node))
+            await asyncio.sleep(0.5)
+        await site.until(lambda: unaware.process.was_removed, "the first C stops")
+        await operator.check_available()
+        await operator.check_replica(aware)
+        await operator.check_replica(empty)
+
+    run_procedure(procedure)
+
+
+@pytest.mark.long
 def test_a_link_to_an_old_directory_moves_to_the_member_when_that_connects():
     async def procedure(operator):
         site = operator.site
@@ -69,9 +94,27 @@ def test_a_link_to_an_old_directory_moves_to_the_member_when_that_connects():
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", [532, 1173, 1175])
+@pytest.mark.parametrize("seed", range(3))
 def test_a_joining_node_stays_connected_to_a_member_whose_old_directory_runs(seed):
-    assert run_sequence(seed)["start_removed"]
+    async def procedure(operator):
+        site = operator.site
+        a, b, old = await found(operator, "ABC")
+        site.kill(old)
+        for _ in range(5):  # so that the old C has only some of the entries that list it
+            await operator.check_available()
+        await rebuild(operator, old, port=4)
+        for node in (a, b):
+            await operator.leave(node)
+            await site.until(lambda node=node: not node.is_running, f"{node} stops")
+        operator.start(old, old.settings)  # nobody is left who could tell it of its removal
+        await site.until(lambda: old.server, "the old C serves")
+        new = operator.members[-1]
+        assert is_predecessor(old.server.status(), new.server.node.log)
+        assert not is_predecessor(new.server.status(), old.server.node.log)
+        await operator.join(site.new_node("A", a.port))  # the old C keeps calling there
+        await operator.check_available()
+
+    run_procedure(procedure, seed)
 
 
 @pytest.mark.long
@@ -134,6 +177,24 @@ def test_a_wiped_node_that_bootstraps_alone_refuses_writes_once_its_old_peer_con
 
     with pytest.raises(RefusedError, match="this is a second cluster"):
         run_procedure(procedure)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("moves", range(4))
+def test_a_wiped_member_notices_its_cluster_however_often_it_has_moved(moves):
+    async def procedure(operator):
+        _, b = await found(operator, "AB")
+        for _ in range(moves):
+            await operator.site.stop(b)
+            b.port += 1
+            operator.start(b, operator.settings())
+            await operator._change(operator.members, move=[str(b)])
+        operator.site.kill(b)
+        for _ in range(20):
+            await asyncio.sleep(operator.rng.uniform(0, 3))
+            assert await cluster_expecting(b.settings, "B") == "site"
+
+    run_procedure(procedure)
 
 
 @pytest.mark.parametrize("setting", ["nodes", "quorum sizes"])

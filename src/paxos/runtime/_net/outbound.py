@@ -42,8 +42,10 @@ DISK_DELAY = 0.1
 """Seconds to wait before reporting a sync to peers, so that one report covers many syncs."""
 
 FIRST_RETRY = 0.02
+"""The first delay between connection attempts, in seconds. It then doubles."""
+
 LAST_RETRY = 1.0
-"""The minimum and maximum delay between connection attempts, in seconds. The delay doubles."""
+"""The longest total delay in which a link tries each address of its peer once, in seconds."""
 
 LOST_TIMEOUT = 2.5
 """Seconds between link checks. A link that is down at two checks in a row is logged."""
@@ -143,11 +145,15 @@ class Peers:
                 raise MalformedError(
                     "too many non-member nodes are connected: add them as members or stop them"
                 )
+        earlier_addresses = self._addresses.get(node_id)
         try:
             if address:
                 self._add_address(node_id, address)
         except MisuseError as error:
             raise MalformedError(str(error)) from error
+        if node_id not in self._members and self._addresses.get(node_id) != earlier_addresses:
+            # Non-members may share an ID. Only the last to connect is heard, so reply to that one.
+            self._unlink(node_id)
         self._connected_to_us.add(node_id)
         self._link(node_id)
         if node_id in self._links:
@@ -403,7 +409,7 @@ class Link:
                     delay = FIRST_RETRY  # only a lasting connection resets the backoff
             jitter_factor = 0.5 + self._jitter() / 2
             await self._back_off(delay * jitter_factor)
-            delay = min(2 * delay, LAST_RETRY)
+            delay = min(2 * delay, LAST_RETRY / len(self._addresses))
 
     async def _back_off(self, seconds: float) -> None:
         self._awake.clear()
