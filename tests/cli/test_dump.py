@@ -120,12 +120,23 @@ def test_a_dump_can_go_through_a_pipe(cluster, capsys, monkeypatch):
     assert [job.item for job in jobs.jobs()] == ["first", "second"]
 
 
+def test_the_dump_of_an_empty_cluster_loads(cluster, paxos, tmp_path):
+    assert reload(cluster, paxos, tmp_path / "dump") == {"ok": True, "objects": 0}
+    assert (tmp_path / "dump").read_bytes() == b"\t \t \t\n"  # 0.5.0 skips a blank line
+
+
+@pytest.mark.parametrize("text", [b"", b"\n", b" \t\r\n\n"])
+def test_the_blank_output_of_a_failed_dump_is_refused(text):
+    with pytest.raises(MisuseError, match="is empty"):
+        dump._read_lines(io.BytesIO(text), "dump")
+
+
 def dump_of(names):
     lines = [dump.Line(name, "queue[int]", value=number) for number, name in enumerate(names)]
     return list(dump._encode_lines(dump._order_for_marks(lines)))
 
 
-@pytest.mark.parametrize("names", ["", "a", "abc", "aab", "abbbcc"])
+@pytest.mark.parametrize("names", ["a", "abc", "aab", "abbbcc"])
 def test_a_script_finds_exactly_one_entry_in_each_line(names):
     entries = sorted(map(json.loads, dump_of(names)), key=lambda entry: entry["name"])
     assert entries == [
