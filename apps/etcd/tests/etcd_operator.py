@@ -32,10 +32,14 @@ needs_etcdctl = pytest.mark.skipif(shutil.which("etcdctl") is None, reason="need
 
 def run_patiently(*command, **options):
     """Run a command. As etcd's guide says, repeat it while a member is not ready for it."""
-    for _ in range(10):
+
+    def final_result():
         status, output = run(*command, **options)
-        if status == 0 or not re.search("unhealthy|in sync with|no leader|not leader", output):
-            break
+        if status and re.search("unhealthy|in sync with|no leader|not leader", output):
+            raise RequestError({"code": status, "message": f"{command}\n{output}"})
+        return status, output
+
+    status, output = eventually(final_result)
     assert status == 0, f"{command}\n{output}"
     return output
 
@@ -46,6 +50,7 @@ class Operator:
         self.tls_flags = tls_flags
         self.processes = {}
         self.members = []
+        self._log_starts = {}
         self._reserved = ExitStack()
         self.client_ports = {name: self.new_address().port for name in NAMES}
         scheme = "https" if tls_flags else "http"
@@ -71,6 +76,7 @@ class Operator:
         self.kill(name)
         environment = {"PATH": os.environ["PATH"], **dict(variables)}
         with (self.root / f"{name}.log").open("ab") as log:
+            self._log_starts[name] = log.tell()
             self.processes[name] = subprocess.Popen(
                 [*PAXOS_ETCD, *arguments], cwd=self.root, env=environment, stderr=log, umask=0o022
             )
@@ -97,10 +103,10 @@ class Operator:
             shutil.rmtree(self.root / f"{name}.etcd", ignore_errors=True)
 
     def last_words(self, name):
-        """Wait for a node to exit, and return the end of its log."""
+        """Wait for a node to exit, and return what it has logged since its last start."""
         self.processes[name].wait(60)
         self.kill(name)
-        return "\n".join((self.root / f"{name}.log").read_text().splitlines()[-3:])
+        return (self.root / f"{name}.log").read_bytes()[self._log_starts[name] :].decode()
 
     def wait_for(self, *names, serializable=False):
         def serves(name):
@@ -131,7 +137,7 @@ class Operator:
             self.start(name, self.initial_cluster(names), TOKEN)
         self.wait_for(*names)
 
-    def add(self, name, *, learner=False):
+    def add(self, name, *, learner=False, promote_through=()):
         url = f"--peer-urls={self.peer_urls[name]}"
         output = self.etcdctl("member", "add", name, url, f"--learner={learner}")
         self.start(name, variables=re.findall(r'(ETCD_\w+)="(.*)"', output))
@@ -139,7 +145,7 @@ class Operator:
         member_id = re.search(r"Member +(\w+) added", output)[1]
         assert self.id_of(name) == member_id
         if learner:
-            self.etcdctl("member", "promote", member_id)
+            self.etcdctl("member", "promote", member_id, through=promote_through)
             self.wait_for(name)
         self.members.append(name)
 

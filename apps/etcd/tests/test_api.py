@@ -2,6 +2,7 @@
 
 import json
 import os
+import selectors
 import shutil
 import signal
 import socket
@@ -167,6 +168,7 @@ def test_a_client_without_a_certificate_is_refused(cluster):
 
 
 def test_paxos_status_works(cluster):
+    eventually(lambda: all(cluster[name].page("/readyz")[0] == 200 for name in "ABC"))
     assert json.loads(cluster.paxos("status", "--json"))["ok"]
 
 
@@ -257,9 +259,13 @@ def test_a_stream_over_the_limit_fails_with_the_reason(new_cluster):
 def test_a_connection_over_the_limit_is_closed(new_cluster):
     node = new_cluster("A", options=["--max-connections=3"])["A"]
     with ExitStack() as stack:
+        selector = stack.enter_context(selectors.DefaultSelector())
         for _ in range(4):
-            last = stack.enter_context(socket.create_connection(("127.0.0.1", node.port), 60))
-        assert last.recv(1) == b""
+            client = stack.enter_context(socket.create_connection(("127.0.0.1", node.port), 60))
+            selector.register(client, selectors.EVENT_READ)
+        # It need not be the last one: the node may still have counted an earlier connection.
+        (closed, _), *_ = selector.select(60)
+        assert closed.fileobj.recv(1) == b""
 
 
 def test_a_node_without_configuration_keeps_its_data_across_a_restart(tmp_path):

@@ -169,7 +169,7 @@ def test_the_guide_moves_patroni_from_etcd_without_a_restart(static_cluster, sta
     primary.patronictl("resume", "--wait")
 
     assert primary.sql("select pg_postmaster_start_time()") == started
-    eventually(lambda: '"two"' in new["infra1"].get("/service/shop/sync"))
+    eventually(lambda: '"two"' in (new["infra1"].get("/service/shop/sync") or ""))
     primary.patronictl("switchover", "--candidate=two", "--force")
     eventually(lambda: standby.sql("insert into orders values (2)"))
     assert standby.sql("select id from orders order by id").split() == ["1", "2"]

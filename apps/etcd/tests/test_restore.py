@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from etcd_cluster import PAXOS_ETCD, RealCluster, run
-from etcd_operator import needs_etcdctl
+from etcd_operator import needs_etcdctl, run_patiently
 from paxos import MisuseError
 from paxos.runtime import create_store
 from paxos_etcd.cli import main, parser
@@ -108,7 +108,8 @@ def test_a_snapshot_that_is_cut_short_or_damaged_creates_nothing(snapshot):
 @pytest.mark.skipif(shutil.which("etcd") is None, reason="needs etcd")
 def test_a_snapshot_of_etcd_is_refused_with_the_way_to_import_it(static_cluster, capsys):
     source = static_cluster("source", ["etcd"], 1)["infra0"]
-    run("etcdctl", f"--endpoints={source.url}", "snapshot", "save", "snapshot.db")
+    options = f"--endpoints={source.url}", "--dial-timeout=30s"
+    run_patiently("etcdctl", *options, "snapshot", "save", "snapshot.db")
     assert restore(initial_cluster("A")) == 2
     assert "paxos-etcd import" in capsys.readouterr().err
 
