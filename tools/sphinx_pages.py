@@ -19,7 +19,7 @@ from typing import Any, cast
 from sphinx.addnodes import pending_xref
 from sphinx.application import Sphinx
 
-from paxos._compat import ATTRIBUTES
+from paxos._legacy.names import ATTRIBUTES
 from paxos.cli.arguments import program
 
 ROOT = Path(__file__).parents[1]
@@ -151,7 +151,7 @@ def hide_private_constructor(*event: Any) -> tuple[str, None] | None:
 
 
 def skip_old_name(*event: Any) -> bool | None:
-    """Omit the aliases that `paxos._compat` adds."""
+    """Omit the aliases that `paxos._legacy.names` adds."""
     name, member = event[2:4]
     is_alias = isinstance(getattr(member, "fget", None), attrgetter)
     return True if is_alias or ATTRIBUTES.get(getattr(member, "__name__", "")) == name else None

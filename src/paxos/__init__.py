@@ -6,7 +6,8 @@ This package exports single-decree Paxos: the roles, their messages, quorums, le
 To build a service, start with `paxos.objects`, or with `paxos.state_machine` and `paxos.runtime`.
 """
 
-from paxos._moved import keep_old_members, keep_old_paths
+from paxos._legacy.core import keep_old_members
+from paxos._legacy.paths import keep_old_paths
 from paxos.errors import ConflictError, FaultError, MisuseError, PaxosError
 from paxos.heartbeat import HeartbeatNode, Heartbeats
 from paxos.machine import Machine, Propose, Ready, Snapshot, Step, Tick

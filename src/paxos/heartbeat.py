@@ -50,7 +50,7 @@ from typing import Any, Generic, NamedTuple, Protocol, Self, TypeAlias, TypeVar
 
 from msgspec.structs import replace
 
-from paxos._moved import LeaderID
+from paxos._legacy.core import LeaderID
 from paxos.immutable import Immutable
 from paxos.machine import (
     Input,

@@ -5,7 +5,7 @@ from unittest import mock
 
 import pytest
 
-from paxos._compat import HOOKS, get_hook
+from paxos._legacy.names import HOOKS, get_hook
 from paxos.durable.disk import Directory, PosixDisk
 from paxos.errors import MisuseError
 from paxos.log.entries import NO_OP

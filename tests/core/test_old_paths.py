@@ -9,7 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from paxos import Heartbeat, Heartbeats, Identity, MisuseError, Node, ProposalID, Quorums, Timing
-from paxos._moved import MOVED
+from paxos._legacy.paths import MOVED
 from paxos.log import Change, Configuration, Configurations, Lease, Limits, LogState, Member
 from paxos.log.log import Log
 from paxos.proof.verify import HistoryError

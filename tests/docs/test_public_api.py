@@ -11,7 +11,8 @@ import pytest
 from msgspec.msgpack import Decoder
 
 from docs.pages import PAGES, code_in, tables
-from paxos import FaultError, MisuseError, _compat, runtime
+from paxos import FaultError, MisuseError, runtime
+from paxos._legacy.names import ATTRIBUTES, EXPORTS, FLAGS, HOOKS, KEYWORDS
 from paxos.cli.arguments import program
 from paxos.objects import HeldLock
 from paxos.testing import LocalCluster
@@ -54,11 +55,11 @@ def test_the_docs_import_only_public_names(page):
 
 def test_every_old_name_is_documented():
     assert {
-        "Arguments": {(old, new) for new, old in _compat.KEYWORDS.items()},
-        "Methods and attributes": {(old, new) for new, old in _compat.ATTRIBUTES.items()},
-        "Members that you override": {(old, new) for new, old in _compat.HOOKS.items()},
-        "Functions": {pair for names in _compat.EXPORTS.values() for pair in names.items()},
-        "Command-line options": set(_compat.FLAGS.items()),
+        "Arguments": {(old, new) for new, old in KEYWORDS.items()},
+        "Methods and attributes": {(old, new) for new, old in ATTRIBUTES.items()},
+        "Members that you override": {(old, new) for new, old in HOOKS.items()},
+        "Functions": {pair for names in EXPORTS.values() for pair in names.items()},
+        "Command-line options": set(FLAGS.items()),
     } == RENAMED
 
 

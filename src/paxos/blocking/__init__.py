@@ -25,7 +25,7 @@ from inspect import iscoroutine
 from pathlib import Path
 from typing import TypeVar
 
-from paxos._compat import compatible
+from paxos._legacy.names import compatible
 from paxos.blocking.base import Blocking, Connected
 from paxos.blocking.containers import (
     Counter,

@@ -14,7 +14,7 @@ from datetime import timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar, Unpack, cast, get_args, overload
 
-from paxos._compat import compatible
+from paxos._legacy.names import compatible
 from paxos.blocking.base import Blocking, BlockingMaker
 from paxos.blocking.handles import ReceivedJob, wait_for_job, wait_for_jobs
 from paxos.blocking.portal import ThreadBlock

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any, NoReturn, TypeAlias
 
 import paxos
-from paxos._compat import FLAGS
+from paxos._legacy.names import FLAGS
 from paxos._redaction import MISPLACED_TOKEN, contains_token
 from paxos.cli.argument_types import (
     directory_to_write,

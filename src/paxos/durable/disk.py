@@ -18,8 +18,8 @@ from pathlib import Path
 from threading import Lock
 from typing import ParamSpec, Protocol, Self, TypeVar
 
-from paxos._compat import compatible, get_hook
 from paxos._forks import keep_from_children
+from paxos._legacy.names import compatible, get_hook
 from paxos.durable.errors import (
     BrokenError,
     DeniedError,

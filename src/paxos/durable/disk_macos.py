@@ -6,7 +6,7 @@ a volume that does not support it, the store fails: falling back to fsync would 
 
 import fcntl
 
-from paxos._compat import compatible
+from paxos._legacy.names import compatible
 from paxos.durable.disk import PosixDisk
 
 F_FULLFSYNC = 51

@@ -18,7 +18,7 @@ from enum import Enum
 from pathlib import Path
 from typing import Self
 
-from paxos._compat import compatible
+from paxos._legacy.names import compatible
 from paxos.durable.disk import Directory, Disk, File, Guard, real_disk
 from paxos.durable.errors import (
     CorruptError,

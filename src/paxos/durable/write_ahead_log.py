@@ -25,7 +25,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Self
 
-from paxos._compat import compatible
+from paxos._legacy.names import compatible
 from paxos.durable import store as durable
 from paxos.durable.disk import Directory, Disk, File, Guard, real_disk
 from paxos.durable.errors import (

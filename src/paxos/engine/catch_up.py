@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Generator
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from paxos._compat import get_hook
+from paxos._legacy.names import get_hook
 from paxos.codec.decision import MalformedError
 from paxos.engine.disk_tasks import REFUSALS, Steps, Tasks
 from paxos.engine.events import AnyJob, Client, JobDone, Note, Outbox, Restore, StoreView

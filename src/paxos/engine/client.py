@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec.structs import replace
 
-from paxos._compat import compatible
+from paxos._legacy.names import compatible
 from paxos.codec.decision import MAX_NUMBER
 from paxos.engine.address_book import AddressBook
 from paxos.engine.liveness import MAX_GROWTH, Liveness  # noqa: F401 - 0.4.0 had MAX_GROWTH here

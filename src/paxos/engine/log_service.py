@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any, Generic, TypeVar, assert_never
 
-from paxos._compat import compatible
+from paxos._legacy.names import compatible
 from paxos.engine.admission import Admission
 from paxos.engine.budget import Clock, stopped_clock
 from paxos.engine.catch_up import CatchUp

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Generic, Self, assert_never
 
 from msgspec.structs import replace
 
-from paxos._compat import compatible
+from paxos._legacy.names import compatible
 from paxos.errors import MisuseError
 from paxos.heartbeat import (
     NEVER,

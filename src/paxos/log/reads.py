@@ -42,7 +42,7 @@ from typing import NamedTuple, Self
 
 from msgspec.structs import replace
 
-from paxos._compat import compatible
+from paxos._legacy.names import compatible
 from paxos.errors import MisuseError
 from paxos.heartbeat import NEVER, Timing
 from paxos.immutable import Immutable

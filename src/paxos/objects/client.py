@@ -13,7 +13,7 @@ from typing import Any, Final, TypeVar, cast
 from msgspec.msgpack import encode
 
 from paxos import runtime
-from paxos._compat import compatible
+from paxos._legacy.names import compatible
 from paxos.errors import FaultError, MisuseError, PaxosError
 from paxos.objects.combined import MARK, EmptyMachine
 from paxos.objects.contexts import timed

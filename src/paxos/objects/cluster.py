@@ -13,7 +13,7 @@ from typing import Any, Final, Never, Protocol, TypeVar, Unpack, cast
 from msgspec.structs import replace
 
 from paxos import runtime
-from paxos._compat import compatible
+from paxos._legacy.names import compatible
 from paxos.errors import MisuseError
 from paxos.objects._machine.store import LARGEST
 from paxos.objects.attempts import Attempt

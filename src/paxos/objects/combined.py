@@ -11,7 +11,7 @@ from functools import partial
 from itertools import chain, groupby
 from typing import ClassVar, Final
 
-from paxos._compat import get_hook
+from paxos._legacy.names import get_hook
 from paxos.engine.long_poll import Topic, Topics
 from paxos.errors import MisuseError
 from paxos.objects.machine import Objects

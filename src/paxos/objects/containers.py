@@ -10,7 +10,7 @@ from typing import Any, ClassVar, Generic, TypeVar, overload
 from msgspec.inspect import BoolType, BytesType, IntType, StrType
 from msgspec.msgpack import encode
 
-from paxos._compat import compatible
+from paxos._legacy.names import compatible
 from paxos.errors import MisuseError
 from paxos.objects._machine.store import digest_of, fingerprint
 from paxos.objects.attempts import unknown_fields_of

@@ -4,7 +4,7 @@ import os
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from paxos._compat import compatible
+from paxos._legacy.names import compatible
 from paxos.errors import FaultError
 
 

@@ -7,7 +7,7 @@ from contextlib import AbstractAsyncContextManager, aclosing
 from functools import partial
 from typing import TYPE_CHECKING
 
-from paxos._compat import compatible
+from paxos._legacy.names import compatible
 from paxos.objects.contexts import timed
 from paxos.objects.handles import OnLost
 from paxos.objects.lock_handle import HeldLock

@@ -7,7 +7,7 @@ from datetime import timedelta
 from functools import partial
 from typing import Any, ClassVar, Generic, TypedDict, TypeVar, cast
 
-from paxos._compat import compatible
+from paxos._legacy.names import compatible
 from paxos.errors import MisuseError
 from paxos.objects._machine.store import LARGEST
 from paxos.objects.attempts import unknown_fields_of

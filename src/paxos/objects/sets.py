@@ -6,7 +6,7 @@ from collections.abc import AsyncGenerator, AsyncIterator
 from datetime import timedelta
 from typing import ClassVar, Generic, TypeVar
 
-from paxos._compat import compatible
+from paxos._legacy.names import compatible
 from paxos.objects._machine.expiry import THERE
 from paxos.objects.base import SharedObject, paced
 from paxos.objects.cached import cached_property

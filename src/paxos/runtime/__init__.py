@@ -7,8 +7,8 @@ decision, `serve` runs a node, and `decide`, `status` and `watch` talk to it.
 from importlib import import_module
 from typing import TYPE_CHECKING
 
-from paxos._compat import EXPORTS
 from paxos._lazy import lazy_exports
+from paxos._legacy.names import EXPORTS
 from paxos.engine.identity import NodeInfo
 from paxos.engine.rpc import LogStatus
 from paxos.log import Member

@@ -26,7 +26,7 @@ from functools import partial
 from types import TracebackType
 from typing import Self, TypeVar, cast
 
-from paxos._compat import compatible
+from paxos._legacy.names import compatible
 from paxos.codec.decision import MAX_NUMBER, UNREADABLE, MalformedError
 from paxos.codec.decoders import msgpack_decoder
 from paxos.codec.log_limits import MAX_ENTRY_BYTES

@@ -24,7 +24,7 @@ import msgspec
 from msgspec.structs import astuple, replace
 
 from paxos import __version__, durable
-from paxos._compat import compatible
+from paxos._legacy.names import compatible
 from paxos.codec.compatibility import IDENTIFY_PREFIX, OlderPeers, is_lost_disk, lost_disk
 from paxos.codec.decision import MalformedError
 from paxos.codec.log import decode_envelope, encode_unchecked

@@ -18,7 +18,7 @@ from typing import Annotated, Any, Final, TypeAlias, TypeVar
 from msgspec import Meta, Struct
 from msgspec.msgpack import Decoder, Encoder
 
-from paxos._compat import old_exports
+from paxos._legacy.names import old_exports
 from paxos.codec.decision import ENVELOPE_OVERHEAD, MalformedError, Name, Wire
 from paxos.codec.decision import decoded as _decoded
 from paxos.codec.decoders import msgpack_decoder

@@ -37,7 +37,7 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import astuple
 
-from paxos._compat import compatible, get_hook
+from paxos._legacy.names import compatible, get_hook
 from paxos.codec.decision import MAX_NAME_LENGTH, UNREADABLE, MalformedError
 from paxos.codec.decoders import msgpack_decoder, type_info
 from paxos.errors import MisuseError

@@ -23,7 +23,7 @@ from typing import Any, Final, Generic, NoReturn, Protocol, TypeAlias, TypeVar, 
 import msgspec
 from msgspec.structs import replace
 
-from paxos._compat import compatible, get_hook
+from paxos._legacy.names import compatible, get_hook
 from paxos.codec.decision import MAX_VALUE_BYTES, UNREADABLE
 from paxos.errors import FaultError, MisuseError
 from paxos.log.entries import NO_CONFIGURATIONS, Change, Commands, Configurations, Entry

@@ -17,7 +17,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Self
 
-from paxos._compat import compatible
+from paxos._legacy.names import compatible
 from paxos.codec.decision import MAX_NUMBER
 from paxos.codec.log import MAX_PAGE, RECORD_HEADER_BYTES, Encoder, decode_proposal
 from paxos.durable import Disk, FullError, Owner, write_ahead_log

@@ -23,7 +23,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import TypeAlias
 
-from paxos._compat import compatible
+from paxos._legacy.names import compatible
 from paxos.codec.decision import MalformedError
 from paxos.codec.log import (
     CHOSEN,

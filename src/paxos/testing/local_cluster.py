@@ -23,7 +23,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Never, Self
 
 from paxos import blocking
-from paxos._compat import compatible
+from paxos._legacy.names import compatible
 from paxos.blocking.task_block import TaskBlock
 from paxos.durable import Owner
 from paxos.errors import FaultError, MisuseError

@@ -24,7 +24,7 @@ from itertools import count
 from random import Random
 from typing import Any, ClassVar, ParamSpec, Protocol
 
-from paxos._compat import compatible, get_hook
+from paxos._legacy.names import compatible, get_hook
 from paxos.errors import MisuseError
 from paxos.messages import Envelope, Identity, Message, Request
 from paxos.runtime import Address

@@ -20,7 +20,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import NamedTuple, TypeAlias
 
-from paxos._compat import compatible
+from paxos._legacy.names import compatible
 from paxos.errors import MisuseError
 from paxos.proof.sim.disk_state import DIRECTORY, SECTOR_BYTES, DiskState, SimulatedFile, Survivor
 

@@ -12,7 +12,7 @@ from pathlib import Path
 from secrets import token_bytes
 from typing import Final
 
-from paxos._compat import get_hook
+from paxos._legacy.names import get_hook
 from paxos.durable import Owner
 from paxos.durable.disk import LOCK_FILE, Directory, real_disk
 from paxos.durable.errors import LockedError

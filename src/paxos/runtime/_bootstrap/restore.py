@@ -7,7 +7,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from paxos._compat import compatible
+from paxos._legacy.names import compatible
 from paxos.durable.disk import Directory, real_disk
 from paxos.engine.identity import SLOTS_A_SECOND
 from paxos.errors import MisuseError

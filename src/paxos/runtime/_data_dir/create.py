@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from paxos import durable
-from paxos._compat import compatible
+from paxos._legacy.names import compatible
 from paxos.codec.decision import STATE_OVERHEAD, MalformedError, decode_state, encode_state
 from paxos.durable.segment_files import is_of_a_log
 from paxos.durable.segments import SECRET_BYTES

@@ -18,7 +18,7 @@ from pathlib import Path
 from msgspec.structs import astuple, replace
 
 from paxos import durable
-from paxos._compat import compatible
+from paxos._legacy.names import compatible
 from paxos.codec.decision import MalformedError, decode_envelope, encode_envelope, encode_state
 from paxos.codec.recovery import NodeMachine, recover_machine
 from paxos.engine.decision_service import ClientLost, Decide, DecisionService, Status, Watch

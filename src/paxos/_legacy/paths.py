@@ -1,4 +1,4 @@
-"""Old module paths and old members of the core, for programs written against earlier releases."""
+"""Old module paths, for programs written against earlier releases."""
 
 from __future__ import annotations
 
@@ -7,12 +7,7 @@ from importlib import import_module
 from importlib.machinery import ModuleSpec
 from importlib.util import find_spec
 from types import CodeType, ModuleType
-from typing import TYPE_CHECKING, Any, cast
-
-from msgspec.structs import replace
-
-from paxos.messages import NO_PROPOSAL, NOTHING_CHOSEN, ProposalID
-from paxos.timing import NEVER
+from typing import TYPE_CHECKING, cast
 
 if TYPE_CHECKING:
     from importlib.abc import InspectLoader
@@ -20,6 +15,8 @@ else:  # it would load tempfile, shutil and more, in each process
     InspectLoader = object
 
 MOVED: dict[str, str] = {
+    "paxos._compat": "paxos._legacy.names",
+    "paxos._moved": "paxos._legacy.core",  # a pickled `LeaderID` names this path
     "paxos.cli.answer": "paxos.cli.output",
     "paxos.codec.archive": "paxos.store.archive",
     "paxos.codec.jobs": "paxos.store.jobs",
@@ -177,46 +174,6 @@ MOVED: dict[str, str] = {
     "paxos.write_ahead_log": "paxos.durable.write_ahead_log",
 }
 """Old path to new path. A path inside a package that moved needs no separate entry."""
-
-
-class LeaderID(ProposalID):
-    """A leader's ballot ID that also has the attributes `ballot`, `since` and `until`.
-
-    One release returned a plain ID, and another returned an object. This class works as both.
-    """
-
-    ballot: ProposalID
-    since: float
-    until: float
-
-    @classmethod
-    def of(cls, ballot: ProposalID, since: float, until: float) -> LeaderID:
-        """Return the ID with these attributes. Only the ID counts in comparisons."""
-        leader = cls(*ballot)
-        leader.ballot = ballot
-        leader.since = since
-        leader.until = until
-        return leader
-
-
-def keep_old_members(heartbeats_class: Any, node_class: Any) -> None:
-    """Add the members of 0.1.0 to `Heartbeats` and `Node`, whose files should teach only Paxos."""
-
-    def challenge_at(self: Any) -> Any:
-        return NEVER if self.leads else self.waits_until
-
-    def challenge_with(self: Any, ballot: ProposalID) -> Any:
-        return replace(self, ballot=ballot)
-
-    def leader_until(self: Any) -> Any:
-        return -NEVER if self.followed.ballot == NO_PROPOSAL else self.followed.until
-
-    heartbeats_class.challenge_at = property(challenge_at)
-    heartbeats_class.challenge_with = challenge_with
-    heartbeats_class.heard_round = property(lambda self: self.heard.round)
-    heartbeats_class.leader_since = property(lambda self: self.followed.since)
-    heartbeats_class.leader_until = property(leader_until)
-    node_class.needs_a_leader = property(lambda self: self.chosen is NOTHING_CHOSEN)
 
 
 def keep_old_paths() -> None:
