@@ -14,8 +14,6 @@ from collections.abc import Callable, Container, Iterable
 from dataclasses import dataclass, field, replace
 from typing import Any, Final, TypeAlias
 
-from msgspec.msgpack import decode
-
 from paxos.heartbeat import NEVER
 from paxos.objects._machine.store import fingerprint
 from paxos.objects.machine import Objects
@@ -59,24 +57,6 @@ class KeyWrite:
         if self.is_swap:
             return Objects.swap_under.call(*place, fingerprint(self.expected), self.value, lease)
         return Objects.put_under.call(*place, self.value, lease, [])
-
-
-Put: TypeAlias = Callable[[int, list[int]], Call[bool | None]]
-"""Returns the command that sets a key, given the lease and the earlier leases."""
-
-
-class CustomWrite(KeyWrite):
-    """A write whose command comes from its caller, as in `LeaseClient.keep`."""
-
-    def __init__(self, name: str, key: bytes, put: Put) -> None:
-        """With earlier leases, `put` must return a `put_under`, which gives the type and value."""
-        _, _, kind, _, value, *_ = decode(put(1, [1]).payload)
-        super().__init__(name, kind, key, value)
-        self._put = put
-
-    def command(self, lease: int) -> Call[bool | None]:
-        """Return the caller's command for the first write."""
-        return self._put(lease, [])
 
 
 @dataclass(eq=False, slots=True)

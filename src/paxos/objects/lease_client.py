@@ -22,12 +22,13 @@ from functools import partial
 from itertools import islice
 from typing import Any, ClassVar, Final, TypeAlias
 
+from paxos._legacy.objects import OldLeaseClientMethods
 from paxos.engine.operations import Priority
 from paxos.heartbeat import NEVER
 from paxos.objects._machine.lapsed_keys import KEEPS_REWRITTEN
 from paxos.objects.ephemeral_keys import MAX_PUTS as MAX_PUTS  # noqa: PLC0414 - as in 0.4.0
-from paxos.objects.ephemeral_keys import CustomWrite, EphemeralKeys, Put
 from paxos.objects.ephemeral_keys import Ephemeral as Ephemeral  # noqa: PLC0414 - as in 0.4.0
+from paxos.objects.ephemeral_keys import EphemeralKeys
 from paxos.objects.lease_requests import BatchRequest
 from paxos.objects.lease_requests import LockRequest as LockRequest  # noqa: PLC0414 - as in 0.5.0
 from paxos.objects.lease_requests import Release as Release  # noqa: PLC0414 - as in 0.5.0
@@ -81,7 +82,7 @@ def claim_of(lock: str, note: str, terms: Terms, lease: int, number: int) -> Cal
     return Objects.claim_as.call(terms.kind, terms.limit, lock, lease, number, note)
 
 
-class LeaseClient:
+class LeaseClient(OldLeaseClientMethods):
     """The lease of one client. Not thread-safe. Times are monotonic seconds."""
 
     keys_class: ClassVar[type[EphemeralKeys]] = EphemeralKeys
@@ -236,33 +237,6 @@ class LeaseClient:
             return False
         # A claim is idempotent. Repeating it at the deadline tells a busy lock from an outage.
         return not request.in_line or now >= request.deadline
-
-    # Methods of 0.4.0. The library itself uses `acknowledge` and `keys`.
-
-    def finished(self, request: LockRequest) -> None:
-        """Forget a request whose item the caller has acknowledged."""
-        request.is_finishing = True
-        request.is_acknowledged = True
-        self._requests.pop(request.number, None)
-
-    def keep(self, name: str, key: bytes, put: Put) -> Ephemeral:
-        """Set an ephemeral key, and set it again under every new lease."""
-        return self.keys.write(CustomWrite(name, key, put))
-
-    def forget(self, name: str, key: bytes | None = None) -> list[Ephemeral]:
-        """Stop maintaining one key, or all keys of an object. Return them without removing them."""
-        return [self.keys.forget(ephemeral) for ephemeral in self.keys.find(name, key)]
-
-    def remember(self, ephemeral: Ephemeral) -> None:
-        """Resume maintaining a key after `forget`, unless it has been set again since."""
-        self.keys.remember(ephemeral)
-
-    def drop(self, ephemeral: Ephemeral) -> None:
-        """Stop maintaining a key that `keep` has returned, and withdraw its unsent writes."""
-        for write in list(ephemeral.writes):
-            if isinstance(write, CustomWrite):
-                self.keys.withdraw(write)
-        self.keys.forget(ephemeral)
 
     # The lease.
 

@@ -16,11 +16,12 @@ from inspect import signature
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
+from paxos._legacy.objects import OldLocksMethods
 from paxos.errors import FaultError, MisuseError
 from paxos.heartbeat import NEVER
 from paxos.objects._machine.store import LARGEST
 from paxos.objects.contexts import ReusableContext
-from paxos.objects.ephemeral_keys import CustomWrite, Ephemeral, KeyWrite, Put
+from paxos.objects.ephemeral_keys import KeyWrite
 from paxos.objects.handles import AcquiredLock, Hold
 from paxos.objects.handles import OnLost as OnLost  # noqa: PLC0414 - 0.4.0 had it here
 from paxos.objects.holds import CALLING_THREAD as CALLING_THREAD  # noqa: PLC0414 - as in 0.5.0
@@ -80,7 +81,7 @@ class TakenItem(NamedTuple):
     is_redelivery: bool = False
 
 
-class Locks(Holds):
+class Locks(Holds, OldLocksMethods):
     """The locks, taken items and ephemeral keys of one client."""
 
     def __init__(self, cluster: ObjectClient, duration: float = LEASE_DURATION) -> None:
@@ -302,31 +303,6 @@ class Locks(Holds):
         """Set an ephemeral key, and return whether the log accepted it."""
         self._check_usable()
         return await self.lease.write_key(write)
-
-    async def keep(self, name: str, key: bytes, put: Put) -> bool:
-        """Like `write_key`, for a caller that builds the command itself, as in 0.4.0."""
-        return await self.write_key(CustomWrite(name, key, put))
-
-    async def forget(self, name: str, key: bytes | None = None) -> list[Ephemeral]:
-        """Stop maintaining one ephemeral key, or all keys of an object, once their writes end.
-
-        Return them for `remember`. The keys stay in the cluster until the lease ends.
-        """
-        self._cluster.client.check_loop()
-        overwrite = self.lease.begin_overwrite([(name, key)])
-        if overwrite is None:
-            return []
-        try:
-            await self.lease.wait_for_turn(overwrite, self._cluster.timeout)
-            return self._holder.forget(name, key)
-        finally:
-            self.lease.end_overwrite(overwrite, has_changed=False, may_have_removed=False)
-
-    def remember(self, forgotten: list[Ephemeral]) -> None:
-        """Resume maintaining the keys that `forget` has returned."""
-        for ephemeral in forgotten:
-            self._holder.remember(ephemeral)
-        self.lease.step_soon()
 
     def note_closing_error(self, error: BaseException | None) -> None:
         """Record the exception, if any, during which the cluster is closed. Threads may do this."""
