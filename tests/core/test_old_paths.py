@@ -4,11 +4,13 @@ import subprocess
 import sys
 from importlib import import_module
 from pathlib import Path
+from pkgutil import resolve_name
 
 import pytest
 from msgspec.structs import replace
 
 from paxos import Heartbeat, Heartbeats, Identity, MisuseError, Node, ProposalID, Quorums, Timing
+from paxos._legacy.exports import EXPORTS
 from paxos._legacy.paths import MOVED
 from paxos.log import Change, Configuration, Configurations, Lease, Limits, LogState, Member
 from paxos.log.log import Log
@@ -21,6 +23,19 @@ LEADER = replace(LEADING, ballot=ProposalID(1, "A")).lead(2.0).heartbeats.leader
 @pytest.mark.parametrize("old", MOVED)
 def test_an_old_import_path_gives_the_same_module_as_the_new_one(old):
     assert import_module(old) is import_module(MOVED[old])
+
+
+@pytest.mark.parametrize("module", EXPORTS)
+def test_the_old_names_of_a_module_mean_the_current_objects(module):
+    for old, target in EXPORTS[module].items():
+        current = resolve_name(target if ":" in target else f"{module}:{target}")
+        assert getattr(import_module(module), old) is current
+
+
+@pytest.mark.parametrize("module", ["paxos.runtime", "paxos.objects.locks"])
+def test_a_module_with_old_names_reports_an_unknown_name(module):
+    with pytest.raises(AttributeError, match=f"'{module}' has no attribute 'nothing'"):
+        resolve_name(f"{module}:nothing")
 
 
 def test_a_module_inside_a_moved_package_is_found_by_its_old_path():

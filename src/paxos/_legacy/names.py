@@ -59,18 +59,6 @@ HOOKS: Final = {
 }
 """The old name of each renamed member that users override. Read these with `get_hook`."""
 
-EXPORTS: Final = {
-    "paxos.runtime": {"back_up": "create_backup", "back_up_folder": "create_backup_from_dir"},
-    "paxos.runtime.protocol": {
-        "ClientGreeting": "ClientHandshake",
-        "GREETING_BYTES": "HANDSHAKE_BYTES",
-        "Greeting": "Handshake",
-        "PeerGreeting": "PeerHandshake",
-        "decode_greeting": "decode_handshake",
-    },
-}
-"""For each package, the new name of each renamed export."""
-
 FLAGS: Final = {"--authority": "--cacert", "--folder": "--data-dir"}
 """The new name of each renamed command-line option."""
 
@@ -153,13 +141,6 @@ class _OldHook:
 
     def __get__(self, instance: object, owner: type) -> Any:
         return getattr(owner if instance is None else instance, self._name)
-
-
-def old_exports(package: dict[str, Any]) -> None:
-    """Add the old names of a package's exports to its globals."""
-    renamed = EXPORTS[package["__name__"]]
-    for old, new in renamed.items():
-        package[old] = package[new]
 
 
 def _alias(name: str) -> property:

@@ -48,7 +48,7 @@ from paxos.blocking.handles import (
 )
 from paxos.blocking.loop_thread import ClosedError
 from paxos.blocking.portal import ThreadBlock
-from paxos.objects import client, locks
+from paxos.objects import client, locks, named_locks
 from paxos.objects import cluster as async_cluster
 from paxos.objects.attempts import Attempt
 from paxos.objects.cached import cached_property
@@ -77,9 +77,9 @@ from paxos.objects.errors import (
     UnknownOutcomeError,
     UnreachableError,
 )
+from paxos.objects.handles import OnLost
 from paxos.objects.job_list import JobInfo
 from paxos.objects.lock_handle import HeldLock
-from paxos.objects.locks import OnLost
 from paxos.objects.records import Claim, Contender, LockInfo, ObjectInfo, QueueStats
 from paxos.objects.serializers import Timeout
 from paxos.runtime._driver.forks import expects_unsafe_forks
@@ -309,10 +309,10 @@ class ObjectCluster(ObjectClient, Connected, _Namespace[async_cluster.ObjectClus
         return self._wait(self._inner.force_release(claim))
 
 
-class ReadWriteLock(Named[locks.ReadWriteLock]):
+class ReadWriteLock(Named[named_locks.ReadWriteLock]):
     """A lock for many readers or one writer. Get one with `cluster.rwlock("config")`."""
 
-    asynchronous = locks.ReadWriteLock
+    asynchronous = named_locks.ReadWriteLock
 
     def read(
         self, *, note: str | None = None, timeout: Timeout = None, on_lost: OnLost = None
@@ -330,10 +330,10 @@ class ReadWriteLock(Named[locks.ReadWriteLock]):
 
 
 @compatible
-class Election(Named[locks.Election]):
+class Election(Named[named_locks.Election]):
     """A leader election. Get one with `cluster.election("scheduler")`."""
 
-    asynchronous = locks.Election
+    asynchronous = named_locks.Election
 
     def lead(
         self, note: str | None = None, *, timeout: Timeout = None, on_lost: OnLost = None
@@ -407,6 +407,6 @@ def join(
     )
 
 
-# Earlier releases used these names.
+# These old names are in `__all__`, so type checkers must see them.
 Calling = ObjectClient
 Shared = SharedObject

@@ -14,6 +14,7 @@ from datetime import timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar, Unpack, cast, get_args, overload
 
+from paxos._legacy.exports import old_exports
 from paxos._legacy.names import compatible
 from paxos.blocking.base import Blocking, BlockingMaker
 from paxos.blocking.handles import ReceivedJob, wait_for_job, wait_for_jobs
@@ -478,5 +479,4 @@ def unwrap_queues(queues: Iterable[Queue[V]]) -> list[containers.Queue[V]]:
     return unwrapped
 
 
-# Earlier releases used this name.
-Shared = SharedObject
+old_exports(globals())

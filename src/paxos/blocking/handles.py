@@ -18,8 +18,8 @@ from typing import Any, Generic, TypeAlias, TypeVar
 from paxos.blocking.loop_thread import ClosedError
 from paxos.blocking.portal import Portal
 from paxos.objects import handles
+from paxos.objects.holds import CALLING_THREAD
 from paxos.objects.lock_handle import HeldLock, LockLostError
-from paxos.objects.locks import CALLING_THREAD
 from paxos.objects.signals import CALLERS_ERROR
 
 V = TypeVar("V")

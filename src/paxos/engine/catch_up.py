@@ -1,4 +1,3 @@
-# pyright: reportUnusedImport=false
 """Catch-up: a lagging node receives what it missed, as log entries or as a snapshot.
 
 Each node takes snapshots regularly so that it can trim its log: see `snapshot_taking`. It offers
@@ -11,6 +10,7 @@ from collections import deque
 from collections.abc import Generator
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from paxos._legacy.exports import old_exports
 from paxos._legacy.names import get_hook
 from paxos.codec.decision import MalformedError
 from paxos.engine.disk_tasks import REFUSALS, Steps, Tasks
@@ -27,12 +27,8 @@ from paxos.engine.rpc import (
     SnapshotPart,
     Want,
 )
-from paxos.engine.snapshot_taking import (  # noqa: F401 - earlier releases had the constants here
-    MIN_STRETCHED,
+from paxos.engine.snapshot_taking import (
     NO_SNAPSHOT,
-    SLOT_BYTES,
-    TURN,
-    TURN_BYTES,
     SnapshotTaking,
     info_of,
 )
@@ -378,3 +374,6 @@ def _info_of_offer(offer: Offer) -> SnapshotInfo:
     if (description.chosen_below, description.size) != (offer.chosen_below, offer.size):
         raise MalformedError("the offer does not match its description")
     return info_of(description, offer.description)
+
+
+old_exports(globals())

@@ -1,4 +1,3 @@
-# pyright: reportUnusedImport=false
 """A sans-I/O client of a replicated log, with leader discovery and retries.
 
 The driver submits operations to a `Caller`, and reports connections, replies and the time. The
@@ -16,10 +15,11 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec.structs import replace
 
+from paxos._legacy.exports import old_exports
 from paxos._legacy.names import compatible
 from paxos.codec.decision import MAX_NUMBER
 from paxos.engine.address_book import AddressBook
-from paxos.engine.liveness import MAX_GROWTH, Liveness  # noqa: F401 - 0.4.0 had MAX_GROWTH here
+from paxos.engine.liveness import Liveness
 from paxos.engine.long_poll import MARK, offered_hold, with_hold
 from paxos.engine.operations import Lane, PendingOperation, Priority, Problem
 from paxos.engine.poll_holds import HoldOffers
@@ -742,3 +742,6 @@ def _free_number(refused: PendingOperation) -> None:
 def _is_numbered_before(operation: PendingOperation, other: PendingOperation) -> bool:
     is_same_session = operation.session is not None and operation.session is other.session
     return is_same_session and operation.sequence < other.sequence
+
+
+old_exports(globals())

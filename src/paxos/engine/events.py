@@ -6,11 +6,12 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Protocol, TypeAlias, TypeVar
 
 import paxos.state_machine
+from paxos._legacy.exports import old_exports
 from paxos.engine.rpc import LogCall, LogReply, Part
 from paxos.immutable import Immutable
 from paxos.log.events import ChangeMembers, Installed
 from paxos.log.messages import Decisions, LogMessage
-from paxos.machine import Ready, Tick
+from paxos.machine import Tick
 from paxos.messages import Envelope
 from paxos.state_machine.application import StateMachine
 from paxos.store.jobs import Chunks, Job
@@ -142,10 +143,6 @@ class Note(NamedTuple):
     error: Exception | None = None
 
 
-ServiceReady = Ready
-"""The name of `Ready` in earlier versions."""
-
-
 @dataclass(slots=True)
 class Outbox:
     """Collects the outputs of a service's components until `ready` returns them."""
@@ -181,3 +178,6 @@ class StoreView(Protocol):
     def log_bytes(self) -> int:
         """The bytes of log after the snapshot that existed when the store was opened."""
         ...
+
+
+old_exports(globals())

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from msgspec import Struct
 
+from paxos._legacy.exports import old_exports
 from paxos.codec import compatibility
 from paxos.codec.decision import MalformedError
 from paxos.engine.access import AccessStatus
@@ -49,9 +50,6 @@ KNOWS_ORIGINS: Final = Offer(0, 0, b"")
 """A marker, sent to each peer with the handshake, that shows support for `Origin`."""
 
 IDENTIFY: Final = compatibility.IDENTIFY_PREFIX
-
-lost_disk = compatibility.lost_disk
-"""An alias that keeps the import path of version 0.4.0 working."""
 
 
 class NodeInfo(Struct, frozen=True):
@@ -234,3 +232,6 @@ class FirstEntry:
         if objects and active_objects:  # the state already has objects
             requests.append(ActivateVersion(version_of(objects, 1), 0))
         return tuple(encode_request(request) for request in requests)
+
+
+old_exports(globals())

@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any, Generic, TypeVar, assert_never
 
+from paxos._legacy.exports import old_exports
 from paxos._legacy.names import compatible
 from paxos.engine.admission import Admission
 from paxos.engine.budget import Clock, stopped_clock
@@ -800,5 +801,4 @@ def _is_pre_vote(message: LogMessage[bytes]) -> bool:
     return isinstance(message, Heartbeat) and message.leading == NO_PROPOSAL
 
 
-Service = LogService
-"""The name of `LogService` in earlier versions."""
+old_exports(globals())

@@ -22,6 +22,7 @@ from typing import Annotated, Final, TypeAlias
 import msgspec
 from msgspec import Meta, Struct
 
+from paxos._legacy.exports import old_exports
 from paxos.codec import compatibility
 from paxos.codec.decision import MAX_NUMBER, UNREADABLE, MalformedError, Number, Wire, decoded
 from paxos.codec.decoders import msgpack_decoder
@@ -38,9 +39,6 @@ MAX_RUNS: Final = 64
 
 ANONYMOUS: Final = 0
 """The number of a run that could not save its lineage. Peers do not record its batches."""
-
-ACCUSATION = compatibility.STALE_DIRECTORY_TEXT
-"""An alias that keeps the import path of earlier releases working."""
 
 
 class StaleDataError(FaultError):
@@ -275,3 +273,6 @@ def is_report(piece: Piece) -> bool:
 def encode_position(run: int, began: int, synced: int) -> bytes:
     """Encode a report in the format of 0.3.0, which has only the current run."""
     return _encode(DiskPosition(run, began, synced))
+
+
+old_exports(globals())

@@ -26,10 +26,11 @@ the leader's part. `Log` has the acceptor and the learner, and routes messages:
 | `SavedBelow` | a removed member: `_receive_saved_below` | |
 """
 
-from typing import Any, Generic, Self, cast
+from typing import Generic, Self, cast
 
 from msgspec.structs import replace
 
+from paxos._legacy.exports import old_exports
 from paxos.errors import MisuseError
 from paxos.immutable import Immutable
 from paxos.log.entries import C, Change, Configuration, Configurations, Entry, Limits, is_joiner
@@ -701,7 +702,4 @@ def _having_learned(node: Node[Entry[C]], proposal: Proposal[Entry[C]]) -> Node[
     return node.learn(learner).node
 
 
-# In 0.4.0, these methods were the functions of `paxos.log.removal`, which now names this module.
-part = Log[Any]._start_removal  # pyright: ignore[reportPrivateUsage] - same module
-confirm_removal = Log[Any]._confirm_removal  # pyright: ignore[reportPrivateUsage] - same module
-receive_saved_below = Log[Any]._receive_saved_below  # pyright: ignore[reportPrivateUsage] - same module
+old_exports(globals())

@@ -38,10 +38,10 @@ if TYPE_CHECKING:
     from paxos.objects.errors import *
     from paxos.objects.handles import AcquiredLock, ReceivedJob
     from paxos.objects.job_list import JobInfo
-    from paxos.objects.locks import Election, ReadWriteLock
+    from paxos.objects.named_locks import Election, ReadWriteLock
 else:  # these import the network code, which the simulator does not need
     __getattr__ = lazy_exports(
-        __name__, "containers", "cluster", "locks", "errors", "job_list", "handles"
+        __name__, "containers", "cluster", "named_locks", "errors", "job_list", "handles"
     )
 
 __all__ = [

@@ -7,8 +7,9 @@ from collections.abc import Sequence
 from typing import Final, NoReturn, TypeVar, cast
 
 from paxos.errors import MisuseError
-from paxos.objects.client import ObjectClient, OlderNodeError, Place
+from paxos.objects.client import ObjectClient, OlderNodeError
 from paxos.objects.draft import UNSUPPORTED, TransactionBuffer
+from paxos.objects.ephemeral_keys import Place
 from paxos.objects.lock_handle import HeldLock
 from paxos.objects.machine import Objects
 from paxos.objects.serializers import Timeout, check_seconds

@@ -6,6 +6,7 @@ from collections.abc import AsyncGenerator, Callable, Iterable
 from contextlib import aclosing
 from typing import Any, ClassVar, Final, TypeVar, cast, get_args
 
+from paxos._legacy.exports import old_exports
 from paxos.errors import FaultError, MisuseError
 from paxos.objects.cached import cached_property
 from paxos.objects.client import ObjectClient, OlderNodeError
@@ -243,5 +244,4 @@ async def paced(items: Iterable[R]) -> AsyncGenerator[R]:
             yield item
 
 
-# Earlier releases used this name.
-Shared = SharedObject
+old_exports(globals())

@@ -13,12 +13,12 @@ from typing import Any, Final, TypeVar, cast
 from msgspec.msgpack import encode
 
 from paxos import runtime
+from paxos._legacy.exports import old_exports
 from paxos._legacy.names import compatible
 from paxos.errors import FaultError, MisuseError, PaxosError
 from paxos.objects.combined import MARK, EmptyMachine
 from paxos.objects.contexts import timed
-from paxos.objects.ephemeral_keys import Overwrite
-from paxos.objects.ephemeral_keys import Place as Place  # noqa: PLC0414 - 0.4.0 had it here
+from paxos.objects.ephemeral_keys import Overwrite, Place
 from paxos.objects.lease_client import priority_of
 from paxos.objects.lock_handle import HeldLock
 from paxos.objects.locks import LEASE_DURATION, Locks
@@ -493,5 +493,4 @@ def _guarded(call: Call[Any], holding: HeldLock | None) -> Call[Any]:
         ) from None
 
 
-# Earlier releases used this name.
-Calling = ObjectClient
+old_exports(globals())

@@ -23,9 +23,9 @@ from paxos.objects.client import ObjectClient, OlderNodeError
 from paxos.objects.combined import EmptyMachine, with_objects
 from paxos.objects.containers import Counter, Dict, Queue, Set
 from paxos.objects.contexts import block
-from paxos.objects.handles import AcquiredLock, ReceivedJob
+from paxos.objects.handles import AcquiredLock, OnLost, ReceivedJob
 from paxos.objects.lock_handle import HeldLock
-from paxos.objects.locks import LEASE_DURATION, OnLost
+from paxos.objects.locks import LEASE_DURATION
 from paxos.objects.machine import Objects
 from paxos.objects.named_locks import Election, ReadWriteLock
 from paxos.objects.queues import QueueOptions, receive_from, receive_many_from

@@ -11,6 +11,7 @@ from functools import partial
 from itertools import chain, groupby
 from typing import ClassVar, Final
 
+from paxos._legacy.exports import old_exports
 from paxos._legacy.names import get_hook
 from paxos.engine.long_poll import Topic, Topics
 from paxos.errors import MisuseError
@@ -206,6 +207,4 @@ def with_objects(own: type[TypedStateMachine] = EmptyMachine) -> type[MachineWit
     return type(own.__name__, (MachineWithObjects,), class_attributes)
 
 
-# Earlier releases used these names.
-Combined = MachineWithObjects
-Nothing = EmptyMachine
+old_exports(globals())

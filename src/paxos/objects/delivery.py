@@ -18,9 +18,10 @@ from paxos.objects._machine.batches import MAX_BATCH
 from paxos.objects._machine.store import LARGEST
 from paxos.objects.client import ObjectClient
 from paxos.objects.handles import ReceivedJob
+from paxos.objects.holds import CONFIRM_TIMEOUT
 from paxos.objects.lease_requests import BatchRequest
 from paxos.objects.lock_handle import LockLostError, UnavailableError
-from paxos.objects.locks import CONFIRM_TIMEOUT, TakenItem, retrying
+from paxos.objects.locks import TakenItem, retrying
 from paxos.objects.machine import Objects
 from paxos.objects.orders import RETRY_DELAY
 from paxos.objects.queue_hints import MAX_REMEMBERED, QueueHint

@@ -9,6 +9,7 @@ from typing import Any, Final, TypeVar
 
 from msgspec.msgpack import decode
 
+from paxos._legacy.exports import old_exports
 from paxos.errors import MisuseError
 from paxos.objects._machine.store import ONLY, fingerprint
 from paxos.objects._machine.transactions import Reads
@@ -118,5 +119,4 @@ def _target_of(call: Call[Any]) -> tuple[str, str, bytes | None, bool]:
     return name, kind, key, is_blind
 
 
-# Earlier releases used this name.
-Draft = TransactionBuffer
+old_exports(globals())

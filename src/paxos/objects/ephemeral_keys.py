@@ -14,6 +14,7 @@ from collections.abc import Callable, Container, Iterable
 from dataclasses import dataclass, field, replace
 from typing import Any, Final, TypeAlias
 
+from paxos._legacy.exports import old_exports
 from paxos.heartbeat import NEVER
 from paxos.objects._machine.store import fingerprint
 from paxos.objects.machine import Objects
@@ -444,3 +445,6 @@ class EphemeralKeys:
         if swap is not None and not swap.has_ended and ephemeral.is_foreign(swap):
             swap.result = False
             self._end(ephemeral, swap)
+
+
+old_exports(globals())

@@ -9,7 +9,7 @@ from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Generic, TypeAlias, TypeVar
 
 from paxos.errors import MisuseError
-from paxos.objects.lease_client import LockRequest
+from paxos.objects.lease_requests import LockRequest
 from paxos.objects.lock_handle import HeldLock, LockLostError
 from paxos.objects.serializers import milliseconds
 

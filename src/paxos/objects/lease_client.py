@@ -22,20 +22,15 @@ from functools import partial
 from itertools import islice
 from typing import Any, ClassVar, Final, TypeAlias
 
+from paxos._legacy.exports import old_exports
 from paxos._legacy.objects import OldLeaseClientMethods
 from paxos.engine.operations import Priority
 from paxos.heartbeat import NEVER
 from paxos.objects._machine.lapsed_keys import KEEPS_REWRITTEN
-from paxos.objects.ephemeral_keys import MAX_PUTS as MAX_PUTS  # noqa: PLC0414 - as in 0.4.0
-from paxos.objects.ephemeral_keys import Ephemeral as Ephemeral  # noqa: PLC0414 - as in 0.4.0
 from paxos.objects.ephemeral_keys import EphemeralKeys
-from paxos.objects.lease_requests import BatchRequest
-from paxos.objects.lease_requests import LockRequest as LockRequest  # noqa: PLC0414 - as in 0.5.0
-from paxos.objects.lease_requests import Release as Release  # noqa: PLC0414 - as in 0.5.0
+from paxos.objects.lease_requests import BatchRequest, LockRequest, Release
 from paxos.objects.machine import Objects
-from paxos.objects.orders import RETRY_DELAY as RETRY_DELAY  # noqa: PLC0414 - as in 0.4.0
-from paxos.objects.orders import PendingCall as PendingCall  # noqa: PLC0414 - as in 0.4.0
-from paxos.objects.orders import Refusal
+from paxos.objects.orders import RETRY_DELAY, PendingCall, Refusal
 from paxos.objects.records import PLAIN, Batch, Retry, Terms
 from paxos.state_machine.application import Call
 
@@ -544,6 +539,4 @@ def _claim_of_batch(queue: str, lease: int, number: int) -> LockRequest:
     return LockRequest(queue, claim, number, lease=lease, is_refundable=True, is_item=True)
 
 
-# Earlier releases used these names.
-Holder = LeaseClient
-Order = PendingCall
+old_exports(globals())

@@ -1,4 +1,3 @@
-# pyright: reportUnusedImport=false
 """Holding locks, leaderships and queue items.
 
 Each of them is acquired by an `async with` block. The block either gives it back on exit, or passes
@@ -16,30 +15,30 @@ from inspect import signature
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
+from paxos._legacy.exports import old_exports
 from paxos._legacy.objects import OldLocksMethods
 from paxos.errors import FaultError, MisuseError
 from paxos.heartbeat import NEVER
 from paxos.objects._machine.store import LARGEST
 from paxos.objects.contexts import ReusableContext
 from paxos.objects.ephemeral_keys import KeyWrite
-from paxos.objects.handles import AcquiredLock, Hold
-from paxos.objects.handles import OnLost as OnLost  # noqa: PLC0414 - 0.4.0 had it here
-from paxos.objects.holds import CALLING_THREAD as CALLING_THREAD  # noqa: PLC0414 - as in 0.5.0
-from paxos.objects.holds import CLOSED as CLOSED  # noqa: PLC0414 - as in 0.5.0
-from paxos.objects.holds import CONFIRM_TIMEOUT as CONFIRM_TIMEOUT  # noqa: PLC0414 - as in 0.5.0
-from paxos.objects.holds import GRACE as GRACE  # noqa: PLC0414 - as in 0.5.0
-from paxos.objects.holds import ITEM, JOB, LOCK, Holds
-from paxos.objects.lease_client import RETRY_DELAY, claim_of
+from paxos.objects.handles import AcquiredLock, Hold, OnLost
+from paxos.objects.holds import (
+    CALLING_THREAD,
+    CONFIRM_TIMEOUT,
+    ITEM,
+    JOB,
+    LOCK,
+    Holds,
+)
+from paxos.objects.lease_client import claim_of
 from paxos.objects.lease_driver import (
-    IDENTIFY_TIMEOUT,  # noqa: F401 - 0.4.0 had it here
     RELEASE_TIMEOUT,
 )
 from paxos.objects.lease_requests import BatchRequest, LockRequest
 from paxos.objects.lock_handle import HeldLock, UnavailableError
-from paxos.objects.lock_handle import LockLostError as LockLostError  # noqa: PLC0414 - as in 0.5.0
 from paxos.objects.machine import Objects
-from paxos.objects.named_locks import Election as Election  # noqa: PLC0414 - as in 0.5.0
-from paxos.objects.named_locks import ReadWriteLock as ReadWriteLock  # noqa: PLC0414 - as in 0.5.0
+from paxos.objects.orders import RETRY_DELAY
 from paxos.objects.queue_hints import QueueHints
 from paxos.objects.records import PLAIN, READ, Retry, Taken, Terms
 from paxos.objects.serializers import Timeout, check_seconds, check_text
@@ -409,3 +408,6 @@ def check_on_lost(on_lost: Any) -> None:
         raise MisuseError(
             f"`on_lost` must be a function without arguments: {error!s:.99}"
         ) from None
+
+
+old_exports(globals())

@@ -8,7 +8,7 @@ from importlib import import_module
 from typing import TYPE_CHECKING
 
 from paxos._lazy import lazy_exports
-from paxos._legacy.names import EXPORTS
+from paxos._legacy.exports import old_exports
 from paxos.engine.identity import NodeInfo
 from paxos.engine.rpc import LogStatus
 from paxos.log import Member
@@ -65,7 +65,7 @@ else:  # the client of a log does not need these
     def __getattr__(name: str) -> object:
         if name == "client":
             return import_module(f"{__name__}.decision.client")
-        return _find(EXPORTS[__name__].get(name, name))
+        return _find(name)
 
 
 __all__ = [
@@ -116,3 +116,6 @@ __all__ = [
     "watch",
     "write_cluster_file",
 ]
+
+
+old_exports(globals())

@@ -18,7 +18,7 @@ from typing import Annotated, Any, Final, TypeAlias, TypeVar
 from msgspec import Meta, Struct
 from msgspec.msgpack import Decoder, Encoder
 
-from paxos._legacy.names import old_exports
+from paxos._legacy.exports import old_exports
 from paxos.codec.decision import ENVELOPE_OVERHEAD, MalformedError, Name, Wire
 from paxos.codec.decision import decoded as _decoded
 from paxos.codec.decoders import msgpack_decoder
@@ -94,8 +94,6 @@ Watch = decision_service.Watch
 ChosenOutcome = decision_service.ChosenOutcome
 Status = decision_service.Status
 Happened = decision_service.Happened
-Outcome = ChosenOutcome
-"""The former name of `ChosenOutcome`."""
 
 Handshake: TypeAlias = PeerHandshake | ClientHandshake
 Call: TypeAlias = decision_service.Call

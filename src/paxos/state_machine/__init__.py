@@ -10,7 +10,6 @@ from paxos.state_machine.application import (
     MachineError,
     MachineMethod,
     MalformedCommandError,
-    Operation,
     Since,
     StateMachine,
     TypedStateMachine,
@@ -38,6 +37,8 @@ if TYPE_CHECKING:
     from paxos.state_machine.snapshots import SnapshotError
 else:  # clients do not need these
     __getattr__ = lazy_exports(__name__, "snapshots", "replica")
+
+Operation = MachineMethod  # this old name is in `__all__`, so type checkers must see it
 
 __all__ = [
     "MAX_REASON_LENGTH",

@@ -37,6 +37,7 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import astuple
 
+from paxos._legacy.exports import old_exports
 from paxos._legacy.names import compatible, get_hook
 from paxos.codec.decision import MAX_NAME_LENGTH, UNREADABLE, MalformedError
 from paxos.codec.decoders import msgpack_decoder, type_info
@@ -333,10 +334,6 @@ class MachineMethod(Generic[S, P, R]):
             raise MisuseError(f"cannot run this method on the class: write {name}.call(...)")
 
 
-Operation = MachineMethod
-"""The former name of `MachineMethod`."""
-
-
 @overload
 def command(function: Callable[Concatenate[S, P], R], /) -> MachineMethod[S, P, R]: ...
 @overload
@@ -593,3 +590,6 @@ def _operations_of(cls: type) -> list[AnyMethod]:
             )
         operation.resolve()
     return list(operations.values())
+
+
+old_exports(globals())

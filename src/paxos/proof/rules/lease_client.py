@@ -4,7 +4,8 @@ The Markdown file of the same name has the rules.
 """
 
 from paxos.objects.ephemeral_keys import Ephemeral, EphemeralKeys, KeyWrite
-from paxos.objects.lease_client import LeaseClient, Release
+from paxos.objects.lease_client import LeaseClient
+from paxos.objects.lease_requests import Release
 from paxos.objects.machine import Objects
 
 

@@ -12,8 +12,9 @@ from paxos.objects._machine.store import ObjectStore
 from paxos.objects._machine.timers import TimerStore
 from paxos.objects._machine.transactions import Reads, TransactionStore
 from paxos.objects.ephemeral_keys import Ephemeral, EphemeralKeys
-from paxos.objects.lease_client import LeaseClient, PendingCall
+from paxos.objects.lease_client import LeaseClient
 from paxos.objects.machine import Objects
+from paxos.objects.orders import PendingCall
 from paxos.objects.records import QueuedClaim, RawChange, Stored, Taken
 from paxos.objects.ticking import Ticker
 from paxos.state_machine.application import Call, command, query

@@ -116,7 +116,7 @@ HANDSHAKE_BYTES = protocol.HANDSHAKE_BYTES
 Frames = protocol.Frames
 LogStatus = rpc.LogStatus
 encode = protocol.encode
-"""Aliases that keep the import paths of version 0.1.0 working."""
+"""The parts of this protocol that other modules define."""
 
 
 def part_body(part: rpc.Part) -> bytes:

@@ -8,14 +8,12 @@ import ssl
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
 
-from paxos.runtime import errors, protocol
+from paxos._legacy.exports import old_exports
+from paxos.runtime import protocol
 from paxos.runtime._net.dial import close, open_streams, reason_of
 from paxos.runtime.cluster_file import Cluster
 from paxos.runtime.errors import RefusedError, UnreachableError
 from paxos.runtime.tls import client_certificate_hint
-
-AccessDeniedError = errors.AccessDeniedError
-"""An alias that keeps the import path of version 0.4.0 working."""
 
 
 async def decide(
@@ -92,3 +90,6 @@ async def _reply(reader: asyncio.StreamReader, cluster: Cluster) -> protocol.Rep
     if isinstance(reply, protocol.Refused):
         raise RefusedError(reply.reason)
     return reply
+
+
+old_exports(globals())

@@ -18,6 +18,7 @@ from pathlib import Path
 from msgspec.structs import astuple, replace
 
 from paxos import durable
+from paxos._legacy.exports import old_exports
 from paxos._legacy.names import compatible
 from paxos.codec.decision import MalformedError, decode_envelope, encode_envelope, encode_state
 from paxos.codec.recovery import NodeMachine, recover_machine
@@ -29,7 +30,7 @@ from paxos.heartbeat import HeartbeatNode
 from paxos.machine import Propose
 from paxos.messages import NO_PROPOSAL, Event, Identity, Proposal, ValueChosen
 from paxos.node import DurableState
-from paxos.runtime import errors, protocol
+from paxos.runtime import protocol
 from paxos.runtime._data_dir.create import open_store
 from paxos.runtime._driver import loop
 from paxos.runtime._driver.disk_thread import DiskThread, off_the_loop
@@ -44,8 +45,6 @@ from paxos.runtime.tls import TLS
 MAX_UNSEEN_EVENTS = 1024
 """The number of events buffered per watcher. A watcher that falls behind misses the oldest."""
 
-AddressTakenError = errors.AddressTakenError
-"""An alias that keeps the import path of version 0.1.0 working."""
 
 StoppedError = loop.StoppedError
 
@@ -238,3 +237,6 @@ class NodeServer:
     def _on_event(self, event: Event[bytes]) -> None:
         if isinstance(event, ValueChosen) and not self._chosen.done():
             self._chosen.set_result(event.proposal)
+
+
+old_exports(globals())

@@ -1,4 +1,3 @@
-# pyright: reportUnusedImport=false
 """Schemas from annotations: the types of a typed machine's arguments, results and state.
 
 The arguments of a method become a msgspec struct, encoded as an array and tagged with the method's
@@ -19,6 +18,7 @@ from msgspec import UNSET, Struct, UnsetType, inspect
 from msgspec.structs import fields as fields_of
 from msgspec.structs import force_setattr
 
+from paxos._legacy.exports import old_exports
 from paxos.codec.decoders import msgpack_decoder, type_info
 from paxos.errors import MisuseError
 from paxos.heartbeat import NEVER
@@ -31,24 +31,9 @@ from paxos.state_machine._typed.shapes import (
     UnionShape,
 )
 from paxos.state_machine._typed.undo import NEWEST
-from paxos.state_machine._typed.versions import (  # noqa: F401 - 0.3.0 had these names here
-    ADDED,
-    BOOTSTRAP,
-    MAX_ADDED,
-    MAX_BESIDE_OBJECTS,
-    WITH_OBJECTS,
-    Since,
+from paxos.state_machine._typed.versions import (
     VersionedCodec,
-    added_as,
-    added_of,
-    joined,
-    knows,
-    loses,
-    parts_of,
-    requested,
     since_in,
-    version_of,
-    version_text,
     without_since,
 )
 
@@ -404,3 +389,6 @@ def _is_sortable(found: Any) -> bool:
     if isinstance(found, _RECORDS):
         return isfunction(origin_of(found.cls).__lt__)
     return isinstance(found, _SEQUENCES)
+
+
+old_exports(globals())

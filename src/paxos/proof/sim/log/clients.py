@@ -14,6 +14,7 @@ from typing import Any, Literal, NamedTuple, TypeAlias
 
 from msgspec import UNSET, UnsetType, msgpack
 
+from paxos._legacy.exports import old_exports
 from paxos.engine.client import PendingOperation, Problem
 from paxos.engine.rpc import Answered, Ask, Submit
 from paxos.objects._machine.store import ONLY
@@ -270,5 +271,4 @@ def _only_false(was_replaced: bool) -> Json | UnsetType:
     return UNSET if was_replaced else False
 
 
-# Earlier releases used this name.
-ObjectClient = SimulatedObjectClient
+old_exports(globals())

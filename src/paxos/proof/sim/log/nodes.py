@@ -13,6 +13,7 @@ from typing import Any, NamedTuple, cast
 
 from msgspec.structs import replace
 
+from paxos.codec.compatibility import STALE_DIRECTORY_TEXT
 from paxos.codec.decision import MalformedError
 from paxos.durable import Owner
 from paxos.durable.errors import FullError
@@ -23,7 +24,7 @@ from paxos.engine.catch_up import catch_up
 from paxos.engine.defaults import LARGEST_COMMAND_BYTES
 from paxos.engine.identity import KNOWS_ORIGINS, new_origin
 from paxos.engine.log_service import LogService
-from paxos.engine.rollback_detection import ACCUSATION, PeerDisks, encode_position
+from paxos.engine.rollback_detection import PeerDisks, encode_position
 from paxos.engine.thrifty import Thrifty
 from paxos.immutable import Immutable
 from paxos.log.entries import Configurations, Entry, Limits
@@ -175,7 +176,9 @@ class LogNodes(Nodes):
                 server.watch(trace.Lost(envelope))
                 return
             server.watch(trace.Arrived(envelope))
-            if ACCUSATION in message.reason:  # the peer says that this data directory is stale
+            if (
+                STALE_DIRECTORY_TEXT in message.reason
+            ):  # the peer says that this data directory is stale
                 process.is_refused = True
             yield outbox.RefusedByNode(sender, message.reason)
             return

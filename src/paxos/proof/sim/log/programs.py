@@ -16,9 +16,10 @@ from paxos.engine.long_poll import CHANGED, when_changed
 from paxos.engine.rpc import Answered, Ask
 from paxos.heartbeat import NEVER
 from paxos.objects.combined import MARK
-from paxos.objects.lease_client import RETRY_DELAY, LeaseClient, LockRequest, PendingCall
+from paxos.objects.lease_client import LeaseClient
+from paxos.objects.lease_requests import LockRequest
 from paxos.objects.machine import Objects
-from paxos.objects.orders import Refusal
+from paxos.objects.orders import RETRY_DELAY, PendingCall, Refusal
 from paxos.objects.records import PLAIN, Retry, Terms
 from paxos.proof.sim.clock import Clock
 from paxos.proof.sim.log.activity import Activity

@@ -6,8 +6,8 @@ from typing import NamedTuple
 from msgspec import msgpack
 
 from paxos.objects._machine.timers import KEY
-from paxos.objects.lease_client import PendingCall
 from paxos.objects.machine import Objects
+from paxos.objects.orders import PendingCall
 from paxos.proof.sim.log.activity import Activity, AppliedCall, entries_of
 from paxos.proof.sim.log.clients import operation_of
 from paxos.proof.sim.log.locks import ClockObserver

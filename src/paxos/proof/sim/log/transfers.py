@@ -6,8 +6,9 @@ from typing import Any
 from msgspec import msgpack
 
 from paxos.objects.draft import TransactionBuffer
-from paxos.objects.lease_client import LeaseClient, PendingCall
+from paxos.objects.lease_client import LeaseClient
 from paxos.objects.machine import Objects
+from paxos.objects.orders import PendingCall
 from paxos.proof.sim.log.activity import Activity, AppliedCall, entries_of
 from paxos.proof.sim.log.programs import Program
 from paxos.state_machine.application import Call

@@ -1,0 +1,123 @@
+"""Names that a module had in an earlier release, and no longer defines."""
+
+from importlib import import_module
+from operator import attrgetter
+from typing import Any, Final
+
+EXPORTS: Final = {
+    "paxos.blocking.containers": {"Shared": "SharedObject"},
+    "paxos.engine.catch_up": {
+        "MIN_STRETCHED": "paxos.engine.snapshot_taking:MIN_STRETCHED",
+        "SLOT_BYTES": "paxos.engine.snapshot_taking:SLOT_BYTES",
+        "TURN": "paxos.engine.snapshot_taking:TURN",
+        "TURN_BYTES": "paxos.engine.snapshot_taking:TURN_BYTES",
+    },
+    "paxos.engine.client": {"MAX_GROWTH": "paxos.engine.liveness:MAX_GROWTH"},
+    "paxos.engine.events": {"ServiceReady": "paxos.machine:Ready"},
+    "paxos.engine.identity": {"lost_disk": "paxos.codec.compatibility:lost_disk"},
+    "paxos.engine.log_service": {"Service": "LogService"},
+    "paxos.engine.rollback_detection": {
+        "ACCUSATION": "paxos.codec.compatibility:STALE_DIRECTORY_TEXT"
+    },
+    "paxos.log.log": {
+        "confirm_removal": "Log._confirm_removal",
+        "part": "Log._start_removal",
+        "receive_saved_below": "Log._receive_saved_below",
+    },
+    "paxos.objects.base": {"Shared": "SharedObject"},
+    "paxos.objects.client": {
+        "Calling": "ObjectClient",
+        "Place": "paxos.objects.ephemeral_keys:Place",
+    },
+    "paxos.objects.combined": {"Combined": "MachineWithObjects", "Nothing": "EmptyMachine"},
+    "paxos.objects.draft": {"Draft": "TransactionBuffer"},
+    "paxos.objects.ephemeral_keys": {
+        "CustomWrite": "paxos._legacy.objects:CustomWrite",
+        "Put": "paxos._legacy.objects:Put",
+    },
+    "paxos.objects.lease_client": {
+        "Ephemeral": "paxos.objects.ephemeral_keys:Ephemeral",
+        "Holder": "LeaseClient",
+        "LockRequest": "paxos.objects.lease_requests:LockRequest",
+        "MAX_PUTS": "paxos.objects.ephemeral_keys:MAX_PUTS",
+        "Order": "paxos.objects.orders:PendingCall",
+        "PendingCall": "paxos.objects.orders:PendingCall",
+        "Put": "paxos._legacy.objects:Put",
+        "RETRY_DELAY": "paxos.objects.orders:RETRY_DELAY",
+        "Release": "paxos.objects.lease_requests:Release",
+    },
+    "paxos.objects.locks": {
+        "CALLING_THREAD": "paxos.objects.holds:CALLING_THREAD",
+        "CLOSED": "paxos.objects.holds:CLOSED",
+        "CONFIRM_TIMEOUT": "paxos.objects.holds:CONFIRM_TIMEOUT",
+        "Election": "paxos.objects.named_locks:Election",
+        "GRACE": "paxos.objects.holds:GRACE",
+        "IDENTIFY_TIMEOUT": "paxos.objects.lease_driver:IDENTIFY_TIMEOUT",
+        "LockLostError": "paxos.objects.lock_handle:LockLostError",
+        "OnLost": "paxos.objects.handles:OnLost",
+        "ReadWriteLock": "paxos.objects.named_locks:ReadWriteLock",
+    },
+    "paxos.proof.scenario.cluster": {"Cluster": "ClusterModel"},
+    "paxos.proof.sim.log.clients": {"ObjectClient": "SimulatedObjectClient"},
+    "paxos.runtime": {"back_up": "create_backup", "back_up_folder": "create_backup_from_dir"},
+    "paxos.runtime.decision.client": {
+        "AccessDeniedError": "paxos.runtime.errors:AccessDeniedError"
+    },
+    "paxos.runtime.decision.server": {
+        "AddressTakenError": "paxos.runtime.errors:AddressTakenError"
+    },
+    "paxos.runtime.protocol": {
+        "ClientGreeting": "ClientHandshake",
+        "GREETING_BYTES": "HANDSHAKE_BYTES",
+        "Greeting": "Handshake",
+        "Outcome": "ChosenOutcome",
+        "PeerGreeting": "PeerHandshake",
+        "decode_greeting": "decode_handshake",
+    },
+    "paxos.state_machine._typed.schemas": {
+        "ADDED": "paxos.state_machine._typed.versions:ADDED",
+        "BOOTSTRAP": "paxos.state_machine._typed.versions:BOOTSTRAP",
+        "MAX_ADDED": "paxos.state_machine._typed.versions:MAX_ADDED",
+        "MAX_BESIDE_OBJECTS": "paxos.state_machine._typed.versions:MAX_BESIDE_OBJECTS",
+        "Since": "paxos.state_machine._typed.versions:Since",
+        "VersionedCodec": "paxos.state_machine._typed.versions:VersionedCodec",
+        "WITH_OBJECTS": "paxos.state_machine._typed.versions:WITH_OBJECTS",
+        "added_as": "paxos.state_machine._typed.versions:added_as",
+        "added_of": "paxos.state_machine._typed.versions:added_of",
+        "joined": "paxos.state_machine._typed.versions:joined",
+        "knows": "paxos.state_machine._typed.versions:knows",
+        "loses": "paxos.state_machine._typed.versions:loses",
+        "parts_of": "paxos.state_machine._typed.versions:parts_of",
+        "requested": "paxos.state_machine._typed.versions:requested",
+        "since_in": "paxos.state_machine._typed.versions:since_in",
+        "version_of": "paxos.state_machine._typed.versions:version_of",
+        "version_text": "paxos.state_machine._typed.versions:version_text",
+        "without_since": "paxos.state_machine._typed.versions:without_since",
+    },
+    "paxos.state_machine.application": {"Operation": "MachineMethod"},
+}
+"""For each module, what its old names mean now: `name` in the same module, or `module:name`.
+
+Each of these modules ends with a call of `old_exports`.
+"""
+
+
+def old_exports(namespace: dict[str, Any]) -> None:
+    """Add a module's old names to its globals. Those that need an import are resolved on use."""
+    module_name = namespace["__name__"]
+    targets = EXPORTS[module_name]
+    find_lazy_export = namespace.get("__getattr__")
+
+    def find(name: str) -> object:
+        if name in targets:
+            home, _, new_name = targets[name].rpartition(":")
+            return attrgetter(new_name)(import_module(home or module_name))
+        if find_lazy_export is not None:
+            return find_lazy_export(name)
+        raise AttributeError(f"module {module_name!r} has no attribute {name!r}")
+
+    for old_name, target in targets.items():
+        if target in namespace:
+            namespace[old_name] = namespace[target]
+        else:
+            namespace["__getattr__"] = find
