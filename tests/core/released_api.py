@@ -1,4 +1,4 @@
-"""Lists the public members of everything that the importable `paxos` exports.
+"""Lists the public members of everything that the packages of docs/api.md export.
 
 After a release, add its members to the list that `test_released_api.py` checks:
 
@@ -7,17 +7,18 @@ After a release, add its members to the list that `test_released_api.py` checks:
 
 import dis
 import inspect
-import pkgutil
+import json
 from collections.abc import Iterator
 from importlib import import_module
 from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
-import paxos
-
 LIST = Path(__file__).with_name("released-api.txt")
 """Each line has an export, then its members: `attribute`, `method.parameter` or `.parameter`."""
+
+PUBLIC_API = Path(__file__).parents[1] / "docs" / "public-api.json"
+"""Its keys are the packages of docs/api.md."""
 
 BY_NAME = (inspect.Parameter.POSITIONAL_OR_KEYWORD, inspect.Parameter.KEYWORD_ONLY)
 
@@ -86,13 +87,10 @@ def members_of(export: object, *, foreign: bool = False) -> set[str]:
 
 
 def exports() -> Iterator[tuple[str, object]]:
-    """Yield the full name and the value of everything in the `__all__` of any module."""
-    submodules = [found.name for found in pkgutil.walk_packages(paxos.__path__, "paxos.")]
-    for module_name in ("paxos", *submodules):
-        if "._" in module_name:
-            continue
+    """Yield the full name and the value of everything that a public package exports."""
+    for module_name in json.loads(PUBLIC_API.read_text()):
         module = import_module(module_name)
-        for name in getattr(module, "__all__", ()):
+        for name in module.__all__:
             yield f"{module_name}.{name}", getattr(module, name)
 
 
