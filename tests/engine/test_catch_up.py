@@ -14,7 +14,7 @@ from paxos.log.events import Installed
 from paxos.state_machine.replica import Replica
 from paxos.state_machine.snapshots import SnapshotError, encode_description
 from paxos.store.archive import TIMEOUT
-from paxos.store.jobs import (
+from paxos.store.disk_tasks import (
     AddChunk,
     BeginSnapshot,
     DropFetched,

@@ -7,7 +7,7 @@ import pytest
 from msgspec import msgpack
 
 from engine.test_link import BALLOT, PROPOSAL, paced, put
-from engine.test_poll_holds import SHORT, Node
+from engine.test_poll_timeouts import SHORT, Node
 from paxos.engine import link
 from paxos.engine.access import ENFORCES_ROLES, AccessStatus
 from paxos.engine.identity import KNOWS_ORIGINS, NodeInfo, identify

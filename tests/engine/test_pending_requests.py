@@ -10,7 +10,7 @@ from paxos.engine.budget import SLICE
 from paxos.engine.events import Outbox
 from paxos.engine.fair_queue import MAX_QUEUE_DELAY, STANDING_QUEUE_DELAY
 from paxos.engine.long_poll import Query, when_changed, with_hold
-from paxos.engine.poll_holds import MAX_HOLD
+from paxos.engine.poll_timeouts import MAX_HOLD
 from paxos.engine.read_rounds import ReadRounds
 from paxos.engine.requests import REQUEST_BYTES, PendingRequests, read_numbers
 from paxos.engine.rpc import Declined, Overloaded, Unclear

@@ -2,7 +2,7 @@
 
 import pytest
 
-from engine.test_poll_holds import SHORT, WINDOW
+from engine.test_poll_timeouts import SHORT, WINDOW
 from paxos.engine import long_poll
 from paxos.engine.events import Outbox
 from paxos.engine.long_poll import (

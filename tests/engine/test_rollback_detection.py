@@ -18,7 +18,7 @@ from paxos.engine.rollback_detection import (
     is_report,
 )
 from paxos.runtime._net.log_protocol import encode_part
-from paxos.store.jobs import KeepNote
+from paxos.store.disk_tasks import KeepNote
 
 
 def refusal(disks: PeerDisks, run: int, began: int, synced: int, node_id: str = "C") -> str:

@@ -8,7 +8,7 @@ from engine.cluster import configurations_of
 from engine.test_log_service import Ledger, Node, StillLedger
 from engine.test_snapshots_for_clients import asked
 from paxos.engine import snapshot_taking
-from paxos.engine.disk_tasks import Tasks
+from paxos.engine.disk_procedures import Tasks
 from paxos.engine.events import Outbox
 from paxos.engine.requests import PendingRequests
 from paxos.engine.rpc import SnapshotPart

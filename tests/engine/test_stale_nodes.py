@@ -7,7 +7,7 @@ from paxos.engine.rpc import Answered, Ask, AskForMembers, AskLogStatus, NotLead
 from paxos.heartbeat import NEVER
 from paxos.log.events import LogEvent
 from paxos.messages import Stopped
-from paxos.store.jobs import KeepNote
+from paxos.store.disk_tasks import KeepNote
 
 COUNT = Ledger.count.call("tea").payload
 OUTDATED = RefusedByNode("B", f"the folder of A {ACCUSATION}")

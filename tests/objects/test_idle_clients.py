@@ -6,9 +6,9 @@ from contextlib import AsyncExitStack, aclosing
 import pytest
 
 from objects.local import on_local_nodes, programs
-from paxos.engine import long_poll, poll_holds, thrifty
+from paxos.engine import long_poll, poll_timeouts, thrifty
 from paxos.engine.long_poll import LongPolls
-from paxos.engine.poll_holds import MAX_HOLD
+from paxos.engine.poll_timeouts import MAX_HOLD
 from paxos.objects.machine import Objects
 from paxos.state_machine import UnknownCommandError
 from paxos.testing import AsyncLocalCluster, run_in_virtual_time
@@ -17,7 +17,7 @@ from paxos.testing import AsyncLocalCluster, run_in_virtual_time
 @pytest.fixture
 def crowded(monkeypatch):
     """Every poll gets the longest hold, as if there were a thousand others."""
-    monkeypatch.setattr(poll_holds, "HOLD_PER_POLL", MAX_HOLD)
+    monkeypatch.setattr(poll_timeouts, "HOLD_PER_POLL", MAX_HOLD)
 
 
 @pytest.fixture

@@ -14,7 +14,7 @@ from paxos.errors import FaultError
 from paxos.runtime import protocol
 from paxos.runtime._net import listen
 from paxos.runtime._net import log_protocol as wire
-from paxos.runtime._net.client_slots import ACTIVE_PERIOD, ClientSlots, Need
+from paxos.runtime._net.connection_limit import ACTIVE_PERIOD, ClientSlots, Need
 from paxos.testing import AsyncLocalCluster, run_in_virtual_time
 from runtime.event_loop import TOO_LONG, in_event_loop
 from runtime.log_loopback import Ledger

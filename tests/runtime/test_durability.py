@@ -17,7 +17,7 @@ from paxos.log.reads import Lease
 from paxos.runtime._driver import disk_thread
 from paxos.runtime._driver.disk_thread import DiskThread
 from paxos.runtime._net.log_protocol import LogPeerHandshake
-from paxos.store.jobs import KeepNote
+from paxos.store.disk_tasks import KeepNote
 from runtime.event_loop import TIMEOUT, in_event_loop, turns, until
 from runtime.log_loopback import Ledger, put_on_slow_disks
 from runtime.slow_store import DISK_FAILED

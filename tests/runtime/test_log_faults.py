@@ -30,7 +30,7 @@ from paxos.runtime._data_dir import create
 from paxos.state_machine import CommandError, MachineError, TypedStateMachine, command, query
 from paxos.state_machine.sessions import OpenSession, encode_request
 from paxos.store.archive import Archive
-from paxos.store.jobs import BeginSnapshot
+from paxos.store.disk_tasks import BeginSnapshot
 from paxos.store.log_store import LogStore
 from runtime.event_loop import TOO_LONG, in_event_loop, until
 from runtime.log_loopback import (

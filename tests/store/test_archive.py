@@ -3,7 +3,7 @@
 import pytest
 
 from paxos.store.archive import MAX_LENT, TIMEOUT, Archive
-from paxos.store.jobs import (
+from paxos.store.disk_tasks import (
     AddPiece,
     BeginFetch,
     DropFetched,

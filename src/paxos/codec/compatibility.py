@@ -22,7 +22,7 @@ A release sends and understands each row from the one that introduced it.
 | `KNOWS_ORIGINS` | 0.4.0 | a new cluster gets no origin | `engine.identity` |
 | a larger default of `value_bytes` | 0.4.0 | large commands are declined | `OlderPeers` |
 | a lineage in disk reports | 0.4.0 | both formats are sent | `engine.rollback_detection` |
-| `HELD_POLL_PREFIX` | 0.5.0 | it offers no hold, so none is asked for | `engine.poll_holds` |
+| `HELD_POLL_PREFIX` | 0.5.0 | it offers no hold, so none is asked for | `engine.poll_timeouts` |
 | `FIRST_PROBE` and fragments | 0.5.0 | it gets whole entries | `engine.link` |
 | `TimedSubmit` | 0.5.0 | it gets a plain `Submit` | `engine.client` |
 | `ForceMembers` | 0.5.0 | it treats every change as forced | `runtime.log_client` |

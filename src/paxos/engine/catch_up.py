@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from paxos._legacy.exports import old_exports
 from paxos._legacy.names import get_hook
 from paxos.codec.decision import MalformedError
-from paxos.engine.disk_tasks import REFUSALS, Steps, Tasks
+from paxos.engine.disk_procedures import REFUSALS, Steps, Tasks
 from paxos.engine.events import AnyJob, Client, JobDone, Note, Outbox, Restore, StoreView
 from paxos.engine.requests import PendingRequests
 from paxos.engine.rpc import (
@@ -39,7 +39,7 @@ from paxos.log.messages import Decisions
 from paxos.state_machine.application import StateMachine, name_of
 from paxos.state_machine.replica import Replica, Restored
 from paxos.state_machine.snapshots import CHUNK_BYTES, decode_description
-from paxos.store.jobs import (
+from paxos.store.disk_tasks import (
     AddPiece,
     BeginFetch,
     Chunks,

@@ -22,7 +22,7 @@ from paxos.engine.address_book import AddressBook
 from paxos.engine.liveness import Liveness
 from paxos.engine.long_poll import MARK, offered_hold, with_hold
 from paxos.engine.operations import Lane, PendingOperation, Priority, Problem
-from paxos.engine.poll_holds import HoldOffers
+from paxos.engine.poll_timeouts import HoldOffers
 from paxos.engine.rpc import (
     Answered,
     Ask,

@@ -14,7 +14,7 @@ from paxos.log.messages import Decisions, LogMessage
 from paxos.machine import Tick
 from paxos.messages import Envelope
 from paxos.state_machine.application import StateMachine
-from paxos.store.jobs import Chunks, Job
+from paxos.store.disk_tasks import Chunks, Job
 from paxos.store.snapshot_info import SnapshotInfo
 
 if TYPE_CHECKING:  # clients import this module, too. At runtime, the package loads these on demand

@@ -3,7 +3,7 @@
 A watching client sends its query with a digest of the last result that it saw. The node replies as
 soon as the result differs. After a short timeout it replies "unchanged", and the client polls
 again. Each poll starts as a linearizable read, which needs the leader, so a partitioned node cannot
-keep reporting "unchanged". A node with many polls lets them last longer: see `poll_holds`.
+keep reporting "unchanged". A node with many polls lets them last longer: see `poll_timeouts`.
 
 A machine that implements `Topics` declares what each query depends on, and the query is rerun only
 when one of those topics changes. Other queries are rerun after every entry. Polls with the same
@@ -26,7 +26,13 @@ from msgspec.structs import replace
 from paxos.codec.compatibility import HELD_POLL_PREFIX, LONG_POLL_PREFIX
 from paxos.engine.budget import Clock, TimeBudget, stopped_clock
 from paxos.engine.events import Client, Outbox
-from paxos.engine.poll_holds import HOLD_BYTES, SharedRead, decode_hold, encode_hold, hold_to_offer
+from paxos.engine.poll_timeouts import (
+    HOLD_BYTES,
+    SharedRead,
+    decode_hold,
+    encode_hold,
+    hold_to_offer,
+)
 from paxos.engine.rpc import Answered, LogReply, Overloaded, numbers_from
 from paxos.heartbeat import NEVER
 from paxos.state_machine.sessions import Outcome, Verdict

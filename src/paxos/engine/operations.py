@@ -125,7 +125,7 @@ class PendingOperation:
     """Its place among its client's operations, in the order in which they began."""
 
     held_until: float = field(default=-NEVER, kw_only=True)
-    """For a long poll in flight, until when the node may hold it. See `poll_holds`."""
+    """For a long poll in flight, until when the node may hold it. See `poll_timeouts`."""
 
     blocked_since: float = field(default=NEVER, kw_only=True)
     """For a renewal, when it was first seen waiting behind a transfer."""

@@ -29,7 +29,7 @@ from paxos.codec.decoders import msgpack_decoder
 from paxos.codec.log import MAX_MEMBERS
 from paxos.engine.rpc import Piece
 from paxos.errors import FaultError
-from paxos.store.jobs import KeepNote
+from paxos.store.disk_tasks import KeepNote
 
 NOTE_INTERVAL = 10.0
 """The minimum number of seconds between saves of the records. Each save costs one sync."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Generator, Iterator
 from contextlib import contextmanager
 
-from paxos.engine.disk_tasks import REFUSALS, Steps, Tasks
+from paxos.engine.disk_procedures import REFUSALS, Steps, Tasks
 from paxos.engine.events import Note, StoreView
 from paxos.engine.requests import PendingRequests
 from paxos.heartbeat import NEVER
@@ -13,7 +13,13 @@ from paxos.log.entries import NO_CONFIGURATIONS
 from paxos.log.slots import LogState
 from paxos.state_machine.errors import MachineError
 from paxos.state_machine.snapshots import Description, SnapshotStream, encode_description
-from paxos.store.jobs import AddChunk, BeginSnapshot, DropSnapshot, FinishSnapshot, JobRefusedError
+from paxos.store.disk_tasks import (
+    AddChunk,
+    BeginSnapshot,
+    DropSnapshot,
+    FinishSnapshot,
+    JobRefusedError,
+)
 from paxos.store.snapshot_info import SnapshotInfo, max_log_bytes
 
 SLOT_BYTES = 1024

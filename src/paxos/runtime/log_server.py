@@ -92,7 +92,7 @@ from paxos.state_machine.sessions import (
     Verdict,
 )
 from paxos.state_machine.snapshots import APPLIED_BELOW
-from paxos.store.jobs import CloseStore, KeepNote
+from paxos.store.disk_tasks import CloseStore, KeepNote
 
 log = logging.getLogger("paxos.runtime")
 

@@ -6,7 +6,7 @@ from paxos.durable.errors import FullError
 from paxos.durable.snapshot_files import SnapshotReader
 from paxos.errors import FaultError
 from paxos.log.slots import LogState
-from paxos.store.jobs import Chunks, Entries, Job, JobRefusedError, JobResult
+from paxos.store.disk_tasks import Chunks, Entries, Job, JobRefusedError, JobResult
 from paxos.store.log_store import IncomingSnapshot, LogStore, SnapshotRefusedError
 from paxos.store.snapshot_info import SnapshotInfo
 

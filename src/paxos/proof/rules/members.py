@@ -19,7 +19,7 @@ from paxos.log.slots import Promises
 from paxos.messages import Identity, Nack
 from paxos.node import Phase
 from paxos.proof.rules.log import AnyLog, AnyProposer, AnySlots, State, Step
-from paxos.store.jobs import KeepNote
+from paxos.store.disk_tasks import KeepNote
 
 
 class AppliesChangeEarly(AnyLog):

@@ -26,7 +26,7 @@ from paxos.proof.sim.log.plan import LogPlan
 from paxos.proof.sim.plan import Injection, Outage, Plan, between, rng_for
 from paxos.proof.sim.process import Process
 from paxos.proof.sim.timeline import Action, Timeline
-from paxos.store.jobs import FinishSnapshot, InstallFetched
+from paxos.store.disk_tasks import FinishSnapshot, InstallFetched
 
 
 class Driver(Protocol):

@@ -31,7 +31,7 @@ from paxos.proof.sim.log.cluster import LogCluster
 from paxos.proof.sim.process import Memory, Process, Serving, State, Work
 from paxos.proof.sim.simulated_disk import Record, SimulatedDisk, nth_call_fails
 from paxos.service import Save, World
-from paxos.store.jobs import CloseStore
+from paxos.store.disk_tasks import CloseStore
 
 
 class NeverSentError(MisuseError):

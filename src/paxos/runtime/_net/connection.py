@@ -25,7 +25,7 @@ from paxos.heartbeat import NEVER
 from paxos.runtime import protocol
 from paxos.runtime._net import listen
 from paxos.runtime._net import log_protocol as wire
-from paxos.runtime._net.client_slots import Need, need_of
+from paxos.runtime._net.connection_limit import Need, need_of
 from paxos.runtime._net.dial import CLOSE_TIMEOUT, Relay, limit_reads
 from paxos.runtime._net.hooks import Handshake, PeerHandshake
 from paxos.runtime._net.http import refusal

@@ -11,7 +11,7 @@ from paxos.engine.link import SendQueue
 from paxos.messages import Envelope
 from paxos.runtime import protocol
 from paxos.runtime._net import log_protocol as wire
-from paxos.store.jobs import Job
+from paxos.store.disk_tasks import Job
 
 if TYPE_CHECKING:  # avoids an import cycle
     from paxos.runtime._net.access_control import AccessControl

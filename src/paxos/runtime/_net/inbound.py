@@ -16,8 +16,8 @@ from paxos.runtime import protocol
 from paxos.runtime._net import listen
 from paxos.runtime._net import log_protocol as wire
 from paxos.runtime._net.accept import AcceptLoop
-from paxos.runtime._net.client_slots import ClientSlots, Need
 from paxos.runtime._net.connection import Connection
+from paxos.runtime._net.connection_limit import ClientSlots, Need
 from paxos.runtime._net.dial import Relay, reason_of
 from paxos.runtime._net.hooks import AnyEnvelope, Handshake, PeerHandshake, ServerHooks
 from paxos.runtime._net.listen import TOO_MANY, Refusals, advice_for, warn_if_open

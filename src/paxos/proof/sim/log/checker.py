@@ -36,7 +36,7 @@ from paxos.state_machine.sessions import (
     Verdict,
     decode_request,
 )
-from paxos.store.jobs import CloseStore, FinishSnapshot, InstallFetched, Job
+from paxos.store.disk_tasks import CloseStore, FinishSnapshot, InstallFetched, Job
 
 WITNESSED = {
     "agreement": "one-value-a-slot",

@@ -33,7 +33,7 @@ from paxos.proof.sim.plan import rng_for
 from paxos.proof.sim.run import Run
 from paxos.proof.sim.server import Backup
 from paxos.state_machine.sessions import ActivateVersion, encode_request
-from paxos.store.jobs import KeepNote
+from paxos.store.disk_tasks import KeepNote
 
 MAX_MEMBERS = 5
 

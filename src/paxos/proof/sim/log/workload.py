@@ -42,7 +42,7 @@ from paxos.proof.sim.plan import CALM, Outage, rng_for
 from paxos.proof.sim.run import Run
 from paxos.proof.sim.timeline import Action
 from paxos.state_machine.sessions import ClientRequest, encode_request
-from paxos.store.jobs import AddChunk, AddPiece
+from paxos.store.disk_tasks import AddChunk, AddPiece
 
 WINDOWS_TO_WRITE = 40.0
 """The time limit for a write after the last fault, no matter which faults came before.

@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from engine.test_client import caller, members_are, sent_by
-from paxos.engine import long_poll, poll_holds
+from paxos.engine import long_poll, poll_timeouts
 from paxos.engine.budget import SLICE
 from paxos.engine.client import PendingOperation
 from paxos.engine.events import Outbox
@@ -22,7 +22,7 @@ from paxos.engine.long_poll import (
     when_changed,
     with_hold,
 )
-from paxos.engine.poll_holds import MAX_HOLD, HoldOffers, encode_hold
+from paxos.engine.poll_timeouts import MAX_HOLD, HoldOffers, encode_hold
 from paxos.engine.rpc import Answered, Ask
 from paxos.heartbeat import NEVER
 from paxos.state_machine.sessions import Outcome, Verdict
@@ -111,7 +111,7 @@ def test_a_node_with_few_polls_offers_no_long_poll():
 
 @pytest.mark.parametrize(("polls", "hold"), [(49, 0.0), (50, 1.0), (10_000, MAX_HOLD)])
 def test_a_hold_is_offered_once_it_saves_every_other_poll(polls, hold):
-    assert poll_holds.hold_to_offer(polls, short_poll=0.5) == hold
+    assert poll_timeouts.hold_to_offer(polls, short_poll=0.5) == hold
 
 
 @pytest.mark.parametrize("clients", [100, 300, 1000])
@@ -121,7 +121,7 @@ def test_the_rate_of_idle_polls_stays_low(clients):
     node.idle(queries, 5)
     start = node.now
     rate = node.idle(queries, 14).total() / (node.now - start)
-    assert rate < 1.2 * max(1 / poll_holds.HOLD_PER_POLL, clients / MAX_HOLD) + 10
+    assert rate < 1.2 * max(1 / poll_timeouts.HOLD_PER_POLL, clients / MAX_HOLD) + 10
 
 
 def test_urgent_polls_stay_short_beside_many_others():
@@ -140,7 +140,7 @@ def test_urgent_and_other_polls_are_counted_separately_for_their_holds():
         for client, query in enumerate([b"next holder", b"tea"] * 50 + [b"tea"] * 10):
             node.begin(client, query)
         holds = [offered_hold(reply) for _, reply in node.next_replies()[:4]]
-        expected = [polls * poll_holds.HOLD_PER_POLL for polls in (50, 60, 49, 59)]
+        expected = [polls * poll_timeouts.HOLD_PER_POLL for polls in (50, 60, 49, 59)]
         assert holds == pytest.approx(expected, abs=0.002)
 
 
@@ -320,7 +320,7 @@ def test_a_poll_that_is_retried_on_another_node_is_short():
 
 
 def test_a_client_remembers_a_limited_number_of_long_poll_offers(monkeypatch):
-    monkeypatch.setattr(poll_holds, "MAX_OFFERS", 2)
+    monkeypatch.setattr(poll_timeouts, "MAX_OFFERS", 2)
     offers = HoldOffers()
     for poll in (b"a", b"b", b"c"):
         offers.add(poll, 1.0)

@@ -10,7 +10,7 @@ from paxos.durable.segment_files import is_of_a_log
 from paxos.durable.store import inspect
 from paxos.errors import FaultError, MisuseError
 from paxos.store.archive import Archive
-from paxos.store.jobs import (
+from paxos.store.disk_tasks import (
     AddChunk,
     AddPiece,
     BeginFetch,

@@ -8,7 +8,7 @@ from typing import Any, TypeAlias
 from paxos.codec.decision import MalformedError
 from paxos.engine.events import AnyJob, JobDone, Note, Outbox
 from paxos.state_machine.snapshots import SnapshotError
-from paxos.store.jobs import (
+from paxos.store.disk_tasks import (
     JobRefusedError,
 )
 
