@@ -174,7 +174,7 @@ class Heartbeats(Immutable):
 
     disk_lag: float = 0.0
     """The extra time to wait for persists and ballots. It is 0 unless a persist took more than one
-    window."""
+    election timeout."""
 
     link_lag: float = 0.0
     """The extra time to wait for other nodes. It is 0 unless the round trip to them is long."""
@@ -184,13 +184,13 @@ class Heartbeats(Immutable):
 
     @classmethod
     def begin(cls, node_id: str, quorums: Quorums, timing: Timing, now: float) -> Self:
-        """Start a node. It first waits one window for a leader."""
+        """Start a node. It first waits one election timeout for a leader."""
         waits_until = now + timing.window + timing.delay(node_id, 0)
         return cls(node_id, quorums, timing, waits_until)
 
     @property
     def timeout(self) -> float:
-        """The election timeout in effect: one window, or more on a slow network."""
+        """The election timeout in effect: `Timing.window`, or more on a slow network."""
         return self.timing.window + self.link_lag
 
     @property

@@ -126,7 +126,7 @@ class World(Protocol[D]):
         ...
 
     def work(self, job: Any) -> None:
-        """Start a disk job, after all earlier ones."""
+        """Start a disk task, after all earlier ones."""
         raise MisuseError(f"this world cannot run jobs: implement work() to handle {job!r}")
 
     def answer(self, client: Any, reply: Any) -> None:
@@ -185,7 +185,7 @@ def _save(service: Service[Any, D], world: World[D], save: Save[D]) -> Save[D] |
 
 
 def _perform_local_effects(world: World[Any], ready: Ready[Any, Any]) -> None:
-    """Perform the effects that do not delay other nodes: events, replies, jobs and logging."""
+    """Perform the effects that do not delay other nodes: events, replies, disk tasks and logging."""
     for job in ready.jobs:
         world.work(job)
     for recipient, part in ready.parts:

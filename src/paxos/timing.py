@@ -16,7 +16,7 @@ MAX_DOUBLINGS = 6
 
 MAX_CHALLENGE_WINDOWS = 7
 """A challenge lasts one election timeout, plus one for each failure, up to this many. Two syncs of
-a slow but healthy disk may take longer than one window.
+a slow but healthy disk may take longer than one election timeout.
 """
 
 MAX_LAG = 12
@@ -81,27 +81,27 @@ class Timing:
 
 def challenge_timeout(election_timeout: float, failed_ballots: int, disk_lag: float) -> float:
     """Return how long a challenger waits for a quorum of promises."""
-    windows = min(1 + failed_ballots, MAX_CHALLENGE_WINDOWS)
-    return election_timeout * windows + LAGS_PER_CHALLENGE * disk_lag
+    factor = min(1 + failed_ballots, MAX_CHALLENGE_WINDOWS)
+    return election_timeout * factor + LAGS_PER_CHALLENGE * disk_lag
 
 
-def allowance_for_size(size: int, window: float) -> float:
+def allowance_for_size(size: int, timeout: float) -> float:
     """Return the extra time for a persist of `size` bytes, which exceeds `SMALL_PERSIST_BYTES`."""
     seconds = (size - SMALL_PERSIST_BYTES) / MIN_DISK_RATE
-    return min(seconds, MAX_LAG * window)
+    return min(seconds, MAX_LAG * timeout)
 
 
-def next_disk_lag(disk_lag: float, duration: float, window: float) -> float:
+def next_disk_lag(disk_lag: float, duration: float, timeout: float) -> float:
     """Return the extra time to allow the disk, after a persist that took `duration` seconds.
 
-    Without it, nodes whose disks are slower than the window would consider them hung, and depose
+    Without it, nodes whose disks are slower than the timeout would consider them hung, and depose
     one leader after another. Only several slow persists in a row raise the lag above `MAX_LAG`
-    windows, since a disk may hang just once.
+    timeouts, since a disk may hang just once.
     """
-    limit = MAX_LAG * window
-    if duration > window:
+    limit = MAX_LAG * timeout
+    if duration > timeout:
         needed = min(PERSISTS_PER_LAG * duration, limit + LAG_GROWTH * disk_lag)
         lag = max(needed, LAG_DECAY * disk_lag)
     else:
         lag = LAG_DECAY * min(disk_lag, limit)
-    return lag if lag > window else 0.0
+    return lag if lag > timeout else 0.0

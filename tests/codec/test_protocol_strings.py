@@ -47,7 +47,7 @@ CONSTANTS = {
     "state_machine.snapshots.APPLIED_BELOW": b"\0applied below",
     "engine.stats.NODE_METRICS": b"\0figures of this node",
     "engine.long_poll.MARK": b"\0when changed",
-    "engine.long_poll.HELD": b"\0when changed" + b"\xff" * 16,
+    "engine.long_poll.EXTENDED": b"\0when changed" + b"\xff" * 16,
     # Prefixes and keys in commands, frames and the replicated state.
     "state_machine.sessions.REQUEST_VERSION": b"\x01",
     "runtime._net.log_protocol.ENVELOPE": b"\0",

@@ -21,7 +21,7 @@ from paxos.store.disk_tasks import (
     DropSnapshot,
     Entries,
     InstallFetched,
-    JobRefusedError,
+    TaskRefusedError,
 )
 
 MEMBERS = configurations_of("AB")
@@ -77,7 +77,7 @@ class LaggingNode:
             job = self.out.jobs[0]
             try:
                 result = job.perform() if isinstance(job, Restore) else self.archive.perform(job)
-            except (JobRefusedError, SnapshotError) as error:
+            except (TaskRefusedError, SnapshotError) as error:
                 self.finish_job(error=error)
             else:
                 self.finish_job(result)
@@ -85,7 +85,7 @@ class LaggingNode:
     def finish_job(self, result=None, error=None):
         job = self.out.jobs.pop(0)
         self.done.append(job)
-        self.catch_up.job_done(JobDone(job, result, error), self.known_below, self.now)
+        self.catch_up.task_done(JobDone(job, result, error), self.known_below, self.now)
 
     def take_parts(self):
         parts = self.out.parts
@@ -226,7 +226,7 @@ def test_a_snapshot_that_cannot_be_restored_is_dropped_and_never_fetched_again()
 
 def test_a_snapshot_that_did_not_fit_on_the_disk_is_fetched_again(fetching):
     fetching.receive("A", WHOLE, until=InstallFetched)
-    fetching.finish_job(error=JobRefusedError("the disk is full"))
+    fetching.finish_job(error=TaskRefusedError("the disk is full"))
     fetching.run_jobs()
     assert (fetching.replica.applied_below, fetching.done[-1]) == (0, DropFetched())
     fetching.receive("A", OFFER)
@@ -257,7 +257,7 @@ def test_an_abandoned_fetch_takes_no_more_pieces_and_allows_a_later_one(fetching
     fetching.learn(3)
     fetching.catch_up.begin_snapshot()
     fetching.run_jobs(until=AddChunk)
-    fetching.finish_job(error=JobRefusedError("the disk is full"))
+    fetching.finish_job(error=TaskRefusedError("the disk is full"))
     fetching.receive("A", WHOLE)
     assert fetching.done[-1] == DropSnapshot()
     fetching.receive("A", snapshot_below(4)[0])
@@ -336,7 +336,7 @@ def test_each_peer_has_at_most_one_read_of_entries_in_flight(node):
     for peer in "ACA":
         node.catch_up.read_for(peer, 0, node.now)
     assert [job.recipient for job in node.out.jobs] == ["A", "C"]
-    node.finish_job(error=JobRefusedError("not now"))
+    node.finish_job(error=TaskRefusedError("not now"))
     node.finish_job(Entries(0, (), 0))
     assert node.out.parts == []
     node.catch_up.read_for("A", 0, node.now)

@@ -9,11 +9,11 @@ from engine.test_log_service import Ledger
 from paxos import Envelope
 from paxos.engine.rpc import NotLeader
 from paxos.log.messages import AcceptIn, Decisions, ReadFrom
-from paxos.log.reads import WINDOWS_TO_READ
+from paxos.log.reads import TIMEOUTS_TO_READ
 
 pytestmark = pytest.mark.long
 
-LIMIT = WINDOWS_TO_READ * TIMING.window
+LIMIT = TIMEOUTS_TO_READ * TIMING.window
 
 
 class LossyInputs(deque):

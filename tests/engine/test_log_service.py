@@ -47,7 +47,7 @@ from paxos.store.disk_tasks import (
     BeginFetch,
     BeginSnapshot,
     FinishSnapshot,
-    JobRefusedError,
+    TaskRefusedError,
 )
 
 FOLDER = Path("/node")
@@ -141,7 +141,7 @@ class Node:
             job = self.jobs.pop(0)
             try:
                 done = JobDone(job, self.archive.perform(job))
-            except JobRefusedError as error:
+            except TaskRefusedError as error:
                 done = JobDone(job, error=error)
             self.give(done)
 
@@ -348,7 +348,7 @@ def test_a_snapshot_that_ran_out_of_space_is_retried_only_at_the_next_interval()
     """Each try fills the disk to the last byte, and the log needs room, too."""
     node = filled(Ledger, every=5)
     (job,), node.jobs = node.jobs, []
-    node.give(JobDone(job, error=JobRefusedError("the disk is full")))
+    node.give(JobDone(job, error=TaskRefusedError("the disk is full")))
     node.do_jobs()
     for _ in range(4):
         node.add()
@@ -473,7 +473,7 @@ class Fetcher:
         for job in jobs:
             if isinstance(job, BeginFetch | AddPiece):
                 end = job.offset + len(job.data) if isinstance(job, AddPiece) else 0
-                self.catching_up.job_done(JobDone(job, end), 0, now)
+                self.catching_up.task_done(JobDone(job, end), 0, now)
 
 
 def test_an_unreadable_snapshot_offer_is_refused_without_stopping_the_node():

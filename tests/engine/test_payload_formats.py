@@ -11,7 +11,7 @@ from engine.test_poll_timeouts import SHORT, Node
 from paxos.engine import link
 from paxos.engine.access import ENFORCES_ROLES, AccessStatus
 from paxos.engine.identity import KNOWS_ORIGINS, NodeInfo, identify
-from paxos.engine.long_poll import Query, offered_hold, when_changed, with_hold
+from paxos.engine.long_poll import Query, offered_poll_timeout, when_changed, with_poll_timeout
 from paxos.engine.rpc import Ask
 from paxos.log.messages import AcceptIn, PromiseFrom
 from paxos.runtime._net import log_protocol as wire
@@ -79,7 +79,7 @@ def test_fragments_of_release_0_5_0_are_joined_and_probes_acknowledged():
 def test_polls_keep_their_format():
     assert when_changed(b"tea", None) == b"\0when changed" + bytes(16) + b"tea"
     assert when_changed(b"tea", b"0") == POLL
-    assert with_hold(POLL, 2.5) == HELD_POLL
+    assert with_poll_timeout(POLL, 2.5) == HELD_POLL
 
 
 @pytest.mark.parametrize("poll", [POLL, HELD_POLL], ids=["short", "held"])
@@ -103,4 +103,4 @@ def test_the_reply_unchanged_keeps_its_format():
 
 def test_the_offer_of_a_hold_keeps_its_format():
     reply = wire.decode_reply(b"\x93\xa8answered\x01\x95\xc0\x02\x00\xc4\x02\x09\xc4\xc2")
-    assert offered_hold(reply) == 2.5
+    assert offered_poll_timeout(reply) == 2.5

@@ -9,8 +9,8 @@ from paxos.codec.decision import MAX_NUMBER
 from paxos.engine.budget import SLICE
 from paxos.engine.events import Outbox
 from paxos.engine.fair_queue import MAX_QUEUE_DELAY, STANDING_QUEUE_DELAY
-from paxos.engine.long_poll import Query, when_changed, with_hold
-from paxos.engine.poll_timeouts import MAX_HOLD
+from paxos.engine.long_poll import Query, when_changed, with_poll_timeout
+from paxos.engine.poll_timeouts import MAX_POLL_TIMEOUT
 from paxos.engine.read_rounds import ReadRounds
 from paxos.engine.requests import REQUEST_BYTES, PendingRequests, read_numbers
 from paxos.engine.rpc import Declined, Overloaded, Unclear
@@ -303,7 +303,7 @@ def test_queries_of_every_stage_count_toward_the_limit_and_large_ones_by_size(si
 @pytest.mark.parametrize(("slot", "ends"), [(0, False), (1, True), (None, True)])
 def test_a_held_poll_lasts_while_the_shared_reads_are_confirmed_and_applied(slot, ends):
     node = Node()
-    node.requests.answer(ask(1, with_hold(NO_TEA_YET, MAX_HOLD)))
+    node.requests.answer(ask(1, with_poll_timeout(NO_TEA_YET, MAX_POLL_TIMEOUT)))
     node.requests.poll(WINDOW, 10.0)
     assert node.rounds.next_shared_read(WINDOW, 10.0) is None
     for _ in range(2):

@@ -12,17 +12,17 @@ from paxos.engine.client import PendingOperation
 from paxos.engine.events import Outbox
 from paxos.engine.long_poll import (
     CHANGED,
-    MAX_HELD_PER_CLIENT,
+    MAX_EXTENDED_PER_CLIENT,
     MAX_REPLIES,
     UNCHANGED,
     LongPolls,
     Query,
     Topics,
-    offered_hold,
+    offered_poll_timeout,
     when_changed,
-    with_hold,
+    with_poll_timeout,
 )
-from paxos.engine.poll_timeouts import MAX_HOLD, HoldOffers, encode_hold
+from paxos.engine.poll_timeouts import MAX_POLL_TIMEOUT, PollTimeoutOffers, encode_poll_timeout
 from paxos.engine.rpc import Answered, Ask
 from paxos.heartbeat import NEVER
 from paxos.state_machine.sessions import Outcome, Verdict
@@ -62,7 +62,7 @@ class Node(Topics):
 
     def begin(self, client, query=b"tea", hold=0.0):
         poll = when_changed(query, self.value)
-        payload = with_hold(poll, hold) if hold else poll
+        payload = with_poll_timeout(poll, hold) if hold else poll
         self.polls.begin(Query(client, 1, payload), self.applied_below)
 
     def write(self, value):
@@ -93,7 +93,7 @@ class Node(Topics):
         while self.now < start + seconds:
             for client, reply in self.next_replies():
                 polls[client] += 1
-                self.begin(client, queries[client], offered_hold(reply))
+                self.begin(client, queries[client], offered_poll_timeout(reply))
         return polls
 
 
@@ -106,12 +106,12 @@ def node_with(queries, hold=0.0, cost=0.0):
 
 def test_a_node_with_few_polls_offers_no_long_poll():
     node = node_with([b"tea"] * 40)
-    assert {offered_hold(reply) for _, reply in node.next_replies()} == {0}
+    assert {offered_poll_timeout(reply) for _, reply in node.next_replies()} == {0}
 
 
-@pytest.mark.parametrize(("polls", "hold"), [(49, 0.0), (50, 1.0), (10_000, MAX_HOLD)])
+@pytest.mark.parametrize(("polls", "hold"), [(49, 0.0), (50, 1.0), (10_000, MAX_POLL_TIMEOUT)])
 def test_a_hold_is_offered_once_it_saves_every_other_poll(polls, hold):
-    assert poll_timeouts.hold_to_offer(polls, short_poll=0.5) == hold
+    assert poll_timeouts.timeout_to_offer(polls, short_poll=0.5) == hold
 
 
 @pytest.mark.parametrize("clients", [100, 300, 1000])
@@ -121,7 +121,7 @@ def test_the_rate_of_idle_polls_stays_low(clients):
     node.idle(queries, 5)
     start = node.now
     rate = node.idle(queries, 14).total() / (node.now - start)
-    assert rate < 1.2 * max(1 / poll_timeouts.HOLD_PER_POLL, clients / MAX_HOLD) + 10
+    assert rate < 1.2 * max(1 / poll_timeouts.TIMEOUT_PER_POLL, clients / MAX_POLL_TIMEOUT) + 10
 
 
 def test_urgent_polls_stay_short_beside_many_others():
@@ -139,34 +139,34 @@ def test_urgent_and_other_polls_are_counted_separately_for_their_holds():
     for _ in range(2):
         for client, query in enumerate([b"next holder", b"tea"] * 50 + [b"tea"] * 10):
             node.begin(client, query)
-        holds = [offered_hold(reply) for _, reply in node.next_replies()[:4]]
-        expected = [polls * poll_timeouts.HOLD_PER_POLL for polls in (50, 60, 49, 59)]
+        holds = [offered_poll_timeout(reply) for _, reply in node.next_replies()[:4]]
+        expected = [polls * poll_timeouts.TIMEOUT_PER_POLL for polls in (50, 60, 49, 59)]
         assert holds == pytest.approx(expected, abs=0.002)
 
 
 def test_holds_are_offered_again_to_polls_that_begin_after_a_failed_read():
-    node = node_with([b"tea"], MAX_HOLD)
+    node = node_with([b"tea"], MAX_POLL_TIMEOUT)
     node.read_point = None
     node.next_replies()
     for client in range(100):
         node.begin(client)
-    assert offered_hold(node.next_replies()[0][1]) > 0
+    assert offered_poll_timeout(node.next_replies()[0][1]) > 0
 
 
 def test_a_long_poll_ends_when_it_becomes_urgent():
-    node = node_with([b"tea"], hold=MAX_HOLD)
+    node = node_with([b"tea"], hold=MAX_POLL_TIMEOUT)
     node.step()
     node.urgent.add(b"tea")
     node.write(node.value)
     ((_, reply),) = node.step()
-    assert (reply.outcome.sequence, offered_hold(reply)) == (UNCHANGED, 0)
+    assert (reply.outcome.sequence, offered_poll_timeout(reply)) == (UNCHANGED, 0)
 
 
-@pytest.mark.parametrize("hold", [1.0, 3.3, MAX_HOLD, 60.0])
+@pytest.mark.parametrize("hold", [1.0, 3.3, MAX_POLL_TIMEOUT, 60.0])
 def test_a_poll_is_answered_shortly_before_its_hold_time_expires(hold):
     node = node_with([b"tea"], hold)
     node.next_replies()
-    assert min(hold, MAX_HOLD) - SHORT <= node.now <= min(hold, MAX_HOLD)
+    assert min(hold, MAX_POLL_TIMEOUT) - SHORT <= node.now <= min(hold, MAX_POLL_TIMEOUT)
 
 
 def test_holds_that_begin_at_about_the_same_time_end_together():
@@ -178,12 +178,12 @@ def test_holds_that_begin_at_about_the_same_time_end_together():
 
 
 def test_a_changed_result_is_not_mistaken_for_an_offer():
-    changed = Outcome(None, CHANGED, Verdict.ANSWERED, encode_hold(5.0))
-    assert offered_hold(Answered(1, changed)) == 0
+    changed = Outcome(None, CHANGED, Verdict.ANSWERED, encode_poll_timeout(5.0))
+    assert offered_poll_timeout(Answered(1, changed)) == 0
 
 
 def test_a_held_poll_reports_a_change_immediately():
-    node = node_with([b"tea"], MAX_HOLD)
+    node = node_with([b"tea"], MAX_POLL_TIMEOUT)
     node.step()
     node.write(b"1")
     ((_, reply),) = node.step()
@@ -192,18 +192,18 @@ def test_a_held_poll_reports_a_change_immediately():
 
 @pytest.mark.parametrize("read_point", [None, 2], ids=["unconfirmed", "not applied"])
 def test_all_long_polls_end_when_the_shared_read_fails(read_point):
-    node = node_with([b"tea"] * 100, MAX_HOLD)
+    node = node_with([b"tea"] * 100, MAX_POLL_TIMEOUT)
     node.read_point = read_point
     assert len(node.next_replies()) == 100
     assert node.now == pytest.approx(2 * SHORT)
 
 
 def test_long_polls_end_while_the_replica_cannot_be_queried():
-    node = node_with([b"tea"], MAX_HOLD)
+    node = node_with([b"tea"], MAX_POLL_TIMEOUT)
     node.step()
     node.write(b"1")
     asked = node.asked
-    node.polls.poll(node.applied_below, WINDOW, MAX_HOLD, may_query=False)
+    node.polls.poll(node.applied_below, WINDOW, MAX_POLL_TIMEOUT, may_query=False)
     assert (len(node.out.replies), node.asked) == (1, asked)
 
 
@@ -218,8 +218,8 @@ def test_a_node_reads_only_while_it_holds_polls():
 
 def test_one_client_gets_a_limited_number_of_long_polls():
     node = Node()
-    for _ in range(MAX_HELD_PER_CLIENT + 10):
-        node.begin("a client", hold=MAX_HOLD)
+    for _ in range(MAX_EXTENDED_PER_CLIENT + 10):
+        node.begin("a client", hold=MAX_POLL_TIMEOUT)
     assert len(node.next_replies()) == 10
     assert node.now == SHORT
 
@@ -284,18 +284,18 @@ def test_a_node_of_an_earlier_release_is_never_asked_for_a_long_poll():
 
 @pytest.mark.parametrize(("timeout", "hold"), [(2.0, 1.7), (10.0, 5.0), (NEVER, 5.0)])
 def test_a_client_requests_the_offered_hold_time_within_its_timeout(timeout, hold):
-    client = client_with_offer(encode_hold(5.0))
-    assert poll_of(client, 0.0, timeout).query == with_hold(POLL, hold)
+    client = client_with_offer(encode_poll_timeout(5.0))
+    assert poll_of(client, 0.0, timeout).query == with_poll_timeout(POLL, hold)
 
 
 def test_a_client_tolerates_silence_during_a_long_poll():
-    client = client_with_offer(encode_hold(5.0))
+    client = client_with_offer(encode_poll_timeout(5.0))
     poll_of(client, 0.0)
     assert client.deadline >= 5.0
 
 
 def test_a_status_reply_does_not_cut_a_long_poll_short():
-    client = client_with_offer(encode_hold(5.0))
+    client = client_with_offer(encode_poll_timeout(5.0))
     poll_of(client, 0.0)
     client.receiving(0.1)
     client.heard(replace(members_are(A="A"), leads=True), 0.1)
@@ -303,7 +303,7 @@ def test_a_status_reply_does_not_cut_a_long_poll_short():
 
 
 def test_a_long_poll_does_not_delay_the_timeout_of_another_call():
-    client = client_with_offer(encode_hold(5.0))
+    client = client_with_offer(encode_poll_timeout(5.0))
     poll_of(client, 0.0)
     client.begin(PendingOperation(Ask(0, b"tea", False), changes=False))
     client.ready(1.0)
@@ -311,7 +311,7 @@ def test_a_long_poll_does_not_delay_the_timeout_of_another_call():
 
 
 def test_a_poll_that_is_retried_on_another_node_is_short():
-    client = client_with_offer(encode_hold(5.0))
+    client = client_with_offer(encode_poll_timeout(5.0))
     poll_of(client, 0.0)
     client.lost(0.0)
     assert client.ready(1.0).connect == "B"
@@ -321,7 +321,7 @@ def test_a_poll_that_is_retried_on_another_node_is_short():
 
 def test_a_client_remembers_a_limited_number_of_long_poll_offers(monkeypatch):
     monkeypatch.setattr(poll_timeouts, "MAX_OFFERS", 2)
-    offers = HoldOffers()
+    offers = PollTimeoutOffers()
     for poll in (b"a", b"b", b"c"):
         offers.add(poll, 1.0)
     assert [offers.take(poll, NEVER) for poll in (b"a", b"b", b"c")] == [0, 1, 1]
@@ -338,13 +338,13 @@ def test_a_shared_result_does_not_hide_a_partially_applied_entry():
 def test_a_node_whose_shared_read_has_failed_offers_no_long_poll():
     node = Node()
     for client in range(100):
-        node.begin(client, hold=MAX_HOLD)
+        node.begin(client, hold=MAX_POLL_TIMEOUT)
     node.step()
     for number in range(2):
         node.polls.start_shared_read(number, node.applied_below, WINDOW, node.now)
     node.polls.poll(node.applied_below, WINDOW, node.now)
-    assert {offered_hold(reply) for _, reply in node.out.replies} == {0.0}
+    assert {offered_poll_timeout(reply) for _, reply in node.out.replies} == {0.0}
 
 
 def test_a_client_does_not_ask_for_a_hold_once_its_timeout_is_over():
-    assert poll_of(client_with_offer(encode_hold(5.0)), 0.0, timeout=-1.0).query == POLL
+    assert poll_of(client_with_offer(encode_poll_timeout(5.0)), 0.0, timeout=-1.0).query == POLL

@@ -18,7 +18,7 @@ from paxos.engine.rollback_detection import (
     is_report,
 )
 from paxos.runtime._net.log_protocol import encode_part
-from paxos.store.disk_tasks import KeepNote
+from paxos.store.disk_tasks import SavePeerPositions
 
 
 def refusal(disks: PeerDisks, run: int, began: int, synced: int, node_id: str = "C") -> str:
@@ -83,7 +83,7 @@ def test_a_run_that_lacks_a_batch_from_another_run_is_refused(seed: int) -> None
             case "restart":
                 runs[runs.index(run)] = Run(number, run.folder)
             case _:
-                disks = PeerDisks(disks.note())
+                disks = PeerDisks(disks.encode())
 
 
 def test_a_copy_started_elsewhere_does_not_lock_out_the_original() -> None:
@@ -111,7 +111,7 @@ class Node:
     def __init__(self, name, note=b"", synced=1):
         self.name, self.synced = name, synced
         self.disks = PeerDisks(note, (name, f"of {name}"))
-        self.saved = self.disks.start(next(self.numbers), synced).note
+        self.saved = self.disks.start(next(self.numbers), synced).data
 
     def write(self, batches=1):
         self.synced += batches
@@ -119,7 +119,7 @@ class Node:
 
     def restarted(self):
         """Start from a copy of its data directory."""
-        return Node(self.name, self.disks.note(), self.synced)
+        return Node(self.name, self.disks.encode(), self.synced)
 
     def report_to(self, peer):
         """Return why the peer refuses this run, or an empty text."""
@@ -258,8 +258,8 @@ def test_an_invalid_report_is_refused_and_an_invalid_note_is_ignored() -> None:
 def test_positions_are_saved_with_the_first_report_and_then_once_in_a_while() -> None:
     disks = PeerDisks(interval=10.0)
     assert is_sound(disks, 1, 10, 100)
-    due = [disks.due_note(now) for now in (5.0, 14.0, 15.0, 16.0)]
-    assert due == [KeepNote(disks.note()), None, KeepNote(disks.note()), None]
+    due = [disks.due_save(now) for now in (5.0, 14.0, 15.0, 16.0)]
+    assert due == [SavePeerPositions(disks.encode()), None, SavePeerPositions(disks.encode()), None]
 
 
 def test_a_node_persists_that_it_was_refused_as_stale() -> None:
@@ -270,8 +270,8 @@ def test_a_node_persists_that_it_was_refused_as_stale() -> None:
     saved = disks.refused(refusal(others, 2, 50, 50))
     assert saved is not None
     assert disks.refused(refusal(others, 2, 50, 50)) is None
-    assert PeerDisks(saved.note, own).is_outdated
-    assert not PeerDisks(saved.note, ("C", "another")).is_outdated
+    assert PeerDisks(saved.data, own).is_outdated
+    assert not PeerDisks(saved.data, ("C", "another")).is_outdated
 
 
 @pytest.mark.parametrize("is_member", [True, False])

@@ -8,7 +8,7 @@ from engine.cluster import configurations_of
 from engine.test_log_service import Ledger, Node, StillLedger
 from engine.test_snapshots_for_clients import asked
 from paxos.engine import snapshot_taking
-from paxos.engine.disk_procedures import Tasks
+from paxos.engine.disk_procedures import Procedures
 from paxos.engine.events import Outbox
 from paxos.engine.requests import PendingRequests
 from paxos.engine.rpc import SnapshotPart
@@ -86,7 +86,9 @@ def test_a_member_waits_one_turn_for_each_earlier_member_unless_a_snapshot_pause
     out = Outbox()
     requests = PendingRequests(Replica(make, configurations=configurations_of("ABC")), out)
     last = SimpleNamespace(chosen_below=0, size=3 * snapshot_taking.TURN_BYTES)
-    taking = SnapshotTaking(requests, Tasks(out), SimpleNamespace(snapshot=last, log_bytes=0), 10)
+    taking = SnapshotTaking(
+        requests, Procedures(out), SimpleNamespace(snapshot=last, log_bytes=0), 10
+    )
     taking.begin(node_id, now=5.0)
     assert taking.resume_at == (5.0 + turns * 3 * snapshot_taking.TURN if turns else NEVER)
 

@@ -7,7 +7,7 @@ from paxos.engine.rpc import Answered, Ask, AskForMembers, AskLogStatus, NotLead
 from paxos.heartbeat import NEVER
 from paxos.log.events import LogEvent
 from paxos.messages import Stopped
-from paxos.store.disk_tasks import KeepNote
+from paxos.store.disk_tasks import SavePeerPositions
 
 COUNT = Ledger.count.call("tea").payload
 OUTDATED = RefusedByNode("B", f"the folder of A {ACCUSATION}")
@@ -47,7 +47,7 @@ def test_an_outdated_node_sets_no_timers_and_runs_until_stopped() -> None:
         node.carry_out(ready)
     assert not any(isinstance(event, Stopped) for event in events)
     assert node.service.deadline == NEVER
-    assert isinstance(node.jobs[-1], KeepNote)
+    assert isinstance(node.jobs[-1], SavePeerPositions)
     assert "neither votes nor leads" in node.notes
     node.give(Stop())
     assert node.service.may_stop

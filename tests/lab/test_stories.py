@@ -23,13 +23,13 @@ def one_in(many: int) -> pytest.MarkDecorator:
     return pytest.mark.parametrize("name", cases)
 
 
-run_of = cache(lambda name: played(shipped()[name]))
+generation_of = cache(lambda name: played(shipped()[name]))
 
 
 @pytest.mark.long
 @one_in(4)
 def test_every_caption_matches_the_facts_of_its_step(name: str) -> None:
-    run: Recording = run_of(name)
+    run: Recording = generation_of(name)
     facts = facts_of(shipped()[name], run)  # from another player, which knows nothing of the lab
     is_so = is_true_of_a_log if run.is_log else is_true
     false = [
@@ -42,7 +42,7 @@ def test_every_caption_matches_the_facts_of_its_step(name: str) -> None:
 
 @one_in(8)
 def test_a_run_round_trips_through_its_text(name: str) -> None:
-    run = run_of(name)
+    run = generation_of(name)
     again = played(run.text_until(run.last))
     assert [beat.caption for beat in again.beats] == [beat.caption for beat in run.beats]
     assert [beat.nodes for beat in again.beats] == [beat.nodes for beat in run.beats]

@@ -1,4 +1,4 @@
-"""Leases: reads without a round, for a while, if the clocks are as good as was said.
+"""ReadLeases: reads without a round, for a while, if the clocks are as good as was said.
 
 A leader must stop before any acceptor may promise to another; so the tests are of instants.
 """
@@ -27,7 +27,7 @@ from paxos.log.messages import (
     ReadFrom,
     TakeOver,
 )
-from paxos.log.reads import Lease, Leases
+from paxos.log.reads import Lease, ReadLeases
 
 LEASE = Lease(0.25, 0.2)
 HELD = 0.25 * 0.8 / 1.2
@@ -152,7 +152,7 @@ def test_there_is_no_lease_unless_it_is_requested() -> None:
     node.give(Read(2))
     assert node.said(Confirm) != []
     assert node.told(ReadReady) == []
-    assert node.machine.node.leases == Leases()
+    assert node.machine.node.leases == ReadLeases()
 
 
 def test_a_leader_gives_up_its_lease_during_a_transfer() -> None:
@@ -200,7 +200,7 @@ def test_a_lease_must_also_intersect_every_quorum_of_the_new_members() -> None:
 
 
 def test_the_grant_of_a_removed_member_does_not_count() -> None:
-    leases = Leases(LEASE, grantors=(("A", 1.0), ("B", 1.0)))
+    leases = ReadLeases(LEASE, grantors=(("A", 1.0), ("B", 1.0)))
     assert leases.of_members(("A", "C")).grantors == (("A", 1.0),)
     assert leases.of_members(("A", "B")) is leases
 
@@ -219,7 +219,7 @@ def test_a_nonmember_cannot_grant_a_lease() -> None:
     assert "X" not in dict(node.machine.node.leases.grantors)
 
 
-BOUND = Leases(LEASE, ballot=A1, asked_at=1.0, grantors=(("A", 1.1), ("B", 1.1)))
+BOUND = ReadLeases(LEASE, ballot=A1, asked_at=1.0, grantors=(("A", 1.1), ("B", 1.1)))
 """Of a leader that may count on A and B until 1.1."""
 
 
@@ -238,7 +238,7 @@ def test_another_ballot_begins_without_a_lease() -> None:
 
 
 def test_giving_up_a_lease_clears_its_grants_and_records_the_ballot() -> None:
-    assert BOUND.give_up(A1) == Leases(LEASE, asked_at=1.0, given_up=A1)
+    assert BOUND.give_up(A1) == ReadLeases(LEASE, asked_at=1.0, given_up=A1)
 
 
 def test_a_reply_without_a_grant_does_not_revoke_the_lease() -> None:
@@ -314,13 +314,13 @@ def test_an_active_grant_is_not_replaced_by_a_grant_to_another_node() -> None:
 
 
 def test_a_ballot_that_has_ended_renews_nothing() -> None:
-    leases = Leases(LEASE).grant(ProposalID(2, "A"), 1.0)[0]
+    leases = ReadLeases(LEASE).grant(ProposalID(2, "A"), 1.0)[0]
     assert leases.grant(A1, 1.1) == (leases, 0.0)
     assert leases.grant(A1, 9.0) == (leases, 0.0)
 
 
 def test_an_expired_lease_allows_a_new_one() -> None:
-    leases, seconds = Leases(LEASE).grant(A1, 1.0)[0].grant(C2, 1.25)
+    leases, seconds = ReadLeases(LEASE).grant(A1, 1.0)[0].grant(C2, 1.25)
     assert (leases.holder, leases.granted_until, seconds) == (C2, 1.5, 0.25)
 
 

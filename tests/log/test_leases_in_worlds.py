@@ -17,7 +17,7 @@ from log.log_world import LogWorld, Made, as_it_is
 from log.storm import weather
 from paxos import ProposalID
 from paxos.log.messages import Confirm, PrepareFrom
-from paxos.log.reads import Lease, Leases
+from paxos.log.reads import Lease, ReadLeases
 from paxos.node import Phase
 from variants import first_quick
 
@@ -29,7 +29,7 @@ WIDE = Lease(WINDOW, 0.5)
 # Mutants.
 
 
-class IgnoresClockDrift(Leases):
+class IgnoresClockDrift(ReadLeases):
     """As a leader it takes its own clock to be as fast as all others."""
 
     def granted(self, member: str, ballot: ProposalID, seconds: float) -> Self:
@@ -37,23 +37,23 @@ class IgnoresClockDrift(Leases):
         return replace(self, grantors=tuple(sorted(grantors.items())))
 
 
-class ForgetsLeasesOnRestart(Leases):
+class ForgetsLeasesOnRestart(ReadLeases):
     """A new process promises at once."""
 
     def forbid(self, prepare: PrepareFrom, now: float) -> bool:
-        return Leases.forbid(replace(self, silent_until=float("-inf")), prepare, now)
+        return ReadLeases.forbid(replace(self, silent_until=float("-inf")), prepare, now)
 
 
-class KeepsLeaseAfterTransfer(Leases):
+class KeepsLeaseAfterTransfer(ReadLeases):
     """It reads on under a lease that its successor need not wait for."""
 
     def give_up(self, ballot: ProposalID) -> Self:
         return self
 
 
-def with_leases(kind: type[Leases]) -> Made:
+def with_leases(kind: type[ReadLeases]) -> Made:
     def made(node: Any) -> Any:
-        known = {field.name: getattr(node.leases, field.name) for field in fields(Leases)}
+        known = {field.name: getattr(node.leases, field.name) for field in fields(ReadLeases)}
         return replace(node, leases=kind(**known))
 
     return made
@@ -134,7 +134,7 @@ SCENES: list[Any] = [
 
 @pytest.mark.parametrize(("mutant", "scene"), SCENES)
 def test_each_lease_mutant_causes_a_stale_read(
-    mutant: type[Leases], scene: Callable[[Made], None]
+    mutant: type[ReadLeases], scene: Callable[[Made], None]
 ) -> None:
     with pytest.raises(AssertionError, match="misses"):
         scene(with_leases(mutant))

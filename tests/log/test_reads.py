@@ -32,7 +32,7 @@ from paxos.log.messages import (
     PromiseFrom,
     ReadFrom,
 )
-from paxos.log.reads import WINDOWS_TO_READ, Reader, Reads
+from paxos.log.reads import TIMEOUTS_TO_READ, Reader, Reads
 
 W = SMALL.window
 
@@ -294,7 +294,7 @@ def test_a_follower_gives_up_a_read_that_its_leader_does_not_answer() -> None:
     """The leader is heard all the while, and so no change of leaders ends the waiting."""
     node = follower()
     node.give(Read(7))
-    interval, rounds = WINDOW / 3, 3 * WINDOWS_TO_READ
+    interval, rounds = WINDOW / 3, 3 * TIMEOUTS_TO_READ
     for n in range(1, rounds):
         node.now = n * interval
         node.hear("B", Heartbeat(B1, 1.0 + n))
@@ -381,7 +381,7 @@ def test_a_leader_that_missed_a_change_still_reads_the_new_members_decisions() -
     world = LogWorld("ABC", newcomers="D")
     old = world.elect()
     heir, leaving = (node_id for node_id in "ABC" if node_id != old)
-    assert world.run(3, until=lambda: bool(world.log(old).proposer.learners))
+    assert world.run(3, until=lambda: bool(world.log(old).proposer.non_voters))
 
     def tells_of_more_than_the_change(message: Any) -> bool:
         match message:

@@ -34,7 +34,11 @@ class Program:
     def believes(self, now: float) -> bool:
         """Whether the client considers the lock held now, even if it is paused."""
         wanted = self.wanted
-        return wanted is not None and wanted.token > 0 and self.clock(now) < self.holder.good_until
+        return (
+            wanted is not None
+            and wanted.fencing_token > 0
+            and self.clock(now) < self.holder.good_until
+        )
 
 
 @dataclass
@@ -121,8 +125,11 @@ class Contest:
                 program.wanted = program.holder.want("lock")
                 program.leave_at = self.now + self.draw.uniform(0, 3 * LENGTH)
             return
-        if wanted.token and self.grants.setdefault(wanted.token, program) is not program:
-            raise AssertionError(f"two programs have token {wanted.token}")
+        if (
+            wanted.fencing_token
+            and self.grants.setdefault(wanted.fencing_token, program) is not program
+        ):
+            raise AssertionError(f"two programs have token {wanted.fencing_token}")
         if wanted.is_lost or self.now >= program.leave_at or self.has_ended:
             program.holder.give_back(wanted)
             program.wanted = None

@@ -8,7 +8,7 @@ import pytest
 from objects.local import on_local_nodes, programs
 from paxos.engine import long_poll, poll_timeouts, thrifty
 from paxos.engine.long_poll import LongPolls
-from paxos.engine.poll_timeouts import MAX_HOLD
+from paxos.engine.poll_timeouts import MAX_POLL_TIMEOUT
 from paxos.objects.machine import Objects
 from paxos.state_machine import UnknownCommandError
 from paxos.testing import AsyncLocalCluster, run_in_virtual_time
@@ -17,7 +17,7 @@ from paxos.testing import AsyncLocalCluster, run_in_virtual_time
 @pytest.fixture
 def crowded(monkeypatch):
     """Every poll gets the longest hold, as if there were a thousand others."""
-    monkeypatch.setattr(poll_timeouts, "HOLD_PER_POLL", MAX_HOLD)
+    monkeypatch.setattr(poll_timeouts, "TIMEOUT_PER_POLL", MAX_POLL_TIMEOUT)
 
 
 @pytest.fixture
@@ -62,11 +62,11 @@ async def seconds_to_notice(fault, *, on_leader):
 @pytest.mark.parametrize("on_leader", [True, False], ids=["leader", "follower"])
 @pytest.mark.parametrize(
     ("fault", "bound"),
-    [("none", thrifty.DELAY / 2), ("partitioned", 3.0), ("frozen", MAX_HOLD + 1.0)],
+    [("none", thrifty.DELAY / 2), ("partitioned", 3.0), ("frozen", MAX_POLL_TIMEOUT + 1.0)],
 )
 def test_a_watcher_in_a_long_poll_sees_a_write_promptly(fault, bound, on_leader, polls):
     assert run_in_virtual_time(seconds_to_notice(fault, on_leader=on_leader)) <= bound
-    assert any(query.payload.startswith(long_poll.HELD) for query in polls)
+    assert any(query.payload.startswith(long_poll.EXTENDED) for query in polls)
 
 
 @pytest.mark.usefixtures("crowded")
@@ -74,7 +74,7 @@ def test_an_idle_watcher_polls_once_per_hold(polls, caplog):
     async def main():
         async with AsyncLocalCluster(nodes="A", seed=1) as local:
             with pytest.raises(TimeoutError):
-                await anext(local.counter("hits").watch(timeout=3 * MAX_HOLD))
+                await anext(local.counter("hits").watch(timeout=3 * MAX_POLL_TIMEOUT))
 
     run_in_virtual_time(main())
     assert len(polls) <= 5
@@ -112,7 +112,7 @@ def test_many_waiters_do_not_delay_a_handover_after_the_leader_freezes(polls):
     few = run_in_virtual_time(seconds_to_hand_over(1))
     many = run_in_virtual_time(seconds_to_hand_over(100))
     assert many <= few + 0.5
-    assert any(query.payload.startswith(long_poll.HELD) for query in polls)
+    assert any(query.payload.startswith(long_poll.EXTENDED) for query in polls)
 
 
 @pytest.mark.parametrize("is_queue", [False, True], ids=["lock", "queue"])

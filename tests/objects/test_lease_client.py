@@ -73,8 +73,8 @@ def holding(answer_at: float) -> tuple[LeaseClient, Any]:
 
 
 def test_a_grant_that_arrives_after_the_lease_expires_does_not_count() -> None:
-    assert holding(9.9)[1].token == 1
-    assert holding(10.0)[1].token == 0
+    assert holding(9.9)[1].fencing_token == 1
+    assert holding(10.0)[1].fencing_token == 0
 
 
 def test_a_renewal_counts_from_when_it_was_sent() -> None:
@@ -113,9 +113,9 @@ def test_a_waiter_claims_again_after_its_lease_ends() -> None:
     opening.answered(None, 11.0)
     order(holder, 11.0, "claim").answered(0, 11.1)
     late.answered({wanted.number: 1}, 11.2)
-    assert not wanted.token, "that was under the old lease"
+    assert not wanted.fencing_token, "that was under the old lease"
     order(holder, 12.0, "tokens").answered({wanted.number: 2}, 12.1)
-    assert wanted.token == 2
+    assert wanted.fencing_token == 2
 
 
 def test_one_poll_serves_all_waiting_locks() -> None:
@@ -125,7 +125,7 @@ def test_one_poll_serves_all_waiting_locks() -> None:
     for each in holder.orders(0.0):
         each.answered(0, 0.1)
     order(holder, 1.0, "tokens").answered({each.number: 7 for each in wanted[:299]}, 1.1)
-    assert [each.token for each in wanted] == [7] * 299 + [0]
+    assert [each.fencing_token for each in wanted] == [7] * 299 + [0]
 
 
 def test_a_grant_counts_although_the_answer_to_the_claim_comes_later() -> None:
@@ -136,7 +136,7 @@ def test_a_grant_counts_although_the_answer_to_the_claim_comes_later() -> None:
     claim.answered(0, 0.1)
     order(holder, 1.0, "tokens").answered({first.number: 0, second.number: 7}, 1.1)
     late.answered(0, 1.2)
-    assert second.token == 7
+    assert second.fencing_token == 7
 
 
 def test_a_force_released_waiter_goes_to_the_back_of_the_queue() -> None:
@@ -165,7 +165,7 @@ def test_a_suspended_program_cannot_write_with_its_lock() -> None:
     """Its clock was stopped, so it still considers the lock held. The log does not."""
     log, holder = Objects(), LeaseClient(10.0, random.Random(1))
     wanted = holder.want("invoices")
-    while not wanted.token:
+    while not wanted.fencing_token:
         for each in holder.orders(0.0):
             each.answered(each.call.decode(log.apply(each.call.payload)), 0.0)
     while log.leases:
@@ -174,7 +174,7 @@ def test_a_suspended_program_cannot_write_with_its_lock() -> None:
     assert not wanted.is_lost
     write = Objects.put.call("stock", "dict[str, int]", b"bolt", b"3").payload
     with pytest.raises(CommandError, match="is no longer held with token 1"):
-        log.guarded("invoices", wanted.token, write)
+        log.guarded("invoices", wanted.fencing_token, write)
     renewal = order(holder, 4.0, "renew")
     renewal.answered(renewal.call.decode(log.apply(renewal.call.payload)), 4.0)
     assert wanted.is_lost
@@ -257,7 +257,7 @@ def test_claims_that_time_out_in_an_outage_leave_a_bounded_number_of_releases() 
     holder.want("invoices")
     releases[0].answered(False, 2.0)
     assert order(holder, 2.0, "claim")
-    assert held.token
+    assert held.fencing_token
 
 
 # The lease.
@@ -397,7 +397,7 @@ def test_a_claim_is_repeated_once_at_its_deadline_to_confirm_a_busy_lock(token: 
     wanted.deadline = 2.0
     assert (names(holder, 1.9), wanted.is_busy) == ([], False)
     order(holder, 2.0, "claim").answered(token, 2.1)
-    assert (wanted.token, wanted.is_busy) == (token, token == 0)
+    assert (wanted.fencing_token, wanted.is_busy) == (token, token == 0)
     assert names(holder, 2.2) == []
 
 
@@ -406,7 +406,7 @@ def test_a_renewal_does_not_lose_a_lock_that_was_granted_after_it_was_sent() -> 
     renewal = order(holder, 4.0, "renew")
     poll.answered({wanted.number: 7}, 4.1)
     renewal.answered([7], 4.2)
-    assert (wanted.token, wanted.is_lost) == (7, False)
+    assert (wanted.fencing_token, wanted.is_lost) == (7, False)
 
 
 def test_a_renewal_names_a_claim_until_its_release_is_answered() -> None:
@@ -431,7 +431,7 @@ def test_an_expired_lock_is_not_released_before_the_log_could_expire_it() -> Non
     order(holder, 4.0, "renew").answered([1], 4.1)
     holder.orders(14.0)
     holder.give_back(wanted)
-    assert (wanted.token, names(holder, 15.999)) == (0, [])
+    assert (wanted.fencing_token, names(holder, 15.999)) == (0, [])
     assert names(holder, 16.0) == ["release"]
 
 

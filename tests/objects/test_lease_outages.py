@@ -195,7 +195,7 @@ async def pop(run: Run) -> None:
 async def restore(run: Run) -> None:
     keys = run.client.dict[str, str](run.name)
     await keys.set("key", "own", ephemeral=True)
-    run.client.locks._holder.good_until = 0.0  # its lease is lost
+    run.client.locks._lease_client.good_until = 0.0  # its lease is lost
     run.arm()
     await asyncio.sleep(0.3)
     await run.recover()

@@ -374,7 +374,7 @@ async def test_a_pending_restore_does_not_resurrect_a_removed_key(
             await alive.set("a", 1, ephemeral=True)
             begun.clear()
             a.client.submit = slow
-            a.locks._holder.good_until = 0.0  # its lease is lost
+            a.locks._lease_client.good_until = 0.0  # its lease is lost
             await begun.wait()
             if is_replaced:
                 await alive.set("a", 2, ephemeral=True)
@@ -404,7 +404,7 @@ async def test_a_key_that_is_set_while_the_cluster_is_closed_is_refused(
         alive = a.dict[str, int]("alive")
         await alive.set("a", 1, ephemeral=True)
         local.cut("a")
-        a.locks._holder.good_until = 0.0  # its lease is lost, and it sets the key again
+        a.locks._lease_client.good_until = 0.0  # its lease is lost, and it sets the key again
         await asyncio.sleep(0.5)
         setting = asyncio.create_task(alive.set("a", 2, ephemeral=True))
         await asyncio.sleep(0)
@@ -421,7 +421,7 @@ async def test_a_removed_key_stays_removed_if_the_reply_with_its_large_value_is_
         await alive.set("a", bytes(66_000), ephemeral=True)
         cut_off_during(local, b"remove", seconds=1)
         assert await alive.pop("a") == bytes(66_000)
-        a.locks._holder.good_until = 0.0  # its lease is lost
+        a.locks._lease_client.good_until = 0.0  # its lease is lost
         await asyncio.sleep(5)
         assert await alive.size() == 0
 

@@ -260,7 +260,7 @@ def test_a_ttl_ends_the_ownership_of_an_ephemeral_key(paxos_cluster: LocalCluste
             theirs.set(key, "started", ephemeral=True)
         theirs.set("a", "done", ttl=60)
         assert theirs.compare_and_set("b", "started", "started", ttl=60)
-        assert other._inner.locks._holder.is_idle
+        assert other._inner.locks._lease_client.is_idle
     assert paxos_cluster.dict[str, str]("seen").copy() == {"a": "done", "b": "started"}
 
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from paxos.runtime._driver import alarms
-from paxos.runtime._driver.alarms import MIN_FREE_BYTES, EarlyWarnings, longer_window, space_of
+from paxos.runtime._driver.alarms import MIN_FREE_BYTES, EarlyWarnings, longer_timeout, space_of
 from paxos.runtime._driver.disk_thread import DiskThread
 from runtime.event_loop import in_event_loop, until
 from runtime.log_loopback import Ledger, LogLoopback
@@ -71,7 +71,7 @@ def test_occasional_events_trigger_no_warning(caplog: Said) -> None:
 
 @pytest.mark.parametrize(("seconds", "window"), [(0.31, 0.7), (1.5, 3), (12.3, 25)])
 def test_the_suggested_window_covers_two_slow_saves(seconds: float, window: float) -> None:
-    assert longer_window(seconds) == window
+    assert longer_timeout(seconds) == window
 
 
 @pytest.mark.usefixtures("steady_leader")
@@ -89,7 +89,7 @@ async def test_a_logging_failure_does_not_stop_a_node(
     for name in ("woke", "saved_slowly"):
         monkeypatch.setattr(EarlyWarnings, name, fail)
     async with log_of_one.serving("A") as servers, log_of_one.client() as client:
-        servers["A"].world._alarms.window = 0.0  # each save is too slow
+        servers["A"].world._alarms.election_timeout = 0.0  # each save is too slow
         assert [await client.call(Ledger.add.call("tea")) for _ in range(3)] == [1, 2, 3]
         ticks = len(seen)
         await until(lambda: len(seen) > ticks + 3)

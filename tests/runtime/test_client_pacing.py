@@ -89,7 +89,7 @@ async def test_a_broadcast_is_spread_over_iterations_and_reaches_all_clients(log
             await stack.enter_async_context(log_of_one.speaking("A", HANDSHAKE)) for _ in range(20)
         ]
         connections = server.world._connections
-        await until(lambda: len(connections.slots) == len(speakers))
+        await until(lambda: len(connections.admitted) == len(speakers))
         connections.broadcast(rpc.Done(0))
         assert len(connections._uninformed) >= 16
         for speaker in speakers:

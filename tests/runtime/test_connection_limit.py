@@ -14,7 +14,7 @@ from paxos.errors import FaultError
 from paxos.runtime import protocol
 from paxos.runtime._net import listen
 from paxos.runtime._net import log_protocol as wire
-from paxos.runtime._net.connection_limit import ACTIVE_PERIOD, ClientSlots, Need
+from paxos.runtime._net.connection_limit import ACTIVE_PERIOD, ConnectionLimit, Need
 from paxos.testing import AsyncLocalCluster, run_in_virtual_time
 from runtime.event_loop import TOO_LONG, in_event_loop
 from runtime.log_loopback import Ledger
@@ -36,15 +36,15 @@ MAKES_ROOM_FOR = {
 def test_a_new_connection_evicts_the_lowest_priority_client(need):
     for is_there in product([False, True], repeat=len(MAKES_ROOM_FOR)):
         present = [kind for kind, there in zip(MAKES_ROOM_FOR, is_there, strict=True) if there]
-        slots = ClientSlots()
-        slots.mark_idle("long idle", 0)
-        slots.mark_waiting("waiting")
-        slots.mark_idle("recently idle", 1)
-        slots.mark_working("working")
+        admitted = ConnectionLimit()
+        admitted.mark_idle("long idle", 0)
+        admitted.mark_waiting("waiting")
+        admitted.mark_idle("recently idle", 1)
+        admitted.mark_working("working")
         for absent in MAKES_ROOM_FOR.keys() - present:
-            slots.remove(absent)
+            admitted.remove(absent)
         expected = next((kind for kind in present if need in MAKES_ROOM_FOR[kind]), None)
-        assert slots.displaced_by(need, ACTIVE_PERIOD) == expected
+        assert admitted.displaced_by(need, ACTIVE_PERIOD) == expected
 
 
 @in_event_loop
@@ -70,15 +70,15 @@ async def test_a_full_node_refuses_a_long_poll_and_keeps_an_active_client(log_of
 @in_event_loop
 async def test_a_renewal_gets_into_a_node_whose_clients_are_all_working(log_of_one):
     async with log_of_one.with_cluster(connections=1).serving("A") as servers:
-        slots = servers["A"].world._connections.slots
+        admitted = servers["A"].world._connections.admitted
         async with log_of_one.client() as holder:
             await holder.call(Ledger.add.call("tea"))
             handshake = wire.encode(wire.LogClientHandshake("shop"))
             status = wire.encode(rpc.AskLogStatus(1))
             async with log_of_one.speaking("A", handshake, status) as other:
                 await other.hear()
-                (connection,) = slots._idle
-                slots.mark_working(connection)
+                (connection,) = admitted._idle
+                admitted.mark_working(connection)
                 with pytest.raises(FaultError):
                     await holder.call(Ledger.add.call("coffee"), timeout=0.3)
                 await holder.submit(Ledger.add.call("tea").payload, TOO_LONG, Priority.RENEWAL)
@@ -142,9 +142,9 @@ async def hold_job(client):
 async def hold_ephemeral_key(client):
     services = client.dict[str, str]("services")
     await services.set("web", "here", ephemeral=True)
-    lease = client.locks._holder.lease
+    lease = client.locks._lease_client.lease
     yield
-    assert client.locks._holder.lease == lease  # under a new one, the key would be set again
+    assert client.locks._lease_client.lease == lease  # under a new one, the key would be set again
     assert await services.get("web") == "here"
 
 

@@ -17,7 +17,7 @@ from paxos.log.reads import Lease
 from paxos.runtime._driver import disk_thread
 from paxos.runtime._driver.disk_thread import DiskThread
 from paxos.runtime._net.log_protocol import LogPeerHandshake
-from paxos.store.disk_tasks import KeepNote
+from paxos.store.disk_tasks import SavePeerPositions
 from runtime.event_loop import TIMEOUT, in_event_loop, turns, until
 from runtime.log_loopback import Ledger, put_on_slow_disks
 from runtime.slow_store import DISK_FAILED
@@ -83,13 +83,15 @@ async def test_a_job_runs_after_the_save_that_began_before_it(log_of_one, disks,
         await idle_leader(server)
         before = disks["A"].saves
         monkeypatch.setattr(
-            KeepNote, "__call__", lambda *_: saves_before_job.append(disks["A"].saves - before)
+            SavePeerPositions,
+            "__call__",
+            lambda *_: saves_before_job.append(disks["A"].saves - before),
         )
         save = server.world.save
 
         def save_and_work(wanted):  # as `perform` does if one `Ready` has both
             is_done = save(wanted)
-            server.world.work(KeepNote(b""))
+            server.world.work(SavePeerPositions(b""))
             return is_done
 
         monkeypatch.setattr(server.world, "save", save_and_work)
@@ -105,8 +107,8 @@ async def test_a_job_that_fails_on_the_disk_stops_the_node(log_of_one, monkeypat
 
     with pytest.raises(durable.DiskError):  # noqa: PT012 - the node raises it in the block
         async with log_of_one.serve("A") as server:
-            monkeypatch.setattr(KeepNote, "__call__", fail)
-            server.world.work(KeepNote(b""))
+            monkeypatch.setattr(SavePeerPositions, "__call__", fail)
+            server.world.work(SavePeerPositions(b""))
             await until(lambda: server.world.disk._busy_since is None)
             await turns(10)
 
@@ -157,7 +159,7 @@ async def test_a_node_starts_anonymously_if_there_is_no_room_for_its_lineage(
 @in_event_loop
 async def test_records_are_saved_when_a_node_stops(log_of_three):
     async with log_of_three.serve("A") as server:
-        server._peer_disks.next_note = server.world.now() + TIMEOUT
+        server._peer_disks.next_save = server.world.now() + TIMEOUT
         peer = LogPeerHandshake("", "C", "of C", "", "A", server._settings, 1)
         server._compare_disks(peer, Piece(0, 0, encode_position(1, 1, 100)))
     assert saved_in(log_of_three, "A")._known["C", "of C"].synced == 100

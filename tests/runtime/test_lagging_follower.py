@@ -7,7 +7,7 @@ import pytest
 
 from paxos import Envelope
 from paxos.log.messages import AcceptIn, Decisions
-from paxos.log.reads import WINDOWS_TO_READ
+from paxos.log.reads import TIMEOUTS_TO_READ
 from paxos.runtime import LogClient, UnreachableError
 from paxos.state_machine.snapshots import APPLIED_BELOW
 from paxos.testing import AsyncLocalCluster, run_in_virtual_time
@@ -101,7 +101,7 @@ def test_the_query_of_a_pinned_client_that_has_left_stops_counting_as_pending():
                     await client.query(APPLIED_BELOW.payload, timeout=window)
             requests = follower._service._requests
             assert requests.count == 1
-            await asyncio.sleep((WINDOWS_TO_READ - 0.5) * window)
+            await asyncio.sleep((TIMEOUTS_TO_READ - 0.5) * window)
             assert requests.count == 0
 
     run_in_virtual_time(scenario())

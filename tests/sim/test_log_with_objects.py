@@ -64,7 +64,7 @@ def test_a_block_that_fails_gives_its_item_back(fails: bool) -> None:
     assert sharing is not None
     program = sharing.programs[0]
     block = program.want("", lengths=0.0)
-    block.token = block.wanted.token = 1
+    block.token = block.wanted.fencing_token = 1
     block.item, block.fails = "tea", fails
     block.good_until = program.holder.good_until = NEVER
     program._turn()

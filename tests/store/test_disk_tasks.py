@@ -19,11 +19,11 @@ from paxos.store.disk_tasks import (
     DropSnapshot,
     FinishSnapshot,
     InstallFetched,
-    JobRefusedError,
-    KeepNote,
     OpenFetched,
     ReadEntries,
+    SavePeerPositions,
     SnapshotInfo,
+    TaskRefusedError,
 )
 from store.stores import FOLDER, INITIAL, made, opened, state_of
 
@@ -96,7 +96,7 @@ def test_a_fetched_snapshot_that_cannot_be_opened_is_refused_and_removed(archive
     archive.perform(BeginFetch(INFO))
     archive.perform(AddPiece(0, STREAM))
     disk.fault = lambda method: errno.ENOSPC if method in {"write_at", "sync"} else None
-    with pytest.raises(JobRefusedError) as refusal:
+    with pytest.raises(TaskRefusedError) as refusal:
         archive.perform(OpenFetched(8))
     disk.fault = None
     assert isinstance(refusal.value.__cause__, FullError)
@@ -109,16 +109,16 @@ def test_a_slot_that_is_neither_in_the_log_nor_in_a_snapshot_is_a_fault(archive)
 
 
 def test_a_note_and_the_last_state_survive_closing(archive, disk):
-    archive.perform(KeepNote(b"note"))
+    archive.perform(SavePeerPositions(b"note"))
     archive.perform(CloseStore(state_of("tea", chosen=1)))
     with opened(disk) as store:
         assert (store.note(), store.chosen_below) == (b"note", 1)
 
 
 def test_a_note_that_does_not_fit_is_refused_and_the_old_one_stays(archive):
-    archive.perform(KeepNote(b"note"))
+    archive.perform(SavePeerPositions(b"note"))
     with pytest.raises(MisuseError, match="bytes exceeds"):
-        archive.perform(KeepNote(bytes(write_ahead_log.NOTE_BYTES)))
+        archive.perform(SavePeerPositions(bytes(write_ahead_log.NOTE_BYTES)))
     assert archive.store.note() == b"note"
 
 

@@ -17,11 +17,11 @@ class ForgetsRecords(PeerDisks):
 
 
 class ForgetsItsRetirement(PeerDisks):
-    def note(self):
+    def encode(self):
         was_outdated, self.is_outdated = self.is_outdated, False
-        note = super().note()
+        data = super().encode()
         self.is_outdated = was_outdated
-        return note
+        return data
 
 
 @pytest.mark.parametrize(

@@ -95,6 +95,12 @@ EXPORTS: Final = {
         "without_since": "paxos.state_machine._typed.versions:without_since",
     },
     "paxos.state_machine.application": {"Operation": "MachineMethod"},
+    "paxos.store.disk_tasks": {
+        "Job": "DiskTask",
+        "JobRefusedError": "TaskRefusedError",
+        "JobResult": "TaskResult",
+        "KeepNote": "SavePeerPositions",
+    },
 }
 """For each module, what its old names mean now: `name` in the same module, or `module:name`.
 

@@ -78,7 +78,7 @@ class OldLocksMethods:
             return []
         try:
             await self.lease.wait_for_turn(overwrite, self._cluster.timeout)
-            forgotten: list[Ephemeral] = self._holder.forget(name, key)
+            forgotten: list[Ephemeral] = self._lease_client.forget(name, key)
             return forgotten
         finally:
             self.lease.end_overwrite(overwrite, has_changed=False, may_have_removed=False)
@@ -86,5 +86,5 @@ class OldLocksMethods:
     def remember(self: Any, forgotten: list[Ephemeral]) -> None:
         """Resume maintaining the keys that `forget` has returned."""
         for ephemeral in forgotten:
-            self._holder.remember(ephemeral)
+            self._lease_client.remember(ephemeral)
         self.lease.step_soon()

@@ -88,15 +88,15 @@ def send(target: int, number: int) -> bool:
     return True
 
 
-class Job:
+class ProcessTree:
     """A command, and those of its descendants that have not left for another process group.
 
-    If the command has its own process group, the job is that group. If it shares the group of its
-    caller, the job's processes can be recognized only by their ancestry.
+    If the command has its own process group, the tree is that group. If it shares the group of its
+    caller, the tree's processes can be recognized only by their ancestry.
     """
 
     def __init__(self, command: int, shared_group: int | None) -> None:
-        """Describe the job of the process `command`."""
+        """Describe the tree of the process `command`."""
         self.command = command
         self.shared_group = shared_group
         self.known: set[tuple[int, int]] = set()
@@ -114,14 +114,14 @@ class Job:
         ]
 
     def is_running(self, table: Collection[Process]) -> bool:
-        """Whether any process of the job has not exited yet."""
+        """Whether any process of the tree has not exited yet."""
         members = self._members(table)
         if members:
             return not all(process.is_zombie for process in members)
         return send(-self.command, 0)  # the table may be incomplete
 
     def is_stopped(self, table: Collection[Process]) -> bool:
-        """Whether any process of the job is stopped."""
+        """Whether any process of the tree is stopped."""
         return any(process.is_stopped for process in self._members(table))
 
     def send(self, number: int, table: Collection[Process], *, skip_shared: bool = False) -> None:
@@ -138,20 +138,20 @@ class Job:
 
 
 def watch_over(shared_group: int | None) -> None:
-    """Terminate a job when standard input ends, which happens even if `paxos lock` gets SIGKILL.
+    """Terminate a process tree when standard input ends, even if `paxos lock` gets SIGKILL.
 
     Each line of the input has the role, the PID and the start time of a process.
     """
-    job = None
+    tree = None
     for line in sys.stdin:
         role, pid, start_time = line.split()
-        if job is None or role == "command":  # the first attempt to start it may have failed
-            job = Job(int(pid), shared_group)
-        job.known.add((int(pid), int(start_time)))
-    if job is not None:
-        job.send(signal.SIGTERM, process_table())
+        if tree is None or role == "command":  # the first attempt to start it may have failed
+            tree = ProcessTree(int(pid), shared_group)
+        tree.known.add((int(pid), int(start_time)))
+    if tree is not None:
+        tree.send(signal.SIGTERM, process_table())
         time.sleep(KILL_AFTER)  # they are not our children, so we cannot wait for them
-        job.send(signal.SIGKILL, process_table())
+        tree.send(signal.SIGKILL, process_table())
 
 
 if __name__ == "__main__":

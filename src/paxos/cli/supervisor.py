@@ -18,7 +18,7 @@ from subprocess import DEVNULL, PIPE, Popen
 from typing import Final
 
 from paxos.cli import processes
-from paxos.cli.processes import KILL_AFTER, Job, Process, process_table
+from paxos.cli.processes import KILL_AFTER, Process, ProcessTree, process_table
 
 FATAL_SIGNALS: Final = (
     "SIGHUP",
@@ -86,7 +86,7 @@ def _signals_blocked() -> Generator[None]:
 
 
 class Watchdog:
-    """A process that terminates the job if `paxos lock` is killed."""
+    """A process that terminates the process tree if `paxos lock` is killed."""
 
     def __init__(self, shared_group: int | None) -> None:
         """Start the process, in a process group of its own."""
@@ -116,7 +116,7 @@ class Watchdog:
             os.write(self._writer, f"{line}\n".encode())
 
     def close(self) -> None:
-        """End the watchdog, and leave the job alone."""
+        """End the watchdog, and leave the tree alone."""
         self.process.kill()
         self.process.wait()
         os.close(self._reader)
@@ -171,7 +171,7 @@ class Supervisor:
     """Runs one command."""
 
     _command: Popen[bytes]
-    _job: Job
+    _tree: ProcessTree
     _watchdog: Watchdog
 
     def __init__(self) -> None:
@@ -207,14 +207,14 @@ class Supervisor:
             self._install_handlers(loop)
             self._command = self._start(program, environment, stdout)
             self.has_started = True
-            self._job = Job(self._command.pid, self._shared_group)
+            self._tree = ProcessTree(self._command.pid, self._shared_group)
             status = await self._wait()
         self.was_interrupted = self._got_ctrl_c and status == -signal.SIGINT
         # `Popen` reports death by signal N as -N, and a shell as 128 + N.
         return status if status >= 0 else 128 - status
 
     def _end(self) -> None:
-        """Ignore all later signals: the job's PIDs may be reused."""
+        """Ignore all later signals: the tree's PIDs may be reused."""
         self._has_ended = True
 
     def _install_handlers(self, loop: asyncio.AbstractEventLoop) -> None:
@@ -253,39 +253,39 @@ class Supervisor:
         return start("/bin/sh", shutil.which(program[0]) or program[0], *program[1:])
 
     async def _wait(self) -> int:
-        """Wait for the command. After a signal, also wait for the rest of its job."""
+        """Wait for the command. After a signal, also wait for the rest of its tree."""
         exited = asyncio.get_running_loop().run_in_executor(None, self._command.wait)
         try:
             status = await asyncio.shield(exited)
             if self._was_signaled or status < 0:  # negative if a signal killed it
-                await self._wait_for_job()
+                await self._wait_for_tree()
         except asyncio.CancelledError:
             self._send(signal.SIGTERM)
             try:
                 with suppress(TimeoutError):
                     async with asyncio.timeout(KILL_AFTER):
                         await asyncio.shield(exited)
-                        await self._wait_for_job()
+                        await self._wait_for_tree()
             finally:
                 self._send(signal.SIGKILL)
             raise
         return status
 
-    async def _wait_for_job(self) -> None:
+    async def _wait_for_tree(self) -> None:
         interval = MIN_POLL_INTERVAL
         # Look twice, because one scan misses a process that forks and exits meanwhile.
-        while self._job.is_running(self._scan()) or self._job.is_running(self._scan()):
+        while self._tree.is_running(self._scan()) or self._tree.is_running(self._scan()):
             await asyncio.sleep(interval)
             interval = min(2 * interval, MAX_POLL_INTERVAL)
 
     def _scan(self) -> list[Process]:
-        """Return the process table, and tell the job and the watchdog about new processes."""
+        """Return the process table, and tell the tree and the watchdog about new processes."""
         table = process_table()
         if self._shared_group is not None:
             for process in processes.with_descendants(self._children(table), table):
                 identity = process.pid, process.start_time
-                if identity not in self._job.known:
-                    self._job.known.add(identity)
+                if identity not in self._tree.known:
+                    self._tree.known.add(identity)
                     self._watchdog.add(*identity)
         return table
 
@@ -306,7 +306,7 @@ class Supervisor:
 
     def _send(self, number: int) -> None:
         if not self._has_ended:
-            self._job.send(number, self._scan())
+            self._tree.send(number, self._scan())
 
     def _forward(self, number: int) -> None:
         if self._has_ended:
@@ -316,12 +316,12 @@ class Supervisor:
         if is_for_group and number == signal.SIGINT:
             self._got_ctrl_c = True
         table = self._scan()
-        self._job.send(number, table, skip_shared=is_for_group)
-        if self._job.is_stopped(table):  # it would keep the lock, and never handle the signal
-            self._job.send(signal.SIGCONT, table)
+        self._tree.send(number, table, skip_shared=is_for_group)
+        if self._tree.is_stopped(table):  # it would keep the lock, and never handle the signal
+            self._tree.send(signal.SIGCONT, table)
 
     def _suspend(self) -> None:
-        """Stop the job and then this process, so that the job does not run as the lock expires."""
+        """Stop the tree and then this process, so that the tree does not run as the lock expires."""
         self._send(signal.SIGTSTP)
         loop = asyncio.get_running_loop()
         loop.remove_signal_handler(signal.SIGTSTP)

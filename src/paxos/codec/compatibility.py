@@ -22,7 +22,7 @@ A release sends and understands each row from the one that introduced it.
 | `KNOWS_ORIGINS` | 0.4.0 | a new cluster gets no origin | `engine.identity` |
 | a larger default of `value_bytes` | 0.4.0 | large commands are declined | `OlderPeers` |
 | a lineage in disk reports | 0.4.0 | both formats are sent | `engine.rollback_detection` |
-| `HELD_POLL_PREFIX` | 0.5.0 | it offers no hold, so none is asked for | `engine.poll_timeouts` |
+| `EXTENDED_POLL_PREFIX` | 0.5.0 | it offers no poll timeout | `engine.poll_timeouts` |
 | `FIRST_PROBE` and fragments | 0.5.0 | it gets whole entries | `engine.link` |
 | `TimedSubmit` | 0.5.0 | it gets a plain `Submit` | `engine.client` |
 | `ForceMembers` | 0.5.0 | it treats every change as forced | `runtime.log_client` |
@@ -50,8 +50,8 @@ TRUST_PREFIX: Final = b"\0trust"
 LONG_POLL_PREFIX: Final = b"\0when changed"
 """Starts a long poll. The digest of the last result and the query follow."""
 
-HELD_POLL_PREFIX: Final = LONG_POLL_PREFIX + b"\xff" * 16
-"""Starts a long poll that asks for a hold. The hold, the digest and the query follow."""
+EXTENDED_POLL_PREFIX: Final = LONG_POLL_PREFIX + b"\xff" * 16
+"""Starts an extended long poll. The poll timeout, the digest and the query follow."""
 
 # Refusals that the refused node acts on. A refusal has no field but its text.
 

@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from paxos._legacy.exports import old_exports
 from paxos._legacy.names import get_hook
 from paxos.codec.decision import MalformedError
-from paxos.engine.disk_procedures import REFUSALS, Steps, Tasks
-from paxos.engine.events import AnyJob, Client, JobDone, Note, Outbox, Restore, StoreView
+from paxos.engine.disk_procedures import REFUSALS, Procedures, Steps
+from paxos.engine.events import AnyTask, Client, JobDone, Note, Outbox, Restore, StoreView
 from paxos.engine.requests import PendingRequests
 from paxos.engine.rpc import (
     AskForSnapshot,
@@ -109,9 +109,9 @@ class CatchUp:
         piece_bytes: int,
     ) -> None:
         """Take a snapshot after `every` entries, and send snapshots in pieces of `piece_bytes`."""
-        self._tasks = Tasks(out)
-        self.taking = SnapshotTaking(requests, self._tasks, store, every)
-        self._fetching = SnapshotFetching(requests, self._tasks, self.taking)
+        self._procedures = Procedures(out)
+        self.taking = SnapshotTaking(requests, self._procedures, store, every)
+        self._fetching = SnapshotFetching(requests, self._procedures, self.taking)
         self._requests = requests
         self._out = out
         self._piece_bytes = piece_bytes
@@ -144,7 +144,7 @@ class CatchUp:
         is_repeat = slot == first and now < read_at + REREAD_DELAY
         if recipient not in self._reading_for and not is_repeat:
             self._large_pages.pop(recipient, None)
-            self._tasks.step(self._send_missed(recipient, slot, now))
+            self._procedures.step(self._send_missed(recipient, slot, now))
 
     def receive(self, sender: str, part: Part, known_below: int, now: float) -> None:
         """Handle a snapshot message from a peer.
@@ -155,7 +155,7 @@ class CatchUp:
         self._fetching.known_below = known_below
         match part:
             case Want(chosen_below, offset):
-                self._tasks.step(self._send_piece(sender, chosen_below, offset, now))
+                self._procedures.step(self._send_piece(sender, chosen_below, offset, now))
             case Offer(chosen_below) if chosen_below > known_below:
                 # This node's own snapshot must finish first, so stop waiting for its turn.
                 self.taking.resume()
@@ -166,15 +166,15 @@ class CatchUp:
             case Piece():
                 self._fetching.add(sender, part)
 
-    def job_done(self, done: JobDone, known_below: int, now: float) -> None:
-        """Handle the result of a job. Raises errors that must stop the node."""
+    def task_done(self, done: JobDone, known_below: int, now: float) -> None:
+        """Handle the result of a task. Raises errors that must stop the node."""
         self._fetching.now = now
         self._fetching.known_below = known_below
-        self._tasks.job_done(done)
+        self._procedures.task_done(done)
 
     def read_for_client(self, client: Client, call: AskForSnapshot, now: float) -> None:
         """Send a client a part of a snapshot. Take one first if the newest one is too old."""
-        self._tasks.step(self._send_part(client, call, now))
+        self._procedures.step(self._send_part(client, call, now))
 
     def _send_missed(self, recipient: str, slot: int, now: float) -> Steps:
         """Send a node the entries that it has missed, or offer it a snapshot."""
@@ -229,15 +229,17 @@ class SnapshotFetching:
     After that, nothing can fail.
     """
 
-    def __init__(self, requests: PendingRequests, tasks: Tasks, taking: SnapshotTaking) -> None:
+    def __init__(
+        self, requests: PendingRequests, procedures: Procedures, taking: SnapshotTaking
+    ) -> None:
         self.now = 0.0
         self.known_below = 0
         """The current time, and the first slot whose entry this node does not know."""
 
         self._requests = requests
-        self._tasks = tasks
+        self._procedures = procedures
         self._taking = taking
-        self._task: Steps | None = None
+        self._procedure: Steps | None = None
         self._info = NO_SNAPSHOT
         """The snapshot that is being fetched."""
 
@@ -248,7 +250,7 @@ class SnapshotFetching:
 
         self._waits = False
         self._is_installing = False
-        """Whether the task is waiting for a piece, and whether it has received all of them."""
+        """Whether the procedure is waiting for a piece, and whether it has received all of them."""
 
         self._refused: deque[bytes] = deque(maxlen=MAX_REFUSED)
         """Descriptions of snapshots that cannot be read or restored."""
@@ -263,47 +265,47 @@ class SnapshotFetching:
             # This requests nothing, but lets the sender keep the entries that follow.
             self._request_piece(sender)
         is_stalled = self._waits and self.now >= self._last_piece_at + STALL_TIMEOUT
-        if (self._task and not is_stalled) or offer.description in self._refused:
+        if (self._procedure and not is_stalled) or offer.description in self._refused:
             return
-        if self._task is not None and offer.description == self._info.description:
+        if self._procedure is not None and offer.description == self._info.description:
             # The stalled snapshot is offered again, so resume it from this sender.
             self._last_piece_at = self.now
             self._request_piece(sender)
             return
-        out = self._tasks.out
+        out = self._procedures.out
         try:
             info = _info_of_offer(offer)
         except MalformedError as error:
             self._refused.append(offer.description)
             out.notes.append(Note(f"refuses a snapshot of {sender}: {error}", error))
             return
-        if self._task is not None:
-            self._task.close()
+        if self._procedure is not None:
+            self._procedure.close()
         below = info.chosen_below
         out.notes.append(Note(f"is fetching a snapshot of slots below {below} from {sender}"))
         self._info = info
         self._sender = sender
-        self._task = self._fetch(info)
-        self._tasks.step(self._task)
+        self._procedure = self._fetch(info)
+        self._procedures.step(self._procedure)
 
     def add(self, sender: str, piece: Piece) -> None:
         """Write the next piece."""
-        if self._waits and self._task and piece.chosen_below == self._info.chosen_below:
+        if self._waits and self._procedure and piece.chosen_below == self._info.chosen_below:
             self._sender = sender
-            self._tasks.step(self._task, piece)
+            self._procedures.step(self._procedure, piece)
 
     def yields_to(self, own_below: int) -> bool:
         """Return whether this node may take its own snapshot now.
 
         If its own would cover at least as many slots, the fetch is abandoned.
         """
-        if self._task is None:
+        if self._procedure is None:
             return True
         if not self._waits or self._info.chosen_below > own_below:
             return False
-        self._task.close()
-        self._task = None
-        self._tasks.out.jobs.append(DropFetched())
+        self._procedure.close()
+        self._procedure = None
+        self._procedures.out.jobs.append(DropFetched())
         return True
 
     def _fetch(self, info: SnapshotInfo) -> Steps:
@@ -325,9 +327,9 @@ class SnapshotFetching:
                 self._requests.hold()
                 restored = yield from self._restore_and_install(info)
         except REFUSALS:
-            pass  # `Tasks.job_done` has logged it, and the snapshot is dropped below
-        self._task = None
-        out = self._tasks.out
+            pass  # `Procedures.task_done` has logged it, and the snapshot is dropped below
+        self._procedure = None
+        out = self._procedures.out
         if restored is None:
             out.jobs.append(DropFetched())
         else:
@@ -342,7 +344,7 @@ class SnapshotFetching:
 
     def _restore_and_install(
         self, info: SnapshotInfo
-    ) -> Generator[AnyJob, Any, Restored[Any] | None]:
+    ) -> Generator[AnyTask, Any, Restored[Any] | None]:
         """Restore the snapshot into a new machine, and install it on disk if that succeeds.
 
         A snapshot that cannot be restored is never fetched again. The node keeps its promises and
@@ -361,7 +363,9 @@ class SnapshotFetching:
         return restored
 
     def _request_piece(self, sender: str) -> None:
-        self._tasks.out.parts.append((sender, Want(self._info.chosen_below, self._next_offset)))
+        self._procedures.out.parts.append(
+            (sender, Want(self._info.chosen_below, self._next_offset))
+        )
 
 
 def _size_of(entry: Entry[bytes]) -> int:

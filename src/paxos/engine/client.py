@@ -20,9 +20,9 @@ from paxos._legacy.names import compatible
 from paxos.codec.decision import MAX_NUMBER
 from paxos.engine.address_book import AddressBook
 from paxos.engine.liveness import Liveness
-from paxos.engine.long_poll import MARK, offered_hold, with_hold
+from paxos.engine.long_poll import MARK, offered_poll_timeout, with_poll_timeout
 from paxos.engine.operations import Lane, PendingOperation, Priority, Problem
-from paxos.engine.poll_timeouts import HoldOffers
+from paxos.engine.poll_timeouts import PollTimeoutOffers
 from paxos.engine.rpc import (
     Answered,
     Ask,
@@ -73,7 +73,7 @@ MAX_REFUSAL_DELAY = 1.0
 """The delay after a refusal doubles each time, up to about this many seconds."""
 
 RESERVED_FOR_RENEWALS = 4
-"""How many sequence numbers are reserved for renewals. At most half of the window is reserved."""
+"""How many sequence numbers are reserved for renewals, up to half of those in flight."""
 
 BYPASS_DELAY = 0.25
 """How many seconds a renewal waits behind transfers before it gets a connection of its own."""
@@ -117,7 +117,7 @@ class Caller:
     _abandoned = ""
     """The reason given to `abandon`, or an empty string."""
 
-    _session_window = DEFAULT_LIMITS.window
+    _max_in_flight = DEFAULT_LIMITS.window
     """The cluster's `SessionLimits.window`, as far as refused commands have revealed it."""
 
     def __init__(
@@ -138,7 +138,7 @@ class Caller:
 
         self._pinned = pinned
         self._liveness = Liveness(silence)
-        self._offers = HoldOffers()
+        self._offers = PollTimeoutOffers()
         self._rng = rng
         self._numbers = numbers_from(1)
         self._positions = numbers_from(1)
@@ -148,7 +148,7 @@ class Caller:
         self._renewals = Lane(is_limited=False)
         self._releases = Lane()
         self._others = Lane(is_limited=False)
-        """Long polls, which a node holds on purpose, and administrative reads."""
+        """Long polls, which a node delays on purpose, and administrative reads."""
 
         self._admin_changes = Lane(is_limited=False)
 
@@ -243,7 +243,7 @@ class Caller:
         self._addresses.unreachable.pop(self.target, None)
         self.sends_timed_submits = False
         self._liveness.connected()
-        self._offers = HoldOffers()
+        self._offers = PollTimeoutOffers()
         self._refresh_members_at = NEVER if self._pinned else -NEVER
 
     def abandon(self, reason: str) -> None:
@@ -289,7 +289,7 @@ class Caller:
         """Return the renewals to copy to a new connection. Call this during a transfer.
 
         Nothing can overtake the data in a connection, and the size of replies is unknown until they
-        arrive. A copy needs its own session too, because blocked commands may fill the window.
+        arrive. A copy needs its own session too, because blocked commands may use up its numbers.
         """
         lane = self._renewals
         blocked: list[PendingOperation] = []
@@ -329,7 +329,7 @@ class Caller:
             lane.answered(operation, now)
             self._is_served = True
         if isinstance(reply, Answered) and reply.outcome.verdict is Verdict.TOO_FAR_AHEAD:
-            self._narrow_window(operation.call)
+            self._lower_max_in_flight(operation.call)
         if operation in self._pending:  # otherwise it was given up while in flight
             self._handle(operation, reply, now)
 
@@ -408,7 +408,7 @@ class Caller:
 
         In a limited lane, later operations wait for a refused one. That keeps them in order, and
         makes the whole client back off, however many calls it has. Commands with lower sequence
-        numbers are exempt, because the refused one may not fit in the window until they finish.
+        numbers are exempt, because the refused one may be too far ahead until they finish.
         """
         refused: PendingOperation | None = None
         for operation in sorted(lane.retries, key=attrgetter("position")):
@@ -467,9 +467,13 @@ class Caller:
         lane.sent(operation, now)
         self._in_flight[call.number] = operation, lane
         if isinstance(call, Ask) and lane is self._others:
-            hold = self._offers.take(call.query, operation.timeout)
-            operation.held_until = now + hold
-            return replace(call, query=with_hold(call.query, hold)) if hold else call
+            poll_timeout = self._offers.take(call.query, operation.timeout)
+            operation.held_until = now + poll_timeout
+            return (
+                replace(call, query=with_poll_timeout(call.query, poll_timeout))
+                if poll_timeout
+                else call
+            )
         if not self.sends_timed_submits or not isinstance(call, Submit):
             return call
         time_left = NEVER if operation.is_unclear else max(0.0, operation.deadline - now)
@@ -477,7 +481,7 @@ class Caller:
         return TimedSubmit(call.number, call.request, time_left, is_urgent)
 
     def _reply_owed_from(self, now: float) -> float:
-        """Return when silence starts to count: now, unless the node holds all calls in flight."""
+        """Return when silence starts to count: now, unless the node may delay all calls in flight."""
         earliest = NEVER
         for operation, _ in reversed(self._in_flight.values()):
             if operation.held_until <= now:
@@ -492,7 +496,7 @@ class Caller:
         match reply:
             case Answered() if reply.outcome.verdict is not Verdict.TOO_FAR_AHEAD:
                 self._served(operation, reply)  # the common case comes first, for speed
-            case Answered():  # its sequence number is beyond the session's window
+            case Answered():  # its sequence number is too far ahead
                 _free_number(operation)
                 if operation.session is not None:  # acknowledge the results received so far
                     request = operation.session.encoded(operation.sequence)
@@ -528,9 +532,9 @@ class Caller:
 
     def _answered(self, operation: PendingOperation, reply: LogReply) -> None:
         if isinstance(operation.call, Ask):
-            hold = offered_hold(reply)
-            if hold:
-                self._offers.add(operation.call.query, hold)
+            poll_timeout = offered_poll_timeout(reply)
+            if poll_timeout:
+                self._offers.add(operation.call.query, poll_timeout)
         if operation is self._opening:
             self._opened(operation, reply)
             return
@@ -636,14 +640,14 @@ class Caller:
         self._forget(opening)
         self._opening = None
         if isinstance(reply, Answered) and reply.outcome.session is not None:
-            self._session = SessionClient(reply.outcome.session, window=self._session_window)
+            self._session = SessionClient(reply.outcome.session, window=self._max_in_flight)
             self._given_up_below = 0
 
-    def _narrow_window(self, refused: LogCall) -> None:
-        """Lower the estimate of the session window, after a command was refused as too far ahead.
+    def _lower_max_in_flight(self, refused: LogCall) -> None:
+        """Allow fewer requests in flight, after a command was refused as too far ahead.
 
         Each refusal uses a log slot. If refused commands time out, the next ones get even higher
-        numbers, so without this limit the client might never get back within the window.
+        numbers, so without this limit the client might never get back within the node's.
         """
         if not isinstance(refused, Submit):
             return
@@ -651,9 +655,9 @@ class Caller:
         if not isinstance(request, ClientRequest):
             return
         distance = max(1, request.sequence - request.acknowledged_below)
-        self._session_window = min(self._session_window, distance)
+        self._max_in_flight = min(self._max_in_flight, distance)
         if self._session is not None:
-            self._session.window = self._session_window
+            self._session.window = self._max_in_flight
 
     def _expired(self, operation: PendingOperation, session: SessionClient) -> None:
         """Repeat a command in a new session, unless it may have been applied in the old one."""
@@ -730,7 +734,7 @@ class Caller:
 
 
 def _free_number(refused: PendingOperation) -> None:
-    """Free a refused command's sequence number, which would block the window, even for renewals.
+    """Free a refused command's sequence number, which would block later ones, even renewals.
 
     If an earlier attempt may still be applied, the number stays, to identify the duplicate.
     """

@@ -1,4 +1,4 @@
-"""Tasks that span several disk jobs, written as generators so that they need no I/O."""
+"""Procedures that span several disk tasks, written as generators so that they need no I/O."""
 
 from __future__ import annotations
 
@@ -6,43 +6,43 @@ from collections.abc import Generator
 from typing import Any, TypeAlias
 
 from paxos.codec.decision import MalformedError
-from paxos.engine.events import AnyJob, JobDone, Note, Outbox
+from paxos.engine.events import AnyTask, JobDone, Note, Outbox
 from paxos.state_machine.snapshots import SnapshotError
 from paxos.store.disk_tasks import (
-    JobRefusedError,
+    TaskRefusedError,
 )
 
-Steps: TypeAlias = Generator[AnyJob | None, Any, None]
-"""A task as a generator: it yields a job to receive its result, or yields None to wait."""
+Steps: TypeAlias = Generator[AnyTask | None, Any, None]
+"""A procedure as a generator: it yields a task to receive its result, or yields None to wait."""
 
-REFUSALS = (JobRefusedError, SnapshotError, MalformedError)
-"""Errors that abort a task without stopping the node."""
+REFUSALS = (TaskRefusedError, SnapshotError, MalformedError)
+"""Errors that abort a procedure without stopping the node."""
 
 
-class Tasks:
-    """Submits jobs to the disk, and resumes the tasks that wait for their results."""
+class Procedures:
+    """Submits tasks to the disk, and resumes the procedures that wait for their results."""
 
     def __init__(self, out: Outbox) -> None:
         self.out = out
-        self._waiting: dict[int, tuple[AnyJob, Steps]] = {}
-        """The tasks, by the ID of the job that they wait for."""
+        self._waiting: dict[int, tuple[AnyTask, Steps]] = {}
+        """The procedures, by the ID of the task that they wait for."""
 
-    def step(self, task: Steps, given: object = None, error: Exception | None = None) -> None:
-        """Resume a task with the result or error that it was waiting for."""
+    def step(self, procedure: Steps, given: object = None, error: Exception | None = None) -> None:
+        """Resume a procedure with the result or error that it was waiting for."""
         try:
-            job = task.send(given) if error is None else task.throw(error)
+            task = procedure.send(given) if error is None else procedure.throw(error)
         except (StopIteration, *REFUSALS):
             return
-        if job is not None:
-            self._waiting[id(job)] = job, task
-            self.out.jobs.append(job)
+        if task is not None:
+            self._waiting[id(task)] = task, procedure
+            self.out.jobs.append(task)
 
-    def job_done(self, done: JobDone) -> None:
-        """Resume the task that submitted this job. Raises errors that must stop the node."""
+    def task_done(self, done: JobDone) -> None:
+        """Resume the procedure that submitted this task. Raises errors that must stop the node."""
         if done.error is not None:
             if not isinstance(done.error, REFUSALS):
                 raise done.error
             self.out.notes.append(Note(f"failed a background job: {done.error}", done.error))
         if id(done.job) in self._waiting:
-            _, task = self._waiting.pop(id(done.job))
-            self.step(task, done.result, done.error)
+            _, procedure = self._waiting.pop(id(done.job))
+            self.step(procedure, done.result, done.error)

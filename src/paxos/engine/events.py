@@ -14,7 +14,7 @@ from paxos.log.messages import Decisions, LogMessage
 from paxos.machine import Tick
 from paxos.messages import Envelope
 from paxos.state_machine.application import StateMachine
-from paxos.store.disk_tasks import Chunks, Job
+from paxos.store.disk_tasks import Chunks, DiskTask
 from paxos.store.snapshot_info import SnapshotInfo
 
 if TYPE_CHECKING:  # clients import this module, too. At runtime, the package loads these on demand
@@ -92,7 +92,7 @@ class StepDown(Immutable):
 
 
 class Restore(Immutable, Generic[M], gc=True):
-    """A long-running job that changes neither the log nor the replica.
+    """A long-running disk task that changes neither the log nor the replica.
 
     It can run concurrently with everything else, preferably on its own thread.
     """
@@ -109,13 +109,13 @@ class Restore(Immutable, Generic[M], gc=True):
             self.chunks.close()
 
 
-AnyJob: TypeAlias = Job | Restore[Any]
+AnyTask: TypeAlias = DiskTask | Restore[Any]
 
 
 class JobDone(Immutable, gc=True):
-    """Input: a job has finished with a result or an error."""
+    """Input: a disk task has finished with a result or an error."""
 
-    job: AnyJob
+    job: AnyTask
     result: Any = None
     error: Exception | None = None
 
@@ -152,7 +152,7 @@ class Outbox:
     parts: list[tuple[str, CatchUpMessage]] = field(
         default_factory=list[tuple[str, CatchUpMessage]]
     )
-    jobs: list[AnyJob] = field(default_factory=list[AnyJob])
+    jobs: list[AnyTask] = field(default_factory=list[AnyTask])
     notes: list[Note] = field(default_factory=list[Note])
 
 

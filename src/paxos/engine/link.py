@@ -43,7 +43,7 @@ MIN_WINDOW: Final = 4 << 10
 INITIAL_WINDOW: Final = 8 << 10
 """The bytes of entries that a link may have in flight. At 1 Mbit/s, 8 KiB take 66 ms."""
 
-TARGET_DELAY_WINDOWS: Final = 1 / 6
+TARGET_DELAY_TIMEOUTS: Final = 1 / 6
 """How long a heartbeat may wait behind entries, as a fraction of `Timing.window`."""
 
 MIN_RATE: Final = 125_000
@@ -254,7 +254,7 @@ class SendQueue:
         self._in_flight -= probe.covers
         if self._window is None:  # the first acknowledgment: the peer accepts fragments
             initial = INITIAL_WINDOW + int(MIN_RATE * min(self.round_trip, FIRST_PROBE_TIMEOUT))
-            target = TARGET_DELAY_WINDOWS * self._timing.window
+            target = TARGET_DELAY_TIMEOUTS * self._timing.window
             self._window = DelayWindow(target=target, minimum=MIN_WINDOW, initial=initial)
             self._undecided_until = -NEVER
         self._window.observe(probe.load, self.round_trip, now)

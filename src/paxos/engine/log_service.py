@@ -209,10 +209,10 @@ class LogService(Generic[M]):
 
         self._first_entry = FirstEntry(origin, machine, self._connected)
         self._leader_transfer = LeaderTransfer(machine, self._connected)
-        self._window: float = machine.node.heartbeats.timing.window
+        self._election_timeout: float = machine.node.heartbeats.timing.window
         """The configured election timeout, in seconds."""
 
-        self.stats = Stats(self._window)
+        self.stats = Stats(self._election_timeout)
         self._thrifty = thrifty or Thrifty(machine.node.log, delay=0.0)
         self._disks = disks or PeerDisks()
         self._refused: dict[str, float] = {}
@@ -373,7 +373,7 @@ class LogService(Generic[M]):
         now = self._now
         match input:
             case JobDone():
-                self._catch_up.job_done(input, self.node.log.chosen_below, now)
+                self._catch_up.task_done(input, self.node.log.chosen_below, now)
             case PartReceived(sender, part):
                 self._on_part(sender, part)
             case ProbeAcknowledged() | PromiseInTransit():
@@ -414,9 +414,9 @@ class LogService(Generic[M]):
                     self._leaderless_since = self._now
             case RefusedByNode(node_id, reason):
                 self._refused[node_id] = self._now
-                save_note = self._disks.refused(reason)
-                if save_note is not None:
-                    self._out.jobs.append(save_note)
+                save_positions = self._disks.refused(reason)
+                if save_positions is not None:
+                    self._out.jobs.append(save_positions)
                     self._retire()
 
     def _retire(self) -> None:
@@ -491,7 +491,7 @@ class LogService(Generic[M]):
         self._advance_snapshot()
         if self._lost_leadership:
             self._give_up_calls()
-        self._requests.poll(self._window, self._now)
+        self._requests.poll(self._election_timeout, self._now)
         if self._requests.answered:
             self._admission.applied(self._requests.answered, self._now)
             self._requests.answered = 0
@@ -721,7 +721,7 @@ class LogService(Generic[M]):
         """Return whether to hold requests because a leader may be elected soon."""
         beats = self.node.heartbeats
         self._leaderless_since = min(self._leaderless_since, self._now)
-        due = self._leaderless_since + LEADER_WAIT_TIMEOUTS * self._window
+        due = self._leaderless_since + LEADER_WAIT_TIMEOUTS * self._election_timeout
         is_known = beats.leads or beats.follows(self._now).node_id in self._connected
         waits = not is_known and not self.is_stopping and self._now < due
         self._leader_due = due if waits else NEVER

@@ -23,15 +23,15 @@ from typing import Final, NamedTuple, TypeAlias
 
 from msgspec.structs import replace
 
-from paxos.codec.compatibility import HELD_POLL_PREFIX, LONG_POLL_PREFIX
+from paxos.codec.compatibility import EXTENDED_POLL_PREFIX, LONG_POLL_PREFIX
 from paxos.engine.budget import Clock, TimeBudget, stopped_clock
 from paxos.engine.events import Client, Outbox
 from paxos.engine.poll_timeouts import (
-    HOLD_BYTES,
+    POLL_TIMEOUT_BYTES,
     SharedRead,
-    decode_hold,
-    encode_hold,
-    hold_to_offer,
+    decode_poll_timeout,
+    encode_poll_timeout,
+    timeout_to_offer,
 )
 from paxos.engine.rpc import Answered, LogReply, Overloaded, numbers_from
 from paxos.heartbeat import NEVER
@@ -43,14 +43,14 @@ MARK: Final = LONG_POLL_PREFIX
 DIGEST_BYTES: Final = 16
 NOTHING_KNOWN: Final = bytes(DIGEST_BYTES)
 
-HELD: Final = HELD_POLL_PREFIX
-"""The prefix of a poll that asks for a hold. The hold, the digest and the query follow."""
+EXTENDED: Final = EXTENDED_POLL_PREFIX
+"""The prefix of an extended poll. The poll timeout, the digest and the query follow."""
 
 CHANGED: Final = 1
 UNCHANGED: Final = 2
 """Values for the `sequence` of a poll's outcome. Older nodes leave it at 0."""
 
-LONG_POLL_WINDOWS: Final = 1.5
+LONG_POLL_TIMEOUTS: Final = 1.5
 """The duration of a short poll, in election timeouts. Clients give up on nodes that stay silent."""
 
 DELAY: Final = 0.0005
@@ -62,7 +62,7 @@ This bounds the time spent on watchers, regardless of their number and the write
 MAX_WAITING: Final = 8192
 MAX_TOUCHED: Final = 4096
 
-MAX_HELD_PER_CLIENT: Final = 256
+MAX_EXTENDED_PER_CLIENT: Final = 256
 """Further polls of a client are short, so that they do not fill its connection's request limit."""
 
 MAX_REPLIES: Final = 128
@@ -131,7 +131,7 @@ class Waiting:
 
     query: Query
     known: bytes
-    hold: float
+    poll_timeout: float
     """The seconds that the poll may last, or 0 for a short poll."""
 
     topics: tuple[Topic, ...] = ()
@@ -144,28 +144,28 @@ def when_changed(query: bytes, known: bytes | None) -> bytes:
     return b"".join([MARK, digest, query])
 
 
-def with_hold(poll: bytes, hold: float) -> bytes:
-    """Make an encoded poll ask for a hold that its node has offered, in seconds."""
-    return b"".join([HELD, encode_hold(hold), poll.removeprefix(MARK)])
+def with_poll_timeout(poll: bytes, poll_timeout: float) -> bytes:
+    """Make an encoded poll ask for a poll timeout that its node has offered, in seconds."""
+    return b"".join([EXTENDED, encode_poll_timeout(poll_timeout), poll.removeprefix(MARK)])
 
 
-def offered_hold(reply: LogReply) -> float:
-    """Return the hold that the reply to a poll offers, in seconds, or 0."""
+def offered_poll_timeout(reply: LogReply) -> float:
+    """Return the poll timeout that the reply to a poll offers, in seconds, or 0."""
     if isinstance(reply, Answered) and reply.outcome.sequence == UNCHANGED:
-        return decode_hold(reply.outcome.answer)
+        return decode_poll_timeout(reply.outcome.answer)
     return 0.0
 
 
 def _decode_poll(poll: Query) -> Waiting:
-    if poll.payload.startswith(HELD):
-        start = len(HELD) + HOLD_BYTES
-        hold = decode_hold(poll.payload[len(HELD) : start])
+    if poll.payload.startswith(EXTENDED):
+        start = len(EXTENDED) + POLL_TIMEOUT_BYTES
+        poll_timeout = decode_poll_timeout(poll.payload[len(EXTENDED) : start])
     else:
-        hold = 0.0
+        poll_timeout = 0.0
         start = len(MARK)
     known = poll.payload[start : start + DIGEST_BYTES]
     query = poll._replace(payload=poll.payload[start + DIGEST_BYTES :])
-    return Waiting(query, known, hold)
+    return Waiting(query, known, poll_timeout)
 
 
 class SharedResults:
@@ -306,8 +306,8 @@ class LongPolls:
         self._urgent = 0
         """How many of them are urgent."""
 
-        self._held = Counter[Client]()
-        """How many of them have a hold, by client."""
+        self._extended = Counter[Client]()
+        """How many of them are extended, by client."""
 
         self._new: list[int] = []
         """The tickets of the polls that have no deadline yet."""
@@ -355,27 +355,27 @@ class LongPolls:
         waiting.is_urgent = self._is_urgent(waiting)
         if waiting.is_urgent:
             self._urgent += 1
-        if waiting.hold and self._held[query.client] < MAX_HELD_PER_CLIENT:
-            self._held[query.client] += 1
+        if waiting.poll_timeout and self._extended[query.client] < MAX_EXTENDED_PER_CLIENT:
+            self._extended[query.client] += 1
         else:
-            waiting.hold = 0.0  # a short poll
+            waiting.poll_timeout = 0.0  # a short poll
         ticket = next(self._tickets)
         self._waiting[ticket] = waiting
         self._new.append(ticket)
         self._subscriptions.add(ticket, waiting.topics)
 
     def poll(
-        self, applied_below: int, window: float, now: float, *, may_query: bool = True
+        self, applied_below: int, election_timeout: float, now: float, *, may_query: bool = True
     ) -> None:
         """Reply to the polls whose result has changed or whose time is up.
 
-        `window` is the configured election timeout. If work is left over, `due` is `now`.
+        `election_timeout` is the configured one. If work is left over, `due` is `now`.
         """
         if not self._waiting:
             return
         self._now = now
         self._may_query = may_query
-        short_poll = LONG_POLL_WINDOWS * window
+        short_poll = LONG_POLL_TIMEOUTS * election_timeout
         if self._new:
             self._set_deadlines(short_poll, now)
         if may_query:
@@ -385,11 +385,11 @@ class LongPolls:
     def start_shared_read(
         self, number: int, applied_below: int, election_timeout: float, now: float
     ) -> None:
-        """Record that the next shared read starts. If the previous one failed, end all holds."""
+        """Record that the next shared read starts. If the last one failed, end extended polls."""
         if self.shared_read.has_failed(applied_below):
             self._deadlines = [(now, ticket) for ticket in self._waiting]  # sorted, so a heap
             self._doubted_below = next(self._tickets)
-        self.shared_read.start(number, now + LONG_POLL_WINDOWS * election_timeout)
+        self.shared_read.start(number, now + LONG_POLL_TIMEOUTS * election_timeout)
 
     def withdraw(self) -> list[Query]:
         """Remove and return all pending polls."""
@@ -397,12 +397,12 @@ class LongPolls:
 
     def _set_deadlines(self, short_poll: float, now: float) -> None:
         for ticket in self._new:
-            hold = self._waiting[ticket].hold
-            # Holds end in groups, so that the clients' next polls share their reads.
-            end_of_hold = (now + hold) // short_poll * short_poll
-            heappush(self._deadlines, (max(end_of_hold, now + short_poll), ticket))
+            poll_timeout = self._waiting[ticket].poll_timeout
+            # Extended polls end in groups, so that the clients' next polls share their reads.
+            ends_at = (now + poll_timeout) // short_poll * short_poll
+            heappush(self._deadlines, (max(ends_at, now + short_poll), ticket))
         self._new.clear()
-        if self._held and self.shared_read.due == NEVER:
+        if self._extended and self.shared_read.due == NEVER:
             self.shared_read.due = now + short_poll
 
     def _rerun_stale(self, applied_below: int, now: float) -> None:
@@ -429,8 +429,13 @@ class LongPolls:
     def _rerun(self, waiting: Waiting, applied_below: int) -> LogReply | None:
         """Return the reply to a poll whose topic has changed, or None if it goes on waiting."""
         reply = self._results.reply_if_changed(waiting, applied_below)
-        if reply is None and waiting.hold and not waiting.is_urgent and self._is_urgent(waiting):
-            return _unchanged(waiting.query, 0.0)  # its hold is too long for an urgent poll
+        if (
+            reply is None
+            and waiting.poll_timeout
+            and not waiting.is_urgent
+            and self._is_urgent(waiting)
+        ):
+            return _unchanged(waiting.query, 0.0)  # it would last too long for an urgent poll
         return reply
 
     def _expire(self, short_poll: float, now: float) -> None:
@@ -444,14 +449,14 @@ class LongPolls:
             heappop(self._deadlines)
             if waiting is None:  # the poll has ended already
                 continue
-            # The reply offers a hold for the client's next poll. A hold of 0 is no offer.
+            # The reply offers a poll timeout for the client's next poll. 0 is no offer.
             if ticket < self._doubted_below:
-                hold = 0.0
+                poll_timeout = 0.0
             elif waiting.is_urgent:
-                hold = hold_to_offer(self._urgent, short_poll)
+                poll_timeout = timeout_to_offer(self._urgent, short_poll)
             else:
-                hold = hold_to_offer(len(self._waiting) - self._urgent, short_poll)
-            self._answer(ticket, _unchanged(waiting.query, hold))
+                poll_timeout = timeout_to_offer(len(self._waiting) - self._urgent, short_poll)
+            self._answer(ticket, _unchanged(waiting.query, poll_timeout))
             answered += 1
 
     def _is_urgent(self, waiting: Waiting) -> bool:
@@ -467,24 +472,24 @@ class LongPolls:
         self._subscriptions.remove(ticket, waiting.topics)
         if waiting.is_urgent:
             self._urgent -= 1
-        if waiting.hold:
-            self._forget_hold(waiting.query.client)
+        if waiting.poll_timeout:
+            self._forget_extended(waiting.query.client)
         if not self._waiting:
             self._new.clear()
             self._deadlines.clear()
         return waiting
 
-    def _forget_hold(self, client: Client) -> None:
-        self._held[client] -= 1
-        if not self._held[client]:
-            del self._held[client]
-        if not self._held:
+    def _forget_extended(self, client: Client) -> None:
+        self._extended[client] -= 1
+        if not self._extended[client]:
+            del self._extended[client]
+        if not self._extended:
             self.shared_read.stop()
 
 
-def _unchanged(query: Query, hold: float) -> Answered:
-    """Return the reply "unchanged", with the offer of a hold unless that is 0."""
-    offer = encode_hold(hold) if hold else b""
+def _unchanged(query: Query, poll_timeout: float) -> Answered:
+    """Return the reply "unchanged", with the offer of a poll timeout unless that is 0."""
+    offer = encode_poll_timeout(poll_timeout) if poll_timeout else b""
     return Answered(query.number, Outcome(None, UNCHANGED, Verdict.ANSWERED, offer))
 
 

@@ -1,73 +1,74 @@
-"""Holds: how a node with many idle long polls lets each of them last longer.
+"""Poll timeouts: how a node with many idle long polls lets each of them last longer.
 
 A short poll costs a read and two messages, about twice a second. So a node with many polls *offers*
-a hold with its reply "unchanged", and the client asks for that hold in its next poll. A hold grows
-with the number of polls, which keeps their total rate constant. A node with few polls offers none.
+a poll timeout with its reply "unchanged". The client asks for it in its next poll, which is then an
+*extended* one. The timeout grows with the number of polls, which keeps their total rate constant. A
+node with few polls offers none.
 
-A hold must not keep a client on stale state:
+An extended poll must not keep a client on stale state:
 
-- While a node holds polls, it repeats one linearizable read for all of them. If that read does not
-  complete in time, the node ends every hold. The clients' next polls then fail like any other read.
-- A frozen node sends nothing. Its clients move on when the hold and their usual timeout are over.
+- A node repeats one linearizable read for all its extended polls. If that read does not complete in
+  time, the node ends them all. The clients' next polls then fail like any other read.
+- A frozen node sends nothing. Its clients move on after the poll timeout plus their usual one.
 
-An offer is valid for one poll on one connection. So nodes of earlier releases are never asked for a
-hold, and a poll that is retried on another node is a short one. Earlier clients ignore offers.
+An offer is valid for one poll on one connection. So nodes of earlier releases never get an extended
+poll, and a poll that is retried on another node is a short one. Earlier clients ignore offers.
 """
 
 from typing import Final
 
 from paxos.heartbeat import NEVER
 
-HOLD_PER_POLL: Final = 0.02
-"""The seconds of hold for each pending poll. A node then ends about 50 idle polls per second."""
+TIMEOUT_PER_POLL: Final = 0.02
+"""The seconds that each pending poll adds. A node then ends about 50 idle polls per second."""
 
-MAX_HOLD: Final = 8.5
-"""The longest hold, in seconds. It bounds how late a client notices a frozen node."""
+MAX_POLL_TIMEOUT: Final = 8.5
+"""The longest poll timeout, in seconds. It bounds how late a client notices a frozen node."""
 
 MAX_SHARE_OF_TIMEOUT: Final = 0.85
 """A client asks for at most this share of its call's timeout. The rest is left for a retry."""
 
-HOLD_BYTES: Final = 2
+POLL_TIMEOUT_BYTES: Final = 2
 
 MAX_OFFERS: Final = 1024
 """How many unused offers a client remembers."""
 
 
-def encode_hold(seconds: float) -> bytes:
-    """Encode a hold in whole milliseconds."""
-    return int(min(seconds, MAX_HOLD) * 1000).to_bytes(HOLD_BYTES, "big")
+def encode_poll_timeout(seconds: float) -> bytes:
+    """Encode a poll timeout in whole milliseconds."""
+    return int(min(seconds, MAX_POLL_TIMEOUT) * 1000).to_bytes(POLL_TIMEOUT_BYTES, "big")
 
 
-def decode_hold(data: bytes) -> float:
-    """Decode a hold. Empty data means none, and an excessive hold is reduced to `MAX_HOLD`."""
-    return min(int.from_bytes(data[:HOLD_BYTES], "big") / 1000, MAX_HOLD)
+def decode_poll_timeout(data: bytes) -> float:
+    """Decode a poll timeout. Empty data means none, and an excessive one is capped."""
+    return min(int.from_bytes(data[:POLL_TIMEOUT_BYTES], "big") / 1000, MAX_POLL_TIMEOUT)
 
 
-def hold_to_offer(pending: int, short_poll: float) -> float:
-    """Return the hold for one of this many polls, or 0 if it would save little."""
-    hold = min(pending * HOLD_PER_POLL, MAX_HOLD)
-    return hold if hold >= 2 * short_poll else 0.0
+def timeout_to_offer(pending: int, short_poll: float) -> float:
+    """Return the poll timeout for one of this many polls, or 0 if it would save little."""
+    poll_timeout = min(pending * TIMEOUT_PER_POLL, MAX_POLL_TIMEOUT)
+    return poll_timeout if poll_timeout >= 2 * short_poll else 0.0
 
 
-class HoldOffers:
-    """The holds that a node has offered to a client on one connection, by poll."""
+class PollTimeoutOffers:
+    """The poll timeouts that a node has offered to a client on one connection, by poll."""
 
     def __init__(self) -> None:
-        self._holds: dict[bytes, float] = {}
+        self._offers: dict[bytes, float] = {}
 
-    def add(self, poll: bytes, hold: float) -> None:
+    def add(self, poll: bytes, poll_timeout: float) -> None:
         """Remember an offer for the next time that this poll is sent."""
-        self._holds[poll] = hold
-        if len(self._holds) > MAX_OFFERS:
-            del self._holds[next(iter(self._holds))]
+        self._offers[poll] = poll_timeout
+        if len(self._offers) > MAX_OFFERS:
+            del self._offers[next(iter(self._offers))]
 
     def take(self, poll: bytes, timeout: float) -> float:
-        """Use up the offer for this poll. Return the hold to ask for, or 0 if there is none."""
-        return min(self._holds.pop(poll, 0.0), MAX_SHARE_OF_TIMEOUT * max(timeout, 0.0))
+        """Use up the offer for this poll. Return the poll timeout to ask for, or 0."""
+        return min(self._offers.pop(poll, 0.0), MAX_SHARE_OF_TIMEOUT * max(timeout, 0.0))
 
 
 class SharedRead:
-    """The periodic linearizable read that shows a node to be current while it holds polls."""
+    """The periodic linearizable read that shows a node to be current while it has extended polls."""
 
     def __init__(self) -> None:
         self.due = NEVER

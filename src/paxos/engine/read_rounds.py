@@ -11,7 +11,7 @@ from paxos.engine.events import Client
 from paxos.engine.long_poll import Query
 from paxos.engine.requests import Batcher, PendingRequests
 from paxos.log.events import Read
-from paxos.log.reads import WINDOWS_TO_READ
+from paxos.log.reads import TIMEOUTS_TO_READ
 
 
 class _Round(NamedTuple):
@@ -83,7 +83,7 @@ class ReadRounds:
 
         One time limit covers both the confirmation of a read and the wait for its slot.
         """
-        cutoff = now - WINDOWS_TO_READ * election_timeout
+        cutoff = now - TIMEOUTS_TO_READ * election_timeout
         return self._requests.withdraw_older(cutoff, may_redirect)
 
     def start_over(self) -> None:

@@ -17,12 +17,12 @@ SAMPLES = 8
 class LeaderReports:
     """Tracks the leader's reported `chosen_below`, now and one election timeout ago."""
 
-    def __init__(self, window: float) -> None:
-        """`window` is the election timeout in seconds."""
+    def __init__(self, election_timeout: float) -> None:
+        """`election_timeout` is in seconds."""
         self.chosen_below = 0
         """All slots below this one are chosen, according to the newest report."""
 
-        self._window = window
+        self._election_timeout = election_timeout
         self._reported_at = -NEVER
         self._reports: deque[tuple[float, int]] = deque()
         """Timestamped samples from the last election timeout, plus the newest one before it."""
@@ -33,18 +33,18 @@ class LeaderReports:
             self._reports.clear()  # more may have been chosen during the gap
         self._reported_at = now
         self.chosen_below = chosen_below
-        if not self._reports or now >= self._reports[-1][0] + self._window / SAMPLES:
+        if not self._reports or now >= self._reports[-1][0] + self._election_timeout / SAMPLES:
             self._reports.append((now, chosen_below))
         self._forget(now)
 
     def is_fresh(self, now: float) -> bool:
         """Return whether the leader has reported within the election timeout."""
-        return now < self._reported_at + self._window
+        return now < self._reported_at + self._election_timeout
 
     def is_settled(self, now: float) -> bool:
         """Return whether the reports show which slots were chosen one election timeout ago."""
         self._forget(now)
-        return self.is_fresh(now) and self._reports[0][0] <= now - self._window
+        return self.is_fresh(now) and self._reports[0][0] <= now - self._election_timeout
 
     @property
     def settled_below(self) -> int:
@@ -52,7 +52,7 @@ class LeaderReports:
         return self._reports[0][1]
 
     def _forget(self, now: float) -> None:
-        while len(self._reports) > 1 and self._reports[1][0] <= now - self._window:
+        while len(self._reports) > 1 and self._reports[1][0] <= now - self._election_timeout:
             self._reports.popleft()
 
 

@@ -284,9 +284,11 @@ class PendingRequests:
             cost = len(query.payload) + REQUEST_COST
             self._runnable.add(query.client, query, cost, self.now, self.now + MAX_QUEUE_DELAY)
 
-    def poll(self, window: float, now: float) -> None:
+    def poll(self, election_timeout: float, now: float) -> None:
         """Reply to the long polls that are due."""
-        self.polls.poll(self.replica.applied_below, window, now, may_query=not self._is_held)
+        self.polls.poll(
+            self.replica.applied_below, election_timeout, now, may_query=not self._is_held
+        )
 
     def _run(self, query: Query) -> None:
         if query.payload.startswith(MARK):

@@ -29,9 +29,9 @@ from paxos.codec.decoders import msgpack_decoder
 from paxos.codec.log import MAX_MEMBERS
 from paxos.engine.rpc import Piece
 from paxos.errors import FaultError
-from paxos.store.disk_tasks import KeepNote
+from paxos.store.disk_tasks import SavePeerPositions
 
-NOTE_INTERVAL = 10.0
+SAVE_INTERVAL = 10.0
 """The minimum number of seconds between saves of the records. Each save costs one sync."""
 
 MAX_RUNS: Final = 64
@@ -81,7 +81,7 @@ class _Report(Struct, frozen=True):
     """What the sender has recorded for the recipient, by incarnation."""
 
 
-class _Note(Wire, frozen=True):
+class _Saved(Wire, frozen=True):
     """The contents of the file `peer-disks`. Up to 0.3.0, it held only the records."""
 
     records: _Records
@@ -92,48 +92,48 @@ _encode = msgspec.msgpack.Encoder().encode
 _reports: msgspec.msgpack.Decoder[_Report | tuple[int, int, int]] = msgpack_decoder(
     _Report | tuple[Number, Number, Number]
 )
-_notes: msgspec.msgpack.Decoder[_Note | _Records] = msgpack_decoder(_Note | _Records)
+_saved: msgspec.msgpack.Decoder[_Saved | _Records] = msgpack_decoder(_Saved | _Records)
 
 
 class PeerDisks:
     """One node's side of the protocol: its own lineage, and its records of peers."""
 
     def __init__(
-        self, note: bytes = b"", own: tuple[str, str] = ("", ""), *, interval: float = NOTE_INTERVAL
+        self, data: bytes = b"", own: tuple[str, str] = ("", ""), *, interval: float = SAVE_INTERVAL
     ) -> None:
-        """Load a saved note. An unreadable one counts as empty.
+        """Load saved peer positions. Unreadable data counts as empty.
 
         `own` has the ID and the incarnation of this node.
         """
-        saved: _Note | _Records = {}
+        saved: _Saved | _Records = {}
         with suppress(*UNREADABLE):
-            saved = _notes.decode(note)
-        if not isinstance(saved, _Note):
-            saved = _Note(records=saved, lineage=())
+            saved = _saved.decode(data)
+        if not isinstance(saved, _Saved):
+            saved = _Saved(records=saved, lineage=())
         self._known = saved.records
         self._lineage = saved.lineage
         self._own = own
         self._interval = interval
         self._position = DiskPosition(ANONYMOUS, began=0, synced=0)
-        self.next_note = 0.0
-        """When `due_note` returns a job again. Call it then, even if no other report arrives."""
+        self.next_save = 0.0
+        """When `due_save` returns a task again. Call it then, even if no other report arrives."""
 
         self.is_member = True
         """Whether this node is a member of the cluster. Update it before `receive`."""
 
-        # `note` saves an accusation as a record under this node's own key.
+        # `encode` saves an accusation as a record under this node's own key.
         self.is_outdated = self._known.pop(own, None) is not None
         """Whether this node was accused of running from a stale data directory."""
 
-    def start(self, run: int, began: int) -> KeepNote:
+    def start(self, run: int, began: int) -> SavePeerPositions:
         """Start a run in a directory that holds `began` batches.
 
-        Perform the returned job before the first report. If it fails, call `start_failed`.
+        Perform the returned task before the first report. If it fails, call `start_failed`.
         """
         self._position = DiskPosition(run, began, began)
         earlier = [span for span in self._lineage_at(began) if span.began < span.synced]
         self._lineage = (*earlier, self._position)[-MAX_RUNS:]
-        return KeepNote(self.note())
+        return SavePeerPositions(self.encode())
 
     def start_failed(self) -> None:
         """Continue without a run number, because the lineage could not be saved.
@@ -189,25 +189,25 @@ class PeerDisks:
             "node that runs from a copy"
         )
 
-    def refused(self, reason: str) -> KeepNote | None:
-        """Handle a peer's refusal. If it says that this node is stale, return a job to save it."""
+    def refused(self, reason: str) -> SavePeerPositions | None:
+        """Handle a peer's refusal. If it says that this node is stale, return a task to save it."""
         if self.is_outdated or not compatibility.is_stale_directory(reason):
             return None
         self.is_outdated = True
-        return KeepNote(self.note())
+        return SavePeerPositions(self.encode())
 
-    def note(self) -> bytes:
+    def encode(self) -> bytes:
         """Encode the state that must survive a restart."""
         if self.is_outdated:  # in the old format, so that no release lets this directory vote
             return _encode(self._known | {self._own: GONE})
-        return _encode(_Note(self._known, self._lineage))
+        return _encode(_Saved(self._known, self._lineage))
 
-    def due_note(self, now: float) -> KeepNote | None:
-        """Return the job that saves the note, or None before `next_note`."""
-        if now < self.next_note:
+    def due_save(self, now: float) -> SavePeerPositions | None:
+        """Return the task that saves the peer positions, or None before `next_save`."""
+        if now < self.next_save:
             return None
-        self.next_note = now + self._interval
-        return KeepNote(self.note())
+        self.next_save = now + self._interval
+        return SavePeerPositions(self.encode())
 
     def _lineage_at(self, synced: int) -> Lineage:
         """Return this directory's lineage, in which the current run ends at batch `synced`."""

@@ -12,7 +12,7 @@ from paxos.machine import SetLinkLag
 ROUND_TRIPS_PER_TIMEOUT: Final = 3
 """The election timeout lasts at least this many round trips."""
 
-MAX_TIMEOUT_WINDOWS: Final = 10
+MAX_TIMEOUT_FACTOR: Final = 10
 """The election timeout grows to at most this many times the configured `window`."""
 
 HALF_LIFE: Final = 0.5
@@ -54,11 +54,11 @@ class RoundTrips:
             return None
         if not sent_at <= now:  # it answers an earlier run of this node, with another clock
             return None
-        window = heartbeats.timing.window
-        longest = MAX_TIMEOUT_WINDOWS * window
+        configured = heartbeats.timing.window
+        longest = MAX_TIMEOUT_FACTOR * configured
         self._record(peer, sent_at, now, max_peak=longest / ROUND_TRIPS_PER_TIMEOUT)
         own_peak = self._peers[peer].peak
-        if not heartbeats.link_lag and ROUND_TRIPS_PER_TIMEOUT * own_peak <= window:
+        if not heartbeats.link_lag and ROUND_TRIPS_PER_TIMEOUT * own_peak <= configured:
             return None  # the usual case, on a fast network
         return self._change(heartbeats)
 

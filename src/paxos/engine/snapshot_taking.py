@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Generator, Iterator
 from contextlib import contextmanager
 
-from paxos.engine.disk_procedures import REFUSALS, Steps, Tasks
+from paxos.engine.disk_procedures import REFUSALS, Procedures, Steps
 from paxos.engine.events import Note, StoreView
 from paxos.engine.requests import PendingRequests
 from paxos.heartbeat import NEVER
@@ -18,7 +18,7 @@ from paxos.store.disk_tasks import (
     BeginSnapshot,
     DropSnapshot,
     FinishSnapshot,
-    JobRefusedError,
+    TaskRefusedError,
 )
 from paxos.store.snapshot_info import SnapshotInfo, max_log_bytes
 
@@ -39,11 +39,11 @@ class SnapshotTaking:
     """The snapshot that this node is taking, if any, and when the next one is due."""
 
     def __init__(
-        self, requests: PendingRequests, tasks: Tasks, store: StoreView, every: int
+        self, requests: PendingRequests, procedures: Procedures, store: StoreView, every: int
     ) -> None:
         """Take a snapshot after `every` entries, or sooner if they outgrow the last snapshot."""
         self._requests = requests
-        self._tasks = tasks
+        self._procedures = procedures
         self._store = store
         self._every = every
         self.due_at = self._after(store.snapshot.chosen_below if store.snapshot else 0)
@@ -64,12 +64,12 @@ class SnapshotTaking:
         self.resume_at = NEVER
         """When this node's turn to write the snapshot starts. Call `resume` at that time."""
 
-        self._task: Steps | None = None
+        self._procedure: Steps | None = None
 
     @property
     def in_progress(self) -> bool:
         """Whether a snapshot is being taken."""
-        return self._task is not None
+        return self._procedure is not None
 
     def begin(self, node_id: str = "", now: float = 0.0) -> None:
         """Capture the current state, and write it when it is this member's turn.
@@ -87,8 +87,8 @@ class SnapshotTaking:
             members_ahead = [member for member in members if member.node_id < node_id]
             if members_ahead:
                 self.resume_at = now + turn_seconds * len(members_ahead)
-        self._task = self._take()
-        self._tasks.step(self._task)
+        self._procedure = self._take()
+        self._procedures.step(self._procedure)
 
     def resume(self) -> None:
         """Stop waiting for this node's turn."""
@@ -98,8 +98,8 @@ class SnapshotTaking:
 
     def gather(self) -> None:
         """Read the next chunk into memory. After the last one, the replica resumes."""
-        if self._task is not None:
-            self._tasks.step(self._task)
+        if self._procedure is not None:
+            self._procedures.step(self._procedure)
 
     def finish(self, state: LogState[bytes], now: float) -> None:
         """Install the snapshot. `state` must not be older than any state that is being saved.
@@ -107,11 +107,11 @@ class SnapshotTaking:
         Otherwise the store would write old votes again, and treat them as the newest.
         """
         self.is_written = False
-        if self._task is not None:
-            self._tasks.step(self._task, (state, now))
+        if self._procedure is not None:
+            self._procedures.step(self._procedure, (state, now))
 
     def _take(self) -> Steps:
-        out = self._tasks.out
+        out = self._procedures.out
         replica = self._requests.replica
         stream = None
         has_begun_writing = False
@@ -138,7 +138,7 @@ class SnapshotTaking:
             self._release()
             if has_begun_writing:
                 out.jobs.append(DropSnapshot())
-        self._task = None
+        self._procedure = None
         self.resume_at = NEVER
         if stream is not None:
             stream.close()
@@ -171,8 +171,8 @@ class SnapshotTaking:
             yield
         except MachineError as error:
             text = f"keeps its whole log because it cannot take a snapshot: {error}"
-            self._tasks.out.notes.append(Note(text, error))
-            raise JobRefusedError(str(error)) from error
+            self._procedures.out.notes.append(Note(text, error))
+            raise TaskRefusedError(str(error)) from error
 
     def count_from(self, below: int) -> None:
         """Schedule the next snapshot, after one at `below` was taken or fetched."""

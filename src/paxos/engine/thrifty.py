@@ -17,7 +17,7 @@ from typing import Any, TypeAlias
 
 from msgspec.structs import replace
 
-from paxos.engine.long_poll import LONG_POLL_WINDOWS
+from paxos.engine.long_poll import LONG_POLL_TIMEOUTS
 from paxos.heartbeat import NEVER
 from paxos.log.log import Log
 from paxos.log.log_node import LogNode
@@ -61,7 +61,7 @@ class Thrifty:
         message = envelope.message
         slots = before.log.slots
         if type(message) is AskToRead:  # repeated by each short poll, or for all held polls
-            lasts = 2 * LONG_POLL_WINDOWS * before.heartbeats.timeout
+            lasts = 2 * LONG_POLL_TIMEOUTS * before.heartbeats.timeout
             self._urgent_until[envelope.sender.node_id] = now + lasts
         elif type(message) is AcceptedIn and after.log.slots.chosen_below > slots.chosen_below:
             earlier = dict(slots.at(message.slot).learner.votes)

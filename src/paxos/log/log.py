@@ -378,14 +378,14 @@ class Log(Immutable, Generic[C]):
         """Record the ballot of the leader that is transferring leadership, for the next Prepare."""
         return replace(self, proposer=replace(self.proposer, handed_over_by=leader))
 
-    def without_learners(self, node_ids: list[str]) -> Self:
+    def without_non_voters(self, node_ids: list[str]) -> Self:
         """Forget the progress of these non-voting nodes, so that they cannot be added yet."""
-        learners = tuple(
-            (learner, slot)
-            for learner, slot in self.proposer.learners
-            if learner.node_id not in node_ids
+        non_voters = tuple(
+            (non_voter, slot)
+            for non_voter, slot in self.proposer.non_voters
+            if non_voter.node_id not in node_ids
         )
-        proposer = replace(self.proposer, learners=learners)
+        proposer = replace(self.proposer, non_voters=non_voters)
         return replace(self, proposer=proposer)
 
     def drop_queue(self) -> LogStep[Self, C]:
@@ -651,12 +651,12 @@ class Log(Immutable, Generic[C]):
             return LogStep(replace(self, removal_saved_by=()))
         return LogStep(self)
 
-    def _confirm_removal(self, learner: str) -> LogStep[Self, C]:
+    def _confirm_removal(self, non_voter: str) -> LogStep[Self, C]:
         """Notify a non-voting node that it is no longer needed, in case it missed the message."""
         start = self.configurations.start
-        if not start or learner in self.voters:
+        if not start or non_voter in self.voters:
             return LogStep(self)
-        return LogStep(self, self.to(learner, SavedBelow(start)))
+        return LogStep(self, self.to(non_voter, SavedBelow(start)))
 
     def _receive_saved_below(self, member: str, slot: int) -> LogStep[Self, C]:
         """Count a member's confirmation, and leave once every phase-1 quorum includes one.

@@ -58,7 +58,7 @@ from paxos.log.messages import (
     ReadFrom,
     TakeOver,
 )
-from paxos.log.reads import NO_LEASES, WINDOWS_TO_READ, Lease, Leases, Reader, Reads
+from paxos.log.reads import NO_READ_LEASES, TIMEOUTS_TO_READ, Lease, Reader, ReadLeases, Reads
 from paxos.log.slots import LogState, then
 from paxos.machine import (
     Machine,
@@ -81,7 +81,7 @@ from paxos.messages import (
 from paxos.node import Phase
 from paxos.quorum import Quorums
 
-WINDOWS_TO_CATCH_UP = 2
+TIMEOUTS_TO_CATCH_UP = 2
 """How many election timeouts a non-voting node gets to reach the slot that is current now."""
 
 
@@ -99,8 +99,8 @@ class LogNode(Immutable, Generic[C]):
     """This follower's reads that are waiting for the leader's confirmation, with their deadlines.
     """
 
-    leases: Leases = NO_LEASES
-    """The leases that this node has granted and holds. Empty unless a `Lease` was given."""
+    leases: ReadLeases = NO_READ_LEASES
+    """The read leases that this node has granted and holds. Empty unless a `Lease` was given."""
 
     handover: TakeOver | None = None
     """The leader's request to take over, kept until this node has caught up."""
@@ -128,13 +128,13 @@ class LogNode(Immutable, Generic[C]):
         or none.
 
         Raises:
-            MisuseError: The lease does not fit `timing`.
+            MisuseError: The read lease does not fit `timing`.
         """
         if lease is not None:
             lease.check_within(timing)
         log = Log[C].recover(identity, state, limits)
         heartbeats = Heartbeats.begin(identity.node_id, log.quorums, timing, now)
-        return cls(log, heartbeats, leases=Leases.begin(lease, now))
+        return cls(log, heartbeats, leases=ReadLeases.begin(lease, now))
 
     @property
     def node_id(self) -> str:
@@ -261,41 +261,41 @@ class LogNode(Immutable, Generic[C]):
         """
         return sender.node_id not in self.log.voters
 
-    def _teach(self, learner: Identity, slot: int, now: float) -> LogStep[Self, C]:
+    def _teach(self, non_voter: Identity, slot: int, now: float) -> LogStep[Self, C]:
         """Answer a non-voting node, and record whether it keeps up.
 
         It starts to catch up once per election timeout, so in a busy log it is usually many slots
         behind. Its target is the slot that is current then. It counts as caught up while it comes
-        within the pipeline window of each target in `WINDOWS_TO_CATCH_UP` election timeouts.
+        within the pipeline window of each target in `TIMEOUTS_TO_CATCH_UP` election timeouts.
         """
-        step = self._apply_log_step(self.log.handle(learner, Learn(slot)), now)
+        step = self._apply_log_step(self.log.handle(non_voter, Learn(slot)), now)
         log = step.node.log
         targets = dict(self.targets)
-        earlier_progress = dict(self.log.proposer.learners)
+        earlier_progress = dict(self.log.proposer.non_voters)
 
-        deadline, target_slot = targets.get(learner.node_id, (now, 0))
+        deadline, target_slot = targets.get(non_voter.node_id, (now, 0))
         has_reached_target = slot >= target_slot - log.slots.limits.window
-        is_in_time = learner in earlier_progress and now < deadline
+        is_in_time = non_voter in earlier_progress and now < deadline
         if is_in_time:
             # `EVERY_LATER_SLOT` marks the node as caught up, however far the log advances.
-            progress = EVERY_LATER_SLOT if has_reached_target else earlier_progress[learner]
-            proposer = log.proposer.having_heard(log.slots, learner, progress)
+            progress = EVERY_LATER_SLOT if has_reached_target else earlier_progress[non_voter]
+            proposer = log.proposer.having_heard(log.slots, non_voter, progress)
             log = replace(log, proposer=proposer)
         if has_reached_target or not is_in_time:
-            next_deadline = now + WINDOWS_TO_CATCH_UP * self.heartbeats.timeout
-            targets[learner.node_id] = (next_deadline, log.chosen_below)
+            next_deadline = now + TIMEOUTS_TO_CATCH_UP * self.heartbeats.timeout
+            targets[non_voter.node_id] = (next_deadline, log.chosen_below)
 
         # Keep targets only for the nodes that the proposer still tracks.
-        node_ids = [identity.node_id for identity, _ in log.proposer.learners]
+        node_ids = [identity.node_id for identity, _ in log.proposer.non_voters]
         kept_targets = tuple((node_id, targets[node_id]) for node_id in node_ids)
         return replace(step, node=replace(step.node, log=log, targets=kept_targets))
 
-    def _without_silent_learners(self, now: float) -> Self:
+    def _without_silent_non_voters(self, now: float) -> Self:
         """Forget nodes that are silent or too slow, so that they cannot become members now."""
         silent = [node_id for node_id, deadline in self.silent_from if deadline <= now]
         if not silent:
             return self
-        return replace(self, log=self.log.without_learners(silent))
+        return replace(self, log=self.log.without_non_voters(silent))
 
     # Leadership.
 
@@ -372,7 +372,7 @@ class LogNode(Immutable, Generic[C]):
         return replace(self, log=log)._apply_reaction(reaction)
 
     def _ignores(self, prepare: PrepareFrom, now: float) -> bool:
-        """Whether to ignore a Prepare: a lease forbids it, or it is late and a leader is alive."""
+        """Whether to ignore a Prepare: a read lease forbids it, or it is late and a leader is alive."""
         if self.leases.forbid(prepare, now):
             return True
         old_leader = prepare.handed_over_by
@@ -384,7 +384,7 @@ class LogNode(Immutable, Generic[C]):
         """Handle timeouts, and retransmit what is unanswered."""
         heartbeats = self.heartbeats
         if self.log.may_lead or heartbeats.leads:
-            state = self._without_silent_learners(now)
+            state = self._without_silent_non_voters(now)
             step = state._apply_reaction(heartbeats.tick(now))
             incarnations_step = step.node.log.name_disks()
             step = then(step, step.node._apply_log_step(incarnations_step, now))
@@ -515,13 +515,13 @@ class LogNode(Immutable, Generic[C]):
             return LogStep(self, events=(ReadFailed(number, "no leader is known"),))
         if len(self.asking) >= MAX_READS:
             return LogStep(self, events=(ReadFailed(number, "too many reads are waiting"),))
-        deadline = now + WINDOWS_TO_READ * self.heartbeats.timeout
+        deadline = now + TIMEOUTS_TO_READ * self.heartbeats.timeout
         state = replace(self, asking=(*self.asking, (number, deadline)))
         return LogStep(state, self.log.to(leader.node_id, AskToRead((number,))))
 
     def _ask_to_read_again(self, leader: str, now: float) -> LogStep[Self, C]:
         """Retry all unanswered reads in one message, and fail those that have expired."""
-        reason = f"no answer within {WINDOWS_TO_READ} election timeouts"
+        reason = f"no answer within {TIMEOUTS_TO_READ} election timeouts"
         asking: list[tuple[int, float]] = []
         failed: list[ReadFailed] = []
         for number, deadline in self.asking:
@@ -542,7 +542,7 @@ class LogNode(Immutable, Generic[C]):
         return state._serve_reads(now)
 
     def _serve_reads(self, now: float) -> LogStep[Self, C]:
-        """Serve the waiting reads under a lease, or start a round to confirm them.
+        """Serve the waiting reads under a read lease, or start a round to confirm them.
 
         The leader must know everything that was accepted. Otherwise it could miss slots with
         acknowledged entries.
@@ -553,7 +553,7 @@ class LogNode(Immutable, Generic[C]):
         quorums = tuple([configuration.quorums for _, configuration in configuration_steps])
         if reads.is_open and reads.quorums != quorums:  # the members have changed
             reads = reads.begin_again()
-        # Without leases, waiting reads need a new round, and only one may be open at a time.
+        # Without read leases, waiting reads need a new round, and only one may be open at a time.
         if reads.is_open and self.leases.terms is None:
             return LogStep(self)
         if not reads.waiting or not log.knows_what_was_accepted:
@@ -591,7 +591,7 @@ class LogNode(Immutable, Generic[C]):
         return LogStep(state, self.log.to(leader, answer))
 
     def _confirmation(self, confirm: Confirm, now: float) -> tuple[Self, Confirmed | None]:
-        """Confirm a leader's round, unless a higher ballot is promised. Perhaps grant a lease."""
+        """Confirm a leader's round, unless a higher ballot is promised. Perhaps grant a read lease."""
         if self.log.promised > confirm.id:
             return self, None
         leases, seconds = self.leases.grant(confirm.id, now)

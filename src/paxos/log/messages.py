@@ -179,7 +179,7 @@ class Confirmed(Encodable, tag="confirmed"):
     round: Number
     lease: Seconds = 0.0
     """For how many seconds, by its own clock, the sender will promise nothing to other nodes (see
-    `reads`). 0 without a lease.
+    `reads`). 0 without a read lease.
     """
 
 

@@ -89,7 +89,7 @@ class LogProposer(Immutable, Generic[C]):
     handed_over_by: ProposalID = NO_PROPOSAL
     """The ballot of the leader that transfers its leadership to this node, if any."""
 
-    learners: tuple[tuple[Identity, int], ...] = ()
+    non_voters: tuple[tuple[Identity, int], ...] = ()
     """The progress of non-voting nodes: the first slot that each has not learned yet."""
 
     @property
@@ -392,25 +392,25 @@ class LogProposer(Immutable, Generic[C]):
 
     def _has_caught_up(self, newcomer: Member, chosen_below: int) -> bool:
         """Whether `newcomer` has reported that it knows all slots below `chosen_below`."""
-        for learner, slot in self.learners:
-            is_same_node = learner.node_id == newcomer.node_id
-            is_same_disk = newcomer.incarnation in ("", learner.incarnation)
+        for non_voter, slot in self.non_voters:
+            is_same_node = non_voter.node_id == newcomer.node_id
+            is_same_disk = newcomer.incarnation in ("", non_voter.incarnation)
             if is_same_node and is_same_disk and slot >= chosen_below:
                 return True
         return False
 
-    def having_heard(self, slots: Slots[C], learner: Identity, slot: int) -> Self:
+    def having_heard(self, slots: Slots[C], non_voter: Identity, slot: int) -> Self:
         """Record how far a non-voting node has caught up."""
-        if learner.node_id in slots.voters:
+        if non_voter.node_id in slots.voters:
             return self
-        learners = [
+        non_voters = [
             (other, progress)
-            for other, progress in self.learners
-            if other.node_id != learner.node_id
+            for other, progress in self.non_voters
+            if other.node_id != non_voter.node_id
         ]
-        learners.append((learner, slot))
-        most_recent = learners[-slots.limits.window :]
-        return replace(self, learners=tuple(most_recent))
+        non_voters.append((non_voter, slot))
+        most_recent = non_voters[-slots.limits.window :]
+        return replace(self, non_voters=tuple(most_recent))
 
 
 def _ask_for_votes(

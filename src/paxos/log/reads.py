@@ -1,4 +1,4 @@
-"""Linearizable reads without a log entry: by a round of messages, or by a lease.
+"""Linearizable reads without a log entry: by a round of messages, or by a read lease.
 
 **A round.** A leader may serve a read from its applied state, once it knows that no other leader
 got anything chosen meanwhile. So after the read has arrived, it asks a phase-2 quorum to confirm
@@ -10,24 +10,25 @@ alone.
 One round serves all reads that were waiting when it started. A process never reuses a round number
 within a ballot, so a delayed reply cannot confirm a later round.
 
-**A lease.** With a `Lease`, an acceptor that confirms a round also refuses to promise to any other
-node for `duration` seconds of its own clock. No other node can get a phase-1 quorum during that
-time, so the leader reads without a round (Gray and Cheriton, *Leases*, 1989; Chandra, Griesemer and
-Redstone, *Paxos Made Live*, 2007, section 5.2). Without a `Lease`, no promise depends on a clock.
+**A read lease.** With a `Lease`, an acceptor that confirms a round also refuses to promise to any
+other node for `duration` seconds of its own clock. No other node can get a phase-1 quorum during
+that time, so the leader reads without a round (Gray and Cheriton, *Leases*, 1989; Chandra,
+Griesemer and Redstone, *Paxos Made Live*, 2007, section 5.2). Without a `Lease`, no promise depends
+on a clock.
 
 The leader counts from when it *sent* the round, because it cannot know when the round arrived, and
-subtracts the maximum clock drift. So its lease expires before those of its grantors. The lease is
-valid as long as every phase-1 quorum of each active configuration includes a grantor.
+subtracts the maximum clock drift. So its read lease expires before those of its grantors. The lease
+is valid as long as every phase-1 quorum of each active configuration includes a grantor.
 
-A lease may end early:
+A read lease may end early:
 
 - An acceptor restarts. It has forgotten its grants, so it promises nothing for one duration.
-- The leader transfers its leadership. It first gives up its lease for the rest of its ballot,
+- The leader transfers its leadership. It first gives up its read lease for the rest of its ballot,
   because the successor's Prepare overrides the lease, and may be delayed.
 - The leader's ballot ends, and its lease with it.
 
-A process pause of any length is harmless. A read takes effect at the moment of the lease check,
-which lies between request and reply. If the leader pauses after the check, the read need not
+A process pause of any length is harmless. A read takes effect at the moment of the read lease
+check, which lies between request and reply. If the leader pauses after the check, the read need not
 reflect what is chosen during the pause. But a world must read its clock after an input has arrived,
 not before.
 
@@ -51,7 +52,7 @@ from paxos.log.messages import MAX_READS, PrepareFrom
 from paxos.messages import NO_PROPOSAL, ProposalID
 from paxos.quorum import Quorums
 
-WINDOWS_TO_READ = 4
+TIMEOUTS_TO_READ = 4
 """How many election timeouts a follower allows for a read: for the leader to confirm it, and then
 to apply the slots before it. A leader replies within one, unless it has to catch up first.
 """
@@ -129,7 +130,7 @@ class Reads(Immutable):
         return closed, self.asked
 
     def release(self) -> tuple[Self, tuple[Reader, ...]]:
-        """Return the waiting reads, which a lease covers. A round in progress continues."""
+        """Return the waiting reads, which a read lease covers. A round in progress continues."""
         return replace(self, waiting=()), self.waiting
 
     def fail(self) -> tuple[Self, tuple[Reader, ...]]:
@@ -145,13 +146,13 @@ class Reads(Immutable):
 class Lease:
     """The duration of read leases, and how far clocks may drift.
 
-    All nodes of a cluster need the same lease. To shorten or remove it, stop all nodes for the old
-    duration, because a new process cannot know what the previous one granted.
+    All nodes of a cluster need the same read lease. To shorten or remove it, stop all nodes for the
+    old duration, because a new process cannot know what the previous one granted.
     """
 
     duration: float
     """For how many seconds an acceptor refuses to promise to other nodes. It is at most one
-    election timeout, so that a lease never delays a failover.
+    election timeout, so that a read lease never delays a failover.
     """
 
     drift: float
@@ -168,7 +169,7 @@ class Lease:
             )
 
     def check_within(self, timing: Timing) -> None:
-        """Raise `MisuseError` if the lease exceeds the election timeout, or drift consumes it."""
+        """Raise `MisuseError` if the read lease exceeds the election timeout, or drift consumes it."""
         if self.duration > timing.window:
             raise MisuseError(
                 f"a lease of {self.duration} s outlasts the election timeout of {timing.window} s"
@@ -177,42 +178,43 @@ class Lease:
             raise MisuseError(f"a drift of {self.drift} leaves no usable lease time")
 
     def held_of(self, granted: float) -> float:
-        """Return how long a leader may rely on a lease of `granted` seconds, by its own clock.
+        """Return how long a leader may rely on a read lease of `granted` seconds, by its own clock.
 
-        If the grantor's clock runs fast, the lease expires after only granted / (1 + drift) real
-        seconds. If the leader's clock runs slow, it counts only 1 - drift for each real second.
+        If the grantor's clock runs fast, the read lease expires after only granted / (1 + drift)
+        real seconds. If the leader's clock runs slow, it counts only 1 - drift for each real
+        second.
         """
         return min(granted, self.duration) * (1.0 - self.drift) / (1.0 + self.drift)
 
 
-class Leases(Immutable):
-    """The leases that a node has granted, and those that it holds. Times use its own clock."""
+class ReadLeases(Immutable):
+    """The read leases that a node has granted, and those that it holds. Times use its own clock."""
 
     terms: Lease | None = None
-    """The lease settings, or None if leases are disabled and the other fields never change."""
+    """The read lease settings, or None if leases are disabled and the other fields never change."""
 
     silent_until: float = -NEVER
-    """The node promises nothing until this time, since it may have granted a lease before
+    """The node promises nothing until this time, since it may have granted a read lease before
     restarting.
     """
 
     holder: ProposalID = NO_PROPOSAL
-    """The ballot of the leader that got the newest lease from this node."""
+    """The ballot of the leader that got the newest read lease from this node."""
 
     granted_until: float = -NEVER
     """Until this time, the node promises nothing to any node but the holder."""
 
     ballot: ProposalID = NO_PROPOSAL
-    """The ballot in which this node, as the leader, requested its current leases."""
+    """The ballot in which this node, as the leader, requested its current read leases."""
 
     asked_at: float = -NEVER
     """When the latest round started."""
 
     grantors: tuple[tuple[str, float], ...] = ()
-    """The sorted members that granted this leader a lease, each with the lease's expiry."""
+    """The sorted members that granted this leader a read lease, each with the lease's expiry."""
 
     given_up: ProposalID = NO_PROPOSAL
-    """The ballot in which this node transferred its leadership, and can no longer hold a lease."""
+    """The ballot in which this node transferred its leadership, and can no longer hold a read lease."""
 
     @classmethod
     def begin(cls, terms: Lease | None, now: float) -> Self:
@@ -224,9 +226,9 @@ class Leases(Immutable):
     # The acceptor's part.
 
     def forbid(self, prepare: PrepareFrom, now: float) -> bool:
-        """Whether a lease forbids a reply to this Prepare. Its sender will retry.
+        """Whether a read lease forbids a reply to this Prepare. Its sender will retry.
 
-        A lease does not apply if its holder requested this ballot.
+        A read lease does not apply if its holder requested this ballot.
         """
         if now < self.silent_until:
             return True
@@ -235,7 +237,7 @@ class Leases(Immutable):
         return prepare.handed_over_by != self.holder
 
     def grant(self, ballot: ProposalID, now: float) -> tuple[Self, float]:
-        """Grant a lease to the leader of this ballot. Return its duration, or 0.0 if refused.
+        """Grant a read lease to the leader of this ballot. Return its duration, or 0.0 if refused.
 
         It is refused while another node holds one, or if that leader has since started a higher
         ballot.
@@ -249,14 +251,14 @@ class Leases(Immutable):
     # The leader's part.
 
     def ask(self, ballot: ProposalID, now: float) -> Self:
-        """Start a round. Its leases count from now, even if the round is retransmitted."""
+        """Start a round. Its read leases count from now, even if the round is retransmitted."""
         if self.terms is None or ballot == self.given_up:
             return self
         grantors = self.grantors if ballot == self.ballot else ()
         return replace(self, ballot=ballot, asked_at=now, grantors=grantors)
 
     def granted(self, member: str, ballot: ProposalID, seconds: float) -> Self:
-        """Count a lease that came with a reply to the latest round."""
+        """Count a read lease that came with a reply to the latest round."""
         if self.terms is None or seconds <= 0.0 or ballot != self.ballot:
             return self
         grantors = dict(self.grantors)
@@ -266,7 +268,7 @@ class Leases(Immutable):
     def holds(
         self, ballot: ProposalID, configurations: Iterable[Configuration], now: float
     ) -> bool:
-        """Whether this leader holds a lease: every phase-1 quorum includes a grantor."""
+        """Whether this leader holds a read lease: every phase-1 quorum includes a grantor."""
         if ballot != self.ballot:
             return False
         grantors = [member for member, until in self.grantors if now < until]
@@ -275,15 +277,15 @@ class Leases(Immutable):
         )
 
     def of_members(self, members: tuple[str, ...]) -> Self:
-        """Drop the leases of removed members, which may return with another incarnation."""
+        """Drop the read leases of removed members, which may return with another incarnation."""
         kept = tuple([(member, until) for member, until in self.grantors if member in members])
         return self if kept == self.grantors else replace(self, grantors=kept)
 
     def give_up(self, ballot: ProposalID) -> Self:
-        """Give up the lease for a leadership transfer. This ballot can never hold one again."""
+        """Give up the read lease for a leadership transfer. This ballot can never hold one again."""
         if self.terms is None:
             return self
         return replace(self, ballot=NO_PROPOSAL, grantors=(), given_up=ballot)
 
 
-NO_LEASES = Leases()
+NO_READ_LEASES = ReadLeases()

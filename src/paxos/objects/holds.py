@@ -53,8 +53,8 @@ class Holds:
         """Start without claims. `limits` has the maximum number for each category."""
         self._cluster = cluster
         process = socket.gethostname(), os.getpid()
-        self._holder = LeaseClient(duration, cluster.client.rng, GRACE, process)
-        self.lease = LeaseDriver(cluster, self._holder, self._update, self._fail_waiters)
+        self._lease_client = LeaseClient(duration, cluster.client.rng, GRACE, process)
+        self.lease = LeaseDriver(cluster, self._lease_client, self._update, self._fail_waiters)
         self._limits = limits
         self._capacity = {what: asyncio.Semaphore(limit) for what, limit in self._limits.items()}
         """The free capacity for each category of claim."""
@@ -213,7 +213,7 @@ class Holds:
             has_expired = guard.expired() or self._has_expired(request)
             was_lost = has_expired and not request.is_acknowledged
             if was_lost:
-                self._holder.lose(request)
+                self._lease_client.lose(request)
                 self._report_loss(hold)
         if was_lost:
             raise hold.held.lost()
@@ -222,16 +222,16 @@ class Holds:
         thread = CALLING_THREAD.get()
         self._clock = asyncio.get_running_loop().time
         must_stop = partial(self._must_stop, request, thread)
-        held = HeldLock(request.lock, request.token, must_stop, category)
+        held = HeldLock(request.lock, request.fencing_token, must_stop, category)
         # `_update` postpones this timeout when the lease is renewed, and fires it after a loss.
-        guard = asyncio.timeout_at(self._holder.good_until)
+        guard = asyncio.timeout_at(self._lease_client.good_until)
         hold = Hold(request, held, category, guard, asyncio.current_task(), thread, on_lost)
         if category == JOB:
             hold.earlier_error = callers_error()
         return hold
 
     def _has_expired(self, request: LockRequest) -> bool:
-        return not request.token or self._clock() >= self._holder.good_until
+        return not request.fencing_token or self._clock() >= self._lease_client.good_until
 
     def _must_stop(self, request: LockRequest, thread: object) -> bool:
         """Whether `held.check()` raises. That is how closing stops a thread."""
@@ -266,7 +266,7 @@ class Holds:
         if hold.request.is_acknowledged or hold.was_lost:
             return False
         self._cluster.client.check_loop()
-        self._holder.acknowledge(hold.request)
+        self._lease_client.acknowledge(hold.request)
         self.lease.step_soon()
         return True
 
@@ -287,7 +287,7 @@ class Holds:
             return False
         self._cluster.client.check_loop()
         if self._has_expired(request):
-            self._holder.lose(request)
+            self._lease_client.lose(request)
         hold.is_returned = True
         request.return_delay = delay
         if has_failed:
@@ -317,7 +317,7 @@ class Holds:
 
     def _give_back(self, request: LockRequest, what: str) -> None:
         self._capacity[what].release()
-        self._holder.give_back(request)
+        self._lease_client.give_back(request)
 
     @asynccontextmanager
     async def waiting_until(self, deadline: float) -> AsyncGenerator[None]:
@@ -346,11 +346,11 @@ class Holds:
             return
         for request, granted in self._waiting.items():
             # `is_there` means granted. The waiter also waits until the log has its process ID.
-            is_granted = request.is_there and not self._holder.is_identifying
+            is_granted = request.is_there and not self._lease_client.is_identifying
             if (is_granted or request.is_busy) and not granted.done():
                 granted.set_result(None)
         for batch, answered in self._batches.items():
-            if batch.is_done and not (self._holder.is_identifying or answered.done()):
+            if batch.is_done and not (self._lease_client.is_identifying or answered.done()):
                 answered.set_result(None)
         self._update_blocks(now)
         self._update_handles()
@@ -359,7 +359,7 @@ class Holds:
         for request, hold in self._blocks.items():
             if request.is_lost:
                 self._report_loss(hold)
-            cancel_at = now if request.is_lost else self._holder.good_until
+            cancel_at = now if request.is_lost else self._lease_client.good_until
             if cancel_at != hold.guard.when() and not hold.guard.expired():
                 hold.guard.reschedule(cancel_at)
 

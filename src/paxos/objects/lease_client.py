@@ -137,11 +137,11 @@ class LeaseClient(OldLeaseClientMethods):
         return [*self._requests.values()]
 
     def want(self, lock: str, note: str = "", terms: Terms = PLAIN) -> LockRequest:
-        """Request a lock. The request gets a token when the lock is granted."""
+        """Request a lock. The request gets a fencing token when the lock is granted."""
         return self._add_request(lock, partial(claim_of, lock, note, terms))
 
     def take(self, queue: str, kind: str, retry: Retry | None = None) -> LockRequest:
-        """Request an item of a queue. The request gets a token when it has an item."""
+        """Request an item of a queue. The request gets a fencing token when it has an item."""
         if retry is None:
             request = self._add_request(queue, partial(Objects.take.call, queue, kind))
         else:
@@ -168,7 +168,7 @@ class LeaseClient(OldLeaseClientMethods):
 
     def acknowledge(self, request: LockRequest) -> None:
         """Remove a taken item from its queue. The request ends up acknowledged or lost."""
-        if request.token and not request.is_finishing:
+        if request.fencing_token and not request.is_finishing:
             request.is_finishing = True
             call = Objects.finish.call(request.lease, request.number)
             self._add_release(Release(request, request.lease, call, was_held=True, send_at=-NEVER))
@@ -193,7 +193,7 @@ class LeaseClient(OldLeaseClientMethods):
         """
         self._requests.pop(request.number, None)
         self._release_claim(request)
-        request.token = 0
+        request.fencing_token = 0
 
     def orders(self, now: float) -> list[PendingCall]:
         """Return the calls to send now. Call this after each change and each outcome.
@@ -211,7 +211,7 @@ class LeaseClient(OldLeaseClientMethods):
             return orders
         if self._process and now >= self._identify_at and not self.is_identifying:
             orders.append(self._identify(*self._process))
-        waiting = [request for request in self._requests.values() if not request.token]
+        waiting = [request for request in self._requests.values() if not request.fencing_token]
         to_claim = [request for request in waiting if self._should_claim(request, now)]
         orders += [self._claim(request, now) for request in to_claim]
         if len(self._releases) < MAX_RELEASES:
@@ -275,7 +275,7 @@ class LeaseClient(OldLeaseClientMethods):
         in_flight = [batch.first for batch in self._batches if batch.lease]
         drop_below = min(in_flight, default=self._next_claim)
         if len(held_tokens) > MAX_RENEWED:  # check only the locks, and drop nothing
-            held_tokens = self._lock_tokens()
+            held_tokens = self._fencing_tokens_of_locks()
             drop_below = 0
 
         def answered(tokens: list[int | None] | None, _: float) -> None:
@@ -287,7 +287,7 @@ class LeaseClient(OldLeaseClientMethods):
                 return
             self._extend(now)
             for (number, held_token), token in zip(held_tokens.items(), tokens, strict=True):
-                self._check_token(number, held_token, token)
+                self._check_fencing_token(number, held_token, token)
 
         def failed(received_at: float) -> None:
             if lease == self.lease:
@@ -297,7 +297,7 @@ class LeaseClient(OldLeaseClientMethods):
         call = Objects.renew.call(lease, drop_below, [*held_tokens])
         return PendingCall(call, answered, failed)
 
-    def _check_token(self, number: int, held_token: int, token_in_log: int | None) -> None:
+    def _check_fencing_token(self, number: int, held_token: int, token_in_log: int | None) -> None:
         """Lose a claim that was held when a renewal was sent, but has been force-released."""
         request = self._requests.get(number)
         if request is not None and request.is_finishing:
@@ -306,8 +306,8 @@ class LeaseClient(OldLeaseClientMethods):
             self._lose(number)
 
     def _claims_to_renew(self) -> dict[int, int]:
-        """Return the token of each claim of the lease, or 0 if it is not held."""
-        tokens = {number: request.token for number, request in self._requests.items()}
+        """Return the fencing token of each claim of the lease, or 0 if it is not held."""
+        tokens = {number: request.fencing_token for number, request in self._requests.items()}
         # A renewal drops the claims that it does not name, and it may overtake this client's
         # writes. So it must leave a claim to its release, which waits for those writes.
         for release in self._releases:
@@ -315,10 +315,10 @@ class LeaseClient(OldLeaseClientMethods):
                 tokens[release.request.number] = 0
         return tokens
 
-    def _lock_tokens(self) -> dict[int, int]:
-        """Return the tokens of up to `MAX_RENEWED` locks. Items are never released by force."""
+    def _fencing_tokens_of_locks(self) -> dict[int, int]:
+        """Cover up to `MAX_RENEWED` locks. Items are never released by force."""
         locks = (request for request in self._requests.values() if not request.is_item)
-        return {request.number: request.token for request in islice(locks, MAX_RENEWED)}
+        return {request.number: request.fencing_token for request in islice(locks, MAX_RENEWED)}
 
     def _extend(self, sent_at: float) -> None:
         self.good_until = sent_at + self._duration
@@ -335,7 +335,7 @@ class LeaseClient(OldLeaseClientMethods):
         self._next_call = -NEVER
         for request in self.requests:
             request.in_line = False
-            if request.token:
+            if request.fencing_token:
                 self.lose(request)
             else:
                 self._release_claim(request)
@@ -343,7 +343,7 @@ class LeaseClient(OldLeaseClientMethods):
     def _lose(self, number: int) -> None:
         request = self._requests.pop(number, None)
         if request is not None:
-            request.token = 0
+            request.fencing_token = 0
             request.is_lost = True
 
     # Locks.
@@ -351,7 +351,7 @@ class LeaseClient(OldLeaseClientMethods):
     def _claim(self, request: LockRequest, sent_at: float) -> PendingCall:
         """Return the call that claims a lock or an item.
 
-        Its result is the token, 0 while the claim waits, or None if the lease has ended.
+        Its result is the fencing token, 0 while the claim waits, or None if the lease has ended.
         """
         lease = self.lease
         request.lease = lease  # the log may have the claim from now on
@@ -373,7 +373,7 @@ class LeaseClient(OldLeaseClientMethods):
             if token is None:
                 self._end_lease()
             else:
-                self._note_token(request, token, now)
+                self._record_fencing_token(request, token, now)
                 request.is_busy = not token and sent_at >= request.deadline
 
         def failed(now: float) -> None:
@@ -383,7 +383,7 @@ class LeaseClient(OldLeaseClientMethods):
         return PendingCall(request.claim(lease, request.number), answered, failed, about=request)
 
     def _poll(self) -> PendingCall:
-        """Return a long poll for the tokens of all claims of the lease.
+        """Return a long poll for the fencing tokens of all claims of the lease.
 
         This is the only query. Report its result when it changes, or when the poll expires.
         """
@@ -399,7 +399,7 @@ class LeaseClient(OldLeaseClientMethods):
                 return
             for number, request in self._requests.items():
                 if number in tokens and request.lease == lease:
-                    self._note_token(request, tokens[number], now)
+                    self._record_fencing_token(request, tokens[number], now)
                 else:  # it was force-released, or the claim is in flight
                     request.in_line = False
 
@@ -410,11 +410,11 @@ class LeaseClient(OldLeaseClientMethods):
 
         return PendingCall(Objects.tokens.call(lease), answered, failed)
 
-    def _note_token(self, request: LockRequest, token: int, now: float) -> None:
-        """Record that a claim is queued or granted. A request keeps its first token."""
+    def _record_fencing_token(self, request: LockRequest, token: int, now: float) -> None:
+        """Record that a claim is queued or granted. A request keeps its first fencing token."""
         request.in_line = True
         if now < self.good_until:
-            request.token = request.token or token
+            request.fencing_token = request.fencing_token or token
 
     def _add_request(self, lock: str, claim: Callable[[int, int], Call[int | None]]) -> LockRequest:
         request = LockRequest(lock, claim, self._next_claim)
@@ -460,7 +460,7 @@ class LeaseClient(OldLeaseClientMethods):
         batch.ready = result.ready
         for number, taken in enumerate(result.items, batch.first):
             request = _claim_of_batch(taken.queue or "", self.lease, number)
-            request.token = taken.token
+            request.fencing_token = taken.token
             self._requests[number] = request
             batch.granted[request] = taken
 
@@ -476,7 +476,9 @@ class LeaseClient(OldLeaseClientMethods):
     def _release_claim(self, request: LockRequest) -> None:
         """Release the claim that the log may have for this request."""
         if request.lease and not request.is_finishing:
-            self._add_release(self._release_of(request, request.lease, was_held=request.token > 0))
+            self._add_release(
+                self._release_of(request, request.lease, was_held=request.fencing_token > 0)
+            )
         request.lease = 0
 
     def _release_of(self, request: LockRequest, lease: int, *, was_held: bool) -> Release:

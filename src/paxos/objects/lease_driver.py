@@ -63,7 +63,7 @@ class LeaseDriver:
         """The commands in flight."""
 
         self._cluster = cluster
-        self._holder = holder
+        self._lease_client = holder
         self._on_step = on_step
         self._on_error = on_error
         self._writes: dict[KeyWrite, asyncio.Future[PaxosError | None]] = {}
@@ -87,7 +87,7 @@ class LeaseDriver:
     @property
     def is_idle(self) -> bool:
         """Whether no lock, job or ephemeral key is held, awaited or being released."""
-        return self._holder.is_idle
+        return self._lease_client.is_idle
 
     # Ephemeral keys.
 
@@ -105,17 +105,17 @@ class LeaseDriver:
         write.deadline = loop.time() + timeout
         outcome: asyncio.Future[PaxosError | None] = loop.create_future()
         self._writes[write] = outcome
-        self._holder.keys.write(write)
+        self._lease_client.keys.write(write)
         try:
             self.step_soon()
             # A call that this write waits for fails first, and then explains the delay.
             await asyncio.wait([outcome], timeout=timeout + RETRY_DELAY)
-            if not outcome.done() and self._holder.keys.withdraw(write):
+            if not outcome.done() and self._lease_client.keys.withdraw(write):
                 raise self._not_sent()
             error = await outcome
         finally:
             del self._writes[write]
-            self._holder.keys.withdraw(write)
+            self._lease_client.keys.withdraw(write)
             self.step_soon()
         if error is not None:
             raise error
@@ -125,7 +125,7 @@ class LeaseDriver:
 
     def begin_overwrite(self, places: Iterable[Place]) -> Overwrite | None:
         """Announce another kind of write. Return None if it affects no ephemeral key."""
-        return self._holder.keys.begin_overwrite(places)
+        return self._lease_client.keys.begin_overwrite(places)
 
     async def wait_for_turn(self, overwrite: Overwrite, timeout: float) -> None:
         """Wait until the earlier writes of the affected keys have ended."""
@@ -144,14 +144,14 @@ class LeaseDriver:
 
     def retry_overwrite(self, overwrite: Overwrite, ended_lease: int) -> None:
         """Start to restore the keys that an overwrite keeps. It must wait for its turn again."""
-        self._holder.keys.retry_overwrite(overwrite, ended_lease)
+        self._lease_client.keys.retry_overwrite(overwrite, ended_lease)
         self.step_soon()
 
     def end_overwrite(
         self, overwrite: Overwrite, *, has_changed: bool, may_have_removed: bool
     ) -> None:
         """Report the effect of an overwrite, and let the next writes of its keys proceed."""
-        self._holder.keys.end_overwrite(
+        self._lease_client.keys.end_overwrite(
             overwrite, has_changed=has_changed, may_have_removed=may_have_removed
         )
         self.step_soon()
@@ -174,7 +174,7 @@ class LeaseDriver:
 
     def _fail_unsent_writes(self, error: PaxosError) -> None:
         for write in self._writes:
-            if not write.is_in_flight and self._holder.keys.withdraw(write):
+            if not write.is_in_flight and self._lease_client.keys.withdraw(write):
                 self._end_write(write, error)
 
     # Stepping.
@@ -185,13 +185,13 @@ class LeaseDriver:
         loop = asyncio.get_running_loop()
         now = loop.time()
         if not self.is_closed:
-            for order in self._holder.orders(now):
+            for order in self._lease_client.orders(now):
                 self._send(order)
         for overwrite, turn in self._overwrites.items():
             if (self.is_closed or overwrite.may_be_sent) and not turn.done():
                 turn.set_result(None)
         self._on_step(now)
-        if not (self._has_timer or self._holder.is_idle or self.is_closed):
+        if not (self._has_timer or self._lease_client.is_idle or self.is_closed):
             loop.call_later(RETRY_DELAY, self._on_timer)
             self._has_timer = True  # last, so that an interrupt cannot stop the renewals
 
@@ -219,7 +219,7 @@ class LeaseDriver:
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
-        end_lease = self._holder.end()
+        end_lease = self._lease_client.end()
         if end_lease is not None:
             with suppress(PaxosError):  # the lease will expire instead
                 payload = self._cluster.marked(end_lease).payload

@@ -3,12 +3,14 @@
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
+from paxos._legacy.names import compatible
 from paxos.heartbeat import NEVER
 from paxos.objects.machine import Objects
 from paxos.objects.records import Batch, Source, Taken
 from paxos.state_machine.application import Call
 
 
+@compatible
 @dataclass(eq=False, slots=True)
 class LockRequest:
     """A lock or a queue item that this client holds or is waiting for."""
@@ -20,8 +22,8 @@ class LockRequest:
     """Returns the command that claims it, given the lease and the claim number."""
 
     number: int
-    token: int = 0
-    """The fencing token, or 0 while waiting."""
+    fencing_token: int = 0
+    """It is 0 while the request waits."""
 
     is_lost: bool = False
     in_line: bool = False
@@ -68,7 +70,7 @@ class LockRequest:
     @property
     def is_there(self) -> bool:
         """Whether the request was granted, even if the lock has been lost since."""
-        return self.token > 0 or self.is_lost
+        return self.fencing_token > 0 or self.is_lost
 
 
 @dataclass(eq=False, slots=True)

@@ -150,7 +150,7 @@ class Locks(Holds, OldLocksMethods):
                 "remove the nested block",
                 lock,
             )
-        make_request = partial(self._holder.want, lock, note, terms)
+        make_request = partial(self._lease_client.want, lock, note, terms)
         return self._holding(make_request, timeout, LOCK, on_lost)
 
     def _is_in_block_of(self, lock: str) -> bool:
@@ -193,7 +193,7 @@ class Locks(Holds, OldLocksMethods):
         is_shutdown = None if retry is None or for_handle else observe_shutdown()
 
         def make_request() -> LockRequest:
-            request = self._holder.take(queue, kind, retry)
+            request = self._lease_client.take(queue, kind, retry)
             request.deadline = clock() + max_wait
             return request
 
@@ -260,7 +260,7 @@ class Locks(Holds, OldLocksMethods):
             await self._wait_for_batch(batch, timeout, description)
             reserved -= len(batch.granted)
         except BaseException as error:
-            refunded = self._holder.cancel(batch)
+            refunded = self._lease_client.cancel(batch)
             self.lease.step()
             if refunded and not isinstance(error, UnavailableError):
                 await self._wait_for_release(refunded[0], RELEASE_TIMEOUT)
@@ -286,7 +286,7 @@ class Locks(Holds, OldLocksMethods):
         answered: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         deadline = NEVER if timeout is None else self._clock() + timeout + CONFIRM_TIMEOUT
         self._batches[batch] = answered
-        self._holder.take_many(batch)
+        self._lease_client.take_many(batch)
         try:
             self.lease.step_soon()
             async with self.waiting_until(deadline):
@@ -349,20 +349,20 @@ class Locks(Holds, OldLocksMethods):
             await self._cancel_holders(closer, interrupt_cleanup=False)
             await self._cancel_holders(closer, interrupt_cleanup=True)
         for batch in self._batches:
-            self._holder.cancel(batch)
+            self._lease_client.cancel(batch)
         await self._return_handles()
         running = self._running(closer)
-        for request in self._holder.requests:
+        for request in self._lease_client.requests:
             if request not in running:
-                self._holder.give_back(request)
+                self._lease_client.give_back(request)
         self.lease.step()
         pending = [
             task for task in (*self.lease.calls, *self._background_tasks) if task is not closer
         ]
         while pending:  # for as long as the cluster answers releases and acknowledgments
-            before = self._holder.pending_releases
+            before = self._lease_client.pending_releases
             await asyncio.wait(pending, timeout=RELEASE_TIMEOUT)
-            if not 0 < self._holder.pending_releases < before:
+            if not 0 < self._lease_client.pending_releases < before:
                 break
         await self.lease.close()
 
@@ -380,7 +380,7 @@ class Locks(Holds, OldLocksMethods):
                     self._mark_lost(hold)
                 has_crashed = self._crash is not None and self._crash is not hold.earlier_error
                 if has_crashed and hold.what == JOB:
-                    self._holder.abandon(hold.request)
+                    self._lease_client.abandon(hold.request)
                 self._end_handle(hold)
             if self._handles and is_answering:
                 last = batch[-1].request

@@ -325,7 +325,7 @@ class _Timing(_Section):
     backoff: float = Timing().backoff
 
 
-class _Lease(_Section):
+class _ReadLease(_Section):
     duration: float
     drift: float
 
@@ -362,7 +362,7 @@ class _File(_Section):
     quorums: _Quorums | None = None
     timing: _Timing = msgspec.field(default_factory=_Timing)
     limits: _Limits = msgspec.field(default_factory=_Limits)
-    lease: _Lease | None = None
+    lease: _ReadLease | None = None
     tls: _TLS | None = None
     http: _HTTP | None = None
     access: _Access | None = None
@@ -454,7 +454,7 @@ def _file_of(cluster: Cluster) -> _File:
         limits=_Limits(cluster.older_value_bytes, cluster.snapshot_entries, cluster.connections),
     )
     if cluster.lease is not None:
-        file.lease = _Lease(cluster.lease.duration, cluster.lease.drift)
+        file.lease = _ReadLease(cluster.lease.duration, cluster.lease.drift)
     if cluster.tls is not None:
         tls = cluster.tls
         file.tls = _TLS(str(tls.authority), str(tls.certificate), str(tls.key))
@@ -567,7 +567,7 @@ def _cluster(file: _File, directory: Path) -> Cluster:
         addresses=addresses,
         binds=binds,
         timing=timing,
-        lease=_lease(file.lease, timing),
+        lease=_read_lease(file.lease, timing),
         quorums=_quorums(file.quorums, weights),
         value_bytes=file.limits.value_bytes,
         is_log=file.mode == "log",
@@ -586,7 +586,7 @@ def _quorums(section: _Quorums | None, weights: dict[str, int]) -> Quorums:
     return Quorums.weighted(weights, phase1=section.phase1, phase2=section.phase2)
 
 
-def _lease(section: _Lease | None, timing: Timing) -> Lease | None:
+def _read_lease(section: _ReadLease | None, timing: Timing) -> Lease | None:
     if section is None:
         return None
     lease = Lease(section.duration, section.drift)

@@ -306,7 +306,7 @@ class LogClient:
         :meta private:
         """
         if not self._is_upgraded:
-            timeout = await self._check_release(command, timeout)
+            timeout = await self._check_library_version(command, timeout)
         operation = PendingOperation(rpc.Submit(_UNNUMBERED, b""), command, priority=priority)
         reply = await self._execute(operation, timeout)
         return _outcome(reply).value()
@@ -329,7 +329,7 @@ class LogClient:
         """
         self._cluster.require_value(query)
         if not self._is_upgraded:
-            timeout = await self._check_release(query, timeout)
+            timeout = await self._check_library_version(query, timeout)
         reply = await self._read(rpc.Ask(_UNNUMBERED, query, stale=bool(stale)), timeout)
         return _outcome(reply).value()
 
@@ -486,7 +486,7 @@ class LogClient:
 
     # One operation.
 
-    async def _check_release(self, payload: bytes, timeout: float) -> float:
+    async def _check_library_version(self, payload: bytes, timeout: float) -> float:
         """Refuse a large call if the node runs an earlier release, which would just disconnect.
 
         Newer nodes refuse such a call on behalf of their older peers. Returns the remaining

@@ -92,7 +92,7 @@ from paxos.state_machine.sessions import (
     Verdict,
 )
 from paxos.state_machine.snapshots import APPLIED_BELOW
-from paxos.store.disk_tasks import CloseStore, KeepNote
+from paxos.store.disk_tasks import CloseStore, SavePeerPositions
 
 log = logging.getLogger("paxos.runtime")
 
@@ -223,7 +223,7 @@ class LogServer(Embedding[M_co]):
         )
         self._peer_disks = found.peer_disks
         self._last_reports = LastReports()
-        self._note_timer: asyncio.TimerHandle | None = None
+        self._positions_timer: asyncio.TimerHandle | None = None
         self._known_to_clients = self._members()
         """The members as of the start, or of the last change that was broadcast to clients."""
 
@@ -590,20 +590,22 @@ class LogServer(Embedding[M_co]):
         self._peer_disks.receive(peer.node_id, peer.incarnation, report, self._store.synced)
         if self._last_reports.receive(peer.node_id, report):
             self.world.peers.report_disk()
-        if self._note_timer is None:
-            self._save_note_when_due()
+        if self._positions_timer is None:
+            self._save_positions_when_due()
 
-    def _save_note_when_due(self) -> None:
+    def _save_positions_when_due(self) -> None:
         """Save the rollback detection state now, or set a timer in case no more reports arrive."""
-        self._note_timer = None
+        self._positions_timer = None
         if self.world.is_closed:
             return
-        note = self._peer_disks.due_note(self.world.now())
-        if note is not None:
-            self.world.work(note)
+        save = self._peer_disks.due_save(self.world.now())
+        if save is not None:
+            self.world.work(save)
         else:
             loop = asyncio.get_running_loop()
-            self._note_timer = loop.call_at(self._peer_disks.next_note, self._save_note_when_due)
+            self._positions_timer = loop.call_at(
+                self._peer_disks.next_save, self._save_positions_when_due
+            )
 
     def _refused(self, node_id: str, reason: str) -> None:
         own = self.identity
@@ -736,12 +738,12 @@ class LogServer(Embedding[M_co]):
 
     def _finish(self) -> None:
         self._queries.stop()
-        if self._note_timer is not None:
-            self._note_timer.cancel()
+        if self._positions_timer is not None:
+            self._positions_timer.cancel()
         self._service.give_up()
         self.world.feed()
         # The last write records which slots are known to be chosen, for the next start.
-        self.world.work(KeepNote(self._peer_disks.note()))
+        self.world.work(SavePeerPositions(self._peer_disks.encode()))
         self.world.work(CloseStore(self.node.durable))
 
 

@@ -1,4 +1,4 @@
-"""Performs a node's disk work: saves its state, and runs jobs between saves."""
+"""Performs a node's disk work: saves its state, and runs tasks between saves."""
 
 from dataclasses import dataclass
 
@@ -6,7 +6,7 @@ from paxos.durable.errors import FullError
 from paxos.durable.snapshot_files import SnapshotReader
 from paxos.errors import FaultError
 from paxos.log.slots import LogState
-from paxos.store.disk_tasks import Chunks, Entries, Job, JobRefusedError, JobResult
+from paxos.store.disk_tasks import Chunks, DiskTask, Entries, TaskRefusedError, TaskResult
 from paxos.store.log_store import IncomingSnapshot, LogStore, SnapshotRefusedError
 from paxos.store.snapshot_info import SnapshotInfo
 
@@ -60,10 +60,10 @@ class Archive:
         reader = self.store.open_snapshot()
         return None if reader is None else Chunks(reader, chunk_bytes)
 
-    def perform(self, work: LogState[bytes] | Job) -> JobResult:
-        """Save a state, or run a job.
+    def perform(self, work: LogState[bytes] | DiskTask) -> TaskResult:
+        """Save a state, or run a task.
 
-        Raises `JobRefusedError` if a job failed harmlessly. Any other error must stop the node.
+        Raises `TaskRefusedError` if a task failed harmlessly. Any other error must stop the node.
         """
         if isinstance(work, LogState):
             self.store.save(work)
@@ -71,7 +71,7 @@ class Archive:
         try:
             return work(self)
         except (FullError, SnapshotRefusedError) as error:
-            raise JobRefusedError(str(error)) from error
+            raise TaskRefusedError(str(error)) from error
 
     def close(self, state: LogState[bytes] | None = None) -> None:
         """Close all snapshots that peers are reading, and then the store (see `LogStore.close`)."""

@@ -1,6 +1,6 @@
-"""Disk jobs that run between saves, as callable values.
+"""Disk tasks that run between saves, as callable values.
 
-A service decides which jobs to run, and an `Archive` runs them one at a time, never during a save.
+A service decides which tasks to run, and an `Archive` runs them one at a time, never during a save.
 So the real disk thread and the simulator run the same code.
 """
 
@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, TypeAlias
 
+from paxos._legacy.exports import old_exports
 from paxos.errors import FaultError
 from paxos.immutable import Immutable
 from paxos.log.entries import Entry
@@ -16,14 +17,14 @@ from paxos.log.slots import LogState
 from paxos.messages import Proposal
 from paxos.store.snapshot_info import SnapshotInfo
 
-if TYPE_CHECKING:  # a service creates jobs without importing any disk code
+if TYPE_CHECKING:  # a service creates tasks without importing any disk code
     from paxos.durable.snapshot_files import SnapshotReader
     from paxos.store.archive import Archive
     from paxos.store.log_store import IncomingSnapshot
 
 
-class JobRefusedError(FaultError):
-    """A job failed, but the node can continue: the disk is full, or a snapshot is unusable."""
+class TaskRefusedError(FaultError):
+    """A task failed, but the node can continue: the disk is full, or a snapshot is unusable."""
 
 
 class Entries(Immutable):
@@ -49,20 +50,20 @@ class Chunks:
         self._reader.close()
 
 
-JobResult: TypeAlias = (
+TaskResult: TypeAlias = (
     Entries | SnapshotInfo | tuple[SnapshotInfo, bytes] | bytes | int | Chunks | None
 )
 
 
-class Job(Immutable):
-    """The base class of all jobs. Call a job with the archive to run it."""
+class DiskTask(Immutable):
+    """The base class of all tasks. Call a task with the archive to run it."""
 
-    if TYPE_CHECKING:  # each job defines its own
+    if TYPE_CHECKING:  # each task defines its own
 
-        def __call__(self, archive: Archive) -> JobResult: ...
+        def __call__(self, archive: Archive) -> TaskResult: ...
 
 
-class ReadEntries(Job):
+class ReadEntries(DiskTask):
     """Read the next page of entries for a node that lacks `slot`.
 
     The result is `Entries`, or, if the log has dropped that slot, the `SnapshotInfo` of the
@@ -77,7 +78,7 @@ class ReadEntries(Job):
         return archive.entries_for(self.recipient, self.slot, self.now)
 
 
-class ReadPiece(Job):
+class ReadPiece(DiskTask):
     """Read a piece of the snapshot that a peer is fetching. The result is empty if it expired."""
 
     recipient: str
@@ -91,7 +92,7 @@ class ReadPiece(Job):
         return b"" if reader is None else reader.read(self.offset, self.size)
 
 
-class ReadSnapshot(Job):
+class ReadSnapshot(DiskTask):
     """Read a snapshot's metadata and a part of its contents, for a client that creates a backup.
 
     The result is None if no snapshot covers all slots below `below`.
@@ -107,14 +108,14 @@ class ReadSnapshot(Job):
         return archive.read_snapshot(self.reader, self.below, self.offset, self.size, self.now)
 
 
-class BeginSnapshot(Job):
+class BeginSnapshot(DiskTask):
     """Start writing this node's own snapshot."""
 
     def __call__(self, archive: Archive) -> None:
         archive.writing = archive.store.begin_snapshot()
 
 
-class AddChunk(Job):
+class AddChunk(DiskTask):
     """Write the next chunk of this node's own snapshot."""
 
     data: bytes
@@ -124,7 +125,7 @@ class AddChunk(Job):
         writing.add(writing.wanted, self.data)
 
 
-class FinishSnapshot(Job):
+class FinishSnapshot(DiskTask):
     """Install this node's own snapshot, and trim the log.
 
     `state` is saved first. Otherwise the store would not know that the snapshot's slots are chosen,
@@ -141,7 +142,7 @@ class FinishSnapshot(Job):
         archive.finish(writing, self.state, self.now)
 
 
-class DropSnapshot(Job):
+class DropSnapshot(DiskTask):
     """Discard this node's unfinished snapshot."""
 
     def __call__(self, archive: Archive) -> None:
@@ -149,7 +150,7 @@ class DropSnapshot(Job):
         archive.writing = None
 
 
-class BeginFetch(Job):
+class BeginFetch(DiskTask):
     """Start writing another node's snapshot, and discard any stalled one."""
 
     info: SnapshotInfo
@@ -159,7 +160,7 @@ class BeginFetch(Job):
         archive.fetching = archive.store.receive_snapshot(self.info)
 
 
-class AddPiece(Job):
+class AddPiece(DiskTask):
     """Write a piece of the fetched snapshot. The result is the offset of the next one."""
 
     offset: int
@@ -169,7 +170,7 @@ class AddPiece(Job):
         return _required(archive.fetching).add(self.offset, self.data)
 
 
-class OpenFetched(Job):
+class OpenFetched(DiskTask):
     """Open the fetched snapshot, to check whether it can be used. The result is its chunks."""
 
     chunk_bytes: int
@@ -178,7 +179,7 @@ class OpenFetched(Job):
         return Chunks(_required(archive.fetching).reader(), self.chunk_bytes)
 
 
-class InstallFetched(Job):
+class InstallFetched(DiskTask):
     """Install the fetched snapshot."""
 
     def __call__(self, archive: Archive) -> None:
@@ -186,7 +187,7 @@ class InstallFetched(Job):
         archive.fetching = None
 
 
-class DropFetched(Job):
+class DropFetched(DiskTask):
     """Discard the fetched snapshot."""
 
     def __call__(self, archive: Archive) -> None:
@@ -194,16 +195,16 @@ class DropFetched(Job):
         archive.fetching = None
 
 
-class KeepNote(Job):
-    """Replace the note that is stored next to the log."""
+class SavePeerPositions(DiskTask):
+    """Replace the peer positions of rollback detection, which are stored next to the log."""
 
-    note: bytes
+    data: bytes
 
     def __call__(self, archive: Archive) -> None:
-        archive.store.keep_note(self.note)
+        archive.store.keep_note(self.data)
 
 
-class CloseStore(Job):
+class CloseStore(DiskTask):
     """Write the changes in this state since the last save, and close the store."""
 
     state: LogState[bytes]
@@ -221,3 +222,6 @@ def _required(snapshot: IncomingSnapshot | None) -> IncomingSnapshot:
 def _drop(snapshot: IncomingSnapshot | None) -> None:
     if snapshot is not None:
         snapshot.give_up()
+
+
+old_exports(globals())

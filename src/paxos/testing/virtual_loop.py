@@ -104,7 +104,7 @@ class VirtualLoop(SelectorEventLoop):
         self.pace_of_callers: Callable[[], Pace] = lambda: Pace.SKIP
         """Returns the pace that the calling threads allow, if other threads use this loop."""
 
-        self._executor_jobs = 0
+        self._executor_calls = 0
         super().__init__(self._virtual_selector)
         self._task_numbers = count()
         self.set_task_factory(self._new_task)
@@ -125,7 +125,7 @@ class VirtualLoop(SelectorEventLoop):
         if pace is Pace.PAUSED:
             return pace
         has_real_sockets = len(self._virtual_selector.get_map()) != self._own_sockets
-        if self._executor_jobs or has_real_sockets:
+        if self._executor_calls or has_real_sockets:
             return Pace.REAL_TIME
         return pace
 
@@ -162,13 +162,13 @@ class VirtualLoop(SelectorEventLoop):
         self, executor: Executor | None, func: Callable[[*Ts], T], *args: *Ts
     ) -> asyncio.Future[T]:
         """Run a function in a thread. The clock follows real time until it returns."""
-        job = super().run_in_executor(executor, func, *args)
-        self._executor_jobs += 1
-        job.add_done_callback(self._end_job)
-        return job
+        call = super().run_in_executor(executor, func, *args)
+        self._executor_calls += 1
+        call.add_done_callback(self._end_call)
+        return call
 
-    def _end_job(self, _: asyncio.Future[Any]) -> None:
-        self._executor_jobs -= 1
+    def _end_call(self, _: asyncio.Future[Any]) -> None:
+        self._executor_calls -= 1
 
 
 def run_in_virtual_time(main: Coroutine[Any, Any, T]) -> T:

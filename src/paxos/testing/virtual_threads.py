@@ -22,7 +22,7 @@ CALL_TIMEOUT: Final = 100.0
 
 
 class VirtualDiskThread(DiskThread):
-    """Runs the disk thread's jobs on the event loop, each after a short simulated delay."""
+    """Runs the disk thread's tasks on the event loop, each after a short simulated delay."""
 
     def __init__(self, close: Callable[[], None], data_dir: Path) -> None:
         self.data_dir = Path(os.devnull, data_dir.name)  # no real directory, so no free space check
@@ -39,13 +39,13 @@ class VirtualDiskThread(DiskThread):
 
     @property
     def is_quick(self) -> bool:
-        """Return False, so that every job goes through `perform`."""
+        """Return False, so that every task goes through `perform`."""
         return False
 
     def perform(self, work: Callable[[], object], done: WhenDone) -> None:
-        """Schedule the job after all earlier ones."""
+        """Schedule the task after all earlier ones."""
 
-        def run_job() -> None:
+        def run_task() -> None:
             try:
                 result = work()
             except BaseException as error:  # noqa: BLE001 - the node handles it
@@ -54,10 +54,10 @@ class VirtualDiskThread(DiskThread):
                 done(result, None)
 
         self._free_at = max(self._loop.time(), self._free_at) + SYNC_SECONDS
-        self._loop.call_at(self._free_at, run_job)
+        self._loop.call_at(self._free_at, run_task)
 
     async def close(self, timeout: float) -> None:
-        """Wait for the scheduled jobs, then close the store."""
+        """Wait for the scheduled tasks, then close the store."""
         busy_for = max(0.0, self._free_at - self._loop.time())
         await asyncio.sleep(busy_for + SYNC_SECONDS)
         self._close_store()

@@ -19,7 +19,7 @@ from paxos.log.slots import Promises
 from paxos.messages import Identity, Nack
 from paxos.node import Phase
 from paxos.proof.rules.log import AnyLog, AnyProposer, AnySlots, State, Step
-from paxos.store.disk_tasks import KeepNote
+from paxos.store.disk_tasks import SavePeerPositions
 
 
 class AppliesChangeEarly(AnyLog):
@@ -151,7 +151,7 @@ class AcceptsStalePeers(PeerDisks):
 class VotesWhileStale(PeerDisks):
     """Keeps voting although a peer reports that its data directory is stale."""
 
-    def refused(self, reason: str) -> KeepNote | None:
+    def refused(self, reason: str) -> SavePeerPositions | None:
         return None
 
 

@@ -8,7 +8,7 @@ from paxos.heartbeat import Heartbeats
 from paxos.log.log import Log
 from paxos.log.log_node import LogNode
 from paxos.log.proposer import LogProposer
-from paxos.log.reads import Leases, Reads
+from paxos.log.reads import ReadLeases, Reads
 from paxos.proof.rules.breakage import Breakage
 from paxos.proof.rules.table import RULES
 
@@ -39,6 +39,6 @@ def log_node_without(breakage: Breakage, node: LogNode[T]) -> LogNode[T]:
         log=log_without(breakage, node.log),
         heartbeats=breakage.made_part(Heartbeats, node.heartbeats),
         reads=breakage.made_part(Reads, node.reads),
-        leases=breakage.made_part(Leases, node.leases),
+        leases=breakage.made_part(ReadLeases, node.leases),
     )
     return breakage.made_part(LogNode[T], made)

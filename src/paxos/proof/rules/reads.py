@@ -11,7 +11,7 @@ from paxos.log.entries import Configuration
 from paxos.log.events import LogStep, ReadReady
 from paxos.log.log_node import LogNode
 from paxos.log.messages import PrepareFrom
-from paxos.log.reads import Leases, Reader, Reads
+from paxos.log.reads import Reader, ReadLeases, Reads
 from paxos.messages import ProposalID
 from paxos.proof.rules.log import AnyProposer, AnySlots, Step
 from paxos.quorum import Quorums
@@ -75,10 +75,10 @@ class JoinsRoundInProgress(Reads):
         return super().wait(*readers)
 
 
-# Leases.
+# ReadLeases.
 
 
-class IgnoresClockDrift(Leases):
+class IgnoresClockDrift(ReadLeases):
     """Does not shorten its lease to allow for clock drift."""
 
     def granted(self, member: str, ballot: ProposalID, seconds: float) -> Self:
@@ -86,7 +86,7 @@ class IgnoresClockDrift(Leases):
         return replace(self, grantors=tuple(sorted(grantors.items())))
 
 
-class ForgetsLeasesOnRestart(Leases):
+class ForgetsLeasesOnRestart(ReadLeases):
     """Promises immediately after a restart, without waiting for leases to expire."""
 
     def forbid(self, prepare: PrepareFrom, now: float) -> bool:
@@ -94,7 +94,7 @@ class ForgetsLeasesOnRestart(Leases):
         return super(ForgetsLeasesOnRestart, reset).forbid(prepare, now)
 
 
-class KeepsLeaseAfterTransfer(Leases):
+class KeepsLeaseAfterTransfer(ReadLeases):
     """Keeps its lease when it transfers leadership."""
 
     def give_up(self, ballot: ProposalID) -> Self:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Any, Generic, TypeAlias, TypeVar
 
-from paxos.engine.events import AnyJob, JobDone
+from paxos.engine.events import AnyTask, JobDone
 from paxos.errors import FaultError
 from paxos.immutable import Immutable
 from paxos.messages import Envelope, Event, Heartbeat, HeartbeatAnswer, Message
@@ -108,7 +108,7 @@ class SaveFailed(AtNode):
 class JobBegan(AtNode, gc=True):
     """A background job starts, on a node's disk or on a worker thread."""
 
-    job: AnyJob
+    job: AnyTask
 
 
 class JobEnded(AtNode, gc=True):

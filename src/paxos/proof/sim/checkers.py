@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from paxos.durable.errors import CorruptError
-from paxos.engine.round_trips import MAX_TIMEOUT_WINDOWS
+from paxos.engine.round_trips import MAX_TIMEOUT_FACTOR
 from paxos.heartbeat import MAX_LAG
 from paxos.messages import (
     NO_PROPOSAL,
@@ -116,7 +116,7 @@ class Leaders:
         if leading.ballot == NO_PROPOSAL:
             return  # the node does not lead
         # Allow the longest timeout that the node has had with this ballot, up to a cap.
-        leading.timeout = max(leading.timeout, min(timeout, MAX_TIMEOUT_WINDOWS * self._window))
+        leading.timeout = max(leading.timeout, min(timeout, MAX_TIMEOUT_FACTOR * self._window))
         if leading.quorums is not quorums and leading.quorums != quorums:
             leading.quorums = quorums
             leading.since = node_now  # new members get a full timeout

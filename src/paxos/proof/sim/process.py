@@ -5,14 +5,14 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any, Protocol, TypeAlias
 
-from paxos.engine.events import AnyJob, JobDone
+from paxos.engine.events import AnyTask, JobDone
 from paxos.log.slots import LogState
 from paxos.node import DurableState
 from paxos.proof.scenario.trace import Question, TraceEvent
 from paxos.service import ClientService, Save
 
 State: TypeAlias = DurableState[str] | LogState[bytes]
-Work: TypeAlias = Save[State] | AnyJob
+Work: TypeAlias = Save[State] | AnyTask
 
 
 class Serving(ClientService[Any, Any], Protocol):

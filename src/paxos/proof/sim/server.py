@@ -15,7 +15,7 @@ from random import Random
 from typing import Any, NamedTuple, Protocol, cast
 
 from paxos.durable.errors import StorageError
-from paxos.engine.events import AnyJob, JobDone, Restore
+from paxos.engine.events import AnyTask, JobDone, Restore
 from paxos.errors import FaultError, MisuseError
 from paxos.machine import Tick
 from paxos.messages import Envelope, Identity
@@ -276,7 +276,7 @@ class Server(World[State]):
             return
         self._around.effects += 1
         work = process.works.popleft()
-        job = cast("AnyJob", work)  # a `JobDone` also carries the result of a save
+        job = cast("AnyTask", work)  # a `JobDone` also carries the result of a save
         try:
             done = JobDone(job, self._do(work))
             if isinstance(work, Save):  # a save supersedes all interrupted earlier work

@@ -174,7 +174,7 @@ class RollbackModel:
     def _after_start(self, directory: DataDir, run: int, saved: Knowledge) -> int:
         """Return the state of a data directory after its node starts from the saved records."""
         began = len(directory.batches)
-        saved = saved._replace(note=self._load(directory, saved).start(run, began).note)
+        saved = saved._replace(note=self._load(directory, saved).start(run, began).data)
         return self._number(directory._replace(run=run, began=began, memory=saved, saved=saved))
 
     def _after_contact(
@@ -212,12 +212,12 @@ class RollbackModel:
         if violation:
             return event, violation
         if retirement is not None:
-            saved = Knowledge(retirement.note, sender.memory.recorded, is_retired=True)
+            saved = Knowledge(retirement.data, sender.memory.recorded, is_retired=True)
             sender = sender._replace(memory=saved, saved=saved)
         recorded = list(peer.memory.recorded)
         if not is_refused:
             recorded[sender.node] = _recorded_after_report(sender, recorded[sender.node])
-        memory = peer.memory._replace(note=peer_detector.note(), recorded=tuple(recorded))
+        memory = peer.memory._replace(note=peer_detector.encode(), recorded=tuple(recorded))
         peer = peer._replace(memory=memory)
         return event, (self._number(sender), self._number(peer))
 

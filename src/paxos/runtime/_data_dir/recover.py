@@ -74,8 +74,8 @@ def recover(
         peer_disks = PeerDisks(store.note(), (owner.node_id, owner.incarnation))
         run_number = 1 + secrets.randbits(62)
         try:
-            save_note = peer_disks.start(run_number, began=store.began)
-            save_note(archive)
+            save_positions = peer_disks.start(run_number, began=store.began)
+            save_positions(archive)
         except FullError:  # a node must be able to start on a full disk
             peer_disks.start_failed()
     except BaseException:

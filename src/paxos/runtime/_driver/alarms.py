@@ -57,7 +57,7 @@ class RepeatDetector:
         return True
 
 
-def longer_window(seconds: float) -> float:
+def longer_timeout(seconds: float) -> float:
     """Suggest an election timeout, as a round number, that tolerates delays of this length."""
     if seconds > 1:
         return ceil(2 * seconds)
@@ -67,10 +67,10 @@ def longer_window(seconds: float) -> float:
 class EarlyWarnings:
     """Logs the early warnings of one node."""
 
-    def __init__(self, node_id: str, window: float) -> None:
-        """`window` is the election timeout in seconds."""
+    def __init__(self, node_id: str, election_timeout: float) -> None:
+        """`election_timeout` is in seconds."""
         self._node_id = node_id
-        self.window = window
+        self.election_timeout = election_timeout
         self._slow_saves = RepeatDetector()
         self._late_wakes = RepeatDetector()
         self._cpu_time = 0.0
@@ -84,8 +84,8 @@ class EarlyWarnings:
                 "under [timing] in all cluster files and restart all nodes",
                 self._node_id,
                 seconds,
-                self.window,
-                longer_window(seconds),
+                self.election_timeout,
+                longer_timeout(seconds),
             )
 
     def woke(self, late: float, now: float) -> None:
@@ -97,7 +97,7 @@ class EarlyWarnings:
         cpu_at_last_wake = self._cpu_time
         self._cpu_time = thread_time()
         cpu_used = self._cpu_time - cpu_at_last_wake
-        is_minor = late < self.window / 2
+        is_minor = late < self.election_timeout / 2
         was_computing = cpu_used > late / 2
         if is_minor or was_computing:
             return
@@ -109,10 +109,10 @@ class EarlyWarnings:
                 "or set window = %g under [timing] in all cluster files and restart all nodes",
                 self._node_id,
                 late,
-                self.window,
-                longer_window(max(late, self.window)),
+                self.election_timeout,
+                longer_timeout(max(late, self.election_timeout)),
             )
-        elif late >= self.window:
+        elif late >= self.election_timeout:
             log.info("%s: this node stalled for %.1f s", self._node_id, late)
 
     async def watch_space(self, disk: DiskThread) -> Never:
@@ -201,13 +201,13 @@ def _why_elections_fail(
         seconds = round_trips[slowest_peer]
         return (
             f"the round trip to {slowest_peer} takes {seconds:.1f} s, and the election timeout is "
-            f"{timeout:.1f} s. Move the nodes closer, or set window = {longer_window(seconds):g} "
+            f"{timeout:.1f} s. Move the nodes closer, or set window = {longer_timeout(seconds):g} "
             f"{how_to_apply}"
         )
     return (
         f"heartbeats or their replies are lost, or more than {timeout:.1f} s late. Look for packet "
         "loss, and for stalls or slow disks in the other nodes' logs, or set window = "
-        f"{longer_window(timeout):g} {how_to_apply}"
+        f"{longer_timeout(timeout):g} {how_to_apply}"
     )
 
 

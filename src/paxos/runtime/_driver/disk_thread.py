@@ -145,16 +145,16 @@ class DiskThread:
     def _has_succeeded(self, task: _Task) -> bool:
         """Finish a task that the event loop has waited for. `done` reports errors and slowness."""
         if task.error is None and (task.seconds or 0.0) < SLOW:
-            self._note_end(task)
+            self._record_end(task)
             return True
         self._loop.call_soon(self._ended, task)
         return False
 
     def _ended(self, task: _Task) -> None:
-        self._note_end(task)
+        self._record_end(task)
         task.done(task.result, task.error)
 
-    def _note_end(self, task: _Task) -> None:
+    def _record_end(self, task: _Task) -> None:
         seconds = task.seconds or 0.0
         self.took = seconds
         self._ended_at = self._loop.time()
@@ -270,7 +270,7 @@ class InlineDisk(DiskThread):
                 self.is_inline = False
             # If no file descriptor was free, retry on the thread: only the event loop can free one.
             if not isinstance(task.error, NoHandleError):
-                self._pending += 1  # `_note_end` subtracts it again
+                self._pending += 1  # `_record_end` subtracts it again
                 return self._has_succeeded(task)
         return super().perform_soon(work, done)
 

@@ -15,7 +15,7 @@ from typing import Any, Generic, Protocol, TypeVar
 from paxos.durable.errors import NoHandleError
 from paxos.engine.decision_service import Reply
 from paxos.engine.events import (
-    AnyJob,
+    AnyTask,
     CallBatch,
     Called,
     CatchUpMessage,
@@ -393,7 +393,7 @@ class AsyncioWorld(World[D], Generic[D, E]):
             seconds = self.disk.took
             self.peers.report_disk_soon()
             self._perform(save)
-            if seconds > self._alarms.window:  # last, because the log handler may raise
+            if seconds > self._alarms.election_timeout:  # last, because the log handler may raise
                 self._alarms.saved_slowly(seconds, self._loop.time())
         else:
             error = _as_peer_fault(error)
@@ -403,12 +403,12 @@ class AsyncioWorld(World[D], Generic[D, E]):
             else:  # the service handles only faults
                 self.fail(error)
 
-    def work(self, job: AnyJob) -> None:
-        """Run a job on the disk thread, or on its own thread if it needs no disk."""
+    def work(self, job: AnyTask) -> None:
+        """Run a disk task on the disk thread, or on its own thread if it needs no disk."""
         if isinstance(job, Restore):
             self._restoring = self._tasks.create_task(self._restore(job))
             return
-        if self._to_save is not None:  # the save was requested before the job
+        if self._to_save is not None:  # the save was requested before the disk task
             self._begin_save(self._to_save)
             self._to_save = None
         self.disk.perform(partial(self._hooks.work, job), partial(self._worked, job))
@@ -421,7 +421,7 @@ class AsyncioWorld(World[D], Generic[D, E]):
         else:
             self._worked(job, result, None)
 
-    def _worked(self, job: AnyJob, result: object, error: BaseException | None) -> None:
+    def _worked(self, job: AnyTask, result: object, error: BaseException | None) -> None:
         error = _as_peer_fault(error)
         if error is None or isinstance(error, Exception):
             self.feed(JobDone(job, result, error))
@@ -458,7 +458,7 @@ class AsyncioWorld(World[D], Generic[D, E]):
             self.fail(event.error)
 
     def note(self, note: Note) -> None:
-        """Log a note from the service."""
+        """Log a message from the service."""
         level = logging.INFO if note.error is None else logging.WARNING
         log.log(level, "%s %s", self._own, note.text)
 

@@ -81,11 +81,11 @@ class Connection(asyncio.Protocol):
         self._polls: set[int] = set()
         """The numbers of the pending requests that are long polls."""
 
-        self._has_slot = False
-        """Whether this client has a place within the connection limit (not a slot of the log)."""
+        self._has_place = False
+        """Whether this client has a place within the connection limit."""
 
         self._is_turned_away = False
-        """Whether the node had no slot for a request of this client."""
+        """Whether the node had no place for a request of this client."""
 
         self._awaits_retry = False
         """Whether a refused command may be urgent. Only its retry can be a `TimedSubmit`."""
@@ -131,7 +131,7 @@ class Connection(asyncio.Protocol):
     def connection_lost(self, exc: Exception | None) -> None:
         """Forget the connection."""
         self._cancel_timer()
-        self._free_slot()
+        self._free_place()
         self.transport = None
         self._backlog = iter(())
         if self._relay is not None:
@@ -184,14 +184,14 @@ class Connection(asyncio.Protocol):
     def admit_call(self, call: rpc.LogCall) -> bool:
         """Return whether to serve a log client's request. If not, it has been answered.
 
-        At a full node, a new client's requests decide whether it gets a slot. If none of those that
+        At a full node, a new client's requests decide whether it gets a place. If none of those that
         arrive together does, the connection is closed.
         """
         # The fast path. An `Ask` may be a long poll, which must be recorded below.
-        if self._has_slot and not isinstance(call, rpc.Ask):
+        if self._has_place and not isinstance(call, rpc.Ask):
             return True
         need = need_of(call)
-        if not self._has_slot and not _is_identify(call) and not self._take_slot(need):
+        if not self._has_place and not _is_identify(call) and not self._take_place(need):
             self._is_turned_away = True
             if isinstance(call, rpc.Submit):
                 self._awaits_retry = not isinstance(call, rpc.TimedSubmit)
@@ -234,7 +234,7 @@ class Connection(asyncio.Protocol):
     def refuse(self, reason: str, answer: bytes = b"") -> None:
         """Send the reason (or `answer`, if given) and close the connection."""
         self._connections.refused(self._who, reason)
-        self._free_slot()
+        self._free_place()
         self._backlog = iter(())
         if self.transport is not None and not self.transport.is_closing():
             self.flush()
@@ -286,7 +286,7 @@ class Connection(asyncio.Protocol):
             is_drained = self._handle_backlog()
             if not is_drained:
                 return
-        if self._is_turned_away and not (self._has_slot or self._awaits_retry):
+        if self._is_turned_away and not (self._has_place or self._awaits_retry):
             self.refuse(TOO_MANY)
         elif self._paused and not self._is_saturated:
             self._unpause()
@@ -319,22 +319,22 @@ class Connection(asyncio.Protocol):
             self._start_client(handshake)
 
     def _start_client(self, handshake: Handshake) -> None:
-        """Find a slot for a client, and decide who handles its requests."""
+        """Find a place for a client, and decide who handles its requests."""
         access = self._connections.hooks.access
         if self.grant is not None and access is not None:
             self._who = f"the token {self.grant.token_id}"
             reason = access.policy.why_revoked(self.grant)
             if reason:
-                # It gets no slot, but a moment in which its calls fail with the reason.
+                # It gets no place, but a moment in which its calls fail with the reason.
                 self._set_timer(FIRST_CALL_TIMEOUT, partial(self.refuse, reason))
                 self._on_frame = partial(self._deny_call, reason)
                 return
         if isinstance(handshake, wire.LogClientHandshake):
             self._is_log_client = True
             # Its need is still unknown, so try the lowest. `admit_call` tries again per request.
-            if not self._take_slot(Need.WAIT):
+            if not self._take_place(Need.WAIT):
                 self._set_timer(FIRST_CALL_TIMEOUT, partial(self.refuse, TOO_MANY))
-        elif not self._take_slot(Need.WORK):
+        elif not self._take_place(Need.WORK):
             raise MalformedError(TOO_MANY)
         # A guest is a client that cannot reach the leader, and asks this node to relay.
         if isinstance(handshake, wire.LogGuestHandshake) and self.transport is not None:
@@ -382,27 +382,27 @@ class Connection(asyncio.Protocol):
 
     # The connection limit.
 
-    def _take_slot(self, need: Need) -> bool:
-        self._has_slot = self._connections.make_room(need)
-        if self._has_slot:
+    def _take_place(self, need: Need) -> bool:
+        self._has_place = self._connections.make_room(need)
+        if self._has_place:
             self._cancel_timer()
-        return self._has_slot
+        return self._has_place
 
-    def _free_slot(self) -> None:
-        self._has_slot = False
-        self._connections.slots.remove(self)
+    def _free_place(self) -> None:
+        self._has_place = False
+        self._connections.admitted.remove(self)
 
     def _report_activity(self) -> None:
-        """Tell the slots what this client is doing. A relayed one always counts as waiting."""
-        if not self._has_slot:
+        """Tell the connection limit what this client is doing. A relayed one always counts as waiting."""
+        if not self._has_place:
             return
-        slots = self._connections.slots
+        admitted = self._connections.admitted
         if self.is_watching or self._pending > len(self._polls):
-            slots.mark_working(self)
+            admitted.mark_working(self)
         elif self._polls or self._relay is not None:
-            slots.mark_waiting(self)
+            admitted.mark_waiting(self)
         else:
-            slots.mark_idle(self, self._loop.time())
+            admitted.mark_idle(self, self._loop.time())
 
     # Flow control.
 

@@ -47,7 +47,7 @@ def need_of(call: rpc.LogCall) -> Need:
     return Need.WORK
 
 
-class ClientSlots(Generic[C]):
+class ConnectionLimit(Generic[C]):
     """The admitted clients, grouped by what they are doing. Every method takes constant time."""
 
     def __init__(self) -> None:
@@ -76,7 +76,7 @@ class ClientSlots(Generic[C]):
         self._working[client] = None
 
     def remove(self, client: C) -> None:
-        """Free a client's slot, if it has one."""
+        """Free a client's place, if it has one."""
         self._idle.pop(client, None)
         self._waiting.pop(client, None)
         self._working.pop(client, None)

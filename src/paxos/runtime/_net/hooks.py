@@ -11,7 +11,7 @@ from paxos.engine.link import SendQueue
 from paxos.messages import Envelope
 from paxos.runtime import protocol
 from paxos.runtime._net import log_protocol as wire
-from paxos.store.disk_tasks import Job
+from paxos.store.disk_tasks import DiskTask
 
 if TYPE_CHECKING:  # avoids an import cycle
     from paxos.runtime._net.access_control import AccessControl
@@ -82,8 +82,8 @@ class ServerHooks(Generic[D, E]):
     finish: Callable[[], None]
     """Called before the node stops, unless it has failed."""
 
-    work: Callable[[Job], object] = lambda _job: None
-    """Performs a job for the service. Runs on the disk thread."""
+    work: Callable[[DiskTask], object] = lambda _task: None
+    """Performs a task for the service. Runs on the disk thread."""
 
     performed: Callable[[], object] = lambda: None
     """Called after each round of effects."""

@@ -17,7 +17,7 @@ from paxos.runtime._net import listen
 from paxos.runtime._net import log_protocol as wire
 from paxos.runtime._net.accept import AcceptLoop
 from paxos.runtime._net.connection import Connection
-from paxos.runtime._net.connection_limit import ClientSlots, Need
+from paxos.runtime._net.connection_limit import ConnectionLimit, Need
 from paxos.runtime._net.dial import Relay, reason_of
 from paxos.runtime._net.hooks import AnyEnvelope, Handshake, PeerHandshake, ServerHooks
 from paxos.runtime._net.listen import TOO_MANY, Refusals, advice_for, warn_if_open
@@ -71,8 +71,8 @@ class Connections:
         self._from_peer: dict[str, Connection] = {}
         """The latest connection from each peer."""
 
-        self.slots = ClientSlots[Connection]()
-        """The clients that hold a place within the connection limit."""
+        self.admitted = ConnectionLimit[Connection]()
+        """The clients that have a place within the connection limit."""
 
         self.turns = Turns()
         """The time budget that all clients share in each event loop iteration."""
@@ -215,9 +215,9 @@ class Connections:
         """Return whether another client fits, if necessary after disconnecting one."""
         # Reserve connections for members, so that clients cannot lock them out.
         limit = listen.connection_limit(self._cluster) - 2 * self._peers.count
-        if len(self.slots) < limit:
+        if len(self.admitted) < limit:
             return True
-        displaced = self.slots.displaced_by(need, asyncio.get_running_loop().time())
+        displaced = self.admitted.displaced_by(need, asyncio.get_running_loop().time())
         if displaced is None:
             return False
         displaced.refuse(TOO_MANY)

@@ -53,7 +53,7 @@ class Calls:
 
         self._connections = 0
 
-    def run_of(self, node_id: str) -> int | None:
+    def generation_of(self, node_id: str) -> int | None:
         """Return the generation number of the node's process, or None if it is down."""
         is_up = self._run.stage.servers[node_id].process is not None
         return self.time.schedules[node_id].starts if is_up else None
@@ -234,7 +234,7 @@ class ClientTransport:
         self._perform()
 
     def _connect(self, node_id: str) -> None:
-        process = self._calls.run_of(node_id)
+        process = self._calls.generation_of(node_id)
         if process is None:
             self._caller.lost(self._time.now)
         else:
@@ -252,7 +252,7 @@ class ClientTransport:
             return
 
         def arrive() -> None:
-            if self._calls.run_of(connection.node_id) == connection.process:
+            if self._calls.generation_of(connection.node_id) == connection.process:
                 cluster_id = self._calls.cluster_id_at(connection.node_id)
                 connection.is_rejected = expected not in ("", cluster_id)
                 self._travel(connection, _TO_CLIENT, self._pin, connection, cluster_id)
@@ -285,8 +285,8 @@ class ClientTransport:
 
         def arrive() -> None:
             node_id = connection.node_id
-            # `run_of` identifies the node's current process.
-            if connection.is_rejected or self._calls.run_of(node_id) != connection.process:
+            # `generation_of` identifies the node's current process.
+            if connection.is_rejected or self._calls.generation_of(node_id) != connection.process:
                 return  # rejected, or the process that accepted the connection is gone
             self._calls.ask(node_id, call, send_reply, connection.number)
 

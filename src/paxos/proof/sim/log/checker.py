@@ -36,7 +36,7 @@ from paxos.state_machine.sessions import (
     Verdict,
     decode_request,
 )
-from paxos.store.disk_tasks import CloseStore, FinishSnapshot, InstallFetched, Job
+from paxos.store.disk_tasks import CloseStore, DiskTask, FinishSnapshot, InstallFetched
 
 WITNESSED = {
     "agreement": "one-value-a-slot",
@@ -198,7 +198,7 @@ class LogChecker(Checker):
 
     def on_crashed(self, crashed: trace.Crashed | trace.Ended) -> None:
         node_id = crashed.node_id
-        if any(isinstance(work, Job) for work in self._stage.servers[node_id].cut_off):
+        if any(isinstance(work, DiskTask) for work in self._stage.servers[node_id].cut_off):
             self._verdicts.reach("crash-in-a-chore")
         self.waiting = {call: at for call, at in self.waiting.items() if call.node_id != node_id}
 

@@ -33,7 +33,7 @@ from paxos.proof.sim.plan import rng_for
 from paxos.proof.sim.run import Run
 from paxos.proof.sim.server import Backup
 from paxos.state_machine.sessions import ActivateVersion, encode_request
-from paxos.store.disk_tasks import KeepNote
+from paxos.store.disk_tasks import SavePeerPositions
 
 MAX_MEMBERS = 5
 
@@ -220,8 +220,8 @@ class Administrator:
         """Record the disk positions that a node has saved, unless it runs from a stale copy."""
         job = ended.done.job
         is_stale = self._run.stage.servers[ended.node_id].copy
-        if isinstance(job, KeepNote) and ended.done.error is None and not is_stale:
-            self._notes[ended.node_id] = job.note
+        if isinstance(job, SavePeerPositions) and ended.done.error is None and not is_stale:
+            self._notes[ended.node_id] = job.data
 
     def _put_back(self, nodes: Sequence[str]) -> bool:
         """Run nodes from stale data directories for a while. Return False if that is unsafe now.

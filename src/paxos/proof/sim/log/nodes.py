@@ -91,7 +91,7 @@ EPOCH = 1_800_000_000.0
 class Refusal(Immutable):
     """Notifies a process that its messages are rejected, and why."""
 
-    run: int
+    generation: int
     reason: str
 
 
@@ -172,7 +172,7 @@ class LogNodes(Nodes):
         service = service_of(server)
         if isinstance(message, Refusal):
             # Each start adds a backup, so their count is the number of the current process.
-            if message.run != len(server.backups):  # addressed to an earlier process
+            if message.generation != len(server.backups):  # addressed to an earlier process
                 server.watch(trace.Lost(envelope))
                 return
             server.watch(trace.Arrived(envelope))
@@ -234,9 +234,9 @@ class LogNodes(Nodes):
             return Refusal(position.start, str(error))
         finally:
             # Whether or not the sender is refused, save the peers' positions if that is due.
-            note = disks.due_note(server.now())
-            if note is not None:
-                server.work(note)
+            save = disks.due_save(server.now())
+            if save is not None:
+                server.work(save)
         return None
 
 

@@ -213,7 +213,7 @@ class Program:
         # The request gets a token when it is granted, and the block when it is entered.
         has_entered = block.token > 0
         expires_at = block.good_until if has_entered else lease_good_until
-        has_expired = bool(request.token) and now >= expires_at
+        has_expired = bool(request.fencing_token) and now >= expires_at
         # A block that finishes its queue item stays until the log has its acknowledgment.
         must_acknowledge = has_entered and block.item is not None and not block.fails
         is_time_to_leave = self._time.now >= block.leave_at or (self._is_draining and has_entered)
@@ -225,10 +225,10 @@ class Program:
             block.good_until = lease_good_until
             if is_time_to_leave:
                 self.holder.acknowledge(request)
-        elif request.token and not block.lock and not block.is_asking:
+        elif request.fencing_token and not block.lock and not block.is_asking:
             self._ask_for_item(block)  # a queue item was granted, and fetching it sets `lock`
-        elif request.token and block.lock:  # granted, so enter the block
-            block.token = request.token
+        elif request.fencing_token and block.lock:  # granted, so enter the block
+            block.token = request.fencing_token
             block.good_until = lease_good_until
             self._checker.enters(block)
             self._write(block)
@@ -278,7 +278,7 @@ class Program:
 
         def answered(result: Any, now: float) -> None:
             block.is_asking = False
-            is_lost = not request.token or now >= self.holder.good_until
+            is_lost = not request.fencing_token or now >= self.holder.good_until
             if result is None or is_lost:  # the process may have paused in the meantime
                 self._leave(block)
                 return

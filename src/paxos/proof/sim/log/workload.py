@@ -12,7 +12,7 @@ from paxos.engine.rpc import Answered, LogReply
 from paxos.errors import MisuseError
 from paxos.log.entries import Limits
 from paxos.log.events import EntryChosen, LogEvent, Removed
-from paxos.log.reads import WINDOWS_TO_READ
+from paxos.log.reads import TIMEOUTS_TO_READ
 from paxos.log.slots import LogState, VoteRecord, records_since
 from paxos.messages import LeaderChanged, LeadershipAcquired, LeadershipLost
 from paxos.proof.scenario.cluster import has_quorums
@@ -57,7 +57,7 @@ WINDOWS_TO_REPLY = 80.0
 WINDOWS_TO_APPLY = 20.0
 """The time limit for all healthy nodes to catch up, possibly by fetching a snapshot."""
 
-WINDOWS_TO_DRAIN = WINDOWS_TO_READ + 1.0
+WINDOWS_TO_DRAIN = TIMEOUTS_TO_READ + 1.0
 """The time limit for a node to reply to all earlier calls, in its own election timeouts."""
 
 
