@@ -124,12 +124,12 @@ def test_import_and_help_load_no_heavy_modules() -> None:
     assert (said[0], said[-1]) == ("[]", "[]")
 
 
-def test_all_modules_but_the_macos_disk_can_be_imported_on_windows() -> None:
+def test_all_modules_can_be_imported_on_windows() -> None:
     """No node runs there, but clients do, and everything that only computes."""
     of_unix = re.compile(r"^(import|from) (fcntl|grp|posix|pwd|resource|termios)\b", re.MULTILINE)
     source = Path(paxos.__file__).parent
     needing = [path.name for path in source.rglob("*.py") if of_unix.search(path.read_text())]
-    assert needing == ["disk_macos.py"]
+    assert needing == []
 
 
 def test_help_states_the_limits_of_the_demo(capsys: Capture) -> None:

@@ -13,7 +13,7 @@ import pytest
 
 from cli.test_cli import Capture
 from paxos import Quorums
-from paxos.cli import main
+from paxos.cli import main, status_command
 from paxos.cli import status as command
 from paxos.runtime import Address, Cluster, RefusedError, UnreachableError, write_cluster_file
 from paxos.runtime._net.log_protocol import LogStatus
@@ -42,7 +42,7 @@ def ask(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Ask:
             return {}
 
         monkeypatch.setattr(command, "log_status", log_status)
-        monkeypatch.setattr(command, "details_of", no_details)
+        monkeypatch.setattr(status_command, "details_of", no_details)
         return main(["status", "--cluster", str(path)])
 
     return run

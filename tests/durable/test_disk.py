@@ -10,8 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from paxos.durable.disk import PosixDisk, real_disk
-from paxos.durable.disk_macos import MacDisk
+from paxos.durable.disk import MacDisk, PosixDisk, real_disk
 from paxos.errors import MisuseError
 
 

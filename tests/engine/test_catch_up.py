@@ -19,10 +19,9 @@ from paxos.store.disk_tasks import (
     BeginSnapshot,
     DropFetched,
     DropSnapshot,
-    Entries,
     InstallFetched,
-    TaskRefusedError,
 )
+from paxos.store.task_results import Entries, TaskRefusedError
 
 MEMBERS = configurations_of("AB")
 PIECE_BYTES = 8

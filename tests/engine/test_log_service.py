@@ -41,14 +41,8 @@ from paxos.state_machine.sessions import (
 from paxos.state_machine.snapshots import Description, digest_of, encode_description
 from paxos.store import create_log_store, open_log_store, snapshot_info
 from paxos.store.archive import Archive
-from paxos.store.disk_tasks import (
-    AddChunk,
-    AddPiece,
-    BeginFetch,
-    BeginSnapshot,
-    FinishSnapshot,
-    TaskRefusedError,
-)
+from paxos.store.disk_tasks import AddChunk, AddPiece, BeginFetch, BeginSnapshot, FinishSnapshot
+from paxos.store.task_results import TaskRefusedError
 
 FOLDER = Path("/node")
 ALONE = Configurations.fixed(Configuration.of([Member("A", "of A")]))

@@ -11,7 +11,8 @@ from msgspec import msgpack
 from paxos.objects.ephemeral_keys import KeyWrite
 from paxos.objects.machine import Objects
 from paxos.proof.sim.claims import Verdicts
-from paxos.proof.sim.log.activity import Activity, AppliedCall
+from paxos.proof.sim.log.activity import Activity
+from paxos.proof.sim.log.applied import AppliedCall
 from paxos.proof.sim.log.ephemeral_swaps import SEAT, SEATS, EphemeralSwaps
 from paxos.proof.sim.log.rate_limits import HITS, LIMIT, TTL, USERS, RateLimits, Reading
 from paxos.state_machine.application import Call

@@ -13,7 +13,7 @@ from paxos.objects.machine import Objects
 from paxos.proof.scenario.commands import SetClock
 from paxos.proof.scenario.trace import Commanded
 from paxos.proof.sim.claims import Verdicts
-from paxos.proof.sim.log.activity import AppliedCall
+from paxos.proof.sim.log.applied import AppliedCall
 from paxos.proof.sim.log.clients import operation_of
 from paxos.proof.sim.log.locks import LockChecker
 from paxos.proof.sim.log.plan import LogSimOptions, draw_log_plan, with_default_limits

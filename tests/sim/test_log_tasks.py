@@ -11,7 +11,7 @@ from msgspec import msgpack
 from paxos.objects.machine import Objects
 from paxos.objects.records import Retry
 from paxos.proof.sim.claims import Verdicts
-from paxos.proof.sim.log.activity import AppliedCall
+from paxos.proof.sim.log.applied import AppliedCall
 from paxos.proof.sim.log.tasks import DEAD, RETRY, TASKS, Tasks
 from paxos.state_machine.sessions import Outcome, Verdict
 

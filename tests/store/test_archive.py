@@ -7,11 +7,11 @@ from paxos.store.disk_tasks import (
     AddPiece,
     BeginFetch,
     DropFetched,
-    Entries,
     ReadEntries,
     ReadPiece,
     ReadSnapshot,
 )
+from paxos.store.task_results import Entries
 from store.stores import INITIAL, append, made, opened
 
 

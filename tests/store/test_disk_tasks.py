@@ -23,8 +23,8 @@ from paxos.store.disk_tasks import (
     ReadEntries,
     SavePeerPositions,
     SnapshotInfo,
-    TaskRefusedError,
 )
+from paxos.store.task_results import TaskRefusedError
 from store.stores import FOLDER, INITIAL, made, opened, state_of
 
 STREAM = b"snapshot"

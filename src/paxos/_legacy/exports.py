@@ -97,7 +97,7 @@ EXPORTS: Final = {
     "paxos.state_machine.application": {"Operation": "MachineMethod"},
     "paxos.store.disk_tasks": {
         "Job": "DiskTask",
-        "JobRefusedError": "TaskRefusedError",
+        "JobRefusedError": "paxos.store.task_results:TaskRefusedError",
         "JobResult": "TaskResult",
         "KeepNote": "SavePeerPositions",
     },

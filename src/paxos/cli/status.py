@@ -1,4 +1,4 @@
-"""`paxos status`: show the status of each node."""
+"""Asks nodes for their status, and finds the problems in their replies."""
 
 from __future__ import annotations
 
@@ -10,11 +10,9 @@ from dataclasses import asdict, dataclass, field, replace
 from itertools import combinations
 from typing import TypeAlias, TypeVar
 
-from msgspec import structs
-
-from paxos.cli.output import FAILED, OK, Answer, Output, json_value
+from paxos.cli.output import json_value
 from paxos.cli.status_access import AccessSummary, summarize_access
-from paxos.cli.status_load import Load, load_as_json, load_in
+from paxos.cli.status_load import Load, load_in
 from paxos.cli.status_trust import authority_problems, read_trust
 from paxos.engine.identity import NodeInfo
 from paxos.engine.stats import NODE_METRICS
@@ -36,9 +34,8 @@ from paxos.runtime._net.dial import CONNECT_TIMEOUT
 from paxos.runtime._net.log_protocol import LogStatus
 from paxos.runtime.cluster_url import find_settings
 from paxos.runtime.errors import OtherNodeError
-from paxos.runtime.protocol import text
-from paxos.state_machine._typed.versions import parts_of, version_text
-from paxos.state_machine.snapshots import STATE_DIGESTS, differing
+from paxos.state_machine._typed.versions import parts_of
+from paxos.state_machine.snapshots import STATE_DIGESTS
 
 T = TypeVar("T")
 
@@ -126,42 +123,6 @@ def _makes_one_decision(cluster: Cluster, statuses: Mapping[str, Described]) -> 
     return any(isinstance(reply, protocol.Status) for reply in replies.values())
 
 
-def status(options: argparse.Namespace, out: Output) -> Answer:
-    """Show the status of each node.
-
-    Fails unless all members reply and have a leader, and no replicas have diverged.
-    """
-    cluster = with_node_ids(cluster_of(options))
-    if options.watch:
-        from paxos.cli.status_watch import watch  # noqa: PLC0415 - it imports this module
-
-        return watch(cluster, options, out)
-    nodes = [options.node] if options.node else list(cluster.addresses)
-    cluster, statuses = asyncio.run(survey(cluster, nodes, all_members=not options.node))
-    members = members_in(statuses)
-    details = asyncio.run(details_of(cluster, statuses))
-    for node_id, status in statuses.items():
-        if not isinstance(status, NoStatus):
-            out.print(f"{node_id}  {_line(status)}{_details_text(details.get(node_id))}")
-        elif node_id in members:
-            out.print(status.message)
-        else:
-            out.print(f"{node_id}  is not a member, and does not answer")
-
-    problems = problems_in(statuses, members, _diverged_pairs(statuses, details))
-    problems += problems_in_details(cluster, members, details)
-    result: dict[str, object] = {"nodes": _nodes_as_json(statuses, details)}
-    access = access_in(cluster, members, details)
-    if access is not None:
-        out.print(access.text)
-        result["access"] = access.state
-        if access.problem:
-            problems.append(access.problem)
-    if problems:
-        return FAILED, result | {"error": "; ".join(problems)}
-    return OK, result
-
-
 def problems_in_details(
     cluster: Cluster, members: Collection[str], details: Mapping[str, Details]
 ) -> list[str]:
@@ -187,34 +148,6 @@ def access_in(
 
 def _trusts_in(details: Mapping[str, Details]) -> dict[str, Trust]:
     return {node_id: node.trust for node_id, node in details.items() if node.trust is not None}
-
-
-def _diverged_pairs(statuses: Mapping[str, Described], details: Mapping[str, Details]) -> list[str]:
-    """Name the pairs of nodes that have applied different commands, or have different states."""
-    pairs = differing_copies(statuses)
-    if pairs:
-        return pairs
-    state_digests = {node_id: node.digests for node_id, node in details.items()}
-    return [" and ".join(pair) for pair in differing(state_digests)]
-
-
-def _nodes_as_json(
-    statuses: Mapping[str, Described], details: Mapping[str, Details]
-) -> dict[str, dict[str, object]]:
-    described: dict[str, dict[str, object]] = {}
-    for node_id, status in statuses.items():
-        if isinstance(status, NoStatus):
-            described[node_id] = {"error": status.message}
-        else:
-            described[node_id] = status_as_json(status)
-    for node_id, node_details in details.items():
-        fields = described[node_id]
-        fields["cluster_id"] = node_details.info.cluster_id or None
-        fields["library_version"] = node_details.info.library_version or None
-        fields.update(load_as_json(node_details.load))
-        if node_details.info.access is not None:
-            fields["access"] = structs.asdict(node_details.info.access)
-    return described
 
 
 def problems_in(
@@ -350,10 +283,10 @@ def newest_of(statuses: Mapping[str, Described]) -> LogStatus | None:
 def members_in(statuses: Mapping[str, Described]) -> list[str]:
     """Return the members according to the most advanced node, or else the nodes that were asked."""
     newest = newest_of(statuses)
-    return list(statuses) if newest is None else _member_ids(newest)
+    return list(statuses) if newest is None else member_ids(newest)
 
 
-def _member_ids(status: LogStatus) -> list[str]:
+def member_ids(status: LogStatus) -> list[str]:
     return [node_id for node_id, _, _ in status.members]
 
 
@@ -399,28 +332,6 @@ async def details_of(
     return await ask_each(log_nodes, ask)
 
 
-def _details_text(details: Details | None) -> str:
-    if details is None:
-        return ""
-    library = details.info.library_version or "unknown"
-    cluster_id = details.info.cluster_id or "unknown"
-    identity = f", library: {library}, cluster ID: {cluster_id}"
-    return identity if details.load is None else f"{identity}, {details.load}"
-
-
-def _line(status: protocol.Status | LogStatus) -> str:
-    role = "leads" if status.leads else f"follows {status.leader or 'nobody'}"
-    if isinstance(status, LogStatus):
-        members = ", ".join(_member_ids(status))
-        return (
-            f"{role}, promised {status.promised}, slots chosen: {status.chosen_below}, applied: "
-            f"{status.applied_below}, members: {members}, version: "
-            f"{version_text(status.active_version)} (code: {version_text(status.version)})"
-        )
-    chosen = text(status.chosen.value) if status.chosen else "not known"
-    return f"{role}, promised {status.promised}, accepted {status.accepted}, chosen {chosen}"
-
-
 def status_as_json(status: protocol.Status | LogStatus) -> dict[str, object]:
     """Convert a node's status for `--json`."""
     described: dict[str, object] = {
@@ -437,7 +348,7 @@ def status_as_json(status: protocol.Status | LogStatus) -> dict[str, object]:
             "chosen_below": status.chosen_below,
             "applied_below": status.applied_below,
             "snapshot_below": status.snapshot_below,
-            "members": _member_ids(status),
+            "members": member_ids(status),
             "digest": status.digest.hex(),
             "syncs": status.syncs,
             "version": version,

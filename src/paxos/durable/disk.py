@@ -214,6 +214,34 @@ class PosixDisk:
             unpatched_os.close(handle)
 
 
+F_FULLFSYNC = 51
+"""From <sys/fcntl.h>. Python's own constant exists only on macOS, where type checks do not run."""
+
+
+@compatible
+class MacDisk(PosixDisk):
+    """A disk whose syncs also flush the drive's cache, as macOS requires.
+
+    After Apple's fsync(2), data may still be in the drive's cache, so this class uses F_FULLFSYNC.
+    On a volume that does not support it, the store fails: falling back to fsync would not be
+    durable.
+    """
+
+    def sync_dir(self, directory: int) -> None:
+        """Sync with F_FULLFSYNC, which also works on directories."""
+        _full_sync(directory)
+
+    def sync(self, file: int) -> None:
+        """Sync with F_FULLFSYNC."""
+        _full_sync(file)
+
+
+def _full_sync(handle: int) -> None:
+    import fcntl  # noqa: PLC0415 - Windows has none, and must be able to import this module
+
+    fcntl.fcntl(handle, F_FULLFSYNC)
+
+
 def real_disk(platform: str = sys.platform) -> Disk:
     """Return the disk for this platform. Raises `MisuseError` if it cannot be durable."""
     if platform == "win32" or find_spec("fcntl") is None:
@@ -222,8 +250,6 @@ def real_disk(platform: str = sys.platform) -> Disk:
             " node on Linux or macOS, for instance under WSL 2; a simulated disk works anywhere."
         )
     if platform == "darwin":
-        from paxos.durable.disk_macos import MacDisk  # noqa: PLC0415 - only a Mac needs it
-
         return MacDisk()
     return PosixDisk()
 

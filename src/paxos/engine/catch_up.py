@@ -42,9 +42,7 @@ from paxos.state_machine.snapshots import CHUNK_BYTES, decode_description
 from paxos.store.disk_tasks import (
     AddPiece,
     BeginFetch,
-    Chunks,
     DropFetched,
-    Entries,
     InstallFetched,
     OpenFetched,
     ReadEntries,
@@ -52,6 +50,7 @@ from paxos.store.disk_tasks import (
     ReadSnapshot,
 )
 from paxos.store.snapshot_info import SnapshotInfo
+from paxos.store.task_results import Chunks, Entries
 
 if TYPE_CHECKING:
     from paxos.store.log_store import LogStore

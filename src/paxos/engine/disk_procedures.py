@@ -8,9 +8,7 @@ from typing import Any, TypeAlias
 from paxos.codec.decision import MalformedError
 from paxos.engine.events import AnyTask, JobDone, Note, Outbox
 from paxos.state_machine.snapshots import SnapshotError
-from paxos.store.disk_tasks import (
-    TaskRefusedError,
-)
+from paxos.store.task_results import TaskRefusedError
 
 Steps: TypeAlias = Generator[AnyTask | None, Any, None]
 """A procedure as a generator: it yields a task to receive its result, or yields None to wait."""

@@ -14,8 +14,9 @@ from paxos.log.messages import Decisions, LogMessage
 from paxos.machine import Tick
 from paxos.messages import Envelope
 from paxos.state_machine.application import StateMachine
-from paxos.store.disk_tasks import Chunks, DiskTask
+from paxos.store.disk_tasks import DiskTask
 from paxos.store.snapshot_info import SnapshotInfo
+from paxos.store.task_results import Chunks
 
 if TYPE_CHECKING:  # clients import this module, too. At runtime, the package loads these on demand
     import paxos.state_machine.replica

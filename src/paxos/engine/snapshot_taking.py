@@ -13,14 +13,9 @@ from paxos.log.entries import NO_CONFIGURATIONS
 from paxos.log.slots import LogState
 from paxos.state_machine.errors import MachineError
 from paxos.state_machine.snapshots import Description, SnapshotStream, encode_description
-from paxos.store.disk_tasks import (
-    AddChunk,
-    BeginSnapshot,
-    DropSnapshot,
-    FinishSnapshot,
-    TaskRefusedError,
-)
+from paxos.store.disk_tasks import AddChunk, BeginSnapshot, DropSnapshot, FinishSnapshot
 from paxos.store.snapshot_info import SnapshotInfo, max_log_bytes
+from paxos.store.task_results import TaskRefusedError
 
 SLOT_BYTES = 1024
 """Snapshots are spaced so that they write at most this many bytes per slot."""

@@ -6,9 +6,10 @@ from paxos.durable.errors import FullError
 from paxos.durable.snapshot_files import SnapshotReader
 from paxos.errors import FaultError
 from paxos.log.slots import LogState
-from paxos.store.disk_tasks import Chunks, DiskTask, Entries, TaskRefusedError, TaskResult
+from paxos.store.disk_tasks import DiskTask
 from paxos.store.log_store import IncomingSnapshot, LogStore, SnapshotRefusedError
 from paxos.store.snapshot_info import SnapshotInfo
+from paxos.store.task_results import Chunks, Entries, TaskRefusedError, TaskResult
 
 KEPT_ENTRIES = 1000
 """How many entries to keep in the log after a snapshot covers them, for slightly lagging nodes."""

@@ -6,7 +6,8 @@ import re
 
 from paxos.lab._html.markup import Child, Html, button, classes, el
 from paxos.lab._model.ballot_status import needs_of, retry_command
-from paxos.lab._model.recording import Letter, Recording
+from paxos.lab._model.letter import Letter
+from paxos.lab._model.recording import Recording
 from paxos.lab._model.tally import missing, up_to
 from paxos.lab._model.view import LogView, SlotView
 from paxos.lab._text.log_words import message_text

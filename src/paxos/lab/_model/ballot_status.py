@@ -2,7 +2,8 @@
 
 from typing import NamedTuple
 
-from paxos.lab._model.recording import Letter, Recording
+from paxos.lab._model.letter import Letter
+from paxos.lab._model.recording import Recording
 from paxos.lab._model.tally import missing, up_to
 from paxos.lab._text.captions import have
 from paxos.messages import Accept, Accepted, Nack, Prepare, Promise, ProposalID

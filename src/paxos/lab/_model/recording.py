@@ -16,6 +16,7 @@ from operator import attrgetter
 from typing import Any, NamedTuple
 
 from paxos.errors import MisuseError
+from paxos.lab._model.letter import Letter
 from paxos.lab._model.tally import VoteCount
 from paxos.lab._model.view import view_of, view_of_log_node
 from paxos.lab._text.captions import Caption, StepFacts, caption, caption_of_links, text_of_broken
@@ -29,7 +30,6 @@ from paxos.proof.rules.table import RULES
 from paxos.proof.scenario import commands
 from paxos.proof.scenario.cluster import Kind
 from paxos.proof.scenario.commands import Link
-from paxos.proof.scenario.diagram.chart import ballot_of
 from paxos.proof.scenario.header import parse_opening
 from paxos.proof.scenario.syntax import text_of_envelope
 from paxos.proof.scenario.trace import (
@@ -49,46 +49,6 @@ from paxos.proof.sim.log.cluster import LogCluster
 from paxos.proof.sim.log.commands import Arrive
 from paxos.proof.sim.player import PlayedStep, Player
 from paxos.proof.sim.server import NeverSentError
-
-
-@dataclass(eq=False, slots=True, frozen=True)
-class Letter:
-    """One copy of a message between two nodes, or from a node to itself."""
-
-    id: int
-    envelope: Envelope[Any]
-    sent: int
-    """The beat in which it was sent."""
-
-    arrived: tuple[int, ...] = ()
-    """The beats in which it arrived: a message may arrive more than once."""
-
-    lost: int | None = None
-
-    @property
-    def ends(self) -> tuple[str, str]:
-        """Its sender and its recipient."""
-        return self.envelope.sender.node_id, self.envelope.recipient
-
-    @property
-    def message(self) -> Any:
-        """Its contents."""
-        return self.envelope.message
-
-    @property
-    def ballot(self) -> ProposalID:
-        """The ballot of its message."""
-        return ballot_of(self.envelope.message)
-
-    @property
-    def is_own(self) -> bool:
-        """Whether a node sent it to itself."""
-        return self.ends[0] == self.ends[1]
-
-    def is_in_flight(self, at: int) -> bool:
-        """Whether it is in flight at the end of this beat."""
-        gone = min([*self.arrived, at + 1 if self.lost is None else self.lost])
-        return self.sent <= at < gone
 
 
 @dataclass(eq=False, slots=True)

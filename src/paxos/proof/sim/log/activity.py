@@ -7,23 +7,15 @@ in `claims.py`. The class name seeds its random generator, so renaming it change
 from __future__ import annotations
 
 from random import Random
-from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple
+from typing import TYPE_CHECKING, ClassVar
 
 from paxos.objects.machine import Objects
 from paxos.proof.sim.claims import Verdicts
+from paxos.proof.sim.log.applied import AppliedCall
 from paxos.proof.sim.timeline import Timeline
-from paxos.state_machine.sessions import Outcome
 
 if TYPE_CHECKING:
     from paxos.proof.sim.log.programs import Program
-
-
-class AppliedCall(NamedTuple):
-    """A command on shared objects that the log has applied. Retried duplicates are excluded."""
-
-    name: str
-    arguments: list[Any]
-    outcome: Outcome
 
 
 class Activity:

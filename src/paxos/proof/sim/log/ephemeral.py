@@ -7,7 +7,8 @@ from msgspec import msgpack
 from paxos.objects.ephemeral_keys import KeyWrite
 from paxos.objects.lease_client import LeaseClient
 from paxos.objects.machine import Objects
-from paxos.proof.sim.log.activity import Activity, AppliedCall, entries_of
+from paxos.proof.sim.log.activity import Activity, entries_of
+from paxos.proof.sim.log.applied import AppliedCall
 from paxos.proof.sim.log.clients import DICT, operation_of
 from paxos.proof.sim.log.programs import Program
 

@@ -7,7 +7,8 @@ from msgspec import msgpack
 
 from paxos.objects._machine.store import fingerprint
 from paxos.objects.machine import Objects
-from paxos.proof.sim.log.activity import Activity, AppliedCall, entries_of
+from paxos.proof.sim.log.activity import Activity, entries_of
+from paxos.proof.sim.log.applied import AppliedCall
 from paxos.proof.sim.log.clients import operation_of
 from paxos.proof.sim.log.locks import ClockObserver
 from paxos.proof.sim.log.programs import Program

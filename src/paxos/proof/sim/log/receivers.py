@@ -12,7 +12,8 @@ from paxos.objects.lease_requests import BatchRequest
 from paxos.objects.machine import Objects
 from paxos.objects.orders import RETRY_DELAY, PendingCall
 from paxos.objects.records import Retry, Source, Taken
-from paxos.proof.sim.log.activity import Activity, AppliedCall, entries_of
+from paxos.proof.sim.log.activity import Activity, entries_of
+from paxos.proof.sim.log.applied import AppliedCall
 from paxos.proof.sim.log.clients import operation_of
 from paxos.state_machine.sessions import Verdict
 

@@ -9,7 +9,8 @@ from msgspec import msgpack
 from paxos.log.entries import Commands
 from paxos.objects.combined import MARK
 from paxos.objects.machine import Objects
-from paxos.proof.sim.log.activity import Activity, AppliedCall
+from paxos.proof.sim.log.activity import Activity
+from paxos.proof.sim.log.applied import AppliedCall
 from paxos.proof.sim.log.clients import SimulatedObjectClient
 from paxos.proof.sim.log.commands import Applied
 from paxos.proof.sim.log.ephemeral import EphemeralKeys
@@ -17,7 +18,7 @@ from paxos.proof.sim.log.ephemeral_counts import EphemeralCounts
 from paxos.proof.sim.log.ephemeral_swaps import EphemeralSwaps
 from paxos.proof.sim.log.expiring import ExpiringKeys
 from paxos.proof.sim.log.idle_client import IdleClient
-from paxos.proof.sim.log.locks import LockChecker, SharedLocks
+from paxos.proof.sim.log.locks import LockChecker
 from paxos.proof.sim.log.nodes import store_of
 from paxos.proof.sim.log.objects import Tickers
 from paxos.proof.sim.log.other_writes import OtherWrites
@@ -25,6 +26,7 @@ from paxos.proof.sim.log.plan import LogPlan, Sharing
 from paxos.proof.sim.log.programs import Program
 from paxos.proof.sim.log.rate_limits import RateLimits
 from paxos.proof.sim.log.receivers import Receivers
+from paxos.proof.sim.log.shared_locks import SharedLocks
 from paxos.proof.sim.log.tasks import JobHandles, Tasks
 from paxos.proof.sim.log.transfers import Transfers
 from paxos.proof.sim.log.watches import Watches

@@ -9,7 +9,8 @@ from paxos.objects.draft import TransactionBuffer
 from paxos.objects.lease_client import LeaseClient
 from paxos.objects.machine import Objects
 from paxos.objects.orders import PendingCall
-from paxos.proof.sim.log.activity import Activity, AppliedCall, entries_of
+from paxos.proof.sim.log.activity import Activity, entries_of
+from paxos.proof.sim.log.applied import AppliedCall
 from paxos.proof.sim.log.programs import Program
 from paxos.state_machine.application import Call
 

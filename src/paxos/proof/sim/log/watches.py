@@ -11,7 +11,8 @@ from paxos.objects.machine import Objects
 from paxos.objects.orders import PendingCall
 from paxos.objects.reader import RETRY_DELAY, Entries, ObjectReader, Step
 from paxos.objects.records import RawChange, Watched
-from paxos.proof.sim.log.activity import Activity, AppliedCall, entries_of
+from paxos.proof.sim.log.activity import Activity, entries_of
+from paxos.proof.sim.log.applied import AppliedCall
 from paxos.proof.sim.log.clients import DICT
 from paxos.proof.sim.log.programs import Program
 from paxos.state_machine.application import Call

@@ -1,0 +1,120 @@
+"""`paxos status`: show the status of each node."""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+from collections.abc import Mapping
+
+from msgspec import structs
+
+from paxos.cli.output import FAILED, OK, Answer, Output
+from paxos.cli.status import (
+    Described,
+    Details,
+    NoStatus,
+    access_in,
+    cluster_of,
+    details_of,
+    differing_copies,
+    member_ids,
+    members_in,
+    problems_in,
+    problems_in_details,
+    status_as_json,
+    survey,
+    with_node_ids,
+)
+from paxos.cli.status_load import load_as_json
+from paxos.cli.status_watch import watch
+from paxos.runtime import (
+    protocol,
+)
+from paxos.runtime._net.log_protocol import LogStatus
+from paxos.runtime.protocol import text
+from paxos.state_machine._typed.versions import version_text
+from paxos.state_machine.snapshots import differing
+
+
+def status(options: argparse.Namespace, out: Output) -> Answer:
+    """Show the status of each node.
+
+    Fails unless all members reply and have a leader, and no replicas have diverged.
+    """
+    cluster = with_node_ids(cluster_of(options))
+    if options.watch:
+        return watch(cluster, options, out)
+    nodes = [options.node] if options.node else list(cluster.addresses)
+    cluster, statuses = asyncio.run(survey(cluster, nodes, all_members=not options.node))
+    members = members_in(statuses)
+    details = asyncio.run(details_of(cluster, statuses))
+    for node_id, status in statuses.items():
+        if not isinstance(status, NoStatus):
+            out.print(f"{node_id}  {_line(status)}{_details_text(details.get(node_id))}")
+        elif node_id in members:
+            out.print(status.message)
+        else:
+            out.print(f"{node_id}  is not a member, and does not answer")
+
+    problems = problems_in(statuses, members, _diverged_pairs(statuses, details))
+    problems += problems_in_details(cluster, members, details)
+    result: dict[str, object] = {"nodes": _nodes_as_json(statuses, details)}
+    access = access_in(cluster, members, details)
+    if access is not None:
+        out.print(access.text)
+        result["access"] = access.state
+        if access.problem:
+            problems.append(access.problem)
+    if problems:
+        return FAILED, result | {"error": "; ".join(problems)}
+    return OK, result
+
+
+def _diverged_pairs(statuses: Mapping[str, Described], details: Mapping[str, Details]) -> list[str]:
+    """Name the pairs of nodes that have applied different commands, or have different states."""
+    pairs = differing_copies(statuses)
+    if pairs:
+        return pairs
+    state_digests = {node_id: node.digests for node_id, node in details.items()}
+    return [" and ".join(pair) for pair in differing(state_digests)]
+
+
+def _nodes_as_json(
+    statuses: Mapping[str, Described], details: Mapping[str, Details]
+) -> dict[str, dict[str, object]]:
+    described: dict[str, dict[str, object]] = {}
+    for node_id, status in statuses.items():
+        if isinstance(status, NoStatus):
+            described[node_id] = {"error": status.message}
+        else:
+            described[node_id] = status_as_json(status)
+    for node_id, node_details in details.items():
+        fields = described[node_id]
+        fields["cluster_id"] = node_details.info.cluster_id or None
+        fields["library_version"] = node_details.info.library_version or None
+        fields.update(load_as_json(node_details.load))
+        if node_details.info.access is not None:
+            fields["access"] = structs.asdict(node_details.info.access)
+    return described
+
+
+def _details_text(details: Details | None) -> str:
+    if details is None:
+        return ""
+    library = details.info.library_version or "unknown"
+    cluster_id = details.info.cluster_id or "unknown"
+    identity = f", library: {library}, cluster ID: {cluster_id}"
+    return identity if details.load is None else f"{identity}, {details.load}"
+
+
+def _line(status: protocol.Status | LogStatus) -> str:
+    role = "leads" if status.leads else f"follows {status.leader or 'nobody'}"
+    if isinstance(status, LogStatus):
+        members = ", ".join(member_ids(status))
+        return (
+            f"{role}, promised {status.promised}, slots chosen: {status.chosen_below}, applied: "
+            f"{status.applied_below}, members: {members}, version: "
+            f"{version_text(status.active_version)} (code: {version_text(status.version)})"
+        )
+    chosen = text(status.chosen.value) if status.chosen else "not known"
+    return f"{role}, promised {status.promised}, accepted {status.accepted}, chosen {chosen}"
