@@ -64,7 +64,7 @@ def idle_cluster(
 def missed_goals(hardware: Hardware, breaks: str | None = None) -> list[str]:
     """Return the goals that a cluster misses at ten times its capacity."""
     driver = idle_cluster(hardware, breaks=breaks)
-    OverloadPhase(driver, TEN_TIMES, "ABC").run()
+    OverloadPhase(driver.run, driver.calls, driver.sharing, TEN_TIMES, "ABC").run()
     verdicts = driver.run.verdicts
     assert verdicts.broken or {"goodput-under-overload", "locks-are-kept"} <= verdicts.reached
     return [broke.invariant for broke in verdicts.broken]

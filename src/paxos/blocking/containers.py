@@ -24,6 +24,7 @@ from paxos.objects import base as async_base
 from paxos.objects import cluster as async_cluster
 from paxos.objects import containers
 from paxos.objects.cached import cached_property
+from paxos.objects.client import ObjectClient
 from paxos.objects.containers import Changed
 from paxos.objects.contexts import timed
 from paxos.objects.decoding import DecodeError, OnError, report
@@ -32,9 +33,6 @@ from paxos.objects.lock_handle import HeldLock
 from paxos.objects.queues import QueueOptions
 from paxos.objects.records import QueueStats
 from paxos.objects.serializers import Timeout
-
-if TYPE_CHECKING:
-    from paxos.blocking import ObjectClient
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -53,7 +51,7 @@ N = TypeVar("N", bound=HasName)
 class Named(Blocking[N]):
     """The base class of everything that a cluster provides by name."""
 
-    def __init__(self, cluster: ObjectClient, name: str) -> None:
+    def __init__(self, cluster: Blocking[ObjectClient], name: str) -> None:
         """Refer to the object with this name."""
         self._portal = cluster._portal
         self._cluster = cluster._inner
@@ -409,7 +407,9 @@ class Queue(SharedObject, Generic[V]):
     asynchronous = containers.Queue
     _inner: containers.Queue[V]
 
-    def __init__(self, cluster: ObjectClient, name: str, **options: Unpack[QueueOptions]) -> None:
+    def __init__(
+        self, cluster: Blocking[ObjectClient], name: str, **options: Unpack[QueueOptions]
+    ) -> None:
         """Refer to the queue with this name. The options apply only to this handle."""
         super().__init__(cluster, name)
         self._options = options

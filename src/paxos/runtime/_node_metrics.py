@@ -1,17 +1,41 @@
-"""A node's answer to the `NODE_METRICS` query, which `paxos status` sends."""
+"""What monitoring reads from a node, and the answer to the `NODE_METRICS` query."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any, Protocol
 
 from paxos.engine import rpc
+from paxos.engine.stats import Stats
+from paxos.log.log_node import LogNode
+from paxos.messages import Identity
+from paxos.runtime._driver.loop import AsyncioWorld
 from paxos.runtime.tls import first_expiry
 
-if TYPE_CHECKING:  # avoids an import cycle
-    from paxos.runtime.log_server import LogServer
+if TYPE_CHECKING:  # an optional dependency
+    from prometheus_client import Metric
 
 
-def metrics_of(server: LogServer) -> dict[str, float]:
+class MonitoredServer(Protocol):
+    """What metrics and health checks read from a `LogServer`."""
+
+    identity: Identity
+
+    @property
+    def world(self) -> AsyncioWorld[Any, Any]: ...
+    @property
+    def node(self) -> LogNode[bytes]: ...
+    @property
+    def stats(self) -> Stats: ...
+    @property
+    def queue_delay(self) -> float: ...
+    @property
+    def round_trips(self) -> dict[str, float]: ...
+    def status(self) -> rpc.LogStatus: ...
+    def not_ready_reason(self) -> str: ...
+    def application_metrics(self) -> list[Metric]: ...
+
+
+def metrics_of(server: MonitoredServer) -> dict[str, float]:
     """Return a node's counters, load, round trips and certificate expiry."""
     metrics = dict(server.stats.figures())
     if server.world.tls is not None:

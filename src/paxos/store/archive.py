@@ -1,12 +1,13 @@
 """Performs a node's disk work: saves its state, and runs tasks between saves."""
 
+from collections.abc import Callable
 from dataclasses import dataclass
+from typing import Self
 
 from paxos.durable.errors import FullError
 from paxos.durable.snapshot_files import SnapshotReader
 from paxos.errors import FaultError
 from paxos.log.slots import LogState
-from paxos.store.disk_tasks import DiskTask
 from paxos.store.log_store import IncomingSnapshot, LogStore, SnapshotRefusedError
 from paxos.store.snapshot_info import SnapshotInfo
 from paxos.store.task_results import Chunks, Entries, TaskRefusedError, TaskResult
@@ -61,7 +62,7 @@ class Archive:
         reader = self.store.open_snapshot()
         return None if reader is None else Chunks(reader, chunk_bytes)
 
-    def perform(self, work: LogState[bytes] | DiskTask) -> TaskResult:
+    def perform(self, work: LogState[bytes] | Callable[[Self], TaskResult]) -> TaskResult:
         """Save a state, or run a task.
 
         Raises `TaskRefusedError` if a task failed harmlessly. Any other error must stop the node.

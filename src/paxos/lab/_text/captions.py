@@ -10,10 +10,11 @@ import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple, Protocol
 
 from paxos.errors import ConflictError
-from paxos.lab._model.tally import Choice, enough, missing
+from paxos.lab._model.letter import Letter
+from paxos.lab._model.tally import Choice, VoteCount, enough, missing
 from paxos.messages import (
     NOTHING_ACCEPTED,
     Accept,
@@ -45,6 +46,7 @@ from paxos.proof.scenario.trace import (
     Broke,
     Commanded,
     Left,
+    Question,
     Restarted,
     SaveBegan,
     StayedDown,
@@ -52,9 +54,6 @@ from paxos.proof.scenario.trace import (
     TraceEvent,
 )
 from paxos.proof.sim.claims import OF_A_LOG
-
-if TYPE_CHECKING:
-    from paxos.lab._model.recording import Recording
 
 DETAIL = 1
 NOTABLE = 2
@@ -73,11 +72,26 @@ class Caption(NamedTuple):
     """The label for the step's dot in the picture."""
 
 
+class RunSoFar(Protocol):
+    """What captions read from a `Recording`."""
+
+    cluster: Any
+    tally: VoteCount
+    letters: list[Letter]
+    has_leader: dict[str, bool]
+    unanswered: dict[Question[Any], bool]
+
+    @property
+    def has_time(self) -> bool:
+        """Whether its nodes have timers."""
+        ...
+
+
 @dataclass(frozen=True)
 class StepFacts:
     """One step, with the nodes before and after it."""
 
-    run: Recording
+    run: RunSoFar
     """The run before this step. Only its votes are counted already."""
 
     happenings: Sequence[TraceEvent]

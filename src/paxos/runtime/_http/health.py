@@ -22,13 +22,13 @@ from paxos.errors import MisuseError
 from paxos.runtime._net.dial import abort
 from paxos.runtime._net.http import TEXT, Page, encode_page
 from paxos.runtime._net.listen import listen_at, stop_listening
+from paxos.runtime._node_metrics import MonitoredServer
 from paxos.runtime.cluster_file import Address, Cluster
 from paxos.runtime.errors import AddressTakenError
 from paxos.state_machine.errors import words
 
 if TYPE_CHECKING:
     from paxos.runtime._http.metrics import Metrics  # needs the optional prometheus-client
-    from paxos.runtime.log_server import LogServer  # imports this module
 
 TIMEOUT = 5.0
 """Seconds allowed for a request and its response together."""
@@ -56,7 +56,7 @@ class Health:
 
     def __init__(self, make_metrics: type[Metrics] | None = None) -> None:
         self._make_metrics = make_metrics
-        self._server: LogServer | None = None
+        self._server: MonitoredServer | None = None
         self._metrics: Metrics | None = None
         self._is_bootstrapping = False
 
@@ -64,7 +64,7 @@ class Health:
         """Export metrics already, so that an alert can notice a bootstrap that never ends."""
         self._is_bootstrapping = True
 
-    def serves(self, server: LogServer, data_dir: Path) -> None:
+    def serves(self, server: MonitoredServer, data_dir: Path) -> None:
         """Start reporting on this server and its data directory."""
         self._server = server
         if self._make_metrics is not None:

@@ -10,7 +10,6 @@ import math
 import shutil
 from collections.abc import Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from prometheus_client import CollectorRegistry, ProcessCollector
 from prometheus_client.core import (
@@ -25,11 +24,9 @@ from prometheus_client.registry import Collector
 from paxos.engine.rpc import Declined, NotLeader, Overloaded, Unclear
 from paxos.engine.stats import Durations
 from paxos.runtime._driver.disk_thread import off_the_loop
+from paxos.runtime._node_metrics import MonitoredServer
 from paxos.runtime.tls import first_expiry
 from paxos.state_machine._typed.versions import version_text
-
-if TYPE_CHECKING:  # avoids an import cycle
-    from paxos.runtime.log_server import LogServer
 
 DISK_TIMEOUT = 0.5
 """Seconds to wait for the disk usage. If the disk hangs, its two metrics are omitted."""
@@ -46,7 +43,7 @@ REFUSALS = {
 class Metrics(Collector):
     """Publishes the metrics of one node in a private registry."""
 
-    def __init__(self, server: LogServer, data_dir: Path) -> None:
+    def __init__(self, server: MonitoredServer, data_dir: Path) -> None:
         self._server = server
         self._disk = _DiskSize(data_dir)
         self._registry = CollectorRegistry()

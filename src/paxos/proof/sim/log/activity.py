@@ -7,15 +7,13 @@ in `claims.py`. The class name seeds its random generator, so renaming it change
 from __future__ import annotations
 
 from random import Random
-from typing import TYPE_CHECKING, ClassVar
+from typing import ClassVar
 
 from paxos.objects.machine import Objects
 from paxos.proof.sim.claims import Verdicts
 from paxos.proof.sim.log.applied import AppliedCall
+from paxos.proof.sim.log.programs import Program
 from paxos.proof.sim.timeline import Timeline
-
-if TYPE_CHECKING:
-    from paxos.proof.sim.log.programs import Program
 
 
 class Activity:

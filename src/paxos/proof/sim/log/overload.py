@@ -10,23 +10,20 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 from functools import lru_cache
-from typing import TYPE_CHECKING
 
 from paxos.engine.client import PendingOperation
 from paxos.engine.defaults import DEFAULT_TIMEOUT, SILENCE_TIMEOUTS
 from paxos.engine.rpc import Answered, Submit
 from paxos.heartbeat import NEVER
-from paxos.proof.sim.log.calls import ClientTransport
+from paxos.proof.sim.log.calls import Calls, ClientTransport
 from paxos.proof.sim.log.key_value import KeyValueAsk, encode_ask
 from paxos.proof.sim.log.nodes import FULL_SIZES
 from paxos.proof.sim.log.plan import ClientProfile, Hardware, LogPlan, Overload, Sharing
 from paxos.proof.sim.log.programs import LockedBlock, Program
-from paxos.proof.sim.log.sharing import WINDOWS_TO_LOCK
+from paxos.proof.sim.log.sharing import WINDOWS_TO_LOCK, SharedObjectsWorkload
 from paxos.proof.sim.plan import CALM, WINDOW, draw_time, rng_for
+from paxos.proof.sim.run import Run
 from paxos.state_machine.sessions import Verdict
-
-if TYPE_CHECKING:
-    from paxos.proof.sim.log.workload import LogWorkload
 
 MIN_GOODPUT = 0.8
 """The share of the capacity that must be acknowledged in time."""
@@ -55,12 +52,12 @@ def write_of(size: int) -> PendingOperation:
     return PendingOperation(Submit(0, b""), _put_of(size))
 
 
-def write_largest_value(driver: LogWorkload) -> None:
+def write_largest_value(calls: Calls) -> None:
     """Schedule one write of the largest possible value, at a random time among the faults."""
-    rng = rng_for(driver.plan.seed, "largest value")
-    line = ClientTransport(driver.calls, rng, real_profile(driver.plan, DEFAULT_TIMEOUT))
+    rng = rng_for(calls.plan.seed, "largest value")
+    line = ClientTransport(calls, rng, real_profile(calls.plan, DEFAULT_TIMEOUT))
     write = write_of(FULL_SIZES.value)
-    driver.time.put(draw_time(rng, driver.plan.lasts), line.begin, write, lambda: None)
+    calls.time.put(draw_time(rng, calls.plan.lasts), line.begin, write, lambda: None)
 
 
 def seconds_per_value(hardware: Hardware, size: int) -> float:
@@ -83,13 +80,19 @@ def _has_succeeded(write: PendingOperation) -> bool:
 class OverloadPhase:
     """Overloads a healthy cluster, and checks that it stays productive and keeps its locks."""
 
-    def __init__(self, driver: LogWorkload, overload: Overload, members: Sequence[str]) -> None:
+    def __init__(
+        self,
+        run: Run,
+        calls: Calls,
+        workload: SharedObjectsWorkload,
+        overload: Overload,
+        members: Sequence[str],
+    ) -> None:
         """`members` are the healthy members, whose addresses the clients are given."""
-        plan = driver.plan
-        assert plan.hardware is not None  # noqa: S101 - every plan with an overload has both
-        assert driver.sharing is not None  # noqa: S101 - see above
-        self._run = driver.run
-        self._time = driver.time
+        plan = calls.plan
+        assert plan.hardware is not None  # noqa: S101 - every plan with an overload has it
+        self._run = run
+        self._time = calls.time
         self._overload = overload
         self._rng = rng_for(plan.seed, "overload")
         self._value_time = seconds_per_value(plan.hardware, overload.value_bytes)
@@ -100,7 +103,7 @@ class OverloadPhase:
         self._is_over = False
 
         # Add the writers and the one light client, numbered after the existing programs.
-        first_number = len(driver.sharing.programs)
+        first_number = len(workload.programs)
         program_numbers = range(first_number, first_number + overload.writers + 1)
         clock_rates = (1.0,) * program_numbers.stop  # indexed by program number
         # These processes never pause or die, and have no locks to choose from at random.
@@ -118,8 +121,8 @@ class OverloadPhase:
             Program(
                 number,
                 sharing,
-                driver.calls,
-                driver.sharing.checker,
+                calls,
+                workload.checker,
                 no_activities,
                 profile,
                 members,

@@ -5,6 +5,8 @@ while it holds a lock, until it is done or its clock says that the lease has exp
 pause and die without warning.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any
@@ -22,7 +24,6 @@ from paxos.objects.machine import Objects
 from paxos.objects.orders import RETRY_DELAY, PendingCall, Refusal
 from paxos.objects.records import PLAIN, Retry, Terms
 from paxos.proof.sim.clock import Clock
-from paxos.proof.sim.log.activity import Activity
 from paxos.proof.sim.log.calls import Calls, ClientTransport
 from paxos.proof.sim.log.clients import DICT, RETRY, TASKS, operation_of
 from paxos.proof.sim.log.locks import LockChecker
@@ -84,7 +85,9 @@ class Program:
     _sharing: Sharing
     _calls: Calls
     _checker: LockChecker
-    _activities: Sequence[Activity]
+    _actions: Sequence[Callable[[Program], None]]
+    """The `act` method of each activity."""
+
     _profile: ClientProfile | None = None
     _members: Sequence[str] = ()
     """The process's behavior as a client, and the nodes that it knows: see `ClientTransport`."""
@@ -132,8 +135,8 @@ class Program:
             return
         if not self.is_stopped:
             self._want_at_random()
-            for activity in self._activities:
-                activity.act(self)
+            for act in self._actions:
+                act(self)
         self._turn()  # update the critical sections, and send the lease client's calls
 
     def _want_at_random(self) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from msgspec import msgpack
 
@@ -11,12 +11,14 @@ from paxos.objects.combined import MARK
 from paxos.objects.machine import Objects
 from paxos.proof.sim.log.activity import Activity
 from paxos.proof.sim.log.applied import AppliedCall
+from paxos.proof.sim.log.calls import Calls
 from paxos.proof.sim.log.clients import SimulatedObjectClient
 from paxos.proof.sim.log.commands import Applied
 from paxos.proof.sim.log.ephemeral import EphemeralKeys
 from paxos.proof.sim.log.ephemeral_counts import EphemeralCounts
 from paxos.proof.sim.log.ephemeral_swaps import EphemeralSwaps
 from paxos.proof.sim.log.expiring import ExpiringKeys
+from paxos.proof.sim.log.histories import Histories
 from paxos.proof.sim.log.idle_client import IdleClient
 from paxos.proof.sim.log.locks import LockChecker
 from paxos.proof.sim.log.nodes import store_of
@@ -31,10 +33,8 @@ from paxos.proof.sim.log.tasks import JobHandles, Tasks
 from paxos.proof.sim.log.transfers import Transfers
 from paxos.proof.sim.log.watches import Watches
 from paxos.proof.sim.plan import rng_for
+from paxos.proof.sim.run import Run
 from paxos.state_machine.sessions import ClientRequest, Verdict, decode_request
-
-if TYPE_CHECKING:
-    from paxos.proof.sim.log.workload import LogWorkload
 
 ACTIVITIES: tuple[type[Activity], ...] = (
     EphemeralKeys,
@@ -72,15 +72,13 @@ def has_extra_activities(plan: LogPlan) -> bool:
 class SharedObjectsWorkload:
     """The clients of a log's shared objects. `LogWorkload` drives them."""
 
-    def __init__(self, driver: LogWorkload, sharing: Sharing) -> None:
-        """Draw this run's activities, create its clients, and register them with `driver`.
+    def __init__(self, run: Run, calls: Calls, histories: Histories, sharing: Sharing) -> None:
+        """Draw this run's activities, and create its clients.
 
         An activity uses and checks one feature of the objects. A `Program` is a client process that
         competes for locks, and performs the activities.
         """
-        run = driver.run
-        plan = driver.plan
-        calls = driver.calls
+        plan = calls.plan
         self._run = run
         self._sharing = sharing
         self._time = Tickers(run, calls)  # one ticker per node, and not the run's timeline
@@ -99,15 +97,16 @@ class SharedObjectsWorkload:
         self._objects = Objects()
         """The objects of the node that has applied the most slots."""
 
+        actions = [activity.act for activity in self.activities]
         self.programs = [
-            Program(number, sharing, calls, self.checker, self.activities)
+            Program(number, sharing, calls, self.checker, actions)
             for number in range(sharing.programs)
         ]
         self._idle_client = IdleClient(sharing, calls, self.checker)
         # Two more clients call the objects directly, and record their histories.
         rng = rng_for(plan.seed, "users")
-        driver.clients += [SimulatedObjectClient(n, rng, calls, driver.histories) for n in range(2)]
-        driver.observers += [self, self.checker, *self.activities]
+        self.clients = [SimulatedObjectClient(n, rng, calls, histories) for n in range(2)]
+        self.observers: list[object] = [self, self.checker, *self.activities]
 
     def begin(self) -> None:
         """Start the tickers and the client processes."""

@@ -86,7 +86,11 @@ class LogWorkload:
         self.pipes = None if plan.hardware is None else Pipes(run, plan.hardware)
         if self.pipes is not None:
             self.observers.append(self.pipes)
-        self.sharing = None if plan.sharing is None else SharedObjectsWorkload(self, plan.sharing)
+        self.sharing: SharedObjectsWorkload | None = None
+        if plan.sharing is not None:
+            self.sharing = SharedObjectsWorkload(run, self.calls, self.histories, plan.sharing)
+            self.clients += self.sharing.clients
+            self.observers += self.sharing.observers
 
     # The `Driver` interface.
 
@@ -102,7 +106,7 @@ class LogWorkload:
         if self.sharing is not None:
             self.sharing.begin()
         if self.plan.overload is not None:
-            write_largest_value(self)
+            write_largest_value(self.calls)
         return (self.members.act,)
 
     def transmit(self, envelope: AnyEnvelope) -> None:
@@ -243,7 +247,10 @@ class LogHealing:
         self._check_answers()  # healthy nodes must reply to all earlier calls
         overload = self._driver.plan.overload
         if overload is not None:
-            OverloadPhase(self._driver, overload, self._healthy_members()).run()
+            driver = self._driver
+            assert driver.sharing is not None  # noqa: S101 - every plan with an overload has it
+            members = self._healthy_members()
+            OverloadPhase(driver.run, driver.calls, driver.sharing, overload, members).run()
         self._compare()  # nodes that have applied the same slots must have the same state
         for node_id in self._checker.accepted_stale:
             sentence = f"{node_id} restarted from a stale data directory, and was not rejected"
