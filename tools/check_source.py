@@ -1,4 +1,4 @@
-"""Check what the linters do not: size limits, unexplained suppressions, and unguarded decoders.
+"""Check what the linters do not: size limits, import cycles, suppressions and decoders.
 
 Run as `python tools/check_source.py DIRECTORY ...`. It prints each problem as
 `file:line: message`, and exits with status 1 if there are any.
@@ -6,6 +6,8 @@ Run as `python tools/check_source.py DIRECTORY ...`. It prints each problem as
 - A function has at most 70 lines, including its docstring, and a module at most 600.
   `LONG_MODULES` lists the exceptions.
 - No two modules in `src` define a class with the same exported name, except in `paxos.blocking`.
+- No modules in `src` import each other, even indirectly, in a function or under `TYPE_CHECKING`.
+  `ALLOWED_BACK_IMPORTS` lists the exceptions.
 - A comment that silences a tool (`type: ignore`, `pragma: no cover`, `noqa`, ...) is followed by
   its reason, on the same line.
 - The library builds decoders only through `paxos.codec.decoders`. An application, which cannot use
@@ -19,7 +21,8 @@ import json
 import re
 import sys
 import tokenize
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
+from graphlib import CycleError, TopologicalSorter
 from pathlib import Path
 
 MAX_FUNCTION_LINES = 70
@@ -38,6 +41,26 @@ LONG_MODULES: dict[str, str] = {
     "src/paxos/state_machine/replica.py": "one class, whose methods share all its state",
 }
 """The modules that may be longer, each with the reason why it is not split."""
+
+ALLOWED_BACK_IMPORTS: dict[str, set[str]] = {
+    # A receiver delivers to the channel that owns it.
+    "paxos.contrib.celery._receiver": {"_channel"},
+    # The parts of a client's locks call the object that owns them.
+    "paxos.objects.handles": {"locks"},
+    "paxos.objects.holds": {"client"},
+    "paxos.objects.lease_driver": {"client"},
+    "paxos.objects.locks": {"client"},
+    # A connection reports to its owner, and is passed to the owner's hooks.
+    "paxos.runtime._net.connection": {"inbound"},
+    "paxos.runtime._net.hooks": {"access_control", "connection"},
+    # One recursive type: a container has a shape and a journal, which both refer to containers.
+    "paxos.state_machine._typed.containers": {"shapes"},
+    "paxos.state_machine._typed.undo": {"containers", "heaps", "shapes"},
+}
+"""For each module, the siblings that it may import for annotations, although they import it."""
+
+IMPORT = re.compile(r"^ *(?:from ([\w.]+) )?import (\([^)]*\)|.*)", re.MULTILINE)
+DOCSTRING_OR_COMMENT = re.compile(r'"""(?s:.*?)"""|#.*')
 
 PUBLIC_API = Path(__file__).parents[1] / "tests/docs/public-api.json"
 
@@ -168,11 +191,47 @@ def shared_names(paths: Iterable[Path]) -> Iterator[str]:
                 first.setdefault(node.name, path)
 
 
+def module_name(path: Path) -> str:
+    """Return the dotted name of a file below a `src` directory."""
+    parts = path.with_suffix("").parts
+    return ".".join(parts[parts.index("src") + 1 :]).removesuffix(".__init__")
+
+
+def imported_modules(source: str, modules: Container[str]) -> Iterator[str]:
+    """Yield each of `modules` that the source imports. Parsing it would take much longer."""
+    for parent, clause in IMPORT.findall(DOCSTRING_OR_COMMENT.sub("", source)):
+        for name in re.findall(r"([\w.*]+)(?: as \w+)?", clause):
+            submodule = f"{parent}.{name}" if parent else name
+            if submodule in modules:
+                yield submodule
+            elif parent in modules:
+                yield parent
+
+
+def import_cycles(paths: Iterable[Path]) -> Iterator[str]:
+    """Yield a complaint for each unused exception, and for the first import cycle."""
+    files = {module_name(path): path for path in paths}
+    graph: dict[str, list[str]] = {}
+    for module, path in files.items():
+        imported = set(imported_modules(path.read_text(encoding="utf-8"), files))
+        package, _, _ = module.rpartition(".")
+        allowed = {f"{package}.{name}" for name in ALLOWED_BACK_IMPORTS.get(module, ())}
+        for unused in sorted(allowed - imported):
+            yield f"{path}:1: {unused} is not imported: remove it from ALLOWED_BACK_IMPORTS"
+        graph[module] = sorted(imported - allowed)
+    try:
+        TopologicalSorter(graph).prepare()
+    except CycleError as error:
+        cycle = error.args[1][::-1]
+        yield f"{files[cycle[0]]}:1: import cycle: {' -> '.join(cycle)}"
+
+
 def main(directories: list[str]) -> int:
     """Check every Python file in these directories, and return the exit status."""
     files = [path for directory in directories for path in sorted(Path(directory).rglob("*.py"))]
     found = [complaint for path in files for complaint in complaints(path)]
     found += shared_names(path for path in files if path.parts[:2] == ("src", "paxos"))
+    found += import_cycles(path for path in files if "src" in path.parts)
     for complaint in found:
         print(complaint)
     return 1 if found else 0
