@@ -185,7 +185,7 @@ def _save(service: Service[Any, D], world: World[D], save: Save[D]) -> Save[D] |
 
 
 def _perform_local_effects(world: World[Any], ready: Ready[Any, Any]) -> None:
-    """Perform the effects that do not delay other nodes: events, replies, disk tasks and logging."""
+    """Perform the effects that delay no other node: events, replies, disk tasks and logging."""
     for job in ready.jobs:
         world.work(job)
     for recipient, part in ready.parts:

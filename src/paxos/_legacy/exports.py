@@ -24,6 +24,7 @@ EXPORTS: Final = {
         "part": "Log._start_removal",
         "receive_saved_below": "Log._receive_saved_below",
     },
+    "paxos.log.reads": {"Leases": "ReadLeases"},  # the type of `LogNode.leases`
     "paxos.objects.base": {"Shared": "SharedObject"},
     "paxos.objects.client": {
         "Calling": "ObjectClient",

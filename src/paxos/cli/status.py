@@ -287,6 +287,7 @@ def members_in(statuses: Mapping[str, Described]) -> list[str]:
 
 
 def member_ids(status: LogStatus) -> list[str]:
+    """Return the IDs of the members that one node knows."""
     return [node_id for node_id, _, _ in status.members]
 
 

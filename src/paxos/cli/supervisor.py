@@ -321,7 +321,7 @@ class Supervisor:
             self._tree.send(signal.SIGCONT, table)
 
     def _suspend(self) -> None:
-        """Stop the tree and then this process, so that the tree does not run as the lock expires."""
+        """Stop the tree and then this process, so that nothing runs as the lock expires."""
         self._send(signal.SIGTSTP)
         loop = asyncio.get_running_loop()
         loop.remove_signal_handler(signal.SIGTSTP)

@@ -73,7 +73,7 @@ MAX_REFUSAL_DELAY = 1.0
 """The delay after a refusal doubles each time, up to about this many seconds."""
 
 RESERVED_FOR_RENEWALS = 4
-"""How many sequence numbers are reserved for renewals, up to half of those in flight."""
+"""How many sequence numbers are reserved for renewals, up to half of `_max_in_flight`."""
 
 BYPASS_DELAY = 0.25
 """How many seconds a renewal waits behind transfers before it gets a connection of its own."""
@@ -469,11 +469,9 @@ class Caller:
         if isinstance(call, Ask) and lane is self._others:
             poll_timeout = self._offers.take(call.query, operation.timeout)
             operation.held_until = now + poll_timeout
-            return (
-                replace(call, query=with_poll_timeout(call.query, poll_timeout))
-                if poll_timeout
-                else call
-            )
+            if not poll_timeout:
+                return call
+            return replace(call, query=with_poll_timeout(call.query, poll_timeout))
         if not self.sends_timed_submits or not isinstance(call, Submit):
             return call
         time_left = NEVER if operation.is_unclear else max(0.0, operation.deadline - now)
@@ -481,7 +479,7 @@ class Caller:
         return TimedSubmit(call.number, call.request, time_left, is_urgent)
 
     def _reply_owed_from(self, now: float) -> float:
-        """Return when silence starts to count: now, unless the node may delay all calls in flight."""
+        """Return when silence starts to count: now, unless the node may delay every call."""
         earliest = NEVER
         for operation, _ in reversed(self._in_flight.values()):
             if operation.held_until <= now:
@@ -647,7 +645,7 @@ class Caller:
         """Allow fewer requests in flight, after a command was refused as too far ahead.
 
         Each refusal uses a log slot. If refused commands time out, the next ones get even higher
-        numbers, so without this limit the client might never get back within the node's.
+        numbers, so otherwise the client might never get back within the node's limit.
         """
         if not isinstance(refused, Submit):
             return

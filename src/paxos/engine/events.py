@@ -93,7 +93,7 @@ class StepDown(Immutable):
 
 
 class Restore(Immutable, Generic[M], gc=True):
-    """A long-running disk task that changes neither the log nor the replica.
+    """A long-running task that changes neither the log nor the replica.
 
     It can run concurrently with everything else, preferably on its own thread.
     """

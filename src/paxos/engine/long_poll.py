@@ -429,12 +429,8 @@ class LongPolls:
     def _rerun(self, waiting: Waiting, applied_below: int) -> LogReply | None:
         """Return the reply to a poll whose topic has changed, or None if it goes on waiting."""
         reply = self._results.reply_if_changed(waiting, applied_below)
-        if (
-            reply is None
-            and waiting.poll_timeout
-            and not waiting.is_urgent
-            and self._is_urgent(waiting)
-        ):
+        stays_extended = reply is None and waiting.poll_timeout > 0
+        if stays_extended and not waiting.is_urgent and self._is_urgent(waiting):
             return _unchanged(waiting.query, 0.0)  # it would last too long for an urgent poll
         return reply
 

@@ -68,7 +68,7 @@ class PollTimeoutOffers:
 
 
 class SharedRead:
-    """The periodic linearizable read that shows a node to be current while it has extended polls."""
+    """The periodic linearizable read that shows a node with extended polls to be current."""
 
     def __init__(self) -> None:
         self.due = NEVER

@@ -372,7 +372,7 @@ class LogNode(Immutable, Generic[C]):
         return replace(self, log=log)._apply_reaction(reaction)
 
     def _ignores(self, prepare: PrepareFrom, now: float) -> bool:
-        """Whether to ignore a Prepare: a read lease forbids it, or it is late and a leader is alive."""
+        """Whether a read lease forbids this Prepare, or it is late and a leader is alive."""
         if self.leases.forbid(prepare, now):
             return True
         old_leader = prepare.handed_over_by
@@ -591,7 +591,7 @@ class LogNode(Immutable, Generic[C]):
         return LogStep(state, self.log.to(leader, answer))
 
     def _confirmation(self, confirm: Confirm, now: float) -> tuple[Self, Confirmed | None]:
-        """Confirm a leader's round, unless a higher ballot is promised. Perhaps grant a read lease."""
+        """Confirm a leader's round, unless a higher ballot is promised. May grant a read lease."""
         if self.log.promised > confirm.id:
             return self, None
         leases, seconds = self.leases.grant(confirm.id, now)

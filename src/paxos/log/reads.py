@@ -25,7 +25,7 @@ A read lease may end early:
 - An acceptor restarts. It has forgotten its grants, so it promises nothing for one duration.
 - The leader transfers its leadership. It first gives up its read lease for the rest of its ballot,
   because the successor's Prepare overrides the lease, and may be delayed.
-- The leader's ballot ends, and its lease with it.
+- The leader's ballot ends, and its read lease with it.
 
 A process pause of any length is harmless. A read takes effect at the moment of the read lease
 check, which lies between request and reply. If the leader pauses after the check, the read need not
@@ -43,6 +43,7 @@ from typing import NamedTuple, Self
 
 from msgspec.structs import replace
 
+from paxos._legacy.exports import old_exports
 from paxos._legacy.names import compatible
 from paxos.errors import MisuseError
 from paxos.heartbeat import NEVER, Timing
@@ -169,7 +170,7 @@ class Lease:
             )
 
     def check_within(self, timing: Timing) -> None:
-        """Raise `MisuseError` if the read lease exceeds the election timeout, or drift consumes it."""
+        """Raise `MisuseError` if `duration` exceeds the election timeout, or drift consumes it."""
         if self.duration > timing.window:
             raise MisuseError(
                 f"a lease of {self.duration} s outlasts the election timeout of {timing.window} s"
@@ -191,7 +192,7 @@ class ReadLeases(Immutable):
     """The read leases that a node has granted, and those that it holds. Times use its own clock."""
 
     terms: Lease | None = None
-    """The read lease settings, or None if leases are disabled and the other fields never change."""
+    """The read lease settings, or None if they are disabled and the other fields never change."""
 
     silent_until: float = -NEVER
     """The node promises nothing until this time, since it may have granted a read lease before
@@ -211,10 +212,10 @@ class ReadLeases(Immutable):
     """When the latest round started."""
 
     grantors: tuple[tuple[str, float], ...] = ()
-    """The sorted members that granted this leader a read lease, each with the lease's expiry."""
+    """The sorted members that granted this leader a read lease, each with its expiry."""
 
     given_up: ProposalID = NO_PROPOSAL
-    """The ballot in which this node transferred its leadership, and can no longer hold a read lease."""
+    """The ballot in which this node transferred its leadership, and gave up read leases."""
 
     @classmethod
     def begin(cls, terms: Lease | None, now: float) -> Self:
@@ -282,10 +283,13 @@ class ReadLeases(Immutable):
         return self if kept == self.grantors else replace(self, grantors=kept)
 
     def give_up(self, ballot: ProposalID) -> Self:
-        """Give up the read lease for a leadership transfer. This ballot can never hold one again."""
+        """Give up the read lease for a leadership transfer. This ballot never gets another."""
         if self.terms is None:
             return self
         return replace(self, ballot=NO_PROPOSAL, grantors=(), given_up=ballot)
 
 
 NO_READ_LEASES = ReadLeases()
+
+
+old_exports(globals())

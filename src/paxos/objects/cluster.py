@@ -432,7 +432,8 @@ async def connect(
             `$PAXOS_CLUSTER`, or else `cluster.toml`.
         timeout: How many seconds each call on an object may take.
         session_ttl: How long this client keeps its locks, taken items and ephemeral keys without
-            contact, from 2 seconds to 1 hour. If it crashes, other clients wait that long.
+            contact, from 2 seconds to 1 hour. If it crashes, other clients wait that long, plus 20%
+            or 2 seconds, whichever is more.
         rng: The source of session IDs, lease IDs and retry delays. Set it only in tests.
         token: A token from `paxos tokens create`, for a cluster with access control. The default
             is `$PAXOS_TOKEN`, as for `paxos.runtime.find_cluster`.

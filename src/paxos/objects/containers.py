@@ -126,8 +126,8 @@ class Dict(SharedObject, Generic[K, V]):
             value: Its new value.
             ttl: Remove the key after this many seconds. Without it, any earlier TTL is cleared.
             holding: Write only if this lock is still held.
-            ephemeral: Remove the key when this client closes, or 12 to 14 seconds after it loses
-                contact. A client that reconnects sets the key again, unless another client has set
+            ephemeral: Remove the key when this client closes, or shortly after its lease expires.
+                A client that reconnects sets the key again, unless another client has set
                 it in the meantime. Cannot be combined with `ttl`, `keep_ttl` or `holding`.
             keep_ttl: Keep the TTL that the key has. `ttl` then applies only if it has none. An
                 ephemeral key stays ephemeral.

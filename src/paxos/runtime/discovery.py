@@ -17,7 +17,7 @@ from paxos.runtime.errors import UnreachableError
 from paxos.runtime.protocol import Refused, encode, read_frame
 
 REDIAL_TIME = 2 * LAST_RETRY
-"""Seconds in which a node tries both addresses of a lost member that has moved once."""
+"""Seconds in which a node tries each address of a lost member twice."""
 
 
 async def cluster_name_at(

@@ -75,7 +75,7 @@ class JoinsRoundInProgress(Reads):
         return super().wait(*readers)
 
 
-# ReadLeases.
+# Read leases.
 
 
 class IgnoresClockDrift(ReadLeases):

@@ -184,8 +184,8 @@ class Connection(asyncio.Protocol):
     def admit_call(self, call: rpc.LogCall) -> bool:
         """Return whether to serve a log client's request. If not, it has been answered.
 
-        At a full node, a new client's requests decide whether it gets a place. If none of those that
-        arrive together does, the connection is closed.
+        At a full node, a new client's requests decide whether it gets a place. If none of those
+        that arrive together does, the connection is closed.
         """
         # The fast path. An `Ask` may be a long poll, which must be recorded below.
         if self._has_place and not isinstance(call, rpc.Ask):
@@ -393,7 +393,7 @@ class Connection(asyncio.Protocol):
         self._connections.admitted.remove(self)
 
     def _report_activity(self) -> None:
-        """Tell the connection limit what this client is doing. A relayed one always counts as waiting."""
+        """Record what this client is doing. A relayed one always counts as waiting."""
         if not self._has_place:
             return
         admitted = self._connections.admitted
