@@ -14,6 +14,7 @@ from paxos_etcd.schema import messages
 from virtual_cluster import run_with_cluster, until
 
 A = numeric_id("A")
+ETCDCTL_TIMEOUT = 5
 ETCD_TIMING = {"interval": 0.1, "window": 1.0}
 
 
@@ -129,6 +130,41 @@ async def test_a_learner_says_that_it_has_no_vote_until_it_is_promoted(cluster):
     await cluster.leader("cluster/member/promote", ID=member_id)
     await until(lambda: not learner.node.server.not_ready_reason())
     assert "isLearner" not in await learner("maintenance/status")
+
+
+@pytest.mark.parametrize("role", ["leader", "follower", "learner"])
+@pytest.mark.parametrize(("last_step", "expected"), [("promote", "ABCD"), ("remove", "ABC")])
+def test_every_member_command_works_through_any_endpoint(role, last_step, expected):
+    async def test(cluster):
+        learner_id = await add(cluster, isLearner=True)
+        learner = await join(cluster)
+        node = learner if role == "learner" else getattr(cluster, role)
+
+        async def call(method, **request):
+            async with asyncio.timeout(ETCDCTL_TIMEOUT):
+                response = await node(f"cluster/member/{method}", **request)
+            assert "error" not in response
+            return response["members"]
+
+        assert await call("update", ID=A, peerURLs=url(1)) == await members(cluster)
+        other_id = await add(cluster, 5)
+        assert (await call("list", linearizable=True))[-1]["ID"] == other_id
+        assert (await call("update", ID=other_id, peerURLs=url(6)))[-1]["peerURLs"] == url(6)
+        assert await call("remove", ID=other_id) == await call("list")
+        assert await call("add", peerURLs=url(5)) == await members(cluster)
+        assert await call(last_step, ID=learner_id) == await members(cluster)
+        assert voters(cluster) == expected
+
+    in_cluster(test)()
+
+
+@in_cluster
+async def test_an_isolated_learner_reports_no_success_for_the_cluster(cluster):
+    member_id = await add(cluster, isLearner=True)
+    learner = await join(cluster)
+    cluster.cut(learner)
+    assert (await learner("cluster/member/list", linearizable=True))["error"] == errors.TIMED_OUT
+    assert (await learner("cluster/member/promote", ID=member_id))["error"] == errors.TIMED_OUT
 
 
 @in_cluster

@@ -46,6 +46,8 @@ class Reader:
                 operator.spawn(arguments[1], arguments)
                 if wait:
                     operator.wait_for(arguments[1], serializable=True)
+                    # The `member list` of etcdctl 3.4 shows what one endpoint has applied so far.
+                    operator.wait_for(*{*THREE} - {arguments[1]})
                 continue
             environment = TIMEOUTS | {
                 "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
@@ -135,7 +137,7 @@ def test_members_change_over_tls_with_a_certificate_that_names_none_of_them(tmp_
     with closing(Operator(tmp_path, *flags)) as operator:
         operator.bootstrap(["infra0"])
         operator.add("infra1")
-        operator.add("infra2", learner=True)
+        operator.add("infra2", learner=True, promote_through=["infra2"])
         operator.remove("infra0")
         operator.check([])
 

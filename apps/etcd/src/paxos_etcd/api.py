@@ -52,6 +52,9 @@ class Method(NamedTuple):
     needs_data: bool = True
     """Whether it is refused while the local replica may be outdated or incomplete."""
 
+    needs_vote: bool = True
+    """Whether a learner refuses it."""
+
 
 class Api:
     """The API of one node."""
@@ -117,7 +120,7 @@ class Api:
 
     def _check_vote(self, method: Method, request: Any) -> None:
         """As in etcd, the only data that a learner serves are serializable ranges."""
-        if self.node.has_vote or not method.needs_data:
+        if self.node.has_vote or not method.needs_vote:
             return
         if method.request is not messages.RangeRequest or not request.serializable:
             raise EtcdError(errors.NOT_FOR_LEARNER)
@@ -177,9 +180,10 @@ def _lock_methods(locks: Locks) -> list[Method]:
 
 
 def _member_methods(members: Reconfiguration) -> list[Method]:
+    """Unlike in etcd, a learner serves these, because etcdctl 3.4 tries no second endpoint."""
     grpc = "/etcdserverpb.Cluster/Member"
     json = "cluster/member"
-    return [
+    methods = [
         Method(f"{grpc}List", f"{json}/list", messages.MemberListRequest, members.member_list),
         Method(f"{grpc}Add", f"{json}/add", messages.MemberAddRequest, members.add),
         Method(f"{grpc}Remove", f"{json}/remove", messages.MemberRequest, members.remove),
@@ -192,6 +196,7 @@ def _member_methods(members: Reconfiguration) -> list[Method]:
             members.move_leader,
         ),
     ]
+    return [method._replace(needs_vote=False) for method in methods]
 
 
 def _maintenance_methods(service: Maintenance) -> list[Method]:
@@ -226,4 +231,6 @@ def _maintenance_methods(service: Maintenance) -> list[Method]:
             "/paxosetcd.Import/Import", "paxos/import", messages.ImportRequest, service.import_batch
         ),
     ]
-    return need_data + [method._replace(needs_data=False) for method in always_available]
+    return need_data + [
+        method._replace(needs_data=False, needs_vote=False) for method in always_available
+    ]

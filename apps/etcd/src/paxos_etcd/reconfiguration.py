@@ -17,7 +17,7 @@ from msgspec import structs
 from paxos import MisuseError, PaxosError
 from paxos.runtime import Address, Member, RefusedError, log_status
 from paxos_etcd import errors
-from paxos_etcd.commands import Register, Registration, Stage
+from paxos_etcd.commands import Register, Registration, Stage, encode
 from paxos_etcd.errors import EtcdError
 from paxos_etcd.node import TICK, StoreNode
 from paxos_etcd.roster import Roster, as_voter
@@ -46,7 +46,7 @@ class Reconfiguration:
     async def member_list(self, request: Any) -> Any:
         """List the members, with the client URLs that they have advertised."""
         if request.linearizable:
-            await self._node.linearize()
+            await self._current_roster()
         return self._with_members(messages.MemberListResponse())
 
     async def add(self, request: Any) -> Any:
@@ -153,8 +153,24 @@ class Reconfiguration:
     async def _change(self) -> AsyncGenerator[Roster]:
         """Yield the current members, to one change at a time."""
         async with self._changing:
-            await self._node.linearize()
-            yield self._node.roster
+            yield await self._current_roster()
+
+    async def _current_roster(self) -> Roster:
+        """Wait for all acknowledged changes. A learner has no read barrier, so it asks a voter."""
+        node = self._node
+        if node.has_vote:
+            await node.linearize()
+            return node.roster
+        try:
+            async with node.server.client() as client:
+                await client.query(encode(0), timeout=REQUEST_TIMEOUT)  # any query is a barrier
+                voter = await client.status(timeout=REQUEST_TIMEOUT)
+        except PaxosError as error:
+            raise EtcdError(errors.TIMED_OUT) from error
+        if not await node.until(lambda: node.server.status().applied_below >= voter.applied_below):
+            raise EtcdError(errors.TIMED_OUT)
+        # The learner's own log may lack the incarnations of the initial members.
+        return Roster([Member(*fields) for fields in voter.members], node.store.registrations)
 
     async def _register(self, command: Register) -> None:
         node = self._node
@@ -169,7 +185,7 @@ class Reconfiguration:
             raise _refusal(refusal, str(error)) from error
         except PaxosError as error:
             raise EtcdError(errors.TIMED_OUT) from error
-        await self._node.until(lambda: {*self._node.roster.voters} == {*voters})
+        await self._node.until(lambda: _addresses(self._node.roster.voters) == _addresses(voters))
 
     async def _require_running(self, voter: Member, refusal: str = errors.UNHEALTHY) -> None:
         node = self._node
@@ -215,6 +231,10 @@ class Reconfiguration:
         if client_urls:
             message.clientURLs.extend(client_urls.split(","))
         return message
+
+
+def _addresses(voters: Sequence[Member]) -> dict[str, str]:
+    return {voter.node_id: voter.address for voter in voters}
 
 
 def _refusal(text: str, reason: str) -> EtcdError:
