@@ -38,7 +38,6 @@ LONG_MODULES: dict[str, str] = {
     "src/paxos/runtime/cluster_file.py": "the settings and their file, which mirror each other",
     "src/paxos/runtime/log_client.py": "one public class, half of which is its documentation",
     "src/paxos/runtime/log_server.py": "one public class, and the function that runs it",
-    "src/paxos/state_machine/replica.py": "one class, whose methods share all its state",
 }
 """The modules that may be longer, each with the reason why it is not split."""
 

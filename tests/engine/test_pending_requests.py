@@ -17,7 +17,8 @@ from paxos.engine.rpc import Declined, Overloaded, Unclear
 from paxos.heartbeat import NEVER
 from paxos.log.entries import NO_OP, Commands
 from paxos.state_machine import command, query
-from paxos.state_machine.replica import SLOW, Replica, SlowCommandError
+from paxos.state_machine.executor import SLOW
+from paxos.state_machine.replica import Replica, SlowCommandError
 from paxos.state_machine.sessions import ClientRequest, encode_request
 
 TEA = Ledger.count.call("tea")

@@ -25,7 +25,7 @@ class ForgetsOrigin(Replica[Any]):
 
     def install(self, restored: Restored[Any]) -> None:
         super().install(restored)
-        self._sessions.origin = None
+        self._executor.sessions.origin = None
 
 
 class TakesRestartForRollback(PeerDisks):

@@ -13,7 +13,8 @@ from msgspec import Struct
 
 from paxos.state_machine import CommandError, MachineError, TypedStateMachine, command
 from paxos.state_machine.errors import causes_of, shown, with_deeper_stack
-from paxos.state_machine.replica import MAX_MISTAKES, Replica
+from paxos.state_machine.executor import MAX_MISTAKES
+from paxos.state_machine.replica import Replica
 from paxos.state_machine.sessions import DEFAULT_LIMITS, Outcome, Verdict
 from state_machine.machines import Journal, apply_next, asking, opening, plain, restarted
 

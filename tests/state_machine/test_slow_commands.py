@@ -5,8 +5,9 @@ from itertools import count
 import pytest
 
 from paxos.log.entries import Commands
+from paxos.state_machine.executor import SLOW
 from paxos.state_machine.key_values import KeyValues
-from paxos.state_machine.replica import SLOW, Replica, SlowCommandError
+from paxos.state_machine.replica import Replica, SlowCommandError
 from paxos.state_machine.sessions import (
     ActivateVersion,
     ClientRequest,

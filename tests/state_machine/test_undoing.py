@@ -148,7 +148,7 @@ def test_without_snapshots_only_the_newest_commands_are_kept(monkeypatch):
     replica = Replica(Ledger)
     for _ in range(10):
         pay(replica, "ann bob 1")
-        assert len(replica._savepoint.steps) <= 3
+        assert len(replica._executor.savepoint.steps) <= 3
     pay(replica, "ann eve 5")
     assert replica.machine.balances == {"ann": 90, "bob": 10}
 

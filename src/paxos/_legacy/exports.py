@@ -96,6 +96,13 @@ EXPORTS: Final = {
         "without_since": "paxos.state_machine._typed.versions:without_since",
     },
     "paxos.state_machine.application": {"Operation": "MachineMethod"},
+    "paxos.state_machine.replica": {
+        "CACHES_ALL": "paxos.state_machine.executor:CACHES_ALL",
+        "ENDLESS": "paxos.state_machine.executor:ENDLESS",
+        "MAX_MISTAKES": "paxos.state_machine.executor:MAX_MISTAKES",
+        "QUERY_LIMITS": "paxos.state_machine.executor:QUERY_LIMITS",
+        "SLOW": "paxos.state_machine.executor:SLOW",
+    },
     "paxos.store.disk_tasks": {
         "Job": "DiskTask",
         "JobRefusedError": "paxos.store.task_results:TaskRefusedError",

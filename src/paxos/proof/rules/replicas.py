@@ -10,6 +10,7 @@ from paxos.engine.client import Caller
 from paxos.engine.rpc import LogStatus
 from paxos.proof.sim.log.key_value import KeyValueMachine, RecordMachine
 from paxos.state_machine._typed.undo import Changes, State
+from paxos.state_machine.executor import Executor
 from paxos.state_machine.replica import Replica
 from paxos.state_machine.sessions import ClientRequest, Outcome, Sessions, answered
 
@@ -30,11 +31,9 @@ class _SessionsWithoutCache(Sessions):
 class AppliesRetries(Replica[KeyValueMachine]):
     """Applies a repeated request each time that it is chosen."""
 
-    def _run_commands(
-        self, commands: tuple[bytes, ...], must_pause: Callable[[], bool] | None = None
-    ) -> None:
-        self._sessions.__class__ = _SessionsWithoutCache
-        super()._run_commands(commands, must_pause)
+    def _check_ready_to_apply(self, slot: int) -> None:
+        self._executor.sessions.__class__ = _SessionsWithoutCache
+        super()._check_ready_to_apply(slot)
 
 
 class NondeterministicMachine(KeyValueMachine):
@@ -52,13 +51,21 @@ class NondeterministicMachine(KeyValueMachine):
         return answer
 
 
+class _ForgetsSteps(Executor[KeyValueMachine]):
+    """Restores the snapshot of its savepoint, without the commands that followed."""
+
+    def _undo(self, errors: Iterable[BaseException]) -> None:
+        if self.savepoint is not None:
+            self.savepoint.steps.clear()
+        super()._undo(errors)
+
+
 class RollsBackToSnapshot(Replica[KeyValueMachine]):
     """Undoes not only the command that failed, but also all others since the last snapshot."""
 
-    def _undo(self, errors: Iterable[BaseException]) -> None:
-        if self._savepoint is not None:
-            self._savepoint.steps.clear()
-        super()._undo(errors)
+    def _check_ready_to_apply(self, slot: int) -> None:
+        self._executor.__class__ = _ForgetsSteps
+        super()._check_ready_to_apply(slot)
 
 
 class KeepsAliases(Changes):

@@ -1,0 +1,392 @@
+"""Runs requests on a state machine, and handles the commands that fail.
+
+An error that occurs on every node becomes the command's result, and the command is undone. An error
+that may be specific to one node stops that node, because its state could diverge.
+"""
+
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
+from functools import partial
+from itertools import chain
+from traceback import clear_frames
+from typing import Any, Final, Generic, NoReturn, Protocol, TypeVar, runtime_checkable
+
+import msgspec
+
+from paxos._legacy.names import get_hook
+from paxos.codec.decision import MAX_VALUE_BYTES, UNREADABLE
+from paxos.errors import FaultError
+from paxos.state_machine._typed.versions import (
+    BOOTSTRAP,
+    OBJECTS_MARK,
+    joined,
+    knows,
+    parts_of,
+    version_text,
+)
+from paxos.state_machine.application import CommandError, MachineError, StateMachine
+from paxos.state_machine.errors import (
+    Reach,
+    being_handled,
+    causes_of,
+    is_from_signal,
+    line_of,
+    notes_of,
+    reach_of,
+    traceable_interrupts,
+    with_deeper_stack,
+    words,
+)
+from paxos.state_machine.sessions import (
+    MAX_POSITION,
+    ActivateVersion,
+    ClientRequest,
+    CloseSession,
+    OpenSession,
+    Origin,
+    Outcome,
+    Request,
+    SessionID,
+    SessionLimits,
+    Sessions,
+    Verdict,
+    answered,
+    decode_requests,
+)
+from paxos.state_machine.snapshots import (
+    PartKind,
+    Savepoint,
+    chunks_of,
+)
+
+M = TypeVar("M", bound=StateMachine)
+
+ENDLESS: Final = "EndlessRecursionError"
+"""The name that clients see for a `RecursionError` that occurs on all nodes."""
+
+MAX_MISTAKES = 16
+"""The maximum length of `Replica.mistakes`."""
+
+SLOW: Final = 0.2
+"""How many seconds a command may take. A node that is blocked for longer may lose leadership."""
+
+QUERY_LIMITS: Final = SessionLimits(window=1, answer_bytes=MAX_VALUE_BYTES)
+"""Query results are not cached, so they may be as large as a message."""
+
+CACHES_ALL: Final = 3
+"""The first version of shared objects in which sessions cache results of any size."""
+
+
+@runtime_checkable
+class WithObjects(Protocol):
+    """The additional methods of machines that `paxos.objects.with_objects` creates."""
+
+    @classmethod
+    def for_log_of(cls, name: str) -> Any:
+        """Return the class that runs this machine in a log created for the named machine."""
+
+    def start_tokens_at(self, position: int) -> None:
+        """Skip the fencing tokens below this position. Idempotent."""
+
+
+class SlowCommandError(MachineError):
+    """A command or query took so long that its node may have lost leadership."""
+
+
+class OutdatedError(FaultError):
+    """The cluster has activated a version that this node's code does not support."""
+
+
+class Executor(Generic[M]):
+    """A machine with its client sessions. It runs the requests of one entry at a time."""
+
+    def __init__(
+        self, make: Callable[[], M], limits: SessionLimits, clock: Callable[[], float] | None
+    ) -> None:
+        """`clock` only detects slow commands and queries."""
+        self.machine = make()
+        self.sessions = Sessions(limits)
+        self.savepoint = None if self.machine.undoes_failures else Savepoint(make)
+        self.mistakes: deque[MachineError] = deque(maxlen=MAX_MISTAKES)
+        self._make = make
+        self._limits = limits
+        self._reported: set[tuple[str, ...]] = set()
+        self._failure: FaultError | None = None
+        self._slot = 0
+        """The slot of the current entry."""
+
+        self._clock = clock or _stopped_clock
+        self._uncached_answers: dict[int, bytes] = {}
+        """Results of the current entry that are too large to cache, by command index."""
+
+        self._requests: list[Request | str] = []
+        """The decoded commands of the current entry."""
+
+        self._outcomes: list[Outcome] = []
+        """The outcomes of those commands of the current entry that have run."""
+
+    def check_alive(self) -> None:
+        """Raise the error that has made the state unusable, if there is one."""
+        if self._failure is not None:
+            raise self._failure
+
+    def run_entry(
+        self, slot: int, commands: tuple[bytes, ...], must_pause: Callable[[], bool] | None = None
+    ) -> bool:
+        """Run those commands of an entry that have no outcome yet. Return whether all have run."""
+        outcomes = self._outcomes
+        if len(outcomes) == len(commands):
+            return True
+        if not outcomes:
+            self._slot = slot
+            self._requests = decode_requests(commands)
+        apply_once = self.sessions.apply
+        run = self._run
+        is_cached = self._is_cached
+        clock = self._clock
+        started = clock()
+        for request in self._requests[len(outcomes) :]:
+            if isinstance(request, ClientRequest):
+                outcome = apply_once(request, run, is_cached)
+            else:
+                outcome = self._apply_control(request)
+            ended = clock()
+            if ended >= started + SLOW:
+                call = _call_in(commands[len(outcomes)])
+                self._report_slow(self._where, "command", call, ended - started)
+            started = ended
+            outcomes.append(outcome)
+            if must_pause is not None and must_pause():
+                break
+        return len(outcomes) == len(commands)
+
+    def end_entry(self) -> tuple[list[Outcome], list[Outcome]]:
+        """Return the entry's outcomes twice: as sessions cache them, and as clients get them."""
+        cached = self._outcomes
+        self._requests = []
+        self._outcomes = []
+        outcomes = cached.copy()
+        while self._uncached_answers:  # send them once, without caching
+            index, answer = self._uncached_answers.popitem()
+            outcome = outcomes[index]
+            outcomes[index] = Outcome(outcome.session, outcome.sequence, Verdict.ANSWERED, answer)
+        return cached, outcomes
+
+    def query(self, query: bytes, next_slot: int) -> Outcome:
+        """Run a query. Raises `MachineError` if it fails with anything but a `CommandError`."""
+        clock = self._clock
+        started = clock()
+        try:
+            return answered(None, 0, self._run_query, query, QUERY_LIMITS)
+        except BaseException as error:
+            if is_from_signal(error):
+                raise
+            raise MachineError(f"a query failed: {words(error)}") from error
+        finally:
+            took = clock() - started
+            if took >= SLOW:
+                self._report_slow(f"before slot {next_slot}", "query", query, took)
+
+    def _run_query(self, query: bytes) -> bytes:
+        answer = self.machine.query(query)
+        if type(answer) is not bytes:
+            _reject_answer(answer)
+        return answer
+
+    def stream(self) -> Iterator[bytes]:
+        """Return the chunks of the current state. Raises `MachineError` if that fails."""
+        try:
+            return stream_of(self.sessions, self.machine)
+        except BaseException as error:
+            if is_from_signal(error):
+                raise
+            raise MachineError(f"the machine's snapshot failed: {words(error)}") from error
+
+    @property
+    def _position(self) -> SessionID:
+        """The slot of the running command, and its index in that slot's entry."""
+        return SessionID(self._slot, len(self._outcomes))
+
+    @property
+    def _where(self) -> str:
+        """The position of the running command, for messages."""
+        slot, place = self._position
+        return f"slot {slot}, command {place}"
+
+    def _apply_control(
+        self, request: OpenSession | CloseSession | ActivateVersion | str
+    ) -> Outcome:
+        """Apply a request that contains no command for the machine."""
+        match request:
+            case str():  # the result must not quote this error, whose text may change with msgspec
+                return Outcome(None, 0, Verdict.MALFORMED, b"this is no request")
+            case OpenSession(number):
+                return self.sessions.open(self._position, number)
+            case CloseSession(session):
+                return self.sessions.close(session)
+            case ActivateVersion(version, number) if version >= BOOTSTRAP:
+                # This is not a real version: it encodes the origin. Only the first one counts.
+                objects_version, position = divmod(version - BOOTSTRAP, MAX_POSITION)
+                if self.sessions.origin is None:
+                    self.sessions.origin = Origin(number, position, objects_version)
+                return Outcome(None, number, Verdict.ACTIVATED)
+            case _:
+                return self._activate(request)
+
+    def _is_cached(self, command: bytes) -> bool:
+        """Whether a large result is cached anyway. Otherwise, a lost reply loses a popped value."""
+        objects_version, _ = parts_of(self.machine.active_version)
+        return command.startswith(OBJECTS_MARK) and objects_version >= CACHES_ALL
+
+    def _run(self, command: bytes, *, is_retry: bool = False) -> bytes:
+        """Apply a command to the machine. Errors that occur on all nodes become results."""
+        try:
+            answer = self.machine.apply(command)
+            if type(answer) is not bytes:
+                _reject_answer(answer)
+        except CommandError:  # its earlier changes are kept
+            if self.savepoint is not None:
+                self.savepoint.steps.append(command)
+            raise
+        except BaseException as caught:  # noqa: BLE001 - an interrupt also leaves half a change
+            error = caught
+        else:
+            if self.savepoint is not None:
+                self.savepoint.steps.append(command)
+            if self._limits.answer_bytes < len(answer) <= MAX_VALUE_BYTES:
+                self._uncached_answers[self._position.place] = answer
+            return answer
+        return self._handle_failure(command, error, is_retry=is_retry)
+
+    def _handle_failure(self, command: bytes, error: BaseException, *, is_retry: bool) -> bytes:
+        """Make an unexpected error the command's result, but only if it occurs on every node.
+
+        Retry once if stack or resources ran out, and stop this node if the cause is local.
+        """
+        causes = causes_of(error, before=being_handled())
+        reach = max(map(reach_of, causes))
+        self._undo(causes)
+        if reach in {Reach.DEEP, Reach.SHORT} and not is_retry:
+            return with_deeper_stack(partial(self._run, command, is_retry=True))
+        if reach >= Reach.SHORT:
+            self._fail(error)
+        may_be_signal = not all(isinstance(cause, Exception) for cause in causes)
+        if may_be_signal and not is_retry and not self._recurs(command, error):
+            self._fail(error)
+        self._report_error(error)
+        # Exception messages differ between Python releases, so the result has only the name.
+        name = ENDLESS if type(error) is RecursionError else type(error).__name__
+        raise CommandError(f"the state machine failed with {name}") from error
+
+    def _recurs(self, command: bytes, error: BaseException) -> bool:
+        """Whether a command fails the same way when rerun. If not, a signal caused the failure."""
+        try:
+            with traceable_interrupts():
+                self._run(command, is_retry=True)
+        except CommandError as again:
+            return type(again.__cause__) is type(error)
+        return False
+
+    def _undo(self, errors: Iterable[BaseException]) -> None:
+        """Undo the changes of a command that failed with these errors.
+
+        Generators that the command left open are closed now, not when the garbage collector runs.
+        """
+        try:
+            for error in errors:
+                self.machine.run_undone(partial(clear_frames, error.__traceback__))
+            if self.savepoint is not None:
+                self.machine = self.savepoint.restored()
+        except Exception as failure:  # noqa: BLE001 - half a change is left
+            self._fail(failure)
+        self.shorten_savepoint()
+
+    def shorten_savepoint(self, max_steps: int = 0) -> None:
+        """Replace the savepoint if it has more than `max_steps` steps, to speed up later undos."""
+        if self.savepoint is not None and len(self.savepoint.steps) > max_steps:
+            with suppress(Exception):  # the old savepoint still works
+                version = self.machine.active_version
+                self.savepoint = Savepoint(self._make, version, self.stream())
+
+    def _report_error(self, error: BaseException) -> None:
+        where = line_of(error)
+        mistake = (type(error).__name__, where, *notes_of(error)[-1:])
+        text = f"{words(error)} ({where})" if where else words(error)
+        self._report_once(self._where, mistake, text)
+
+    def _report_slow(self, where: str, kind: str, call: bytes, seconds: float) -> None:
+        name = repr(call[:40])
+        with suppress(*UNREADABLE):
+            match msgspec.msgpack.decode(call.removeprefix(OBJECTS_MARK)):
+                case [str(typed), *_]:
+                    name = typed
+                case _:
+                    pass
+        text = (
+            f"{name} took {seconds:.1f} s. This node was blocked meanwhile, and may have lost "
+            f"leadership: do less work in one {kind}"
+        )
+        self._report_once(where, ("slow", name), text, SlowCommandError)
+
+    def _report_once(
+        self,
+        where: str,
+        mistake: tuple[str, ...],
+        text: str,
+        kind: type[MachineError] = MachineError,
+    ) -> None:
+        """Add an error to `mistakes`, unless it was reported before."""
+        if mistake not in self._reported:
+            self._reported.add(mistake)
+            self.mistakes.append(kind(f"{where}: {text}"))
+
+    def _activate(self, request: ActivateVersion) -> Outcome:
+        if not knows(self.machine.version, request.version):
+            self._failure = OutdatedError(
+                f"slot {self._slot} activates version {version_text(request.version)}, "
+                f"but this node supports only {version_text(self.machine.version)}: install "
+                "newer code, and restart the node"
+            )
+            raise self._failure
+        self.machine.active_version = joined(request.version, self.machine.active_version)
+        if self.savepoint is not None:
+            self.savepoint.steps.append(self.machine.active_version)
+        machine: object = self.machine
+        if self.sessions.origin is not None and isinstance(machine, WithObjects):
+            machine.start_tokens_at(self.sessions.origin.position)
+        return Outcome(None, request.number, Verdict.ACTIVATED)
+
+    def _fail(self, error: BaseException) -> NoReturn:
+        self._failure = MachineError(
+            f"{self._where}: {words(error)}. This error may be specific to this node, so the node "
+            "is stopping to avoid divergence. Fix the cause, and restart it"
+        )
+        if isinstance(error, Exception):
+            raise self._failure from error
+        raise error
+
+
+def stream_of(sessions: Sessions, machine: StateMachine) -> Iterator[bytes]:
+    """Yield the replicated state, which stays valid as long as the machine's snapshot does."""
+    chunks = machine.snapshot()
+    is_stable = get_hook(machine, "snapshot_is_stable")
+    parts = list(sessions.parts()) if is_stable else sessions.parts()
+    of_sessions = ((PartKind.SESSIONS, part) for part in parts)
+    of_machine = ((PartKind.MACHINE, chunk) for chunk in chunks)
+    return chunks_of(chain(of_sessions, of_machine))
+
+
+def _call_in(command: bytes) -> bytes:
+    """Return the call that a client's request contains, and any other command unchanged."""
+    (request,) = decode_requests((command,))
+    return request.command if isinstance(request, ClientRequest) else command
+
+
+def _stopped_clock() -> float:
+    """Return a constant time, by which no command is slow."""
+    return 0.0
+
+
+def _reject_answer(answer: object) -> NoReturn:
+    raise TypeError(f"a machine must return bytes, not {type(answer).__name__}: encode it")
