@@ -16,7 +16,7 @@ from msgspec.structs import astuple
 from objects.commands import random_calls
 from paxos.objects._machine.store import LARGEST, digest_of
 from paxos.objects.machine import Objects
-from paxos.objects.records import Retry, Source
+from paxos.objects.records import Retry, Source, Watched
 from paxos.state_machine import CommandError, MachineError
 from paxos.state_machine._typed.containers import SPARE_KEYS
 from paxos.state_machine.application import MachineMethod, command, validates_first
@@ -37,7 +37,7 @@ def declared(version):
     return {each.name for each in methods if max(each.since, each.validates_first_since) <= version}
 
 
-def more_calls(rng):
+def more_calls(rng, last_change):
     """Return the calls that `random_calls` lacks, on the same keys."""
     place = (rng.choice("ab"), "dict", b"%d" % rng.randrange(6))
     old = rng.choice([b"0", b"1"])
@@ -53,6 +53,11 @@ def more_calls(rng):
         Objects.tokens.call(1),
         Objects.token_of.call(1, 1),
         Objects.item.call(1, 1),
+        Objects.delivery.call(1, 1),
+        Objects.first_in_line.call("x"),
+        Objects.since.call(*place[:2], last_change - rng.randrange(7)),
+        Objects.news.call([Watched(*place[:2], last_change - rng.randrange(7))]),
+        Objects.is_current.call({place[0]: ("dict", {place[2]: digest_of(old)})}),
         failing_transaction(*place),
     ]
 
@@ -111,7 +116,7 @@ def compare(cls, seed, version, steps):
         expected = [*reference.snapshot()]
         in_progress = fast.snapshot() if rng.random() < 0.5 else [*fast.snapshot()]
         for drawn in islice(calls, 50):
-            for call in (drawn, rng.choice(more_calls(rng))):
+            for call in (drawn, rng.choice(more_calls(rng, fast.last))):
                 is_distorted = call.name in names and rng.random() < 0.15
                 payload = distorted(call.payload, rng) if is_distorted else call.payload
                 result = outcome(fast, call.kind, payload)
@@ -166,6 +171,18 @@ def test_an_attempt_count_never_outgrows_a_snapshot():
     objects.take("jobs", "queue", 1, 1)
     assert objects.apply(Objects.attempt.call(1, 1, Retry()).payload) == encode(LARGEST)
     assert [*objects.snapshot()]
+
+
+@pytest.mark.parametrize("set_in_version", [3, Objects.version])
+def test_no_tick_or_ttl_breaks_snapshots(set_in_version):
+    for ttl, passed, waited in product(EXTREMES[int], [1, *EXTREMES[int]], EXTREMES[int]):
+        objects = Objects()
+        objects.active_version = set_in_version
+        objects.put_for("a", "dict", b"key", b"1", ttl)
+        objects.active_version = Objects.version
+        for _ in range(2):
+            objects.apply(Objects.elapse_after.call(objects.now, passed, 1, [(1, waited)]).payload)
+            assert encode([objects.now, objects.starting, objects.deadlines, objects.schedule])
 
 
 def test_a_dict_does_not_remember_every_key_that_was_removed_without_undo():

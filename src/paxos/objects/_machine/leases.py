@@ -94,6 +94,7 @@ class LeaseStore(ObjectStore):
 
     # Ephemeral keys.
 
+    @validates_first(since=5)
     @command(since=2)
     def put_under(
         self, name: str, kind: str, key: bytes, value: bytes, lease: int, earlier: list[int]
@@ -260,6 +261,7 @@ class LeaseStore(ObjectStore):
         claims = map(_plain_claim, self.locks.get(lock, []))
         return self._page((size_of(claim.note, None, None), claim) for claim in claims)
 
+    @validates_first()
     @query
     def first_in_line(self, lock: str) -> list[Claim]:
         """Return only the first claim of `line`, at a cost that does not depend on the others."""
@@ -273,6 +275,7 @@ class LeaseStore(ObjectStore):
         taken = self._taken_by(lease).get(number)
         return None if taken is None else taken.item
 
+    @validates_first(since=5)
     @query
     def delivery(self, lease: int, number: int) -> Taken | None:
         """Like `item`, but return the whole record. Nodes before version 5 lack this query."""

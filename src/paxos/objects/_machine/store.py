@@ -285,6 +285,7 @@ class ObjectStore(TypedStateMachine):
         page = self._page((size_of("", *entry), entry) for entry in remaining)
         return Page(self.last, start=end - len(page), entries=page)
 
+    @validates_first()
     @query
     def since(
         self, name: str, kind: str, number: int, prefix: Prefix = b""
@@ -322,6 +323,7 @@ class ObjectStore(TypedStateMachine):
             return [RawChange(self.last, name, key=b"", value=None)]  # the progress notification
         return []
 
+    @validates_first()
     @query
     def news(self, watched: list[Watched]) -> dict[int, list[RawChange] | None]:
         """Return the result of `since` for each of these objects, by its index in the list.

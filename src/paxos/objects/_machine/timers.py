@@ -12,8 +12,9 @@ from itertools import islice
 from typing import Annotated, Final, TypeAlias
 
 from paxos.objects._machine.leases import BOUNDED, LONGEST_TICK, LeaseStore
+from paxos.objects._machine.store import LARGEST
 from paxos.objects.records import Stored
-from paxos.state_machine.application import Since, command
+from paxos.state_machine.application import Since, command, validates_first
 
 Timer: TypeAlias = tuple[str, str, bytes]
 """The ID of a timer: its kind, which identifies the owning layer, then a name and a key."""
@@ -80,6 +81,7 @@ class TimerStore(LeaseStore):
         else:
             self.elapse(seen, min(passed, LONGEST_TICK), self.timers_set)
 
+    @validates_first(since=5)
     @command(since=3)
     def elapse(self, seen: int, passed: int, timers_set: int) -> bool:
         """Advance the log time, or return False if it has advanced since the caller saw it.
@@ -89,7 +91,7 @@ class TimerStore(LeaseStore):
         This starts the countdowns of the timers up to the number `timers_set`, and fires those that
         are due. It handles at most `max_removed` of each, and leaves the rest to later ticks.
         """
-        if seen != self.now or passed <= 0:
+        if not self._may_advance(seen, passed):
             return False
         if self.last_tick is None:
             self._set_timers_of_old_leases()
@@ -105,13 +107,14 @@ class TimerStore(LeaseStore):
         self._fire(due)
         return True
 
+    @validates_first(since=5)
     @command(since=4)
     def elapse_after(self, seen: int, passed: int, timers_set: int, waits: list[Wait]) -> bool:
         """Like `elapse`, but count the time that timers have waited for this tick.
 
         Leases are excluded, because their clients rely on the margin.
         """
-        if seen != self.now or passed <= 0:
+        if not self._may_advance(seen, passed):
             return False
         for timer, (number, delay) in self._next_to_start(timers_set):
             if timer[0] != LEASE:
@@ -120,6 +123,11 @@ class TimerStore(LeaseStore):
         self.elapse(seen, passed, timers_set)
         self.last_waits = tuple(waits)
         return True
+
+    def _may_advance(self, seen: int, passed: int) -> bool:
+        if self.active_version >= 5 and seen + passed > LARGEST:
+            return False  # nothing else checks that the deadlines fit into a snapshot
+        return seen == self.now and passed > 0
 
     def _set_timers_of_old_leases(self) -> None:
         """Give a timer to each lease that was last renewed under version 2."""
@@ -140,13 +148,16 @@ class TimerStore(LeaseStore):
 
     def _start_countdown(self, timer: Timer, delay: int) -> None:
         del self.starting[timer]
+        if self.active_version >= 5:  # version 3 did not bound the delays of its timers
+            delay = min(delay, MAX_DELAY)
         deadline = self.now + delay
         self.deadlines[timer] = deadline
         resolution = RESOLUTION if self.active_version >= PRECISE else OLD_RESOLUTION
         fires_at = _bucket_of(deadline, resolution)
         if fires_at not in self.buckets:
             insort(self.schedule, fires_at)
-        self.buckets.setdefault(fires_at, {})[timer] = None
+            self.buckets[fires_at] = {}
+        self.buckets[fires_at][timer] = None
 
     def _due_timers(self) -> Iterator[Timer]:
         for fires_at in self.schedule:
@@ -189,8 +200,9 @@ class TimerStore(LeaseStore):
         fires_at = _bucket_of(deadline, RESOLUTION)
         if timer not in self.buckets.get(fires_at, ()):
             fires_at = _bucket_of(deadline, OLD_RESOLUTION)
-        del self.buckets[fires_at][timer]
-        if not self.buckets[fires_at]:
+        bucket = self.buckets[fires_at]
+        del bucket[timer]
+        if not bucket:
             del self.buckets[fires_at]
             del self.schedule[bisect_left(self.schedule, fires_at)]
 

@@ -3,7 +3,7 @@
 from typing import TypeAlias  # no future annotations: evaluating strings slows the import
 
 from paxos.objects._machine.store import ObjectStore, fingerprint, query_since
-from paxos.state_machine.application import CommandError, command
+from paxos.state_machine.application import CommandError, command, validates_first
 
 Reads: TypeAlias = dict[str, tuple[str, dict[bytes, bytes | None]]]
 """By object: its declared type, and the `fingerprint` of each key that a transaction has read."""
@@ -12,6 +12,7 @@ Reads: TypeAlias = dict[str, tuple[str, dict[bytes, bytes | None]]]
 class TransactionStore(ObjectStore):
     """Adds transactions. Their writes are ordinary commands, with the usual behavior."""
 
+    @validates_first()
     @query_since(3)
     def is_current(self, reads: Reads) -> bool:
         """Return whether all these keys still have the types and values that were read."""
