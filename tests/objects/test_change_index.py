@@ -2,7 +2,7 @@
 
 import random
 from contextlib import suppress
-from itertools import islice
+from itertools import islice, product
 
 import pytest
 
@@ -256,6 +256,24 @@ def test_two_searches_are_merged_only_if_no_change_lies_between_them(second, cov
         add_change(index, "inbox")
         index.note_searched("inbox", b"a", number)
     assert [index.searched("inbox", b"a", number) for number in range(4)] == covered
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_a_node_that_is_rarely_asked_answers_like_one_that_is_always_asked(seed, monkeypatch):
+    monkeypatch.setattr(Objects, "max_changes", 4)
+    monkeypatch.setattr("paxos.objects._machine.store.TRIM_DIVISOR", 1 + seed)
+    rng = random.Random(seed)
+    eager = newest()
+    lazy = newest()
+    for _ in range(20):
+        for name in rng.choices("aabc", k=rng.randrange(15)):
+            put = Objects.put.call(name, "dict", b"k", b"v")
+            call = Objects.delete.call(name, "dict") if rng.random() < 0.1 else put
+            lazy.apply(call.payload)
+            eager.apply(call.payload)
+            eager.since("missing", "dict", 0)
+        for name, number in product("abcd", range(max(lazy.last - 12, 0), lazy.last)):
+            assert lazy.since(name, "dict", number) == eager.since(name, "dict", number)
 
 
 def test_the_index_forgets_the_object_whose_changes_were_dropped_first(monkeypatch):

@@ -25,13 +25,13 @@ class ChangeIndex:
 
     def __init__(self) -> None:
         self.last = 0
-        """The number of the latest change."""
+        """The number of the latest change that has been indexed or dropped."""
 
         self.newest: RawChange | None = None
         """The latest change. Its number cannot identify it, because an undo reuses numbers."""
 
         self.count = 0
-        """The number of changes in the history."""
+        """The number of indexed changes in the history."""
 
         self._numbers = defaultdict[str, list[int]](list)
         """The numbers of the changes of each object, in ascending order."""
@@ -63,6 +63,9 @@ class ChangeIndex:
         if not numbers:
             del self._numbers[name]
         self._set_dropped(name, number)
+        if number >= self.last:  # the history now starts after all indexed changes
+            self.last = number
+            self.newest = None
 
     def rebuild(self, history: list[RawChange], last: int) -> None:
         """Index a history that has changed without `extend` and `drop_through`."""

@@ -149,10 +149,8 @@ class ExpiryStore(LapsedKeyStore):
 
     def _set(self, stored: Stored, name: str, key: bytes, value: bytes | None) -> None:
         is_new = key not in stored.entries
-        timer = KEY, name, key
-        has_ttl = timer in self.starting or timer in self.deadlines
-        if has_ttl and (is_new or key != ONLY):
-            self._cancel_timer(timer)
+        if (self.starting or self.deadlines) and (is_new or key != ONLY):
+            self._cancel_timer((KEY, name, key))
         if is_new and self.lapsed_keys:
             self._displace(name, key)
         super()._set(stored, name, key, value)

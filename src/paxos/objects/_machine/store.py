@@ -386,13 +386,18 @@ class ObjectStore(TypedStateMachine):
         return self.last - len(self.changes)
 
     def _current_index(self) -> ChangeIndex:
-        """Index the changes since the last call. Start over after a restore, or after an undo."""
+        """Return the index, after adding the changes since the last call."""
+        index = self._valid_index()
+        if index.last < self.last:
+            index.extend(self._changes_after(index.last))
+        return index
+
+    def _valid_index(self) -> ChangeIndex:
+        """Return the index, which may lack the latest changes. A restore or undo rebuilds it."""
         index = self._index
         has_same_start = index.last - index.count == self._dropped
         if not has_same_start or self.changes.get(index.last) is not index.newest:
             index.rebuild(self._changes_after(self._dropped), self.last)
-        elif index.last < self.last:
-            index.extend(self._changes_after(index.last))
         return index
 
     def _changes_after(self, number: int) -> list[RawChange]:
@@ -458,7 +463,7 @@ class ObjectStore(TypedStateMachine):
 
     def _trim_history(self, max_bytes: int) -> None:
         """Drop the oldest changes, until at most `max_changes` and `max_bytes` remain."""
-        index = self._current_index()
+        index = self._valid_index()  # changes that nobody watches are never indexed
         changes = cast("StateDict[int, RawChange]", self.changes)
         dropped = changes.pop_all(range(self._dropped + 1, self.last - self.max_changes + 1))
         self.change_bytes -= sum([size_of(old.name, old.key, old.value) for old in dropped])
