@@ -10,6 +10,7 @@ import threading
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from contextvars import Context
+from functools import partial
 from typing import Any, Generic, Protocol, TypeVar
 
 from paxos.blocking.green import NativeThread, Wakeup
@@ -154,17 +155,19 @@ class LoopThread:
 
     def _submit(self, call: ThreadCall[Any]) -> None:
         self._calls[call] = None  # first, so that an exiting thread finds it
-        is_posted = not self._is_ending and self._post(lambda: self._begin(call))
+        is_posted = not self._is_ending and self._post(partial(self._begin, call))
         if not is_posted:
             self._end(call, FORKED if self.is_forked else CLOSED)
 
     def _post(self, callback: Callable[[], object]) -> bool:
         """Schedule a callback in the loop, in order. Return False if there is no loop."""
-        if self._loop is not None and not self.is_forked:
-            with suppress(RuntimeError):  # the loop is closed
-                self._loop.call_soon_threadsafe(callback)
-                return True
-        return False
+        if self._loop is None or self.is_forked:
+            return False
+        try:
+            self._loop.call_soon_threadsafe(callback)
+        except RuntimeError:  # the loop is closed
+            return False
+        return True
 
     def _begin(self, call: ThreadCall[Any]) -> None:
         if self._is_ending or (call.gate is not None and call.gate.is_closing):

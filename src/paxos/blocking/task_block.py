@@ -3,7 +3,7 @@
 import asyncio
 import os
 from contextlib import AbstractAsyncContextManager
-from typing import Any, Generic, TypeVar
+from typing import Generic, TypeVar
 
 T = TypeVar("T")
 
@@ -21,6 +21,9 @@ class TaskBlock(Generic[T]):
         self._left: asyncio.Future[BaseException | None]
         """Completes when the block is left, with the exception to raise in it, if any."""
 
+        # Events wake a task one iteration of the loop sooner than `asyncio.wait` does.
+        self._entered_or_ended = asyncio.Event()
+        self._ended = asyncio.Event()
         self.task: asyncio.Task[bool] | None = None
         self._process = os.getpid()
 
@@ -40,11 +43,10 @@ class TaskBlock(Generic[T]):
         entered: asyncio.Future[T] = loop.create_future()
         self._left = loop.create_future()
         task = loop.create_task(self._hold(entered))
-        task.add_done_callback(_mark_error_as_retrieved)
+        task.add_done_callback(self._on_done)
         self.task = task
-        outcomes: list[asyncio.Future[Any]] = [task, entered]
         try:
-            await asyncio.wait(outcomes, return_when=asyncio.FIRST_COMPLETED)
+            await self._entered_or_ended.wait()
         except asyncio.CancelledError:
             self.cancel()
             raise
@@ -61,7 +63,7 @@ class TaskBlock(Generic[T]):
             return False
         if not self.is_ending:
             self._left.set_result(error)
-        await asyncio.wait([self.task])
+        await self._ended.wait()
         return self.task.result()
 
     def cancel(self) -> asyncio.Task[bool] | None:
@@ -73,9 +75,8 @@ class TaskBlock(Generic[T]):
 
     async def abort(self) -> None:
         """Cancel the block, unless it is already exiting, and wait until it has exited."""
-        task = self.cancel()
-        if task is not None:
-            await asyncio.wait([task])
+        if self.cancel() is not None:
+            await self._ended.wait()
 
     def check(self) -> None:
         """Raise the error that ended the block, if there was one."""
@@ -89,13 +90,15 @@ class TaskBlock(Generic[T]):
         error: BaseException | None = None
         async with self._inner as value:
             entered.set_result(value)
+            self._entered_or_ended.set()
             error = await self._left
             if error is not None:
                 raise error
+        self._ended.set()
         return error is not None
 
-
-def _mark_error_as_retrieved(task: asyncio.Task[bool]) -> None:
-    """Keep asyncio from logging the error of a block that nobody leaves."""
-    if not task.cancelled():
-        task.exception()
+    def _on_done(self, task: asyncio.Task[bool]) -> None:
+        self._entered_or_ended.set()
+        self._ended.set()
+        if not task.cancelled():
+            task.exception()  # keeps asyncio from logging the error of a block that nobody leaves
