@@ -160,7 +160,7 @@ class Ready(Immutable, Generic[D, V], gc=True):
     """
 
     jobs: Sequence[Any] = ()
-    """Disk jobs, to run in order, and never during a persist."""
+    """Disk tasks, to run in order, and never during a persist."""
 
     notes: Sequence[Any] = ()
     """Log messages."""
@@ -218,7 +218,7 @@ class Machine(Generic[N, D, V]):
         self._waiting: dict[Envelope[Waiting[V]], None] = {}
         self._events: tuple[Event[V], ...] = ()
         self._stopped: FaultError | None = None
-        # A lock that never waits: each call takes this one token in `_enter`, and puts it back.
+        # A lock that never waits: each call takes this one guard in `_enter`, and puts it back.
         self._entry = [None]
 
     @property
@@ -403,7 +403,7 @@ class Machine(Generic[N, D, V]):
         self._events += (Stopped(error),)
 
     def _enter(self) -> None:
-        # Popping the only token is atomic, so one of two concurrent threads finds the list empty.
+        # Popping the only guard is atomic, so one of two concurrent threads finds the list empty.
         try:
             self._entry.pop()
         except IndexError:

@@ -244,7 +244,7 @@ def test_the_index_remembers_only_the_latest_searches_for_short_prefixes(monkeyp
     index = change_index.ChangeIndex()
     add_change(index, "inbox")
     for prefix in (b"a", b"b", b"a", b"c", b"dd"):
-        index.note_searched("inbox", prefix, 0)
+        index.record_search("inbox", prefix, 0)
     assert [index.searched("inbox", it, 0) for it in (b"a", b"b", b"c", b"dd")] == [1, 0, 1, 0]
 
 
@@ -254,7 +254,7 @@ def test_two_searches_are_merged_only_if_no_change_lies_between_them(second, cov
     for number in (1, second):
         add_change(index, "inbox")
         add_change(index, "inbox")
-        index.note_searched("inbox", b"a", number)
+        index.record_search("inbox", b"a", number)
     assert [index.searched("inbox", b"a", number) for number in range(4)] == covered
 
 

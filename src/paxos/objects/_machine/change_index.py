@@ -91,7 +91,7 @@ class ChangeIndex:
         """Return a number above which no change under this name has been dropped."""
         return self._dropped.get(name, self._horizon)
 
-    def note_deleted(self, name: str, dropped: int) -> None:
+    def record_deletion(self, name: str, dropped: int) -> None:
         """Keep the `Stored.dropped` of a deleted object, unless the index knows better."""
         self._set_dropped(name, min(dropped, self.dropped(name)))
 
@@ -116,7 +116,7 @@ class ChangeIndex:
         start, end = self._searches.get((name, prefix), (number, number))
         return end if start <= number <= end else number
 
-    def note_searched(self, name: str, prefix: bytes, number: int) -> None:
+    def record_search(self, name: str, prefix: bytes, number: int) -> None:
         """Record that no change after `number` matches the prefix."""
         if len(name) + len(prefix) > MAX_PREFIX_BYTES:
             return

@@ -317,7 +317,7 @@ class ObjectStore(TypedStateMachine):
         if changes or not prefix:
             return changes
 
-        index.note_searched(name, prefix, number)
+        index.record_search(name, prefix, number)
         max_lag = min(MAX_SEARCHED, len(self.changes) // 2)
         if stored is not None and number < self.last - max_lag:
             return [RawChange(self.last, name, key=b"", value=None)]  # the progress notification
@@ -432,7 +432,7 @@ class ObjectStore(TypedStateMachine):
 
     def _delete(self, stored: Stored, name: str) -> None:
         self._record_change(name, None, None)
-        self._current_index().note_deleted(name, stored.dropped)
+        self._current_index().record_deletion(name, stored.dropped)
         del self.objects[name]
 
     def _disown(self, stored: Stored, name: str, key: bytes) -> None:
