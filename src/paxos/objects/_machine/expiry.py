@@ -149,8 +149,10 @@ class ExpiryStore(LapsedKeyStore):
 
     def _set(self, stored: Stored, name: str, key: bytes, value: bytes | None) -> None:
         is_new = key not in stored.entries
-        if (self.starting or self.deadlines) and (is_new or key != ONLY):
-            self._cancel_timer((KEY, name, key))
+        timer = KEY, name, key
+        has_ttl = timer in self.starting or timer in self.deadlines
+        if has_ttl and (is_new or key != ONLY):
+            self._cancel_timer(timer)
         if is_new and self.lapsed_keys:
             self._displace(name, key)
         super()._set(stored, name, key, value)
