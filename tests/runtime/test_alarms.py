@@ -16,7 +16,7 @@ Said = pytest.LogCaptureFixture
 
 
 def test_a_slow_disk_is_reported_once_with_a_suggested_window(caplog: Said) -> None:
-    warnings = EarlyWarnings("A", window=0.3)
+    warnings = EarlyWarnings("A", election_timeout=0.3)
     for seconds in (2.0, 2.0, 1.5, 1.5):
         warnings.saved_slowly(seconds, now=0.0)
     (only,) = caplog.messages
@@ -29,7 +29,7 @@ def test_a_busy_host_is_reported_after_it_stalls_the_node_three_times(
     caplog: Said, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(alarms, "thread_time", lambda: 0.0)
-    warnings = EarlyWarnings("A", window=0.3)
+    warnings = EarlyWarnings("A", election_timeout=0.3)
     for late in (0.1, 0.2, 0.2):
         warnings.woke(late, now=0.0)
     assert caplog.messages == []
@@ -45,7 +45,7 @@ def test_a_stall_that_may_cost_leadership_is_logged_each_time(
 ) -> None:
     caplog.set_level("INFO", "paxos.runtime")
     monkeypatch.setattr(alarms, "thread_time", lambda: 0.0)
-    warnings = EarlyWarnings("A", window=0.3)
+    warnings = EarlyWarnings("A", election_timeout=0.3)
     for now in (0.0, 1000.0):
         warnings.woke(12.5, now)
     assert caplog.messages == ["A: this node stalled for 12.5 s"] * 2
@@ -56,14 +56,14 @@ def test_a_node_does_not_blame_the_host_for_its_own_cpu_use(
 ) -> None:
     times = iter(range(10))
     monkeypatch.setattr(alarms, "thread_time", lambda: float(next(times)))
-    warnings = EarlyWarnings("A", window=0.3)
+    warnings = EarlyWarnings("A", election_timeout=0.3)
     for _ in range(5):
         warnings.woke(0.8, now=0.0)
     assert caplog.messages == []
 
 
 def test_occasional_events_trigger_no_warning(caplog: Said) -> None:
-    warnings = EarlyWarnings("A", window=0.3)
+    warnings = EarlyWarnings("A", election_timeout=0.3)
     for day in range(9):
         warnings.saved_slowly(1.0, now=86400.0 * day)
     assert caplog.messages == []
