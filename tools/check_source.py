@@ -30,7 +30,6 @@ MAX_MODULE_LINES = 600
 
 LONG_MODULES: dict[str, str] = {
     "src/paxos/engine/client.py": "one class, whose lanes, addresses and timeouts are elsewhere",
-    "src/paxos/engine/log_service.py": "one class, which routes each input to its component",
     "src/paxos/heartbeat.py": "leader election, to be read in one sitting",
     "src/paxos/log/log_node.py": "one class, which adds leader election and reads to a log",
     "src/paxos/node.py": "single-decree Paxos, to be read in one sitting",

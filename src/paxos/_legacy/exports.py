@@ -15,7 +15,12 @@ EXPORTS: Final = {
     "paxos.engine.client": {"MAX_GROWTH": "paxos.engine.liveness:MAX_GROWTH"},
     "paxos.engine.events": {"ServiceReady": "paxos.machine:Ready"},
     "paxos.engine.identity": {"lost_disk": "paxos.codec.compatibility:lost_disk"},
-    "paxos.engine.log_service": {"Service": "LogService"},
+    "paxos.engine.log_service": {
+        "MAX_DEFERRED": "paxos.engine.front_end:MAX_DEFERRED",
+        "MAX_WAITING": "paxos.engine.front_end:MAX_WAITING",
+        "REFUSAL_LASTS": "paxos.engine.front_end:REFUSAL_LASTS",
+        "Service": "LogService",
+    },
     "paxos.engine.rollback_detection": {
         "ACCUSATION": "paxos.codec.compatibility:STALE_DIRECTORY_TEXT"
     },

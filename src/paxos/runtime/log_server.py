@@ -40,6 +40,7 @@ from paxos.engine.events import (
     ServiceInput,
     StepDown,
 )
+from paxos.engine.front_end import REFUSAL_LASTS
 from paxos.engine.identity import (
     KNOWS_ORIGINS,
     Disputes,
@@ -49,7 +50,7 @@ from paxos.engine.identity import (
 )
 from paxos.engine.last_reports import EXCHANGE_TIMEOUT, LastReports
 from paxos.engine.link import SendQueue
-from paxos.engine.log_service import REFUSAL_LASTS, LogService
+from paxos.engine.log_service import LogService
 from paxos.engine.rollback_detection import is_report
 from paxos.engine.rpc import LogStatus
 from paxos.engine.stats import NODE_METRICS, Stats
