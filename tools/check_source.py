@@ -29,7 +29,6 @@ MAX_FUNCTION_LINES = 70
 MAX_MODULE_LINES = 600
 
 LONG_MODULES: dict[str, str] = {
-    "src/paxos/engine/client.py": "one class, whose lanes, addresses and timeouts are elsewhere",
     "src/paxos/heartbeat.py": "leader election, to be read in one sitting",
     "src/paxos/log/log_node.py": "one class, which adds leader election and reads to a log",
     "src/paxos/node.py": "single-decree Paxos, to be read in one sitting",

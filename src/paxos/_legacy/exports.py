@@ -12,7 +12,10 @@ EXPORTS: Final = {
         "TURN": "paxos.engine.snapshot_taking:TURN",
         "TURN_BYTES": "paxos.engine.snapshot_taking:TURN_BYTES",
     },
-    "paxos.engine.client": {"MAX_GROWTH": "paxos.engine.liveness:MAX_GROWTH"},
+    "paxos.engine.client": {
+        "MAX_RETRY_DELAY": "paxos.engine.dialer:MAX_RETRY_DELAY",
+        "MAX_GROWTH": "paxos.engine.liveness:MAX_GROWTH",
+    },
     "paxos.engine.events": {"ServiceReady": "paxos.machine:Ready"},
     "paxos.engine.identity": {"lost_disk": "paxos.codec.compatibility:lost_disk"},
     "paxos.engine.log_service": {

@@ -4,7 +4,8 @@ The driver submits operations to a `Caller`, and reports connections, replies an
 caller decides where to connect and what to send, and talks to one node at a time. Each command has
 a sequence number in a session, so it is applied only once even if it is retried.
 
-`operations` decides how much is sent at a time, and `liveness` when a node has failed.
+`dialer` decides which node to use, `operations` how much is sent at a time, and `liveness` when a
+node has failed.
 """
 
 from __future__ import annotations
@@ -18,17 +19,16 @@ from msgspec.structs import replace
 from paxos._legacy.exports import old_exports
 from paxos._legacy.names import compatible
 from paxos.codec.decision import MAX_NUMBER
-from paxos.engine.address_book import AddressBook
+from paxos.engine.dialer import RETRY_DELAY, Dialer
 from paxos.engine.liveness import Liveness
-from paxos.engine.long_poll import MARK, offered_poll_timeout, with_poll_timeout
+from paxos.engine.long_poll import offered_poll_timeout, with_poll_timeout
+from paxos.engine.operation_table import OperationTable
 from paxos.engine.operations import Lane, PendingOperation, Priority, Problem
 from paxos.engine.poll_timeouts import PollTimeoutOffers
 from paxos.engine.rpc import (
     Answered,
     Ask,
-    AskForMembers,
     AskLogStatus,
-    AskToActivate,
     Declined,
     Denied,
     LogCall,
@@ -58,11 +58,6 @@ if TYPE_CHECKING:
 
 __all__ = ["Caller", "CallerReady", "PendingOperation", "Priority", "Problem"]
 
-RETRY_DELAY = 0.02
-"""The initial delay before trying another node or retrying an overloaded one, in seconds."""
-
-MAX_RETRY_DELAY = 0.5
-
 RETRY_BYTES = 16 << 10
 """A refused request waits one more delay per this many bytes, because resending it adds load."""
 
@@ -74,9 +69,6 @@ MAX_REFUSAL_DELAY = 1.0
 
 RESERVED_FOR_RENEWALS = 4
 """How many sequence numbers are reserved for renewals, up to half of `_max_in_flight`."""
-
-BYPASS_DELAY = 0.25
-"""How many seconds a renewal waits behind transfers before it gets a connection of its own."""
 
 TOO_BUSY = "too many requests of this client are waiting"
 
@@ -96,7 +88,7 @@ class CallerReady(NamedTuple):
 
 
 @compatible
-class Caller:
+class Caller(Dialer, OperationTable):
     """A sans-I/O client with one session. Not thread-safe.
 
     Args:
@@ -109,11 +101,6 @@ class Caller:
         rng: The source of session numbers and retry jitter.
     """
 
-    _is_connected = False
-    _is_connecting = False
-    _must_hang_up = False
-    """Whether the next `ready` must close the current connection."""
-
     _abandoned = ""
     """The reason given to `abandon`, or an empty string."""
 
@@ -123,72 +110,24 @@ class Caller:
     def __init__(
         self, targets: Mapping[str, str], first: str, *, pinned: bool, silence: float, rng: Random
     ) -> None:
-        self.target = targets[first]
-        """The address of the current node, connected or not."""
-
+        Dialer.__init__(self, targets, first, pinned=pinned, rng=rng)
+        OperationTable.__init__(self)
         self.sends_timed_submits = False
         """Whether the current node accepts `TimedSubmit`. Set it after `connected`, if it does."""
-
-        self._addresses = AddressBook(targets)
-        self._known_below = 0
-        """The `chosen_below` of the status from which the member list was taken."""
 
         self._refresh_members_at = NEVER
         """When to refresh the member list."""
 
-        self._pinned = pinned
         self._liveness = Liveness(silence)
         self._offers = PollTimeoutOffers()
-        self._rng = rng
         self._numbers = numbers_from(1)
         self._positions = numbers_from(1)
-        self._commands = Lane()
-        self._queries = Lane()
-        self._stale_queries = Lane()
-        self._renewals = Lane(is_limited=False)
-        self._releases = Lane()
-        self._others = Lane(is_limited=False)
-        """Long polls, which a node delays on purpose, and administrative reads."""
-
-        self._admin_changes = Lane(is_limited=False)
-
-        self._lanes = (
-            self._renewals,
-            self._releases,
-            self._others,
-            self._admin_changes,
-            self._commands,
-            self._queries,
-            self._stale_queries,
-        )
-        self._in_flight: dict[int, tuple[PendingOperation, Lane]] = {}
-        """The requests on the current connection that have no reply yet, by number."""
-
-        self._pending: dict[PendingOperation, Lane] = {}
-        """All operations that have neither ended nor been given up."""
-
-        self._last_failure = ""
-        """Why no node is serving this client, or an empty string."""
-
-        self._is_served = False
-        """Whether the current node has served or refused a request, rather than redirected it."""
-
         self._session: SessionClient | None = None
         self._given_up_below = 0
         """Commands that were given up, but may still be applied, have lower sequence numbers."""
 
         self._opening: PendingOperation | None = None
         """The operation that opens a session. All retries use the same random number."""
-
-        self._connect_at = -NEVER
-        self._retry_delay = RETRY_DELAY
-        self._redirects = 0
-        """The number of redirects since the last successful reply."""
-
-        self._retry_at = NEVER
-        """When the first refused operation is due again."""
-
-        self._ended: list[PendingOperation] = []
 
     @property
     def deadline(self) -> float:
@@ -285,30 +224,6 @@ class Caller:
         """Report that a part of a reply has arrived. On a slow link, the rest may take long."""
         self._liveness.progressed(self._reply_owed_from(now), owes_more=bool(self._in_flight))
 
-    def blocked_renewals(self, now: float) -> list[PendingOperation]:
-        """Return the renewals to copy to a new connection. Call this during a transfer.
-
-        Nothing can overtake the data in a connection, and the size of replies is unknown until they
-        arrive. A copy needs its own session too, because blocked commands may use up its numbers.
-        """
-        lane = self._renewals
-        blocked: list[PendingOperation] = []
-        for operation in [*lane.in_flight, *lane.retries, *lane.unsent]:
-            may_copy = operation.priority is Priority.RENEWAL and not operation.has_copy
-            if may_copy and operation in self._pending:
-                operation.blocked_since = min(operation.blocked_since, now)
-                if now >= operation.blocked_since + BYPASS_DELAY:
-                    operation.has_copy = True
-                    operation.is_unclear = True
-                    blocked.append(operation)
-        return blocked
-
-    def copy_answered(self, operation: PendingOperation, reply: LogReply) -> None:
-        """End a renewal with the reply to its copy, unless it has ended already."""
-        if operation in self._pending:
-            operation.reply = reply
-            self._end(operation)
-
     def heard(self, reply: LogReply, now: float) -> None:
         """Handle a reply from the node."""
         if isinstance(reply, LogStatus) and not reply.number:  # requested by `_calls` itself
@@ -351,18 +266,6 @@ class Caller:
         return CallerReady(hang_up, connect, calls, ended)
 
     # Sending.
-
-    def _lane_for(self, operation: PendingOperation) -> Lane:
-        if operation.command is None:
-            call = operation.call
-            if isinstance(call, (AskForMembers, AskToActivate)):
-                return self._admin_changes
-            if not isinstance(call, Ask) or call.query.startswith(MARK):
-                return self._others
-            return self._stale_queries if call.stale else self._queries
-        if operation.priority is Priority.NORMAL:
-            return self._commands
-        return self._releases if operation.priority is Priority.RELEASE else self._renewals
 
     @property
     def _status_at(self) -> float:
@@ -478,15 +381,6 @@ class Caller:
         is_urgent = operation.priority is not Priority.NORMAL
         return TimedSubmit(call.number, call.request, time_left, is_urgent)
 
-    def _reply_owed_from(self, now: float) -> float:
-        """Return when silence starts to count: now, unless the node may delay every call."""
-        earliest = NEVER
-        for operation, _ in reversed(self._in_flight.values()):
-            if operation.held_until <= now:
-                return now
-            earliest = min(earliest, operation.held_until)
-        return earliest
-
     # Outcomes.
 
     def _handle(self, operation: PendingOperation, reply: LogReply, now: float) -> None:
@@ -568,28 +462,10 @@ class Caller:
         delay = min(backoff, MAX_REFUSAL_DELAY) * (0.5 + self._rng.random())
         self._retry(operation, now + delay)
 
-    def _retry(self, operation: PendingOperation, at: float = NEVER) -> None:
-        """Send an operation again: at this time, or by default as soon as possible."""
-        operation.again_at = at
-        self._retry_at = min(self._retry_at, at)
-        self._pending[operation].retries[operation] = None
-
     def _expire(self, operation: PendingOperation) -> None:
         """End an operation that would time out before its reply."""
         self._classify(operation)
         self._end(operation)
-
-    def _end(self, operation: PendingOperation) -> None:
-        operation.has_ended = True
-        self._forget(operation)
-        self._ended.append(operation)
-
-    def _forget(self, operation: PendingOperation) -> None:
-        lane = self._pending.pop(operation, None)
-        if lane is not None:
-            lane.remove(operation)
-        if operation.session is not None:
-            operation.session.give_up(operation.sequence)
 
     def _classify(self, operation: PendingOperation) -> None:
         """Record what is known about the outcome of an abandoned operation."""
@@ -668,67 +544,6 @@ class Caller:
         else:
             operation.session = None
             self._retry(operation)
-
-    # The connection.
-
-    def _redirected(self, node_id: str, address: str, now: float) -> None:
-        """Connect to the named leader. If there is none, try another node after a delay."""
-        if not self._is_connected:
-            return  # an earlier reply has already redirected us
-        self._leave()
-        if not address or address == self.target or self._pinned:
-            self._try_another(now)
-            return
-        self.target = self._addresses.of_leader(node_id, address, self.target)
-        self._redirects += 1
-        self._connect_at = now
-        if self._redirects > 1:  # two nodes with outdated views may redirect to each other
-            self._back_off(now)
-
-    def _leave(self) -> None:
-        """Abandon the connection. Replies that were already received count until `ready`."""
-        if self._is_connected:
-            self._is_connected = False
-            self._must_hang_up = True
-
-    def _retry_in_flight(self, *, is_unclear: bool) -> None:
-        """Retry the requests in flight, whose replies will not arrive."""
-        for operation, lane in self._in_flight.values():
-            lane.remove_in_flight(operation)
-            if operation in self._pending:
-                operation.is_unclear |= is_unclear
-                self._retry(operation)
-        self._in_flight.clear()
-        self._is_served = False
-
-    def _fail_attempts(self, reason: str) -> None:
-        """Record why the operations that were sent have failed, and why the others wait."""
-        self._last_failure = reason
-        for lane in self._lanes:
-            for operation in lane.retries:
-                operation.refused(reason)
-
-    def _update_members(self, status: LogStatus) -> None:
-        """Adopt a node's member list, unless it is older than the last one.
-
-        A new member that is catching up lists earlier members, which may be gone.
-        """
-        if status.chosen_below < self._known_below:
-            return
-        self._known_below = status.chosen_below
-        self._addresses.update(status, self.target)
-
-    def _try_another(self, now: float) -> None:
-        if not self._pinned:
-            self.target = self._addresses.after(self.target)
-        self._back_off(now)
-
-    def _back_off(self, now: float) -> None:
-        self._connect_at = now + self._jittered_delay()
-        self._retry_delay = min(1.25 * self._retry_delay, MAX_RETRY_DELAY)
-
-    def _jittered_delay(self) -> float:
-        return self._retry_delay * (0.5 + self._rng.random())
 
 
 def _free_number(refused: PendingOperation) -> None:
