@@ -33,7 +33,6 @@ LONG_MODULES: dict[str, str] = {
     "src/paxos/log/log_node.py": "one class, which adds leader election and reads to a log",
     "src/paxos/node.py": "single-decree Paxos, to be read in one sitting",
     "src/paxos/runtime/cluster_file.py": "the settings and their file, which mirror each other",
-    "src/paxos/runtime/log_client.py": "one public class, half of which is its documentation",
     "src/paxos/runtime/log_server.py": "one public class, and the function that runs it",
 }
 """The modules that may be longer, each with the reason why it is not split."""

@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
-from paxos.runtime import StoppedError, UnreachableError, log_client
-from paxos.runtime._net import connection
+from paxos.runtime import StoppedError, UnreachableError
+from paxos.runtime._net import client_driver, connection
 from runtime.event_loop import in_event_loop, until
 from runtime.log_loopback import Ledger
 
@@ -16,7 +16,7 @@ def follower_of(servers):
 
 @in_event_loop
 async def test_the_client_of_a_leader_opens_no_socket(log_of_one, monkeypatch):
-    monkeypatch.setattr(log_client, "connect", None)
+    monkeypatch.setattr(client_driver, "connect", None)
     monkeypatch.setattr(connection, "MAX_PIPELINED", 10)  # so that the node pauses reading
     async with log_of_one.serving("A") as servers, servers["A"].client() as client:
         counts = await asyncio.gather(*(client.call(Ledger.add.call("x")) for _ in range(100)))

@@ -13,8 +13,8 @@ import pytest
 import uvloop
 
 from paxos.runtime import TLS, Address, LogClient, UnreachableError, log_status, serve_log, status
+from paxos.runtime._net.client_driver import NodeConnection
 from paxos.runtime._net.dial import connect
-from paxos.runtime.log_client import NodeConnection
 from paxos.runtime.protocol import Status
 from runtime.event_loop import in_event_loop, until
 from runtime.log_loopback import Ledger, LogLoopback

@@ -11,8 +11,9 @@ from typing import Any
 
 import pytest
 
-from paxos.runtime import Address, LogClient, LogServer, log_client
+from paxos.runtime import Address, LogClient, LogServer
 from paxos.runtime._in_process import Pipe
+from paxos.runtime._net import client_driver
 from paxos.runtime._net.dial import connect
 from runtime.event_loop import in_event_loop, until
 from runtime.log_loopback import Ledger, LogLoopback
@@ -30,7 +31,7 @@ def outside(log_of_three: LogLoopback, monkeypatch: pytest.MonkeyPatch) -> Calla
             raise ConnectionRefusedError
         return await connect(make, address, *options)
 
-    monkeypatch.setattr(log_client, "connect", connect_to_a)
+    monkeypatch.setattr(client_driver, "connect", connect_to_a)
     return lambda: LogClient(replace(log_of_three.cluster, addresses={"A": a}))
 
 

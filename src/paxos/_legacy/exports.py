@@ -75,6 +75,11 @@ EXPORTS: Final = {
     "paxos.runtime.decision.server": {
         "AddressTakenError": "paxos.runtime.errors:AddressTakenError"
     },
+    "paxos.runtime.log_client": {
+        "ERRORS": "paxos.runtime._net.client_driver:ERRORS",
+        "NO_REASON": "paxos.runtime._net.client_driver:NO_REASON",
+        "NodeConnection": "paxos.runtime._net.client_driver:NodeConnection",
+    },
     "paxos.runtime.protocol": {
         "ClientGreeting": "ClientHandshake",
         "GREETING_BYTES": "HANDSHAKE_BYTES",

@@ -8,8 +8,9 @@ from random import Random
 from typing import Any
 
 from paxos.runtime._driver.loop import AsyncioWorld
+from paxos.runtime._net.client_driver import NodeConnection
 from paxos.runtime.cluster_file import Address, Cluster
-from paxos.runtime.log_client import LogClient, NodeConnection
+from paxos.runtime.log_client import LogClient
 
 
 class InProcessClient(LogClient):

@@ -24,6 +24,24 @@ class AccessDeniedError(RefusedError):
     """The client's token lacks the role for this request, or was revoked. Nothing was done."""
 
 
+class ClusterMismatchError(RefusedError):
+    """The cluster was replaced by another one with the same name. The request had no effect.
+
+    Every later call of this client fails in the same way. A new client uses the new cluster.
+    """
+
+
+class UnknownOutcomeError(FaultError):
+    """The request was sent, but no reply arrived. It may have taken effect, or may still do so."""
+
+
+class OverloadedError(FaultError):
+    """The leader stayed overloaded until the timeout.
+
+    The request had no effect. Retry later, with fewer concurrent calls.
+    """
+
+
 class AddressTakenError(MisuseError):
     """Another process is already listening on this node's address."""
 

@@ -1,0 +1,438 @@
+"""Runs a `Caller` on asyncio: it opens connections, sends calls, and wakes the waiting tasks."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import ssl
+from contextlib import suppress
+from contextvars import Context, copy_context
+from functools import partial
+from types import TracebackType
+from typing import Self, cast
+
+from paxos._legacy.names import compatible
+from paxos.codec.decision import UNREADABLE, MalformedError
+from paxos.codec.decoders import msgpack_decoder
+from paxos.codec.log_limits import MAX_ENTRY_BYTES
+from paxos.engine import defaults, rpc
+from paxos.engine.client import Caller, PendingOperation, Priority, Problem
+from paxos.engine.identity import NodeInfo, identify
+from paxos.errors import FaultError, MisuseError
+from paxos.heartbeat import NEVER
+from paxos.runtime import protocol
+from paxos.runtime._net import log_protocol as wire
+from paxos.runtime._net.dial import (
+    AddressRotation,
+    connect,
+    limit_reads,
+    reason_of,
+)
+from paxos.runtime.cluster_file import Address, Cluster
+from paxos.runtime.errors import (
+    AccessDeniedError,
+    ClusterMismatchError,
+    OverloadedError,
+    RefusedError,
+    UnknownOutcomeError,
+    UnreachableError,
+)
+from paxos.runtime.tls import TokenContext, client_certificate_hint
+from paxos.runtime.tokens import problem_with_token
+
+NO_REASON = "the node gave no reason, so check its log"
+
+UNNUMBERED = 0
+"""A placeholder for the number of a request, which `Caller` assigns."""
+
+ERRORS: dict[Problem, type[FaultError | MisuseError]] = {
+    Problem.REFUSED: RefusedError,
+    Problem.DENIED: AccessDeniedError,
+    Problem.UNREACHABLE: UnreachableError,
+    Problem.OVERLOADED: OverloadedError,
+    Problem.UNKNOWN: UnknownOutcomeError,
+    Problem.OTHER_CLUSTER: ClusterMismatchError,
+}
+
+
+class NodeConnection(asyncio.Protocol):
+    """A client's connection to one node."""
+
+    def __init__(self, client: ClientDriver, *, has_tls: bool) -> None:
+        self.transport: asyncio.Transport | None = None
+        self.may_identify = True
+        """False once the node has turned out to run a release without cluster IDs."""
+
+        self._client = client
+        self._frames = wire.Frames(MAX_ENTRY_BYTES + wire.CALL_OVERHEAD)
+        self._close_reason = NO_REASON
+        if not has_tls:
+            self._close_reason += (
+                ". Perhaps it uses TLS, and your cluster file has no [tls]. If the cluster has "
+                "access control, set $PAXOS_TOKEN to what `paxos tokens create` prints"
+            )
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Keep the transport to write to."""
+        self.transport = cast("asyncio.Transport", transport)
+        limit_reads(transport)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        """Report the closed connection to the client."""
+        self.transport = None
+        self._client.lost(self, self._close_reason)
+
+    def data_received(self, data: bytes) -> None:
+        """Pass replies to the client. Close the connection on anything else."""
+        self._close_reason = ""
+        try:
+            for body in self._frames.cut(data):
+                reply = wire.decode_reply(body)
+                if isinstance(reply, protocol.Refused):
+                    raise MalformedError(reply.reason)
+                self._client.heard(self, reply)
+            if self._frames.is_incomplete:
+                self._client.receiving(self)
+        except MalformedError as fault:
+            self._client.lost(self, str(fault))
+            self.abort()
+
+    def abort(self) -> None:
+        """Close the connection immediately."""
+        if self.transport is not None:
+            self.transport.abort()
+
+
+@compatible
+class ClientDriver:
+    """The connection and the timers of a `LogClient`."""
+
+    rng: random.Random
+
+    def __init__(
+        self,
+        cluster: Cluster,
+        *,
+        node_id: str | None = None,
+        pinned: bool = False,
+        tls: ssl.SSLContext | None = None,
+        rng: random.Random | None = None,
+    ) -> None:
+        self._cluster = cluster
+        self._first_node = cluster.require(node_id) if node_id else None
+        self._pinned = pinned
+        self._tls = tls or cluster.load_client_tls()
+        self.rng = random.SystemRandom() if rng is None else rng
+        """The client's source of randomness."""
+
+        self.cluster_id = ""
+        """The ID of the first cluster that this client reached, or an empty string before that."""
+
+        self._caller: Caller | None = None
+        """The logic of retries and sessions, which does no I/O. None unless the client is open."""
+
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._answers: dict[PendingOperation, asyncio.Future[None]] = {}
+        """The future that wakes each operation's task. The result is in the operation itself."""
+
+        self._connecting: asyncio.Task[None] | None = None
+        self._connection: NodeConnection | None = None
+        self._rotation = AddressRotation()
+        self._timer: asyncio.TimerHandle | None = None
+        self._timer_at = NEVER
+        self._will_perform = False
+        self._context = Context()
+        """The context of the task that opened the client. Connections outlive single calls."""
+
+        self._is_upgraded = False
+        """Whether the node that last identified itself runs release 0.4.0 or later."""
+
+        self._answering_id = ""
+        """The ID of that node, if its release reports one."""
+
+        self._needs_relay = False
+        """Whether the last redirect was unreachable, so that the next node should relay."""
+
+        self._targets = {node_id: str(address) for node_id, address in cluster.addresses.items()}
+        self._bypasses: set[asyncio.Task[None]] = set()
+        """The tasks that send copies of blocked renewals."""
+
+    async def __aenter__(self) -> Self:
+        if self._caller is not None:
+            raise MisuseError("this client is already open: use it, or create another")
+        targets = self._targets
+        first = self._first_node or self.rng.choice(list(targets))
+        silence = defaults.SILENCE_TIMEOUTS * self._cluster.timing.window
+        self._loop = asyncio.get_running_loop()
+        self._context = copy_context()
+        self._timer_at = NEVER
+        self._caller = Caller(targets, first, pinned=self._pinned, silence=silence, rng=self.rng)
+        self._perform()
+        return self
+
+    async def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> None:
+        caller = self._caller
+        self._caller = None
+        if caller is not None:
+            close_session = caller.close()  # a last request, whose reply is not awaited
+            if close_session is not None:
+                self._write([close_session])
+        if self._timer is not None:
+            self._timer.cancel()
+        self._hang_up()
+        if self._connecting is not None:
+            self._connecting.cancel()
+            await asyncio.wait([self._connecting])
+        # Fail the calls of any tasks that outlive the block.
+        for operation, answer in self._answers.items():
+            if caller is not None and not answer.done():
+                caller.give_up(operation)
+                answer.set_result(None)
+        if self._bypasses:  # each ends with its operation
+            await asyncio.wait(self._bypasses)
+
+    def check_loop(self) -> None:
+        """Raise `MisuseError` if called outside the event loop that opened the client."""
+        if asyncio.get_running_loop() is not self._loop:
+            raise MisuseError(
+                "this client was opened in another event loop: open one per loop, or use "
+                "paxos.blocking, which is thread-safe"
+            )
+
+    async def _execute(self, operation: PendingOperation, timeout: float | None) -> rpc.LogReply:
+        """Wait for the reply to an operation, or raise what is known about its outcome."""
+        caller = self._caller
+        if caller is None:
+            raise MisuseError(
+                "the client is not open: use it inside the `async with` block of `LogClient`, "
+                "`join` or `connect`"
+            )
+        self.check_loop()
+        loop = asyncio.get_running_loop()
+        # A timer is much cheaper than `asyncio.timeout`. The operation records what is known.
+        operation.timeout = NEVER if timeout is None else timeout
+        operation.deadline = loop.time() + operation.timeout
+        timer = loop.call_later(operation.timeout, self._wake, operation, context=self._context)
+        woken = loop.create_future()
+        self._answers[operation] = woken
+        caller.begin(operation)
+        self._perform_soon(is_alone=len(self._answers) == 1)
+        try:
+            await woken
+        finally:
+            timer.cancel()
+            del self._answers[operation]
+            # After a timeout or a cancellation, stop retrying, unless the client has closed.
+            if self._caller is caller and not operation.has_ended:
+                caller.give_up(operation)
+                self._perform_soon()
+        if operation.reply is None:
+            raise _error_of(operation)
+        if self._pinned and not operation.changes:
+            self._check_sender(operation.reply)
+        return operation.reply
+
+    def _check_sender(self, reply: rpc.LogReply) -> None:
+        """Raise `UnreachableError` if a reply is not from the pinned node."""
+        sender = reply.node_id if isinstance(reply, rpc.LogStatus) else self._answering_id
+        if self._first_node and sender:
+            self._cluster.require_answer_from(self._first_node, sender)
+
+    def _wake(self, operation: PendingOperation) -> None:
+        """Resume the task that waits for an operation, which has ended or timed out."""
+        answer = self._answers.get(operation)
+        if answer is not None and not answer.done():
+            answer.set_result(None)
+
+    # Reports from a connection.
+
+    def heard(self, connection: NodeConnection, reply: rpc.LogReply) -> None:
+        """Handle a reply from a node."""
+        if connection is not self._connection or self._caller is None:
+            return
+        if reply.number or isinstance(reply, rpc.LogStatus):
+            self._caller.heard(reply, asyncio.get_running_loop().time())
+        else:  # the reply to `identify`, which `_write` sends without a number
+            self._pin(connection, self._caller, info_in(reply))
+        if reply.number < 0:  # the node reports that a request is arriving slowly
+            self.receiving(connection)
+        self._perform_soon(is_alone=reply.number > 0 and len(self._answers) == 1)
+
+    def receiving(self, connection: NodeConnection) -> None:
+        """Handle the progress of a large reply or request.
+
+        :meta private:
+        """
+        caller = self._caller
+        if connection is not self._connection or caller is None:
+            return
+        now = asyncio.get_running_loop().time()
+        caller.receiving(now)
+        for renewal in caller.blocked_renewals(now):
+            self._start_bypass(caller, renewal)
+
+    def _start_bypass(self, caller: Caller, renewal: PendingOperation) -> None:
+        task = asyncio.create_task(self._bypass(caller, renewal), context=self._context)
+        self._bypasses.add(task)
+        task.add_done_callback(self._bypasses.discard)
+        self._answers[renewal].add_done_callback(lambda _: task.cancel())
+
+    async def _bypass(self, caller: Caller, renewal: PendingOperation) -> None:
+        """Send a copy of a renewal through a temporary client, which starts at the same node."""
+        target = caller.target
+        other = ClientDriver(self._cluster, pinned=self._pinned, tls=self._tls, rng=self.rng)
+        other.cluster_id = self.cluster_id
+        fallbacks = {node: address for node, address in self._targets.items() if address != target}
+        other._targets = {target: target, **fallbacks}
+        other._first_node = target
+        other._needs_relay = True  # in case that node is not the leader
+        call = rpc.Submit(UNNUMBERED, b"")
+        copy = PendingOperation(call, renewal.command, priority=Priority.URGENT)
+        with suppress(FaultError, RefusedError):  # the original may still succeed
+            async with other:
+                reply = await other._execute(copy, renewal.timeout)
+            caller.copy_answered(renewal, reply)
+            self._perform_soon()
+
+    def _pin(self, connection: NodeConnection, caller: Caller, info: NodeInfo) -> None:
+        """Pin the first cluster ID, and fail permanently if a node reports another one."""
+        self._is_upgraded = bool(info.library_version)
+        self._answering_id = info.node_id
+        connection.may_identify = self._is_upgraded
+        caller.sends_timed_submits = info.knows_timed_submit
+        if not self.cluster_id:
+            self.cluster_id = info.cluster_id
+        if info.cluster_id and info.cluster_id != self.cluster_id:
+            caller.abandon(
+                f"cluster ID mismatch: {caller.target} belongs to cluster {info.cluster_id}, but "
+                f"this client was using {self.cluster_id}. A new cluster was bootstrapped as "
+                f"{self._cluster.name}, without the earlier data and locks. Restore the data "
+                "directories or a backup, or restart this client to use the new cluster"
+            )
+        elif connection.may_identify and self.cluster_id and not info.cluster_id:
+            reason = f"{caller.target} does not know its cluster ID yet"
+            caller.turned_away(reason, asyncio.get_running_loop().time())
+
+    def lost(self, connection: NodeConnection | None, reason: str = "") -> None:
+        """Handle a connection that closed or could not be opened."""
+        if connection is self._connection and self._caller is not None:
+            self._connection = None
+            if reason == NO_REASON:
+                reason += client_certificate_hint(self._tls)
+            self._caller.lost(asyncio.get_running_loop().time(), reason)
+            self._perform_soon()
+
+    # Effects that the caller asks for.
+
+    def _perform_soon(self, *, is_alone: bool = False) -> None:
+        """Batch the effects of this event loop iteration. A lone operation does not wait."""
+        if self._will_perform:
+            return
+        if is_alone:
+            self._perform()
+        else:
+            self._will_perform = True
+            asyncio.get_running_loop().call_soon(self._perform)
+
+    def _perform(self) -> None:
+        """Do what the caller has asked for: connect, send, end operations, and set its timer."""
+        self._will_perform = False
+        caller = self._caller
+        loop = asyncio.get_running_loop()
+        if caller is None:
+            return
+        ready = caller.ready(loop.time())
+        if ready.hang_up:
+            self._hang_up()
+        if ready.connect is not None:
+            self._connecting = loop.create_task(self._connect(ready.connect), context=self._context)
+        self._write(ready.send)
+        for operation in ready.ended:
+            self._wake(operation)
+        deadline = caller.deadline
+        if deadline < self._timer_at:  # an early timer is harmless
+            if self._timer is not None:
+                self._timer.cancel()
+            # The timer renews itself, so it would keep a caller's context variables alive.
+            self._timer = loop.call_at(deadline, self._tick, context=self._context.copy())
+            self._timer_at = deadline
+
+    def _tick(self) -> None:
+        self._timer_at = NEVER
+        self._perform()
+
+    async def _dial(self, address: Address) -> NodeConnection:
+        new_connection = partial(NodeConnection, self, has_tls=self._tls is not None)
+        _, connection = await connect(new_connection, address, self._tls, self._rotation)
+        return connection
+
+    async def _connect(self, target: str) -> None:
+        try:
+            connection = await self._dial(Address.parse(target))  # a node may have reported it
+        except (OSError, MisuseError) as error:
+            configured = [str(address) for address in self._cluster.addresses.values()]
+            # An address from a redirect may be private to the cluster, so ask for a relay next.
+            self._needs_relay = target not in configured
+            self.lost(connection=None, reason=_why_not_connected(error, self._tls))
+            return
+        if connection.transport is None or connection.transport.is_closing():  # lost already
+            self.lost(connection=None)
+            return
+        self._connection = connection
+        if self._caller is None:  # the client was closed meanwhile
+            self._hang_up()
+            return
+        handshake_class = wire.LogGuestHandshake if self._needs_relay else wire.LogClientHandshake
+        self._needs_relay = False
+        handshake = handshake_class(self._cluster.name)
+        connection.transport.write(wire.encode(handshake))
+        if self.cluster_id:  # a node of another cluster ignores all calls after this one
+            self._write([identify(self.cluster_id)])
+        self._caller.connected()
+        self._perform()
+
+    def _write(self, calls: list[rpc.LogCall]) -> None:
+        connection = self._connection
+        if not calls or connection is None or connection.transport is None:
+            return
+        if connection.transport.is_closing():  # uvloop would raise an error
+            return
+        if not self.cluster_id and connection.may_identify:
+            calls = [identify(""), *calls]
+        frames = [wire.encode(call) for call in calls]
+        connection.transport.write(b"".join(frames))
+
+    def _hang_up(self) -> None:
+        connection = self._connection
+        self._connection = None
+        if connection is not None:
+            connection.abort()
+
+
+def _error_of(operation: PendingOperation) -> Exception:
+    """Return the error for an operation that has ended without a reply."""
+    if operation.problem is Problem.UNREACHABLE:
+        return UnreachableError(operation.reason, detail=operation.detail)
+    return ERRORS[operation.problem](operation.reason)
+
+
+def _why_not_connected(error: OSError | MisuseError, tls: ssl.SSLContext | None) -> str:
+    """Describe why a connection could not be opened."""
+    if not isinstance(error, OSError):
+        return str(error)
+    if isinstance(error, ssl.SSLError) and isinstance(tls, TokenContext):
+        return problem_with_token(error)
+    return reason_of(error)
+
+
+def info_in(reply: rpc.LogReply) -> NodeInfo:
+    """Decode the reply to `identify`. A node of an earlier release may reply anything."""
+    with suppress(*UNREADABLE):
+        if isinstance(reply, rpc.Answered):
+            return msgpack_decoder(NodeInfo).decode(reply.outcome.answer)
+    return NodeInfo()
