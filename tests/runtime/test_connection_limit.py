@@ -8,13 +8,13 @@ import pytest
 
 from paxos.engine import rpc
 from paxos.engine.client import Priority
+from paxos.engine.connection_limit import ACTIVE_PERIOD, ConnectionLimit, Need
 from paxos.engine.identity import identify
 from paxos.engine.long_poll import when_changed
 from paxos.errors import FaultError
 from paxos.runtime import protocol
 from paxos.runtime._net import listen
 from paxos.runtime._net import log_protocol as wire
-from paxos.runtime._net.connection_limit import ACTIVE_PERIOD, ConnectionLimit, Need
 from paxos.testing import AsyncLocalCluster, run_in_virtual_time
 from runtime.event_loop import TOO_LONG, in_event_loop
 from runtime.log_loopback import Ledger

@@ -41,6 +41,7 @@ from paxos.engine.events import (
     StepDown,
 )
 from paxos.engine.front_end import REFUSAL_LASTS
+from paxos.engine.handshakes import require_own
 from paxos.engine.identity import (
     KNOWS_ORIGINS,
     Disputes,
@@ -74,7 +75,6 @@ from paxos.runtime._net import log_protocol as wire
 from paxos.runtime._net.access_control import AccessControl, trust_of
 from paxos.runtime._net.connection import Connection
 from paxos.runtime._net.hooks import PeerHandshake, ServerHooks
-from paxos.runtime._net.inbound import require_own
 from paxos.runtime._net.outbound import JITTER
 from paxos.runtime._node_metrics import metrics_of
 from paxos.runtime._peer_queries import PeerQueries

@@ -19,10 +19,10 @@ from msgspec import Meta, Struct
 from msgspec.msgpack import Decoder, Encoder
 
 from paxos._legacy.exports import old_exports
-from paxos.codec.decision import ENVELOPE_OVERHEAD, MalformedError, Name, Wire
+from paxos.codec.decision import ENVELOPE_OVERHEAD, MalformedError, Wire
 from paxos.codec.decision import decoded as _decoded
 from paxos.codec.decoders import msgpack_decoder
-from paxos.engine import decision_service
+from paxos.engine import decision_service, handshakes
 from paxos.errors import FaultError
 
 PROTOCOL_VERSION = 1
@@ -68,26 +68,14 @@ FIRST_BYTES: Final = {
 """Prefixes of other protocols. Operators may try curl on a node's port, or forget `[tls]`."""
 
 
-class PeerHandshake(Wire, tag="peer", frozen=True):
-    """The handshake of a node that will send envelopes."""
-
-    cluster: Name
-    node_id: Name
-    incarnation: Name
-
-
-class ClientHandshake(Wire, tag="client", frozen=True):
-    """The handshake of a client that will send one request."""
-
-    cluster: Name
-
-
 class Refused(Wire, tag="refused", frozen=True):
     """The request was refused and had no effect."""
 
     reason: Text
 
 
+PeerHandshake = handshakes.PeerHandshake
+ClientHandshake = handshakes.ClientHandshake
 Decide = decision_service.Decide
 AskStatus = decision_service.AskStatus
 Watch = decision_service.Watch

@@ -18,6 +18,7 @@ from paxos.codec.compatibility import IDENTIFY_PREFIX
 from paxos.codec.decision import MalformedError
 from paxos.engine import decision_service, rpc
 from paxos.engine.access import Grant
+from paxos.engine.connection_limit import Need, need_of
 from paxos.engine.events import PromiseInTransit
 from paxos.engine.link import Reassembler
 from paxos.errors import FaultError, MisuseError
@@ -25,7 +26,6 @@ from paxos.heartbeat import NEVER
 from paxos.runtime import protocol
 from paxos.runtime._net import listen
 from paxos.runtime._net import log_protocol as wire
-from paxos.runtime._net.connection_limit import Need, need_of
 from paxos.runtime._net.dial import CLOSE_TIMEOUT, Relay, limit_reads
 from paxos.runtime._net.hooks import Handshake, PeerHandshake
 from paxos.runtime._net.http import refusal

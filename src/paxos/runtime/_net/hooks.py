@@ -6,19 +6,18 @@ from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Generic, TypeAlias, TypeVar
 
+from paxos.engine import handshakes
 from paxos.engine.events import LinkEvent
 from paxos.engine.link import SendQueue
 from paxos.messages import Envelope
-from paxos.runtime import protocol
-from paxos.runtime._net import log_protocol as wire
 from paxos.store.disk_tasks import DiskTask
 
 if TYPE_CHECKING:  # avoids an import cycle
     from paxos.runtime._net.access_control import AccessControl
     from paxos.runtime._net.connection import Connection
 
-PeerHandshake: TypeAlias = protocol.PeerHandshake | wire.LogPeerHandshake
-Handshake: TypeAlias = protocol.Handshake | wire.LogHandshake
+PeerHandshake: TypeAlias = handshakes.AnyPeerHandshake
+Handshake: TypeAlias = handshakes.AnyHandshake
 AnyEnvelope: TypeAlias = Envelope[Any]
 """An envelope of either protocol: replicated log or single decision."""
 

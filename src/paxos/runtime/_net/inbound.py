@@ -12,14 +12,14 @@ from typing import Any
 from paxos.codec.decision import MalformedError
 from paxos.engine import decision_service, rpc
 from paxos.engine.access import Grant
+from paxos.engine.connection_limit import ConnectionLimit, Need
 from paxos.runtime import protocol
 from paxos.runtime._net import listen
 from paxos.runtime._net import log_protocol as wire
 from paxos.runtime._net.accept import AcceptLoop
 from paxos.runtime._net.connection import Connection
-from paxos.runtime._net.connection_limit import ConnectionLimit, Need
 from paxos.runtime._net.dial import Relay, reason_of
-from paxos.runtime._net.hooks import AnyEnvelope, Handshake, PeerHandshake, ServerHooks
+from paxos.runtime._net.hooks import Handshake, PeerHandshake, ServerHooks
 from paxos.runtime._net.listen import TOO_MANY, Refusals, advice_for, warn_if_open
 from paxos.runtime._net.outbound import Peers
 from paxos.runtime._net.turns import Turns
@@ -277,17 +277,4 @@ def _require_certificate(transport: asyncio.Transport) -> None:
         raise MalformedError(
             "roles cannot be enforced without a client certificate: set verify_mode of the "
             "node's listening context to ssl.CERT_REQUIRED"
-        )
-
-
-def require_own(peer: PeerHandshake, envelope: AnyEnvelope) -> None:
-    """Raise `MalformedError` if the envelope's sender does not match the peer's handshake."""
-    sender = envelope.sender
-    if (
-        sender.node_id != peer.node_id
-        or sender.incarnation != peer.incarnation
-        or sender.cluster != peer.cluster
-    ):
-        raise MalformedError(
-            f"{peer.node_id} sent a message as {sender.node_id} of {sender.cluster}"
         )

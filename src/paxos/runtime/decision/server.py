@@ -24,6 +24,7 @@ from paxos.codec.decision import MalformedError, decode_envelope, encode_envelop
 from paxos.codec.recovery import NodeMachine, recover_machine
 from paxos.engine.decision_service import ClientLost, Decide, DecisionService, Status, Watch
 from paxos.engine.events import Called
+from paxos.engine.handshakes import require_own
 from paxos.engine.link import SendQueue
 from paxos.errors import FaultError
 from paxos.heartbeat import HeartbeatNode
@@ -37,7 +38,6 @@ from paxos.runtime._driver.disk_thread import DiskThread, off_the_loop
 from paxos.runtime._driver.loop import AsyncioWorld, running
 from paxos.runtime._net.connection import Connection
 from paxos.runtime._net.hooks import PeerHandshake, ServerHooks
-from paxos.runtime._net.inbound import require_own
 from paxos.runtime._net.outbound import JITTER
 from paxos.runtime.cluster_file import Cluster
 from paxos.runtime.tls import TLS
