@@ -244,7 +244,9 @@ class LogService(ServiceFrontEnd[M]):
         self._thrifty.observe(envelope, before, machine.node, now)
         if isinstance(message, Heartbeat) and not self.leads:
             self._redirect_overdue_queries()
-        # Most votes and confirmations are only counted, and need no call of `ready`.
+        # Most replies are only counted, and need no call of `ready`.
+        if isinstance(message, HeartbeatAnswer):  # it may start a ballot, which must be saved
+            return machine.node.log is not before.log or machine.outputs > 0
         return not isinstance(message, (AcceptedIn, Confirmed)) or machine.outputs > 0
 
     def _redirect_overdue_queries(self) -> None:
