@@ -9,10 +9,10 @@ from cli.test_members import log_of
 from paxos import __version__
 from paxos.objects import connect
 from paxos.objects.machine import Objects
-from runtime.event_loop import in_event_loop
+from runtime.event_loop import in_real_time
 
 
-@in_event_loop
+@in_real_time
 async def test_a_version_is_activated_if_all_nodes_support_it(
     tmp_path: Path, capsys: Capture
 ) -> None:
@@ -32,7 +32,7 @@ async def test_a_version_is_activated_if_all_nodes_support_it(
         assert len(bytes.fromhex(status["cluster_id"])) == 8
 
 
-@in_event_loop
+@in_real_time
 async def test_a_node_serves_objects_beside_keys_and_values(
     tmp_path: Path, capsys: Capture
 ) -> None:

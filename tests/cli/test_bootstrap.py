@@ -21,7 +21,7 @@ from paxos.engine.bootstrap import BootstrapPlan, BootstrapRecord
 from paxos.objects import connect, join
 from paxos.runtime import Cluster, read_cluster_file, write_cluster_file
 from paxos.runtime._bootstrap.first_start import prepare
-from runtime.event_loop import in_event_loop
+from runtime.event_loop import in_real_time
 from runtime.loopback import free_addresses
 
 
@@ -130,7 +130,7 @@ def test_a_rejected_initial_member_can_join_once_its_file_marks_it_as_joining(fo
 
 
 @pytest.mark.long
-@in_event_loop
+@in_real_time
 async def test_paxos_node_serves_a_data_directory_created_by_join(folder: Path) -> None:
     file = folder / "cluster.toml"
     three = read_cluster_file(file)

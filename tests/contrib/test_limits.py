@@ -24,7 +24,7 @@ from paxos import MisuseError
 from paxos.contrib import limits
 from paxos.contrib.limits import AsyncPaxosStorage, PaxosStorage
 from paxos.testing import AsyncLocalCluster, LocalCluster
-from runtime.event_loop import in_event_loop
+from runtime.event_loop import in_real_time
 from runtime.log_loopback import LogLoopback
 
 each_strategy = pytest.mark.parametrize("strategy", strategies.STRATEGIES)
@@ -134,7 +134,7 @@ def test_an_outage_is_a_storage_error(paxos_cluster: LocalCluster, strategy: str
 
 
 @pytest.mark.long
-@in_event_loop
+@in_real_time
 async def test_both_schemes_share_their_limits(one: LogLoopback) -> None:
     url = f"paxos://{one.cluster.addresses['A']}/{one.cluster.name}"
     async with joined(one, "A", timeout=60):
@@ -150,7 +150,7 @@ async def test_both_schemes_share_their_limits(one: LogLoopback) -> None:
 
 
 @pytest.mark.long
-@in_event_loop
+@in_real_time
 async def test_a_child_can_hit_a_window_that_was_in_use_at_the_fork(one: LogLoopback) -> None:
     url = f"paxos://{one.cluster.addresses['A']}/{one.cluster.name}"
     async with joined(one, "A", timeout=60):
@@ -189,7 +189,7 @@ def test_an_invalid_url_is_refused_at_once(scheme: str) -> None:
         storage_from_string(f"{scheme}://127.0.0.1:7000")
 
 
-@in_event_loop
+@in_real_time
 async def test_an_unknown_option_fails_the_first_asynchronous_call() -> None:
     with pytest.raises(TypeError, match="socket_timeout"):
         await storage_from_string("async+paxos://127.0.0.1:7000/shop", socket_timeout=1).get("k")

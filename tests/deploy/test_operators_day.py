@@ -31,7 +31,7 @@ from paxos.runtime import (
     write_cluster_file,
 )
 from runtime import test_rolling_upgrade
-from runtime.event_loop import in_event_loop
+from runtime.event_loop import in_real_time
 from runtime.loopback import free_addresses
 from runtime.test_health import BESIDE
 
@@ -177,7 +177,7 @@ def a_day(machines: Machines, addresses: dict[str, Address], writer: Writer) -> 
 
 @pytest.mark.long
 @pytest.mark.parametrize("old_source", [RELEASE], indirect=True)
-@in_event_loop
+@in_real_time
 async def test_the_operator_workflow_runs_end_to_end(tmp_path: Path, old_source: Path) -> None:
     with free_addresses(7) as places, ExitStack() as stack:
         addresses = dict(zip("ABCD", places, strict=False))

@@ -16,7 +16,7 @@ import paxos
 from docs.pages import ROOT
 from paxos import Timing
 from paxos.runtime import LogServer
-from runtime.event_loop import in_event_loop, until
+from runtime.event_loop import in_real_time, until
 from runtime.log_loopback import Ledger, LogLoopback, log_loopback
 
 SOURCE = str(Path(paxos.__file__).parent) + "/"
@@ -82,7 +82,7 @@ def test_a_write_passes_through_the_file_of_each_step(tmp_path: Path) -> None:
     listed = re.findall(r"`([a-z_/]+\.py)`", page)
     recorder, found = Recorder(), list[set[str]]()
 
-    @in_event_loop
+    @in_real_time
     async def write() -> None:
         found.extend(await files_of_each_write(log, recorder))
 

@@ -18,7 +18,7 @@ from paxos.objects import Changed, LockLostError, ObjectCluster, Queue, connect,
 from paxos.runtime import write_cluster_file
 from paxos.state_machine import CommandError
 from paxos.testing import AsyncLocalCluster
-from runtime.event_loop import in_event_loop
+from runtime.event_loop import in_real_time
 from runtime.log_loopback import LogLoopback
 
 on_one_node = partial(on_local_nodes, nodes="A")
@@ -170,7 +170,7 @@ async def hold_and_fall_silent(cluster: ObjectCluster) -> None:
 
 
 @pytest.mark.long
-@in_event_loop
+@in_real_time
 async def test_a_crashed_client_loses_its_lock_under_paxos_node(one: LogLoopback) -> None:
     file = one.root / "cluster.toml"
     write_cluster_file(file, one.cluster)

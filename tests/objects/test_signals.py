@@ -16,7 +16,7 @@ import pytest
 from paxos import Quorums
 from paxos.objects import connect, join
 from paxos.runtime import Cluster, write_cluster_file
-from runtime.event_loop import TOO_LONG, in_event_loop
+from runtime.event_loop import TOO_LONG, in_real_time
 from runtime.loopback import free_addresses
 from variants import first_quick
 
@@ -189,7 +189,7 @@ def stopped(program: str, folder: Path) -> Generator[subprocess.Popen[str]]:
     ],
     ids=["asyncio", "blocking", "background task", "daemon thread", "web server"],
 )
-@in_event_loop
+@in_real_time
 async def test_a_terminated_process_releases_its_locks(
     program: str, code: int, tmp_path: Path, cluster: Cluster
 ) -> None:
@@ -220,7 +220,7 @@ def test_a_second_signal_terminates_the_process_immediately(tmp_path: Path) -> N
         assert process.wait() == -signal.SIGTERM
 
 
-@in_event_loop
+@in_real_time
 async def test_a_forked_child_terminates_immediately(cluster: Cluster) -> None:
     here, there = Pipe()
 
@@ -244,7 +244,7 @@ async def test_a_forked_child_terminates_immediately(cluster: Cluster) -> None:
         signal.signal(signal.SIGTERM, before)
 
 
-@in_event_loop
+@in_real_time
 async def test_an_existing_handler_is_kept(cluster: Cluster) -> None:
     def own(*_: object) -> None: ...
 
@@ -256,7 +256,7 @@ async def test_an_existing_handler_is_kept(cluster: Cluster) -> None:
         signal.signal(signal.SIGTERM, before)
 
 
-@in_event_loop
+@in_real_time
 async def test_the_default_handler_is_restored_after_the_last_block(cluster: Cluster) -> None:
     before = signal.signal(signal.SIGTERM, signal.SIG_DFL)
     try:

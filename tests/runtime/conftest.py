@@ -3,18 +3,15 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Generator, Mapping
+from collections.abc import Generator
 from pathlib import Path
 
 import pytest
-from msgspec.structs import replace
 
 from paxos import Quorums
-from paxos.heartbeat import Heartbeats, Reaction
-from paxos.messages import Heartbeat
 from paxos.runtime._driver import watchdog
 from paxos.runtime._net import listen
-from runtime.event_loop import EARLIER_THREADS, TIMEOUT
+from runtime.event_loop import EARLIER_THREADS
 from runtime.log_loopback import LogLoopback, log_loopback
 from runtime.loopback import Loopback, loopback
 
@@ -36,48 +33,6 @@ def earlier_threads_are_ignored(monkeypatch: pytest.MonkeyPatch) -> None:
     EARLIER_THREADS.clear()
     EARLIER_THREADS.update(threading.enumerate())
     monkeypatch.setattr(watchdog.log, "filters", [*watchdog.log.filters, is_of_this_test])
-
-
-@pytest.fixture
-def steady_leader(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A is elected, and leads until it transfers its leadership.
-
-    Otherwise, a busy host that delays a turn or a save deposes a leader: by a timeout, or by a
-    rival whose ballot began at the same time.
-
-    A follower then never times out, so do not use this in a test that needs an election after a
-    crash, or that waits for a removal: a removed node asks for its confirmation on that timeout.
-    """
-    ask = Heartbeats.ask
-    count = Heartbeats.count
-    follow = Heartbeats._follow
-    persist_began = Heartbeats.persist_began
-
-    def ask_only_on_a(before: Heartbeats, now: float) -> Reaction:
-        if before.node_id == "A":
-            return ask(before, now)
-        return Reaction(before.hold_back(now + TIMEOUT))
-
-    def count_patiently(before: Heartbeats, answers: Mapping[str, float]) -> Heartbeats:
-        after = count(before, answers)
-        if not after.leads:
-            return after
-        return replace(after, waits_until=after.waits_until + TIMEOUT)
-
-    def follow_patiently(before: Heartbeats, heartbeat: Heartbeat, now: float) -> Heartbeats:
-        after = follow(before, heartbeat, now)
-        if after is before:
-            return before
-        followed = after.followed._replace(until=after.followed.until + TIMEOUT)
-        return replace(after, followed=followed, waits_until=after.waits_until + TIMEOUT)
-
-    def persist_patiently(before: Heartbeats, now: float) -> Heartbeats:
-        return persist_began(before, now + TIMEOUT)
-
-    monkeypatch.setattr(Heartbeats, "ask", ask_only_on_a)
-    monkeypatch.setattr(Heartbeats, "count", count_patiently)
-    monkeypatch.setattr(Heartbeats, "_follow", follow_patiently)
-    monkeypatch.setattr(Heartbeats, "persist_began", persist_patiently)
 
 
 @pytest.fixture

@@ -1,18 +1,30 @@
-"""Run a test in an event loop of its own, and demand that it leaves nothing behind there."""
+"""Run an async test in its own event loop, and check that it leaves nothing behind.
+
+Use the first of these decorators that leaves the subject of the test real:
+
+    decorator          clock                        sockets    disk thread
+    in_event_loop      virtual                      virtual    virtual
+    on_real_sockets    stops while the loop works   real       virtual
+    in_real_time       real                         real       real
+"""
 
 from __future__ import annotations
 
 import asyncio
 import functools
 import gc
-import selectors
 import threading
 import time
-from collections.abc import AsyncGenerator, Callable, Coroutine
-from contextlib import asynccontextmanager
+from collections.abc import AsyncGenerator, Callable, Coroutine, Generator
+from contextlib import asynccontextmanager, contextmanager
 from typing import Any, ParamSpec
 
+import pytest
+
+from paxos.testing import virtual_network
 from paxos.testing.transport_bench import no_files_left_open, open_files, turns
+from paxos.testing.virtual_loop import VirtualLoop
+from runtime.virtual_disk import virtual_disks
 
 __all__ = ["no_files_left_open", "open_files", "turns"]  # tests take them from here
 
@@ -29,6 +41,9 @@ which asyncio gives up the end of a TLS connection."""
 LONGEST_TURN = 0.01
 """Seconds after which a test looks again at what it waits for: other threads may change it, too."""
 
+ITERATION_SECONDS = 0.00002
+"""The virtual duration of one iteration of the event loop."""
+
 WAITING: set[asyncio.Task[Any] | None] = set()
 """The tasks that wait in `until`."""
 
@@ -38,30 +53,64 @@ EARLIER_THREADS: set[threading.Thread] = set()
 P = ParamSpec("P")
 
 
-class Turns(selectors.DefaultSelector):
-    """Looks once in each turn of a loop at what its test waits for. To spin would cost more."""
+class WatchingLoop(asyncio.SelectorEventLoop):
+    """Checks the conditions of `until` before each iteration, so that none is missed."""
 
     def __init__(self) -> None:
         super().__init__()
         self.awaited: dict[asyncio.Future[None], Callable[[], object]] = {}
+        self._wakeup: asyncio.TimerHandle | None = None
 
-    def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
-        """Return what can be read or written; at once if a fact has become true."""
+    def _run_once(self) -> None:
         for future, fact in self.awaited.items():
             try:
-                is_true = future.done() or fact()
+                if not future.done() and fact():
+                    future.set_result(None)
             except Exception as error:  # noqa: BLE001 - the test raises it
                 future.set_exception(error)
-                is_true = True
-            if is_true and not future.done():
-                future.set_result(None)
-            longest = 0.0 if is_true else LONGEST_TURN
-            timeout = longest if timeout is None else min(timeout, longest)
-        return super().select(timeout)
+        if self.awaited and self._wakeup is None:
+            self._wakeup = self.call_later(LONGEST_TURN, self._wake)
+        super()._run_once()
+
+    def _wake(self) -> None:
+        self._wakeup = None
+
+
+class VirtualWatchingLoop(WatchingLoop, VirtualLoop):
+    """A virtual loop whose timers also fire while a test retries without a pause."""
+
+    def _run_once(self) -> None:
+        self._virtual_selector.now += ITERATION_SECONDS
+        super()._run_once()
 
 
 def in_event_loop(test: Callable[P, Coroutine[Any, Any, None]]) -> Callable[P, None]:
-    """The test as a plain function, which leaves no task and no error that nobody saw."""
+    """Run a test in virtual time, with an in-memory network in place of 127.0.0.1."""
+    return virtual_ports()(on_real_sockets(test))
+
+
+def on_real_sockets(test: Callable[P, Coroutine[Any, Any, None]]) -> Callable[P, None]:
+    """Run a test of TLS, descriptors or socket buffers. A busy host causes no timeout in it."""
+    return virtual_disks()(in_loop(VirtualWatchingLoop, test))
+
+
+def in_real_time(test: Callable[P, Coroutine[Any, Any, None]]) -> Callable[P, None]:
+    """Run a test of threads, signals or processes. It must tolerate an election at any time."""
+    return in_loop(WatchingLoop, test)
+
+
+@contextmanager
+def virtual_ports() -> Generator[None]:
+    """Make every port virtual, so that the same fixtures serve all three kinds of tests."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(virtual_network, "MAX_PORTS", 65535)
+        yield
+
+
+def in_loop(
+    new_loop: type[WatchingLoop], test: Callable[P, Coroutine[Any, Any, None]]
+) -> Callable[P, None]:
+    """Return the test as a plain function, which fails on a leaked task or an unhandled error."""
 
     @functools.wraps(test)
     def run(*args: P.args, **kwargs: P.kwargs) -> None:
@@ -75,12 +124,19 @@ def in_event_loop(test: Callable[P, Coroutine[Any, Any, None]]) -> Callable[P, N
                 await test(*args, **kwargs)
                 assert other_tasks() == set()
 
-        with asyncio.Runner(loop_factory=lambda: asyncio.SelectorEventLoop(Turns())) as runner:
+        with asyncio.Runner(loop_factory=new_loop) as runner:
             runner.run(main())
         gc.collect(1)  # what was not closed complains now, and not in another test
         assert unseen == [], unseen
 
     return run
+
+
+def skip_time(seconds: float) -> None:
+    """Move the clock of the running loop forward, as if its process had been paused."""
+    loop = asyncio.get_running_loop()
+    clock = loop.time
+    loop.time = lambda: clock() + seconds
 
 
 def other_tasks() -> set[asyncio.Task[Any]]:
@@ -109,10 +165,9 @@ def timed_out(fact: Callable[[], object], timeout: float) -> AssertionError:
 
 
 async def until(fact: Callable[[], object], timeout: float = UNTIL_TIMEOUT) -> None:
-    """Run the loop until the condition is true. Fail after `timeout` seconds of real time."""
+    """Run the loop until the condition is true. Fail after `timeout` seconds."""
     loop = asyncio.get_running_loop()
-    turns = getattr(loop, "_selector", None)
-    if not isinstance(turns, Turns):
+    if not isinstance(loop, WatchingLoop):
         deadline = time.monotonic() + timeout  # a virtual clock stops while this spins
         while not fact():
             if time.monotonic() > deadline:
@@ -120,7 +175,7 @@ async def until(fact: Callable[[], object], timeout: float = UNTIL_TIMEOUT) -> N
             await asyncio.sleep(0)
     elif not fact():
         future, own = loop.create_future(), asyncio.current_task()
-        turns.awaited[future] = fact
+        loop.awaited[future] = fact
         WAITING.add(own)
         try:
             async with asyncio.timeout(timeout) as limit:
@@ -131,7 +186,7 @@ async def until(fact: Callable[[], object], timeout: float = UNTIL_TIMEOUT) -> N
             raise
         finally:
             WAITING.discard(own)
-            del turns.awaited[future]
+            del loop.awaited[future]
 
 
 @asynccontextmanager

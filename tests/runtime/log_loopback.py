@@ -1,4 +1,4 @@
-"""A log cluster on loopback, with real sockets and disks, all in one event loop."""
+"""A log cluster on loopback, with real data directories, all in one event loop."""
 
 from __future__ import annotations
 
@@ -23,6 +23,7 @@ from paxos.state_machine import CommandError, TypedStateMachine, command, query
 from paxos.store.log_store import LogStore
 from runtime.event_loop import until
 from runtime.loopback import free_addresses
+from runtime.virtual_disk import WouldHangError
 
 
 class Ledger(TypedStateMachine):
@@ -192,10 +193,12 @@ class SlowDisk:
             self.let_go()
 
     def save(self, store: LogStore, state: Any) -> None:
-        self.saves += 1
         if self.hangs.is_set():
             self.begun.set()
+            if threading.current_thread().name != "paxos disk":
+                raise WouldHangError
             self.go_on.wait()
+        self.saves += 1
         if self.error is not None:
             raise self.error
         store.save(state)

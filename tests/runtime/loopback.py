@@ -1,4 +1,4 @@
-"""A single-decision cluster on loopback, with real sockets and stores."""
+"""A single-decision cluster on loopback, with real stores."""
 
 from __future__ import annotations
 

@@ -30,7 +30,7 @@ from paxos.runtime.protocol import Refused
 from paxos.state_machine._typed.versions import version_of
 from paxos.state_machine.sessions import ActivateVersion, ClientRequest, encode_request
 from runtime.access_kit import Issued, Secured, accepts_tokens, has_revoked, make_leader
-from runtime.event_loop import connection, in_event_loop, until
+from runtime.event_loop import connection, on_real_sockets, until
 from runtime.log_loopback import Ledger, LogLoopback, Speaker
 
 pytestmark = pytest.mark.long
@@ -115,7 +115,7 @@ def test_every_request_type_has_a_row() -> None:
 
 
 @pytest.mark.parametrize("route", ROUTES)
-@in_event_loop
+@on_real_sockets
 async def test_every_role_has_the_expected_rights_for_every_request(
     secured: Secured, route: str
 ) -> None:
@@ -136,7 +136,7 @@ async def test_every_role_has_the_expected_rights_for_every_request(
                     assert type(reply) is served, (call, role, reply)
 
 
-@in_event_loop
+@on_real_sockets
 async def test_a_denied_write_has_no_effect_and_the_client_keeps_working(secured: Secured) -> None:
     async with secured.closed.serving("ABC"), secured.client(secured.token("reader")) as client:
         with pytest.raises(AccessDeniedError, match="writing needs the writer role"):
@@ -144,7 +144,7 @@ async def test_a_denied_write_has_no_effect_and_the_client_keeps_working(secured
         assert await client.ask(COUNT, timeout=PATIENT) == 0
 
 
-@in_event_loop
+@on_real_sockets
 async def test_a_certificate_keeps_all_rights(secured: Secured) -> None:
     async with secured.closed.serving("ABC"), secured.tls_only.client() as client:
         assert await client.call(TEA, timeout=PATIENT) == 1
@@ -158,7 +158,7 @@ async def refusal_of(speaker: Speaker) -> str:
 
 
 @pytest.mark.parametrize("check_names", [True, False])
-@in_event_loop
+@on_real_sockets
 async def test_a_token_never_acts_as_a_node(secured: Secured, check_names: bool) -> None:
     cluster = secured.closed.cluster
     tls = cluster.load_tls("A")
@@ -177,7 +177,7 @@ async def test_a_token_never_acts_as_a_node(secured: Secured, check_names: bool)
 
 
 @pytest.mark.parametrize("verify_mode", [ssl.CERT_NONE, ssl.CERT_OPTIONAL])
-@in_event_loop
+@on_real_sockets
 async def test_tls_without_a_client_certificate_has_no_rights(
     log_of_one: LogLoopback, verify_mode: ssl.VerifyMode
 ) -> None:
@@ -197,7 +197,7 @@ async def test_tls_without_a_client_certificate_has_no_rights(
         assert "without a client certificate" in await refusal_of(Speaker(reader, writer))
 
 
-@in_event_loop
+@on_real_sockets
 async def test_a_denied_addition_of_a_member_is_not_retried(log_with_d: LogLoopback) -> None:
     secured = Secured(log_with_d)
     log_with_d.create_stores("D")
@@ -215,13 +215,13 @@ async def test_a_denied_addition_of_a_member_is_not_retried(log_with_d: LogLoopb
     assert "needs the admin role" in reason
 
 
-@in_event_loop
+@on_real_sockets
 async def test_a_node_does_not_report_a_member_that_is_down_as_open(secured: Secured) -> None:
     async with secured.closed.serve("A") as server:
         assert server._access.status().waits_for == ()
 
 
-@in_event_loop
+@on_real_sockets
 async def test_tokens_wait_until_all_members_enforce_roles(secured: Secured) -> None:
     token = secured.token("writer")
     async with secured.closed.serving("AB") as servers:
@@ -234,7 +234,7 @@ async def test_tokens_wait_until_all_members_enforce_roles(secured: Secured) -> 
             assert await client.call(TEA, timeout=PATIENT) == 1
 
 
-@in_event_loop
+@on_real_sockets
 async def test_removing_a_member_that_enforces_no_roles_lets_tokens_in(secured: Secured) -> None:
     addresses = secured.open.cluster.addresses
     async with secured.closed.serving("AB") as servers, secured.tls_only.serve("C"):
@@ -247,13 +247,13 @@ async def test_removing_a_member_that_enforces_no_roles_lets_tokens_in(secured: 
             assert await client.call(TEA, timeout=PATIENT) == 1
 
 
-@in_event_loop
+@on_real_sockets
 async def test_a_member_that_is_down_does_not_lock_out_tokens(secured: Secured) -> None:
     async with secured.closed.serving("AB"), secured.client(secured.token("writer")) as client:
         assert await client.call(TEA, timeout=PATIENT) == 1
 
 
-@in_event_loop
+@on_real_sockets
 async def test_a_node_without_access_control_rejects_a_token(log_of_one: LogLoopback) -> None:
     secured = Secured(log_of_one)
     async with secured.tls_only.serving("A"), secured.client(secured.token("reader")) as client:
@@ -261,7 +261,7 @@ async def test_a_node_without_access_control_rejects_a_token(log_of_one: LogLoop
             await client.ask(COUNT, timeout=0.5)
 
 
-@in_event_loop
+@on_real_sockets
 async def test_a_node_that_trusts_the_tokens_ca_by_mistake_rejects_them(
     log_of_one: LogLoopback,
 ) -> None:
@@ -273,7 +273,7 @@ async def test_a_node_that_trusts_the_tokens_ca_by_mistake_rejects_them(
         assert "accepts no tokens" in await refusal_of(speaker)
 
 
-@in_event_loop
+@on_real_sockets
 async def test_a_node_that_enforces_no_roles_cannot_be_added(log_with_d: LogLoopback) -> None:
     secured = Secured(log_with_d)
     log_with_d.create_stores("D")
@@ -287,7 +287,7 @@ async def test_a_node_that_enforces_no_roles_cannot_be_added(log_with_d: LogLoop
 
 
 @pytest.mark.parametrize("knows", ["A", "B"])
-@in_event_loop
+@on_real_sockets
 async def test_either_node_can_revoke_a_relayed_client(secured: Secured, knows: str) -> None:
     token = secured.token("reader")
     async with secured.closed.serving("ABC") as servers:
@@ -298,7 +298,7 @@ async def test_either_node_can_revoke_a_relayed_client(secured: Secured, knows: 
         assert "was revoked" in reply.reason
 
 
-@in_event_loop
+@on_real_sockets
 async def test_revocation_ends_a_watch(log_of_one: LogLoopback) -> None:
     secured = Secured(log_of_one)
     token = secured.token("reader")
@@ -311,7 +311,7 @@ async def test_revocation_ends_a_watch(log_of_one: LogLoopback) -> None:
 
 
 @pytest.mark.parametrize("damage", ["", "not an ID\n", None])
-@in_event_loop
+@on_real_sockets
 async def test_a_damaged_list_restores_no_token(
     log_of_one: LogLoopback, damage: str | None
 ) -> None:
@@ -330,7 +330,7 @@ async def test_a_damaged_list_restores_no_token(
             await client.ask(COUNT, timeout=PATIENT)
 
 
-@in_event_loop
+@on_real_sockets
 async def test_a_node_with_access_control_refuses_plaintext(log_of_one: LogLoopback) -> None:
     secured = Secured(log_of_one)
     async with secured.closed.serving("A") as servers, secured.open.client() as client:
@@ -339,7 +339,7 @@ async def test_a_node_with_access_control_refuses_plaintext(log_of_one: LogLoopb
         assert servers["A"].replica.sessions == 0
 
 
-@in_event_loop
+@on_real_sockets
 async def test_a_token_never_falls_back_to_plaintext(log_of_one: LogLoopback) -> None:
     secured = Secured(log_of_one)
     settings = replace(
@@ -353,7 +353,7 @@ async def test_a_token_never_falls_back_to_plaintext(log_of_one: LogLoopback) ->
 @pytest.mark.parametrize(
     ("has_tls", "advice"), [(False, "unset $PAXOS_TOKEN"), (True, "may be for another cluster")]
 )
-@in_event_loop
+@on_real_sockets
 async def test_the_error_for_a_token_of_another_cluster_names_the_token(
     log_of_one: LogLoopback, has_tls: bool, advice: str
 ) -> None:
@@ -363,14 +363,12 @@ async def test_the_error_for_a_token_of_another_cluster_names_the_token(
     foreign = Secured(replace(log_of_one, root=elsewhere)).token("admin")
     log = secured.closed if has_tls else secured.open
     async with log.serving("A"), secured.client(foreign) as client:
-        message = ""
-        while advice not in message:  # on a busy host, a call may time out before the handshake
-            with pytest.raises(UnreachableError) as raised:
-                await client.status(timeout=0.2)
-            message = str(raised.value)
+        with pytest.raises(UnreachableError) as raised:
+            await client.status(timeout=0.2)
+    assert advice in str(raised.value)
 
 
-@in_event_loop
+@on_real_sockets
 async def test_no_log_contains_a_token(
     log_of_one: LogLoopback, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -74,7 +74,6 @@ def test_the_suggested_window_covers_two_slow_saves(seconds: float, window: floa
     assert longer_timeout(seconds) == window
 
 
-@pytest.mark.usefixtures("steady_leader")
 @in_event_loop
 async def test_a_logging_failure_does_not_stop_a_node(
     log_of_one: LogLoopback, monkeypatch: pytest.MonkeyPatch

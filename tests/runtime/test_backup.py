@@ -12,7 +12,7 @@ from paxos.runtime._backup.create import create_backup, create_backup_from_dir
 from paxos.runtime._backup.format import BackupChunks, read_backup
 from paxos.state_machine.snapshots import CHUNK_BYTES, machine_parts
 from runtime.event_loop import in_event_loop, until
-from runtime.log_loopback import Ledger, LogLoopback
+from runtime.log_loopback import Ledger, LogLoopback, leader_of
 
 
 def counts_in(file: Path) -> dict[str, int]:
@@ -65,19 +65,17 @@ async def test_a_follower_can_serve_a_backup(log_of_three: LogLoopback, tmp_path
         assert (written.node_id, counts_in(tmp_path / "backup")) == (follower, {"tea": 1})
 
 
-@pytest.mark.usefixtures("steady_leader")
 @in_event_loop
 async def test_the_data_directory_of_a_running_node_can_be_backed_up(
     log_of_three: LogLoopback, tmp_path: Path
 ) -> None:
     file = tmp_path / "backup"
     async with log_of_three.serving("ABC") as servers, log_of_three.client() as client:
+        leader = leader_of(servers)
         for _ in range(5):
             await client.call(Ledger.add.call("tea"))
-            await until(lambda: servers["A"].world.disk._busy_since is None)
-        found = await asyncio.to_thread(
-            create_backup_from_dir, log_of_three.folder("A"), file, Ledger
-        )
+            await until(lambda: servers[leader].world.disk._pending == 0)
+        found = create_backup_from_dir(log_of_three.folder(leader), file, Ledger)
     assert counts_in(file)["tea"] in {4, 5}  # the leader does not wait for everybody
     assert found.undecided
 

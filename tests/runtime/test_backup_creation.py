@@ -30,7 +30,7 @@ from paxos.state_machine import UnknownCommandError
 from paxos.state_machine.sessions import DEFAULT_LIMITS, SessionLimits
 from paxos.state_machine.snapshots import decode_description, encode_description
 from paxos.testing import run_in_virtual_time
-from runtime.event_loop import in_event_loop
+from runtime.event_loop import on_real_sockets
 from runtime.log_loopback import Ledger
 from runtime.test_backup import counts_in
 from runtime.test_operator_mistakes import GrowingCluster
@@ -138,7 +138,7 @@ def test_a_backup_of_a_crashed_node_fails_instead_of_using_another_node():
 
 
 @pytest.mark.long
-@in_event_loop
+@on_real_sockets
 async def test_a_backup_connects_with_the_given_tls_context(log_of_one, tmp_path):
     certificate = Certificate.make(tmp_path, "shop")
     tls = TLS(certificate.listening(certificate), certificate.connecting(certificate))

@@ -18,7 +18,7 @@ from paxos.log.entries import Configuration, Member
 from paxos.runtime import BackupError, create_backup_from_dir, read_backup
 from paxos.runtime._bootstrap.first_start import BOOTSTRAP_DIR
 from paxos.runtime._bootstrap.from_backup import begin_restored
-from runtime.event_loop import in_event_loop
+from runtime.event_loop import in_real_time
 from runtime.log_loopback import Ledger, LogLoopback, log_loopback
 from runtime.test_backup import counts_in
 from runtime.test_restore import FIRST_SLOT, restored
@@ -48,7 +48,7 @@ def place(tmp_path: Path) -> Generator[Path]:
 
 @pytest.mark.long
 @pytest.mark.parametrize("again", range(4))
-@in_event_loop
+@in_real_time
 async def test_a_copied_directory_is_backed_up_and_restored_or_refused_with_the_reason(
     place: Path, again: int
 ) -> None:

@@ -24,7 +24,7 @@ from paxos.proof.sim.simulated_disk import SimulatedDisk
 from paxos.runtime import TLS, LogClient, LogServer, RefusedError, log_status, serve_log
 from paxos.runtime._bootstrap.first_start import inspect_bootstrap, prepare, require_unknown
 from paxos.runtime._bootstrap.protocol import SilentError, ask
-from runtime.event_loop import in_event_loop, until
+from runtime.event_loop import in_event_loop, on_real_sockets, until
 from runtime.log_loopback import Ledger, LogLoopback, log_loopback
 from runtime.test_tls import ours, tls
 
@@ -249,7 +249,7 @@ async def test_a_node_does_not_start_in_another_nodes_data_directory(three: LogL
 
 
 @pytest.mark.long
-@in_event_loop
+@on_real_sockets
 async def test_bootstrap_works_with_tls(three: LogLoopback, tls: TLS) -> None:
     async with AsyncExitStack() as stack:
         await started(stack, three, "ABC", tls=tls)
@@ -258,7 +258,7 @@ async def test_bootstrap_works_with_tls(three: LogLoopback, tls: TLS) -> None:
 
 
 @pytest.mark.long
-@in_event_loop
+@on_real_sockets
 async def test_garbage_input_does_not_disturb_a_bootstrapping_node(
     three: LogLoopback, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -39,7 +39,7 @@ from paxos.runtime._driver import loop as world
 from paxos.runtime._net import dial
 from paxos.runtime._net.outbound import Peers
 from paxos.runtime.tls import expiry_warning, problem_of
-from runtime.event_loop import in_event_loop, turns, until
+from runtime.event_loop import on_real_sockets, turns, until
 from runtime.log_loopback import Ledger, LogLoopback, leader_of, log_loopback
 from runtime.loopback import HOST, Loopback, loopback
 
@@ -116,7 +116,7 @@ def give_certificate(of: str, to: str, files: TLSFiles) -> None:
             shutil.copy(old, new)
 
 
-@in_event_loop
+@on_real_sockets
 async def test_a_cluster_file_is_enough_for_nodes_and_clients_of_a_log(
     pair_of_log: LogLoopback, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -125,13 +125,13 @@ async def test_a_cluster_file_is_enough_for_nodes_and_clients_of_a_log(
     assert "certificate" not in caplog.text
 
 
-@in_event_loop
+@on_real_sockets
 async def test_a_cluster_file_is_enough_for_a_single_decision_cluster(pair: Loopback) -> None:
     async with pair.serve("AB"):
         assert (await client.decide(pair.cluster, "A", b"tea")).value == b"tea"
 
 
-@in_event_loop
+@on_real_sockets
 async def test_a_client_certificate_cannot_authenticate_a_node(
     pair: Loopback, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -141,7 +141,7 @@ async def test_a_client_certificate_cannot_authenticate_a_node(
         assert "B" not in dict(a.node.node.incarnations)
 
 
-@in_event_loop
+@on_real_sockets
 async def test_a_client_certificate_cannot_authenticate_a_log_node(
     pair_of_log: LogLoopback, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -169,7 +169,7 @@ def own_contexts(files: TLSFiles, name: str) -> TLS:
     return replace(files.load(name), check_names=None)
 
 
-@in_event_loop
+@on_real_sockets
 async def test_new_certificates_are_used_without_a_restart(pair_of_log: LogLoopback) -> None:
     cluster = pair_of_log.cluster
     async with pair_of_log.serve("A"):
@@ -190,7 +190,7 @@ async def demand_reason(reason: str, cluster: Cluster, node_id: str) -> None:
     raise error.value
 
 
-@in_event_loop
+@on_real_sockets
 async def test_a_certificate_for_another_host_is_reported_with_the_remedy(
     pair_of_log: LogLoopback, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -206,7 +206,7 @@ async def test_a_certificate_for_another_host_is_reported_with_the_remedy(
         await demand_reason("issue one for the host", pair_of_log.cluster, "B")
 
 
-@in_event_loop
+@on_real_sockets
 async def test_an_untrusted_peer_is_logged_with_the_remedy(
     pair_of_log: LogLoopback, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -359,7 +359,7 @@ def test_a_warning_names_the_certificate_that_expires_soon(
     assert not has_ended
 
 
-@in_event_loop
+@on_real_sockets
 async def test_a_node_warns_when_its_certificate_has_expired(
     pair: Loopback, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -381,7 +381,7 @@ async def test_a_node_warns_when_its_certificate_has_expired(
 
 
 @pytest.mark.long
-@in_event_loop
+@on_real_sockets
 async def test_a_leader_with_an_expired_certificate_transfers_leadership(
     pair_of_log: LogLoopback, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -392,7 +392,7 @@ async def test_a_leader_with_an_expired_certificate_transfers_leadership(
         await until(lambda: leader_of(servers) not in {None, leader})
 
 
-@in_event_loop
+@on_real_sockets
 async def test_leadership_is_not_transferred_to_a_member_without_an_address(
     pair_of_log: LogLoopback, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -406,7 +406,7 @@ async def test_leadership_is_not_transferred_to_a_member_without_an_address(
 
 
 @pytest.mark.parametrize("newest", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
-@in_event_loop
+@on_real_sockets
 async def test_trust_in_a_peer_depends_only_on_its_own_certificate(
     pair_of_log: LogLoopback, monkeypatch: pytest.MonkeyPatch, newest: ssl.TLSVersion
 ) -> None:
@@ -422,7 +422,7 @@ async def test_trust_in_a_peer_depends_only_on_its_own_certificate(
 
 
 @pytest.mark.long
-@in_event_loop
+@on_real_sockets
 async def test_a_leader_keeps_leading_if_all_certificates_have_expired(
     pair_of_log: LogLoopback, monkeypatch: pytest.MonkeyPatch
 ) -> None:

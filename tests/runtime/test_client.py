@@ -17,7 +17,7 @@ from paxos.codec import MalformedError
 from paxos.runtime import Address, Cluster, RefusedError, UnreachableError, client, protocol
 from paxos.runtime.cluster_file import LARGEST_VALUE_BYTES
 from paxos.runtime.protocol import ChosenOutcome, ConnectionClosedError, Happened, Refused, Status
-from runtime.event_loop import TOO_LONG, in_event_loop
+from runtime.event_loop import TOO_LONG, in_event_loop, in_real_time, on_real_sockets
 from runtime.loopback import HOST
 
 FRESH = Status("A", "first", "none", False, "none", "none", None)
@@ -67,7 +67,7 @@ MISBEHAVIOUR: dict[str, tuple[bytes, type[PaxosError]]] = {
 
 
 @pytest.mark.parametrize("what", MISBEHAVIOUR)
-@in_event_loop
+@on_real_sockets
 async def test_a_misbehaving_node_causes_a_clear_client_error(what: str) -> None:
     said, error = MISBEHAVIOUR[what]
     async with answering(said) as cluster:
@@ -77,7 +77,7 @@ async def test_a_misbehaving_node_causes_a_clear_client_error(what: str) -> None
             await client.decide(cluster, "A", b"a value")
 
 
-@in_event_loop
+@on_real_sockets
 async def test_a_reply_of_the_wrong_type_raises_a_fault_error() -> None:
     async with answering(protocol.encode(ChosenOutcome(1, "A", b"")) * 2) as cluster:
         with pytest.raises(FaultError, match="A sent an unexpected ChosenOutcome"):
@@ -87,7 +87,7 @@ async def test_a_reply_of_the_wrong_type_raises_a_fault_error() -> None:
             await client.decide(cluster, "A", b"a value")
 
 
-@in_event_loop
+@on_real_sockets
 async def test_watching_ends_with_the_connection() -> None:
     said = protocol.encode(FRESH) + protocol.encode(Happened("LeaderChanged", "changed"))
     async with answering(said) as cluster:
@@ -98,7 +98,7 @@ async def test_watching_ends_with_the_connection() -> None:
             await anext(watching)
 
 
-@in_event_loop
+@on_real_sockets
 async def test_a_watch_can_be_closed() -> None:
     async with (
         answering(protocol.encode(FRESH)) as cluster,
@@ -115,14 +115,14 @@ async def test_a_value_larger_than_the_cluster_allows_is_not_even_sent() -> None
         await client.decide(cluster, "A", bytes(11))
 
 
-@in_event_loop
+@in_real_time
 async def test_an_invalid_host_name_raises_a_clear_error() -> None:
     cluster = replace(cluster_at(1), addresses={"A": Address("no..where", 7000)})
     with pytest.raises(UnreachableError, match=r"A at .* does not answer"):
         await client.status(cluster, "A")
 
 
-@in_event_loop
+@on_real_sockets
 async def test_the_timeout_applies_when_a_node_does_not_read() -> None:
     # Such as one whose process is stopped, or whose machine is cut off.
     with socket.socket() as deaf:

@@ -16,7 +16,7 @@ from paxos.engine import rpc
 from paxos.runtime import WorkBudget, client
 from paxos.runtime._net import accept, inbound, turns
 from paxos.runtime._net import log_protocol as wire
-from runtime.event_loop import TOO_LONG, in_event_loop, until
+from runtime.event_loop import TOO_LONG, on_real_sockets, until
 from runtime.test_tls import ours, tls  # noqa: F401 - pytest finds the fixtures here
 from runtime.test_work_budget import Iterations
 
@@ -74,7 +74,7 @@ def test_requests_are_spread_over_iterations_and_stay_in_order(log_of_one, run, 
     assert max(handled.values()) <= 8  # an iteration may overlap two time slices
 
 
-@in_event_loop
+@on_real_sockets
 async def test_peers_are_heard_while_clients_get_no_time(log_of_three, monkeypatch):
     monkeypatch.setattr(WorkBudget, "has_time", lambda _: False)
     async with log_of_three.serve("A") as a, log_of_three.serve("B") as b:
@@ -82,7 +82,7 @@ async def test_peers_are_heard_while_clients_get_no_time(log_of_three, monkeypat
 
 
 @pytest.mark.usefixtures("slow_clients")
-@in_event_loop
+@on_real_sockets
 async def test_a_broadcast_is_spread_over_iterations_and_reaches_all_clients(log_of_one):
     async with log_of_one.serve("A") as server, AsyncExitStack() as stack:
         speakers = [
@@ -115,7 +115,7 @@ def opened(monkeypatch):
     return count
 
 
-@in_event_loop
+@on_real_sockets
 async def test_a_burst_of_connections_is_accepted_over_several_iterations(alone, opened):
     async with alone.serve("A"):
         counts = opened()
@@ -127,7 +127,7 @@ async def test_a_burst_of_connections_is_accepted_over_several_iterations(alone,
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux has POLLRDHUP")
-@in_event_loop
+@on_real_sockets
 async def test_clients_that_left_a_long_backlog_are_not_served(alone, opened):
     async with alone.serve("A"):
         counts = opened()
@@ -138,7 +138,7 @@ async def test_clients_that_left_a_long_backlog_are_not_served(alone, opened):
     assert counts.total() <= accept.ACCEPTS_PER_ITERATION + 1
 
 
-@in_event_loop
+@on_real_sockets
 async def test_tls_handshakes_that_arrive_together_start_over_several_iterations(
     alone,
     opened,
@@ -157,7 +157,7 @@ async def test_tls_handshakes_that_arrive_together_start_over_several_iterations
     assert max(counts.values()) == accept.TLS_HANDSHAKES_PER_ITERATION
 
 
-@in_event_loop
+@on_real_sockets
 async def test_a_node_accepts_again_after_it_ran_out_of_descriptors(alone, monkeypatch, caplog):
     def fail_once(_):
         monkeypatch.setattr(socket.socket, "accept", real_accept)

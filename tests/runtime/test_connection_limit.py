@@ -66,7 +66,6 @@ async def test_a_full_node_refuses_a_long_poll_and_keeps_an_active_client(log_of
 
 
 @pytest.mark.long
-@pytest.mark.usefixtures("steady_leader")
 @in_event_loop
 async def test_a_renewal_gets_into_a_node_whose_clients_are_all_working(log_of_one):
     async with log_of_one.with_cluster(connections=1).serving("A") as servers:

@@ -16,7 +16,7 @@ from runtime.event_loop import (
     TIMEOUT,
     disk_threads,
     end_of_disk_threads,
-    in_event_loop,
+    in_real_time,
     turns,
     until,
 )
@@ -41,7 +41,7 @@ class Results:
         self.all.put_nowait(error)
 
 
-@in_event_loop
+@in_real_time
 async def test_a_save_runs_off_the_loop_and_completes_on_it() -> None:
     store, results = SlowStore(), Results()
     disk = thread_for(store)
@@ -61,7 +61,7 @@ async def test_a_save_runs_off_the_loop_and_completes_on_it() -> None:
 
 
 @pytest.mark.parametrize("error", [DISK_FAILED, MemoryError(), KeyboardInterrupt()], ids=repr)
-@in_event_loop
+@in_real_time
 async def test_the_outcome_of_a_save_is_delivered(error: BaseException) -> None:
     store, results = SlowStore(error=error), Results()
     store.go_on.set()
@@ -73,7 +73,7 @@ async def test_the_outcome_of_a_save_is_delivered(error: BaseException) -> None:
     assert store.calls[-1][0] == "close"
 
 
-@in_event_loop
+@in_real_time
 async def test_saves_keep_their_order() -> None:
     store, results = SlowStore(), Results()
     store.go_on.set()
@@ -86,7 +86,7 @@ async def test_saves_keep_their_order() -> None:
     await end_of_disk_threads()
 
 
-@in_event_loop
+@in_real_time
 async def test_closing_finishes_the_save_in_progress() -> None:
     store, results = SlowStore(), Results()
     disk = thread_for(store)
@@ -102,7 +102,7 @@ async def test_closing_finishes_the_save_in_progress() -> None:
     assert results.all.get_nowait() is None
 
 
-@in_event_loop
+@in_real_time
 async def test_closing_an_idle_disk_closes_its_store() -> None:
     store = SlowStore()
     await thread_for(store).close(TIMEOUT)
@@ -110,7 +110,7 @@ async def test_closing_an_idle_disk_closes_its_store() -> None:
     assert [call for call, _ in store.calls] == ["close"]
 
 
-@in_event_loop
+@in_real_time
 async def test_a_hung_save_is_reported_on_close() -> None:
     store, results = SlowStore(), Results()
     disk = thread_for(store)
@@ -124,7 +124,7 @@ async def test_a_hung_save_is_reported_on_close() -> None:
     await end_of_disk_threads()
 
 
-@in_event_loop
+@in_real_time
 async def test_closing_waits_while_a_slow_disk_makes_progress(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -151,7 +151,7 @@ async def test_closing_waits_while_a_slow_disk_makes_progress(
     await end_of_disk_threads()
 
 
-@in_event_loop
+@in_real_time
 async def test_a_storage_fault_while_closing_is_ignored() -> None:
     class FailsToClose(SlowStore):
         def close(self) -> None:
@@ -165,7 +165,7 @@ async def test_a_storage_fault_while_closing_is_ignored() -> None:
 def test_a_save_that_outlives_its_loop_is_harmless() -> None:
     store, results = SlowStore(), Results()
 
-    @in_event_loop
+    @in_real_time
     async def hang() -> None:
         disk = thread_for(store)
         disk.perform(partial(store.save, b"a state"), results.done)
@@ -181,7 +181,7 @@ def test_a_save_that_outlives_its_loop_is_harmless() -> None:
     assert results.threads == []
 
 
-@in_event_loop
+@in_real_time
 async def test_a_failed_close_is_not_reported_as_a_hang(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -218,7 +218,7 @@ async def quick_disk(store: SlowStore) -> DiskThread:
 
 
 @pytest.mark.usefixtures("clock")
-@in_event_loop
+@in_real_time
 async def test_the_loop_waits_for_a_save_on_a_fast_disk(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(disk_thread, "SLOW", TIMEOUT)
     store, results = SlowStore(), Results()
@@ -233,7 +233,7 @@ async def test_the_loop_waits_for_a_save_on_a_fast_disk(monkeypatch: pytest.Monk
     assert results.threads == [threading.get_ident()]
 
 
-@in_event_loop
+@in_real_time
 async def test_a_fast_disk_that_hangs_does_not_block_the_loop(
     monkeypatch: pytest.MonkeyPatch, clock: Clock
 ) -> None:
@@ -254,7 +254,7 @@ async def test_a_fast_disk_that_hangs_does_not_block_the_loop(
     await end_of_disk_threads()
 
 
-@in_event_loop
+@in_real_time
 async def test_a_cancelled_call_finishes_before_the_cancellation_propagates() -> None:
     began, go_on, discarded = threading.Event(), threading.Event(), list[str]()
 
@@ -274,7 +274,7 @@ async def test_a_cancelled_call_finishes_before_the_cancellation_propagates() ->
     assert discarded == ["late"]
 
 
-@in_event_loop
+@in_real_time
 async def test_a_cancelled_call_that_hangs_is_left_alone(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(disk_thread, "TIMEOUT", 0.01)
     go_on = threading.Event()

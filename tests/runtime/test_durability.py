@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from paxos import durable
+from paxos import Timing, durable
 from paxos.codec import MalformedError
 from paxos.durable.errors import NoHandleError
 from paxos.durable.write_ahead_log import WriteAheadLog, inspect
@@ -18,11 +18,17 @@ from paxos.runtime._driver import disk_thread
 from paxos.runtime._driver.disk_thread import DiskThread
 from paxos.runtime._net.log_protocol import LogPeerHandshake
 from paxos.store.disk_tasks import SavePeerPositions
-from runtime.event_loop import TIMEOUT, in_event_loop, turns, until
+from runtime.event_loop import (
+    TIMEOUT,
+    TOO_LONG,
+    in_event_loop,
+    in_real_time,
+    skip_time,
+    turns,
+    until,
+)
 from runtime.log_loopback import Ledger, put_on_slow_disks
 from runtime.slow_store import DISK_FAILED
-
-pytestmark = pytest.mark.usefixtures("steady_leader")
 
 NO_HANDLE = NoHandleError(Path("/disk/A"), f"list failed ({errno.errorcode[errno.EMFILE]})")
 
@@ -37,9 +43,16 @@ def disks(request, monkeypatch):
     return put_on_slow_disks(monkeypatch)
 
 
+@pytest.fixture
+def log_of_one(log_of_one):
+    """A node whose election timeout outlasts any delay of its real disk thread."""
+    return log_of_one.with_cluster(timing=Timing(interval=0.02, window=TOO_LONG, backoff=0.02))
+
+
 async def idle_leader(server):
     """Wait until a cluster of one has nothing left to save."""
-    await until(lambda: server.leads and server.world.disk._busy_since is None)
+    skip_time(TOO_LONG)  # a new node first waits one election timeout
+    await until(lambda: server.leads and server.world.disk._pending == 0)
 
 
 def propose(server):
@@ -51,7 +64,7 @@ def propose(server):
     return slot
 
 
-@in_event_loop
+@in_real_time
 async def test_a_vote_does_not_count_while_its_save_is_unfinished(log_of_one, disks):
     async with log_of_one.serve("A") as server:
         await idle_leader(server)
@@ -64,7 +77,7 @@ async def test_a_vote_does_not_count_while_its_save_is_unfinished(log_of_one, di
 
 
 @pytest.mark.parametrize("error", [DISK_FAILED, RuntimeError("a bug in the store")])
-@in_event_loop
+@in_real_time
 async def test_a_vote_does_not_count_if_its_save_fails(log_of_one, disks, error, monkeypatch):
     monkeypatch.setattr(disk_thread, "SLOW", TIMEOUT)  # so a quick save fails, and is not just late
     with pytest.raises(type(error)):  # noqa: PT012 - the node raises it in the block
@@ -76,7 +89,7 @@ async def test_a_vote_does_not_count_if_its_save_fails(log_of_one, disks, error,
     assert server.node.log.chosen_below == slot
 
 
-@in_event_loop
+@in_real_time
 async def test_a_job_runs_after_the_save_that_began_before_it(log_of_one, disks, monkeypatch):
     saves_before_job = []
     async with log_of_one.serve("A") as server:
@@ -109,11 +122,11 @@ async def test_a_job_that_fails_on_the_disk_stops_the_node(log_of_one, monkeypat
         async with log_of_one.serve("A") as server:
             monkeypatch.setattr(SavePeerPositions, "__call__", fail)
             server.world.work(SavePeerPositions(b""))
-            await until(lambda: server.world.disk._busy_since is None)
+            await until(lambda: server.world.disk._pending == 0)
             await turns(10)
 
 
-@in_event_loop
+@in_real_time
 async def test_a_node_waits_out_a_shortage_of_file_descriptors(log_of_one, disks, caplog):
     async with log_of_one.serve("A") as server, log_of_one.client() as client:
         await idle_leader(server)
@@ -124,7 +137,7 @@ async def test_a_node_waits_out_a_shortage_of_file_descriptors(log_of_one, disks
         assert await call == 1
 
 
-@in_event_loop
+@in_real_time
 async def test_a_shortage_of_file_descriptors_does_not_block_a_stop(log_of_one, disks, caplog):
     with pytest.raises(NoHandleError):  # noqa: PT012 - raised when the block is left
         async with log_of_one.serve("A") as server:
@@ -166,7 +179,7 @@ async def test_records_are_saved_when_a_node_stops(log_of_three):
 
 
 @pytest.mark.usefixtures("disks")
-@in_event_loop
+@in_real_time
 async def test_peers_record_every_sync_whichever_path_its_save_took(log_of_three):
     def is_recorded():
         known = servers["A"]._peer_disks._known.get(("B", "of B"))

@@ -22,7 +22,7 @@ from paxos.runtime import AddressTakenError, LogServer, create_store, serve_log
 from paxos.runtime._http import health
 from paxos.runtime._http.metrics import Metrics
 from paxos.runtime.cluster_file import HTTP
-from runtime.event_loop import connection, in_event_loop, until
+from runtime.event_loop import connection, in_event_loop, on_real_sockets, until
 from runtime.log_loopback import Ledger, LogLoopback, leader_of, log_loopback, put_on_slow_disks
 
 BESIDE = HTTP("127.0.0.2" if sys.platform == "linux" else "::1", 0)
@@ -191,7 +191,6 @@ async def test_a_bootstrapping_node_is_live_but_not_ready(
 # Figures.
 
 
-@pytest.mark.usefixtures("steady_leader")
 @in_event_loop
 async def test_metrics_reflect_what_has_happened(three: LogLoopback) -> None:
     async with three.serving("ABC") as servers, three.client() as client:
@@ -248,7 +247,7 @@ async def test_the_documented_metrics_match_those_of_a_node(one: LogLoopback) ->
 
 
 @pytest.mark.long
-@in_event_loop
+@on_real_sockets
 async def test_a_scrape_is_cheap_for_a_busy_leader(one: LogLoopback) -> None:
     """Less than a hundredth of its processor time, if Prometheus asks every 15 seconds."""
     async with one.serving("A") as servers, one.client() as client:
@@ -297,7 +296,7 @@ async def test_a_head_request_gets_no_body(one: LogLoopback) -> None:
         assert b"Content-Length: 3\r\n" in answer
 
 
-@in_event_loop
+@on_real_sockets
 async def test_an_idle_http_connection_is_closed(
     one: LogLoopback, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -308,7 +307,7 @@ async def test_an_idle_http_connection_is_closed(
             assert await reader.read() == b""
 
 
-@in_event_loop
+@on_real_sockets
 async def test_idle_connections_do_not_block_other_clients(
     one: LogLoopback, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -319,7 +318,7 @@ async def test_idle_connections_do_not_block_other_clients(
             assert await reader.read() == b""
 
 
-@in_event_loop
+@on_real_sockets
 async def test_a_burst_of_idle_connections_stays_within_the_limit(
     one: LogLoopback, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -353,7 +352,7 @@ async def test_without_the_library_the_error_says_what_to_install(
             pass
 
 
-@in_event_loop
+@on_real_sockets
 async def test_a_port_in_use_is_reported(one: LogLoopback) -> None:
     async with health.serve_health(one.cluster, "A"):
         with pytest.raises(AddressTakenError, match="serve HTTP: A is already running, or another"):

@@ -18,7 +18,7 @@ from paxos.runtime import Cluster, LogClient, create_store, write_cluster_file
 from paxos.runtime._driver import disk_thread
 from paxos.runtime._driver.disk_thread import InlineDisk
 from paxos.runtime.log_client import SILENCE_TIMEOUTS
-from runtime.event_loop import TIMEOUT, end_of_disk_threads, in_event_loop, until
+from runtime.event_loop import TIMEOUT, end_of_disk_threads, in_real_time, until
 from runtime.loopback import free_addresses
 from runtime.slow_store import DISK_FAILED, Clock
 from runtime.test_log_processes import leader, until_equal
@@ -55,14 +55,14 @@ def runs_inline(disk):
     return threads == [threading.get_ident()]
 
 
-@in_event_loop
+@in_real_time
 async def test_frequent_saves_run_on_the_event_loop():
     async with busy_disk() as disk:
         assert disk.is_quick
         assert runs_inline(disk)
 
 
-@in_event_loop
+@in_real_time
 async def test_the_first_save_after_a_pause_runs_on_the_thread(clock):
     async with busy_disk() as disk:
         clock.now += TIMEOUT
@@ -70,7 +70,7 @@ async def test_the_first_save_after_a_pause_runs_on_the_thread(clock):
 
 
 @pytest.mark.parametrize("seconds", [0.002, 0.019, 0.02, 5.0])
-@in_event_loop
+@in_real_time
 async def test_a_slow_disk_goes_back_to_the_thread(clock, monkeypatch, seconds):
     def work():
         clock.now += seconds
@@ -84,7 +84,7 @@ async def test_a_slow_disk_goes_back_to_the_thread(clock, monkeypatch, seconds):
         assert not disk.is_quick
 
 
-@in_event_loop
+@in_real_time
 async def test_no_save_runs_on_the_event_loop_while_the_thread_has_a_job():
     begun, go_on, ended = threading.Event(), threading.Event(), []
     async with busy_disk() as disk:
@@ -97,7 +97,7 @@ async def test_no_save_runs_on_the_event_loop_while_the_thread_has_a_job():
     assert ended == [False, True]
 
 
-@in_event_loop
+@in_real_time
 async def test_an_error_on_the_event_loop_goes_to_the_callback():
     def work():
         raise DISK_FAILED
@@ -109,7 +109,7 @@ async def test_an_error_on_the_event_loop_goes_to_the_callback():
     assert errors == [DISK_FAILED]
 
 
-@in_event_loop
+@in_real_time
 async def test_a_save_without_a_file_descriptor_moves_to_the_thread():
     attempts = []
 
@@ -123,7 +123,7 @@ async def test_a_save_without_a_file_descriptor_moves_to_the_thread():
     assert attempts == [True, False]
 
 
-@in_event_loop
+@in_real_time
 async def test_a_hung_save_is_reported_from_the_thread(clock):
     reported = threading.Event()
 

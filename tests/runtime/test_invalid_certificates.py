@@ -18,7 +18,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed448, ed25519, rsa
 from paxos import FaultError
 from paxos.cli.certs import make_certificate
 from paxos.runtime import client, tls
-from runtime.event_loop import in_event_loop, turns, until
+from runtime.event_loop import on_real_sockets, turns, until
 from runtime.log_loopback import LogLoopback, leader_of, log_loopback
 from runtime.loopback import HOST, loopback
 from runtime.test_certificates import certified, demand_reason, renew
@@ -45,7 +45,7 @@ def issue_for_another_host(root: Path, name: str) -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("spoil", [sign_by_another_ca, issue_for_another_host])
-@in_event_loop
+@on_real_sockets
 async def test_a_leader_with_an_invalid_certificate_transfers_its_leadership(
     spoil, shop, monkeypatch, caplog
 ) -> None:
@@ -57,7 +57,7 @@ async def test_a_leader_with_an_invalid_certificate_transfers_its_leadership(
     assert f"{leader}: this node's own certificate is not valid" in caplog.text
 
 
-@in_event_loop
+@on_real_sockets
 async def test_a_node_that_has_never_trusted_its_own_certificate_keeps_leading(
     shop, monkeypatch
 ) -> None:
@@ -70,7 +70,7 @@ async def test_a_node_that_has_never_trusted_its_own_certificate_keeps_leading(
     await asyncio.wait([watching])
 
 
-@in_event_loop
+@on_real_sockets
 async def test_a_single_decision_client_reports_its_expired_certificate(
     tmp_path, monkeypatch
 ) -> None:
@@ -82,7 +82,7 @@ async def test_a_single_decision_client_reports_its_expired_certificate(
                 await client.status(one.cluster, "A")
 
 
-@in_event_loop
+@on_real_sockets
 async def test_a_client_of_a_log_reports_its_expired_certificate(shop, monkeypatch) -> None:
     renew(shop, "client", timedelta(hours=-1), monkeypatch)
     async with shop.serve("A"):

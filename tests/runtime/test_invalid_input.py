@@ -39,7 +39,7 @@ from paxos.runtime.protocol import (
     PeerHandshake,
     Refused,
 )
-from runtime.event_loop import TOO_LONG, connection, in_event_loop, until
+from runtime.event_loop import TOO_LONG, connection, in_event_loop, on_real_sockets, until
 from runtime.loopback import Loopback
 from variants import first_quick
 
@@ -112,7 +112,7 @@ GARBAGE = {
 
 
 @pytest.mark.parametrize("what", GARBAGE)
-@in_event_loop
+@on_real_sockets
 async def test_garbage_is_refused_without_affecting_other_connections(
     alone_with_b: Loopback, what: str
 ) -> None:
@@ -123,7 +123,7 @@ async def test_garbage_is_refused_without_affecting_other_connections(
 
 
 @pytest.mark.parametrize("end", range(0, len(HELLO) + 5, 3))
-@in_event_loop
+@on_real_sockets
 async def test_a_disconnect_in_the_middle_of_a_frame_is_harmless(
     alone_with_b: Loopback, end: int
 ) -> None:
@@ -138,7 +138,7 @@ async def test_a_disconnect_in_the_middle_of_a_frame_is_harmless(
 
 
 @pytest.mark.parametrize("seed", first_quick(range(3)))
-@in_event_loop
+@on_real_sockets
 async def test_random_bytes_do_not_disturb_a_node(alone_with_b: Loopback, seed: int) -> None:
     draw = random.Random(seed)
     good = [
@@ -294,7 +294,7 @@ async def test_a_peer_that_lost_its_disk_is_ignored(three: Loopback) -> None:
                         assert "lost its disk" in event.reason
 
 
-@in_event_loop
+@on_real_sockets
 async def test_the_value_of_a_disconnected_client_is_still_proposed(pair: Loopback) -> None:
     async with pair.serve("A") as (a,):
         async with connection(*pair.where("A")) as (reader, writer):
@@ -319,7 +319,7 @@ async def test_a_client_that_is_cancelled_leaves_a_proposal_and_no_connection(
             assert (await a.chosen()).value == b"a value"
 
 
-@in_event_loop
+@on_real_sockets
 async def test_connections_beyond_the_limit_are_refused_with_a_reason(alone: Loopback) -> None:
     async with alone.with_cluster(connections=3).serve("A"):
         async with AsyncExitStack() as watchers:
@@ -335,7 +335,7 @@ async def test_connections_beyond_the_limit_are_refused_with_a_reason(alone: Loo
         await until_answered(alone)
 
 
-@in_event_loop
+@on_real_sockets
 async def test_connections_leave_file_handles_for_the_disk(
     alone: Loopback, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -354,7 +354,7 @@ async def until_answered(shop: Loopback) -> None:
                 return
 
 
-@in_event_loop
+@on_real_sockets
 async def test_idle_clients_do_not_keep_peers_out(pair: Loopback) -> None:
     # Or a few clients that wait, and never hang up, would cut a node off from its cluster.
     async with pair.with_cluster(connections=5).serve("A") as (a,):
@@ -426,7 +426,7 @@ def test_the_maximum_ballot_number_does_not_corrupt_a_store(alone_with_b: Loopba
 
 
 @pytest.mark.parametrize("host", ["0.0.0.0", "::"])  # noqa: S104 - to see the warning
-@in_event_loop
+@on_real_sockets
 async def test_listening_publicly_without_tls_logs_a_warning(
     alone: Loopback, caplog: pytest.LogCaptureFixture, host: str
 ) -> None:

@@ -19,7 +19,7 @@ from paxos.runtime import Address, protocol
 from paxos.runtime._net import outbound
 from paxos.runtime._net.outbound import Link
 from paxos.runtime.protocol import PeerHandshake, Refused
-from runtime.event_loop import TOO_LONG, in_event_loop, turns, until
+from runtime.event_loop import TOO_LONG, on_real_sockets, turns, until
 
 GREETING = protocol.encode(PeerHandshake("shop", "A", "first"))
 HOST = "127.0.0.1"
@@ -79,7 +79,7 @@ def send_entries(link: Link, slot: int, size: int) -> None:
     link.flush()
 
 
-@in_event_loop
+@on_real_sockets
 async def test_a_link_sends_its_handshake_first() -> None:
     heard: asyncio.Queue[bytes] = asyncio.Queue()
 
@@ -96,7 +96,7 @@ async def test_a_link_sends_its_handshake_first() -> None:
             assert await heard.get() == b"a frame"
 
 
-@in_event_loop
+@on_real_sockets
 async def test_a_link_connects_again_when_the_connection_ends() -> None:
     greeted: asyncio.Queue[None] = asyncio.Queue()
 
@@ -133,7 +133,7 @@ def test_frames_for_a_peer_that_just_disconnected_are_dropped_silently() -> None
     uvloop.run(send_while_it_goes())
 
 
-@in_event_loop
+@on_real_sockets
 async def test_nothing_is_queued_for_a_disconnected_peer() -> None:
     heard: asyncio.Queue[bytes] = asyncio.Queue()
 
@@ -151,7 +151,7 @@ async def test_nothing_is_queued_for_a_disconnected_peer() -> None:
             assert await heard.get() == b"new"
 
 
-@in_event_loop
+@on_real_sockets
 async def test_a_refusal_is_logged_with_its_reason(caplog: pytest.LogCaptureFixture) -> None:
     async def peer(_: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.write(protocol.encode(Refused("you are no node of ours")))
@@ -174,7 +174,7 @@ async def test_a_refusal_is_logged_with_its_reason(caplog: pytest.LogCaptureFixt
     ],
     ids=["out of turn", "not ours", "no Unicode", "no MessagePack", "endless", "no probe"],
 )
-@in_event_loop
+@on_real_sockets
 async def test_a_link_reconnects_after_any_reply(said: bytes) -> None:
     greeted: asyncio.Queue[None] = asyncio.Queue()
 
@@ -190,7 +190,7 @@ async def test_a_link_reconnects_after_any_reply(said: bytes) -> None:
             await greeted.get()
 
 
-@in_event_loop
+@on_real_sockets
 async def test_an_unreachable_peer_is_logged_once(
     caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -208,7 +208,7 @@ async def test_an_unreachable_peer_is_logged_once(
     assert line.startswith(f"A cannot reach B at {where}: Connection refused. If ")
 
 
-@in_event_loop
+@on_real_sockets
 async def test_a_link_backs_off_when_a_peer_keeps_disconnecting(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -230,7 +230,7 @@ async def test_a_link_backs_off_when_a_peer_keeps_disconnecting(
     assert rests[6] == outbound.LAST_RETRY
 
 
-@in_event_loop
+@on_real_sockets
 async def test_a_link_backs_off_when_a_peer_is_unreachable(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -249,7 +249,7 @@ async def test_a_link_backs_off_when_a_peer_is_unreachable(
     assert rests[6:8] == [1.0, 1.0]
 
 
-@in_event_loop
+@on_real_sockets
 async def test_waking_a_link_ends_its_backoff() -> None:
     greeted = asyncio.Event()
 
@@ -268,7 +268,7 @@ async def test_waking_a_link_ends_its_backoff() -> None:
             await greeted.wait()
 
 
-@in_event_loop
+@on_real_sockets
 async def test_a_peer_that_does_not_read_does_not_hold_up_a_stop() -> None:
     # So is a peer whose process is stopped, or whose machine is cut off: nothing that we send is
     # ever acknowledged.
@@ -294,7 +294,7 @@ async def test_a_peer_that_does_not_read_does_not_hold_up_a_stop() -> None:
         assert not pending
 
 
-@in_event_loop
+@on_real_sockets
 async def test_a_heartbeat_overtakes_the_backlog_of_a_slow_peer() -> None:
     heard: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
 
@@ -312,7 +312,7 @@ async def test_a_heartbeat_overtakes_the_backlog_of_a_slow_peer() -> None:
             assert (await heard).index(b"heartbeat") <= protocol.FRAME.size * 2 + (1 << 20)
 
 
-@in_event_loop
+@on_real_sockets
 async def test_a_link_reports_each_acknowledged_probe() -> None:
     async def peer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.readexactly(OPENING)
@@ -327,7 +327,7 @@ async def test_a_link_reports_each_acknowledged_probe() -> None:
             assert (await events.get()).node_id == "B"
 
 
-@in_event_loop
+@on_real_sockets
 async def test_a_link_that_is_cancelled_while_it_connects_leaves_nothing() -> None:
     for turn in range(6):
         with socket.create_server((HOST, 0)) as server:

@@ -35,10 +35,10 @@ from paxos.state_machine.sessions import (
     Verdict,
     decode_request,
 )
-from runtime.event_loop import in_event_loop, turns, until
+from runtime.event_loop import in_event_loop, on_real_sockets, skip_time, turns, until
 from runtime.log_loopback import Ledger, LogLoopback
 from runtime.log_samples import REPLIES
-from runtime.loopback import HOST
+from runtime.loopback import free_addresses
 
 LARGEST = 5000
 STATUS = REPLIES["log state"]
@@ -71,14 +71,15 @@ async def node_that(says: Says, *members: Address) -> AsyncGenerator[Address]:
     def connected(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         connections.add(asyncio.create_task(serve(reader, writer)))
 
-    listener = await asyncio.start_server(connected, HOST, 0)
-    try:
-        yield Address(*listener.sockets[0].getsockname())
-    finally:
-        listener.close()
-        for connection in connections:
-            connection.cancel()
-        await asyncio.gather(*connections, return_exceptions=True)
+    with free_addresses(1) as (address,):
+        listener = await asyncio.start_server(connected, address.host, address.port)
+        try:
+            yield address
+        finally:
+            listener.close()
+            for connection in connections:
+                connection.cancel()
+            await asyncio.gather(*connections, return_exceptions=True)
 
 
 def cluster_at(*addresses: Address) -> Cluster:
@@ -109,27 +110,13 @@ def is_command(call: calls.LogCall) -> bool:
     )
 
 
-class Clock:
-    """The time of the running loop, which a test can put forward."""
-
-    def __init__(self) -> None:
-        loop = asyncio.get_running_loop()
-        self._time = loop.time
-        self._ahead = 0.0
-        loop.time = lambda: self._time() + self._ahead  # type: ignore[method-assign]  # that is it
-
-    def pass_by(self, seconds: float) -> None:
-        self._ahead += seconds
-
-
-@in_event_loop
+@on_real_sockets
 async def test_a_reply_at_the_deadline_is_not_reported_as_a_refusal() -> None:
     """A busy loop finds both at once, and then the wait is cancelled although it is over."""
-    clock = Clock()
 
     def says(call: calls.LogCall) -> calls.LogReply:
         if is_command(call):
-            clock.pass_by(10)
+            skip_time(10)
         return done(call)
 
     async with node_that(says) as address, LogClient(cluster_at(address)) as client:
@@ -159,7 +146,6 @@ async def test_a_client_whose_session_expired_opens_another() -> None:
 @in_event_loop
 async def test_giving_up_while_a_session_opens_leaks_no_session() -> None:
     """It may be opened all the same. The same number again finds it; another opens one more."""
-    clock = Clock()
     numbers: list[int] = []
 
     def says(call: calls.LogCall) -> calls.LogReply | None:
@@ -170,7 +156,7 @@ async def test_giving_up_while_a_session_opens_leaks_no_session() -> None:
         if isinstance(request, OpenSession):
             numbers.append(request.number)
             if len(numbers) < 3:
-                clock.pass_by(10)
+                skip_time(10)
                 return None
         return done(call)
 
@@ -313,7 +299,6 @@ class FirstLateThenSoon(random.Random):
 @in_event_loop
 async def test_a_request_is_never_sent_twice_on_one_connection() -> None:
     """The refusal of one copy would hide that the other one may be chosen."""
-    clock = Clock()
     copies = queries = 0
 
     def says(call: calls.LogCall) -> calls.LogReply | None:
@@ -325,7 +310,7 @@ async def test_a_request_is_never_sent_twice_on_one_connection() -> None:
             queries += 1
             if queries == 1:
                 raise protocol.ConnectionClosedError("hangs up")
-            clock.pass_by(1)  # so the pause before the repetition is over
+            skip_time(1)  # so the pause before the repetition is over
             return calls.Answered(call.number, Outcome(None, 0, Verdict.ANSWERED))
         return done(call)
 

@@ -12,11 +12,9 @@ import pytest
 from paxos.durable.errors import FullError, LostError
 from paxos.engine import rpc
 from paxos.engine.events import Called, PartReceived
-from paxos.engine.leader_transfer import LeaderTransfer
 from paxos.engine.log_service import Service
 from paxos.engine.requests import Query
 from paxos.errors import FaultError, MisuseError
-from paxos.heartbeat import Heartbeats
 from paxos.log.events import LeadershipLost
 from paxos.runtime import (
     AddressTakenError,
@@ -32,7 +30,7 @@ from paxos.state_machine.sessions import OpenSession, encode_request
 from paxos.store.archive import Archive
 from paxos.store.disk_tasks import BeginSnapshot
 from paxos.store.log_store import LogStore
-from runtime.event_loop import TOO_LONG, in_event_loop, until
+from runtime.event_loop import in_event_loop, on_real_sockets, until
 from runtime.log_loopback import (
     Asker,
     Ledger,
@@ -48,20 +46,15 @@ from runtime.slow_store import DISK_FAILED
 TEA = Ledger.add.call("tea")
 
 
-@pytest.mark.usefixtures("steady_leader")
 @in_event_loop
-async def test_a_stopping_leader_transfers_leadership_first(
-    log_of_three: LogLoopback, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_stopping_leader_transfers_leadership_first(log_of_three: LogLoopback) -> None:
     async with log_of_three.serving("ABC") as servers:
         leader = leader_of(servers)
         assert leader is not None
         await until_all_follow(servers, leader)
         said: list[object] = []
         servers[leader].watch(said.append)
-        with monkeypatch.context() as patient:  # a leader gives up a transfer after one timeout
-            patient.setattr(Heartbeats, "timeout", TOO_LONG)
-            await servers[leader].world.transfer_leadership()
+        await servers[leader].world.transfer_leadership()
         assert [event.id.node_id for event in said if isinstance(event, LeadershipLost)] == [leader]
         heir = servers[leader].node.log.promised
         assert heir.node_id != leader  # it left because it had promised another's ballot
@@ -99,7 +92,6 @@ async def test_a_query_does_not_wait_for_slots_that_were_lost_with_their_leader(
 
 
 @pytest.mark.parametrize("first", [True, False])
-@pytest.mark.usefixtures("steady_leader")
 @in_event_loop
 async def test_a_leader_that_stops_finds_a_member_that_can_lead(
     log_of_three: LogLoopback, monkeypatch: pytest.MonkeyPatch, first: bool
@@ -110,17 +102,8 @@ async def test_a_leader_that_stops_finds_a_member_that_can_lead(
         leader = leader_of(servers)
         assert leader is not None
         hung, able = sorted(servers.keys() - {leader}, reverse=not first)
-        best_successor = LeaderTransfer._best_successor
-
-        def choose(transfer: LeaderTransfer) -> str | None:
-            successor = best_successor(transfer)
-            if successor == able:  # it is asked only once, and may be slow on a busy host
-                patient.setattr(Heartbeats, "timeout", TOO_LONG)
-            return successor
-
         await until_all_follow(servers, leader)
-        with disks[hung].hanging(), monkeypatch.context() as patient:
-            patient.setattr(LeaderTransfer, "_best_successor", choose)
+        with disks[hung].hanging():
             await servers[leader].world.transfer_leadership()
             await until(lambda: servers[able].leads)
 
@@ -256,7 +239,7 @@ async def test_a_hung_disk_does_not_make_any_node_unresponsive(
         assert hung is not None
         with disks[hung].hanging():
             assert await client.call(TEA) == 2  # two others are enough, be it under another leader
-            await asyncio.to_thread(disks[hung].begun.wait)
+            await until(disks[hung].begun.is_set)
             await until(lambda: leader_of(servers) not in {hung, None})
             assert (await log_status(log_of_three.cluster, hung)).node_id == hung
 
@@ -362,7 +345,7 @@ async def test_a_member_is_replaced(log_with_d: LogLoopback) -> None:
             assert newcomer.status().members[-1] == ("D", "of D", address)
 
 
-@in_event_loop
+@on_real_sockets
 async def test_an_address_in_use_is_reported(log_of_one: LogLoopback) -> None:
     async with log_of_one.serve("A"):
         other = log_of_one.root / "other"

@@ -18,7 +18,7 @@ from paxos.runtime._net import listen
 from paxos.runtime._net import log_protocol as wire
 from paxos.state_machine import TypedStateMachine, query
 from paxos.state_machine.sessions import DEFAULT_LIMITS
-from runtime.event_loop import in_event_loop, until
+from runtime.event_loop import in_event_loop, on_real_sockets, until
 from runtime.log_loopback import Ledger, LogLoopback
 from variants import first_quick
 
@@ -80,7 +80,7 @@ async def test_a_protocol_violation_closes_the_connection(
         assert server.status().node_id == "A"
 
 
-@in_event_loop
+@on_real_sockets
 async def test_listening_publicly_without_tls_logs_a_warning(
     log_of_one: LogLoopback, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -89,7 +89,7 @@ async def test_listening_publicly_without_tls_logs_a_warning(
         assert f"A listens at {bind}, and its links are unauthenticated" in caplog.text
 
 
-@in_event_loop
+@on_real_sockets
 async def test_an_unreachable_address_triggers_a_warning_without_a_cluster_file(
     log_of_one: LogLoopback, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -114,7 +114,7 @@ async def test_a_silent_connection_is_closed(
         assert await speaker.is_hung_up_on()
 
 
-@in_event_loop
+@on_real_sockets
 async def test_a_node_stops_reading_from_a_client_that_does_not_read(
     log_of_one: LogLoopback, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -136,7 +136,7 @@ class Library(TypedStateMachine):
 
 
 @pytest.mark.parametrize("stale", first_quick([False, True]))
-@in_event_loop
+@on_real_sockets
 async def test_answers_that_a_client_does_not_read_do_not_pile_up(
     log_of_one: LogLoopback, stale: bool
 ) -> None:
@@ -157,7 +157,7 @@ async def test_answers_that_a_client_does_not_read_do_not_pile_up(
 
 
 @pytest.mark.parametrize("asked", [rpc.AskLogStatus(1), rpc.Submit(1, b"")])
-@in_event_loop
+@on_real_sockets
 async def test_clients_cannot_exhaust_the_connections_of_members(
     log_of_three: LogLoopback, asked: rpc.LogCall
 ) -> None:

@@ -200,7 +200,6 @@ async def test_a_newcomer_is_found_by_a_member_whose_file_does_not_name_it(
             assert await client.call(TEA, timeout=20) == 2  # of A, C and D, A does not run
 
 
-@pytest.mark.usefixtures("steady_leader")
 @in_event_loop
 async def test_a_newcomer_that_has_not_caught_up_is_refused(log_with_d: LogLoopback) -> None:
     address = log_with_d.cluster.addresses["D"]
@@ -221,7 +220,6 @@ async def test_a_newcomer_that_has_not_caught_up_is_refused(log_with_d: LogLoopb
 
 
 @pytest.mark.long
-@pytest.mark.usefixtures("steady_leader")
 @in_event_loop
 async def test_a_new_member_that_has_stopped_is_refused(log_with_d: LogLoopback) -> None:
     """Once four are to decide, three must run. If it does not, none of the others may stop."""
@@ -271,7 +269,7 @@ async def test_a_second_node_with_the_same_id_does_not_disconnect_the_first(
         assert leader is not None
         other = "A" if leader != "A" else "B"
         await until(lambda: servers[leader]._service.is_connected(other))
-        greeting = wire.LogPeerHandshake("shop", other, "another", "a:1", leader, common, 1)
+        greeting = wire.LogPeerHandshake("shop", other, "another", "127.0.0.1:1", leader, common, 1)
         async with log_of_three.speaking(leader, wire.encode(greeting)) as second:
             assert "runs twice" in (await second.hear()).reason
         assert servers[leader]._service.is_connected(other)

@@ -242,7 +242,6 @@ async def test_an_unreachable_leader_steps_down(log_of_three: LogLoopback) -> No
 async def test_a_follower_that_receives_nothing_unseats_no_leader(
     log_of_three: LogLoopback,
 ) -> None:
-    """Windows are long here, so that no busy machine unseats the leader."""
     timing = Timing(interval=0.1, window=2.0, backoff=0.1)
     patient = log_of_three.with_cluster(timing=timing)
     with behind_wires(patient) as (wires, front, behind, others):

@@ -12,7 +12,6 @@ import uvloop
 from paxos import FaultError, MisuseError
 from paxos.engine import log_service, rpc
 from paxos.engine.events import Called, Stop
-from paxos.heartbeat import Heartbeats
 from paxos.log.entries import Commands
 from paxos.log.events import EntryChosen
 from paxos.machine import MAX_QUEUED
@@ -38,7 +37,7 @@ from paxos.state_machine.sessions import (
     Verdict,
     encode_request,
 )
-from runtime.event_loop import TOO_LONG, in_event_loop, other_tasks, until
+from runtime.event_loop import in_event_loop, in_real_time, other_tasks, until
 from runtime.log_loopback import (
     Asker,
     Ledger,
@@ -129,7 +128,6 @@ async def test_a_linearizable_query_is_not_answered_without_a_leader(
             await client.ask(Ledger.count.call("tea"), timeout=1)
 
 
-@pytest.mark.usefixtures("steady_leader")
 @in_event_loop
 async def test_a_client_finds_the_leader_from_any_node(log_of_three: LogLoopback) -> None:
     async with log_of_three.serving("ABC") as servers:
@@ -139,7 +137,6 @@ async def test_a_client_finds_the_leader_from_any_node(log_of_three: LogLoopback
                 assert (await client.status()).leads
 
 
-@pytest.mark.usefixtures("steady_leader")
 @in_event_loop
 async def test_a_follower_names_the_leader_and_its_address(
     log_of_three: LogLoopback,
@@ -156,7 +153,6 @@ async def test_a_follower_names_the_leader_and_its_address(
             assert await speaker.hear() == rpc.NotLeader(7, leader, address)
 
 
-@pytest.mark.usefixtures("steady_leader")
 @in_event_loop
 async def test_commands_of_one_loop_iteration_share_an_entry(log_of_one: LogLoopback) -> None:
     chosen: list[EntryChosen[bytes]] = []
@@ -185,7 +181,7 @@ async def test_an_exception_in_a_watcher_is_logged_and_stops_no_node(
     assert "test_log_serving.py, line" in caplog.text
 
 
-@in_event_loop
+@in_real_time
 async def test_other_threads_cannot_wait_until_a_node_is_removed(log_of_one: LogLoopback) -> None:
     async with log_of_one.serving("A") as servers:
         with pytest.raises(MisuseError, match="runs in another event loop"):
@@ -206,7 +202,6 @@ async def test_the_same_request_twice_is_applied_once(log_of_one: LogLoopback) -
         assert servers["A"].replica.machine.counts == {"tea": 1}
 
 
-@pytest.mark.usefixtures("steady_leader")
 @in_event_loop
 async def test_many_tasks_share_one_client(log_of_three: LogLoopback) -> None:
     async with log_of_three.serving("ABC") as servers, log_of_three.client() as client:
@@ -217,7 +212,6 @@ async def test_many_tasks_share_one_client(log_of_three: LogLoopback) -> None:
         assert servers[leader].replica.machine.counts == {"tea": 300}
 
 
-@pytest.mark.usefixtures("steady_leader")
 @in_event_loop
 async def test_without_a_quorum_the_outcome_is_unknown(
     log_of_three: LogLoopback, monkeypatch: pytest.MonkeyPatch
@@ -229,7 +223,6 @@ async def test_without_a_quorum_the_outcome_is_unknown(
             await client.call(Ledger.add.call("tea"), timeout=0.2)
 
 
-@pytest.mark.usefixtures("steady_leader")
 @in_event_loop
 async def test_excess_requests_are_refused_as_overloaded(
     log_of_one: LogLoopback, monkeypatch: pytest.MonkeyPatch
@@ -241,11 +234,8 @@ async def test_excess_requests_are_refused_as_overloaded(
         with disks["A"].hanging():
             waiting = [asyncio.create_task(client.call(Ledger.add.call("tea"))) for _ in range(2)]
             async with log_of_one.client() as another:
-                pushed_back = None
-                while pushed_back is None or pushed_back.type is UnreachableError:
-                    with pytest.raises((OverloadedError, UnreachableError)) as pushed_back:
-                        # On a busy host, it may time out before the node has answered.
-                        await another.query(Ledger.count.call("tea").payload, timeout=0.2)
+                with pytest.raises(OverloadedError) as pushed_back:
+                    await another.query(Ledger.count.call("tea").payload, timeout=0.2)
         assert isinstance(pushed_back.value, FaultError), "who tries again after faults misses it"
         assert sorted(await asyncio.gather(*waiting)) == [2, 3]
 
@@ -260,18 +250,13 @@ async def test_a_command_that_is_too_large_is_refused(log_of_one: LogLoopback) -
         assert isinstance(await speaker.hear(), rpc.Declined)
 
 
-@pytest.mark.usefixtures("steady_leader")
 @in_event_loop
-async def test_leadership_can_be_transferred(
-    log_of_three: LogLoopback, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_leadership_can_be_transferred(log_of_three: LogLoopback) -> None:
     async with log_of_three.serving("ABC") as servers, log_of_three.client() as client:
-        await until_all_follow(servers, "A")
+        await until_all_follow(servers, leader_of(servers))
         heir = follower_of(servers)
-        with monkeypatch.context() as patient:  # the heir gives up its ballot after a timeout
-            patient.setattr(Heartbeats, "timeout", TOO_LONG)
-            await client.transfer_leadership(heir)
-            await until(lambda: servers[heir].leads)
+        await client.transfer_leadership(heir)
+        await until(lambda: servers[heir].leads)
         assert await client.call(Ledger.add.call("tea")) == 1
 
 
@@ -378,7 +363,6 @@ async def test_any_number_of_calls_may_arrive_in_one_loop_iteration(
         await until(lambda: len(replies) > MAX_QUEUED)
 
 
-@pytest.mark.usefixtures("steady_leader")
 @in_event_loop
 async def test_a_batched_command_reaches_the_service_before_a_later_input(log_of_three):
     async with log_of_three.serving("ABC") as servers:

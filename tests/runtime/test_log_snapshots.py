@@ -8,7 +8,7 @@ from paxos.durable.write_ahead_log import WriteAheadLog
 from paxos.runtime._driver.disk_thread import DiskThread
 from paxos.service import Save
 from paxos.store.disk_tasks import DropSnapshot
-from runtime.event_loop import in_event_loop, until
+from runtime.event_loop import in_event_loop, in_real_time, until
 from runtime.log_loopback import Ledger, LogLoopback
 
 TEA = Ledger.add.call("tea")
@@ -51,7 +51,7 @@ async def test_a_node_continues_if_its_snapshot_cannot_list_all_members(
         await until(lambda: all(each.status().snapshot_below for each in servers.values()))
 
 
-@in_event_loop
+@in_real_time
 async def test_a_job_waits_for_the_save_that_began_before_it(
     log_of_one: LogLoopback, monkeypatch: pytest.MonkeyPatch
 ) -> None:

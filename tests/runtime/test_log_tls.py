@@ -16,7 +16,7 @@ from paxos.runtime import TLS, Address, LogClient, UnreachableError, log_status,
 from paxos.runtime._net.client_driver import NodeConnection
 from paxos.runtime._net.dial import connect
 from paxos.runtime.protocol import Status
-from runtime.event_loop import in_event_loop, until
+from runtime.event_loop import on_real_sockets, until
 from runtime.log_loopback import Ledger, LogLoopback
 from runtime.loopback import HOST, Loopback
 from runtime.test_tls import Certificate, foreign, ours, tls
@@ -43,7 +43,7 @@ def test_a_single_decision_cluster_with_tls_is_served_by_uvloop(alone: Loopback,
     assert uvloop.run(call()).node_id == "A"
 
 
-@in_event_loop
+@on_real_sockets
 async def test_a_client_without_tls_is_rejected(
     log_of_one: LogLoopback,
     tls: TLS,
@@ -62,7 +62,7 @@ def test_a_disconnected_client_without_tls_gets_a_hint(has_tls: bool) -> None:
     assert ("your cluster file has no [tls]" in heard[0]) != has_tls
 
 
-@in_event_loop
+@on_real_sockets
 async def test_a_client_with_another_certificate_changes_nothing(
     log_of_one: LogLoopback,
     tls: TLS,

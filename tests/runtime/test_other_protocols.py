@@ -10,7 +10,7 @@ import pytest
 
 from paxos.runtime import TLS, protocol, serve_log
 from paxos.runtime.cluster_file import HTTP
-from runtime.event_loop import connection, in_event_loop
+from runtime.event_loop import connection, on_real_sockets
 from runtime.log_loopback import Ledger, LogLoopback
 from runtime.loopback import Loopback, free_addresses
 from runtime.test_tls import ours, tls
@@ -29,7 +29,7 @@ async def answer_to(said: bytes, made: Loopback | LogLoopback) -> bytes:
         return await reader.read()
 
 
-@in_event_loop
+@on_real_sockets
 async def test_a_browser_on_the_paxos_port_is_pointed_to_the_http_port(
     log_of_one: LogLoopback, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -46,13 +46,13 @@ async def test_a_browser_on_the_paxos_port_is_pointed_to_the_http_port(
     )
 
 
-@in_event_loop
+@on_real_sockets
 async def test_without_http_a_browser_is_shown_how_to_enable_it(log_of_one: LogLoopback) -> None:
     async with log_of_one.serve("A"):
         assert b"add [http] to cluster.toml" in await answer_to(BROWSER, log_of_one)
 
 
-@in_event_loop
+@on_real_sockets
 async def test_a_bootstrapping_node_answers_a_browser_too(log_of_three: LogLoopback) -> None:
     shutil.rmtree(log_of_three.folder("A"))
 
@@ -71,7 +71,7 @@ async def test_a_bootstrapping_node_answers_a_browser_too(log_of_three: LogLoopb
         await waiting
 
 
-@in_event_loop
+@on_real_sockets
 async def test_a_browser_at_a_single_decision_node_is_pointed_to_paxos_status(
     alone: Loopback,
 ) -> None:
@@ -79,7 +79,7 @@ async def test_a_browser_at_a_single_decision_node_is_pointed_to_paxos_status(
         assert b"use `paxos status`" in await answer_to(BROWSER, alone)
 
 
-@in_event_loop
+@on_real_sockets
 async def test_a_browser_without_tls_is_named_in_the_log(
     log_of_one: LogLoopback, tls: TLS, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -88,7 +88,7 @@ async def test_a_browser_without_tls_is_named_in_the_log(
     assert "A refuses a connection: received an HTTP request" in caplog.text
 
 
-@in_event_loop
+@on_real_sockets
 async def test_a_tls_client_at_a_node_without_tls_is_named_in_the_log(
     log_of_one: LogLoopback, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -16,7 +16,9 @@ from paxos.runtime._data_dir import create
 from runtime.event_loop import (
     TOO_LONG,
     in_event_loop,
+    in_real_time,
     no_files_left_open,
+    on_real_sockets,
     open_files,
     turns,
     until,
@@ -36,7 +38,7 @@ def listens(shop: Loopback) -> bool:
         return caller.connect_ex(shop.where("A")) == 0
 
 
-@in_event_loop
+@on_real_sockets
 async def test_a_port_in_use_is_reported_before_the_block_starts(alone: Loopback) -> None:
     taken = f"{alone.address('A')} is taken"
     with (
@@ -47,7 +49,7 @@ async def test_a_port_in_use_is_reported_before_the_block_starts(alone: Loopback
     assert isinstance(caught.value.__cause__, OSError)
 
 
-@in_event_loop
+@on_real_sockets
 async def test_a_port_conflict_releases_the_store_for_the_next_attempt(alone: Loopback) -> None:
     with (
         no_files_left_open(),
@@ -60,7 +62,7 @@ async def test_a_port_conflict_releases_the_store_for_the_next_attempt(alone: Lo
 
 
 @pytest.mark.parametrize("host", ["192.0.2.1", "no-such-host.invalid"])
-@in_event_loop
+@in_real_time
 async def test_a_nonlocal_address_is_reported(alone: Loopback, host: str) -> None:
     elsewhere = alone.with_cluster(binds={"A": Address(host, 7000)})
     with pytest.raises(MisuseError, match=f"cannot listen at {host}:7000: ") as caught:
@@ -124,7 +126,7 @@ async def test_a_size_limit_below_the_accepted_value_is_refused_at_startup(alone
         await start(alone.with_cluster(value_bytes=99))
 
 
-@in_event_loop
+@in_real_time
 async def test_a_peer_whose_name_cannot_be_resolved_does_not_stop_a_node(pair: Loopback) -> None:
     nowhere = pair.with_cluster(
         addresses={"A": pair.address("A"), "B": Address("no..where", 7000)},
@@ -134,7 +136,7 @@ async def test_a_peer_whose_name_cannot_be_resolved_does_not_stop_a_node(pair: L
         await a.decide(b"a value")
 
 
-@in_event_loop
+@in_real_time
 async def test_a_disk_that_hangs_while_its_store_is_opened_does_not_stop_the_loop(
     alone: Loopback, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -154,7 +156,7 @@ async def test_a_disk_that_hangs_while_its_store_is_opened_does_not_stop_the_loo
 
 
 @pytest.mark.parametrize("turn", range(8))
-@in_event_loop
+@in_real_time
 async def test_a_start_that_is_cancelled_leaves_nothing_behind(
     alone: Loopback, monkeypatch: pytest.MonkeyPatch, turn: int
 ) -> None:
@@ -179,7 +181,7 @@ async def test_a_start_that_is_cancelled_leaves_nothing_behind(
     assert not listens(alone)
 
 
-@in_event_loop
+@on_real_sockets
 async def test_a_start_that_is_cancelled_at_once_leaves_nothing_behind(alone: Loopback) -> None:
     before = open_files().keys()
     for turn in range(3):

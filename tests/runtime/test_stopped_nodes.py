@@ -15,7 +15,7 @@ from paxos import FaultError
 from paxos.runtime import NodeServer, StoppedError, serve
 from paxos.runtime.decision.server import StoppedStatus
 from paxos.runtime.log_server import StoppedLogStatus
-from runtime.event_loop import end_of_disk_threads, in_event_loop, turns, until
+from runtime.event_loop import end_of_disk_threads, in_event_loop, in_real_time, turns, until
 from runtime.log_loopback import Ledger, LogLoopback, put_on_slow_disks
 from runtime.loopback import Loopback
 from runtime.slow_store import DISK_FAILED, SlowStore, put_on_slow_disk
@@ -77,7 +77,6 @@ async def test_a_health_check_can_be_repeated_indefinitely(
     assert len(lengths) == 1
 
 
-@pytest.mark.usefixtures("steady_leader")
 @in_event_loop
 async def test_a_stopped_log_reports_that_it_was_stopped(log_of_one: LogLoopback) -> None:
     async with log_of_one.serving("A") as servers, log_of_one.client() as client:
@@ -96,7 +95,7 @@ async def test_a_stopped_log_reports_that_it_was_stopped(log_of_one: LogLoopback
         server.watch(print)
 
 
-@in_event_loop
+@in_real_time
 async def test_a_failed_single_decision_node_raises_the_cause_of_its_failure(
     alone: Loopback, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -125,7 +124,7 @@ async def test_a_stopped_single_decision_node_reports_that_it_was_stopped(alone:
 
 @pytest.mark.long
 @pytest.mark.parametrize("in_a_task", first_quick([True, False]))
-@in_event_loop
+@in_real_time
 async def test_an_error_seen_by_a_health_check_is_raised_once(
     alone: Loopback, monkeypatch: pytest.MonkeyPatch, in_a_task: bool
 ) -> None:
@@ -151,7 +150,7 @@ async def test_an_error_seen_by_a_health_check_is_raised_once(
 
 
 @pytest.mark.long
-@in_event_loop
+@in_real_time
 async def test_a_node_that_failed_leaves_nothing_in_memory(log_of_one: LogLoopback) -> None:
     """A program may start it again and again, and its state may be large."""
 

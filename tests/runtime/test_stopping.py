@@ -25,6 +25,7 @@ from runtime.event_loop import (
     disk_threads,
     end_of_disk_threads,
     in_event_loop,
+    in_real_time,
     no_files_left_open,
     other_tasks,
     turns,
@@ -40,7 +41,7 @@ class BodyError(Exception):
     """What goes wrong in the block itself."""
 
 
-@in_event_loop
+@in_real_time
 async def test_a_stop_leaves_no_task_no_thread_and_no_socket(three: Loopback) -> None:
     with no_files_left_open():
         async with three.serve("ABC") as (a, b, _):
@@ -54,7 +55,7 @@ async def test_a_stop_leaves_no_task_no_thread_and_no_socket(three: Loopback) ->
 
 
 @pytest.mark.long
-@in_event_loop
+@in_real_time
 async def test_no_start_and_stop_of_a_cluster_hangs(three: Loopback) -> None:
     # One node after the other stops, while the links of the others try to reach it again.
     for turn in range(20):
@@ -72,7 +73,7 @@ async def test_a_stop_ends_client_watches(alone: Loopback) -> None:
 
 
 @pytest.mark.parametrize("turn", range(10))
-@in_event_loop
+@in_real_time
 async def test_a_stop_before_anything_happened_leaves_nothing(three: Loopback, turn: int) -> None:
     with no_files_left_open():
         async with three.serve("ABC"):
@@ -123,7 +124,7 @@ async def test_an_exception_group_in_the_block_propagates_unchanged(alone: Loopb
     assert caught.value is group
 
 
-@in_event_loop
+@in_real_time
 async def test_cancellation_of_the_block_propagates(alone: Loopback) -> None:
     began = asyncio.Event()
 
@@ -147,7 +148,7 @@ async def test_a_block_may_have_a_time_limit(alone: Loopback) -> None:
             await asyncio.Event().wait()
 
 
-@in_event_loop
+@in_real_time
 async def test_a_disk_failure_ends_the_block_with_a_disk_error(
     alone: Loopback, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -161,7 +162,7 @@ async def test_a_disk_failure_ends_the_block_with_a_disk_error(
     await end_of_disk_threads()
 
 
-@in_event_loop
+@in_real_time
 async def test_a_failing_disk_keeps_the_cause_of_its_failure(
     alone: Loopback, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -177,7 +178,7 @@ async def test_a_failing_disk_keeps_the_cause_of_its_failure(
     assert caught.value.__cause__ is DISK_FAILED
 
 
-@in_event_loop
+@in_real_time
 async def test_a_block_interrupted_by_a_node_failure_gets_the_cause(
     alone: Loopback, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -195,7 +196,7 @@ async def test_a_block_interrupted_by_a_node_failure_gets_the_cause(
         await until_it_stops()
 
 
-@in_event_loop
+@in_real_time
 async def test_a_disk_failure_wakes_all_waiters(
     alone: Loopback, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -235,7 +236,7 @@ async def test_detected_corruption_ends_the_block(three: Loopback) -> None:
         await run()
 
 
-@in_event_loop
+@in_real_time
 async def test_a_call_during_the_cleanup_of_a_failed_node_leaves_no_trace(
     alone: Loopback, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -260,7 +261,7 @@ async def test_a_call_during_the_cleanup_of_a_failed_node_leaves_no_trace(
 
 
 @pytest.mark.parametrize("turn", range(7))
-@in_event_loop
+@in_real_time
 async def test_a_connection_to_a_stopping_node_is_closed(three: Loopback, turn: int) -> None:
     with socket.socket() as caller:
         async with asyncio.timeout(TOO_LONG), three.serve("A"):
@@ -272,7 +273,7 @@ async def test_a_connection_to_a_stopping_node_is_closed(three: Loopback, turn: 
             assert await asyncio.to_thread(caller.recv, 1) == b""
 
 
-@in_event_loop
+@in_real_time
 async def test_a_hung_sync_is_reported_and_does_not_delay_a_stop(
     alone: Loopback, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -287,7 +288,7 @@ async def test_a_hung_sync_is_reported_and_does_not_delay_a_stop(
     await end_of_disk_threads()
 
 
-@in_event_loop
+@in_real_time
 async def test_a_hung_sync_does_not_hide_an_error_in_the_block(
     alone: Loopback, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -308,7 +309,7 @@ async def test_a_hung_sync_does_not_hide_an_error_in_the_block(
     await end_of_disk_threads()
 
 
-@in_event_loop
+@in_real_time
 async def test_a_save_failure_during_shutdown_is_reported(
     alone: Loopback, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -390,7 +391,7 @@ async def test_a_status_call_that_was_never_finished_ends_with_the_node(alone: L
     assert await reader.read() == b""
 
 
-@in_event_loop
+@in_real_time
 async def test_a_cancellation_in_the_midst_of_a_stop_leaves_nothing_behind(
     alone: Loopback,
 ) -> None:

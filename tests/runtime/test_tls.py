@@ -22,8 +22,8 @@ from paxos.runtime.protocol import ClientHandshake, ConnectionClosedError
 from runtime.event_loop import (
     TOO_LONG,
     connection,
-    in_event_loop,
     no_files_left_open,
+    on_real_sockets,
     turns,
     until,
 )
@@ -74,7 +74,7 @@ def tls(ours: Certificate) -> TLS:
     return TLS(ours.listening(ours), ours.connecting(ours))
 
 
-@in_event_loop
+@on_real_sockets
 async def test_a_client_with_our_certificate_is_served(pair: Loopback, tls: TLS) -> None:
     async with pair.serve("AB", tls=tls):
         outcome = await client.decide(pair.cluster, "B", b"a value", tls=tls.connecting)
@@ -85,7 +85,7 @@ async def test_a_client_with_our_certificate_is_served(pair: Loopback, tls: TLS)
             assert await anext(watching) == status
 
 
-@in_event_loop
+@on_real_sockets
 async def test_a_client_that_trusts_another_certificate_is_not_connected(
     alone: Loopback, tls: TLS, ours: Certificate, foreign: Certificate
 ) -> None:
@@ -94,7 +94,7 @@ async def test_a_client_that_trusts_another_certificate_is_not_connected(
             await client.status(alone.cluster, "A", tls=ours.connecting(foreign))
 
 
-@in_event_loop
+@on_real_sockets
 async def test_a_client_with_another_certificate_is_rejected(
     alone: Loopback, tls: TLS, ours: Certificate, foreign: Certificate
 ) -> None:
@@ -107,7 +107,7 @@ async def test_a_client_with_another_certificate_is_rejected(
         await client.status(alone.cluster, "A", tls=tls.connecting)
 
 
-@in_event_loop
+@on_real_sockets
 async def test_a_client_without_tls_is_rejected(alone: Loopback, tls: TLS) -> None:
     async with alone.serve("A", tls=tls):
         with pytest.raises(ConnectionClosedError):
@@ -115,7 +115,7 @@ async def test_a_client_without_tls_is_rejected(alone: Loopback, tls: TLS) -> No
         await client.status(alone.cluster, "A", tls=tls.connecting)
 
 
-@in_event_loop
+@on_real_sockets
 async def test_a_peer_without_our_certificate_has_no_vote(
     pair: Loopback,
     tls: TLS,
@@ -137,7 +137,7 @@ async def test_a_peer_without_our_certificate_has_no_vote(
         await deciding
 
 
-@in_event_loop
+@on_real_sockets
 async def test_listening_with_tls_logs_no_warning(
     alone: Loopback, tls: TLS, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -146,7 +146,7 @@ async def test_listening_with_tls_logs_no_warning(
         assert "unauthenticated" not in caplog.text
 
 
-@in_event_loop
+@on_real_sockets
 async def test_a_stop_leaves_nothing_of_tls_behind(pair: Loopback, tls: TLS) -> None:
     with no_files_left_open():
         async with pair.serve("AB", tls=tls) as (a, b):
@@ -155,7 +155,7 @@ async def test_a_stop_leaves_nothing_of_tls_behind(pair: Loopback, tls: TLS) -> 
         await turns(3)
 
 
-@in_event_loop
+@on_real_sockets
 async def test_a_connection_that_never_starts_tls_is_closed_soon_after_a_stop(
     alone: Loopback, tls: TLS, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -173,7 +173,7 @@ async def test_a_connection_that_never_starts_tls_is_closed_soon_after_a_stop(
         writer.transport.abort()
 
 
-@in_event_loop
+@on_real_sockets
 async def test_failed_handshakes_leave_room_before_the_garbage_collector_runs(
     alone: Loopback, tls: TLS, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -190,7 +190,7 @@ async def test_failed_handshakes_leave_room_before_the_garbage_collector_runs(
         gc.enable()
 
 
-@in_event_loop
+@on_real_sockets
 async def test_a_connection_that_never_starts_tls_times_out(
     alone: Loopback, tls: TLS, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -203,7 +203,7 @@ async def test_a_connection_that_never_starts_tls_times_out(
         assert await reader.read() == b""
 
 
-@in_event_loop
+@on_real_sockets
 async def test_a_connection_that_never_starts_tls_counts_toward_the_limit(
     alone: Loopback, tls: TLS, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -222,7 +222,7 @@ async def test_a_connection_that_never_starts_tls_counts_toward_the_limit(
                 writer.transport.abort()
 
 
-@in_event_loop
+@on_real_sockets
 async def test_a_client_that_does_not_end_tls_does_not_hold_up_a_stop(
     alone: Loopback, tls: TLS
 ) -> None:
@@ -234,7 +234,7 @@ async def test_a_client_that_does_not_end_tls_does_not_hold_up_a_stop(
     writer.transport.abort()
 
 
-@in_event_loop
+@on_real_sockets
 async def test_the_timeout_applies_when_a_node_does_not_finish_the_tls_shutdown(
     alone: Loopback, tls: TLS
 ) -> None:
@@ -263,7 +263,7 @@ def stop_reading(writer: asyncio.StreamWriter) -> None:
     cast("asyncio.Transport", writer.transport).pause_reading()
 
 
-@in_event_loop
+@on_real_sockets
 async def test_half_a_handshake_over_tls_is_harmless(alone: Loopback, tls: TLS) -> None:
     async with alone.serve("A", tls=tls):
         where = alone.where("A")

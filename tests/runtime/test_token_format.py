@@ -14,7 +14,7 @@ import pytest
 from paxos.runtime import AccessDeniedError
 from paxos.runtime.tokens import encode_token
 from runtime.access_kit import Issued, Secured
-from runtime.event_loop import in_event_loop
+from runtime.event_loop import on_real_sockets
 from runtime.log_loopback import Ledger, LogLoopback
 
 FROZEN = json.loads((Path(__file__).parent / "fixtures" / "tokens-1.json").read_text())
@@ -40,7 +40,7 @@ def test_a_new_token_keeps_the_format_that_released_clients_read() -> None:
 
 
 @pytest.mark.long
-@in_event_loop
+@on_real_sockets
 async def test_a_token_keeps_its_id_and_role(secured: Secured) -> None:
     async with secured.closed.serving("A"), secured.client(READER) as client:
         assert await client.ask(Ledger.count.call("tea"), timeout=TIMEOUT) == 0
@@ -49,7 +49,7 @@ async def test_a_token_keeps_its_id_and_role(secured: Secured) -> None:
 
 
 @pytest.mark.long
-@in_event_loop
+@on_real_sockets
 async def test_a_revoked_token_stays_revoked(secured: Secured) -> None:
     async with secured.closed.serving("A"), secured.client(REVOKED) as client:
         with pytest.raises(AccessDeniedError, match=f"{REVOKED.id} was revoked"):

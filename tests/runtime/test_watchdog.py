@@ -10,11 +10,11 @@ import pytest
 
 from paxos.runtime._driver import watchdog
 from paxos.runtime._driver.disk_thread import DiskThread
-from runtime.event_loop import TIMEOUT, in_event_loop, turns, until
+from runtime.event_loop import TIMEOUT, in_real_time, turns, until
 
 
 @pytest.mark.long
-@in_event_loop
+@in_real_time
 async def test_a_blocked_event_loop_is_reported_with_its_location(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -29,7 +29,7 @@ async def test_a_blocked_event_loop_is_reported_with_its_location(
     assert f" in test_a_blocked_event_loop_is_reported_with_its_location ({__file__}, line " in said
 
 
-@in_event_loop
+@in_real_time
 async def test_a_logging_failure_does_not_stop_the_disk_thread(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -48,7 +48,7 @@ async def test_a_logging_failure_does_not_stop_the_disk_thread(
     await disk.close(TIMEOUT)
 
 
-@in_event_loop
+@in_real_time
 async def test_an_idle_loop_is_not_reported_as_blocked(caplog: pytest.LogCaptureFixture) -> None:
     watch = watchdog.Watchdog(Path("/disk/A"))
     for _ in range(3):

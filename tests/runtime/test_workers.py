@@ -14,7 +14,7 @@ import pytest
 from paxos import Quorums
 from paxos.cli.key_values import KeyValues
 from paxos.runtime import Address, Cluster, create_store, serve_log, write_cluster_file
-from runtime.event_loop import in_event_loop
+from runtime.event_loop import in_real_time
 from runtime.loopback import free_addresses
 
 PROGRAM = """
@@ -40,7 +40,7 @@ asyncio.run(main())
 
 
 @pytest.mark.long
-@in_event_loop
+@in_real_time
 async def test_a_worker_that_outlives_its_node_holds_none_of_its_resources(tmp_path: Path) -> None:
     with free_addresses(1) as (address,):
         await _outlive(tmp_path, address)

@@ -6,12 +6,12 @@ import pytest
 
 from objects import local
 from paxos.testing import run_in_virtual_time
-from runtime.event_loop import in_event_loop, until
+from runtime.event_loop import in_real_time, until
 
 STILL_FALSE = r"test_until\.py:\d+ is still false after"
 
 
-@in_event_loop
+@in_real_time
 async def test_until_times_out_in_real_time() -> None:
     with pytest.raises(AssertionError, match=STILL_FALSE):
         await until(lambda: False, timeout=0)

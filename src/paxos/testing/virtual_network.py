@@ -16,7 +16,7 @@ from collections.abc import Callable, Generator, Iterable
 from contextlib import contextmanager
 from contextvars import ContextVar, copy_context
 from dataclasses import dataclass, field
-from typing import Any, Final, cast
+from typing import Any, Final, Self, cast
 
 from paxos.errors import MisuseError
 
@@ -104,9 +104,12 @@ class VirtualNetwork:
         async def create_server(
             protocol_factory: Any, host: Any = None, port: Any = None, **options: Any
         ) -> Any:
-            if self.has(host, port):
-                return Listener(self, port, protocol_factory)
-            return await real_create_server(protocol_factory, host, port, **options)
+            if not self.has(host, port):
+                return await real_create_server(protocol_factory, host, port, **options)
+            listener = Listener(self, port, protocol_factory)
+            if options.get("start_serving", True):
+                await listener.start_serving()
+            return listener
 
         async def sock_connect(sock: socket.socket, address: Any) -> None:
             host, port = address[:2]
@@ -115,10 +118,15 @@ class VirtualNetwork:
             else:
                 await real_sock_connect(sock, address)
 
-        async def create_connection(protocol_factory: Any, *arguments: Any, **options: Any) -> Any:
-            if options.get("sock") in self.dialed:
-                return self.connect(options["sock"], protocol_factory)
-            return await real_create_connection(protocol_factory, *arguments, **options)
+        async def create_connection(
+            protocol_factory: Any, host: Any = None, port: Any = None, **options: Any
+        ) -> Any:
+            if not self.has(host, port) and options.get("sock") not in self.dialed:
+                return await real_create_connection(protocol_factory, host, port, **options)
+            if options.get("ssl"):
+                raise MisuseError("a virtual connection has no TLS: test it on real sockets")
+            sock = options.get("sock") or await self._dial_new_socket(port)
+            return self.connect(sock, protocol_factory)
 
         loop.create_server = create_server
         loop.sock_connect = sock_connect
@@ -163,6 +171,15 @@ class VirtualNetwork:
             raise ConnectionRefusedError(errno.ECONNREFUSED, os.strerror(errno.ECONNREFUSED))
         self.dialed[sock] = port
 
+    async def _dial_new_socket(self, port: int) -> socket.socket:
+        sock = socket.socket()
+        try:
+            await self.dial(sock, port)
+        except BaseException:
+            sock.close()
+            raise
+        return sock
+
     def connect(
         self, sock: socket.socket, factory: Callable[[], asyncio.BaseProtocol]
     ) -> tuple[Pipe, asyncio.BaseProtocol]:
@@ -191,6 +208,12 @@ class Listener:
         self._port = port
         self._factory = factory
         self._context = copy_context()
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        self.close()
 
     async def start_serving(self) -> None:
         """Start accepting connections."""
