@@ -33,7 +33,6 @@ LONG_MODULES: dict[str, str] = {
     "src/paxos/log/log_node.py": "one class, which adds leader election and reads to a log",
     "src/paxos/node.py": "single-decree Paxos, to be read in one sitting",
     "src/paxos/runtime/cluster_file.py": "the settings and their file, which mirror each other",
-    "src/paxos/runtime/log_server.py": "one public class, and the function that runs it",
 }
 """The modules that may be longer, each with the reason why it is not split."""
 
@@ -47,7 +46,7 @@ ALLOWED_BACK_IMPORTS: dict[str, set[str]] = {
     "paxos.objects.locks": {"client"},
     # A connection reports to its owner, and is passed to the owner's hooks.
     "paxos.runtime._net.connection": {"inbound"},
-    "paxos.runtime._net.hooks": {"access_control", "connection"},
+    "paxos.runtime._net.hooks": {"connection"},
     # One recursive type: a container has a shape and a journal, which both refer to containers.
     "paxos.state_machine._typed.containers": {"shapes"},
     "paxos.state_machine._typed.undo": {"containers", "heaps", "shapes"},

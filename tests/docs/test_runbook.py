@@ -22,6 +22,7 @@ SPEAKING = (
     "runtime/_net/outbound runtime/log_server runtime/decision/server runtime/tls "
     "codec/compatibility engine/bootstrap engine/catch_up engine/identity engine/requests "
     "engine/disk_procedures engine/snapshot_taking engine/handshakes "
+    "engine/authentication engine/client_gate engine/peer_handshake runtime/_log_peers "
     "engine/rollback_detection state_machine/_typed/lint"
 )
 """The modules whose errors end in a node's log, or end the node. Others may warn, too."""

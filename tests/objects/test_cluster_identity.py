@@ -12,7 +12,7 @@ import pytest
 import paxos
 from paxos import Timing
 from paxos.engine.identity import IDENTIFY, KNOWS_ORIGINS, cluster_id_of, lost_disk
-from paxos.engine.rpc import Offer
+from paxos.engine.peer_handshake import PeerGate
 from paxos.log.entries import Commands, Member
 from paxos.objects import connect, join, with_objects
 from paxos.objects.combined import MARK
@@ -23,7 +23,6 @@ from paxos.runtime import (
     create_backup,
     create_backup_from_dir,
     create_store,
-    log_server,
     read_cluster_file,
     restore,
     serve_log,
@@ -116,7 +115,7 @@ def test_a_cluster_without_an_origin_derives_its_id_from_its_name():
 
 @in_event_loop
 async def test_a_peer_of_an_earlier_release_prevents_the_origin(three, monkeypatch):
-    monkeypatch.setattr(log_server, "KNOWS_ORIGINS", Offer(0, 2, b""))  # also ignored
+    monkeypatch.setattr(PeerGate, "markers", lambda _: [])
     async with three.serving("AB") as servers, three.client() as client:
         await client.call(ADD)
         assert [server.replica.origin for server in servers.values()] == [None, None]

@@ -16,7 +16,8 @@ from objects.local import on_local_nodes, programs
 from objects.test_cluster import joined
 from paxos import MisuseError
 from paxos.engine import requests
-from paxos.engine.identity import KNOWS_ORIGINS, NodeInfo
+from paxos.engine.identity import NodeInfo
+from paxos.engine.peer_handshake import PeerGate
 from paxos.engine.rpc import Answered, Unclear
 from paxos.log.entries import Commands
 from paxos.objects import connect, with_objects
@@ -24,14 +25,12 @@ from paxos.objects.combined import MARK
 from paxos.objects.machine import Objects
 from paxos.runtime import (
     Cluster,
-    LogServer,
     RefusedError,
     UnreachableError,
     log_server,
     read_cluster_file,
     write_cluster_file,
 )
-from paxos.runtime._net.log_protocol import encode_part
 from paxos.state_machine import Replica
 from paxos.state_machine._typed.versions import version_of
 from paxos.state_machine.sessions import (
@@ -176,8 +175,7 @@ async def test_large_values_are_refused_until_the_last_member_is_upgraded(
         pages = a.dict[str, bytes]("pages")
         await pages.set("small", b"")
         with monkeypatch.context() as earlier:
-            handshake, mark = LogServer._handshake_to, encode_part(KNOWS_ORIGINS)
-            earlier.setattr(LogServer, "_handshake_to", lambda *it: handshake(*it)[: -len(mark)])
+            earlier.setattr(PeerGate, "markers", lambda _: [])
             async with joined(three, "C"):
                 await until(lambda: all(it.server._service.is_connected("C") for it in (a, b)))
         with pytest.raises(RefusedError, match=r"more than 3000 bytes .*: upgrade C$"):

@@ -89,7 +89,7 @@ class Secured:
 
 def accepts_tokens(server: LogServer) -> bool:
     assert server._access is not None
-    return not server._access.why_no_tokens()
+    return not server._access.policy.why_no_tokens(server._members(), server.world.now())
 
 
 def has_revoked(server: LogServer, count: int) -> bool:

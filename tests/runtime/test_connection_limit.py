@@ -2,13 +2,12 @@
 
 import asyncio
 from contextlib import AsyncExitStack, asynccontextmanager
-from itertools import product
 
 import pytest
 
 from paxos.engine import rpc
 from paxos.engine.client import Priority
-from paxos.engine.connection_limit import ACTIVE_PERIOD, ConnectionLimit, Need
+from paxos.engine.connection_limit import TOO_MANY
 from paxos.engine.identity import identify
 from paxos.engine.long_poll import when_changed
 from paxos.errors import FaultError
@@ -24,28 +23,6 @@ LIMIT = 10
 WAITERS = 24
 """More than all three nodes have room for."""
 
-MAKES_ROOM_FOR = {
-    "long idle": {Need.WAIT, Need.WORK, Need.URGENT},
-    "waiting": {Need.WORK, Need.URGENT},
-    "recently idle": {Need.WORK, Need.URGENT},
-    "working": {Need.URGENT},
-}
-
-
-@pytest.mark.parametrize("need", Need)
-def test_a_new_connection_evicts_the_lowest_priority_client(need):
-    for is_there in product([False, True], repeat=len(MAKES_ROOM_FOR)):
-        present = [kind for kind, there in zip(MAKES_ROOM_FOR, is_there, strict=True) if there]
-        admitted = ConnectionLimit()
-        admitted.mark_idle("long idle", 0)
-        admitted.mark_waiting("waiting")
-        admitted.mark_idle("recently idle", 1)
-        admitted.mark_working("working")
-        for absent in MAKES_ROOM_FOR.keys() - present:
-            admitted.remove(absent)
-        expected = next((kind for kind in present if need in MAKES_ROOM_FOR[kind]), None)
-        assert admitted.displaced_by(need, ACTIVE_PERIOD) == expected
-
 
 @in_event_loop
 async def test_a_full_node_refuses_a_long_poll_and_keeps_an_active_client(log_of_one):
@@ -60,7 +37,7 @@ async def test_a_full_node_refuses_a_long_poll_and_keeps_an_active_client(log_of
         async with log_of_one.speaking("A", handshake, wire.encode(identify("")), poll) as waiter:
             assert isinstance(await waiter.hear(), rpc.Answered)
             assert await waiter.hear() == rpc.Overloaded(1)
-            assert await waiter.hear() == protocol.Refused(listen.TOO_MANY)
+            assert await waiter.hear() == protocol.Refused(TOO_MANY)
         active.writer.write(status)
         assert isinstance(await active.hear(), rpc.LogStatus)
 
@@ -77,11 +54,12 @@ async def test_a_renewal_gets_into_a_node_whose_clients_are_all_working(log_of_o
             async with log_of_one.speaking("A", handshake, status) as other:
                 await other.hear()
                 (connection,) = admitted._idle
-                admitted.mark_working(connection)
+                connection.pending += 1
+                admitted.update(connection)
                 with pytest.raises(FaultError):
                     await holder.call(Ledger.add.call("coffee"), timeout=0.3)
                 await holder.submit(Ledger.add.call("tea").payload, TOO_LONG, Priority.RENEWAL)
-                assert await other.hear() == protocol.Refused(listen.TOO_MANY)
+                assert await other.hear() == protocol.Refused(TOO_MANY)
 
 
 @pytest.fixture

@@ -154,7 +154,7 @@ def saved_in(loopback, node_id):
 @in_event_loop
 async def test_a_run_is_in_the_saved_lineage_before_it_can_write(log_of_three):
     async with log_of_three.serve("A") as server:
-        assert saved_in(log_of_three, "A")._lineage == (server._peer_disks._position,)
+        assert saved_in(log_of_three, "A")._lineage == (server._peer_gate.disks._position,)
 
 
 @in_event_loop
@@ -166,15 +166,15 @@ async def test_a_node_starts_anonymously_if_there_is_no_room_for_its_lineage(
 
     monkeypatch.setattr(WriteAheadLog, "keep_note", fail)
     async with log_of_three.serve("A") as server:
-        assert [it.run for it in server._peer_disks._lineage] == [0]
+        assert [it.run for it in server._peer_gate.disks._lineage] == [0]
 
 
 @in_event_loop
 async def test_records_are_saved_when_a_node_stops(log_of_three):
     async with log_of_three.serve("A") as server:
-        server._peer_disks.next_save = server.world.now() + TIMEOUT
-        peer = LogPeerHandshake("", "C", "of C", "", "A", server._settings, 1)
-        server._compare_disks(peer, Piece(0, 0, encode_position(1, 1, 100)))
+        server._peer_gate.disks.next_save = server.world.now() + TIMEOUT
+        peer = LogPeerHandshake("", "C", "of C", "", "A", server._peer_gate.settings, 1)
+        server._peer_gate._compare_disks(peer, Piece(0, 0, encode_position(1, 1, 100)))
     assert saved_in(log_of_three, "A")._known["C", "of C"].synced == 100
 
 
@@ -182,7 +182,7 @@ async def test_records_are_saved_when_a_node_stops(log_of_three):
 @in_real_time
 async def test_peers_record_every_sync_whichever_path_its_save_took(log_of_three):
     def is_recorded():
-        known = servers["A"]._peer_disks._known.get(("B", "of B"))
+        known = servers["A"]._peer_gate.disks._known.get(("B", "of B"))
         return known is not None and known.synced == servers["B"]._store.synced
 
     async with log_of_three.serving("AB") as servers, log_of_three.client() as client:
@@ -206,17 +206,17 @@ async def test_each_start_draws_a_new_run_number(log_of_three):
     runs = set()
     for _ in range(2):
         async with log_of_three.serve("A") as server:
-            runs.add(server._peer_disks._position.run)
+            runs.add(server._peer_gate.disks._position.run)
     assert len(runs) == 2
 
 
 @in_event_loop
 async def test_a_peer_that_restarts_from_a_stale_copy_is_accused_on_connecting(log_of_three):
     async with log_of_three.serve("A") as a:
-        peer = LogPeerHandshake("", "B", "of B", "", "A", a._settings, 1)
-        a._compare_disks(peer, Piece(0, 0, encode_position(1, 1, 100)))
+        peer = LogPeerHandshake("", "B", "of B", "", "A", a._peer_gate.settings, 1)
+        a._peer_gate._compare_disks(peer, Piece(0, 0, encode_position(1, 1, 100)))
         async with log_of_three.serve("B") as b:
-            b._peer_disks.check("A", "of A", encode_position(1, 0, a._store.synced))
+            b._peer_gate.disks.check("A", "of A", encode_position(1, 0, a._store.synced))
             await until(lambda: b._service.is_outdated)
             assert b._store.synced == b._store.began, "it was heard before it was checked"
 
@@ -227,7 +227,9 @@ async def test_a_peer_with_another_incarnation_is_refused_in_the_handshake(log_o
         a = servers["A"]
         await until(lambda: "B" in dict(a.node.log.slots.blank.incarnations))
         with pytest.raises(MalformedError, match="lost its disk"):
-            a._admit(LogPeerHandshake("shop", "B", "wiped", "127.0.0.1:1", "A", a._settings, 1))
+            a._peer_gate.admit(
+                LogPeerHandshake("shop", "B", "wiped", "127.0.0.1:1", "A", a._peer_gate.settings, 1)
+            )
 
 
 @in_event_loop

@@ -114,9 +114,9 @@ async def test_records_are_saved_although_no_further_report_arrives(
     log_of_three: LogLoopback,
 ) -> None:
     async with log_of_three.serve("A") as a:
-        peer = LogPeerHandshake("", "C", "of C", "", "A", a._settings, 1)
-        a._peer_disks.next_save = a.world.now() + 0.05  # as after a recent save
-        a._compare_disks(peer, Piece(0, 0, encode_position(1, 1, 100)))
+        peer = LogPeerHandshake("", "C", "of C", "", "A", a._peer_gate.settings, 1)
+        a._peer_gate.disks.next_save = a.world.now() + 0.05  # as after a recent save
+        a._peer_gate._compare_disks(peer, Piece(0, 0, encode_position(1, 1, 100)))
         await until(lambda: b"of C" in (inspect(log_of_three.folder("A")).note))
 
 

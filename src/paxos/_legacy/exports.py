@@ -69,6 +69,9 @@ EXPORTS: Final = {
     "paxos.proof.scenario.cluster": {"Cluster": "ClusterModel"},
     "paxos.proof.sim.log.clients": {"ObjectClient": "SimulatedObjectClient"},
     "paxos.runtime": {"back_up": "create_backup", "back_up_folder": "create_backup_from_dir"},
+    "paxos.runtime._net.listen": {
+        "TOO_MANY": "paxos.engine.connection_limit:TOO_MANY",
+    },
     "paxos.runtime.decision.client": {
         "AccessDeniedError": "paxos.runtime.errors:AccessDeniedError"
     },

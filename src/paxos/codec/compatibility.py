@@ -13,12 +13,12 @@ A release sends and understands each row from the one that introduced it.
 |---|---|---|---|
 | `lost_disk` | 0.1.0 | before 0.4.0, it only logs the refusal | `engine.identity` |
 | `stale_directory` | 0.2.0 | it does not check data directories | `engine.rollback_detection` |
-| `LogGuestHandshake` | 0.2.0 | it cannot relay a client | `runtime.log_client` |
+| `LogGuestHandshake` | 0.2.0 | it cannot relay a client | `runtime._net.client_driver` |
 | `APPLIED_BELOW_QUERY` | 0.3.0 | there is no online backup | `runtime._backup.create` |
 | `STATE_DIGESTS_QUERY` | 0.3.0 | its state is not compared | `cli.status` |
 | `NODE_METRICS_QUERY` | 0.3.0 | its load is not shown | `cli.status` |
 | `LONG_POLL_PREFIX` | 0.3.0 | the client polls at intervals | `runtime.log_client` |
-| `IDENTIFY_PREFIX` | 0.4.0 | the client assumes an empty `NodeInfo` | `runtime.log_client` |
+| `IDENTIFY_PREFIX` | 0.4.0 | the client assumes an empty `NodeInfo` | `engine.identity` |
 | `KNOWS_ORIGINS` | 0.4.0 | a new cluster gets no origin | `engine.identity` |
 | a larger default of `value_bytes` | 0.4.0 | large commands are declined | `OlderPeers` |
 | a lineage in disk reports | 0.4.0 | both formats are sent | `engine.rollback_detection` |

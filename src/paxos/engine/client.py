@@ -20,6 +20,7 @@ from paxos._legacy.exports import old_exports
 from paxos._legacy.names import compatible
 from paxos.codec.decision import MAX_NUMBER
 from paxos.engine.dialer import RETRY_DELAY, Dialer
+from paxos.engine.identity import ClusterPin, NodeInfo, info_in
 from paxos.engine.liveness import Liveness
 from paxos.engine.long_poll import offered_poll_timeout, with_poll_timeout
 from paxos.engine.operation_table import OperationTable
@@ -99,6 +100,7 @@ class Caller(Dialer, OperationTable):
             or loses power does not close its connections. The timeout grows to at most four times
             this, if round trips are long or several nodes are silent.
         rng: The source of session numbers and retry jitter.
+        cluster: If given, the caller asks each node for its cluster ID, and uses only one cluster.
     """
 
     _abandoned = ""
@@ -108,12 +110,20 @@ class Caller(Dialer, OperationTable):
     """The cluster's `SessionLimits.window`, as far as refused commands have revealed it."""
 
     def __init__(
-        self, targets: Mapping[str, str], first: str, *, pinned: bool, silence: float, rng: Random
+        self,
+        targets: Mapping[str, str],
+        first: str,
+        *,
+        pinned: bool,
+        silence: float,
+        rng: Random,
+        cluster: ClusterPin | None = None,
     ) -> None:
         Dialer.__init__(self, targets, first, pinned=pinned, rng=rng)
         OperationTable.__init__(self)
+        self._cluster = cluster
         self.sends_timed_submits = False
-        """Whether the current node accepts `TimedSubmit`. Set it after `connected`, if it does."""
+        """Whether the current node accepts `TimedSubmit`. Without `cluster`, the driver sets it."""
 
         self._refresh_members_at = NEVER
         """When to refresh the member list."""
@@ -184,6 +194,8 @@ class Caller(Dialer, OperationTable):
         self._liveness.connected()
         self._offers = PollTimeoutOffers()
         self._refresh_members_at = NEVER if self._pinned else -NEVER
+        if self._cluster is not None:
+            self._cluster.connected()
 
     def abandon(self, reason: str) -> None:
         """Fail all current and future operations, because the node belongs to another cluster."""
@@ -230,6 +242,9 @@ class Caller(Dialer, OperationTable):
             self._liveness.status_received(now, leads=reply.leads)
             self._update_members(reply)
             return
+        if not reply.number and self._cluster is not None:
+            self._identified(self._cluster, info_in(reply), now)
+            return
         request = self._in_flight.pop(reply.number, None)
         self._liveness.progressed(self._reply_owed_from(now), owes_more=bool(self._in_flight))
         if request is None:
@@ -262,6 +277,8 @@ class Caller(Dialer, OperationTable):
             self._is_connecting = True
             connect = self.target
         calls = self._calls(now)
+        if self._cluster is not None and self._cluster.is_due and self._is_connected:
+            calls = self._cluster.with_identify(calls)
         ended, self._ended = self._ended, []
         return CallerReady(hang_up, connect, calls, ended)
 
@@ -382,6 +399,16 @@ class Caller(Dialer, OperationTable):
         return TimedSubmit(call.number, call.request, time_left, is_urgent)
 
     # Outcomes.
+
+    def _identified(self, cluster: ClusterPin, node: NodeInfo, now: float) -> None:
+        """Handle the reply to `identify`."""
+        cluster.record(node)
+        self.sends_timed_submits = node.knows_timed_submit
+        mismatch = cluster.mismatch(self.target)
+        if mismatch:
+            self.abandon(mismatch)
+        elif cluster.is_unknown_to_node:
+            self.turned_away(f"{self.target} does not know its cluster ID yet", now)
 
     def _handle(self, operation: PendingOperation, reply: LogReply, now: float) -> None:
         """End an operation, or schedule its next attempt."""

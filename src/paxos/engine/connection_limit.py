@@ -10,17 +10,28 @@ So waiters cannot keep out a renewal, or the write that they are waiting for. A 
 polls another node, and comes back in the same way to renew its own lease.
 """
 
-import enum
-from collections import OrderedDict
-from collections.abc import Hashable
-from typing import Generic, TypeVar
+from __future__ import annotations
 
+import enum
+from abc import ABC, abstractmethod
+from collections import OrderedDict
+from collections.abc import Callable
+
+from paxos.codec.decision import MalformedError
 from paxos.engine import long_poll, rpc
+from paxos.engine.access import Grant
+from paxos.engine.budget import Clock
+from paxos.engine.handshakes import AnyHandshake, LogClientHandshake
+from paxos.engine.identity import is_identify
+from paxos.heartbeat import NEVER
 
 ACTIVE_PERIOD = 5.0
 """Seconds for which an idle client counts as active. Holders renew more often than that."""
 
-C = TypeVar("C", bound=Hashable)
+TOO_MANY = (
+    "too many connections (see `connections` in cluster.toml, and `ulimit -n`): try another "
+    "node, or retry later"
+)
 
 
 class Need(enum.Enum):
@@ -47,41 +58,129 @@ def need_of(call: rpc.LogCall) -> Need:
     return Need.WORK
 
 
-class ConnectionLimit(Generic[C]):
-    """The admitted clients, grouped by what they are doing. Every method takes constant time."""
+class ConnectedClient(ABC):
+    """A client's connection, as its node sees it. Each world adds the I/O."""
 
     def __init__(self) -> None:
-        self._idle = OrderedDict[C, float]()
+        self.grant: Grant | None = None
+        """What the client's token allows. Without a token, it has all rights."""
+
+        self.pending = 0
+        """The number of requests that have no reply yet."""
+
+        self.polls: set[int] = set()
+        """The numbers of the pending requests that are long polls."""
+
+        self.is_watching = False
+        """Whether this client has subscribed to events."""
+
+        self.is_relayed = False
+        self.place: OrderedDict[ConnectedClient, float] | None = None
+        """Its group in the `ConnectionLimit`, or None if it has no place."""
+
+        self.is_turned_away = False
+        """Whether it has no place, although it has made a request."""
+
+        self.awaits_retry = False
+        """Whether a refused command may be urgent. Only its retry can be a `TimedSubmit`."""
+
+    @abstractmethod
+    def reply(self, reply: rpc.LogReply) -> None:
+        """Send a reply, and remove its request from `pending` and `polls`."""
+
+    def deny(self, call: rpc.LogCall, reason: str) -> None:
+        """Answer a request that the client's token does not allow."""
+        self.reply(rpc.Denied(call.number, reason))
+
+    @abstractmethod
+    def refuse(self, reason: str) -> None:
+        """Send the reason, and close the connection."""
+
+
+class ConnectionLimit:
+    """The admitted clients, grouped by what they are doing. Every method takes constant time."""
+
+    def __init__(self, limit: Callable[[], int], peers: Callable[[], int], clock: Clock) -> None:
+        """The functions return the limit on all connections, the number of peers, and the time."""
+        self._limit = limit
+        self._peers = peers
+        self._clock = clock
+        self._idle = OrderedDict[ConnectedClient, float]()
         """Clients without pending calls, and since when. The earliest comes first."""
 
-        self._waiting = OrderedDict[C, None]()
-        self._working = OrderedDict[C, None]()
+        self._waiting = OrderedDict[ConnectedClient, float]()
+        self._working = OrderedDict[ConnectedClient, float]()
 
     def __len__(self) -> int:
         return len(self._idle) + len(self._waiting) + len(self._working)
 
-    def mark_idle(self, client: C, now: float) -> None:
-        """Record that a client has no pending calls."""
-        self.remove(client)
-        self._idle[client] = now
+    def connected(self, client: ConnectedClient, handshake: AnyHandshake) -> None:
+        """Look for a place for a new client. Raises `MalformedError` if it must leave at once."""
+        if isinstance(handshake, LogClientHandshake):
+            # Its need is still unknown, so try the lowest. `admit_call` tries again per request.
+            self._take_place(client, Need.WAIT)
+        elif not self._take_place(client, Need.WORK):
+            raise MalformedError(TOO_MANY)
 
-    def mark_waiting(self, client: C) -> None:
-        """Record that all pending calls of a client are long polls."""
-        self.remove(client)
-        self._waiting[client] = None
+    def admit_call(self, client: ConnectedClient, call: rpc.LogCall) -> bool:
+        """Return whether to serve a log client's request. If not, it has been answered."""
+        need = need_of(call)
+        needs_place = client.place is None and not is_identify(call)
+        if needs_place and not self._take_place(client, need):
+            client.is_turned_away = True
+            if isinstance(call, rpc.Submit):
+                client.awaits_retry = not isinstance(call, rpc.TimedSubmit)
+            if call.number:  # refuse all but background requests, whose number is 0
+                client.reply(rpc.Overloaded(call.number))
+                return False
+        if need is Need.WAIT:
+            client.polls.add(call.number)
+        return True
 
-    def mark_working(self, client: C) -> None:
-        """Record that a client has a pending command or query."""
-        self.remove(client)
-        self._working[client] = None
+    def dismiss(self, client: ConnectedClient) -> None:
+        """Disconnect a client that is still turned away after all requests of one read."""
+        if not client.awaits_retry:
+            client.refuse(TOO_MANY)
 
-    def remove(self, client: C) -> None:
+    def update(self, client: ConnectedClient) -> None:
+        """Record what a client is doing now. A relayed one always counts as waiting."""
+        if client.place is None:
+            return
+        del client.place[client]
+        idle_since = NEVER
+        if client.is_watching or client.pending > len(client.polls):
+            client.place = self._working
+        elif client.polls or client.is_relayed:
+            client.place = self._waiting
+        else:
+            client.place = self._idle
+            idle_since = self._clock()
+        client.place[client] = idle_since
+
+    def remove(self, client: ConnectedClient) -> None:
         """Free a client's place, if it has one."""
-        self._idle.pop(client, None)
-        self._waiting.pop(client, None)
-        self._working.pop(client, None)
+        if client.place is not None:
+            del client.place[client]
+            client.place = None
 
-    def displaced_by(self, need: Need, now: float) -> C | None:
+    def _take_place(self, client: ConnectedClient, need: Need) -> bool:
+        """Return whether the client gets a place, if necessary that of another one."""
+        if len(self) >= self._capacity():
+            displaced = self._displaced_by(need, self._clock())
+            if displaced is None:
+                return False
+            self.remove(displaced)
+            displaced.refuse(TOO_MANY)
+        client.is_turned_away = False
+        client.place = self._working
+        client.place[client] = NEVER
+        return True
+
+    def _capacity(self) -> int:
+        """Reserve two connections for each peer, so that clients cannot lock it out."""
+        return self._limit() - 2 * self._peers()
+
+    def _displaced_by(self, need: Need, now: float) -> ConnectedClient | None:
         """Return the client that must make room for a newcomer, or None to refuse the newcomer."""
         longest_idle = next(iter(self._idle), None)
         if longest_idle is not None and now - self._idle[longest_idle] >= ACTIVE_PERIOD:

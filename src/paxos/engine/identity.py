@@ -18,9 +18,10 @@ from msgspec import Struct
 
 from paxos._legacy.exports import old_exports
 from paxos.codec import compatibility
-from paxos.codec.decision import MalformedError
+from paxos.codec.decision import UNREADABLE, MalformedError
+from paxos.codec.decoders import msgpack_decoder
 from paxos.engine.access import AccessStatus
-from paxos.engine.rpc import Ask, Offer
+from paxos.engine.rpc import Answered, Ask, LogCall, LogReply, Offer
 from paxos.log.entries import Commands, Entry
 from paxos.log.events import Append
 from paxos.state_machine._typed.versions import BOOTSTRAP, knows, parts_of, version_of
@@ -81,6 +82,71 @@ class NodeInfo(Struct, frozen=True):
 def identify(expected: str) -> Ask:
     """Return the query for a `NodeInfo`. A node of another cluster then closes the connection."""
     return Ask(0, IDENTIFY + expected.encode(), stale=True)
+
+
+def is_identify(call: LogCall) -> bool:
+    """Whether this is the query that a client sends by itself, ahead of its requests."""
+    return isinstance(call, Ask) and not call.number and call.query.startswith(IDENTIFY)
+
+
+def info_in(reply: LogReply) -> NodeInfo:
+    """Decode the reply to `identify`. A node of an earlier release may reply anything."""
+    with suppress(*UNREADABLE):
+        if isinstance(reply, Answered):
+            return msgpack_decoder(NodeInfo).decode(reply.outcome.answer)
+    return NodeInfo()
+
+
+class ClusterPin:
+    """Ties a client to the first cluster that it reaches. A `Caller` enforces it."""
+
+    def __init__(self, name: str) -> None:
+        """`name` is the name of the cluster, which its replacement would share."""
+        self._name = name
+        self.cluster_id = ""
+        """Empty until a node has reported one."""
+
+        self.node = NodeInfo()
+        """The latest reply to `identify`."""
+
+        self.is_due = False
+        """Whether the next calls on this connection need an `identify` ahead of them."""
+
+    def connected(self) -> None:
+        """Record that the client has a new connection, whose node may be of any cluster."""
+        self.is_due = True
+
+    def with_identify(self, calls: list[LogCall]) -> list[LogCall]:
+        """Put `identify` ahead of these calls. Without a pinned ID, it stays due."""
+        if self.cluster_id:
+            self.is_due = False  # a node of another cluster ignores all later calls
+        elif not calls:
+            return calls
+        return [identify(self.cluster_id), *calls]
+
+    def record(self, node: NodeInfo) -> None:
+        """Record a reply to `identify`, and pin the first cluster ID."""
+        self.node = node
+        if not self.cluster_id:
+            self.cluster_id = node.cluster_id
+        supports_ids = bool(node.library_version)
+        self.is_due = supports_ids and not self.cluster_id
+
+    @property
+    def is_unknown_to_node(self) -> bool:
+        """Whether the node has ignored all calls, because it has yet to learn its cluster ID."""
+        return bool(self.cluster_id and self.node.library_version and not self.node.cluster_id)
+
+    def mismatch(self, address: str) -> str:
+        """Return an error message if the node belongs to another cluster, or an empty string."""
+        if self.node.cluster_id in ("", self.cluster_id):
+            return ""
+        return (
+            f"cluster ID mismatch: {address} belongs to cluster {self.node.cluster_id}, but "
+            f"this client was using {self.cluster_id}. A new cluster was bootstrapped as "
+            f"{self._name}, without the earlier data and locks. Restore the data "
+            "directories or a backup, or restart this client to use the new cluster"
+        )
 
 
 def cluster_id_of(replica: Replica[Any], name: str) -> str:

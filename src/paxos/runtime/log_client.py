@@ -28,14 +28,14 @@ from paxos._legacy.names import compatible
 from paxos.codec.decision import MAX_NUMBER, MalformedError
 from paxos.engine import defaults, rpc
 from paxos.engine.client import PendingOperation, Priority
-from paxos.engine.identity import NodeInfo, identify
+from paxos.engine.identity import NodeInfo, identify, info_in
 from paxos.engine.long_poll import CHANGED, UNCHANGED, when_changed
 from paxos.errors import FaultError, MisuseError
 from paxos.heartbeat import NEVER
 from paxos.log.entries import Member
 from paxos.runtime import protocol
 from paxos.runtime._net import log_protocol as wire
-from paxos.runtime._net.client_driver import UNNUMBERED, ClientDriver, info_in
+from paxos.runtime._net.client_driver import UNNUMBERED, ClientDriver
 from paxos.runtime._net.dial import (
     CONNECT_TIMEOUT,
 )
@@ -146,7 +146,7 @@ class LogClient(ClientDriver):
 
         :meta private:
         """
-        if not self._is_upgraded:
+        if not self._pin.node.library_version:
             timeout = await self._check_library_version(command, timeout)
         operation = PendingOperation(rpc.Submit(UNNUMBERED, b""), command, priority=priority)
         reply = await self._execute(operation, timeout)
@@ -169,7 +169,7 @@ class LogClient(ClientDriver):
             UnreachableError: No node answered in time.
         """
         self._cluster.require_value(query)
-        if not self._is_upgraded:
+        if not self._pin.node.library_version:
             timeout = await self._check_library_version(query, timeout)
         reply = await self._read(rpc.Ask(UNNUMBERED, query, stale=bool(stale)), timeout)
         return _outcome(reply).value()

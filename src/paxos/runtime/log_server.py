@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import AsyncGenerator, Callable, Iterable
+from collections.abc import AsyncGenerator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 from pathlib import Path
@@ -20,61 +20,52 @@ from random import Random
 from time import perf_counter
 from weakref import WeakSet
 
-import msgspec
 from msgspec.structs import astuple, replace
 
 from paxos import __version__, durable
 from paxos._legacy.names import compatible
-from paxos.codec.compatibility import IDENTIFY_PREFIX, OlderPeers, is_lost_disk, lost_disk
-from paxos.codec.decision import MalformedError
-from paxos.codec.log import decode_envelope, encode_unchecked
+from paxos.codec.compatibility import OlderPeers, is_lost_disk
+from paxos.codec.log import encode_unchecked
 from paxos.engine import rpc
-from paxos.engine.access import ENFORCES_ROLES
+from paxos.engine.client_gate import ClientGate, local_answer
 from paxos.engine.events import (
     Called,
     LinkEvent,
-    PartReceived,
-    PeerConnected,
-    PeerLost,
     RefusedByNode,
-    ServiceInput,
     StepDown,
 )
 from paxos.engine.front_end import REFUSAL_LASTS
-from paxos.engine.handshakes import require_own
 from paxos.engine.identity import (
-    KNOWS_ORIGINS,
     Disputes,
     NodeInfo,
     cluster_id_of,
     new_origin,
 )
-from paxos.engine.last_reports import EXCHANGE_TIMEOUT, LastReports
 from paxos.engine.link import SendQueue
 from paxos.engine.log_service import LogService
-from paxos.engine.rollback_detection import is_report
+from paxos.engine.peer_handshake import PeerGate, PeerWorld
 from paxos.engine.rpc import LogStatus
 from paxos.engine.stats import NODE_METRICS, Stats
-from paxos.engine.succession import PeerStatus, Succession, conflicting_incarnation, is_predecessor
+from paxos.engine.succession import PeerStatus, is_predecessor
 from paxos.engine.thrifty import Thrifty
 from paxos.engine.trust import TRUST_PREFIX
-from paxos.errors import FaultError
 from paxos.log.entries import is_joiner
 from paxos.log.events import LogEvent, MembersChanged, Removed
 from paxos.log.log_node import LogMachine, LogNode
 from paxos.log.slots import LogState
-from paxos.messages import CheckedEnvelope, Identity
+from paxos.messages import Identity
 from paxos.runtime._data_dir.recover import Recovered
 from paxos.runtime._driver.disk_thread import DiskThread
 from paxos.runtime._driver.loop import AsyncioWorld, StoppedError, running
 from paxos.runtime._embedding import Embedding, M_co
 from paxos.runtime._http.health import serve_health
 from paxos.runtime._in_process import InProcessClient
+from paxos.runtime._log_peers import LogPeers
 from paxos.runtime._member_checks import warn_of_ignored_settings, why_unfit, why_unsafe_to_grow
 from paxos.runtime._net import log_protocol as wire
 from paxos.runtime._net.access_control import AccessControl, trust_of
 from paxos.runtime._net.connection import Connection
-from paxos.runtime._net.hooks import PeerHandshake, ServerHooks
+from paxos.runtime._net.hooks import ServerHooks
 from paxos.runtime._net.outbound import JITTER
 from paxos.runtime._node_metrics import metrics_of
 from paxos.runtime._peer_queries import PeerQueries
@@ -88,17 +79,12 @@ from paxos.state_machine.replica import Make, Replica
 from paxos.state_machine.sessions import (
     DEFAULT_LIMITS,
     REQUEST_OVERHEAD,
-    Outcome,
     SessionLimits,
-    Verdict,
 )
 from paxos.state_machine.snapshots import APPLIED_BELOW
 from paxos.store.disk_tasks import CloseStore, SavePeerPositions
 
 log = logging.getLogger("paxos.runtime")
-
-EXCHANGE_POLL_INTERVAL = 0.002
-"""Seconds between the checks of whether a stopping node has its peers' last reports."""
 
 
 class StoppedLogStatus(LogStatus, tag="stopped log state", frozen=True):
@@ -219,12 +205,6 @@ class LogServer(Embedding[M_co]):
         self._unpinned = WeakSet[Connection]()
         self._disputes = Disputes(owner.node_id)
         self._older = OlderPeers(cluster.older_value_bytes, cluster.value_bytes)
-        self._settings = wire.SharedSettings.of(
-            self._store.machine, self._store.window, replica.limits
-        )
-        self._peer_disks = found.peer_disks
-        self._last_reports = LastReports()
-        self._positions_timer: asyncio.TimerHandle | None = None
         self._known_to_clients = self._members()
         """The members as of the start, or of the last change that was broadcast to clients."""
 
@@ -239,11 +219,21 @@ class LogServer(Embedding[M_co]):
         self._access: AccessControl | None = None
         if cluster.access is not None:
             self._access = AccessControl(cluster.access, owner.node_id, self._members)
+        policy = None if self._access is None else self._access.policy
+
+        def new_gate(world: PeerWorld) -> PeerGate:
+            return PeerGate(
+                world, self._service, self._store, found.peer_disks, self._older, policy
+            )
+
+        self._log_peers = LogPeers(str(cluster.addresses[owner.node_id]), new_gate)
+        self._peer_gate = self._log_peers.gate
         self.world = AsyncioWorld(
             cluster, self.identity, self._service, self._hooks(found), disk, tasks, tls, jitter
         )
-        self._succession = Succession()
-        self._queries = PeerQueries(cluster, self.world.tls, tasks, jitter, self._on_peer_status)
+        self._client_gate = ClientGate(policy, self.world.connection_limit, self._describe)
+        queries = PeerQueries(cluster, self.world.tls, tasks, jitter, self._on_peer_status)
+        self._log_peers.start(self.world, queries)
         if self._service.is_outdated:
             self.world.peers.disconnect_all()
 
@@ -265,17 +255,17 @@ class LogServer(Embedding[M_co]):
         return ServerHooks(
             save=self._save,
             work=recovered.archive.perform,
-            handshake_to=self._handshake_to,
+            handshake_to=self._log_peers.handshake_to,
             encode=lambda envelope: wire.ENVELOPE + encode_unchecked(envelope),
             new_send_queue=partial(SendQueue, self.cluster.timing),
             on_link_event=self._on_link_event,
-            disk_report=self._disk_report,
+            disk_report=self._log_peers.disk_report,
             decode_handshake=wire.decode_handshake,
             hint='this node runs in log mode: does your cluster.toml say mode = "log"?',
-            admit=self._admit,
-            on_frames=self._on_frames,
+            admit=self._log_peers.admit,
+            on_frames=self._log_peers.on_frames,
             on_call=self._on_call,
-            lost=self._lost,
+            lost=self._log_peers.lost,
             # Accept oversized commands and decline them. Disconnecting would fail other calls.
             call_bytes=max(self.cluster.value_bytes, LARGEST_COMMAND_BYTES) + wire.CALL_OVERHEAD,
             peer_bytes=wire.LARGEST_PEER_FRAME,
@@ -449,100 +439,15 @@ class LogServer(Embedding[M_co]):
         del peers[self.identity.node_id]  # a member with this ID is another node
         return peers
 
-    def _handshake_to(self, node_id: str) -> bytes:
-        """Return the handshake for a peer, followed by the markers of what this node supports."""
-        identity = self.identity
-        handshake = wire.LogPeerHandshake(
-            cluster=identity.cluster,
-            node_id=identity.node_id,
-            incarnation=identity.incarnation,
-            address=str(self.cluster.addresses[identity.node_id]),
-            recipient=node_id,
-            common=self._settings,
-            version=self.replica.machine.version,
-        )
-        markers = wire.encode_part(KNOWS_ORIGINS)
-        if self._access is not None:
-            markers += wire.encode_part(ENFORCES_ROLES)
-        return wire.encode(handshake) + markers
-
-    def _disk_report(self, node_id: str) -> list[bytes]:
-        report = self._peer_disks.report(node_id, self._store.synced)
-        markers = self._last_reports.after_report_to(node_id, self.node.log.chosen_below)
-        return [wire.part_body(piece) for piece in (*report, *markers)]
-
     async def _exchange_last_reports(self) -> None:
-        """Wait until this node and the connected members have recorded each other's last syncs."""
-        world = self.world
-        store = self._store
-        if self._service.is_outdated or self._succession.is_replaced or not self.node.log.is_member:
-            return
-        self._last_reports.is_stopping = True
-        world.peers.report_disk()
-        deadline = world.now() + EXCHANGE_TIMEOUT
-        while world.now() < deadline and not world.is_closed:
-            outgoing = world.peers.connected
-            peers = [
-                node_id
-                for node_id in self.node.log.voters
-                if outgoing.get(node_id) or self._service.is_connected(node_id)
-            ]
-            has_synced = store.synced > store.began
-            if self._last_reports.is_complete(peers, store.chosen_below, has_synced=has_synced):
-                return
-            await asyncio.sleep(EXCHANGE_POLL_INTERVAL)
-
-    def _admit(self, peer: PeerHandshake) -> None:
-        """Accept a peer's handshake, or raise `MalformedError` with the reason to refuse it."""
-        assert isinstance(peer, wire.LogPeerHandshake)  # noqa: S101 - from `decode_handshake`
-        peer_id = peer.node_id
-        own_id = self.identity.node_id
-        if peer_id == own_id:
-            raise MalformedError(f"the peer uses this node's own ID, {peer_id}")
-        if peer.recipient != own_id:
-            raise MalformedError(f"this is {own_id}, not {peer.recipient}")
-        self._check_incarnation(peer)
-        differences = peer.common.differs_from(self._settings)
-        if differences:
-            raise MalformedError(
-                f"the settings of {peer_id} and {own_id} differ: {differences}. Run the same "
-                "program with the same limits on all nodes"
-            )
-        self._older.connected(peer_id)
-        self._last_reports.forget(peer_id)
-        self.world.peers.meet(peer_id, peer.address)
-        if self._access is not None:
-            self._access.policy.peer_connected(peer_id)
-        self.world.feed_soon(PeerConnected(peer_id, peer.version, peer.incarnation))
-
-    def _check_incarnation(self, peer: PeerHandshake) -> str | None:
-        """Raise `MalformedError` unless both nodes may be the current ones with their IDs.
-
-        Return the incarnation of the peer's predecessor if the log still has it as a member.
-        """
-        own_id = self.identity.node_id
-        if self._succession.is_replaced:
-            raise MalformedError(f"this is an earlier {own_id}, which was removed: stop it")
-        own_log = self.node.log
-        known = conflicting_incarnation(own_log, peer.node_id, peer.incarnation)
-        if known is None or self._succession.is_successor(peer.node_id, peer.incarnation, own_log):
-            return known
-        assert isinstance(peer, wire.LogPeerHandshake)  # noqa: S101 - from `decode_handshake`
-        self._ask_status(peer.node_id, peer.address)
-        if not own_log.is_member:
-            raise MalformedError(f"{own_id} is catching up, and knows another {peer.node_id}")
-        raise MalformedError(lost_disk(peer.node_id))
-
-    def _ask_status(self, node_id: str, address: str) -> None:
-        if not self.world.is_closed:
-            self._queries.ask(node_id, address)
+        await self._log_peers.exchange_last_reports(self._service, self._store)
 
     def _on_peer_status(self, peer: PeerStatus) -> None:
         has_origin = self.replica.origin is not None
-        self._succession.record(peer, self.node.log, self.cluster_id, has_origin)
+        self._peer_gate.succession.record(peer, self.node.log, self.cluster_id, has_origin)
         if is_predecessor(peer.status, self.node.log):
             self.world.peers.avoid(peer.status.node_id, peer.address)
-        if self._succession.is_replaced:
+        if self._peer_gate.succession.is_replaced:
             self.world.peers.disconnect_all()
             if not self._removed.done():
                 self._removed.set_result(None)
@@ -553,65 +458,10 @@ class LogServer(Embedding[M_co]):
                     peer.status.node_id,
                 )
 
-    def _on_frames(self, peer: PeerHandshake, bodies: Iterable[bytes]) -> None:
-        predecessor = self._check_incarnation(peer)  # the members change while a connection lasts
-        inputs: list[ServiceInput] = []
-        for body in bodies:
-            kind = body[:1]
-            if kind == wire.ENVELOPE:
-                envelope = decode_envelope(body[1:], envelope_type=CheckedEnvelope)
-                require_own(peer, envelope)
-                if predecessor is None:
-                    inputs.append(envelope)
-                elif reduced := self._succession.for_learning(envelope, predecessor):
-                    inputs.append(reduced)
-            elif kind == wire.PIECE:
-                part = wire.decode_part(body[1:])
-                self._record_marker(peer.node_id, part)
-                # Reports about disks use the same message as the pieces of a snapshot.
-                if isinstance(part, rpc.Piece) and is_report(part):
-                    self._compare_disks(peer, part)
-                else:
-                    inputs.append(PartReceived(peer.node_id, part))
-            else:
-                raise MalformedError("unexpected frame: not an envelope or a snapshot part")
-        if inputs:
-            self.world.feed(*inputs)
-
-    def _record_marker(self, node_id: str, part: rpc.Part) -> None:
-        """If the part is a marker that follows a handshake, record what the peer supports."""
-        if part == KNOWS_ORIGINS:
-            self._older.knows_origins(node_id)
-        if part == ENFORCES_ROLES and self._access is not None:
-            self._access.policy.peer_enforces_roles(node_id)
-
-    def _compare_disks(self, peer: PeerHandshake, report: rpc.Piece) -> None:
-        """Record a peer's report. Raises `MalformedError` if its data directory is stale."""
-        self._peer_disks.is_member = self.node.log.is_member
-        self._peer_disks.receive(peer.node_id, peer.incarnation, report, self._store.synced)
-        if self._last_reports.receive(peer.node_id, report):
-            self.world.peers.report_disk()
-        if self._positions_timer is None:
-            self._save_positions_when_due()
-
-    def _save_positions_when_due(self) -> None:
-        """Save the rollback detection state now, or set a timer in case no more reports arrive."""
-        self._positions_timer = None
-        if self.world.is_closed:
-            return
-        save = self._peer_disks.due_save(self.world.now())
-        if save is not None:
-            self.world.work(save)
-        else:
-            loop = asyncio.get_running_loop()
-            self._positions_timer = loop.call_at(
-                self._peer_disks.next_save, self._save_positions_when_due
-            )
-
     def _refused(self, node_id: str, reason: str) -> None:
         own = self.identity
         if is_lost_disk(reason, own.node_id):
-            self._ask_status(node_id, self.world.peers.address_of(node_id))
+            self._log_peers.ask_status(node_id, self.world.peers.address_of(node_id))
         is_newcomer = is_joiner(own.incarnation) or own.node_id in self.cluster.joining
         if not is_newcomer:  # a lagging peer refuses a newcomer
             self._disputes.refused(node_id, reason, self.world.now() + REFUSAL_LASTS)
@@ -621,9 +471,7 @@ class LogServer(Embedding[M_co]):
 
     def _on_call(self, client: Connection, body: bytes) -> None:
         call = wire.decode_call(body)
-        if self._access is not None and not self._access.authorize(client, call):
-            return
-        if not client.admit_call(call):
+        if not self._client_gate.admit(client, call):
             return
         if isinstance(call, rpc.Ask) and self._answer_unconfirmed(client, call):
             return
@@ -650,11 +498,10 @@ class LogServer(Embedding[M_co]):
     def _answer_unconfirmed(self, client: Connection, call: rpc.Ask) -> bool:
         """Answer a query that needs no leader. Return False for any other query."""
         if call.query == NODE_METRICS.payload:
-            _answer_locally(client, call, metrics_of(self))
-        elif call.query.startswith(IDENTIFY_PREFIX):
-            self._identify(client, call)
+            client.reply(local_answer(call, metrics_of(self)))
         elif call.query.startswith(TRUST_PREFIX):
-            _answer_locally(client, call, trust_of(client, self._access, call.query))
+            trust = trust_of(client.transport, self._access, call.query)
+            client.reply(local_answer(call, trust))
         elif call.stale:
             # Reply immediately, so that a client that does not read is detected early.
             self.world.feed(Called(client, call))
@@ -676,9 +523,8 @@ class LogServer(Embedding[M_co]):
             return self._why_invalid(call)
         return ""
 
-    def _identify(self, client: Connection, call: rpc.Ask) -> None:
-        """Describe this node. Raises `FaultError` unless it has the expected cluster ID."""
-        info = NodeInfo(
+    def _describe(self) -> NodeInfo:
+        return NodeInfo(
             self.cluster_id,
             __version__,
             self._store.machine,
@@ -688,14 +534,6 @@ class LogServer(Embedding[M_co]):
             node_id=self.identity.node_id,
             reports_trust=self.cluster.tls is not None,
         )
-        _answer_locally(client, call, info)
-        expected_id = call.query.removeprefix(IDENTIFY_PREFIX)
-        if not expected_id or expected_id == info.cluster_id.encode():
-            return
-        if not info.cluster_id:  # normal in a new cluster, so disconnect without a warning
-            client.flush()
-            raise FaultError("a client expects a cluster ID, but this node has not learned it yet")
-        raise MalformedError(f"cluster ID mismatch: the ID of this node is {info.cluster_id}")
 
     def _dispute(self) -> str:
         """Return why this node may belong to a second cluster, or an empty string."""
@@ -724,11 +562,6 @@ class LogServer(Embedding[M_co]):
     def _on_link_event(self, event: LinkEvent) -> None:
         self.world.feed_soon(event)
 
-    def _lost(self, connection: Connection) -> None:
-        if connection.peer is not None:
-            self._last_reports.forget(connection.peer.node_id)
-            self.world.feed_soon(PeerLost(connection.peer.node_id))
-
     def _on_event(self, event: LogEvent[bytes]) -> None:
         if isinstance(event, MembersChanged) and self._members() != self._known_to_clients:
             # Every node that a client knows may eventually be replaced.
@@ -738,13 +571,11 @@ class LogServer(Embedding[M_co]):
             self._removed.set_result(None)
 
     def _finish(self) -> None:
-        self._queries.stop()
-        if self._positions_timer is not None:
-            self._positions_timer.cancel()
+        self._log_peers.stop()
         self._service.give_up()
         self.world.feed()
         # The last write records which slots are known to be chosen, for the next start.
-        self.world.work(SavePeerPositions(self._peer_disks.encode()))
+        self.world.work(SavePeerPositions(self._peer_gate.disks.encode()))
         self.world.work(CloseStore(self.node.durable))
 
 
@@ -755,9 +586,3 @@ def _is_member_refresh(call: rpc.LogCall) -> bool:
     leader looks the same, but costs it at most one retry, which uses a new connection.
     """
     return isinstance(call, rpc.AskLogStatus) and not call.number
-
-
-def _answer_locally(client: Connection, call: rpc.Ask, result: object) -> None:
-    """Reply to a built-in query, without involving the state machine."""
-    outcome = Outcome(None, 0, Verdict.ANSWERED, msgspec.msgpack.encode(result))
-    client.reply(rpc.Answered(call.number, outcome))

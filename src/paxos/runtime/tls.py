@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any, TypeAlias
 from weakref import WeakSet
 
-from paxos.codec.decision import MalformedError
+from paxos.engine.authentication import require_name
 from paxos.errors import MisuseError
 
 CLIENT = "client"
@@ -84,11 +84,8 @@ class TLS:
         """Raise `MalformedError` if the connection's certificate does not belong to `node_id`."""
         # There is none if the context does not ask for one.
         name = _name_in(transport.get_extra_info("peercert") or {})
-        if self.check_names and name != node_id:
-            raise MalformedError(
-                f"its certificate is for {name or 'no name'}: give {node_id} one with the common "
-                f"name {node_id}"
-            )
+        if self.check_names:
+            require_name(name, node_id)
 
     def certificates(self) -> tuple[Certificate, Certificate]:
         """Return this node's server certificate and client certificate.

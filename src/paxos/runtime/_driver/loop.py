@@ -118,6 +118,7 @@ class AsyncioWorld(World[D], Generic[D, E]):
             identity, cluster.addresses, hooks, tasks, jitter, tls.connecting if tls else None
         )
         self._connections = Connections(cluster, node_id, hooks, self.peers, tls, self._leader)
+        self.connection_limit = self._connections.admitted
         self._own = node_id
         self.tls = tls
         self._service = service

@@ -9,19 +9,14 @@ from collections import Counter
 from collections.abc import Callable, Collection
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING
 
-from paxos.codec.decision import MalformedError
-from paxos.engine import rpc
-from paxos.engine.access import AccessPolicy, AccessStatus, Grant
+from paxos.engine.access import AccessPolicy, AccessStatus
+from paxos.engine.connection_limit import ConnectedClient
 from paxos.engine.trust import IDS_PER_PAGE, Trust, page_of
 from paxos.errors import MisuseError
 from paxos.runtime._authorities import authorities_of, context_of
 from paxos.runtime._net.turns import Turns
 from paxos.runtime.tokens import Access, read_revoked
-
-if TYPE_CHECKING:  # avoids an import cycle
-    from paxos.runtime._net.connection import Connection
 
 RELOAD_INTERVAL = 0.5
 """Seconds between checks of the list of revoked tokens."""
@@ -29,11 +24,13 @@ RELOAD_INTERVAL = 0.5
 log = logging.getLogger("paxos.runtime")
 
 
-def trust_of(connection: Connection, access: AccessControl | None, query: bytes) -> Trust:
+def trust_of(
+    transport: asyncio.Transport | None, access: AccessControl | None, query: bytes
+) -> Trust:
     """Answer `ask_trust`. A node reloads its CAs for each connection, so a new one has them."""
     if access is not None:
-        return access.trust(connection, query)
-    return Trust(authorities_of(context_of(connection.transport)).of_certificates)
+        return access.trust(transport, query)
+    return Trust(authorities_of(context_of(transport)).of_certificates)
 
 
 class AccessControl:
@@ -47,14 +44,14 @@ class AccessControl:
         self.policy = AccessPolicy(node_id, self._loop.time())
         self._settings = settings
         self._node_id = node_id
-        self._members = members
-        self._holders: dict[str, dict[Connection, ssl.SSLContext | None]] = {}
+        self.members = members
+        self._holders: dict[str, dict[ConnectedClient, ssl.SSLContext | None]] = {}
         """The open connections of each token, with the contexts that verified them."""
 
         self._contexts = Counter[ssl.SSLContext | None]()
         """How many of those connections each context has. A changed CA file gives a new one."""
 
-        self._plaintext: set[Connection] = set()
+        self._plaintext: set[ConnectedClient] = set()
         """The open client connections without TLS."""
 
         self._plaintext_count = 0
@@ -88,14 +85,14 @@ class AccessControl:
             allows_plaintext=self._settings.allow_plaintext,
             plaintext_clients=len(self._plaintext),
             plaintext_connections=self._plaintext_count,
-            waits_for=tuple(self.policy.not_enforcing(self._members())),
+            waits_for=tuple(self.policy.not_enforcing(self.members())),
             revoked=self.policy.revoked_count,
             revoked_digest=self.policy.revoked_digest,
         )
 
-    def trust(self, connection: Connection, query: bytes) -> Trust:
+    def trust(self, transport: asyncio.Transport | None, query: bytes) -> Trust:
         """Answer `ask_trust`."""
-        current = authorities_of(context_of(connection.transport))
+        current = authorities_of(context_of(transport))
         has_removed_any = any(
             authorities_of(context).of_tokens - current.of_tokens for context in self._contexts
         )
@@ -108,35 +105,20 @@ class AccessControl:
             is_list_damaged=bool(self._last_problem),
         )
 
-    def why_no_tokens(self) -> str:
-        """Return why this node accepts no tokens yet, or an empty string."""
-        return self.policy.why_no_tokens(self._members(), self._loop.time())
+    def add(
+        self, connection: ConnectedClient, transport: asyncio.Transport, *, is_plaintext: bool
+    ) -> None:
+        """Keep track of an admitted client, if it has a token or uses no TLS."""
+        if connection.grant is not None:
+            holders = self._holders.setdefault(connection.grant.token_id, {})
+            context = context_of(transport)
+            holders[connection] = context
+            self._contexts[context] += 1
+        elif is_plaintext:
+            self._plaintext.add(connection)
+            self._plaintext_count += 1
 
-    def admit_token(self, connection: Connection, grant: Grant) -> None:
-        """Limit a connection to its token's role. Raises `MalformedError` if it is too early."""
-        if reason := self.why_no_tokens():
-            raise MalformedError(reason)
-        connection.grant = grant
-        holders = self._holders.setdefault(grant.token_id, {})
-        context = context_of(connection.transport)
-        holders[connection] = context
-        self._contexts[context] += 1
-
-    def admit_plaintext(self, connection: Connection) -> None:
-        """Count a client that uses no TLS."""
-        self._plaintext.add(connection)
-        self._plaintext_count += 1
-
-    def authorize(self, connection: Connection, call: rpc.LogCall) -> bool:
-        """Return whether a client may make this request. If not, it has been answered."""
-        if connection.grant is None:
-            return True
-        reason = self.policy.why_denied(connection.grant, call)
-        if reason:
-            connection.deny(call, reason)
-        return not reason
-
-    def forget(self, connection: Connection) -> None:
+    def forget(self, connection: ConnectedClient) -> None:
         """Forget a closed connection."""
         self._plaintext.discard(connection)
         if connection.grant is None:
@@ -176,7 +158,7 @@ class AccessControl:
             log.warning("%s: %s", self._node_id, problem)
         self._last_problem = problem
 
-    def _disconnect(self, connections: list[Connection]) -> None:
+    def _disconnect(self, connections: list[ConnectedClient]) -> None:
         """Close the connections of a revoked token, which also ends their watches."""
         while connections and self._turns.has_time():
             connection = connections.pop()

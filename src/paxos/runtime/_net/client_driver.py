@@ -12,12 +12,11 @@ from types import TracebackType
 from typing import Self, cast
 
 from paxos._legacy.names import compatible
-from paxos.codec.decision import UNREADABLE, MalformedError
-from paxos.codec.decoders import msgpack_decoder
+from paxos.codec.decision import MalformedError
 from paxos.codec.log_limits import MAX_ENTRY_BYTES
 from paxos.engine import defaults, rpc
 from paxos.engine.client import Caller, PendingOperation, Priority, Problem
-from paxos.engine.identity import NodeInfo, identify
+from paxos.engine.identity import ClusterPin
 from paxos.errors import FaultError, MisuseError
 from paxos.heartbeat import NEVER
 from paxos.runtime import protocol
@@ -60,9 +59,6 @@ class NodeConnection(asyncio.Protocol):
 
     def __init__(self, client: ClientDriver, *, has_tls: bool) -> None:
         self.transport: asyncio.Transport | None = None
-        self.may_identify = True
-        """False once the node has turned out to run a release without cluster IDs."""
-
         self._client = client
         self._frames = wire.Frames(MAX_ENTRY_BYTES + wire.CALL_OVERHEAD)
         self._close_reason = NO_REASON
@@ -125,8 +121,7 @@ class ClientDriver:
         self.rng = random.SystemRandom() if rng is None else rng
         """The client's source of randomness."""
 
-        self.cluster_id = ""
-        """The ID of the first cluster that this client reached, or an empty string before that."""
+        self._pin = ClusterPin(cluster.name)
 
         self._caller: Caller | None = None
         """The logic of retries and sessions, which does no I/O. None unless the client is open."""
@@ -144,18 +139,21 @@ class ClientDriver:
         self._context = Context()
         """The context of the task that opened the client. Connections outlive single calls."""
 
-        self._is_upgraded = False
-        """Whether the node that last identified itself runs release 0.4.0 or later."""
-
-        self._answering_id = ""
-        """The ID of that node, if its release reports one."""
-
         self._needs_relay = False
         """Whether the last redirect was unreachable, so that the next node should relay."""
 
         self._targets = {node_id: str(address) for node_id, address in cluster.addresses.items()}
         self._bypasses: set[asyncio.Task[None]] = set()
         """The tasks that send copies of blocked renewals."""
+
+    @property
+    def cluster_id(self) -> str:
+        """The ID of the first cluster that this client reached, or an empty string before that."""
+        return self._pin.cluster_id
+
+    @cluster_id.setter
+    def cluster_id(self, cluster_id: str) -> None:
+        self._pin.cluster_id = cluster_id
 
     async def __aenter__(self) -> Self:
         if self._caller is not None:
@@ -166,7 +164,9 @@ class ClientDriver:
         self._loop = asyncio.get_running_loop()
         self._context = copy_context()
         self._timer_at = NEVER
-        self._caller = Caller(targets, first, pinned=self._pinned, silence=silence, rng=self.rng)
+        self._caller = Caller(
+            targets, first, pinned=self._pinned, silence=silence, rng=self.rng, cluster=self._pin
+        )
         self._perform()
         return self
 
@@ -239,7 +239,7 @@ class ClientDriver:
 
     def _check_sender(self, reply: rpc.LogReply) -> None:
         """Raise `UnreachableError` if a reply is not from the pinned node."""
-        sender = reply.node_id if isinstance(reply, rpc.LogStatus) else self._answering_id
+        sender = reply.node_id if isinstance(reply, rpc.LogStatus) else self._pin.node.node_id
         if self._first_node and sender:
             self._cluster.require_answer_from(self._first_node, sender)
 
@@ -255,10 +255,7 @@ class ClientDriver:
         """Handle a reply from a node."""
         if connection is not self._connection or self._caller is None:
             return
-        if reply.number or isinstance(reply, rpc.LogStatus):
-            self._caller.heard(reply, asyncio.get_running_loop().time())
-        else:  # the reply to `identify`, which `_write` sends without a number
-            self._pin(connection, self._caller, info_in(reply))
+        self._caller.heard(reply, asyncio.get_running_loop().time())
         if reply.number < 0:  # the node reports that a request is arriving slowly
             self.receiving(connection)
         self._perform_soon(is_alone=reply.number > 0 and len(self._answers) == 1)
@@ -298,25 +295,6 @@ class ClientDriver:
                 reply = await other._execute(copy, renewal.timeout)
             caller.copy_answered(renewal, reply)
             self._perform_soon()
-
-    def _pin(self, connection: NodeConnection, caller: Caller, info: NodeInfo) -> None:
-        """Pin the first cluster ID, and fail permanently if a node reports another one."""
-        self._is_upgraded = bool(info.library_version)
-        self._answering_id = info.node_id
-        connection.may_identify = self._is_upgraded
-        caller.sends_timed_submits = info.knows_timed_submit
-        if not self.cluster_id:
-            self.cluster_id = info.cluster_id
-        if info.cluster_id and info.cluster_id != self.cluster_id:
-            caller.abandon(
-                f"cluster ID mismatch: {caller.target} belongs to cluster {info.cluster_id}, but "
-                f"this client was using {self.cluster_id}. A new cluster was bootstrapped as "
-                f"{self._cluster.name}, without the earlier data and locks. Restore the data "
-                "directories or a backup, or restart this client to use the new cluster"
-            )
-        elif connection.may_identify and self.cluster_id and not info.cluster_id:
-            reason = f"{caller.target} does not know its cluster ID yet"
-            caller.turned_away(reason, asyncio.get_running_loop().time())
 
     def lost(self, connection: NodeConnection | None, reason: str = "") -> None:
         """Handle a connection that closed or could not be opened."""
@@ -391,8 +369,6 @@ class ClientDriver:
         self._needs_relay = False
         handshake = handshake_class(self._cluster.name)
         connection.transport.write(wire.encode(handshake))
-        if self.cluster_id:  # a node of another cluster ignores all calls after this one
-            self._write([identify(self.cluster_id)])
         self._caller.connected()
         self._perform()
 
@@ -402,8 +378,6 @@ class ClientDriver:
             return
         if connection.transport.is_closing():  # uvloop would raise an error
             return
-        if not self.cluster_id and connection.may_identify:
-            calls = [identify(""), *calls]
         frames = [wire.encode(call) for call in calls]
         connection.transport.write(b"".join(frames))
 
@@ -428,11 +402,3 @@ def _why_not_connected(error: OSError | MisuseError, tls: ssl.SSLContext | None)
     if isinstance(error, ssl.SSLError) and isinstance(tls, TokenContext):
         return problem_with_token(error)
     return reason_of(error)
-
-
-def info_in(reply: rpc.LogReply) -> NodeInfo:
-    """Decode the reply to `identify`. A node of an earlier release may reply anything."""
-    with suppress(*UNREADABLE):
-        if isinstance(reply, rpc.Answered):
-            return msgpack_decoder(NodeInfo).decode(reply.outcome.answer)
-    return NodeInfo()

@@ -14,11 +14,9 @@ from functools import partial
 from itertools import chain
 from typing import TYPE_CHECKING, cast
 
-from paxos.codec.compatibility import IDENTIFY_PREFIX
 from paxos.codec.decision import MalformedError
 from paxos.engine import decision_service, rpc
-from paxos.engine.access import Grant
-from paxos.engine.connection_limit import Need, need_of
+from paxos.engine.connection_limit import TOO_MANY, ConnectedClient
 from paxos.engine.events import PromiseInTransit
 from paxos.engine.link import Reassembler
 from paxos.errors import FaultError, MisuseError
@@ -29,7 +27,6 @@ from paxos.runtime._net import log_protocol as wire
 from paxos.runtime._net.dial import CLOSE_TIMEOUT, Relay, limit_reads
 from paxos.runtime._net.hooks import Handshake, PeerHandshake
 from paxos.runtime._net.http import refusal
-from paxos.runtime._net.listen import TOO_MANY
 
 if TYPE_CHECKING:  # avoids an import cycle
     from paxos.runtime._net.inbound import Connections
@@ -58,11 +55,13 @@ MAX_UNREAD_BYTES = 8 << 20
 log = logging.getLogger("paxos.runtime")
 
 
-class Connection(asyncio.Protocol):
+class Connection(ConnectedClient, asyncio.Protocol):
     """One incoming connection."""
 
     def __init__(self, connections: Connections) -> None:
+        super().__init__()
         self._connections = connections
+        self._limit = connections.admitted
         self._turns = connections.turns
         self._frames = wire.Frames(wire.HANDSHAKE_BYTES)
         self._reassembler = Reassembler(connections.hooks.peer_bytes)
@@ -74,21 +73,6 @@ class Connection(asyncio.Protocol):
         self._replies = bytearray()
         self._backlog: Iterator[bytes] = iter(())
         """Received frames that are held back until this client is unsaturated and has its turn."""
-
-        self._pending = 0
-        """The number of requests that have no reply yet."""
-
-        self._polls: set[int] = set()
-        """The numbers of the pending requests that are long polls."""
-
-        self._has_place = False
-        """Whether this client has a place within the connection limit."""
-
-        self._is_turned_away = False
-        """Whether the node had no place for a request of this client."""
-
-        self._awaits_retry = False
-        """Whether a refused command may be urgent. Only its retry can be a `TimedSubmit`."""
 
         self._is_log_client = False
         self._report_upload_at = NEVER
@@ -103,18 +87,12 @@ class Connection(asyncio.Protocol):
         self.has_sent_one = False
         """Whether the last read contained exactly one frame."""
 
-        self.is_watching = False
-        """Whether this client has subscribed to events."""
-
         self._who = "a connection"
         """The name of the other side in log messages."""
 
         self._relay: Relay | None = None
         self.peer: PeerHandshake | None = None
         """The remote handshake, if the other side is a node."""
-
-        self.grant: Grant | None = None
-        """What the client's token allows. Without a token, it has all rights."""
 
         self._on_frame: Callable[[bytes], None] = self._on_handshake
         """Handles the next frame. The handshake decides what replaces it."""
@@ -131,7 +109,7 @@ class Connection(asyncio.Protocol):
     def connection_lost(self, exc: Exception | None) -> None:
         """Forget the connection."""
         self._cancel_timer()
-        self._free_place()
+        self._limit.remove(self)
         self.transport = None
         self._backlog = iter(())
         if self._relay is not None:
@@ -159,6 +137,7 @@ class Connection(asyncio.Protocol):
             self.refuse(str(fault))
         except FaultError as fault:
             log.debug("%s: %s", self._connections.name, fault)
+            self.flush()
             self.abort()
 
     def pause_writing(self) -> None:
@@ -181,31 +160,10 @@ class Connection(asyncio.Protocol):
         """Whether data can still be sent here."""
         return self.transport is not None and not self.transport.is_closing()
 
-    def admit_call(self, call: rpc.LogCall) -> bool:
-        """Return whether to serve a log client's request. If not, it has been answered.
-
-        At a full node, a new client's requests decide whether it gets a place. If none of those
-        that arrive together does, the connection is closed.
-        """
-        # The fast path. An `Ask` may be a long poll, which must be recorded below.
-        if self._has_place and not isinstance(call, rpc.Ask):
-            return True
-        need = need_of(call)
-        if not self._has_place and not _is_identify(call) and not self._take_place(need):
-            self._is_turned_away = True
-            if isinstance(call, rpc.Submit):
-                self._awaits_retry = not isinstance(call, rpc.TimedSubmit)
-            if call.number:  # refuse all but background requests, whose number is 0
-                self.reply(rpc.Overloaded(call.number))
-                return False
-        if need is Need.WAIT:
-            self._polls.add(call.number)
-        return True
-
     def deny(self, call: rpc.LogCall, reason: str) -> None:
         """Answer a request that the client's token does not allow."""
         self._connections.refused(self._who, reason)
-        self.reply(rpc.Denied(call.number, reason))
+        super().deny(call, reason)
 
     def announce(self, frame: bytes) -> None:
         """Send an unsolicited reply, if this is a client."""
@@ -214,27 +172,27 @@ class Connection(asyncio.Protocol):
 
     def reply(self, reply: rpc.LogReply | decision_service.Reply) -> None:
         """Send a reply. While other requests are pending, buffer it to batch the writes."""
-        self._pending -= 1
-        if self._polls and isinstance(reply, rpc.LogReply):
-            self._polls.discard(reply.number)
-        if self._pending <= len(self._polls):  # at most long polls are left
-            self._report_activity()
+        self.pending -= 1
+        if self.polls and isinstance(reply, rpc.LogReply):
+            self.polls.discard(reply.number)
+        if self.pending <= len(self.polls):  # at most long polls are left
+            self._limit.update(self)
         if self._is_slow and self._is_buffer_full:
             # Limit the buffer's growth: drop events, and make the client retry to get a result.
             if isinstance(reply, decision_service.Happened):
                 return
             if isinstance(reply, rpc.Answered):
                 reply = rpc.Unclear(reply.number)
-        if self._pending and not self._replies:  # the first reply of a batch
+        if self.pending and not self._replies:  # the first reply of a batch
             self._loop.call_soon(self.flush)
         self._replies += self._connections.encode(reply)
-        if not self._pending or len(self._replies) >= FLUSH_BYTES:
+        if not self.pending or len(self._replies) >= FLUSH_BYTES:
             self.flush()
 
     def refuse(self, reason: str, answer: bytes = b"") -> None:
         """Send the reason (or `answer`, if given) and close the connection."""
         self._connections.refused(self._who, reason)
-        self._free_place()
+        self._limit.remove(self)
         self._backlog = iter(())
         if self.transport is not None and not self.transport.is_closing():
             self.flush()
@@ -286,9 +244,9 @@ class Connection(asyncio.Protocol):
             is_drained = self._handle_backlog()
             if not is_drained:
                 return
-        if self._is_turned_away and not (self._has_place or self._awaits_retry):
-            self.refuse(TOO_MANY)
-        elif self._paused and not self._is_saturated:
+        if self.is_turned_away:
+            self._limit.dismiss(self)
+        if self._paused and not self._is_saturated:
             self._unpause()
 
     def _report_slow_upload(self) -> None:
@@ -311,8 +269,8 @@ class Connection(asyncio.Protocol):
             raise MalformedError(f"{fault}; {hooks.hint}") from fault
         self._who = getattr(handshake, "node_id", "a client")
         self._frames.max_bytes = self._connections.admit(self, handshake)
+        self._cancel_timer()
         if isinstance(handshake, PeerHandshake):
-            self._cancel_timer()
             self.peer = handshake
             self._on_frame = self._on_early_frame
         else:
@@ -329,18 +287,20 @@ class Connection(asyncio.Protocol):
                 self._set_timer(FIRST_CALL_TIMEOUT, partial(self.refuse, reason))
                 self._on_frame = partial(self._deny_call, reason)
                 return
-        if isinstance(handshake, wire.LogClientHandshake):
-            self._is_log_client = True
-            # Its need is still unknown, so try the lowest. `admit_call` tries again per request.
-            if not self._take_place(Need.WAIT):
-                self._set_timer(FIRST_CALL_TIMEOUT, partial(self.refuse, TOO_MANY))
-        elif not self._take_place(Need.WORK):
-            raise MalformedError(TOO_MANY)
+        self._is_log_client = isinstance(handshake, wire.LogClientHandshake)
+        self._limit.connected(self, handshake)
+        if self.place is None:
+            self._set_timer(FIRST_CALL_TIMEOUT, self._require_place)
         # A guest is a client that cannot reach the leader, and asks this node to relay.
         if isinstance(handshake, wire.LogGuestHandshake) and self.transport is not None:
             self._relay = self._connections.relay_for(self.transport, self.grant)
+            self.is_relayed = self._relay is not None
         self._on_frame = self._relay.forward if self._relay else self._on_call
-        self._report_activity()
+        self._limit.update(self)
+
+    def _require_place(self) -> None:
+        if self.place is None:
+            self.refuse(TOO_MANY)
 
     def _on_early_frame(self, body: bytes) -> None:
         """Handle peer frames that arrive in the same read as the handshake."""
@@ -360,15 +320,15 @@ class Connection(asyncio.Protocol):
             self._write(b"".join([protocol.frame(body) for body in acknowledgments]))
 
     def _on_call(self, body: bytes) -> None:
-        self._pending += 1
+        self.pending += 1
         self._connections.hooks.on_call(self, body)
-        if self._pending <= len(self._polls) + 1:  # otherwise, it was already working
-            self._report_activity()
-        if self._pending >= MAX_PIPELINED and not self._paused:
+        if self.pending <= len(self.polls) + 1:  # otherwise, it was already working
+            self._limit.update(self)
+        if self.pending >= MAX_PIPELINED and not self._paused:
             self._update_flow_control()
 
     def _deny_call(self, reason: str, body: bytes) -> None:
-        self._pending += 1
+        self.pending += 1
         self.deny(wire.decode_call(body), reason)
 
     def _set_timer(self, seconds: float, callback: Callable[[], None]) -> None:
@@ -379,30 +339,6 @@ class Connection(asyncio.Protocol):
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
-
-    # The connection limit.
-
-    def _take_place(self, need: Need) -> bool:
-        self._has_place = self._connections.make_room(need)
-        if self._has_place:
-            self._cancel_timer()
-        return self._has_place
-
-    def _free_place(self) -> None:
-        self._has_place = False
-        self._connections.admitted.remove(self)
-
-    def _report_activity(self) -> None:
-        """Record what this client is doing. A relayed one always counts as waiting."""
-        if not self._has_place:
-            return
-        admitted = self._connections.admitted
-        if self.is_watching or self._pending > len(self._polls):
-            admitted.mark_working(self)
-        elif self._polls or self._relay is not None:
-            admitted.mark_waiting(self)
-        else:
-            admitted.mark_idle(self, self._loop.time())
 
     # Flow control.
 
@@ -432,7 +368,7 @@ class Connection(asyncio.Protocol):
     @property
     def _is_saturated(self) -> bool:
         """Whether the client reads too slowly or has too many pending requests."""
-        return self._is_slow or self._pending >= MAX_PIPELINED
+        return self._is_slow or self.pending >= MAX_PIPELINED
 
     @property
     def _is_buffer_full(self) -> bool:
@@ -465,8 +401,3 @@ class Connection(asyncio.Protocol):
         """Process the backlog, then resume reading unless the client is saturated again."""
         if self.is_open and not self._is_saturated:
             self.data_received(b"")
-
-
-def _is_identify(call: rpc.LogCall) -> bool:
-    """Whether this is the check of the cluster ID that a client sends ahead of its requests."""
-    return isinstance(call, rpc.Ask) and not call.number and call.query.startswith(IDENTIFY_PREFIX)

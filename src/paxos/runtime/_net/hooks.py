@@ -10,10 +10,10 @@ from paxos.engine import handshakes
 from paxos.engine.events import LinkEvent
 from paxos.engine.link import SendQueue
 from paxos.messages import Envelope
+from paxos.runtime._net.access_control import AccessControl
 from paxos.store.disk_tasks import DiskTask
 
 if TYPE_CHECKING:  # avoids an import cycle
-    from paxos.runtime._net.access_control import AccessControl
     from paxos.runtime._net.connection import Connection
 
 PeerHandshake: TypeAlias = handshakes.AnyPeerHandshake
@@ -54,11 +54,11 @@ class ServerHooks(Generic[D, E]):
     hint: str
     """Describes this node, for the error sent in reply to an undecodable handshake."""
 
-    admit: Callable[[PeerHandshake], None]
-    """Accepts or rejects a peer after its handshake."""
+    admit: Callable[[Any], None]
+    """Accepts or rejects a peer, given its handshake from `decode_handshake`."""
 
-    on_frames: Callable[[PeerHandshake, Iterable[bytes]], None]
-    """Handles frames from a peer."""
+    on_frames: Callable[[Any, Iterable[bytes]], None]
+    """Handles frames from the peer with this handshake."""
 
     on_call: Callable[[Connection, bytes], None]
     """Handles a client request. May also raise `MisuseError`."""

@@ -9,10 +9,10 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
-from paxos.codec.decision import MalformedError
 from paxos.engine import decision_service, rpc
 from paxos.engine.access import Grant
-from paxos.engine.connection_limit import ConnectionLimit, Need
+from paxos.engine.authentication import Authenticator, Credentials
+from paxos.engine.connection_limit import ConnectionLimit
 from paxos.runtime import protocol
 from paxos.runtime._net import listen
 from paxos.runtime._net import log_protocol as wire
@@ -20,7 +20,7 @@ from paxos.runtime._net.accept import AcceptLoop
 from paxos.runtime._net.connection import Connection
 from paxos.runtime._net.dial import Relay, reason_of
 from paxos.runtime._net.hooks import Handshake, PeerHandshake, ServerHooks
-from paxos.runtime._net.listen import TOO_MANY, Refusals, advice_for, warn_if_open
+from paxos.runtime._net.listen import Refusals, advice_for, warn_if_open
 from paxos.runtime._net.outbound import Peers
 from paxos.runtime._net.turns import Turns
 from paxos.runtime.cluster_file import Address, Cluster
@@ -57,6 +57,8 @@ class Connections:
         self._peers = peers
         self._tls = tls
         self._leader = leader
+        policy = None if hooks.access is None else hooks.access.policy
+        self._authenticator = Authenticator(cluster.name, name, policy)
         self._listener: asyncio.Server | None = None
         self._accept_loop = AcceptLoop(
             make_protocol=lambda: Connection(self),
@@ -71,7 +73,11 @@ class Connections:
         self._from_peer: dict[str, Connection] = {}
         """The latest connection from each peer."""
 
-        self.admitted = ConnectionLimit[Connection]()
+        self.admitted = ConnectionLimit(
+            limit=lambda: listen.connection_limit(cluster),
+            peers=lambda: peers.count,
+            clock=asyncio.get_running_loop().time,
+        )
         """The clients that have a place within the connection limit."""
 
         self.turns = Turns()
@@ -170,22 +176,19 @@ class Connections:
 
     def admit(self, connection: Connection, handshake: Handshake) -> int:
         """Check the handshake of a peer or client, and return its maximum frame size."""
-        if handshake.cluster != self._cluster.name:
-            raise MalformedError(f"this is cluster {self._cluster.name}, not {handshake.cluster}")
         transport = connection.transport
         assert transport is not None  # noqa: S101 - a closed connection handles no frames
-        if self.hooks.access is not None:
-            _require_certificate(transport)
-        grant = grant_of(transport)  # None unless the other side has used a token
-        if grant is not None and isinstance(handshake, PeerHandshake | wire.LogRelayHandshake):
-            raise MalformedError(f"the token {grant.token_id} cannot act as a node")
-        if isinstance(handshake, wire.LogRelayHandshake):
-            grant = handshake.grant  # a node relays a client, whose rights apply
+        access = self.hooks.access
+        members = () if access is None else access.members()
+        credentials = self._credentials_of(transport)
+        now = asyncio.get_running_loop().time()
+        connection.grant = self._authenticator.admit(handshake, credentials, members, now)
         if not isinstance(handshake, PeerHandshake):
-            self._admit_client(connection, transport, grant)
+            if access is not None:
+                access.add(
+                    connection, transport, is_plaintext=self._is_allowed_plaintext(transport)
+                )
             return self.hooks.call_bytes
-        if self._tls is not None and not self._is_allowed_plaintext(transport):
-            self._tls.check(handshake.node_id, transport)
         self.hooks.admit(handshake)
         older = self._from_peer.get(handshake.node_id)
         self._from_peer[handshake.node_id] = connection
@@ -193,35 +196,22 @@ class Connections:
             older.abort()  # a new connection means that the old one is dead
         return self.hooks.peer_bytes
 
-    def _admit_client(
-        self, connection: Connection, transport: asyncio.Transport, grant: Grant | None
-    ) -> None:
-        access = self.hooks.access
-        if access is None:
-            if grant is not None:
-                raise MalformedError(f"{self.name} accepts no tokens: its file has no [access]")
-        elif grant is not None:
-            access.admit_token(connection, grant)
-        elif self._is_allowed_plaintext(transport):
-            access.admit_plaintext(connection)
+    def _credentials_of(self, transport: asyncio.Transport) -> Credentials:
+        if self._tls is None or self._is_allowed_plaintext(transport):
+            return Credentials()
+        tls = self._tls
+        has_tls = transport.get_extra_info("ssl_object") is not None  # not if it is in-process
+        return Credentials(
+            grant=grant_of(transport),
+            is_anonymous=has_tls and not transport.get_extra_info("peercert"),
+            check_name=lambda node_id: tls.check(node_id, transport),
+        )
 
     def _is_allowed_plaintext(self, transport: asyncio.Transport) -> bool:
         """Whether this is a socket without TLS, while the cluster is moving to TLS."""
         if not self._cluster.allows_plaintext or transport.get_extra_info("socket") is None:
             return False
         return transport.get_extra_info("ssl_object") is None
-
-    def make_room(self, need: Need) -> bool:
-        """Return whether another client fits, if necessary after disconnecting one."""
-        # Reserve connections for members, so that clients cannot lock them out.
-        limit = listen.connection_limit(self._cluster) - 2 * self._peers.count
-        if len(self.admitted) < limit:
-            return True
-        displaced = self.admitted.displaced_by(need, asyncio.get_running_loop().time())
-        if displaced is None:
-            return False
-        displaced.refuse(TOO_MANY)
-        return True
 
     def advice_for(self, protocol: str) -> str:
         """Return the error message for a client that speaks the wrong protocol."""
@@ -251,9 +241,7 @@ class Connections:
         leader = self._leader()
         if leader in {"", self.name}:
             return None
-        handshake = wire.LogClientHandshake(self._cluster.name)
-        if grant is not None:  # otherwise, the leader would see this node's rights
-            handshake = wire.LogRelayHandshake(self._cluster.name, grant)
+        handshake = self._authenticator.relay_handshake(grant)
         relay = Relay(client, wire.encode(handshake))
         address = Address.parse(self._peers.address_of(leader))
         tls = self._tls.connecting if self._tls else None
@@ -268,13 +256,3 @@ def _shut_down(transport: asyncio.Transport) -> None:
     descriptor = transport.get_extra_info("socket").fileno()
     with socket.fromfd(descriptor, socket.AF_INET, socket.SOCK_STREAM) as duplicate:
         duplicate.shutdown(socket.SHUT_RDWR)
-
-
-def _require_certificate(transport: asyncio.Transport) -> None:
-    """Raise `MalformedError` for TLS without a client certificate, which would have all rights."""
-    has_tls = transport.get_extra_info("ssl_object") is not None
-    if has_tls and not transport.get_extra_info("peercert"):
-        raise MalformedError(
-            "roles cannot be enforced without a client certificate: set verify_mode of the "
-            "node's listening context to ssl.CERT_REQUIRED"
-        )

@@ -17,6 +17,7 @@ from typing import TypeAlias
 from weakref import WeakSet
 
 from paxos._forks import keep_from_children
+from paxos._legacy.exports import old_exports
 from paxos.errors import MisuseError
 from paxos.runtime._net.descriptors import sockets_at
 from paxos.runtime._net.dial import look_up, set_tcp_options
@@ -60,11 +61,6 @@ keep_from_children(_descriptors, _listeners.clear)
 
 MAX_OVERFLOW = 64
 """How many connections beyond the limit are accepted, to find out who they are."""
-
-TOO_MANY = (
-    "too many connections (see `connections` in cluster.toml, and `ulimit -n`): try another "
-    "node, or retry later"
-)
 
 
 def free_addresses(count: int) -> list[Address]:
@@ -291,3 +287,6 @@ async def stop_listening(listener: asyncio.Server) -> None:
         await asyncio.sleep(0)  # connections accepted just now get their transport
     finally:
         listener.close()
+
+
+old_exports(globals())

@@ -1,0 +1,127 @@
+"""Runs a `PeerGate` on asyncio: it adds the encoding, a timer, and the links of a log's node."""
+
+import asyncio
+from collections.abc import Callable, Iterable
+from typing import Any
+
+from paxos.codec.decision import MalformedError
+from paxos.codec.log import decode_envelope
+from paxos.engine.last_reports import EXCHANGE_TIMEOUT
+from paxos.engine.log_service import LogService
+from paxos.engine.peer_handshake import PeerGate, PeerMessage, PeerWorld
+from paxos.messages import CheckedEnvelope
+from paxos.runtime._driver.loop import AsyncioWorld
+from paxos.runtime._net import log_protocol as wire
+from paxos.runtime._net.connection import Connection
+from paxos.runtime._peer_queries import PeerQueries
+from paxos.store.disk_tasks import SavePeerPositions
+from paxos.store.log_store import LogStore
+
+EXCHANGE_POLL_INTERVAL = 0.002
+"""Seconds between the checks of whether a stopping node has its peers' last reports."""
+
+
+class LogPeers(PeerWorld):
+    """The server hooks that concern peers."""
+
+    _world: AsyncioWorld[Any, Any]
+    _queries: PeerQueries
+
+    def __init__(self, own_address: str, new_gate: Callable[[PeerWorld], PeerGate]) -> None:
+        self.gate = new_gate(self)
+        self._own_address = own_address
+        self._save_timer: asyncio.TimerHandle | None = None
+
+    def start(self, world: AsyncioWorld[Any, Any], queries: PeerQueries) -> None:
+        """Attach the world, which can only be created once the hooks exist."""
+        self._world = world
+        self._queries = queries
+
+    def stop(self) -> None:
+        """Cancel the queries and the timer."""
+        self._queries.stop()
+        if self._save_timer is not None:
+            self._save_timer.cancel()
+
+    async def exchange_last_reports(self, service: LogService[Any], store: LogStore) -> None:
+        """Wait until this node and the connected members have recorded each other's last syncs."""
+        world = self._world
+        gate = self.gate
+        if service.is_outdated or gate.succession.is_replaced or not service.node.log.is_member:
+            return
+        gate.last_reports.is_stopping = True
+        world.peers.report_disk()
+        deadline = world.now() + EXCHANGE_TIMEOUT
+        while world.now() < deadline and not world.is_closed:
+            outgoing = world.peers.connected
+            peers = [
+                node_id
+                for node_id in service.node.log.voters
+                if outgoing.get(node_id) or service.is_connected(node_id)
+            ]
+            has_synced = store.synced > store.began
+            if gate.last_reports.is_complete(peers, store.chosen_below, has_synced=has_synced):
+                return
+            await asyncio.sleep(EXCHANGE_POLL_INTERVAL)
+
+    # Server hooks.
+
+    def handshake_to(self, node_id: str) -> bytes:
+        """Return the handshake for a peer, followed by the markers of what this node supports."""
+        handshake = self.gate.handshake_to(node_id, self._own_address)
+        markers = [wire.encode_part(marker) for marker in self.gate.markers()]
+        return wire.encode(handshake) + b"".join(markers)
+
+    def disk_report(self, node_id: str) -> list[bytes]:
+        """Return the messages that describe this node's disk to a peer."""
+        return [wire.part_body(piece) for piece in self.gate.report_to(node_id)]
+
+    def admit(self, peer: wire.LogPeerHandshake) -> None:
+        """Accept a peer's handshake, or raise `MalformedError` with the reason to refuse it."""
+        connected = self.gate.admit(peer)
+        self._world.peers.meet(peer.node_id, peer.address)
+        self._world.feed_soon(connected)
+
+    def on_frames(self, peer: wire.LogPeerHandshake, bodies: Iterable[bytes]) -> None:
+        """Pass a peer's messages to the service, or raise `MalformedError`."""
+        messages: list[PeerMessage] = []
+        for body in bodies:
+            kind = body[:1]
+            if kind == wire.ENVELOPE:
+                messages.append(decode_envelope(body[1:], envelope_type=CheckedEnvelope))
+            elif kind == wire.PIECE:
+                messages.append(wire.decode_part(body[1:]))
+            else:
+                raise MalformedError("unexpected frame: not an envelope or a snapshot part")
+        inputs = self.gate.inputs(peer, messages)
+        if inputs:
+            self._world.feed(*inputs)
+
+    def lost(self, connection: Connection) -> None:
+        """Report the end of a connection, if it came from a peer."""
+        if connection.peer is not None:
+            self._world.feed_soon(self.gate.lost(connection.peer.node_id))
+
+    # The `PeerWorld` interface.
+
+    def now(self) -> float:
+        return self._world.now()
+
+    def ask_status(self, node_id: str, address: str) -> None:
+        if not self._world.is_closed:
+            self._queries.ask(node_id, address)
+
+    def report_disk(self) -> None:
+        self._world.peers.report_disk()
+
+    def save_positions(self, task: SavePeerPositions) -> None:
+        if not self._world.is_closed:
+            self._world.work(task)
+
+    def save_positions_at(self, when: float) -> None:
+        if self._save_timer is None and not self._world.is_closed:
+            self._save_timer = asyncio.get_running_loop().call_at(when, self._on_save_timer)
+
+    def _on_save_timer(self) -> None:
+        self._save_timer = None
+        self.gate.save_when_due()
