@@ -44,6 +44,20 @@ def test_an_incomplete_search_is_not_reported_as_a_proof() -> None:
     assert main([*SMALL, "--max-states", "1"]) == 3
 
 
+def test_a_stale_read_is_saved_as_a_scenario_that_replays(tmp_path, capsys):
+    file = str(tmp_path / "stale.scenario")
+    assert main(["explore", "--break", "read-waits-for-the-proposed", "--save", file]) == 0
+    capsys.readouterr()
+    assert main(["replay", file, "--json"]) == 0
+    answer = json.loads(capsys.readouterr().out)
+    assert [(it["invariant"], it["step"]) for it in answer["broken"]] == [("reads-are-fresh", 7)]
+
+
+def test_options_override_the_bounds_of_a_rule():
+    bounds = bounds_of("--like", "read-asks-a-quorum", "--readers", "B+C")
+    assert (bounds.elected, bounds.reads, bounds.readers) == (True, 1, ("B", "C"))
+
+
 @pytest.mark.parametrize(
     "arguments",
     [

@@ -9,7 +9,7 @@ from paxos.proof.scenario.cluster import ClusterModel, Kind
 from paxos.proof.verify import Bounds, separate_roles
 from paxos.proof.verify.decision_model import DecisionModel
 from paxos.proof.verify.log_bounds import LogBounds
-from paxos.proof.verify.log_model import LogModel
+from paxos.proof.verify.log_node_model import model_of
 from paxos.proof.verify.search import Progress, Search
 from paxos.proof.verify.table import Table
 
@@ -28,7 +28,7 @@ def searched(
     watch: Callable[[Progress], str | None] = lambda _: None,
 ) -> Search:
     """A search without symmetry that has ended. It looks after each 50 states."""
-    model = LogModel(bounds) if isinstance(bounds, LogBounds) else DecisionModel(bounds)
+    model = model_of(bounds) if isinstance(bounds, LogBounds) else DecisionModel(bounds)
     search = Search(Table(model, only), watch, look_after=50)
     search.run()
     return search

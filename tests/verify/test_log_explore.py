@@ -129,6 +129,9 @@ TINY = {
     "one crash": replace(ALONE, proposers=("P",), ballots=1, crashes=1),
     "all roles in one, one crash": LogBounds(("A",), ("A",), slots=1, crashes=1),
     "all roles in one, one ballot each": LogBounds(("A", "B"), ("A", "B"), once=True, taught=()),
+    "a read during a leader change": LogBounds(
+        ("A", "B"), ("A", "B"), slots=1, once=True, taught=(), elected=True, reads=1, readers=("A",)
+    ),
     "a member joins": LogBounds(
         ("A",), ("A",), window=1, ballots=1, changes=(("A", "B"),), asked=("A",), taught=("B",)
     ),

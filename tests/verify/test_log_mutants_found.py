@@ -13,6 +13,7 @@ from paxos.proof.rules.table import RULES
 from paxos.proof.verify.counterexample import text_of_action
 from paxos.proof.verify.explore import Plan, explore_log
 from paxos.proof.verify.log_bounds import LogBounds, LogRules
+from paxos.proof.verify.log_scenario import LogReplay, scenario_of
 
 ONE = LogBounds(("A",), ("P", "Q"), number=1, taught=())
 
@@ -57,6 +58,8 @@ def test_the_counterexample_in_a_rules_text_is_the_shortest_one(rule: Rule) -> N
     assert found is not None
     assert tuple(map(text_of_action, found.actions)) == way.steps
     assert found.violation == (way.broken, way.sentence)
+    replayed = LogReplay(scenario_of(bounds, found))
+    assert (replayed.broken[-1].step + 1, replayed.broken[-1].sentence) == (found.steps, way.sentence)
 
 
 def test_a_counterexample_is_described_step_by_step() -> None:

@@ -8,7 +8,14 @@ from typing import Any, TypeAlias
 
 from msgspec import to_builtins
 
-from paxos.cli.explore_bounds import Search, breaking, searches_of, specification_bounds, untested
+from paxos.cli.explore_bounds import (
+    Search,
+    bounding_log_rule,
+    breaking,
+    searches_of,
+    specification_bounds,
+    untested,
+)
 from paxos.cli.output import (
     FAILED,
     OK,
@@ -32,12 +39,14 @@ from paxos.proof.verify import Counterexample, Plan, Result, Sometimes, specific
 from paxos.proof.verify.counterexample import LogCounterexample
 from paxos.proof.verify.explore import LogResult, invariant_of
 from paxos.proof.verify.lamport import EXACT_COUNT
-from paxos.proof.verify.verdicts import DECIDES, NO_ERROR
+from paxos.proof.verify.log_invariants import FRESH_READS, SAFE_REMOVAL
+from paxos.proof.verify.log_scenario import scenario_of
+from paxos.proof.verify.verdicts import DECIDES, NO_ERROR, Violation
 
 AnyResult: TypeAlias = Result | LogResult
 
 AGREEMENT = "agreement"
-SEVERE = (AGREEMENT, DECIDES, NO_ERROR.id, EXACT_COUNT)
+SEVERE = (AGREEMENT, DECIDES, NO_ERROR.id, EXACT_COUNT, FRESH_READS.id, SAFE_REMOVAL.id)
 """Violations that end the search. After any other violation, the search continues, to look for a
 run that chooses two values.
 """
@@ -55,13 +64,15 @@ def explore(options: argparse.Namespace, out: Output) -> Answer:
     Succeeds if no invariant breaks or, with `--break`, if one does.
     """
     rule = None if options.breaks is None else rule_named(options.breaks)
+    if options.kind is None and rule is not None and rule.is_of_a_log and rule.way:
+        options.kind = "log"
     if options.spec or (rule is not None and rule.found_by is FoundBy.EXACT_COUNT):
         return _count(options, out, rule)
     searches = searches_of(options, rule)
     if len(searches) > 1 and options.max_states is None:
         options.max_states = MAX_STATES_PER_SEARCH
     with ProgressLine(out) as progress_line:
-        only_invariant = invariant_of(rule) if rule else None
+        only_invariant = _invariant_to_break(options, rule) if rule else None
         watch = watch_search(options, progress_line)
         plan = Plan(only_invariant, symmetry=not options.no_symmetry, watch=watch)
         results = _run_searches(searches, plan, out)
@@ -76,8 +87,18 @@ def explore(options: argparse.Namespace, out: Output) -> Answer:
         write_diagrams(
             options, out, exploration.played.cluster, exploration.happenings, exploration.title
         )
+    elif exploration.scenario is not None and options.save is not None:
+        write_text(options.save, exploration.scenario, out)
+        out.print(f"replay it: {lab_command(name_of_file(options.save), options.own, 'replay')}")
     code, error = exploration.conclude()
     return code, exploration.as_json() | error
+
+
+def _invariant_to_break(options: argparse.Namespace, rule: Rule) -> str | None:
+    """Return the invariant that the rule's mutant must violate, or None if any will do."""
+    if options.kind != "log":
+        return invariant_of(rule)
+    return rule.way.broken if rule.way and bounding_log_rule(options) else None
 
 
 def _run_searches(searches: dict[str, Search], plan: Plan, out: Output) -> list[AnyResult]:
@@ -143,14 +164,26 @@ class Exploration:
 
     @cached_property
     def played(self) -> Player | None:
-        """The counterexample as a scenario with its output. None for a log, which has none."""
+        """The counterexample as the simulator plays it. None for a log."""
         example = self.last.counterexample
         if not isinstance(example, Counterexample):
             return None
-        comment = f"{self.title}.\n{example.violation.sentence}."
+        return play(write(example.opening, example.commands, self._comment(example.violation)))
+
+    @cached_property
+    def scenario(self) -> str | None:
+        """The counterexample as a file for `paxos replay`."""
+        result = self.last
+        if isinstance(result, LogResult) and result.counterexample is not None:
+            example = result.counterexample
+            return scenario_of(result.bounds, example, self._comment(example.violation))
+        return None if self.played is None else self.played.text
+
+    def _comment(self, violation: Violation) -> str:
+        comment = f"{self.title}.\n{violation.sentence}."
         if self.rule is not None:
             comment += f"\nThe rule: {self.rule.rule} ({self.rule.source})"
-        return play(write(example.opening, example.commands, comment))
+        return comment
 
     @property
     def transcript(self) -> str | None:
@@ -209,7 +242,7 @@ class Exploration:
             "violated": invariant,
             "sentence": sentence,
             "steps": None if example is None else example.steps,
-            "scenario": None if self.played is None else self.played.text,
+            "scenario": self.scenario,
             "transcript": self.transcript,
             "untested": untested([result.bounds for result in self.results]),
         }

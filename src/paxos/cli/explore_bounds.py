@@ -20,6 +20,7 @@ from paxos.proof.rules.mutants import LOG_MUTANTS, MUTANTS
 from paxos.proof.rules.own_code import PARTS, adopt
 from paxos.proof.rules.rule import Rule
 from paxos.proof.scenario.cluster import QUORUMS_MEET, ClusterModel, Kind
+from paxos.proof.sim.log.cluster import mutants_of_a_log
 from paxos.proof.verify import Bounds, Plan, Result, bounds_of, explore, separate_roles
 from paxos.proof.verify.explore import LogResult, explore_log
 from paxos.proof.verify.lamport import compare_with_specification
@@ -39,8 +40,8 @@ NUMBERS = {
 CLUSTER_OPTIONS = ("kind", "nodes", "acceptors", "proposers", "values")
 OUTPUT_OPTIONS = ("save", "svg", "mermaid")
 DECISION_OPTIONS = (
-    *("values", "phase1", "phase2", "breaks", "like", "spec", "timeouts", "slow_disks"),
-    *OUTPUT_OPTIONS,
+    *("values", "phase1", "phase2", "spec", "timeouts", "slow_disks"),
+    *("svg", "mermaid"),
 )
 NOT_WITH_SPEC = "cannot be used with --spec, which has one proposer per ballot and no timers"
 
@@ -184,6 +185,7 @@ def searches_of(options: argparse.Namespace, rule: Rule | None) -> dict[str, Sea
     If no bounds are given, these are the `STANDARD` searches. `--kind` alone selects a subset.
     """
     names = {*CLUSTER_OPTIONS, *DECISION_OPTIONS, *_options_of(Bounds), *_options_of(LogBounds)}
+    names |= {"breaks", "like"}
     given = {name for name in names if getattr(options, name) is not None}
     given_bounds = given - {"kind", *OUTPUT_OPTIONS}
     if given_bounds or options.kind == "roles":
@@ -226,7 +228,8 @@ def _can_run(options: argparse.Namespace, mutant: str | None) -> bool:
 
 def _search(options: argparse.Namespace, rule: Rule | None, mutant: str | None) -> Search:
     if options.kind == "log":
-        rules = LogRules() if mutant is None else LogRules(LOG_MUTANTS[mutant])
+        name = mutant if rule is None else rule.id
+        rules = LogRules() if name is None else LogRules(mutants_of_a_log(name))
         return partial(explore_log, replace(log_bounds(options), rules=rules))
     if options.spec is not None:
         return partial(compare_with_specification, breaking(mutant, specification_bounds(options)))
@@ -252,6 +255,8 @@ def untested(bounds: Collection[Bounds | LogBounds]) -> list[str]:
     ]
     if not any(isinstance(search, LogBounds) for search in bounds):
         missing.append("logs (--kind log)")
+    elif not any(isinstance(search, LogBounds) and search.reads for search in bounds):
+        missing.append("reads (--reads)")
     if not any(search.timeouts for search in bounds):
         missing.append("timers (--kind heartbeat)")
     return [*missing, "time, slow disks and broken disks (`paxos sim`)"]
@@ -340,6 +345,39 @@ def specification_bounds(options: argparse.Namespace) -> Bounds:
 def log_bounds(options: argparse.Namespace) -> LogBounds:
     """The bounds for a log."""
     _refuse(options, DECISION_OPTIONS, "cannot be used with --kind log: omit it")
+    given = _given_for_log(options)
+    rule = bounding_log_rule(options)
+    bounds = LogBounds(**{**rule.bounds, **given}) if rule else _bounds_of_log(options, given)
+    for node_id in bounds.crashing or ():
+        if node_id not in bounds.node_ids:
+            raise MisuseError(f"{node_id} cannot crash: the nodes are {'+'.join(bounds.node_ids)}")
+    return bounds
+
+
+def bounding_log_rule(options: argparse.Namespace) -> Rule | None:
+    """Return the rule whose bounds apply to a log, or None if the options describe the nodes."""
+    name = options.breaks or options.like
+    if name is None or options.nodes or options.acceptors or options.proposers:
+        return None
+    rule = rule_named(name)
+    if rule.way is None:
+        raise MisuseError(f"{rule.id} has no bounds for a log: give your own, such as --nodes 3")
+    return rule
+
+
+def _given_for_log(options: argparse.Namespace) -> dict[str, Any]:
+    """Return the fields of `LogBounds` that were given as options, with parsed lists of nodes."""
+    given = _given(options, LogBounds)
+    for name in given.keys() & {"taught", "asked", "crashing", "readers"}:
+        given[name] = () if given[name] == "none" else _names(given[name])
+    if options.hints is False:
+        given.setdefault("taught", ())
+    if options.change:
+        given["changes"] = tuple(map(_names, options.change))
+    return given
+
+
+def _bounds_of_log(options: argparse.Namespace, given: dict[str, Any]) -> LogBounds:
     has_separate_proposers = options.acceptors is not None
     if has_separate_proposers:
         _refuse(options, ["nodes"], "cannot be used with --acceptors: omit one of them")
@@ -353,17 +391,6 @@ def log_bounds(options: argparse.Namespace) -> LogBounds:
         raise MisuseError(
             f"there may be at most {max_members} members, and no more proposers than nodes"
         )
-    given = _given(options, LogBounds)
-    # `taught` lists the nodes that receive decisions, and `asked` those that get commands.
-    if options.taught == "none":
-        given["taught"] = ()
-    elif options.taught is not None:
-        given["taught"] = _names(options.taught)
-    elif options.hints is False:
-        given["taught"] = ()
-    if options.asked is not None:
-        given["asked"] = _names(options.asked)
-    given["changes"] = tuple(map(_names, options.change or ()))
     ballots = options.ballots or 2
     # With enough separate proposers, each needs only one ballot.
     max_ballot_number = 1 if has_separate_proposers and proposer_count >= ballots else None

@@ -22,6 +22,7 @@ from paxos.proof.scenario.transcript import (
     shipped,
 )
 from paxos.proof.sim.player import MAX_LISTED, Player, play
+from paxos.proof.verify.log_scenario import LogReplay, is_log_scenario
 
 MAX_SCENARIO_BYTES = 4 << 20
 """The size limit, far above that of any handwritten or simulator-generated scenario."""
@@ -36,11 +37,17 @@ def replay(options: argparse.Namespace, out: Output) -> Answer:
         text = with_own_code(text, options.own)
     if options.rewrite and path is None:
         raise MisuseError(f"{options.scenario} cannot be changed: --rewrite needs your own file")
-    try:
-        played = play(text)
-    except LineError as error:
-        return _show_until(error, text, out)
-    output.write_diagrams(options, out, played.cluster, played.happenings, _about(text))
+    played: Player | LogReplay
+    if is_log_scenario(text):
+        if options.svg is not None or options.mermaid is not None:
+            raise MisuseError("an explored log has no diagram: omit --svg and --mermaid")
+        played = LogReplay(text)
+    else:
+        try:
+            played = play(text)
+        except LineError as error:
+            return _show_until(error, text, out)
+        output.write_diagrams(options, out, played.cluster, played.happenings, _about(text))
     if options.rewrite and path is not None:
         output.write_text(path, played.text, out)
     return _compare(options, out, text, played)
@@ -62,7 +69,9 @@ def _show_until(error: LineError, text: str, out: Output) -> Answer:
     return FAILED, {"error": str(error), "text": played.text, "possible": possible}
 
 
-def _compare(options: argparse.Namespace, out: Output, text: str, played: Player) -> Answer:
+def _compare(
+    options: argparse.Namespace, out: Output, text: str, played: Player | LogReplay
+) -> Answer:
     """Report the run. Fails if the output differs or an invariant breaks unexpectedly."""
     has_output = any(block.output for block in parse(text))
     is_compared = has_output and not options.rewrite and not played.has_failed
@@ -75,7 +84,8 @@ def _compare(options: argparse.Namespace, out: Output, text: str, played: Player
         if f"BROKEN {broken.invariant}: {broken.sentence}" not in file_lines
     ]
     print_transcript(diff or played.text, out)
-    out.print(f"\nsee it in the browser: {lab_command(options.scenario, options.own)}")
+    if isinstance(played, Player):
+        out.print(f"\nsee it in the browser: {lab_command(options.scenario, options.own)}")
     steps = _steps(played.commands)
     answer: dict[str, Any] = {
         "scenario": options.scenario,

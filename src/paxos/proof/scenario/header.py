@@ -15,6 +15,9 @@ USAGE = (
     " [time=abstract] [interval=S] [window=S] [backoff=S] [seed=N]"
 )
 
+EXPLORED_LOG = "explored-log"
+"""The kind of the scenarios that `verify.log_scenario` plays. The simulator cannot."""
+
 Parsers: TypeAlias = Mapping[str, Callable[[str], Any]]
 """Maps the name of each option to its parser."""
 
@@ -23,6 +26,8 @@ def parse_opening(line: str) -> ClusterModel | LogCluster:
     """Parse a cluster declaration. Raises `MisuseError`, which lists the valid options."""
     verb, *words = split_words(line) or [""]
     kind, *members = [word for word in words if "=" not in word] or [""]
+    if kind == EXPLORED_LOG:
+        raise MisuseError("this is the explorer's run of a log: play it with `paxos replay`")
     if verb != "cluster" or not members:
         raise MisuseError(f"a scenario begins with its cluster, not with {line!r}: write {USAGE}")
     if kind not in _OPTIONS:

@@ -3,6 +3,7 @@
 from dataclasses import replace
 
 from paxos.immutable import Immutable
+from paxos.log.messages import AskToRead, Confirm, Confirmed, ReadFrom
 from paxos.messages import Nack
 from paxos.proof.scenario.cluster import ClusterModel, Kind
 from paxos.proof.scenario.commands import Command, Deliver, Hang, Persist, Restart
@@ -41,8 +42,8 @@ def counterexample(search: Search, broken: BrokenStep) -> Counterexample:
 def actions_to(search: Search, broken: BrokenStep) -> tuple[list[Action], Violation]:
     """Return a shortest path to a violation, and the violation in terms of that path's nodes."""
     table = search.table
-    state = search.table.start()
-    moves: list[Move] = []
+    moves = _replies(table, table.start())
+    state = table.with_replies(table.start())
     for wanted in path_to(search, broken.state)[1:]:
         after, move = next(it for it in table.successors(state) if search.named(it[0]) == wanted)
         moves += [move, *_replies(table, state + move.delta | move.sent)]
@@ -149,9 +150,7 @@ def text_of_action(action: Action) -> str:
     """Describe a step in one sentence."""
     match action:
         case Deliver(envelope):
-            message: object = envelope.message
-            if isinstance(message, Nack):
-                message = f"nack {message.id}: promised {message.promised}"
+            message = _text_of_message(envelope.message)
             return f"{envelope.sender.node_id} -> {envelope.recipient}: {message}"
         case Persist(node_id):
             return f"{node_id}'s persist is done"
@@ -159,3 +158,19 @@ def text_of_action(action: Action) -> str:
             return f"{node_id} starts again"
         case _:
             return str(action)
+
+
+def _text_of_message(message: object) -> str:
+    match message:
+        case Nack():
+            return f"nack {message.id}: promised {message.promised}"
+        case Confirm():
+            return f"confirm {message.id} in round {message.round}"
+        case Confirmed():
+            return f"confirmed {message.id} in round {message.round}"
+        case AskToRead((number,)):
+            return f"which slots must read {number} see?"
+        case ReadFrom(numbers, slot):
+            return f"read {' and '.join(map(str, numbers))} must see all below slot {slot}"
+        case _:
+            return str(message)

@@ -18,7 +18,7 @@ from paxos.proof.verify.counterexample import (
 )
 from paxos.proof.verify.decision_model import Bounds, DecisionModel
 from paxos.proof.verify.log_bounds import LogBounds
-from paxos.proof.verify.log_model import LogModel
+from paxos.proof.verify.log_node_model import model_of
 from paxos.proof.verify.model import Action, NodeModel
 from paxos.proof.verify.search import Progress, Search, Watch
 from paxos.proof.verify.symmetry import NamesMatterError, Symmetry
@@ -220,6 +220,6 @@ class LogResult(Explored[LogBounds, LogCounterexample]):
 
 def explore_log(bounds: LogBounds, plan: SearchPlan | None = None) -> LogResult:
     """Visit every state of a log within the bounds, or stop at the first violation."""
-    search = run(lambda: LogModel(bounds), plan or SearchPlan())
+    search = run(lambda: model_of(bounds), plan or SearchPlan())
     way = search.broken and actions_to(search, search.broken)
     return LogResult.by(search, counterexample=way and LogCounterexample(tuple(way[0]), way[1]))

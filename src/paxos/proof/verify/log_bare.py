@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from paxos.immutable import Immutable
 from paxos.log.entries import Change, Configurations, Entry
-from paxos.log.events import Append, ChangeMembers, LogStep
+from paxos.log.events import Append, ChangeMembers, LogStep, Read
 from paxos.log.log import Log
 from paxos.log.messages import Decisions, LogMessage
 from paxos.log.slots import ChosenRecord, LogState, PromiseRecord, Record, VoteRecord
@@ -28,7 +28,7 @@ class AskNode(Immutable):
     """An action that gives a node an input other than a message."""
 
     node_id: str
-    input: Append[str] | ChangeMembers | BeginBallot | Tick
+    input: Append[str] | ChangeMembers | BeginBallot | Read | Tick
 
     def __str__(self) -> str:
         match self.input:
@@ -39,6 +39,8 @@ class AskNode(Immutable):
             case ChangeMembers(configuration):
                 names = "+".join(member.node_id for member in configuration.members)
                 return f"{self.node_id} is asked to change the members to {names}"
+            case Read():
+                return f"{self.node_id} is asked to read"
             case Tick():
                 return f"{self.node_id} resends its unanswered messages"
 
@@ -107,7 +109,7 @@ class BareLog(Immutable):
             case Tick():
                 return self._with_follow_up(log.send_again())
             case PersistBegan():
-                return LogStep(type(self)(log.persist_began()))
+                return LogStep(replace(self, log=log.persist_began()))
             case PersistEnded():
                 return self._with_follow_up(log.persist_ended())
             case _:
@@ -129,7 +131,7 @@ class BareLog(Immutable):
         if log.phase is not Phase.LEADING and log.proposer.has_queue:
             dropped = log.drop_queue()
             log, events = dropped.node, events + dropped.events
-        return LogStep(type(self)(log), step.messages, events)
+        return LogStep(replace(self, log=log), step.messages, events)
 
 
 class LogDisk(LogState[str]):

@@ -54,9 +54,9 @@ class LogBounds:
 
     crashes: int = option(0, "maximum number of crashes (default: 0)")
 
-    crashing: tuple[str, ...] | None = None
-    """The nodes that may crash (default: all)."""
-
+    crashing: tuple[str, ...] | None = option(
+        None, "nodes that may crash, such as A+C (default: all)"
+    )
     restarts: bool = option(True, "restart crashed nodes")
     window: int = option(2, "pipeline window, in slots (default: 2)")
     page: int = option(8, "maximum number of entries per message (default: 8)")
@@ -86,6 +86,15 @@ class LogBounds:
     every_step: bool = option(False, "do not merge states that no node can tell apart")
     rules: LogRules = field(default_factory=LogRules)
 
+    reads: int = option(0, "number of linearizable reads at each reader (default: 0)")
+    """A reader that restarts gets as many again."""
+
+    readers: tuple[str, ...] | None = option(
+        None, "nodes that get reads, such as A+C (default: all)"
+    )
+    elected: bool = option(False, "start after all members have elected the first proposer")
+    """That election counts as one ballot, and none of its messages arrives again."""
+
     # There are no timers here, and a disk's speed does not matter.
     timeouts: ClassVar[int] = 0
     slow_disks: ClassVar[bool] = False
@@ -96,13 +105,33 @@ class LogBounds:
     has_needless_promises: ClassVar[bool] = False
 
     def __post_init__(self) -> None:
-        check_counts(self.ballots, self.crashes, self.number or 0)
+        check_counts(self.ballots, self.crashes, self.reads, self.number or 0)
         if self.slots < 1 or not self.proposers:
             raise MisuseError("a log needs at least one slot and one proposer")
         if self.once and self.ballots < len(self.proposers):
             raise MisuseError("with once, allow at least as many ballots as there are proposers")
         if not set(self.asked or ()) <= set(self.proposers):
             raise MisuseError("only a proposer can be asked for commands")
+        if self.readers and not self.reads:
+            raise MisuseError("readers need reads: allow at least one")
+        for reader in self.readers or ():
+            if reader not in self.node_ids:
+                raise MisuseError(f"{reader} cannot read: the nodes are {'+'.join(self.node_ids)}")
+        if self.has_whole_nodes and not set(self.proposers) <= {*self.members, *self.newcomers}:
+            raise MisuseError("with reads or an elected leader, only members can be proposers")
+        if self.elected and (self.proposers[0] not in self.members or not self.ballots):
+            raise MisuseError("an elected leader must be an initial member, and needs a ballot")
+
+    @property
+    def has_whole_nodes(self) -> bool:
+        """Whether the nodes run `LogNode`, rather than only its `Log`."""
+        return self.elected or self.reads > 0
+
+    @property
+    def who_reads(self) -> tuple[str, ...]:
+        """The nodes that get reads."""
+        nodes = self.node_ids if self.readers is None else self.readers
+        return nodes if self.reads else ()
 
     @property
     def newcomers(self) -> tuple[str, ...]:
@@ -119,10 +148,11 @@ class LogBounds:
     def steps_wait(self) -> bool:
         """Whether every step that sends nothing is deferred (see `LogModel.is_unnoticed`).
 
-        For mutants, this requires `once`. Otherwise the path to a violation would not be the
-        shortest.
+        For mutants, this may lengthen the path to a violation. So it is done only in searches that
+        would otherwise be too large: with `once`, or with whole nodes.
         """
-        return not self.every_step and (self.once or self.rules == LogRules())
+        is_large = self.once or self.has_whole_nodes
+        return not self.every_step and (is_large or self.rules == LogRules())
 
     @property
     def who_may_crash(self) -> tuple[str, ...]:

@@ -26,7 +26,8 @@ from paxos.proof.scenario.invariants import (
 )
 from paxos.proof.scenario.log_checker import Witness, too_early
 from paxos.proof.verify.log_bounds import LogBounds, identity_of
-from paxos.proof.verify.verdicts import AnyFact, Rulebook
+from paxos.proof.verify.verdicts import AnyFact, MembersSaved, Rulebook
+from paxos.quorum import Quorums
 
 
 class LearnedIn(Immutable):
@@ -36,6 +37,30 @@ class LearnedIn(Immutable):
     slot: int
     proposal: Proposal[Entry[str]]
 
+
+class Left(Immutable):
+    """The fact that a node reports `Removed`, because these quorums decide from slot `start` on."""
+
+    node_id: str
+    start: int
+    quorums: Quorums
+
+
+FRESH_READS = Invariant(
+    "reads-are-fresh",
+    "A read reflects every slot that any node had applied when the read arrived.",
+    "paxos.log.reads",
+    "A read that follows a write is answered.",
+)
+
+SAFE_REMOVAL = Invariant(
+    "removed-is-free",
+    "A removed member leaves only after each phase-1 quorum of the new members has a disk with all "
+    "earlier slots.",
+    "Viewstamped Replication Revisited, section 7",
+    "A removed member learns that it is no longer needed.",
+    kinds=(Left,),
+)
 
 BELIEVED = Invariant(
     "says-what-it-believes",
@@ -92,16 +117,19 @@ OF_A_LOG: tuple[Invariant, ...] = (
 class LogRulebook(Rulebook):
     """The invariants of a log."""
 
-    invariants = OF_A_LOG
+    invariants = (*OF_A_LOG, SAFE_REMOVAL)
 
     def __init__(self, bounds: LogBounds) -> None:
         self._bounds = bounds
 
     def judge(self, before: list[AnyFact], new: AnyFact) -> tuple[dict[str, str], set[str]]:
         """Replay the earlier facts to a new witness, then check the new fact."""
+        if isinstance(new, Left):
+            return _check_removal(before, new), set()
+        messages = [fact for fact in before if not isinstance(fact, MembersSaved)]
         broken: dict[str, str] = {}
         witness = Witness(self._bounds.initial, self._bounds.window, broken.setdefault)
-        for fact in sorted(before, key=_order):
+        for fact in sorted(messages, key=_order):
             _show(witness, fact)
         broken.clear()
         _show(witness, new)
@@ -116,6 +144,8 @@ class LogRulebook(Rulebook):
         The verdict is the result of checking the invariants. It is cached, so a needless True is
         safe, but a wrong False is not.
         """
+        if isinstance(new, Left) or isinstance(old, MembersSaved):
+            return isinstance(new, Left) and isinstance(old, MembersSaved)
         new_message = about(new)  # the message that was sent, or the fact itself
         old_slot = int(old.message.slot)
         bounds = self._bounds
@@ -156,6 +186,16 @@ class LogRulebook(Rulebook):
                 return {member.node_id for member in configuration.members} in wanted
             case _:
                 return entry == NO_OP
+
+
+def _check_removal(before: list[AnyFact], left: Left) -> dict[str, str]:
+    """Return a violation if the new members could still need the node that has left."""
+    saves = [fact for fact in before if isinstance(fact, MembersSaved)]
+    saved_by = sorted({save.node_id for save in saves if save.start >= left.start})
+    if left.quorums.blocks_phase1(saved_by):
+        return {}
+    sentence = f"{left.node_id} leaves before enough members have saved slot {left.start - 1}"
+    return {SAFE_REMOVAL.id: sentence}
 
 
 def _order(fact: AnyFact) -> tuple[bool, int]:

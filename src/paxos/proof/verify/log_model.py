@@ -229,11 +229,15 @@ class LogModel(NodeModel):
         state = disk.state(bounds.initial, bounds.window)
         log = Log[str].recover(identity_of(node_id), state, bounds.limits)
         # If the search tests a mutant, `log_without` returns a log that breaks the mutant's rule.
-        node = BareLog(log_without(bounds.rules.breakage, log))
+        node = self.node_with(log_without(bounds.rules.breakage, log))
         machine = self.machine(node, NOW)
         effect = self.start(node_id, machine, disk)
         reached = ("vote-kept",) if disk.votes else ()  # a coverage condition
         return effect._replace(reached=reached, facts=(*facts, *effect.facts))
+
+    def node_with(self, log: Log[str]) -> BareLog:
+        """Return the node that runs this log, which has just been recovered."""
+        return BareLog(log)
 
     def speeds(self, node_id: str, *, can_crash: bool) -> tuple[bool, ...]:
         """Return the cases to explore: a persist completes (True), or a crash interrupts it."""
@@ -301,7 +305,8 @@ class LogModel(NodeModel):
             all_promises = Promises(tuple((name, 0, EVERY_LATER_SLOT) for name in slots.voters))
             slots = replace(slots, promises=all_promises)
         # `learning` is the pending request for missed entries.
-        node = BareLog(replace(log, proposer=proposer, slots=slots, learning=None))
+        log = replace(log, proposer=proposer, slots=slots, learning=None)
+        node = replace(snapshot.node, log=log)
         return snapshot._replace(node=node, waiting=in_order(snapshot.waiting))
 
     def _is_promised_enough(self, log: Log[str]) -> bool:

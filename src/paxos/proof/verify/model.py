@@ -162,6 +162,9 @@ class NodeModel(ABC):
     sometimes: dict[str, str]
     """The description of each coverage condition that is reachable within the bounds, by ID."""
 
+    opening: tuple[Action, ...] = ()
+    """The actions that lead to the initial state. Their messages do not arrive again."""
+
     may_reply = True
     """Whether a node may send something without changing its own state."""
 

@@ -173,18 +173,26 @@ class Table:
                 why = "" if effect is None else f": {effect.wrong[0].sentence}"
                 raise MisuseError(f"{node_id} does not start{why}")
             state += encoding.number_of(node, effect.local) << encoding.shifts[node]
+        for action in self.model.opening:
+            state, _ = self.apply(state, action)
+        for delivery in encoding.sent(state):
+            state &= ~encoding.bit_of(delivery)
         for action in self._after:
-            node = encoding.node_ids.index(self.model.node_of(action))
-            local = self._local(node, state)
-            action_number = encoding.actions.number(action)
-            at_once = True  # any persist completes within the same step
-            result = self.result((node, local, action_number, at_once))
-            if result is None:
-                raise MisuseError(f"the bounds do not allow {action}")
-            state += (result.local - local) << encoding.shifts[node]
-            state += result.counted  # the counters of ballots, crashes and timeouts
-            state |= result.sent  # the bits of the new messages and facts
+            state, _ = self.apply(state, action)
         return state
+
+    def apply(self, state: int, action: Action, *, at_once: bool = True) -> tuple[int, StepResult]:
+        """Return the state after one action, without any check or reduction, and its result."""
+        encoding = self.encoding
+        node = encoding.node_ids.index(self.model.node_of(action))
+        local = self._local(node, state)
+        result = self.result((node, local, encoding.actions.number(action), at_once))
+        if result is None:
+            raise MisuseError(f"the bounds do not allow {action}")
+        state += (result.local - local) << encoding.shifts[node]
+        state += result.counted  # the counters of ballots, crashes and timeouts
+        state |= result.sent  # the bits of the new messages and facts
+        return state, result
 
     def successors(self, state: int) -> Iterator[tuple[int, Move]]:
         """Yield each successor and its move. Self-loops appear only if they need checking."""

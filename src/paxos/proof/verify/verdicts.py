@@ -8,6 +8,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple, TypeAlias
 
+from paxos.immutable import Immutable
 from paxos.log.messages import AcceptedIn, AcceptIn, PromiseFrom
 from paxos.messages import Accept, Accepted, Promise
 from paxos.proof.scenario.invariants import DURABLE_FIRST, INVARIANTS, Fact, Invariant, Moment, Sent
@@ -164,9 +165,18 @@ class StepJudge:
         return next((Violation(id, broken[id]) for id in judging if id in broken), None)
 
 
+class MembersSaved(Immutable):
+    """The fact that a node's disk has all slots below `start`, where new members take over."""
+
+    node_id: str
+    start: int
+
+
 _REMEMBERED = (Promise, Accept, Accepted, PromiseFrom, AcceptIn, AcceptedIn)
 
 
 def is_remembered(fact: AnyFact) -> bool:
     """Whether a later verdict may depend on `fact`. Only such facts are stored in states."""
-    return isinstance(fact, Sent) and isinstance(fact.message, _REMEMBERED)
+    if isinstance(fact, Sent):
+        return isinstance(fact.message, _REMEMBERED)
+    return isinstance(fact, MembersSaved)

@@ -1,0 +1,201 @@
+"""Writes the explorer's runs of a log as scenarios, and replays them.
+
+    cluster explored-log members=A+B+C proposers=A+B reads=1 elected=1 breaks=read-asks-a-quorum
+
+    B begins a ballot
+
+    B -> C: prepare 2.B from slot 0 on
+
+The first line has the fields of `LogBounds`, and each other line is one step. A persist completes
+at once, unless `hang NODE` has paused that node's disk until its crash. A replay uses none of the
+reductions in `table`, so it also checks that a search has reported a possible run.
+"""
+
+from collections.abc import Iterator, Sequence
+from dataclasses import fields
+from typing import Any
+
+from paxos.errors import MisuseError
+from paxos.proof.rules.mutants import LOG_MUTANTS
+from paxos.proof.scenario.header import EXPLORED_LOG
+from paxos.proof.scenario.invariants import NO_CONFLICT
+from paxos.proof.scenario.syntax import parse_count, parse_node_id
+from paxos.proof.scenario.transcript import Line, numbered, parse, render, rewrite, write
+from paxos.proof.sim.log.cluster import mutants_of_a_log
+from paxos.proof.sim.player import Broken
+from paxos.proof.verify.counterexample import LogCounterexample, text_of_action
+from paxos.proof.verify.log_bounds import LogBounds, LogRules
+from paxos.proof.verify.log_node_model import model_of
+from paxos.proof.verify.model import CRASHES, Action, is_saving
+from paxos.proof.verify.table import StepResult, Table
+from paxos.proof.verify.verdicts import DECIDES, NO_ERROR, Violation
+
+OPENING = f"cluster {EXPLORED_LOG}"
+NOBODY = "none"
+DEFAULTS = {field.name: field.default for field in fields(LogBounds) if field.name != "rules"}
+
+
+class LogReplay:
+    """Plays a scenario. Raises `MisuseError` for a line that is invalid or impossible."""
+
+    has_failed = False
+    """Unlike a `Player`, it continues after a node's exception, which it reports as a violation."""
+
+    def __init__(self, text: str) -> None:
+        blocks = parse(text)
+        self._opening = next(line for block in blocks for line in block.commands)
+        self._table = numbered(self._opening, _table_of)
+        self._state = numbered(self._opening, lambda _: self._table.start())
+        self._hung = set[str]()
+        self.commands: list[Action] = []
+        self.broken: list[Broken] = []
+        self.text = render(rewrite(blocks, self._play))
+        """The scenario with the output of each step: new messages, and violations."""
+
+    def _play(self, line: Line) -> list[str]:
+        table = self._table
+        if line == self._opening:
+            return [f"{', '.join(table.encoding.node_ids)} are up"]
+        verb, _, node_id = line.text.partition(" ")
+        if verb == "hang" and node_id in table.encoding.node_ids:
+            self._hung.add(node_id)
+            return []
+        possible = _possible_steps(table, self._state)
+        if line.text not in possible:
+            listed = "\n  ".join(possible)
+            raise MisuseError(f"{line.text!r} cannot happen now. These steps can:\n  {listed}")
+        return self._perform(possible[line.text])
+
+    def _perform(self, action: Action) -> list[str]:
+        table = self._table
+        node_id = table.model.node_of(action)
+        before = self._state
+        self._state, result = table.apply(before, action, at_once=node_id not in self._hung)
+        if isinstance(action, CRASHES):
+            self._hung.discard(node_id)
+        output = sorted(map(text_of_action, table.encoding.sent(result.sent & ~before)))
+        if violation := _violation(table, before, result, self._state):
+            self.broken.append(Broken(*violation, step=len(self.commands)))
+            output.append(f"BROKEN {violation.invariant}: {violation.sentence}")
+        self.commands.append(action)
+        return output
+
+
+def is_log_scenario(text: str) -> bool:
+    """Whether `LogReplay` plays this scenario, rather than the simulator."""
+    commands = (line for line in text.split("\n") if line.strip() and not line.startswith("#"))
+    return next(commands, "").startswith(OPENING)
+
+
+def scenario_of(bounds: LogBounds, example: LogCounterexample, comment: str = "") -> str:
+    """Return a counterexample as a scenario with its output."""
+    invariant = example.violation.invariant
+    words = [OPENING]
+    for name, default in DEFAULTS.items():
+        if getattr(bounds, name) != default:
+            words.append(f"{name}={_text_of_option(name, getattr(bounds, name))}")
+    words.append(f"checks={invariant}")
+    for name, mutant in LOG_MUTANTS.items():
+        if mutant is bounds.rules.breakage:
+            words.append(f"breaks={name}")
+    table = Table(model_of(bounds), invariant)
+    lines = next(_runs_to_violation(table, table.start(), example.actions, frozenset()), None)
+    if lines is None:
+        raise AssertionError(f"the explorer's run cannot be replayed:\n{example.text}")
+    return LogReplay(write(" ".join(words), lines, comment)).text
+
+
+def _runs_to_violation(
+    table: Table, state: int, actions: Sequence[Action], hung: frozenset[str]
+) -> Iterator[list[str]]:
+    """Yield the lines of the runs in which these actions end with a violation.
+
+    A counterexample does not say which persists were slow, so this tries both speeds.
+    """
+    action, *rest = actions
+    lines = [line for line, step in _possible_steps(table, state).items() if step == action]
+    if not lines:
+        return
+    node_id = table.model.node_of(action)
+    for is_hung in (True,) if node_id in hung else (False, True):
+        after, result = table.apply(state, action, at_once=not is_hung)
+        if is_hung and node_id not in hung:
+            if not is_saving(result.effect.local):
+                return
+            lines = [f"hang {node_id}", *lines]
+            hung |= {node_id}
+        if isinstance(action, CRASHES):
+            hung -= {node_id}
+        if rest:
+            yield from (lines + later for later in _runs_to_violation(table, after, rest, hung))
+        elif _violation(table, state, result, after):
+            yield lines
+
+
+def _possible_steps(table: Table, state: int) -> dict[str, Action]:
+    """Return the next steps by their lines. Primes tell apart messages that have the same text."""
+    encoding = table.encoding
+    actions: list[Action] = [*sorted(encoding.sent(state), key=repr)]
+    for node, node_id in enumerate(encoding.node_ids):
+        for events in table.model.events(node_id, encoding.local(state, node)):
+            actions += events
+    steps: dict[str, Action] = {}
+    for action in actions:
+        line = text_of_action(action)
+        while line in steps:
+            line += "'"
+        steps[line] = action
+    return steps
+
+
+def _violation(table: Table, before: int, result: StepResult, after: int) -> Violation | None:
+    """Check one step. Progress is checked only on request, once no required step is left."""
+    violation = result.judgement and table.judge.violation(result.judgement, before)
+    if violation or table.judge.only != DECIDES:
+        return violation
+    settled = table.with_replies(after)
+    if any(move.is_duty for _, move in table.successors(settled)):
+        return None
+    return table.undecided(settled)
+
+
+def _table_of(opening: Line) -> Table:
+    options: dict[str, Any] = {}
+    for word in opening.text.removeprefix(OPENING).split():
+        name, _, value = word.partition("=")
+        options[name] = _parse_option(name, value)
+    if not options.get("members") or not options.get("proposers"):
+        raise MisuseError(f"name the nodes, as in: {OPENING} members=A+B+C proposers=A+B")
+    invariant = options.pop("checks", None)
+    rules = options.pop("breaks", LogRules())
+    model = model_of(LogBounds(**options, rules=rules))
+    known = (*model.always, NO_CONFLICT.id, NO_ERROR.id)
+    if invariant not in (None, *known):
+        raise MisuseError(f"cannot check {invariant!r}: use one of {', '.join(known)}")
+    return Table(model, invariant)
+
+
+def _parse_option(name: str, value: str) -> object:
+    if name == "checks":
+        return value
+    if name == "breaks":
+        return LogRules(mutants_of_a_log(value))
+    if name not in DEFAULTS:
+        raise MisuseError(f"{name!r} is not an option: use {', '.join(DEFAULTS)}, checks or breaks")
+    if name == "changes":
+        return tuple(map(_parse_nodes, value.split(",")))
+    if name == "number" or isinstance(DEFAULTS[name], int):
+        return parse_count(value)
+    return _parse_nodes(value)
+
+
+def _parse_nodes(text: str) -> tuple[str, ...]:
+    return () if text == NOBODY else tuple(map(parse_node_id, text.split("+")))
+
+
+def _text_of_option(name: str, value: Any) -> str:
+    if name == "changes":
+        return ",".join(map("+".join, value))
+    if isinstance(value, int):
+        return f"{value:d}"
+    return "+".join(value) or NOBODY
