@@ -55,6 +55,10 @@ _ROLES = "explore --kind roles"
 
 _LOG = "explore --kind log"
 _CHANGING = f"{_LOG} --nodes 2 --proposers 1 --ballots 1"
+_ELECTED = f"{_LOG} --nodes 3 --elected"
+_COMPETING = f"{_ELECTED} --once --taught none"
+_REPLACING = f"{_COMPETING} --window 1 --change A+B+D"
+_REJOINING = f"{_ELECTED} --proposers 1 --window 1 --change A+B --change A+B+C --taught C"
 
 EXPLORATIONS = (
     f"{_NODE} --ballots 2",
@@ -85,6 +89,13 @@ EXPLORATIONS_OF_LOGS = (
     f"{_LOG} --nodes 3 --taught none --once --crashes 1 {MEMORY} --seconds 3600",
     f"{_LOG} --acceptors 3 --slots 1 --taught A+P {MEMORY} --seconds 600",
     f"{_CHANGING} --window 1 --change A+B+C --taught none {MEMORY} --seconds 600",
+    f"{_COMPETING} --slots 1 --reads 1 {MEMORY} --seconds 600",
+    f"{_COMPETING} --slots 1 --reads 2 --readers A {MEMORY} --seconds 600",
+    f"{_COMPETING} --window 1 --asked A --reads 1 --readers B {MEMORY} --seconds 600",
+    f"{_REPLACING} {MEMORY} --seconds 600",
+    f"{_REPLACING} --asked A --reads 1 --readers B {MEMORY} --seconds 600",
+    f"{_REJOINING} --slots 3 --ballots 1 --crashes 1 {MEMORY} --seconds 600",
+    f"{_REJOINING} --asked none --crashes 1 --crashing A {MEMORY} --seconds 600",
 )
 
 PROOFS = (

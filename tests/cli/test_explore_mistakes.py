@@ -19,7 +19,9 @@ from paxos.proof.verify import Plan
 
 Capture = pytest.CaptureFixture[str]
 
-FINDABLE = [r for r in RULES if r.found_by in (FoundBy.EXPLORER, FoundBy.EXACT_COUNT) or r.way]
+EXPLORED = [r for r in RULES if r.found_by in (FoundBy.EXPLORER, FoundBy.EXACT_COUNT) or r.way]
+FINDABLE = [rule for rule in EXPLORED if not rule.bounds.get("elected")]
+"""The default searches run no whole log nodes."""
 
 
 def test_a_bug_is_shown_with_its_line_and_the_steps_before_it(

@@ -59,7 +59,10 @@ def test_the_counterexample_in_a_rules_text_is_the_shortest_one(rule: Rule) -> N
     assert tuple(map(text_of_action, found.actions)) == way.steps
     assert found.violation == (way.broken, way.sentence)
     replayed = LogReplay(scenario_of(bounds, found))
-    assert (replayed.broken[-1].step + 1, replayed.broken[-1].sentence) == (found.steps, way.sentence)
+    assert (replayed.broken[-1].step + 1, replayed.broken[-1].sentence) == (
+        found.steps,
+        way.sentence,
+    )
 
 
 def test_a_counterexample_is_described_step_by_step() -> None:

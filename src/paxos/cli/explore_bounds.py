@@ -65,8 +65,9 @@ STANDARD = (
     "--kind log --nodes 2 --proposers 1 --slots 1 --window 1 --ballots 1 --change A",
     "--kind log --nodes 2 --proposers 1 --slots 2 --ballots 1 --change A --again",
 )
-"""The default searches. Together they find every bug that the model checker can find. Those with
-the simplest counterexamples come first. They are written as options so that users can vary them.
+"""The default searches. Together they find every mutant that the model checker can find without
+`--reads` or `--elected`. Those with the simplest counterexamples come first. They are written as
+options so that users can vary them.
 """
 
 PROPOSER_NAMES = "PQRSTUVWXYZ"

@@ -13,6 +13,7 @@ To see how it works, read these modules in order:
 3. `search`: the breadth-first search, which finds a shortest path to a violation.
 
 Single decisions and logs share these modules; `decision_model` and `log_model` add the differences.
+`log_node_model` adds reads, and `log_scenario` replays the runs of a log.
 `verdicts` checks the invariants at each step, and `explore` has the entry points.
 `symmetry` makes large searches feasible. `lamport` compares the states with the published
 specification.

@@ -103,20 +103,20 @@ class UntimedNode(BareLog):
         return replace(self, forwarded=self.forwarded | {envelope})._after(step)
 
     def _node(self) -> LogNode[str]:
-        learners = tuple((identity, EVERY_LATER_SLOT) for identity in self.caught_up)
+        non_voters = tuple((identity, EVERY_LATER_SLOT) for identity in self.caught_up)
         targets = tuple((identity.node_id, (NEVER, 0)) for identity in self.caught_up)
-        log = _with_learners(self.log, learners)
+        log = _with_non_voters(self.log, non_voters)
         return self.node_class(log, _election_of(log), self.reads, self.asking, targets=targets)
 
     def _after(self, step: LogStep[LogNode[str], str]) -> LogStep[Self, str]:
         node = step.node
-        log = _with_learners(node.log, ())
+        log = _with_non_voters(node.log, ())
         state = replace(self, log=log, reads=node.reads, asking=node.asking)
         return LogStep(state, step.messages, step.events)
 
 
-def _with_learners(log: Log[str], learners: tuple[tuple[Identity, int], ...]) -> Log[str]:
-    return replace(log, proposer=replace(log.proposer, learners=learners))
+def _with_non_voters(log: Log[str], non_voters: tuple[tuple[Identity, int], ...]) -> Log[str]:
+    return replace(log, proposer=replace(log.proposer, non_voters=non_voters))
 
 
 def _election_of(log: Log[str]) -> Heartbeats:
