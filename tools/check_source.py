@@ -40,7 +40,6 @@ ALLOWED_BACK_IMPORTS: dict[str, set[str]] = {
     # A receiver delivers to the channel that owns it.
     "paxos.contrib.celery._receiver": {"_channel"},
     # The parts of a client's locks call the object that owns them.
-    "paxos.objects.handles": {"locks"},
     "paxos.objects.holds": {"client"},
     "paxos.objects.lease_driver": {"client"},
     "paxos.objects.locks": {"client"},

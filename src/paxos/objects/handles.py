@@ -2,70 +2,26 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any, Generic, TypeAlias, TypeVar
+from typing import Generic, TypeAlias, TypeVar
 
 from paxos.errors import MisuseError
-from paxos.objects.lease_requests import LockRequest
-from paxos.objects.lock_handle import HeldLock, LockLostError
+from paxos.objects.holds import Hold, Holds
+from paxos.objects.lock_handle import HeldLock
 from paxos.objects.serializers import milliseconds
-
-if TYPE_CHECKING:
-    from paxos.objects.locks import Locks
 
 V_co = TypeVar("V_co", covariant=True)
 
 OnLost: TypeAlias = Callable[[], object] | None
 
 
-@dataclass(eq=False, slots=True)
-class Hold:
-    """A granted lock or queue item. It starts in a block, which may pass it on to a handle."""
-
-    request: LockRequest
-    held: HeldLock
-    what: str
-    guard: asyncio.Timeout
-    """Cancels the block when the lock is lost."""
-
-    task: asyncio.Task[Any] | None
-    thread: object
-    """The thread for which the task holds the lock, or None if the task runs the block itself."""
-
-    on_lost: OnLost = None
-    has_handle: bool = False
-    """Whether a handle takes over when the block exits normally."""
-
-    is_returned: bool = False
-    """Whether the user of the handle has given it back."""
-
-    was_lost: bool = False
-    is_unreachable: bool = False
-    """Whether the cluster stopped responding before the block could start."""
-
-    earlier_error: BaseException | None = None
-    """The exception that the caller was already handling. This job cannot have caused it."""
-
-    @property
-    def is_lost(self) -> bool:
-        """Whether it ended before its user ended it. This is safe to read from any thread."""
-        if self.was_lost:
-            return True
-        try:
-            self.held.check()
-        except LockLostError:
-            return not (self.is_returned or self.request.is_acknowledged)
-        return False
-
-
 @dataclass(frozen=True, slots=True)
 class AcquiredLock(HeldLock):
     """A lock that is held until you `release` it, as `ObjectCluster.acquire` returns it."""
 
-    _locks: Locks = field(kw_only=True, repr=False, compare=False)
+    _locks: Holds = field(kw_only=True, repr=False, compare=False)
     _hold: Hold = field(kw_only=True, repr=False, compare=False)
 
     @property
@@ -105,7 +61,7 @@ class ReceivedJob(Generic[V_co]):
     """
 
     def __init__(
-        self, locks: Locks, hold: Hold, item: V_co, attempt: int, redelivered: bool = False
+        self, locks: Holds, hold: Hold, item: V_co, attempt: int, redelivered: bool = False
     ) -> None:
         """Take over a hold. Only `receive` calls this."""
         self.item = item

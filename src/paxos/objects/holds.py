@@ -10,13 +10,13 @@ import time
 from collections.abc import AsyncGenerator, Callable, Coroutine
 from contextlib import asynccontextmanager
 from contextvars import ContextVar
+from dataclasses import dataclass
 from functools import partial
 from inspect import isawaitable
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from paxos.errors import MisuseError, PaxosError
 from paxos.heartbeat import NEVER
-from paxos.objects.handles import Hold, OnLost
 from paxos.objects.lease_client import LeaseClient
 from paxos.objects.lease_driver import RELEASE_TIMEOUT, LeaseDriver
 from paxos.objects.lease_requests import BatchRequest, LockRequest
@@ -44,6 +44,46 @@ CALLING_THREAD: ContextVar[object] = ContextVar("asking", default=None)
 """The thread on whose behalf a task requests a lock. None if the task requests it for itself."""
 
 log = logging.getLogger("paxos.objects")
+
+
+@dataclass(eq=False, slots=True)
+class Hold:
+    """A granted lock or queue item. It starts in a block, which may pass it on to a handle."""
+
+    request: LockRequest
+    held: HeldLock
+    what: str
+    guard: asyncio.Timeout
+    """Cancels the block when the lock is lost."""
+
+    task: asyncio.Task[Any] | None
+    thread: object
+    """The thread for which the task holds the lock, or None if the task runs the block itself."""
+
+    on_lost: Callable[[], object] | None = None
+    has_handle: bool = False
+    """Whether a handle takes over when the block exits normally."""
+
+    is_returned: bool = False
+    """Whether the user of the handle has given it back."""
+
+    was_lost: bool = False
+    is_unreachable: bool = False
+    """Whether the cluster stopped responding before the block could start."""
+
+    earlier_error: BaseException | None = None
+    """The exception that the caller was already handling. This job cannot have caused it."""
+
+    @property
+    def is_lost(self) -> bool:
+        """Whether it ended before its user ended it. This is safe to read from any thread."""
+        if self.was_lost:
+            return True
+        try:
+            self.held.check()
+        except LockLostError:
+            return not (self.is_returned or self.request.is_acknowledged)
+        return False
 
 
 class Holds:
@@ -93,7 +133,7 @@ class Holds:
         make_request: Callable[[], LockRequest],
         timeout: float | None,
         what: str,
-        on_lost: OnLost = None,
+        on_lost: Callable[[], object] | None = None,
     ) -> AsyncGenerator[Hold]:
         """Wait for a lock or an item, and give it back on exit, unless a handle takes over.
 
@@ -196,7 +236,7 @@ class Holds:
 
     @asynccontextmanager
     async def _guarding(
-        self, request: LockRequest, category: str, on_lost: OnLost
+        self, request: LockRequest, category: str, on_lost: Callable[[], object] | None
     ) -> AsyncGenerator[Hold]:
         """Cancel the block when the lock is lost, and raise `LockLostError`."""
         hold = self._new_hold(request, category, on_lost)
@@ -218,7 +258,9 @@ class Holds:
         if was_lost:
             raise hold.held.lost()
 
-    def _new_hold(self, request: LockRequest, category: str, on_lost: OnLost) -> Hold:
+    def _new_hold(
+        self, request: LockRequest, category: str, on_lost: Callable[[], object] | None
+    ) -> Hold:
         thread = CALLING_THREAD.get()
         self._clock = asyncio.get_running_loop().time
         must_stop = partial(self._must_stop, request, thread)

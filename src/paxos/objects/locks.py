@@ -22,19 +22,10 @@ from paxos.heartbeat import NEVER
 from paxos.objects._machine.store import LARGEST
 from paxos.objects.contexts import ReusableContext
 from paxos.objects.ephemeral_keys import KeyWrite
-from paxos.objects.handles import AcquiredLock, Hold, OnLost
-from paxos.objects.holds import (
-    CALLING_THREAD,
-    CONFIRM_TIMEOUT,
-    ITEM,
-    JOB,
-    LOCK,
-    Holds,
-)
+from paxos.objects.handles import AcquiredLock, OnLost
+from paxos.objects.holds import CALLING_THREAD, CONFIRM_TIMEOUT, ITEM, JOB, LOCK, Hold, Holds
 from paxos.objects.lease_client import claim_of
-from paxos.objects.lease_driver import (
-    RELEASE_TIMEOUT,
-)
+from paxos.objects.lease_driver import RELEASE_TIMEOUT
 from paxos.objects.lease_requests import BatchRequest, LockRequest
 from paxos.objects.lock_handle import HeldLock, UnavailableError
 from paxos.objects.machine import Objects
