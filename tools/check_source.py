@@ -39,10 +39,6 @@ LONG_MODULES: dict[str, str] = {
 ALLOWED_BACK_IMPORTS: dict[str, set[str]] = {
     # A receiver delivers to the channel that owns it.
     "paxos.contrib.celery._receiver": {"_channel"},
-    # The parts of a client's locks call the object that owns them.
-    "paxos.objects.holds": {"client"},
-    "paxos.objects.lease_driver": {"client"},
-    "paxos.objects.locks": {"client"},
     # A connection reports to its owner, and is passed to the owner's hooks.
     "paxos.runtime._net.connection": {"inbound"},
     "paxos.runtime._net.hooks": {"connection"},

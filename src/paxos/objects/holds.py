@@ -13,19 +13,16 @@ from contextvars import ContextVar
 from dataclasses import dataclass
 from functools import partial
 from inspect import isawaitable
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import Any, Final, TypeVar
 
 from paxos.errors import MisuseError, PaxosError
 from paxos.heartbeat import NEVER
 from paxos.objects.lease_client import LeaseClient
-from paxos.objects.lease_driver import RELEASE_TIMEOUT, LeaseDriver
+from paxos.objects.lease_driver import RELEASE_TIMEOUT, CallSender, LeaseDriver
 from paxos.objects.lease_requests import BatchRequest, LockRequest
 from paxos.objects.lock_handle import HeldLock, LockLostError, UnavailableError
 from paxos.objects.signals import callers_error
 from paxos.runtime.log_client import OverloadedError
-
-if TYPE_CHECKING:
-    from paxos.objects.client import ObjectClient
 
 R = TypeVar("R")
 
@@ -89,7 +86,7 @@ class Hold:
 class Holds:
     """Connects the claims of one client's lease to the tasks and handles that depend on them."""
 
-    def __init__(self, cluster: ObjectClient, duration: float, limits: dict[str, int]) -> None:
+    def __init__(self, cluster: CallSender, duration: float, limits: dict[str, int]) -> None:
         """Start without claims. `limits` has the maximum number for each category."""
         self._cluster = cluster
         process = socket.gethostname(), os.getpid()

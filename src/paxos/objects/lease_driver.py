@@ -6,7 +6,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final, Protocol, TypeVar
 
 from paxos.errors import FaultError, MisuseError, PaxosError
 from paxos.objects._machine.store import LARGEST
@@ -16,13 +16,12 @@ from paxos.objects.lease_client import LeaseClient, priority_of
 from paxos.objects.machine import Objects
 from paxos.objects.orders import RETRY_DELAY, PendingCall, Refusal
 from paxos.runtime.errors import RefusedError, UnreachableError
-from paxos.runtime.log_client import OverloadedError, UnknownOutcomeError
+from paxos.runtime.log_client import LogClient, OverloadedError, UnknownOutcomeError
 from paxos.state_machine._typed.versions import version_of
 from paxos.state_machine.application import Call, UnknownCommandError
 from paxos.state_machine.sessions import RequestError
 
-if TYPE_CHECKING:
-    from paxos.objects.client import ObjectClient
+R = TypeVar("R")
 
 IDENTIFY_TIMEOUT: Final = 0.5
 """Seconds to wait for the log to record the host and process ID before a block starts."""
@@ -39,12 +38,27 @@ CLOSED: Final = "the cluster was closed before this write was sent"
 log = logging.getLogger("paxos.objects")
 
 
+class CallSender(Protocol):
+    """What a lease needs from its `ObjectClient`, which documents these members."""
+
+    client: LogClient
+    timeout: float
+    refusal: str
+
+    def check_size(self, call: Call[Any]) -> None: ...
+    def marked(self, call: Call[R]) -> Call[R]: ...
+    async def call_timeout(self) -> float: ...
+    async def change(self, call: Call[R], *, timeout: float | None = None) -> R: ...
+    async def read(self, call: Call[R], *, stale: bool = False) -> R: ...
+    async def read_when_changed(self, call: Call[Any], known: bytes | None) -> bytes | None: ...
+
+
 class LeaseDriver:
     """Sends the calls that a `LeaseClient` asks for, and reports their outcomes to it."""
 
     def __init__(
         self,
-        cluster: ObjectClient,
+        cluster: CallSender,
         holder: LeaseClient,
         on_step: Callable[[float], None],
         on_error: Callable[[PaxosError, object], bool],

@@ -13,7 +13,7 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppres
 from functools import partial
 from inspect import signature
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeVar
 
 from paxos._legacy.exports import old_exports
 from paxos._legacy.objects import OldLocksMethods
@@ -25,7 +25,7 @@ from paxos.objects.ephemeral_keys import KeyWrite
 from paxos.objects.handles import AcquiredLock, OnLost
 from paxos.objects.holds import CALLING_THREAD, CONFIRM_TIMEOUT, ITEM, JOB, LOCK, Hold, Holds
 from paxos.objects.lease_client import claim_of
-from paxos.objects.lease_driver import RELEASE_TIMEOUT
+from paxos.objects.lease_driver import RELEASE_TIMEOUT, CallSender
 from paxos.objects.lease_requests import BatchRequest, LockRequest
 from paxos.objects.lock_handle import HeldLock, UnavailableError
 from paxos.objects.machine import Objects
@@ -36,7 +36,7 @@ from paxos.objects.serializers import Timeout, check_seconds, check_text
 from paxos.objects.signals import is_crash, observe_shutdown
 
 if TYPE_CHECKING:
-    from paxos.objects.client import ObjectClient
+    from paxos.runtime.log_server import LogServer
 
 R = TypeVar("R")
 
@@ -71,12 +71,20 @@ class TakenItem(NamedTuple):
     is_redelivery: bool = False
 
 
+class _Owner(CallSender, Protocol):
+    """The `ObjectClient` of a `Locks`. In a forked child, it replaces both of these members."""
+
+    locks: Locks
+    server: LogServer | None
+
+
 class Locks(Holds, OldLocksMethods):
     """The locks, taken items and ephemeral keys of one client."""
 
-    def __init__(self, cluster: ObjectClient, duration: float = LEASE_DURATION) -> None:
+    def __init__(self, cluster: _Owner, duration: float = LEASE_DURATION) -> None:
         """Start without locks. The lease lasts `duration` seconds."""
         super().__init__(cluster, duration, {LOCK: MAX_LOCKS, ITEM: MAX_LOCKS, JOB: MAX_JOBS})
+        self._owner = cluster
         self.hints = QueueHints()
         self.turns: dict[str, int] = {}
         """When `receive` last served each queue, as a running number, oldest first."""
@@ -96,8 +104,7 @@ class Locks(Holds, OldLocksMethods):
         """Return a reusable context manager for `hold`. Misuse errors quote `usage`."""
 
         def hold() -> AbstractAsyncContextManager[HeldLock]:
-            locks = self._cluster.locks  # a forked child has its own
-            return locks.hold(lock, note, timeout, on_lost, terms)
+            return self._owner.locks.hold(lock, note, timeout, on_lost, terms)
 
         return ReusableContext(hold, f"{usage} as held")
 
@@ -125,7 +132,7 @@ class Locks(Holds, OldLocksMethods):
     ) -> AbstractAsyncContextManager[Hold]:
         """Check the arguments of a lock, and return the context manager that holds it."""
         if note is None:
-            server = self._cluster.server
+            server = self._owner.server
             note = "" if server is None else server.identity.node_id
         check_text("the name of a lock", lock)
         check_text("a note", note)
