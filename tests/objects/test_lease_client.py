@@ -21,6 +21,7 @@ from paxos.objects.lease_client import (
     PendingCall,
     priority_of,
 )
+from paxos.objects.lease_requests import ClaimState
 from paxos.objects.machine import Objects
 from paxos.objects.orders import RETRY_DELAY, Refusal
 from paxos.state_machine import CommandError
@@ -395,9 +396,10 @@ def test_a_failed_poll_is_repeated_after_a_delay() -> None:
 def test_a_claim_is_repeated_once_at_its_deadline_to_confirm_a_busy_lock(token: int) -> None:
     holder, wanted, _ = waiting()
     wanted.deadline = 2.0
-    assert (names(holder, 1.9), wanted.is_busy) == ([], False)
+    assert (names(holder, 1.9), wanted.state) == ([], ClaimState.QUEUED)
     order(holder, 2.0, "claim").answered(token, 2.1)
-    assert (wanted.fencing_token, wanted.is_busy) == (token, token == 0)
+    assert wanted.fencing_token == token
+    assert wanted.state is (ClaimState.HELD if token else ClaimState.BUSY)
     assert names(holder, 2.2) == []
 
 

@@ -6,7 +6,7 @@ from typing import Any, TypeAlias
 from msgspec.msgpack import decode
 
 from paxos.objects.ephemeral_keys import Ephemeral, EphemeralKeys, KeyWrite
-from paxos.objects.lease_requests import LockRequest
+from paxos.objects.lease_requests import ClaimState, LockRequest
 from paxos.state_machine.application import Call
 
 Put: TypeAlias = Callable[[int, list[int]], Call[bool | None]]
@@ -35,8 +35,7 @@ class OldLeaseClientMethods:
 
     def finished(self, request: LockRequest) -> None:
         """Forget a request whose item the caller has acknowledged."""
-        request.is_finishing = True
-        request.is_acknowledged = True
+        request.state = ClaimState.ACKNOWLEDGED
         self._requests.pop(request.number, None)
 
     def keep(self, name: str, key: bytes, put: Put) -> Ephemeral:

@@ -19,7 +19,7 @@ from paxos.errors import MisuseError, PaxosError
 from paxos.heartbeat import NEVER
 from paxos.objects.lease_client import LeaseClient
 from paxos.objects.lease_driver import RELEASE_TIMEOUT, CallSender, LeaseDriver
-from paxos.objects.lease_requests import BatchRequest, LockRequest
+from paxos.objects.lease_requests import BatchRequest, ClaimState, LockRequest
 from paxos.objects.lock_handle import HeldLock, LockLostError, UnavailableError
 from paxos.objects.signals import callers_error
 from paxos.runtime.log_client import OverloadedError
@@ -386,7 +386,7 @@ class Holds:
         for request, granted in self._waiting.items():
             # `is_there` means granted. The waiter also waits until the log has its process ID.
             is_granted = request.is_there and not self._lease_client.is_identifying
-            if (is_granted or request.is_busy) and not granted.done():
+            if (is_granted or request.state is ClaimState.BUSY) and not granted.done():
                 granted.set_result(None)
         for batch, answered in self._batches.items():
             if batch.is_done and not (self._lease_client.is_identifying or answered.done()):

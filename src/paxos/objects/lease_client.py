@@ -28,7 +28,7 @@ from paxos.engine.operations import Priority
 from paxos.heartbeat import NEVER
 from paxos.objects._machine.lapsed_keys import KEEPS_REWRITTEN
 from paxos.objects.ephemeral_keys import EphemeralKeys
-from paxos.objects.lease_requests import BatchRequest, LockRequest, Release
+from paxos.objects.lease_requests import BatchRequest, ClaimState, LockRequest, Release
 from paxos.objects.machine import Objects
 from paxos.objects.orders import RETRY_DELAY, PendingCall, Refusal
 from paxos.objects.records import PLAIN, Batch, Retry, Terms
@@ -168,8 +168,8 @@ class LeaseClient(OldLeaseClientMethods):
 
     def acknowledge(self, request: LockRequest) -> None:
         """Remove a taken item from its queue. The request ends up acknowledged or lost."""
-        if request.fencing_token and not request.is_finishing:
-            request.is_finishing = True
+        if request.state is ClaimState.HELD:
+            request.state = ClaimState.ACKNOWLEDGING
             call = Objects.finish.call(request.lease, request.number)
             self._add_release(Release(request, request.lease, call, was_held=True, send_at=-NEVER))
 
@@ -194,6 +194,8 @@ class LeaseClient(OldLeaseClientMethods):
         self._requests.pop(request.number, None)
         self._release_claim(request)
         request.fencing_token = 0
+        if not (request.is_lost or request.is_finishing):
+            request.state = ClaimState.RELEASED
 
     def orders(self, now: float) -> list[PendingCall]:
         """Return the calls to send now. Call this after each change and each outcome.
@@ -218,7 +220,7 @@ class LeaseClient(OldLeaseClientMethods):
             unsent = [batch for batch in self._batches if not batch.lease]
             orders += [self._take_batch(batch) for batch in unsent if now >= batch.send_at]
         may_poll = self._polled_under != self.lease and now >= self._poll_at
-        if may_poll and any(request.in_line for request in waiting):
+        if may_poll and any(request.state is not ClaimState.WANTED for request in waiting):
             orders.append(self._poll())
         return orders + self.keys.orders(self.lease, now)
 
@@ -228,10 +230,10 @@ class LeaseClient(OldLeaseClientMethods):
         if is_new and len(self._releases) >= MAX_RELEASES:
             return False
         is_in_flight = request.claimed_under == self.lease
-        if request.is_busy or is_in_flight or now < request.claim_at:
+        if request.state is ClaimState.BUSY or is_in_flight or now < request.claim_at:
             return False
         # A claim is idempotent. Repeating it at the deadline tells a busy lock from an outage.
-        return not request.in_line or now >= request.deadline
+        return request.state is ClaimState.WANTED or now >= request.deadline
 
     # The lease.
 
@@ -334,7 +336,8 @@ class LeaseClient(OldLeaseClientMethods):
         self._is_renewing = False
         self._next_call = -NEVER
         for request in self.requests:
-            request.in_line = False
+            if request.state is ClaimState.QUEUED:
+                request.state = ClaimState.WANTED
             if request.fencing_token:
                 self.lose(request)
             else:
@@ -344,7 +347,7 @@ class LeaseClient(OldLeaseClientMethods):
         request = self._requests.pop(number, None)
         if request is not None:
             request.fencing_token = 0
-            request.is_lost = True
+            request.state = ClaimState.UNACKNOWLEDGED if request.is_finishing else ClaimState.LOST
 
     # Locks.
 
@@ -372,9 +375,10 @@ class LeaseClient(OldLeaseClientMethods):
                 return
             if token is None:
                 self._end_lease()
-            else:
-                self._record_fencing_token(request, token, now)
-                request.is_busy = not token and sent_at >= request.deadline
+                return
+            self._record_fencing_token(request, token, now)
+            if request.state is ClaimState.QUEUED and not token and sent_at >= request.deadline:
+                request.state = ClaimState.BUSY
 
         def failed(now: float) -> None:
             end_flight()
@@ -400,8 +404,8 @@ class LeaseClient(OldLeaseClientMethods):
             for number, request in self._requests.items():
                 if number in tokens and request.lease == lease:
                     self._record_fencing_token(request, tokens[number], now)
-                else:  # it was force-released, or the claim is in flight
-                    request.in_line = False
+                elif request.state is ClaimState.QUEUED:  # force-released, or newer than the poll
+                    request.state = ClaimState.WANTED
 
         def failed(now: float) -> None:
             if lease == self.lease:
@@ -412,9 +416,11 @@ class LeaseClient(OldLeaseClientMethods):
 
     def _record_fencing_token(self, request: LockRequest, token: int, now: float) -> None:
         """Record that a claim is queued or granted. A request keeps its first fencing token."""
-        request.in_line = True
-        if now < self.good_until:
-            request.fencing_token = request.fencing_token or token
+        if token and not request.fencing_token and now < self.good_until:
+            request.fencing_token = token
+            request.state = ClaimState.HELD
+        elif request.state is ClaimState.WANTED:
+            request.state = ClaimState.QUEUED
 
     def _add_request(self, lock: str, claim: Callable[[int, int], Call[int | None]]) -> LockRequest:
         request = LockRequest(lock, claim, self._next_claim)
@@ -461,6 +467,7 @@ class LeaseClient(OldLeaseClientMethods):
         for number, taken in enumerate(result.items, batch.first):
             request = _claim_of_batch(taken.queue or "", self.lease, number)
             request.fencing_token = taken.token
+            request.state = ClaimState.HELD
             self._requests[number] = request
             batch.granted[request] = taken
 
@@ -468,7 +475,7 @@ class LeaseClient(OldLeaseClientMethods):
         """Refund consecutive claims. The last goes first, because each returns to the front."""
         requests = [_claim_of_batch("", lease, number) for number in range(first, first + count)]
         for request in reversed(requests):
-            self._release_claim(request)
+            self.give_back(request)
         return requests
 
     # Releases.
@@ -514,10 +521,9 @@ class LeaseClient(OldLeaseClientMethods):
             self._end_release(release)
             if release.call.name == Objects.finish.name:  # an acknowledgment
                 self._requests.pop(request.number, None)
-                request.is_acknowledged = was_found
-                request.is_lost = not was_found
+                request.state = ClaimState.ACKNOWLEDGED if was_found else ClaimState.UNACKNOWLEDGED
             elif release.was_held and not was_found and not request.may_be_released:
-                request.is_lost = True  # the claim was gone before this client released it
+                request.state = ClaimState.LOST  # the claim was gone before this client released it
 
         def failed(now: float) -> None:
             request.may_be_released = True

@@ -2,12 +2,34 @@
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from enum import Enum, auto
 
 from paxos._legacy.names import compatible
 from paxos.heartbeat import NEVER
 from paxos.objects.machine import Objects
 from paxos.objects.records import Batch, Source, Taken
 from paxos.state_machine.application import Call
+
+
+class ClaimState(Enum):
+    """Where a claim is in its life cycle. Only `LeaseClient` changes it."""
+
+    WANTED = auto()
+    """The log is not known to have the claim under the current lease."""
+
+    QUEUED = auto()
+    BUSY = auto()
+    """The log has confirmed that the claim was still queued after its deadline."""
+
+    HELD = auto()
+    RELEASED = auto()
+    """It becomes `LOST` if it was held, but its release does not find it."""
+
+    LOST = auto()
+    ACKNOWLEDGING = auto()
+    ACKNOWLEDGED = auto()
+    UNACKNOWLEDGED = auto()
+    """It was lost while `ACKNOWLEDGING`. A late reply may still make it `ACKNOWLEDGED`."""
 
 
 @compatible
@@ -25,10 +47,7 @@ class LockRequest:
     fencing_token: int = 0
     """It is 0 while the request waits."""
 
-    is_lost: bool = False
-    in_line: bool = False
-    """Whether the log has this claim under the current lease."""
-
+    state: ClaimState = ClaimState.WANTED
     lease: int = 0
     """The lease under which the log may have this claim, or 0 if no claim has to be released."""
 
@@ -41,19 +60,12 @@ class LockRequest:
     deadline: float = NEVER
     """When the caller stops waiting."""
 
-    is_busy: bool = False
-    """Whether the log has confirmed that the claim was still waiting after `deadline`."""
-
     is_refundable: bool = False
     """Whether releasing the item refunds its attempt."""
 
     return_delay: int = 0
     """The milliseconds until the released item is ready again. A delay also refunds its attempt."""
 
-    is_finishing: bool = False
-    """Whether the item's acknowledgment was sent. Only its result says if the item was lost."""
-
-    is_acknowledged: bool = False
     release_at: float = -NEVER
     """The earliest time to release the claim. After a loss, its block gets time to stop."""
 
@@ -66,6 +78,22 @@ class LockRequest:
     is_item: bool = False
     goes_to_back: bool = False
     """Whether the released item is refunded and appended, even without a `return_delay`."""
+
+    @property
+    def is_lost(self) -> bool:
+        """Whether it was granted, and then expired or was taken away."""
+        return self.state in (ClaimState.LOST, ClaimState.UNACKNOWLEDGED)
+
+    @property
+    def is_finishing(self) -> bool:
+        """Whether the item's acknowledgment was sent. It takes the place of a release."""
+        unconfirmed = ClaimState.ACKNOWLEDGING, ClaimState.UNACKNOWLEDGED
+        return self.state in unconfirmed or self.is_acknowledged
+
+    @property
+    def is_acknowledged(self) -> bool:
+        """Whether the log has removed the item from its queue."""
+        return self.state is ClaimState.ACKNOWLEDGED
 
     @property
     def is_there(self) -> bool:
