@@ -21,7 +21,7 @@ from paxos.objects.handles import ReceivedJob
 from paxos.objects.holds import CONFIRM_TIMEOUT
 from paxos.objects.lease_requests import BatchRequest
 from paxos.objects.lock_handle import LockLostError, UnavailableError
-from paxos.objects.locks import TakenItem, retrying
+from paxos.objects.locks import TakenItem, deadline_after, retrying
 from paxos.objects.machine import Objects
 from paxos.objects.orders import RETRY_DELAY
 from paxos.objects.queue_hints import MAX_REMEMBERED, QueueHint
@@ -59,7 +59,7 @@ log = logging.getLogger("paxos.objects")
 
 
 class _SkipError(Exception):
-    """Leaves the block of an item that cannot be processed, without acknowledging it."""
+    """An item cannot be processed, and must be given back without an acknowledgment."""
 
 
 @dataclass(eq=False)
@@ -89,7 +89,7 @@ class Consumer(Generic[V]):
     @asynccontextmanager
     async def take(self, timeout: float | None) -> AsyncGenerator[tuple[V, int]]:
         """Wait for an item, and hold it for the block, which also gets the attempt's number."""
-        deadline = _deadline_after(timeout)
+        deadline = deadline_after(timeout)
         if timeout is not None and timeout <= 0:
             await self._check_not_empty()
         locks = self.cluster.locks
@@ -115,24 +115,16 @@ class Consumer(Generic[V]):
         Raises:
             TimeoutError: The queue was empty after `max_wait` or `timeout` seconds.
         """
-        taking = self.cluster.locks.take_item(
-            self.name, self.kind, timeout, self.retry, for_handle=True, max_wait=max_wait
-        )
+        source = Source(self.name, self.kind, self.retry)
         with suppress(_SkipError, LockLostError):
-            async with taking as taken:
-                job = self.job_of(taken)
-                if job is None:
-                    raise _SkipError
-                # The job now owns the item, so leaving this block does not end the claim.
-                taken.hold.has_handle = True
-                return job
+            return await self.cluster.locks.receive_item(source, timeout, max_wait, self.job_of)
         return None
 
-    def job_of(self, taken: TakenItem) -> ReceivedJob[V] | None:
-        """Like `decode`, but return a job."""
+    def job_of(self, taken: TakenItem) -> ReceivedJob[V]:
+        """Like `decode`, but return a job, or raise `_SkipError`."""
         delivery = self.decode(taken)
         if delivery is None:
-            return None
+            raise _SkipError
         item, attempt = delivery
         return ReceivedJob(self.cluster.locks, taken.hold, item, attempt, taken.is_redelivery)
 
@@ -281,7 +273,7 @@ class Receiver(Generic[V]):
         self._cluster = consumers[0].cluster
         self._locks = self._cluster.locks
         self._hints = self._locks.hints
-        self._deadline = _deadline_after(timeout)
+        self._deadline = deadline_after(timeout)
         self._is_ordered = is_ordered
 
     async def receive(self) -> ReceivedJob[V]:
@@ -370,15 +362,13 @@ class Receiver(Generic[V]):
             name = taken.hold.request.lock
             self._mark_served(name)
             try:
-                job = by_name[name].job_of(taken)
+                jobs.append(by_name[name].job_of(taken))
+            except _SkipError:
+                self._locks.begin_release(taken.hold, has_failed=True)
             except BaseException:  # raised by user code, such as a validator
                 for other in reversed(items):
                     self._locks.begin_release(other.hold, has_failed=other is taken)
                 raise
-            if job is None:
-                self._locks.begin_release(taken.hold, has_failed=True)
-            else:
-                jobs.append(job)
         return jobs
 
     async def _take_one(self, ready: list[Consumer[V]]) -> list[ReceivedJob[V]]:
@@ -459,10 +449,6 @@ async def _read_with_retries(
 
 def _now() -> float:
     return asyncio.get_running_loop().time()
-
-
-def _deadline_after(timeout: float | None) -> float:
-    return NEVER if timeout is None else _now() + max(0.0, timeout)
 
 
 def _time_until(deadline: float) -> float | None:

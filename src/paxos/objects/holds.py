@@ -45,26 +45,25 @@ log = logging.getLogger("paxos.objects")
 
 @dataclass(eq=False, slots=True)
 class Hold:
-    """A granted lock or queue item. It starts in a block, which may pass it on to a handle."""
+    """A granted lock or queue item. Both handles and blocks are built on it."""
 
     request: LockRequest
     held: HeldLock
     what: str
-    guard: asyncio.Timeout
-    """Cancels the block when the lock is lost."""
-
     task: asyncio.Task[Any] | None
     thread: object
     """The thread for which the task holds the lock, or None if the task runs the block itself."""
 
     on_lost: Callable[[], object] | None = None
-    has_handle: bool = False
-    """Whether a handle takes over when the block exits normally."""
+    guard: asyncio.Timeout | None = None
+    """Cancels `task` when the lock is lost. It is set while that task is in a block."""
 
     is_returned: bool = False
-    """Whether the user of the handle has given it back."""
+    """Whether the user has called `release` or `fail`, even after a loss."""
 
     was_lost: bool = False
+    """Whether the user was told of a loss. Unlike the claim's state, no late reply changes it."""
+
     is_unreachable: bool = False
     """Whether the cluster stopped responding before the block could start."""
 
@@ -105,11 +104,8 @@ class Holds:
         self._ending: dict[asyncio.Future[None], LockRequest] = {}
         """The requests that wait for the answer to their release or acknowledgment."""
 
-        self._blocks: dict[LockRequest, Hold] = {}
-        """What is held by a running `async with` block."""
-
-        self._handles: dict[LockRequest, Hold] = {}
-        """What has outlived its block, and is held by a handle."""
+        self._holds: dict[LockRequest, Hold] = {}
+        """What was granted and has not been given back, oldest first."""
 
         self._waits: dict[asyncio.Timeout, None] = {}
         """The timeouts of the blocks of `waiting_until`."""
@@ -124,43 +120,51 @@ class Holds:
         if self._is_closing:
             raise MisuseError("the cluster is closed: use it inside its `async with` block")
 
-    @asynccontextmanager
-    async def _holding(
+    async def _acquire(
         self,
         make_request: Callable[[], LockRequest],
         timeout: float | None,
         what: str,
         on_lost: Callable[[], object] | None = None,
-    ) -> AsyncGenerator[Hold]:
-        """Wait for a lock or an item, and give it back on exit, unless a handle takes over.
+        max_wait: float = NEVER,
+    ) -> Hold:
+        """Wait for a lock or an item. `what` is its category: `LOCK`, `ITEM` or `JOB`.
 
-        `what` is the category of the claim: `LOCK`, `ITEM` or `JOB`.
+        `max_wait` shortens the wait for other holders, but not the wait for a slow cluster.
         """
         timeout = await self._reserve(what, timeout)
-        is_reachable = True
         request = make_request()
         try:
+            request.deadline = asyncio.get_running_loop().time() + max_wait
             await self._wait_for_grant(request, timeout, f"{what} {request.lock!r}")
-            async with self._guarding(request, what, on_lost) as hold:
-                yield hold
-            if hold.has_handle:
-                self._check_usable()
-                self._handles[request] = hold
-        except UnavailableError:
-            # Unless the error came from the caller's block, waiting for the release is pointless.
-            is_reachable = request in self._blocks and not self._blocks[request].is_unreachable
-            raise
-        finally:
+            del self._waiting[request]
+            hold = self._new_hold(request, what, on_lost)
+            if self._has_expired(request):
+                self._lose(hold)
+                hold.held.check()
+        except BaseException as error:
             self._waiting.pop(request, None)
-            self._blocks.pop(request, None)
-            if request not in self._handles:
-                self._give_back(request, what)
-                self.lease.step()
-                has_pending_release = request.releases > 0
-                if has_pending_release and is_reachable and not request.is_lost:
-                    await self._wait_for_release(request, RELEASE_TIMEOUT)
-        if request.is_lost and not request.is_acknowledged:  # the release did not find the claim
+            await self._leave(request, what, wait=not isinstance(error, UnavailableError))
+            raise
+        return hold
+
+    @asynccontextmanager
+    async def _block(self, hold: Hold) -> AsyncGenerator[None]:
+        """Run a block that depends on a hold, and give the hold back on exit."""
+        try:
+            async with self._cancel_on_loss(hold):
+                yield
+        finally:
+            await self._leave(hold.request, hold.what, wait=not hold.is_unreachable)
+        if hold.request.is_lost:  # the release did not find the claim
             raise self._report_loss(hold)
+
+    async def _leave(self, request: LockRequest, what: str, *, wait: bool) -> None:
+        """Give back a claim at once. With `wait`, wait briefly for the log to confirm that."""
+        self._give_back(request, what)
+        self.lease.step()
+        if wait and request.releases > 0 and not request.is_lost:
+            await self._wait_for_release(request, RELEASE_TIMEOUT)
 
     async def _reserve(self, category: str, timeout: float | None) -> float | None:
         """Wait until this client is below its limit of claims. Return the remaining timeout.
@@ -232,27 +236,24 @@ class Holds:
         )
 
     @asynccontextmanager
-    async def _guarding(
-        self, request: LockRequest, category: str, on_lost: Callable[[], object] | None
-    ) -> AsyncGenerator[Hold]:
+    async def _cancel_on_loss(self, hold: Hold) -> AsyncGenerator[None]:
         """Cancel the block when the lock is lost, and raise `LockLostError`."""
-        hold = self._new_hold(request, category, on_lost)
-        guard = hold.guard
+        # `_update` postpones this timeout when the lease is renewed, and fires it after a loss.
+        guard = asyncio.timeout_at(self._lease_client.good_until)
         try:
             async with guard:
-                self._blocks[request] = hold
-                hold.held.check()
-                yield hold
+                hold.guard = guard
+                yield
         except TimeoutError:
             if not guard.expired():
                 raise
         finally:
-            has_expired = guard.expired() or self._has_expired(request)
-            was_lost = has_expired and not request.is_acknowledged
-            if was_lost:
-                self._lease_client.lose(request)
-                self._report_loss(hold)
-        if was_lost:
+            hold.guard = None
+            has_expired = guard.expired() or self._has_expired(hold.request)
+            is_lost = has_expired and not hold.request.is_acknowledged
+            if is_lost:
+                self._lose(hold)
+        if is_lost:
             raise hold.held.lost()
 
     def _new_hold(
@@ -262,11 +263,10 @@ class Holds:
         self._clock = asyncio.get_running_loop().time
         must_stop = partial(self._must_stop, request, thread)
         held = HeldLock(request.lock, request.fencing_token, must_stop, category)
-        # `_update` postpones this timeout when the lease is renewed, and fires it after a loss.
-        guard = asyncio.timeout_at(self._lease_client.good_until)
-        hold = Hold(request, held, category, guard, asyncio.current_task(), thread, on_lost)
+        hold = Hold(request, held, category, asyncio.current_task(), thread, on_lost)
         if category == JOB:
             hold.earlier_error = callers_error()
+        self._holds[request] = hold
         return hold
 
     def _has_expired(self, request: LockRequest) -> bool:
@@ -275,6 +275,10 @@ class Holds:
     def _must_stop(self, request: LockRequest, thread: object) -> bool:
         """Whether `held.check()` raises. That is how closing stops a thread."""
         return self._has_expired(request) or (self._is_closing and thread is not None)
+
+    def _lose(self, hold: Hold) -> None:
+        self._lease_client.lose(hold.request)
+        self._report_loss(hold)
 
     def _report_loss(self, hold: Hold) -> LockLostError:
         """Log the loss of a lock and call `on_lost`, once. Return the error to raise."""
@@ -321,7 +325,7 @@ class Holds:
         request = hold.request
         if hold.is_returned or request.is_finishing:  # already released or acknowledged
             return False
-        if request not in self._handles:  # it was lost
+        if request not in self._holds:  # it was lost
             hold.is_returned = True
             return False
         self._cluster.client.check_loop()
@@ -347,7 +351,6 @@ class Holds:
             self._report_loss(hold)
 
     def _end_handle(self, hold: Hold) -> None:
-        del self._handles[hold.request]
         hold.earlier_error = None  # its frames may keep a discarded client open
         if hold.request.is_lost:
             hold.request.is_refundable = False
@@ -355,6 +358,7 @@ class Holds:
         self.lease.step_soon()
 
     def _give_back(self, request: LockRequest, what: str) -> None:
+        self._holds.pop(request, None)
         self._capacity[what].release()
         self._lease_client.give_back(request)
 
@@ -391,29 +395,26 @@ class Holds:
         for batch, answered in self._batches.items():
             if batch.is_done and not (self._lease_client.is_identifying or answered.done()):
                 answered.set_result(None)
-        self._update_blocks(now)
-        self._update_handles()
+        self._update_holds(now)
 
-    def _update_blocks(self, now: float) -> None:
-        for request, hold in self._blocks.items():
-            if request.is_lost:
-                self._report_loss(hold)
-            cancel_at = now if request.is_lost else self._lease_client.good_until
-            if cancel_at != hold.guard.when() and not hold.guard.expired():
-                hold.guard.reschedule(cancel_at)
-
-    def _update_handles(self) -> None:
-        """End the handles that have been lost or acknowledged."""
-        ended = [request for request in self._handles if request.is_lost or request.is_acknowledged]
+    def _update_holds(self, now: float) -> None:
+        """Report losses. A block is then cancelled, and any other hold ends at once."""
+        held = ClaimState.HELD
+        due = [hold for hold in self._holds.values() if hold.guard or hold.request.state != held]
         lost_jobs = 0
-        for request in ended:
-            hold = self._handles[request]
-            if request.is_lost and hold.what == JOB:  # there may be thousands: log them together
+        for hold in due:
+            is_lost = hold.request.is_lost
+            if is_lost and hold.what == JOB and hold.guard is None:
                 self._mark_lost(hold)
-                lost_jobs += 1
-            elif request.is_lost:
+                lost_jobs += 1  # there may be thousands, so log them together
+            elif is_lost:
                 self._report_loss(hold)
-            self._end_handle(hold)
+            if hold.guard is not None:
+                cancel_at = now if is_lost else self._lease_client.good_until
+                if cancel_at != hold.guard.when() and not hold.guard.expired():
+                    hold.guard.reschedule(cancel_at)
+            elif is_lost or hold.request.is_acknowledged:
+                self._end_handle(hold)
         if lost_jobs:
             log.warning("%d received jobs were lost: other workers may have them by now", lost_jobs)
 

@@ -1,7 +1,7 @@
 """Holding locks, leaderships and queue items.
 
-Each of them is acquired by an `async with` block. The block either gives it back on exit, or passes
-it on to one of the `handles`.
+Each is acquired as a `Hold`. One of the `handles` lets the user give it back. A block gives it back
+on exit, and is cancelled if it is lost.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from paxos.objects.lock_handle import HeldLock, UnavailableError
 from paxos.objects.machine import Objects
 from paxos.objects.orders import RETRY_DELAY
 from paxos.objects.queue_hints import QueueHints
-from paxos.objects.records import PLAIN, READ, Retry, Taken, Terms
+from paxos.objects.records import PLAIN, READ, Retry, Source, Taken, Terms
 from paxos.objects.serializers import Timeout, check_seconds, check_text
 from paxos.objects.signals import is_crash, observe_shutdown
 
@@ -113,7 +113,8 @@ class Locks(Holds, OldLocksMethods):
         self, lock: str, note: str | None, timeout: Timeout, on_lost: OnLost, terms: Terms = PLAIN
     ) -> AsyncGenerator[HeldLock]:
         """Acquire a lock, and hold it for the block."""
-        async with self._locking(lock, note, timeout, on_lost, terms) as hold:
+        hold = await self._acquire_lock(lock, note, timeout, on_lost, terms)
+        async with self._block(hold):
             yield hold.held
 
     async def acquire(
@@ -121,16 +122,15 @@ class Locks(Holds, OldLocksMethods):
     ) -> AcquiredLock:
         """Acquire a lock, and hold it until its handle is released."""
         timeout = check_seconds(timeout, is_strict=True)
-        async with self._locking(lock, note, timeout, on_lost, PLAIN) as hold:
-            hold.has_handle = True
+        hold = await self._acquire_lock(lock, note, timeout, on_lost, PLAIN)
         token = hold.held.fencing_token
         is_lost = partial(self._must_stop, hold.request, hold.thread)
         return AcquiredLock(lock, token, is_lost, _locks=self, _hold=hold)
 
-    def _locking(
+    async def _acquire_lock(
         self, lock: str, note: str | None, timeout: Timeout, on_lost: OnLost, terms: Terms
-    ) -> AbstractAsyncContextManager[Hold]:
-        """Check the arguments of a lock, and return the context manager that holds it."""
+    ) -> Hold:
+        """Check the arguments of a lock, and wait for it."""
         if note is None:
             server = self._owner.server
             note = "" if server is None else server.identity.node_id
@@ -149,16 +149,13 @@ class Locks(Holds, OldLocksMethods):
                 lock,
             )
         make_request = partial(self._lease_client.want, lock, note, terms)
-        return self._holding(make_request, timeout, LOCK, on_lost)
+        return await self._acquire(make_request, timeout, LOCK, on_lost)
 
     def _is_in_block_of(self, lock: str) -> bool:
         """Whether the calling task or thread is inside a block that holds this lock."""
         caller = CALLING_THREAD.get() or asyncio.current_task()
-        for request, hold in self._blocks.items():
-            owner = hold.thread or hold.task
-            if request.lock == lock and hold.what == LOCK and owner is caller:
-                return True
-        return False
+        blocks = [hold for hold in self._holds.values() if hold.guard and hold.what == LOCK]
+        return caller in [hold.thread or hold.task for hold in blocks if hold.held.lock == lock]
 
     @asynccontextmanager
     async def take(
@@ -170,63 +167,68 @@ class Locks(Holds, OldLocksMethods):
 
     @asynccontextmanager
     async def take_item(
-        self,
-        queue: str,
-        kind: str,
-        timeout: float | None,
-        retry: Retry | None,
-        *,
-        for_handle: bool = False,
-        max_wait: float = NEVER,
+        self, queue: str, kind: str, timeout: float | None, retry: Retry | None
     ) -> AsyncGenerator[TakenItem]:
-        """Wait for an item, and acknowledge it if the block exits normally without a handle.
-
-        `max_wait` shortens the wait at an empty queue, but not the wait for a slow cluster.
-        """
+        """Wait for an item, and acknowledge it if the block exits normally."""
         self._check_usable()
-        clock = asyncio.get_running_loop().time
-        deadline = NEVER if timeout is None else clock() + timeout
-        # A shutdown refunds the attempt of a block that it interrupts. There is nothing to refund
-        # without `retry`, and the job of a handle runs after this block.
-        is_shutdown = None if retry is None or for_handle else observe_shutdown()
-
-        def make_request() -> LockRequest:
-            request = self._lease_client.take(queue, kind, retry)
-            request.deadline = clock() + max_wait
-            return request
-
-        category = JOB if for_handle else ITEM
-        async with self._holding(make_request, timeout, category) as hold:
-            request = hold.request
-            request.is_refundable = retry is not None  # unless the block starts and fails
-            fetch_deadline = None if timeout is None else max(deadline, clock()) + CONFIRM_TIMEOUT
+        deadline = deadline_after(timeout)
+        # A shutdown refunds the attempt of a block that it interrupts, if attempts are counted.
+        is_shutdown = None if retry is None else observe_shutdown()
+        make_request = partial(self._lease_client.take, queue, kind, retry)
+        hold = await self._acquire(make_request, timeout, ITEM)
+        async with self._block(hold):
+            taken = await self._fetch_item(hold, retry, deadline)
             try:
-                async with asyncio.timeout_at(fetch_deadline):
-                    taken = await self._fetch_item(hold, retry)
-            except TimeoutError:
-                hold.is_unreachable = True
-                raise self.unavailable(f"{hold.what} {queue!r}") from None
-            try:
-                yield taken  # any exception skips the acknowledgment
+                yield taken
             except BaseException as error:
                 if is_shutdown is not None:
-                    request.is_refundable = self._is_closing or is_shutdown(error)
-                elif isinstance(error, Exception):  # the item cannot be decoded
-                    request.is_refundable = False
+                    hold.request.is_refundable = self._is_closing or is_shutdown(error)
                 raise
-            if not hold.has_handle:
-                await self.acknowledge(hold)
+            await self.acknowledge(hold)
 
-    async def _fetch_item(self, hold: Hold, retry: Retry | None) -> TakenItem:
+    async def receive_item(
+        self,
+        source: Source,
+        timeout: float | None,
+        max_wait: float,
+        make_job: Callable[[TakenItem], R],
+    ) -> R:
+        """Wait for an item, and pass it to `make_job`. If that raises, the attempt has failed."""
+        self._check_usable()
+        deadline = deadline_after(timeout)
+        make_request = partial(self._lease_client.take, source.name, source.kind, source.retry)
+        hold = await self._acquire(make_request, timeout, JOB, max_wait=max_wait)
+        try:
+            async with self._cancel_on_loss(hold):
+                taken = await self._fetch_item(hold, source.retry, deadline)
+                try:
+                    job = make_job(taken)
+                except Exception:
+                    hold.request.is_refundable = False
+                    raise
+            self._check_usable()
+        except BaseException:
+            await self._leave(hold.request, JOB, wait=not hold.is_unreachable)
+            raise
+        return job
+
+    async def _fetch_item(self, hold: Hold, retry: Retry | None, deadline: float) -> TakenItem:
         """Read the item that a claim has taken, and count the attempt if there is a `retry`."""
+        hold.request.is_refundable = retry is not None  # unless the job starts and fails
         lease = hold.request.lease
         number = hold.request.number
         read = partial(self._read_item, hold, lease, number)
-        # A claim keeps its item, so any node that has applied the grant may answer.
-        taken = await retrying(partial(read, stale=True)) or await retrying(read)
-        if taken is None:
-            raise self._report_loss(hold)
-        attempt = 0 if retry is None else await self._begin_attempt(lease, number, retry)
+        limit = None if deadline == NEVER else max(deadline, self._clock()) + CONFIRM_TIMEOUT
+        try:
+            async with asyncio.timeout_at(limit):
+                # A claim keeps its item, so any node that has applied the grant may answer.
+                taken = await retrying(partial(read, stale=True)) or await retrying(read)
+                if taken is None:
+                    raise self._report_loss(hold)
+                attempt = 0 if retry is None else await self._begin_attempt(lease, number, retry)
+        except TimeoutError:
+            hold.is_unreachable = True
+            raise self.unavailable(f"{hold.what} {hold.held.lock!r}") from None
         return TakenItem(taken.item, attempt, hold, taken.is_redelivery)
 
     async def _read_item(
@@ -273,7 +275,6 @@ class Locks(Holds, OldLocksMethods):
                 self.lease.step_soon()
                 continue
             hold = self._new_hold(request, JOB, None)
-            self._handles[request] = hold
             attempt = 0 if taken.retry is None else taken.attempts
             items.append(TakenItem(taken.item, attempt, hold, taken.is_redelivery))
         return items
@@ -282,7 +283,7 @@ class Locks(Holds, OldLocksMethods):
         self, batch: BatchRequest, timeout: float | None, description: str
     ) -> None:
         answered: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        deadline = NEVER if timeout is None else self._clock() + timeout + CONFIRM_TIMEOUT
+        deadline = deadline_after(timeout) + CONFIRM_TIMEOUT
         self._batches[batch] = answered
         self._lease_client.take_many(batch)
         try:
@@ -319,9 +320,9 @@ class Locks(Holds, OldLocksMethods):
     def _running(self, closer: object) -> dict[LockRequest, Hold]:
         """Return the blocks that may still be running, except those of the closing task."""
         running: dict[LockRequest, Hold] = {}
-        for request, hold in self._blocks.items():
+        for request, hold in self._holds.items():
             task = hold.task
-            if task is not None and task is not closer and not task.done():
+            if hold.guard and task is not None and task is not closer and not task.done():
                 running[request] = hold
         return running
 
@@ -371,8 +372,7 @@ class Locks(Holds, OldLocksMethods):
         arrived when the lease ends would lose an attempt.
         """
         is_answering = True
-        while self._handles:
-            batch = list(islice(reversed(self._handles.values()), CLOSE_BATCH))
+        while batch := self._newest_handles():
             for hold in batch:
                 if not hold.request.is_finishing:
                     self._mark_lost(hold)
@@ -380,10 +380,19 @@ class Locks(Holds, OldLocksMethods):
                 if has_crashed and hold.what == JOB:
                     self._lease_client.abandon(hold.request)
                 self._end_handle(hold)
-            if self._handles and is_answering:
+            if is_answering and self._newest_handles():
                 last = batch[-1].request
                 await self._wait_for_release(last, RELEASE_TIMEOUT)
                 is_answering = last.releases == 0  # none of its releases is still unanswered
+
+    def _newest_handles(self) -> list[Hold]:
+        handles = (hold for hold in reversed(self._holds.values()) if hold.guard is None)
+        return list(islice(handles, CLOSE_BATCH))
+
+
+def deadline_after(timeout: float | None) -> float:
+    """Return the time of the event loop at which a timeout expires."""
+    return NEVER if timeout is None else asyncio.get_running_loop().time() + max(0.0, timeout)
 
 
 async def retrying(call: Callable[[], Awaitable[R]], subject: str = "a taken item") -> R:
