@@ -39,18 +39,35 @@ log = logging.getLogger("paxos.objects")
 
 
 class CallSender(Protocol):
-    """What a lease needs from its `ObjectClient`, which documents these members."""
+    """What a lease needs from its `ObjectClient`."""
 
     client: LogClient
     timeout: float
     refusal: str
 
-    def check_size(self, call: Call[Any]) -> None: ...
-    def marked(self, call: Call[R]) -> Call[R]: ...
-    async def call_timeout(self) -> float: ...
-    async def change(self, call: Call[R], *, timeout: float | None = None) -> R: ...
-    async def read(self, call: Call[R], *, stale: bool = False) -> R: ...
-    async def read_when_changed(self, call: Call[Any], known: bytes | None) -> bytes | None: ...
+    def check_size(self, call: Call[Any]) -> None:
+        """Raise `MisuseError` if a call is too large."""
+        ...
+
+    def marked(self, call: Call[R]) -> Call[R]:
+        """Return the call with the prefix of objects."""
+        ...
+
+    async def call_timeout(self) -> float:
+        """Return the timeout for a call, once there is a first leader."""
+        ...
+
+    async def change(self, call: Call[R], *, timeout: float | None = None) -> R:
+        """Run a command."""
+        ...
+
+    async def read(self, call: Call[R], *, stale: bool = False) -> R:
+        """Run a query."""
+        ...
+
+    async def read_when_changed(self, call: Call[Any], known: bytes | None) -> bytes | None:
+        """Long-poll a query."""
+        ...
 
 
 class LeaseDriver:
