@@ -1,4 +1,4 @@
-"""A cancellation at every suspension point of entering and leaving a block."""
+"""A cancellation at every suspension point of using a block or a handle."""
 
 from __future__ import annotations
 
@@ -115,6 +115,14 @@ async def receive(cluster: ObjectCluster, run: Run) -> None:
     await job.ack()
 
 
+async def receive_singly(cluster: ObjectCluster, run: Run) -> None:
+    """Use a claim instead of a batch, as when waiting in line, or with older nodes."""
+    cluster.locks.hints.try_batches_at = float("inf")
+    job = await cluster.receive([cluster.queue[int](run.name, retry_delay=0)])
+    run.is_done = True
+    await job.ack()
+
+
 async def watch(cluster: ObjectCluster, run: Run) -> None:
     counter = cluster.counter(run.name + " hits")
     async with aclosing(counter.watch()) as numbers:
@@ -150,6 +158,7 @@ async def background_tasks(cluster: ObjectCluster, run: Run) -> None:
 
 
 USES = [take, lock, lead, semaphore, read, watch, ephemeral_key, ephemeral_swap, background_tasks]
+HANDLES = [acquire, receive, receive_singly]
 
 
 async def check_nothing_is_left(cluster: ObjectCluster, run: Run) -> None:
@@ -159,7 +168,7 @@ async def check_nothing_is_left(cluster: ObjectCluster, run: Run) -> None:
 
 
 @pytest.mark.parametrize("moment", first_quick(MOMENTS))
-@pytest.mark.parametrize("use", first_quick(USES))
+@pytest.mark.parametrize("use", first_quick([*USES, acquire, receive_singly]))
 def test_a_cancelled_client_leaves_nothing_behind(use: Any, moment: str) -> None:
     async def sweep(local: AsyncLocalCluster) -> None:
         async def program(run: Run) -> None:
@@ -176,7 +185,7 @@ def test_a_cancelled_client_leaves_nothing_behind(use: Any, moment: str) -> None
 
 
 @pytest.mark.parametrize("moment", first_quick(MOMENTS))
-@pytest.mark.parametrize("use", first_quick([take, lock, lead, semaphore, read, acquire, receive]))
+@pytest.mark.parametrize("use", first_quick([take, lock, lead, semaphore, read, *HANDLES]))
 def test_a_cancelled_block_is_released_while_the_cluster_stays_open(use: Any, moment: str) -> None:
     async def sweep(local: AsyncLocalCluster) -> None:
         async for run in at_every_point(

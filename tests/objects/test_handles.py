@@ -144,6 +144,33 @@ async def test_a_released_job_returns_after_its_delay(local: AsyncLocalCluster) 
     assert 2 <= local.now - released_at < 2.5
 
 
+@pytest.mark.parametrize("is_released", [False, True])
+@without_nodes
+async def test_a_lost_job_remembers_whether_it_was_released(local, is_released):
+    await local.queue[str]("jobs").put("a")
+    job = await local.queue[str]("jobs").receive()
+    local.client.time_out("renew")
+    await asyncio.sleep(11)
+    if is_released:
+        await job.release()
+    with pytest.raises(MisuseError if is_released else LockLostError):
+        await job.ack()
+
+
+@without_nodes
+async def test_a_job_stays_lost_after_a_late_acknowledgment(local):
+    await local.queue[str]("jobs").put("a")
+    job = await local.queue[str]("jobs").receive()
+    local.client.time_out("renew")
+    local.client.delay("finish", 11)
+    with pytest.raises(LockLostError):
+        await job.ack()
+    await job.release()
+    await asyncio.sleep(2)
+    await job.ack()
+    assert job.is_lost
+
+
 @without_nodes
 async def test_a_lost_job_uses_up_its_attempt(local: DirectCluster) -> None:
     async with local.connect("worker", session_ttl=2) as worker:
