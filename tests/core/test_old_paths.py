@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from paxos import Heartbeat, Heartbeats, Identity, MisuseError, Node, ProposalID, Quorums, Timing
 from paxos._legacy.exports import EXPORTS
 from paxos._legacy.paths import MOVED
+from paxos.engine.rollback_detection import PeerDisks
 from paxos.log import Change, Configuration, Configurations, Lease, Limits, LogState, Member
 from paxos.log.log import Log
 from paxos.proof.verify import HistoryError
@@ -99,6 +100,23 @@ def test_the_removal_functions_leave_a_log_with_fixed_members_unchanged():
     assert removal.part(log, log).node is log
     assert removal.confirm_removal(log, "B").node is log
     assert removal.receive_saved_below(log, "B", 0).node is log
+
+
+def test_non_voters_are_still_called_learners():
+    state = LogState(configurations=Configurations.fixed(Configuration.of([Member("A", "1")])))
+    log = Log.recover(Identity("shop", "A", "1"), state, Limits())
+    newcomer = Identity("shop", "B", "1")
+    proposer = log.proposer.having_heard(log.slots, learner=newcomer, slot=0)
+    assert proposer.learners == ((newcomer, 0),)
+    assert replace(log, proposer=proposer).without_learners(["B"]).proposer.learners == ()
+
+
+def test_a_custom_driver_still_saves_peer_positions_as_a_note():
+    saved = PeerDisks().start(run=1, began=5).note
+    disks = PeerDisks(note=saved, interval=3.0)
+    assert disks.note() == saved
+    assert disks.due_note(1.0) == resolve_name("paxos.store.jobs:KeepNote")(saved)
+    assert disks.next_note == 4.0
 
 
 def test_the_demand_within_method_still_checks_a_lease():

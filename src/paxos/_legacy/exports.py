@@ -4,6 +4,8 @@ from importlib import import_module
 from operator import attrgetter
 from typing import Any, Final
 
+from paxos._legacy.names import add_old_members
+
 EXPORTS: Final = {
     "paxos.blocking.containers": {"Shared": "SharedObject"},
     "paxos.engine.catch_up": {
@@ -16,7 +18,7 @@ EXPORTS: Final = {
         "MAX_RETRY_DELAY": "paxos.engine.dialer:MAX_RETRY_DELAY",
         "MAX_GROWTH": "paxos.engine.liveness:MAX_GROWTH",
     },
-    "paxos.engine.events": {"ServiceReady": "paxos.machine:Ready"},
+    "paxos.engine.events": {"AnyJob": "AnyTask", "ServiceReady": "paxos.machine:Ready"},
     "paxos.engine.identity": {"lost_disk": "paxos.codec.compatibility:lost_disk"},
     "paxos.engine.log_service": {
         "MAX_DEFERRED": "paxos.engine.front_end:MAX_DEFERRED",
@@ -25,14 +27,19 @@ EXPORTS: Final = {
         "Service": "LogService",
     },
     "paxos.engine.rollback_detection": {
-        "ACCUSATION": "paxos.codec.compatibility:STALE_DIRECTORY_TEXT"
+        "ACCUSATION": "paxos.codec.compatibility:STALE_DIRECTORY_TEXT",
+        "NOTE_INTERVAL": "SAVE_INTERVAL",
     },
     "paxos.log.log": {
         "confirm_removal": "Log._confirm_removal",
         "part": "Log._start_removal",
         "receive_saved_below": "Log._receive_saved_below",
     },
-    "paxos.log.reads": {"Leases": "ReadLeases"},  # the type of `LogNode.leases`
+    "paxos.log.reads": {
+        "Leases": "ReadLeases",
+        "NO_LEASES": "NO_READ_LEASES",
+        "WINDOWS_TO_READ": "TIMEOUTS_TO_READ",
+    },
     "paxos.objects.base": {"Shared": "SharedObject"},
     "paxos.objects.client": {
         "Calling": "ObjectClient",
@@ -131,6 +138,23 @@ EXPORTS: Final = {
 Each of these modules ends with a call of `old_exports`.
 """
 
+MEMBERS: Final = {
+    "paxos.engine.rollback_detection": {
+        "PeerDisks": {
+            "__init__.data": "note",
+            "due_save": "due_note",
+            "encode": "note",
+            "next_save": "next_note",
+        },
+    },
+    "paxos.log.log": {
+        "Log": {"without_non_voters": "without_learners"},
+        "LogProposer": {"having_heard.non_voter": "learner", "non_voters": "learners"},
+    },
+    "paxos.store.disk_tasks": {"SavePeerPositions": {"data": "note"}},
+}
+"""The old names in classes that are not exported, but that the public API takes or returns."""
+
 
 def old_exports(namespace: dict[str, Any]) -> None:
     """Add a module's old names to its globals. Those that need an import are resolved on use."""
@@ -151,3 +175,6 @@ def old_exports(namespace: dict[str, Any]) -> None:
             namespace[old_name] = namespace[target]
         else:
             namespace["__getattr__"] = find
+
+    for class_name, old_names in MEMBERS.get(module_name, {}).items():
+        add_old_members(namespace[class_name], old_names)

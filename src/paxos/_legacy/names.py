@@ -96,6 +96,17 @@ def compatible(target: T) -> T:
     return target
 
 
+def add_old_members(target: type, old_names: dict[str, str]) -> None:
+    """Give a class the old name of each `member` or `method.parameter`."""
+    for new, old in old_names.items():
+        name, _, parameter = new.partition(".")
+        member = vars(target).get(name)
+        if parameter:
+            setattr(target, name, _with_old_keywords(member, {parameter: old}))
+        else:
+            setattr(target, old, member if isfunction(member) else _alias(name))
+
+
 def get_hook(owner: object, name: str) -> Any:
     """Return a member of an object or class, by whichever of its two names was defined last."""
     old_name = HOOKS[name]
@@ -147,10 +158,10 @@ def _alias(name: str) -> property:
     return property(attrgetter(name), lambda self, value: setattr(self, name, value))
 
 
-def _with_old_keywords(function: Any) -> Any:
+def _with_old_keywords(function: Any, old_names: dict[str, str] = KEYWORDS) -> Any:
     code = unwrap(function).__code__
     parameters = code.co_varnames[: code.co_argcount + code.co_kwonlyargcount]
-    new_name_by_old = {KEYWORDS[new]: new for new in parameters if new in KEYWORDS}
+    new_name_by_old = {old_names[new]: new for new in parameters if new in old_names}
     if not new_name_by_old:
         return function
 
