@@ -120,11 +120,6 @@ def test_a_dump_can_go_through_a_pipe(cluster, capsys, monkeypatch):
     assert [job.item for job in jobs.jobs()] == ["first", "second"]
 
 
-def test_the_dump_of_an_empty_cluster_loads(cluster, paxos, tmp_path):
-    assert reload(cluster, paxos, tmp_path / "dump") == {"ok": True, "objects": 0}
-    assert (tmp_path / "dump").read_bytes() == b"\t \t \t\n"  # 0.5.0 skips a blank line
-
-
 @pytest.mark.parametrize("text", [b"", b"\n", b" \t\r\n\n"])
 def test_the_blank_output_of_a_failed_dump_is_refused(text):
     with pytest.raises(MisuseError, match="is empty"):
@@ -136,7 +131,7 @@ def dump_of(names):
     return list(dump._encode_lines(dump._order_for_marks(lines)))
 
 
-@pytest.mark.parametrize("names", ["a", "abc", "aab", "abbbcc"])
+@pytest.mark.parametrize("names", ["", "a", "abc", "aab", "abbbcc"])
 def test_a_script_finds_exactly_one_entry_in_each_line(names):
     entries = sorted(map(json.loads, dump_of(names)), key=lambda entry: entry["name"])
     assert entries == [

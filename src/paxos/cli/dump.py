@@ -67,9 +67,6 @@ The marks are whitespace, because scripts expect an entry in each line, and earl
 unknown fields. They precede the brace, so that a line that is cut before its mark is invalid.
 """
 
-NO_OBJECTS_MARK: Final = b"\t \t \t"
-"""The only line in the dump of an empty cluster, because an empty file means that a dump failed."""
-
 
 class Write(NamedTuple):
     """The command that loads a line, and the plain write whose size counts against the limit."""
@@ -150,8 +147,6 @@ def _order_for_marks(lines: list[Line]) -> list[Line]:
 
 
 def _encode_lines(lines: list[Line]) -> Iterator[bytes]:
-    if not lines:
-        yield NO_OBJECTS_MARK + b"\n"
     endings = {0: START_MARK, len(lines) - 1: END_MARK} if len(lines) > 1 else {}
     for index, line in enumerate(lines):
         unclosed = json.encode(line).removesuffix(b"}")
@@ -243,18 +238,18 @@ def _read_lines(texts: Iterable[bytes], file: str) -> dict[int, Line]:
     decoder = json_decoder(Line)
     lines: dict[int, Line] = {}
     unfinished_dumps = 0
-    may_be_empty = False
     for line_number, text in enumerate(texts, 1):
         unfinished_dumps += text.count(START_MARK) - text.count(END_MARK)
-        may_be_empty |= text.startswith(NO_OBJECTS_MARK)
         try:
             if text.strip():
                 lines[line_number] = decoder.decode(text)
         except (OverflowError, *UNREADABLE) as error:
             raise _invalid_line(file, line_number, error) from error
     remedy = "Nothing was loaded. Run `paxos objects dump` again, and check its exit code"
-    if not lines and not may_be_empty:
-        raise MisuseError(f"{file} is empty. {remedy}")
+    if not lines:
+        raise MisuseError(
+            f"{file} is empty: the dump failed, or its cluster had no objects. {remedy}"
+        )
     if unfinished_dumps > 0:
         raise MisuseError(
             f"{file} is incomplete: its last line is missing. {remedy}. If you removed or rewrote "
