@@ -2,8 +2,10 @@
 
 import asyncio
 import os
+import socket
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from datetime import timedelta
 
 import pytest
@@ -20,6 +22,14 @@ from paxos.objects import UnreachableError
 __all__ = ["links"]
 
 BURST = int(os.environ.get("BURST", "200"))
+
+
+@pytest.fixture
+def url():
+    """The URL of a reserved port, on which no node runs."""
+    with socket.socket() as reserved:
+        reserved.bind(("127.0.0.1", 0))
+        yield f"paxos://127.0.0.1:{reserved.getsockname()[1]}/shop"
 
 
 def limiter_of(strategy, client, **options):
@@ -171,6 +181,15 @@ def test_a_hit_outlasts_an_outage_that_is_shorter_than_its_timeout(of_cluster, o
         assert await hit
 
     run(scenario, nodes="A")
+
+
+@pytest.mark.parametrize(("options", "seconds"), [({}, 2), ({"timeout": None}, 10)])
+def test_a_timeout_of_none_is_the_default_of_a_client(url, options, seconds):
+    with closing(PaxosStorage(url, **options)) as storage:
+        assert storage._limits._timeout == seconds
+    client, limits = AsyncPaxosStorage(url, **options)._connect()
+    with client:
+        assert limits._timeout == seconds
 
 
 @pytest.mark.skipif(sys.version_info < (3, 12), reason="needs eager tasks")

@@ -16,6 +16,8 @@ from itertools import accumulate
 from math import floor
 from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
 
+from msgspec import UNSET, UnsetType
+
 from paxos import MisuseError, PaxosError, blocking, objects
 from paxos.contrib.limits._batches import GRACE, Batcher, timeout_error
 from paxos.runtime import Cluster, find_cluster
@@ -34,6 +36,8 @@ _T = TypeVar("_T")
 
 _Hits: TypeAlias = list[tuple[int, int]]
 """The time in microseconds and the cost of each hit in a moving window, oldest first."""
+
+_Timeout: TypeAlias = float | timedelta | UnsetType | None
 
 _MICROSECONDS: Final = 1_000_000
 
@@ -129,12 +133,10 @@ def _admit(costs: list[int], room: int) -> tuple[list[int], int]:
 class _Limits:
     """The operations of both storages. They run on the cluster's event loop."""
 
-    def __init__(
-        self, cluster: objects.ObjectCluster, key_prefix: str, timeout: float | timedelta | None
-    ) -> None:
+    def __init__(self, cluster: objects.ObjectCluster, key_prefix: str, timeout: _Timeout) -> None:
         if isinstance(timeout, timedelta):
             timeout = timeout.total_seconds()
-        self._timeout = cluster.timeout if timeout is None else timeout
+        self._timeout = cluster.timeout if timeout is None or timeout is UNSET else timeout
         self._cluster = cluster
         self._counts = cluster.dict[str, int](f"{key_prefix}:counts")
         self._hits = cluster.dict[str, _Hits](f"{key_prefix}:hits")
@@ -251,6 +253,14 @@ class _Limits:
         await self._with_deadline(asyncio.gather(*map(self._counts.pop, keys)), writes=True)
 
 
+def _open_client(
+    cluster: Cluster | str | None, timeout: _Timeout, options: dict[str, Any]
+) -> blocking.ObjectCluster:
+    if timeout is None:
+        return blocking.connect(cluster, **options)
+    return blocking.connect(cluster, timeout=_TIMEOUT if timeout is UNSET else timeout, **options)
+
+
 class PaxosStorage(
     storage.Storage,
     storage.MovingWindowSupport,
@@ -267,7 +277,7 @@ class PaxosStorage(
         wrap_exceptions: bool = False,
         *,
         key_prefix: str = "limits",
-        timeout: float | timedelta | None = None,
+        timeout: _Timeout = UNSET,
         cluster: blocking.ObjectCluster | None = None,
         **options: Any,
     ) -> None:
@@ -278,14 +288,13 @@ class PaxosStorage(
             wrap_exceptions: Raise `limits.errors.StorageError` instead of this library's errors.
             key_prefix: The start of the names of the two dicts that hold the limits.
             timeout: How many seconds each call of the storage may take. The default is 2, or the
-                timeout of `cluster`.
+                timeout of `cluster`. None means 10, or the timeout of `cluster`.
             cluster: An open cluster to use instead of `uri`. `close` leaves it open.
             options: More arguments for `paxos.blocking.connect`.
         """
         super().__init__(uri, wrap_exceptions)
         self._owns_cluster = cluster is None
-        seconds = _TIMEOUT if timeout is None else timeout
-        self._cluster = cluster or blocking.connect(uri, timeout=seconds, **options)
+        self._cluster = cluster or _open_client(uri, timeout, options)
         self._limits = _Limits(self._cluster.async_cluster, key_prefix, timeout)
 
     def close(self) -> None:
@@ -369,14 +378,14 @@ class AsyncPaxosStorage(
         wrap_exceptions: bool = False,
         *,
         key_prefix: str = "limits",
-        timeout: float | timedelta | None = None,
+        timeout: _Timeout = UNSET,
         cluster: objects.ObjectCluster | None = None,
         **options: Any,
     ) -> None:
         """Refer to a cluster. The arguments are those of `PaxosStorage`."""
         super().__init__(uri, wrap_exceptions)
         self._key_prefix = key_prefix
-        self._timeout = _TIMEOUT if timeout is None else timeout
+        self._timeout: _Timeout = timeout
         self._options = options
         self._settings: Cluster | None = None
         self._given: _Limits | None = None
@@ -404,7 +413,7 @@ class AsyncPaxosStorage(
 
     def _connect(self) -> tuple[blocking.ObjectCluster, _Limits]:
         """Start a client. This does not wait for the network."""
-        cluster = blocking.connect(self._settings, timeout=self._timeout, **self._options)
+        cluster = _open_client(self._settings, self._timeout, self._options)
         connection = cluster, _Limits(cluster.async_cluster, self._key_prefix, self._timeout)
         self._connection = connection
         return connection
