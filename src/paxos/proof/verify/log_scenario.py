@@ -7,7 +7,7 @@
     B -> C: prepare 2.B from slot 0 on
 
 The first line has the fields of `LogBounds`, and each other line is one step. A persist completes
-at once, unless `hang NODE` has paused that node's disk until its crash. A replay uses none of the
+at once, unless `hang NODE` comes before the step that starts it. A replay uses none of the
 reductions in `table`, so it also checks that a search has reported a possible run.
 """
 
@@ -26,7 +26,7 @@ from paxos.proof.sim.player import Broken
 from paxos.proof.verify.counterexample import LogCounterexample, text_of_action
 from paxos.proof.verify.log_bounds import LogBounds, LogRules
 from paxos.proof.verify.log_node_model import model_of
-from paxos.proof.verify.model import CRASHES, Action, is_saving
+from paxos.proof.verify.model import Action
 from paxos.proof.verify.table import StepResult, Table
 from paxos.proof.verify.verdicts import DECIDES, NO_ERROR, Violation
 
@@ -71,8 +71,7 @@ class LogReplay:
         node_id = table.model.node_of(action)
         before = self._state
         self._state, result = table.apply(before, action, at_once=node_id not in self._hung)
-        if isinstance(action, CRASHES):
-            self._hung.discard(node_id)
+        self._hung.discard(node_id)
         output = sorted(map(text_of_action, table.encoding.sent(result.sent & ~before)))
         if violation := _violation(table, before, result, self._state):
             self.broken.append(Broken(*violation, step=len(self.commands)))
@@ -99,15 +98,13 @@ def scenario_of(bounds: LogBounds, example: LogCounterexample, comment: str = ""
         if mutant is bounds.rules.breakage:
             words.append(f"breaks={name}")
     table = Table(model_of(bounds), invariant)
-    lines = next(_runs_to_violation(table, table.start(), example.actions, frozenset()), None)
+    lines = next(_runs_to_violation(table, table.start(), example.actions), None)
     if lines is None:
         raise AssertionError(f"the explorer's run cannot be replayed:\n{example.text}")
     return LogReplay(write(" ".join(words), lines, comment)).text
 
 
-def _runs_to_violation(
-    table: Table, state: int, actions: Sequence[Action], hung: frozenset[str]
-) -> Iterator[list[str]]:
+def _runs_to_violation(table: Table, state: int, actions: Sequence[Action]) -> Iterator[list[str]]:
     """Yield the lines of the runs in which these actions end with a violation.
 
     A counterexample does not say which persists were slow, so this tries both speeds.
@@ -116,20 +113,16 @@ def _runs_to_violation(
     lines = [line for line, step in _possible_steps(table, state).items() if step == action]
     if not lines:
         return
-    node_id = table.model.node_of(action)
-    for is_hung in (True,) if node_id in hung else (False, True):
-        after, result = table.apply(state, action, at_once=not is_hung)
-        if is_hung and node_id not in hung:
-            if not is_saving(result.effect.local):
-                return
-            lines = [f"hang {node_id}", *lines]
-            hung |= {node_id}
-        if isinstance(action, CRASHES):
-            hung -= {node_id}
+    fast = table.apply(state, action)
+    slow = table.apply(state, action, at_once=False)
+    outcomes = [(lines, fast)]
+    if slow != fast:
+        outcomes.append(([f"hang {table.model.node_of(action)}", *lines], slow))
+    for first_lines, (after, result) in outcomes:
         if rest:
-            yield from (lines + later for later in _runs_to_violation(table, after, rest, hung))
+            yield from (first_lines + later for later in _runs_to_violation(table, after, rest))
         elif _violation(table, state, result, after):
-            yield lines
+            yield first_lines
 
 
 def _possible_steps(table: Table, state: int) -> dict[str, Action]:
