@@ -1,7 +1,7 @@
 """An operator's day, using the commands from the documentation.
 
 Three nodes start. One disk is lost and replaced, certificates are renewed, a new version is rolled
-out, and a backup is restored elsewhere. Meanwhile, a client writes without a pause.
+out, and a backup is restored elsewhere. Meanwhile, clients use keys, locks and queues.
 """
 
 from __future__ import annotations
@@ -30,15 +30,11 @@ from paxos.runtime import (
     read_cluster_file,
     write_cluster_file,
 )
-from runtime import test_rolling_upgrade
+from releases import LATEST, RELEASES, extract_source
 from runtime.event_loop import in_real_time
 from runtime.loopback import free_addresses
+from runtime.object_load import object_load
 from runtime.test_health import BESIDE
-
-RELEASE = "af12cf7"
-"""The version that is replaced. Its nodes answer /readyz, which earlier releases do not know."""
-
-old_source = test_rolling_upgrade.old_source  # a fixture
 
 LONGEST_WAIT = 2.0
 """The maximum latency of a write in seconds, whatever the operator does."""
@@ -176,9 +172,9 @@ def a_day(machines: Machines, addresses: dict[str, Address], writer: Writer) -> 
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("old_source", [RELEASE], indirect=True)
 @in_real_time
-async def test_the_operator_workflow_runs_end_to_end(tmp_path: Path, old_source: Path) -> None:
+async def test_the_operator_workflow_runs_end_to_end(tmp_path: Path) -> None:
+    old_source = extract_source(RELEASES[LATEST], tmp_path)
     with free_addresses(7) as places, ExitStack() as stack:
         addresses = dict(zip("ABCD", places, strict=False))
         machines = Machines(tmp_path / "here", old_source)
@@ -190,7 +186,8 @@ async def test_the_operator_workflow_runs_end_to_end(tmp_path: Path, old_source:
 
         writer = Writer(machines.cluster)
         writing = asyncio.create_task(writer.run())
-        before = await asyncio.to_thread(a_day, machines, addresses, writer)
+        async with object_load(machines.cluster):
+            before = await asyncio.to_thread(a_day, machines, addresses, writer)
         writing.cancel()
         await asyncio.wait([writing])
         assert await missing(machines.cluster, writer.written) == []

@@ -3,50 +3,31 @@
 from __future__ import annotations
 
 import asyncio
-import shutil
 import signal
 import subprocess
 import sys
-import tarfile
-from io import BytesIO
+from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 
 import pytest
 
 from paxos import Quorums
-from paxos.cli.demo.processes import NodeProcess, until
+from paxos.cli.demo.processes import NodeProcess
 from paxos.cli.key_values import KeyValues
-from paxos.objects import connect
 from paxos.runtime import Cluster, LogClient, write_cluster_file
+from releases import LATEST, OLDEST, RELEASES, extract_source
+from runtime.event_loop import in_real_time, until
 from runtime.loopback import free_addresses
+from runtime.object_load import object_load
 from runtime.test_log_processes import NAMES, Load, keys_of, until_equal
 
-RELEASES = "f5f30f2", "372cba3"
+WITHOUT_OBJECTS = "0.1.0", "0.2.0"
 UPGRADE = "A new, B new, C new"
-ROOT = Path(__file__).parents[2]
+ROLLBACK = "A new, B new, B old, A old"
 WRITES = 200
 """Between two steps: so each release takes snapshots, and the other one opens them."""
 
 pytestmark = pytest.mark.long
-
-
-@pytest.fixture(scope="module")
-def old_source(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The source of an earlier release."""
-    release: str = request.param
-    git = shutil.which("git")
-    if git is None:
-        pytest.skip("git is not installed")
-    archive = subprocess.run(
-        [git, "archive", release, "src"], cwd=ROOT, capture_output=True, check=False
-    )
-    if archive.returncode:
-        pytest.skip(f"this copy of the project lacks commit {release}")
-    folder = tmp_path_factory.mktemp("release")
-    with tarfile.open(fileobj=BytesIO(archive.stdout)) as packed:
-        packed.extraction_filter = getattr(tarfile, "data_filter", None)  # new in Python 3.11.4
-        packed.extractall(folder)  # noqa: S202 - our own source
-    return folder / "src"
 
 
 def made_by(old_source: Path, cluster: Cluster, folder: Path) -> dict[str, NodeProcess]:
@@ -68,64 +49,71 @@ async def watch(cluster: Cluster, latest: list[tuple[int, int]]) -> None:
             latest[:] = [counts]
 
 
-async def use_objects(cluster: Cluster) -> None:
-    async with connect(cluster, timeout=60) as objects:
-        assert await objects.counter("hits").add() == 1
+@asynccontextmanager
+async def key_load(cluster: Cluster):
+    """Write and watch keys during the block. Then check that each node has each write once."""
+    load = Load(cluster)
+    watched = list[tuple[int, int]]()
+    async with asyncio.TaskGroup() as tasks:  # if a write fails, so does the test
+        writing = tasks.create_task(load.run())
+        watching = tasks.create_task(watch(cluster, watched))
+        yield load
+        load.stopping = True
+        await writing
+        await until_equal(cluster)
+        for name in NAMES:
+            keys, writes = await keys_of(cluster, name)
+            assert set(load.acknowledged) <= keys, f"{name} has lost writes"
+            assert writes == len(keys), f"{name} has applied a write twice"
+        await until(lambda: watched == [(writes, writes)])
+        watching.cancel()
+
+
+@pytest.fixture
+def cluster():
+    with free_addresses(len(NAMES)) as free:
+        addresses = dict(zip(NAMES, free, strict=True))
+        yield Cluster("shop", addresses, Quorums.majority(NAMES), is_log=True, snapshot_entries=50)
 
 
 @pytest.mark.parametrize(
-    ("old_source", "steps"),
+    ("release", "steps"),
     [
         *[(release, UPGRADE) for release in RELEASES],
-        (RELEASES[0], "A new, A old"),
-        (RELEASES[0], "A new, B new, B old, A old"),
+        (OLDEST, "A new, A old"),
+        (OLDEST, ROLLBACK),
+        (LATEST, ROLLBACK),
     ],
-    indirect=["old_source"],
 )
-def test_nothing_is_lost_when_releases_are_mixed(
-    tmp_path: Path, old_source: Path, monkeypatch: pytest.MonkeyPatch, steps: str
+@in_real_time
+async def test_nothing_is_lost_when_releases_are_mixed(
+    cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, release: str, steps: str
 ) -> None:
-    watched = list[tuple[int, int]]()
+    old_source = extract_source(RELEASES[release], tmp_path)
+    nodes = made_by(old_source, cluster, tmp_path)
 
-    async def run(cluster: Cluster, nodes: dict[str, NodeProcess]) -> None:
-        async def start(name: str, release: str) -> None:
-            """Start this node with the code of that release."""
-            if release == "old":
-                monkeypatch.setenv("PYTHONPATH", str(old_source))
-            else:
-                monkeypatch.delenv("PYTHONPATH", raising=False)
-            await nodes[name].start()
+    async def start(name: str, code: str) -> None:
+        if code == "old":
+            monkeypatch.setenv("PYTHONPATH", str(old_source))
+        else:
+            monkeypatch.delenv("PYTHONPATH", raising=False)
+        await nodes[name].start()
 
-        try:
-            for name in NAMES:
-                await start(name, "old")
-            load = Load(cluster)
-            watching = asyncio.create_task(watch(cluster, watched))
-            async with asyncio.TaskGroup() as tasks:  # if a write fails, so does the test
-                tasks.create_task(load.run())
-                for step in steps.split(", "):
-                    await load.reaches(len(load.acknowledged) + WRITES)
-                    name, release = step.split()
-                    assert await nodes[name].end(signal.SIGTERM) == 0
-                    await start(name, release)
-                await load.reaches(len(load.acknowledged) + WRITES)
-                load.stopping = True
-            await until_equal(cluster)
-            for name in NAMES:
-                keys, writes = await keys_of(cluster, name)
-                assert set(load.acknowledged) <= keys, f"{name} has lost writes"
-                assert writes == len(keys), f"{name} has applied a write twice"
-            await until(lambda: watched == [(writes, writes)])
-            watching.cancel()
-            if steps == UPGRADE:
-                await use_objects(cluster)
-        finally:
-            for node in nodes.values():
-                await node.end(signal.SIGKILL)
-
-    with free_addresses(len(NAMES)) as addresses:
-        cluster = Cluster(
-            "shop", dict(zip(NAMES, addresses, strict=True)), Quorums.majority(NAMES),
-            is_log=True, snapshot_entries=50,
-        )  # fmt: skip
-        asyncio.run(run(cluster, made_by(old_source, cluster, tmp_path)))
+    async with AsyncExitStack() as stack:
+        for name in NAMES:
+            stack.push_async_callback(nodes[name].end, signal.SIGKILL)
+            await start(name, "old")
+        keys = await stack.enter_async_context(key_load(cluster))
+        has_objects = release not in WITHOUT_OBJECTS
+        if has_objects:
+            objects = await stack.enter_async_context(object_load(cluster))
+        await keys.reaches(WRITES)
+        for step in steps.split(", "):
+            name, code = step.split()
+            assert await nodes[name].end(signal.SIGTERM) == 0
+            await start(name, code)
+            await keys.reaches(len(keys.acknowledged) + WRITES)
+            if has_objects:
+                await objects.progress()
+        if steps == UPGRADE and not has_objects:  # the upgrade has added them
+            await stack.enter_async_context(object_load(cluster))

@@ -1,0 +1,38 @@
+"""The earlier releases, from the history of this repository."""
+
+import os
+import subprocess
+import tarfile
+from io import BytesIO
+from pathlib import Path
+
+import pytest
+
+RELEASES = {
+    "0.1.0": "f5f30f2",
+    "0.2.0": "372cba3",
+    "0.3.0": "ab4c155",
+    "0.4.0": "24b2538",
+    "0.5.0": "96e2caf2",
+}
+"""The commit of each release, oldest first."""
+
+OLDEST, *_, LATEST = RELEASES
+
+ROOT = Path(__file__).parents[1]
+
+
+def extract_source(commit: str, directory: Path) -> Path:
+    """Return the path from which to import a commit. Skip the test without it, except in CI."""
+    command = ["git", "archive", commit, "src"]
+    try:
+        archive = subprocess.check_output(command, cwd=ROOT)
+    except (FileNotFoundError, subprocess.CalledProcessError):
+        reason = f"cannot read commit {commit}: install git, and clone the full history"
+        if os.environ.get("CI"):
+            pytest.fail(reason)
+        pytest.skip(reason)
+    with tarfile.open(fileobj=BytesIO(archive)) as packed:
+        packed.extraction_filter = getattr(tarfile, "data_filter", None)  # new in Python 3.11.4
+        packed.extractall(directory)  # noqa: S202 - our own source
+    return directory / "src"
