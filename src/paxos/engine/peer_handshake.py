@@ -30,6 +30,10 @@ if TYPE_CHECKING:  # it does I/O, but the gate only reads its counters
 PeerMessage: TypeAlias = Envelope[LogMessage[bytes]] | Part
 
 
+class IncarnationError(MalformedError):
+    """The log knows another data directory under the peer's node ID."""
+
+
 class PeerWorld(Protocol):
     """The I/O that a `PeerGate` needs."""
 
@@ -173,8 +177,8 @@ class PeerGate:
             return known
         self._world.ask_status(peer.node_id, peer.address)
         if not log.is_member:
-            raise MalformedError(f"{own_id} is catching up, and knows another {peer.node_id}")
-        raise MalformedError(lost_disk(peer.node_id))
+            raise IncarnationError(f"{own_id} is catching up, and knows another {peer.node_id}")
+        raise IncarnationError(lost_disk(peer.node_id))
 
     def _check_settings(self, peer: LogPeerHandshake) -> None:
         differences = peer.common.differs_from(self.settings)

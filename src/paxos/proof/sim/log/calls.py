@@ -3,6 +3,7 @@
 `Calls` delivers client calls to the nodes, and routes each reply back to its caller.
 `ClientTransport` runs a real `Caller` on top of it. Its connections break at random, losing all
 messages in flight. Some replies are also lost.
+`NodeEnd` is their other end, where the node's real gates decide on each call.
 """
 
 import dataclasses
@@ -10,23 +11,34 @@ import math
 import random
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from typing import Any
+from functools import partial
+from typing import Any, cast
 
 from msgspec.structs import replace
 
+from paxos import __version__
+from paxos.codec.decision import MalformedError
+from paxos.engine.authentication import Credentials
 from paxos.engine.client import Caller, PendingOperation
-from paxos.engine.identity import cluster_id_of
+from paxos.engine.connection_limit import TOO_MANY, ConnectedClient
+from paxos.engine.handshakes import LogClientHandshake, LogGuestHandshake, LogHandshake
+from paxos.engine.identity import ClusterPin, NodeInfo, is_identify
 from paxos.engine.rpc import Answered, LogCall, LogReply, LogStatus, NotLeader, Unclear
+from paxos.errors import FaultError
 from paxos.proof.scenario.trace import Crashed, Ended, Heard, Question, Replied
 from paxos.proof.sim.log.cluster import CLUSTER_NAME
 from paxos.proof.sim.log.commands import CallNode
-from paxos.proof.sim.log.nodes import service_of
+from paxos.proof.sim.log.connection_checker import ClientTraits, ConnectionChecker, ConnectionRecord
+from paxos.proof.sim.log.nodes import LogNodes, certificate_of
 from paxos.proof.sim.log.plan import ClientProfile, LogPlan
 from paxos.proof.sim.run import Run
+from paxos.proof.sim.server import Server
 from paxos.proof.sim.timeline import Action
 
 LATENCY = 0.002
 """The maximum one-way latency between a client and a node, in seconds."""
+
+ORDINARY = ClientTraits()
 
 _TO_NODE = 0
 _TO_CLIENT = 1
@@ -52,16 +64,16 @@ class Calls:
         """The nodes that are currently batching calls."""
 
         self._connections = 0
+        self.checker = ConnectionChecker(plan.cluster, run.verdicts)
 
-    def generation_of(self, node_id: str) -> int | None:
-        """Return the generation number of the node's process, or None if it is down."""
-        is_up = self._run.stage.servers[node_id].process is not None
-        return self.time.schedules[node_id].starts if is_up else None
+    @property
+    def nodes(self) -> LogNodes:
+        """The nodes of the run."""
+        return cast("LogNodes", self._run.stage.nodes)
 
-    def cluster_id_at(self, node_id: str) -> str:
-        """Return the cluster ID that a node reports, or "" if it is down or does not know it."""
-        service = service_of(self._run.stage.servers[node_id])
-        return "" if service is None else cluster_id_of(service.replica, CLUSTER_NAME)
+    def server(self, node_id: str) -> Server:
+        """Return the server of a node."""
+        return self._run.stage.servers[node_id]
 
     def new_connection(self) -> int:
         """Return a number for a client's connection, by which a node tells clients apart."""
@@ -113,17 +125,114 @@ class Calls:
         self._callbacks.pop(replied.question, ignore)(reply)
 
 
+class NodeEnd(ConnectedClient):
+    """A running node's end of a client connection."""
+
+    def __init__(
+        self,
+        calls: Calls,
+        node_id: str,
+        traits: ClientTraits,
+        send: Callable[[LogReply], None],
+        hang_up: Callable[[str], None],
+    ) -> None:
+        """`send` passes a reply to the client, and `hang_up` the reason for disconnecting it."""
+        super().__init__()
+        self._calls = calls
+        self._checker = calls.checker
+        self._send = send
+        self._hang_up = hang_up
+        self._number = calls.new_connection()
+        self._server = calls.server(node_id)
+        self._gates = calls.nodes.gates_of(self._server)
+        assert self._server.process is not None  # noqa: S101 - the node is running
+        self._record = ConnectionRecord(traits, node_id, self._server.process, self._server.now())
+        self._is_open = True
+        self._upstream: NodeEnd | None = None
+        """The leader's end of the connection through which this node relays the client."""
+
+    def open(self, handshake: LogHandshake, credentials: Credentials) -> None:
+        """Handle the handshake."""
+        is_guest = isinstance(handshake, LogGuestHandshake)
+        try:
+            self.grant = self._gates.authenticate(handshake, credentials)
+            self._checker.connects(self._record, is_guest=is_guest)
+            self._gates.limit.connected(self, handshake)
+        except MalformedError as error:
+            self.refuse(str(error))
+            return
+        if is_guest:
+            self._relay_to(self._gates.service.leader)
+        self._gates.limit.update(self)
+
+    def _relay_to(self, leader: str) -> None:
+        own_id = self._server.node_id
+        if leader in ("", own_id) or not self._calls.server(leader).is_up:
+            return
+        self.is_relayed = True
+        self._upstream = NodeEnd(self._calls, leader, self._record.traits, self._send, self.refuse)
+        handshake = self._gates.authenticator.relay_handshake(self.grant)
+        self._upstream.open(handshake, certificate_of(own_id))
+
+    def receive(self, call: LogCall, is_last: bool) -> None:
+        """Handle a call, which may be the last of those that the client has sent together."""
+        if not self._is_open or self._server.process is not self._record.process:
+            return
+        if self._upstream is not None:
+            self._upstream.receive(call, is_last)
+            return
+        self.pending += 1
+        self._record.unanswered.append(call)
+        self._checker.arrives(call)
+        try:
+            is_admitted = self._gates.clients.admit(self, call)
+        except FaultError as error:
+            self.refuse(str(error))
+            return
+        self._gates.limit.update(self)
+        if is_admitted:
+            self._checker.served(self._record, call, self._calls.nodes.max_clients)
+            self._calls.ask(self._server.node_id, call, partial(self._answer, call), self._number)
+        if is_last and self.is_turned_away:
+            self._gates.limit.dismiss(self)
+
+    def reply(self, reply: LogReply) -> None:
+        """Send a gate's reply to the call that has just arrived."""
+        call = self._record.unanswered[-1]
+        self._checker.answered_at_gate(self._record, call, reply)
+        self._answer(call, reply)
+
+    def _answer(self, call: LogCall, reply: LogReply) -> None:
+        self._record.unanswered.remove(call)
+        self._record.active_at = self._server.now()
+        self.pending -= 1
+        self.polls.discard(reply.number)
+        self._gates.limit.update(self)
+        self._send(reply)
+
+    def refuse(self, reason: str) -> None:
+        if reason == TOO_MANY:
+            self._checker.displaced(self._record, self._server.now())
+        self.close()
+        self._hang_up(reason)
+
+    def close(self) -> None:
+        """Handle the end of the connection."""
+        self._is_open = False
+        self._gates.limit.remove(self)
+        self._checker.closed(self._record)
+        if self._upstream is not None:
+            self._upstream.close()
+
+
 @dataclass(slots=True, eq=False)
 class ClientConnection:
     """An ordered connection to one process of a node."""
 
     node_id: str
-    process: int | None
-    number: int
+    node_end: NodeEnd = field(init=False)
     latest: list[float] = field(default_factory=lambda: [0.0, 0.0])
     """The arrival times of the latest call and of the latest reply."""
-
-    is_rejected: bool = False
 
 
 class ClientTransport:
@@ -135,6 +244,7 @@ class ClientTransport:
         rng: random.Random,
         profile: ClientProfile | None = None,
         members: Sequence[str] = (),
+        traits: ClientTraits = ORDINARY,
     ) -> None:
         """By default, the client has the plan's profile, and knows the initial members."""
         members = members or calls.plan.cluster.members
@@ -151,18 +261,25 @@ class ClientTransport:
         self._time = calls.time
         self._rng = rng
         self._profile = profile or calls.plan.profile
+        self._traits = traits
+        self.pin = calls.plan.cluster.breakage.part(ClusterPin)(CLUSTER_NAME)
+        if traits.former_cluster_id:
+            self.pin.record(NodeInfo(traits.former_cluster_id, __version__))
         addresses = {node_id: node_id for node_id in members}  # a node's ID is also its address
         caller_class = calls.plan.cluster.breakage.part(Caller)  # `Caller`, or a mutant of it
         first_node = rng.choice(members)
         self._caller = caller_class(
-            addresses, first_node, pinned=False, silence=self._profile.silence, rng=rng
+            addresses,
+            first_node,
+            pinned=False,
+            silence=self._profile.silence,
+            rng=rng,
+            cluster=self.pin,
         )
         self._callbacks: dict[PendingOperation, Action | None] = {}
         self._connection: ClientConnection | None = None
         self._wakes_at = math.inf  # when the earliest timer fires
         self._is_closed = False
-        self._cluster_id = ""
-        """The cluster ID that this client has pinned. Only nodes that know it serve the client."""
 
     def begin(self, operation: PendingOperation, ended: Action | None = None) -> None:
         """Start an operation. `ended` is called when the operation completes or times out.
@@ -195,7 +312,7 @@ class ClientTransport:
     def close(self) -> None:
         """Close the connection without notice, as when the client process dies."""
         self._is_closed = True
-        self._connection = None
+        self._disconnect()
 
     def node_ended(self, node_id: str) -> None:
         """Handle a node's exit. Sometimes the client does not notice, as after a power cut."""
@@ -213,13 +330,11 @@ class ClientTransport:
         caller = self._caller
         actions = caller.ready(now)
         if actions.hang_up:
-            self._connection = None
+            self._disconnect()
         if actions.connect is not None:
             self._put_soon(self._connect, actions.connect)
-        if actions.send and not self._cluster_id:
-            self._identify()  # ask the node for its cluster ID
         for call in actions.send:
-            self._send(call)
+            self._send(call, is_last=call is actions.send[-1])
         for operation in actions.ended:
             self._end(operation)
         # Set a timer, unless one will already fire by the deadline.
@@ -234,63 +349,47 @@ class ClientTransport:
         self._perform()
 
     def _connect(self, node_id: str) -> None:
-        process = self._calls.generation_of(node_id)
-        if process is None:
-            self._caller.lost(self._time.now)
-        else:
-            self._connection = ClientConnection(node_id, process, self._calls.new_connection())
-            if self._cluster_id:
-                self._identify()
+        if self._calls.server(node_id).is_up:
+            self._connection = self._open(node_id)
             self._caller.connected()
+        else:
+            self._caller.lost(self._time.now)
         self._perform()
 
-    def _identify(self) -> None:
-        """Ask the node to describe itself. If it lacks the pinned ID, it ignores all calls."""
-        connection = self._connection
-        expected = self._cluster_id
-        if connection is None:
-            return
-
-        def arrive() -> None:
-            if self._calls.generation_of(connection.node_id) == connection.process:
-                cluster_id = self._calls.cluster_id_at(connection.node_id)
-                connection.is_rejected = expected not in ("", cluster_id)
-                self._travel(connection, _TO_CLIENT, self._pin, connection, cluster_id)
-
-        self._travel(connection, _TO_NODE, arrive)
-
-    def _pin(self, connection: ClientConnection, cluster_id: str) -> None:
-        if connection is not self._connection:
-            return
-        self._caller.sends_timed_submits = True
-        self._cluster_id = self._cluster_id or cluster_id
-        if connection.is_rejected:
-            reason = f"{connection.node_id} does not know its cluster ID yet"
-            self._caller.turned_away(reason, self._time.now)
-        self._perform()
-
-    def _send(self, call: LogCall) -> None:
-        """Send a call on the current connection. It may be lost, or its reply may be unreadable."""
-        connection = self._connection
-        if connection is None:
-            return
-        if self._rng.random() < self._profile.loss:
-            self._put_soon(self._lost, connection)  # the connection breaks
-            return
+    def _open(self, node_id: str) -> ClientConnection:
+        connection = ClientConnection(node_id)
 
         def send_reply(reply: LogReply) -> None:
-            if isinstance(reply, Answered) and self._rng.random() < self._profile.unread:
+            is_result = isinstance(reply, Answered) and reply.number != 0
+            if is_result and self._rng.random() < self._profile.unread:
                 reply = Unclear(reply.number)  # the client was too slow to read the answer
             self._travel(connection, _TO_CLIENT, self._on_reply, connection, reply)
 
-        def arrive() -> None:
-            node_id = connection.node_id
-            # `generation_of` identifies the node's current process.
-            if connection.is_rejected or self._calls.generation_of(node_id) != connection.process:
-                return  # rejected, or the process that accepted the connection is gone
-            self._calls.ask(node_id, call, send_reply, connection.number)
+        def hang_up(reason: str) -> None:
+            self._put_behind(connection, _TO_CLIENT, self._lost, connection, reason)
 
-        self._travel(connection, _TO_NODE, arrive)
+        traits = self._traits
+        handshake_class = LogGuestHandshake if traits.needs_relay else LogClientHandshake
+        connection.node_end = NodeEnd(self._calls, node_id, traits, send_reply, hang_up)
+        connection.node_end.open(handshake_class(CLUSTER_NAME), Credentials(traits.grant))
+        return connection
+
+    def _disconnect(self) -> None:
+        connection = self._connection
+        self._connection = None
+        if connection is not None:
+            self._put_behind(connection, _TO_NODE, connection.node_end.close)
+
+    def _send(self, call: LogCall, *, is_last: bool) -> None:
+        """Send a call on the current connection, which may break instead."""
+        connection = self._connection
+        if connection is None:
+            return
+        # Later calls may still arrive, which is possible only behind their `identify`.
+        if not is_identify(call) and self._rng.random() < self._profile.loss:
+            self._put_soon(self._lost, connection)
+        else:
+            self._travel(connection, _TO_NODE, connection.node_end.receive, call, is_last)
 
     def _on_reply(self, connection: ClientConnection, reply: LogReply) -> None:
         if connection is self._connection:
@@ -309,10 +408,10 @@ class ClientTransport:
             self._time.changes += 1  # the client may no longer know a healthy node
         self.known = known
 
-    def _lost(self, connection: ClientConnection) -> None:
+    def _lost(self, connection: ClientConnection, reason: str = "") -> None:
         if connection is self._connection:
-            self._connection = None
-            self._caller.lost(self._time.now)
+            self._disconnect()
+            self._caller.lost(self._time.now, reason)
             self._perform()
 
     # Time.
@@ -324,6 +423,12 @@ class ClientTransport:
         at = round(self._time.now + self._rng.uniform(0.0, LATENCY), 6)
         connection.latest[direction] = max(connection.latest[direction], at)
         self._time.put(connection.latest[direction], action, *args)
+
+    def _put_behind(
+        self, connection: ClientConnection, direction: int, action: Action, *args: Any
+    ) -> None:
+        """Schedule an action for when the messages in flight have arrived."""
+        self._time.put(max(connection.latest[direction], self._time.now), action, *args)
 
     def _put_soon(self, action: Action, *args: Any) -> None:
         self._time.put_in(self._rng.uniform(0.0, LATENCY), action, *args)

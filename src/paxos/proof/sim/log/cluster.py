@@ -94,6 +94,11 @@ class LogCluster:
     mutants: Breakage = field(default=UNBROKEN, repr=False)
     """Mutant classes that replace the real ones, unless `breaks` is set."""
 
+    handshakes: int = 0
+    """1 if a node refuses the handshake of a peer that has lost its disk, as a real one does. With
+    0, its log drops each message of that peer.
+    """
+
     kind: ClassVar[str] = "log"
     abstract_time: ClassVar[bool] = False
 

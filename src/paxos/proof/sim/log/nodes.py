@@ -7,23 +7,26 @@ from __future__ import annotations
 
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterator
-from functools import lru_cache
+from functools import lru_cache, partial
 from hashlib import blake2b
 from typing import Any, NamedTuple, cast
 
 from msgspec.structs import replace
 
-from paxos.codec.compatibility import STALE_DIRECTORY_TEXT
+from paxos.codec.compatibility import is_stale_directory
 from paxos.codec.decision import MalformedError
 from paxos.durable import Owner
 from paxos.durable.errors import FullError
 from paxos.durable.segments import SECRET_BYTES
 from paxos.engine import events as outbox
 from paxos.engine import rpc as calls
+from paxos.engine.authentication import Credentials, require_name
 from paxos.engine.catch_up import catch_up
 from paxos.engine.defaults import LARGEST_COMMAND_BYTES
+from paxos.engine.handshakes import LogPeerHandshake
 from paxos.engine.identity import KNOWS_ORIGINS, new_origin
 from paxos.engine.log_service import LogService
+from paxos.engine.peer_handshake import IncarnationError
 from paxos.engine.rollback_detection import PeerDisks, encode_position
 from paxos.engine.thrifty import Thrifty
 from paxos.immutable import Immutable
@@ -39,6 +42,7 @@ from paxos.proof.scenario.trace import AnyEnvelope, TraceEvent
 from paxos.proof.sim.disk_state import DiskState
 from paxos.proof.sim.log.cluster import LogCluster
 from paxos.proof.sim.log.commands import Applied, Arrive, CopyRefused, LoseNewest, TookOn
+from paxos.proof.sim.log.gates import Gates
 from paxos.proof.sim.log.key_value import KeyValueMachine, machine_of
 from paxos.proof.sim.process import Process
 from paxos.proof.sim.server import NeverSentError, Nodes, Server
@@ -84,6 +88,9 @@ KEPT_MESSAGES = 200
 KEPT_LARGE_MESSAGES = 20_000
 """`KEPT_MESSAGES` with `FULL_SIZES`, where a message may be queued for seconds."""
 
+MANY_CLIENTS = 1000
+"""More connections than the clients of any run open."""
+
 EPOCH = 1_800_000_000.0
 """The Unix time at which a simulated cluster starts."""
 
@@ -109,6 +116,18 @@ class Position(NamedTuple):
     synced: int
 
 
+class Greeting(Immutable):
+    """What a node sends first on each connection to a peer."""
+
+    handshake: LogPeerHandshake
+    markers: tuple[calls.Part, ...]
+
+
+def certificate_of(name: str) -> Credentials:
+    """Return the credentials of a connection that uses the certificate with this name."""
+    return Credentials(check_name=partial(require_name, name))
+
+
 class LogNodes(Nodes):
     """The nodes of a log, their recent messages, and their reported disk positions.
 
@@ -130,6 +149,29 @@ class LogNodes(Nodes):
         self._sent_from_copies: dict[int, tuple[int, AnyEnvelope]] = {}
         """The messages sent by nodes that run from stale copies, by `id()`."""
 
+        self.max_clients = MANY_CLIENTS
+        """How many clients the connection limit leaves room for at each node."""
+
+        self._gates: dict[str, Gates] = {}
+        self._greetings = trace.Values[tuple[Identity, str], Greeting]()
+
+    def gates_of(self, server: Server) -> Gates:
+        """Return the gates of a running node's process."""
+        service = service_of(server)
+        assert service is not None  # noqa: S101 - the node is running
+        gates = self._gates.get(server.node_id)
+        if gates is None or gates.service is not service:
+            memory = store_of(server)
+            store = memory.archive.store
+            disks = memory.peer_disks or PeerDisks()
+            gates = Gates(self._own, server, service, store, disks, self._connection_limit)
+            self._gates[server.node_id] = gates
+        return gates
+
+    def _connection_limit(self) -> int:
+        peer_count = len(self._own.node_ids) - 1
+        return self.max_clients + 2 * peer_count
+
     def fresh_disk(self, identity: Identity) -> DiskState:
         return _fresh_disk(identity, self._own.initial, self._own.window, sizes_of(self._own))
 
@@ -139,10 +181,12 @@ class LogNodes(Nodes):
 
     def leave(self, server: Server, envelope: AnyEnvelope) -> None:
         self._sent[_kind_of(envelope)].appendleft(envelope)
-        if self._own.notes:
-            memory = store_of(server)
-            position = Position(len(server.backups), memory, memory.archive.store.synced)
-            self._positions[server.identity, server.copy] = position
+        route = envelope.sender, envelope.recipient
+        if route not in self._greetings:  # the sender may be down when its message arrives
+            self._greetings[route] = self._greeting(server, envelope.recipient)
+        memory = store_of(server)
+        position = Position(len(server.backups), memory, memory.archive.store.synced)
+        self._positions[server.identity, server.copy] = position
         if server.copy:
             self._sent_from_copies[id(envelope)] = server.copy, envelope
 
@@ -162,46 +206,35 @@ class LogNodes(Nodes):
         return None
 
     def inputs(self, server: Server, process: Process, envelope: AnyEnvelope) -> Iterator[object]:
-        """Yield the message, preceded by `PeerConnected` if the connection is new.
-
-        As in the runtime, a node rejects a peer with a stale data directory, and notifies it.
-        Each `server.watch` records a trace event for the checker and the transcript.
-        """
+        """Yield what a node's gate makes of a message. If it refuses the sender, notify that."""
         sender = envelope.sender.node_id
         message = envelope.message
-        service = service_of(server)
         if isinstance(message, Refusal):
             # Each start adds a backup, so their count is the number of the current process.
             if message.generation != len(server.backups):  # addressed to an earlier process
                 server.watch(trace.Lost(envelope))
                 return
             server.watch(trace.Arrived(envelope))
-            if (
-                STALE_DIRECTORY_TEXT in message.reason
-            ):  # the peer says that this data directory is stale
+            if is_stale_directory(message.reason):
                 process.is_refused = True
             yield outbox.RefusedByNode(sender, message.reason)
             return
-        refusal = self._refusal(server, envelope)
-        if refusal is not None:
+
+        gates = self.gates_of(server)
+        try:
+            inputs = self._pass_gates(gates, process, envelope)
+        except MalformedError as error:
             server.watch(trace.Lost(envelope))
-            server.watch(CopyRefused(server.node_id, sender))
+            if not isinstance(error, IncarnationError):
+                server.watch(CopyRefused(server.node_id, sender))
+            refusal = Refusal(self._position_of(envelope).start, str(error))
             server.send([Envelope(server.identity, sender, refusal)])
             if sender in process.connected:
                 process.connected.discard(sender)
-                yield outbox.PeerLost(sender)
-            return
-        server.watch(trace.Arrived(envelope))
-        if sender not in process.connected and service is not None:
-            process.connected.add(sender)
-            yield outbox.PeerConnected(sender, service.replica.machine.version)
-            if self._own.origins:  # the peer announces that it supports cluster IDs
-                yield outbox.PartReceived(sender, KNOWS_ORIGINS)
-        # A `Part` is a message for the log service, as opposed to a Paxos message.
-        if not isinstance(message, calls.Part):
-            yield envelope
-        elif message is not REPORT:  # a report carries only the disk position
-            yield outbox.PartReceived(sender, message)
+                yield gates.peers.lost(sender)
+        else:
+            server.watch(trace.Arrived(envelope))
+            yield from inputs
 
     def reports(self, server: Server) -> Iterator[AnyEnvelope]:
         """Yield a position report for each other member."""
@@ -211,33 +244,37 @@ class LogNodes(Nodes):
                 if member.node_id != server.node_id:
                     yield Envelope(server.identity, member.node_id, REPORT)
 
-    def _refusal(self, server: Server, envelope: AnyEnvelope) -> Refusal | None:
-        """Return a refusal if the sender's data directory is known to be stale.
+    def _greeting(self, server: Server, recipient: str) -> Greeting:
+        gate = self.gates_of(server).peers
+        markers = gate.markers()
+        if not self._own.origins:
+            markers.remove(KNOWS_ORIGINS)
+        return Greeting(gate.handshake_to(recipient, server.node_id), tuple(markers))
 
-        The sender's latest disk position goes to the recipient's `PeerDisks`, which raises
-        `MalformedError` if the sender's disk has gone back in time.
-        """
-        disks = store_of(server).peer_disks
-        sender = envelope.sender
-        if disks is None:  # rollback detection is disabled
-            return None
-        service = service_of(server)
-        disks.is_member = service is not None and service.node.log.is_member
-        # The stale copy that the sender ran from, or 0 for its own data directory.
+    def _pass_gates(self, gates: Gates, process: Process, envelope: AnyEnvelope) -> list[object]:
+        """Present the sender's position, its greeting if the connection is new, and the message."""
+        greeting = self._greetings[envelope.sender, envelope.recipient]
+        peer = greeting.handshake
+        if self._own.notes:
+            position = self._position_of(envelope)
+            gates.peers.inputs(peer, position.memory.reports_to(peer.recipient, position.synced))
+            gates.reported_at = gates.now()
+        inputs: list[object] = []
+        if peer.node_id not in process.connected:
+            gates.authenticate(peer, certificate_of(peer.node_id))
+            inputs.append(gates.peers.admit(peer))
+            inputs += gates.peers.inputs(peer, greeting.markers)
+            process.connected.add(peer.node_id)
+        if not isinstance(envelope.message, calls.Part):
+            inputs += gates.peers.inputs(peer, [envelope])
+        elif envelope.message is not REPORT:
+            inputs += gates.peers.inputs(peer, [envelope.message])
+        return inputs
+
+    def _position_of(self, envelope: AnyEnvelope) -> Position:
+        """Return the latest position of the data directory, or stale copy, that sent a message."""
         copy_number, _ = self._sent_from_copies.get(id(envelope), (0, envelope))
-        position = self._positions[sender, copy_number]
-        own_synced = store_of(server).archive.store.synced
-        try:
-            for piece in position.memory.reports_to(server.node_id, position.synced):
-                disks.receive(sender.node_id, sender.incarnation, piece, own_synced)
-        except MalformedError as error:
-            return Refusal(position.start, str(error))
-        finally:
-            # Whether or not the sender is refused, save the peers' positions if that is due.
-            save = disks.due_save(server.now())
-            if save is not None:
-                server.work(save)
-        return None
+        return self._positions[envelope.sender, copy_number]
 
 
 class LogMemory:

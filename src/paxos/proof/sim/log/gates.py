@@ -1,0 +1,96 @@
+"""The engine's decisions on connections, assembled for one process of a simulated node."""
+
+from collections.abc import Callable
+from typing import Any
+
+from paxos import __version__
+from paxos.codec.compatibility import OlderPeers
+from paxos.engine.access import AccessPolicy, Grant
+from paxos.engine.authentication import Authenticator, Credentials
+from paxos.engine.client_gate import ClientGate
+from paxos.engine.connection_limit import ConnectionLimit
+from paxos.engine.handshakes import LogHandshake, LogPeerHandshake
+from paxos.engine.identity import NodeInfo, cluster_id_of
+from paxos.engine.log_service import LogService
+from paxos.engine.peer_handshake import PeerGate, PeerWorld
+from paxos.engine.rollback_detection import PeerDisks
+from paxos.heartbeat import NEVER
+from paxos.proof.sim.log.cluster import CLUSTER_NAME, LogCluster
+from paxos.proof.sim.plan import rng_for
+from paxos.proof.sim.server import Server
+from paxos.store.disk_tasks import SavePeerPositions
+from paxos.store.log_store import LogStore
+
+REVOKED_TOKEN = "revoked-00000000"  # noqa: S105 - the ID of a token is not secret
+
+SHARE_WITH_ROLES = 0.88
+"""The fraction of nodes with access control. Most clusters then accept tokens."""
+
+
+def enforces_roles(cluster: LogCluster, node_id: str) -> bool:
+    """Whether a node has access control, which affects only clients with a token."""
+    return rng_for(cluster.seed, f"roles of {node_id}").random() < SHARE_WITH_ROLES
+
+
+class LenientGate(PeerGate):
+    """Leaves a peer that has lost its disk to the log, which drops each of its messages."""
+
+    def _check_incarnation(self, peer: LogPeerHandshake) -> str | None:
+        del peer
+        return None
+
+
+class Gates(PeerWorld):
+    """The gates of a running node, and their world."""
+
+    def __init__(
+        self,
+        cluster: LogCluster,
+        server: Server,
+        service: LogService[Any],
+        store: LogStore,
+        disks: PeerDisks,
+        connection_limit: Callable[[], int],
+    ) -> None:
+        self._cluster = cluster
+        self._server = server
+        self.service = service
+        self.reported_at = -NEVER
+        """When the node last accepted a peer's position."""
+
+        self.saved_at = -NEVER
+        """When it last began to save those positions."""
+
+        part = cluster.breakage.part
+        policy = None
+        if enforces_roles(cluster, server.node_id):
+            policy = part(AccessPolicy)(server.node_id, server.now())
+            policy.revoke([REVOKED_TOKEN])
+        self.authenticator = part(Authenticator)(CLUSTER_NAME, server.node_id, policy)
+        gate_class = part(PeerGate) if cluster.handshakes else LenientGate
+        older = OlderPeers(their_limit=0, own_limit=0)  # all nodes accept the same sizes
+        self.peers = gate_class(self, service, store, disks, older, policy)
+        self.limit = part(ConnectionLimit)(connection_limit, self._peer_count, server.now)
+        self.clients = part(ClientGate)(policy, self.limit, self._describe)
+
+    def authenticate(self, handshake: LogHandshake, credentials: Credentials) -> Grant | None:
+        """Return the grant of a new connection, or raise `MalformedError`."""
+        members = self.service.node.log.voters
+        return self.authenticator.admit(handshake, credentials, members, self.now())
+
+    def _peer_count(self) -> int:
+        return len(self._cluster.node_ids) - 1
+
+    def _describe(self) -> NodeInfo:
+        cluster_id = cluster_id_of(self.service.replica, CLUSTER_NAME)
+        return NodeInfo(cluster_id, __version__, knows_timed_submit=True)
+
+    # The `PeerWorld` interface. The rest of it does nothing here: each message carries a report,
+    # and no node ID gets a successor.
+
+    def now(self) -> float:
+        return self._server.now()
+
+    def save_positions(self, task: SavePeerPositions) -> None:
+        self.saved_at = self.now()
+        self._server.work(task)
