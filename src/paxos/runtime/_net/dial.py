@@ -10,6 +10,7 @@ import errno
 import os
 import socket
 import ssl
+import sys
 import threading
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
@@ -37,6 +38,9 @@ CLOSE_TIMEOUT = 0.5
 
 MAX_UNREAD_BYTES = 8 << 20
 """If either side of a relay leaves more than this many bytes unread, both are disconnected."""
+
+LINUX_TCP_OPTIONS: dict[str, int] = {"TCP_NOTSENT_LOWAT": 25} if sys.platform == "linux" else {}
+"""Options that Python lacks if it was built with old headers, as on conda-forge."""
 
 READ_BYTES = 64 << 10
 """The most bytes per read. asyncio allocates 256 KiB for each, which glibc maps, shrinks and unmaps
@@ -179,9 +183,10 @@ def abort(transport: asyncio.WriteTransport) -> None:
 def set_tcp_options(sock: socket.socket, **options: int) -> None:
     """Set these TCP options, skipping any that the OS lacks or rejects."""
     for name, value in options.items():
-        if hasattr(socket, name):
+        option = getattr(socket, name, LINUX_TCP_OPTIONS.get(name))
+        if option is not None:
             with suppress(OSError):
-                sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
+                sock.setsockopt(socket.IPPROTO_TCP, option, value)
 
 
 def limit_reads(transport: Any) -> None:
