@@ -24,7 +24,7 @@ from paxos.cli.arguments import program
 
 ROOT = Path(__file__).parents[1]
 API = ROOT / "docs" / "api"
-INHERITING = ("paxos.objects", "paxos.blocking", "paxos.runtime")
+INHERITING = ("paxos.objects", "paxos.blocking", "paxos.runtime", "paxos.engine", "paxos.log")
 """The packages whose classes get public methods from private base classes."""
 
 
@@ -61,7 +61,7 @@ def write_api_pages(_: Sphinx) -> None:
         }
         page = f"{package}\n{'=' * len(package)}\n\n.. automodule:: {package}\n"
         if package in INHERITING:
-            page += "   :inherited-members: BaseException, OSError\n"
+            page += "   :inherited-members: BaseException, OSError, tuple\n"
         if shared:
             links = ", ".join(f"`~{home}.{name}`" for name, home in shared.items())
             page += f"   :exclude-members: {', '.join(shared)}\n\nAlso exported here: {links}.\n"

@@ -23,9 +23,14 @@ import pytest
 
 from paxos.durable.disk import Directory
 from paxos.engine.access import AccessPolicy
+from paxos.engine.authentication import Authenticator
 from paxos.engine.bootstrap import Bootstrapper
 from paxos.engine.client import Caller
+from paxos.engine.client_gate import ClientGate
+from paxos.engine.connection_limit import ConnectionLimit
+from paxos.engine.identity import ClusterPin
 from paxos.engine.log_service import LogService
+from paxos.engine.peer_handshake import PeerGate
 from paxos.engine.rollback_detection import PeerDisks
 from paxos.engine.thrifty import Thrifty
 from paxos.heartbeat import HeartbeatNode, Heartbeats, Timing
@@ -52,7 +57,7 @@ REAL: tuple[type[Any], ...] = (
     Acceptor, Proposer, Learner, Node, HeartbeatNode, Heartbeats, Timing, Machine, Quorums,
     Log, LogProposer, LogNode, LogMachine, Leases, Replica, KeyValueMachine, Changes,
     PeerDisks, Caller, LeaseClient, Ticker, Objects, Bootstrapper, Thrifty, LogService,
-    AccessPolicy,
+    AccessPolicy, Authenticator, ClientGate, ClusterPin, ConnectionLimit, PeerGate,
 )  # fmt: skip
 
 

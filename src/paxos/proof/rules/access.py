@@ -1,11 +1,19 @@
 # ruff: noqa: D102 - the class docstring describes each mutant
-"""Policies that each break one rule about access control.
+"""Mutants that each break one rule about access control.
 
 The rules are described in the Markdown file of the same name.
 """
 
-from paxos.engine.access import AccessPolicy, Grant, Role
-from paxos.engine.rpc import LogCall
+from collections.abc import Collection
+
+from paxos.engine.access import ENFORCES_ROLES, AccessPolicy, Grant, Role
+from paxos.engine.authentication import Authenticator, Credentials
+from paxos.engine.handshakes import (
+    AnyPeerHandshake,
+    LogClientHandshake,
+)
+from paxos.engine.peer_handshake import PeerGate
+from paxos.engine.rpc import LogCall, Part
 
 
 class IgnoresRoles(AccessPolicy):
@@ -13,3 +21,47 @@ class IgnoresRoles(AccessPolicy):
 
     def why_denied(self, grant: Grant, call: LogCall) -> str:
         return super().why_denied(Grant(grant.token_id, Role.ADMIN), call)
+
+
+class RelaysWithOwnRights(Authenticator):
+    """Does not name a relayed client's token."""
+
+    def relay_handshake(self, grant: Grant | None) -> LogClientHandshake:
+        return super().relay_handshake(None)
+
+
+class TakesTokensForNodes(Authenticator):
+    """Lets the holder of a token act as a node."""
+
+    def _check_is_node(self, credentials: Credentials) -> None:
+        pass
+
+
+class AcceptsTokensUnchecked(Authenticator):
+    """Accepts tokens although it has no access control."""
+
+    def _check_accepts_tokens(self, members: Collection[str], now: float) -> None:
+        if self._policy is not None:
+            super()._check_accepts_tokens(members, now)
+
+
+class AssumesRoles(PeerGate):
+    """Assumes that every peer enforces roles."""
+
+    def _record_marker(self, node_id: str, part: Part) -> None:
+        super()._record_marker(node_id, part)
+        super()._record_marker(node_id, ENFORCES_ROLES)
+
+
+class AcceptsAnonymousTLS(Authenticator):
+    """Gives all rights to a connection without a certificate."""
+
+    def _check_certificate(self, credentials: Credentials) -> None:
+        pass
+
+
+class IgnoresCertificateNames(Authenticator):
+    """Lets any certificate speak for any node."""
+
+    def _check_name(self, peer: AnyPeerHandshake, credentials: Credentials) -> None:
+        pass

@@ -44,6 +44,10 @@ OUTCOMES = {
     "a watcher sees a state that never existed": "watches-follow",
     "a transaction is not serializable": "transfers-keep-their-sum",
     "a client does more than its token allows": "access-is-enforced",
+    "a connection gets rights that it has not proved": "access-is-enforced",
+    "a node accepts the wrong peer": "peers-are-checked",
+    "a client uses the wrong cluster": "clusters-stay-apart",
+    "a full node keeps the wrong connections": "full-nodes-are-fair",
 }
 """Maps each failure, as worded in a rule's `Breaks` line, to its ID."""
 

@@ -217,6 +217,42 @@ _OF_SHARED_OBJECTS = (
     ),
 )
 
+_OF_CONNECTIONS = (
+    Invariant(
+        "peers-are-checked",
+        always=(
+            "A node refuses a peer with the wrong names, disk or settings, and saves the disk "
+            "positions of the others."
+        ),
+        source="paxos.engine.peer_handshake",
+        sometimes="A misconfigured peer connects.",
+    ),
+    Invariant(
+        "access-is-enforced",
+        always=(
+            "No connection does more than its credentials allow, and no token is accepted while a "
+            "connected member enforces no roles."
+        ),
+        source="paxos.engine.access",
+        sometimes="A request is denied.",
+    ),
+    Invariant(
+        "clusters-stay-apart",
+        always="A client of an earlier cluster is never served, and fails once it finds out.",
+        source="paxos.engine.identity",
+        sometimes="A client finds another cluster ID.",
+    ),
+    Invariant(
+        "full-nodes-are-fair",
+        always=(
+            "A node keeps room for its peers. Clients that only wait neither keep out work nor "
+            "displace an active client."
+        ),
+        source="paxos.engine.connection_limit",
+        sometimes="A full node disconnects a client to serve another.",
+    ),
+)
+
 OF_A_LOG = (
     *_OF_EVERY_CLUSTER,
     DURABLE_FIRST,
@@ -372,6 +408,7 @@ OF_A_LOG = (
         source="paxos.log.messages: TakeOver",
         sometimes="The target of a leadership transfer becomes the leader.",
     ),
+    *_OF_CONNECTIONS,
     *_OF_SHARED_OBJECTS,
 )
 

@@ -95,8 +95,8 @@ class LogCluster:
     """Mutant classes that replace the real ones, unless `breaks` is set."""
 
     handshakes: int = 0
-    """1 if a node refuses the handshake of a peer that has lost its disk, as a real one does. With
-    0, its log drops each message of that peer.
+    """1 if nodes learn and check incarnations in the handshake, as real ones do. With 0, only the
+    log does, in each message.
     """
 
     kind: ClassVar[str] = "log"

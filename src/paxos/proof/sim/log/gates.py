@@ -3,17 +3,21 @@
 from collections.abc import Callable
 from typing import Any
 
+from msgspec.structs import replace
+
 from paxos import __version__
 from paxos.codec.compatibility import OlderPeers
 from paxos.engine.access import AccessPolicy, Grant
 from paxos.engine.authentication import Authenticator, Credentials
 from paxos.engine.client_gate import ClientGate
 from paxos.engine.connection_limit import ConnectionLimit
+from paxos.engine.events import PeerConnected
 from paxos.engine.handshakes import LogHandshake, LogPeerHandshake
 from paxos.engine.identity import NodeInfo, cluster_id_of
 from paxos.engine.log_service import LogService
 from paxos.engine.peer_handshake import PeerGate, PeerWorld
 from paxos.engine.rollback_detection import PeerDisks
+from paxos.engine.rpc import Piece
 from paxos.heartbeat import NEVER
 from paxos.proof.sim.log.cluster import CLUSTER_NAME, LogCluster
 from paxos.proof.sim.plan import rng_for
@@ -33,11 +37,23 @@ def enforces_roles(cluster: LogCluster, node_id: str) -> bool:
 
 
 class LenientGate(PeerGate):
-    """Leaves a peer that has lost its disk to the log, which drops each of its messages."""
+    """The gate on which scenarios without `handshakes=1` depend, step by step.
+
+    It leaves incarnations to the log, and saves the peers' positions after a refusal too.
+    """
+
+    def admit(self, peer: LogPeerHandshake) -> PeerConnected:
+        return replace(super().admit(peer), incarnation="")
 
     def _check_incarnation(self, peer: LogPeerHandshake) -> str | None:
         del peer
         return None
+
+    def _compare_disks(self, peer: LogPeerHandshake, report: Piece) -> None:
+        try:
+            super()._compare_disks(peer, report)
+        finally:
+            self.save_when_due()
 
 
 class Gates(PeerWorld):
@@ -85,8 +101,7 @@ class Gates(PeerWorld):
         cluster_id = cluster_id_of(self.service.replica, CLUSTER_NAME)
         return NodeInfo(cluster_id, __version__, knows_timed_submit=True)
 
-    # The `PeerWorld` interface. The rest of it does nothing here: each message carries a report,
-    # and no node ID gets a successor.
+    # The `PeerWorld` interface.
 
     def now(self) -> float:
         return self._server.now()
@@ -94,3 +109,12 @@ class Gates(PeerWorld):
     def save_positions(self, task: SavePeerPositions) -> None:
         self.saved_at = self.now()
         self._server.work(task)
+
+    def save_positions_at(self, when: float) -> None:
+        """Set no timer, because the next message carries a report."""
+
+    def report_disk(self) -> None:
+        """Send nothing, for the same reason."""
+
+    def ask_status(self, node_id: str, address: str) -> None:
+        """Ask nobody, because no simulated node joins under the ID of another."""

@@ -11,7 +11,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Annotated, Any, TypeAlias, TypeVar, get_args, get_type_hints
 
-from paxos.engine.log_service import MAX_WAITING
+from paxos.engine.front_end import MAX_WAITING
 from paxos.engine.rpc import Part
 from paxos.engine.thrifty import DELAY as THRIFTY_DELAY
 from paxos.log.entries import Limits
@@ -382,6 +382,7 @@ def _draw_cluster(
         notes=0.1 if Fault.STALE_DATA_DIR in faults else 0.0,  # 0 disables rollback detection
         thrifty=cluster_plan.rng_for(seed, "thrifty").choice((0.0, 0.0, 0.01, 0.04)),
         adaptive=1,
+        handshakes=1,
         mutants=mutants,
     )
 

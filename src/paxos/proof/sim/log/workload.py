@@ -38,6 +38,7 @@ from paxos.proof.sim.log.overload import OverloadPhase, write_largest_value
 from paxos.proof.sim.log.pipes import Pipes
 from paxos.proof.sim.log.plan import LogPlan
 from paxos.proof.sim.log.sharing import SharedObjectsWorkload
+from paxos.proof.sim.log.visitors import Visitors
 from paxos.proof.sim.plan import CALM, Outage, rng_for
 from paxos.proof.sim.run import Run
 from paxos.proof.sim.timeline import Action
@@ -107,6 +108,7 @@ class LogWorkload:
             self.sharing.begin()
         if self.plan.overload is not None:
             write_largest_value(self.calls)
+        Visitors(self.run, self.plan, self.calls).begin()
         return (self.members.act,)
 
     def transmit(self, envelope: AnyEnvelope) -> None:
