@@ -22,7 +22,7 @@ from paxos.log.entries import Member
 from paxos.proof.sim.disk_state import old
 from paxos.proof.sim.simulated_disk import SimulatedDisk
 from paxos.runtime import TLS, LogClient, LogServer, RefusedError, log_status, serve_log
-from paxos.runtime._bootstrap.first_start import inspect_bootstrap, prepare, require_unknown
+from paxos.runtime._bootstrap.first_start import discover_members, inspect_bootstrap, prepare
 from paxos.runtime._bootstrap.protocol import SilentError, ask
 from runtime.event_loop import in_event_loop, on_real_sockets, until
 from runtime.log_loopback import Ledger, LogLoopback, log_loopback
@@ -101,7 +101,7 @@ async def test_two_wiped_disks_of_three_do_not_bootstrap_again(three: LogLoopbac
             with pytest.raises(
                 MisuseError, match=rf"{name} was already bootstrapped .* by C\). Restore"
             ):
-                await require_unknown(three.cluster, name)
+                await discover_members(three.cluster, name)
 
 
 @in_event_loop

@@ -419,11 +419,6 @@ def settings_for_joining(cluster: Cluster, node_id: str, members: dict[str, str]
     )
 
 
-async def require_unknown(cluster: Cluster, node_id: str) -> bool:
-    """Return whether the cluster was bootstrapped without this node: see `discover_members`."""
-    return bool(await discover_members(cluster, node_id))
-
-
 async def discover_members(cluster: Cluster, node_id: str) -> dict[str, str]:
     """Return the members' addresses if a peer reports that the cluster runs without this node.
 
