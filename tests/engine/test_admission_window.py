@@ -18,6 +18,7 @@ from paxos.engine.admission import (
 from paxos.engine.delay_window import MAX_PIPELINED_LATENCY, REQUEST_COST
 from paxos.engine.events import Outbox
 from paxos.engine.fair_queue import MAX_QUEUE_DELAY
+from paxos.engine.long_poll import Query
 from paxos.engine.requests import REQUEST_BYTES, PendingRequests
 from paxos.engine.rpc import Done, Overloaded, Submit, TimedSubmit
 from paxos.heartbeat import NEVER
@@ -220,3 +221,16 @@ def test_the_pending_limit_depends_on_size_and_urgency(size, is_urgent, accepted
 def test_large_commands_do_not_crowd_out_small_ones():
     leader = Leader(max_pending=6)
     assert [leader.offer(cost) for cost in (LARGE, LARGE, SMALL)] == [True, False, True]
+
+
+@pytest.mark.parametrize("is_committed", [False, True])
+@pytest.mark.parametrize("urgent", [1, 6, 6 * URGENT_HEADROOM])
+def test_urgent_commands_do_not_change_the_room_for_other_requests(urgent, is_committed):
+    leader = Leader(max_pending=6)
+    for _ in range(urgent):
+        assert leader.offer(1 + REQUEST_COST, is_urgent=True)
+    if is_committed:
+        leader.propose()
+        leader.commit()
+    assert leader.requests.waiting_before(Query("reader", 1, b"query"), []) == 0
+    assert sum(leader.offer(1 + REQUEST_COST) for _ in range(30)) == 6

@@ -3,12 +3,14 @@
 import pytest
 from msgspec.structs import replace
 
-from engine.test_client import answer_to, caller, in_session, members_are, query, sent_by
+from engine.test_client import SESSION, answer_to, caller, in_session, members_are, query, sent_by
 from paxos.engine.client import PendingOperation, Priority, Problem
 from paxos.engine.long_poll import when_changed
 from paxos.engine.operations import INITIAL_WINDOW
-from paxos.engine.rpc import Ask, AskLogStatus, Overloaded, Submit, TimedSubmit
-from paxos.state_machine.sessions import decode_request
+from paxos.engine.rpc import Answered, Ask, AskLogStatus, Overloaded, Submit, TimedSubmit
+from paxos.objects.lease_client import priority_of
+from paxos.objects.machine import Objects
+from paxos.state_machine.sessions import Outcome, Verdict, decode_request
 
 BACKLOGS = {"large": (INITIAL_WINDOW, 10), "small": (1, 500)}
 
@@ -158,6 +160,45 @@ def test_the_delay_after_a_refusal_doubles_up_to_a_limit():
         now = client.deadline
         (sent,) = sent_by(client, now)
     assert delays == pytest.approx([0.01, 0.02, 0.04, 0.08, 0.16, 0.32, 0.5, 0.5, 0.5])
+
+
+def test_a_served_write_restarts_the_backoff_of_the_next():
+    client = caller()
+    first, second = in_session(client, write(), write())
+    for now in range(9):
+        client.heard(Overloaded(first.number), now)
+        client.heard(Overloaded(second.number), now)
+        first, second = sent_by(client, now + 1)
+    client.heard(answer_to(first), 9.0)
+    client.heard(Overloaded(second.number), 9.0)
+    assert client.deadline == pytest.approx(9.01)
+
+
+@pytest.mark.parametrize("call", [Objects.open_lease.call(1, 1000), Objects.renew.call(1, 1, [])])
+@pytest.mark.parametrize("kind", BACKLOGS)
+def test_a_lease_does_not_wait_for_its_clients_refused_writes(kind, call):
+    client = caller()
+    for sent in in_session(client, *backlog(kind)):
+        client.heard(Overloaded(sent.number), 0.0)
+    client.begin(write(call.payload, priority=priority_of(call)))
+    assert commands_in(sent_by(client, 0.0)) == [call.payload]
+
+
+def test_a_client_backs_off_while_its_sessions_are_evicted_early():
+    client = caller(pinned=True)
+    (sent,) = in_session(client, write())
+    now = 0.0
+    delays = []
+    for lifetime in [0.1] * 7 + [2.0, 0.1]:
+        evicted_at = now = now + lifetime
+        client.heard(answer_to(sent, Verdict.SESSION_EXPIRED), now)
+        while not (calls := sent_by(client, now)):
+            now = client.deadline
+        delays.append(now - evicted_at)
+        (opening,) = calls
+        client.heard(Answered(opening.number, Outcome(SESSION, 0, Verdict.OPENED)), now)
+        (sent,) = sent_by(client, now)
+    assert delays == pytest.approx([0.02, 0.04, 0.08, 0.16, 0.32, 0.5, 0.5, 0.0, 0.02])
 
 
 def test_later_writes_wait_for_a_refused_one():

@@ -137,14 +137,8 @@ def test_a_run_over_pipes_can_be_played_as_a_scenario() -> None:
 @pytest.mark.long
 @pytest.mark.parametrize(
     "extra_activities",
-    [
-        pytest.param(sharing.EXTRA_ACTIVITIES[:3], id="three"),
-        pytest.param(
-            sharing.EXTRA_ACTIVITIES,
-            id="all",
-            marks=pytest.mark.xfail(reason="a new lease waits behind its client's refused writes"),
-        ),
-    ],
+    [sharing.EXTRA_ACTIVITIES[:3], sharing.EXTRA_ACTIVITIES],
+    ids=["three", "all"],
 )
 def test_seed_7044_passes_at_full_load(extra_activities, monkeypatch):
     """Four clients saturate a leader that admits two calls. None of them may starve."""

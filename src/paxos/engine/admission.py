@@ -8,7 +8,7 @@ The others wait in a `FairQueue`, from which they can still be refused with "not
 - when they have waited for `MAX_QUEUE_DELAY`, or for one commit if that takes longer;
 - as soon as their caller would time out before the reply.
 
-Urgent commands, such as lease renewals, skip the queue.
+Urgent commands, such as lease renewals, skip the queue, and do not count toward `max_pending`.
 """
 
 from collections import deque
@@ -114,6 +114,8 @@ class Admission:
             # `wait_for` returns False for a duplicate, which shares the original's reply.
             if self._requests.wait_for(request, client, call.number):
                 self.batcher.waiting.append(request)
+            if is_urgent:
+                self._requests.urgent.add(request)
             return True
         deadline = now + self._max_wait(call)
         if deadline <= now or self._queue.has_standing_queue(client, now):
@@ -175,9 +177,10 @@ class Admission:
         """Whether memory forbids another command. Large ones cannot crowd out small ones."""
         if is_urgent:
             return self._requests.waiting >= URGENT_HEADROOM * self._max_pending
+        limit = self._max_pending + len(self._requests.urgent)
         if len(request) < REQUEST_BYTES:
-            return self._requests.count >= self._max_pending
-        return self._requests.waiting >= self._max_pending
+            return self._requests.count >= limit
+        return self._requests.waiting >= limit
 
     def _max_wait(self, call: Submit) -> float:
         """Return how many seconds a command may spend in the queue."""

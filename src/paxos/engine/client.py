@@ -68,6 +68,12 @@ MEMBERS_INTERVAL = 60.0
 MAX_REFUSAL_DELAY = 1.0
 """The delay after a refusal doubles each time, up to about this many seconds."""
 
+SHORT_SESSION = 1.0
+"""If a session is evicted within this many seconds, the client backs off before it opens another.
+
+Otherwise, clients that outnumber the sessions would evict each other before any command is applied.
+"""
+
 RESERVED_FOR_RENEWALS = 4
 """How many sequence numbers are reserved for renewals, up to half of `_max_in_flight`."""
 
@@ -138,6 +144,10 @@ class Caller(Dialer, OperationTable):
 
         self._opening: PendingOperation | None = None
         """The operation that opens a session. All retries use the same random number."""
+
+        self._opening_at = -NEVER
+        self._evictions = 0
+        """How many short sessions in a row were evicted."""
 
     @property
     def deadline(self) -> float:
@@ -301,7 +311,7 @@ class Caller(Dialer, OperationTable):
         if not self._is_connected:
             return []
         if self._session is None:
-            self._open_session()
+            self._open_session(now)
         calls: list[LogCall] = []
         self._retry_at = NEVER
         if not (self._pending or self._in_flight) and now < self._refresh_members_at:
@@ -443,7 +453,9 @@ class Caller(Dialer, OperationTable):
         self._retry_delay = RETRY_DELAY
         self._redirects = 0
         self._last_failure = ""
-        is_query = self._pending[operation] is self._queries
+        lane = self._pending[operation]
+        lane.refusals = 0
+        is_query = lane is self._queries
         self._liveness.served(self._queries.latency if is_query else 0.0)
         if is_query or operation.command is not None:
             self._addresses.served()
@@ -484,10 +496,17 @@ class Caller(Dialer, OperationTable):
     def _send_later(self, operation: PendingOperation, now: float) -> None:
         operation.refused("the leader is overloaded", Problem.OVERLOADED)
         weight = 1 + operation.size // RETRY_BYTES
-        backoff = weight * self._retry_delay * 2 ** min(operation.refusals, 10)
+        # Progress restarts the backoff. Otherwise, each operation of an old backlog would hold up
+        # its lane for the longest delay, and clients with newer operations would starve this one.
+        lane = self._pending[operation]
+        delay = self._backoff(min(operation.refusals, lane.refusals), weight)
+        lane.refusals += 1
         operation.refusals += 1
-        delay = min(backoff, MAX_REFUSAL_DELAY) * (0.5 + self._rng.random())
         self._retry(operation, now + delay)
+
+    def _backoff(self, failures: int, weight: int = 1) -> float:
+        delay = weight * self._retry_delay * 2.0 ** min(failures, 10)
+        return min(delay, MAX_REFUSAL_DELAY) * (0.5 + self._rng.random())
 
     def _expire(self, operation: PendingOperation) -> None:
         """End an operation that would time out before its reply."""
@@ -529,13 +548,21 @@ class Caller(Dialer, OperationTable):
 
     # The session.
 
-    def _open_session(self) -> None:
+    def _open_session(self, now: float) -> None:
         """Open a session if a command needs one."""
         lanes = self._commands, self._releases, self._renewals
         if self._opening is None and any(lane.unsent or lane.retries for lane in lanes):
             request = encode_request(OpenSession(self._rng.randrange(MAX_NUMBER)))
             self._opening = PendingOperation(Submit(0, request), changes=False)
             self.begin(self._opening)
+            if now >= self._opening_at + SHORT_SESSION:
+                self._evictions = 0
+            self._opening_at = now
+            if self._evictions:
+                self._opening.refused("the cluster has too many clients", Problem.OVERLOADED)
+                self._opening_at += self._backoff(self._evictions)
+                self._others.remove(self._opening)
+                self._retry(self._opening, self._opening_at)
 
     def _opened(self, opening: PendingOperation, reply: LogReply) -> None:
         self._forget(opening)
@@ -564,6 +591,7 @@ class Caller(Dialer, OperationTable):
         """Repeat a command in a new session, unless it may have been applied in the old one."""
         if self._session is session:  # another operation may have noticed this before
             self._session = None
+            self._evictions += 1
         if operation.is_unclear:
             reason = "its session expired before a reply arrived: check whether it was applied"
             operation.refused(reason, Problem.UNKNOWN)

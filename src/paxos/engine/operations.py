@@ -174,6 +174,9 @@ class Lane:
         self.in_flight: dict[PendingOperation, Burst] = {}
         """The unanswered operations, including those that were given up: they still cause load."""
 
+        self.refusals = 0
+        """How many requests were refused since one was last served."""
+
         self.is_limited = is_limited
         self._window = DelayWindow(target=TARGET_DELAY, minimum=MIN_WINDOW, initial=INITIAL_WINDOW)
         self._load = 0

@@ -125,6 +125,9 @@ class PendingRequests:
         self._commands: dict[bytes, list[tuple[Client, int]]] = {}
         """For each pending command, the clients that wait for it, with their request numbers."""
 
+        self.urgent: set[bytes] = set()
+        """The pending commands that are urgent. They do not use up the room of other requests."""
+
         self.command_cost = 0
         """The cost of all pending commands, as a `DelayWindow` counts it."""
 
@@ -173,11 +176,11 @@ class PendingRequests:
         return request in self._commands
 
     def waiting_before(self, query: Query, batches: list[list[Query]]) -> int:
-        """Return `waiting`, plus the queries of these batches, which have no read point yet.
+        """Return `waiting` without `urgent`, plus these batches, which have no read point yet.
 
         Large queries count several times too, but only against a large `query`: summing is slow.
         """
-        count = self.waiting + sum(map(len, batches))
+        count = self.waiting - len(self.urgent) + sum(map(len, batches))
         if len(query.payload) < REQUEST_BYTES:
             return count
         size = self._runnable.cost
@@ -362,6 +365,7 @@ class PendingRequests:
         clients = self._commands.pop(request, None)
         if clients is None:
             return []
+        self.urgent.discard(request)
         self.command_cost -= len(request) + REQUEST_COST
         return clients
 

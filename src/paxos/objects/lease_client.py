@@ -56,6 +56,7 @@ Process: TypeAlias = tuple[str, int] | None
 """The host name and process ID to record in the log, or None."""
 
 PRIORITIES: Final = {
+    Objects.open_lease.name: Priority.URGENT,  # its lease starts to expire while it waits
     Objects.renew.name: Priority.RENEWAL,
     Objects.release.name: Priority.RELEASE,
     Objects.refund.name: Priority.RELEASE,
