@@ -390,7 +390,7 @@ class Holds:
         for request, granted in self._waiting.items():
             # `is_there` means granted. The waiter also waits until the log has its process ID.
             is_granted = request.is_there and not self._lease_client.is_identifying
-            if (is_granted or request.state is ClaimState.BUSY) and not granted.done():
+            if (is_granted or request.is_busy) and not granted.done():
                 granted.set_result(None)
         for batch, answered in self._batches.items():
             if batch.is_done and not (self._lease_client.is_identifying or answered.done()):

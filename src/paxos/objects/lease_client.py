@@ -221,7 +221,7 @@ class LeaseClient(OldLeaseClientMethods):
             unsent = [batch for batch in self._batches if not batch.lease]
             orders += [self._take_batch(batch) for batch in unsent if now >= batch.send_at]
         may_poll = self._polled_under != self.lease and now >= self._poll_at
-        if may_poll and any(request.state is not ClaimState.WANTED for request in waiting):
+        if may_poll and any(request.in_line for request in waiting):
             orders.append(self._poll())
         return orders + self.keys.orders(self.lease, now)
 
@@ -231,10 +231,10 @@ class LeaseClient(OldLeaseClientMethods):
         if is_new and len(self._releases) >= MAX_RELEASES:
             return False
         is_in_flight = request.claimed_under == self.lease
-        if request.state is ClaimState.BUSY or is_in_flight or now < request.claim_at:
+        if request.is_busy or is_in_flight or now < request.claim_at:
             return False
         # A claim is idempotent. Repeating it at the deadline tells a busy lock from an outage.
-        return request.state is ClaimState.WANTED or now >= request.deadline
+        return not request.in_line or now >= request.deadline
 
     # The lease.
 

@@ -80,6 +80,16 @@ class LockRequest:
     """Whether the released item is refunded and appended, even without a `return_delay`."""
 
     @property
+    def in_line(self) -> bool:
+        """Whether the log has this claim under the current lease."""
+        return self.state in (ClaimState.QUEUED, ClaimState.BUSY, ClaimState.HELD)
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether its wait has timed out."""
+        return self.state is ClaimState.BUSY
+
+    @property
     def is_lost(self) -> bool:
         """Whether it was granted, and then expired or was taken away."""
         return self.state in (ClaimState.LOST, ClaimState.UNACKNOWLEDGED)

@@ -167,7 +167,13 @@ class Locks(Holds, OldLocksMethods):
 
     @asynccontextmanager
     async def take_item(
-        self, queue: str, kind: str, timeout: float | None, retry: Retry | None
+        self,
+        queue: str,
+        kind: str,
+        timeout: float | None,
+        retry: Retry | None,
+        *,
+        max_wait: float = NEVER,
     ) -> AsyncGenerator[TakenItem]:
         """Wait for an item, and acknowledge it if the block exits normally."""
         self._check_usable()
@@ -175,7 +181,7 @@ class Locks(Holds, OldLocksMethods):
         # A shutdown refunds the attempt of a block that it interrupts, if attempts are counted.
         is_shutdown = None if retry is None else observe_shutdown()
         make_request = partial(self._lease_client.take, queue, kind, retry)
-        hold = await self._acquire(make_request, timeout, ITEM)
+        hold = await self._acquire(make_request, timeout, ITEM, max_wait=max_wait)
         async with self._block(hold):
             taken = await self._fetch_item(hold, retry, deadline)
             try:
