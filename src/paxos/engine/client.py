@@ -69,10 +69,7 @@ MAX_REFUSAL_DELAY = 1.0
 """The delay after a refusal doubles each time, up to about this many seconds."""
 
 SHORT_SESSION = 1.0
-"""If a session is evicted within this many seconds, the client backs off before it opens another.
-
-Otherwise, clients that outnumber the sessions would evict each other before any command is applied.
-"""
+"""Back off after an eviction within this many seconds, or clients may keep evicting each other."""
 
 RESERVED_FOR_RENEWALS = 4
 """How many sequence numbers are reserved for renewals, up to half of `_max_in_flight`."""
@@ -342,7 +339,7 @@ class Caller(Dialer, OperationTable):
         """
         refused: PendingOperation | None = None
         for operation in sorted(lane.retries, key=attrgetter("position")):
-            if refused is not None and not _is_numbered_before(operation, refused):
+            if refused is not None and not operation.is_numbered_before(refused):
                 continue
             if self._is_served and lane.is_too_late(operation, now):
                 self._expire(operation)
@@ -426,7 +423,7 @@ class Caller(Dialer, OperationTable):
             case Answered() if reply.outcome.verdict is not Verdict.TOO_FAR_AHEAD:
                 self._served(operation, reply)  # the common case comes first, for speed
             case Answered():  # its sequence number is too far ahead
-                _free_number(operation)
+                operation.free_number()
                 if operation.session is not None:  # acknowledge the results received so far
                     request = operation.session.encoded(operation.sequence)
                     operation.call = Submit(operation.call.number, request)
@@ -438,7 +435,7 @@ class Caller(Dialer, OperationTable):
                 self._retry(operation)
                 self._redirected(node_id, address, now)
             case Overloaded():
-                _free_number(operation)
+                operation.free_number()
                 self._send_later(operation, now)
             case Unclear():  # it may or may not be applied
                 operation.is_unclear = True
@@ -599,21 +596,6 @@ class Caller(Dialer, OperationTable):
         else:
             operation.session = None
             self._retry(operation)
-
-
-def _free_number(refused: PendingOperation) -> None:
-    """Free a refused command's sequence number, which would block later ones, even renewals.
-
-    If an earlier attempt may still be applied, the number stays, to identify the duplicate.
-    """
-    if refused.session is not None and not refused.is_unclear:
-        refused.session.give_up(refused.sequence)
-        refused.session = None
-
-
-def _is_numbered_before(operation: PendingOperation, other: PendingOperation) -> bool:
-    is_same_session = operation.session is not None and operation.session is other.session
-    return is_same_session and operation.sequence < other.sequence
 
 
 old_exports(globals())

@@ -145,6 +145,20 @@ class PendingOperation:
         self.reason = reason
         self.problem = problem
 
+    def free_number(self) -> None:
+        """Free a refused command's sequence number, which would block later ones, even renewals.
+
+        If an earlier attempt may still be applied, the number stays, to identify the duplicate.
+        """
+        if self.session is not None and not self.is_unclear:
+            self.session.give_up(self.sequence)
+            self.session = None
+
+    def is_numbered_before(self, other: PendingOperation) -> bool:
+        """Whether it has a lower sequence number in the same session."""
+        is_same_session = self.session is not None and self.session is other.session
+        return is_same_session and self.sequence < other.sequence
+
 
 @dataclass(eq=False, slots=True)
 class Burst:
