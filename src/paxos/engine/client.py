@@ -493,8 +493,7 @@ class Caller(Dialer, OperationTable):
     def _send_later(self, operation: PendingOperation, now: float) -> None:
         operation.refused("the leader is overloaded", Problem.OVERLOADED)
         weight = 1 + operation.size // RETRY_BYTES
-        # Progress restarts the backoff. Otherwise, each operation of an old backlog would hold up
-        # its lane for the longest delay, and clients with newer operations would starve this one.
+        # Progress restarts the backoff, or clients with newer operations would starve this one.
         lane = self._pending[operation]
         delay = self._backoff(min(operation.refusals, lane.refusals), weight)
         lane.refusals += 1
