@@ -1,5 +1,6 @@
 """Chords, and storing and waiting for results, in virtual time. The tests act as the worker."""
 
+from contextlib import suppress
 from itertools import product
 
 import pytest
@@ -10,7 +11,7 @@ from kombu import Queue
 from contrib.test_celery import WAIT, app
 from contrib.test_celery_broker import connect_older_worker
 from paxos import FaultError, MisuseError, blocking
-from paxos.contrib.celery import PaxosBackend, _options
+from paxos.contrib.celery import PaxosBackend, _options, _store, _worker
 from paxos.contrib.celery._chord_state import ChordState
 from paxos.contrib.celery._values import LargeValues
 
@@ -49,6 +50,28 @@ def callbacks(app):
 def repair(app):
     for _ in range(2):  # the second round finds that nothing has changed
         list(app.backend.repair_chords())
+
+
+def send_large_message(app):
+    (app.signature("first") | app.signature("second", ["x" * 300_000])).delay()
+
+
+def maintain_queue(app):
+    with app.connection() as connection:
+        consumer = connection.Consumer([Queue("celery")], auto_declare=False)
+        list(_worker.Maintenance(None)._check_queues(consumer))
+
+
+def interleave(monkeypatch, owner, method, action):
+    """Run an action just before the next call of a method."""
+    original = getattr(owner, method)
+
+    def call(*args, **options):
+        monkeypatch.setattr(owner, method, original)
+        action()
+        return original(*args, **options)
+
+    monkeypatch.setattr(owner, method, call)
 
 
 def leftovers(cluster):
@@ -120,12 +143,69 @@ def test_a_large_message_outlasts_a_failure_to_read_its_body(app, monkeypatch, e
     def fail(*_):
         raise error("not now")
 
-    (app.signature("first") | app.signature("second", ["x" * 300_000])).delay()
+    send_large_message(app)
     with monkeypatch.context() as patch:
         patch.setattr(LargeValues, "get", fail)
         with pytest.raises(error):
             take_requests(app)
     assert len(take_requests(app)) == 1
+
+
+STEPS_OF_A_LARGE_MESSAGE = [
+    (LargeValues, "set"),
+    (blocking.Queue, "put"),
+    (blocking.Dict, "pop"),
+    (blocking.ObjectCluster, "receive"),
+    (LargeValues, "get"),
+    (LargeValues, "delete"),
+]
+
+
+@pytest.mark.parametrize("step", STEPS_OF_A_LARGE_MESSAGE)
+def test_a_crash_at_any_step_leaves_no_large_body(paxos_cluster, app, monkeypatch, step):
+    def crash():
+        raise blocking.ClosedError("crashed")
+
+    interleave(monkeypatch, *step, crash)
+    with suppress(blocking.ClosedError):
+        send_large_message(app)
+        take_requests(app)
+    take_requests(app)
+    paxos_cluster.advance(_store._UPLOAD_TTL + 10)
+    maintain_queue(app)
+    assert not leftovers(paxos_cluster)
+
+
+@pytest.mark.parametrize("step", STEPS_OF_A_LARGE_MESSAGE)
+def test_maintenance_at_any_step_keeps_a_body_that_is_needed(app, monkeypatch, step):
+    interleave(monkeypatch, *step, lambda: maintain_queue(app))
+    send_large_message(app)
+    assert len(take_requests(app)) == 1
+
+
+def test_maintenance_keeps_a_body_that_arrives_while_it_runs(app, monkeypatch):
+    app.backend._store.large_bodies("celery#large").set("orphan", b"")
+    interleave(monkeypatch, blocking.Dict, "__iter__", lambda: send_large_message(app))
+    maintain_queue(app)
+    assert len(take_requests(app)) == 1
+
+
+def test_a_sender_that_stalls_until_its_body_is_gone_sends_again(paxos_cluster, app, monkeypatch):
+    def stall():
+        paxos_cluster.advance(_store._UPLOAD_TTL + 10)
+        maintain_queue(app)
+
+    interleave(monkeypatch, blocking.Queue, "put", stall)
+    send_large_message(app)
+    assert len(take_requests(app)) == 1
+
+
+def test_a_chord_that_ends_while_it_is_sent_again_leaves_nothing(paxos_cluster, app, monkeypatch):
+    _, (request,) = send_chord(app, parts(app, 1))
+    interleave(monkeypatch, LargeValues, "get", lambda: finish(app, request, 1))
+    app.backend.apply_chord((request.group, [app.AsyncResult(request.id)]), request.chord)
+    assert callbacks(app) == [[1]]
+    assert not leftovers(paxos_cluster)
 
 
 def test_a_large_value_is_intact_around_the_size_of_a_chunk(paxos_cluster):

@@ -215,11 +215,16 @@ def test_a_broadcast_reaches_exactly_the_current_consumers_of_one_name(paxos_clu
     assert not any(info.size for info in paxos_cluster.list_objects())
 
 
-def test_a_subscription_that_ends_in_an_outage_is_removed_afterward(paxos_cluster, connect):
-    worker = connect("worker")
-    NEWS(worker).declare()
+def test_one_thread_removes_all_subscriptions_that_end_in_an_outage(paxos_cluster):
+    client = paxos_cluster.connect("worker")
+    connections = [connection_with(client) for _ in range(5)]
+    for connection in connections:
+        NEWS(connection).declare()
     paxos_cluster.crash("A", "B", "C")
-    worker.close()
+    before = set(threading.enumerate())
+    for connection in connections:
+        connection.close()
+    assert len(set(threading.enumerate()) - before) == 1
     paxos_cluster.start("A", "B", "C")
     wait_until(lambda: not any(info.size for info in paxos_cluster.list_objects()))
 

@@ -12,9 +12,7 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
-from functools import partial
 from typing import Any, NamedTuple
-from uuid import uuid4
 
 from kombu.transport import virtual
 from kombu.transport.base import to_rabbitmq_queue_arguments
@@ -157,12 +155,16 @@ class Channel(virtual.Channel):
         text = json.dumps(message)
         is_large = len(text) > MAX_BYTES and self._may_be_large(message)
         name = self.store.level_for(queue, self._get_message_priority(message), is_large=is_large)
+
+        def enqueue(item: str) -> None:
+            check_size(f"this message for the queue {queue!r}", len(item))
+            self.store.queue(name).put(item, delay=messages.delay_of(message))
+
         if is_large:
-            key = uuid4().hex
-            self.store.large_bodies(name).set(key, json.dumps(message["body"]).encode())
-            text = json.dumps(message | {"body": None, messages.LARGE_BODY: key})
-        check_size(f"this message for the queue {queue!r}", len(text))
-        self.store.queue(name).put(text, delay=messages.delay_of(message))
+            with self.store.uploading(name, json.dumps(message["body"]).encode()) as key:
+                enqueue(json.dumps(message | {"body": None, messages.LARGE_BODY: key}))
+        else:
+            enqueue(text)
 
     def _may_be_large(self, message: Payload) -> bool:
         """Whether a message grows with a workflow, so that its sender cannot keep it small."""
@@ -228,7 +230,7 @@ class Channel(virtual.Channel):
         self._is_start_pending = False
         names = [consumer.queue for consumer in self._consumer_by_tag.values()]
         if names:
-            self._receiver = Receiver(self, names)
+            self._receiver = Receiver(self, names, self.connection.call_in_drain)
             self._receiver.start()
         return False
 
@@ -252,9 +254,10 @@ class Channel(virtual.Channel):
                 raise
             except TimeoutError:
                 return None
-            if not self.has_expired(queue, job):
-                return self._accept(job, no_ack)
-            job.ack(wait=False)
+            if self.has_expired(queue, job):
+                job.ack(wait=False)
+            elif message := self._accept(job, no_ack):
+                return message
 
     def has_expired(
         self, queue: str, job: blocking.ReceivedJob[str], max_age: float = math.inf
@@ -359,7 +362,8 @@ class Channel(virtual.Channel):
         job = delivery.job
         if delivery.large_body is not None:
             job.ack()
-            self.store.client.clean_up(partial(self._bodies_of(job).delete, delivery.large_body))
+            with suppress(FaultError):  # a worker will delete it as an orphan
+                self._bodies_of(job).delete(delivery.large_body)
         elif delivery.may_repeat:
             self._last_background_ack = job
             receiver = self._receiver

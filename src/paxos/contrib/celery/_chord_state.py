@@ -54,6 +54,12 @@ class ChordState:
                 self.remove(held)
             self._cluster.transact(create)
 
+    def set_plan(self, plan: bytes) -> None:
+        """Store the plan, unless the chord has ended, as one that is sent twice may have."""
+        self.plans.set(self.id, plan)
+        if not self._is_open():
+            self.plans.delete(self.id)
+
     def set_size(self, size: int) -> None:
         """Record how many tasks the header has."""
         self._sizes.compare_and_set(self.id, _UNSIZED, size)
@@ -93,13 +99,16 @@ class ChordState:
         size = self._sizes.get(self.id, _CLOSED)
         return size not in (_UNSIZED, _CLOSED) and count >= size + self._added.size()
 
+    def _is_open(self) -> bool:
+        return self._sizes.get(self.id, _CLOSED) != _CLOSED
+
     def is_closed(self) -> bool:
         """Whether `remove` has begun, but not finished."""
         return self._sizes.get(self.id) == _CLOSED
 
     def has_expired(self) -> bool:
         """Whether the chord has made no progress for its TTL."""
-        return self._alive.get(self.id) is None and self._sizes.get(self.id, _CLOSED) != _CLOSED
+        return self._alive.get(self.id) is None and self._is_open()
 
     def remove(self, held: blocking.HeldLock) -> None:
         """Refuse further parts, and remove all state."""

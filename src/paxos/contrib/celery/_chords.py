@@ -90,7 +90,7 @@ class Chords:
             data = self._encode(plan)
         except EncodeError:  # the callback needs the task serializer. Only `repair` will miss it
             data = self._encode(_Plan(header))
-        chord.plans.set(chord.id, data)
+        chord.set_plan(data)
 
     def add_part(self, request: Any, state: str, result: Any) -> None:
         """Count a task that has returned, and end the chord if it was the last."""

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import logging
 import os
 import threading
 import time
+from collections import deque
 from collections.abc import Callable, Generator, Hashable
 from contextlib import contextmanager, suppress
 from typing import Any, Final
@@ -26,6 +28,11 @@ _PROBE_WAIT: Final = 0.1
 """Seconds that a new connection waits for the end of a known outage."""
 
 _RETRY_DELAY: Final = 1.0
+
+_MAX_CLEANUPS: Final = 10_000
+"""How many cleanups wait for the end of an outage. The rest is left to the end of the lease."""
+
+log = logging.getLogger("paxos.contrib.celery")
 
 _clients: WeakValueDictionary[Hashable, SharedClient] = WeakValueDictionary()
 _locks: dict[int, threading.RLock] = {}
@@ -63,9 +70,11 @@ class SharedClient:
         self.is_usable = True
         self._is_owner = is_owner
         self._failure = ""
-        self._down_until = 0.0
+        self._failed_at = 0.0
         self._probe: threading.Thread | None = None
         self._background: threading.Thread | None = None
+        self._cleaner: threading.Thread | None = None
+        self._cleanups: deque[Callable[[], object]] = deque(maxlen=_MAX_CLEANUPS)
 
     def release(self, user: object) -> None:
         """Close the cluster if this was its last user. This is idempotent.
@@ -89,42 +98,52 @@ class SharedClient:
             raise
         except (blocking.UnreachableError, blocking.UnknownOutcomeError) as error:
             self._failure = str(error)
-            self._down_until = time.monotonic() + _OUTAGE_TTL
+            self._failed_at = time.monotonic()
             raise
         self._failure = ""
 
-    def _is_probing(self) -> bool:
-        return self._probe is not None and self._probe.is_alive()
-
     def _is_down(self) -> bool:
-        is_recent = time.monotonic() < self._down_until or self._is_probing()
+        is_recent = time.monotonic() < self._failed_at + _OUTAGE_TTL or _is_running(self._probe)
         return bool(self._failure) and is_recent
 
     def fail_if_down(self, read: Callable[[], object]) -> None:
         """Act as a circuit breaker, so that kombu's retries fail fast during an outage."""
         if not self._is_down():
             return
-        probe = self._probe
-        if probe is None or not probe.is_alive():
-            probe = _start_thread(lambda: self._attempt(read))
-            self._probe = probe
-        probe.join(_PROBE_WAIT)
+        if not _is_running(self._probe):
+            self._probe = _start_thread(lambda: self._attempt(read))
+            has_just_failed = time.monotonic() < self._failed_at + _PROBE_WAIT
+            if not has_just_failed:
+                self._probe.join(_PROBE_WAIT)
         if self._failure:
             raise blocking.UnavailableError(f"the cluster is still unavailable: {self._failure}")
 
     def clean_up(self, call: Callable[[], object]) -> None:
         """Make an idempotent call. In an outage, continue in the background."""
+        if not self._is_down() and self._attempt(call):
+            return
+        with _lock():
+            if not _is_running(self._cleaner):
+                self._cleanups.clear()  # after a fork, they are the parent's
+                self._cleaner = _start_thread(self._run_cleanups)
+            self._cleanups.append(call)
 
-        def retry() -> None:
-            while not self._attempt(call):
-                time.sleep(_RETRY_DELAY)
-
-        if self._is_down() or not self._attempt(call):
-            _start_thread(retry)
+    def _run_cleanups(self) -> None:
+        while True:
+            with _lock():
+                if not self._cleanups:
+                    self._cleaner = None
+                    return
+                call = self._cleanups.popleft()
+            try:
+                while not self._attempt(call):
+                    time.sleep(_RETRY_DELAY)
+            except Exception:  # one cleanup must not hold up the others
+                log.exception("a temporary queue could not be removed")
 
     def try_in_background(self, call: Callable[[], object]) -> None:
         """Start a call that may be slow and may be skipped, unless the previous one still runs."""
-        if self._background is None or not self._background.is_alive():
+        if not _is_running(self._background):
             self._background = _start_thread(lambda: self._attempt(call))
 
     def _attempt(self, call: Callable[[], object]) -> bool:
@@ -135,6 +154,10 @@ class SharedClient:
         except FaultError:
             return False
         return True
+
+
+def _is_running(thread: threading.Thread | None) -> bool:
+    return thread is not None and thread.is_alive()
 
 
 def _start_thread(target: Callable[[], object]) -> threading.Thread:

@@ -1,24 +1,17 @@
 """The thread that takes a channel's jobs from the cluster."""
 
-# Celery has no type annotations, and kombu has few.
-# mypy: disable-error-code="assignment, import-untyped, misc, no-untyped-call, override"
-# pyright: basic, reportIncompatibleMethodOverride=false, reportOptionalMemberAccess=false
-
-from __future__ import annotations
-
 import logging
 import math
 import threading
 import time
 from collections import deque
+from collections.abc import Callable
 from functools import partial
 from itertools import chain, zip_longest
-from typing import TYPE_CHECKING, Final
+from typing import Any, Final, Protocol
 
 from paxos import blocking
-
-if TYPE_CHECKING:
-    from paxos.contrib.celery._channel import Channel
+from paxos.contrib.celery._store import CeleryStore
 
 _RECEIVE_TIMEOUT: Final = 1.0
 """Seconds after which a waiting receiver checks whether it was stopped, or has lost its session."""
@@ -31,6 +24,21 @@ _LINGER: Final = 0.05
 log = logging.getLogger("paxos.contrib.celery")
 
 
+class _Channel(Protocol):
+    """What a receiver needs of its channel."""
+
+    store: CeleryStore
+    queue_order: str
+    min_batch: int
+
+    @property
+    def qos(self) -> Any: ...
+    def sources(self, queue: str) -> list[str]: ...
+    def check_session(self) -> None: ...
+    def has_expired(self, queue: str, job: blocking.ReceivedJob[str], max_age: float) -> bool: ...
+    def deliver(self, queue: str, job: blocking.ReceivedJob[str]) -> bool: ...
+
+
 class Receiver(threading.Thread):
     """Receives the jobs of a channel's queues, and passes them to the thread that drains events.
 
@@ -38,11 +46,16 @@ class Receiver(threading.Thread):
     to an error by closing the connection, which would redeliver the tasks that are still running.
     """
 
-    def __init__(self, channel: Channel, names: list[str]) -> None:
+    def __init__(
+        self,
+        channel: _Channel,
+        names: list[str],
+        call_in_drain: Callable[[Callable[[], bool]], None],
+    ) -> None:
         super().__init__(name="paxos-celery-receiver", daemon=True)
         self._channel = channel
         self._qos = channel.qos
-        self._call_in_drain = channel.connection.call_in_drain
+        self._call_in_drain = call_in_drain
         if channel.queue_order == "sorted":
             names = sorted(names)
         self._sources = {

@@ -6,13 +6,13 @@ to its broadcasts, and one for large messages, which a worker of 0.5.0 would dis
 
 import os
 import time
-from collections.abc import Iterable
-from contextlib import suppress
+from collections.abc import Generator, Iterable
+from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Final, NamedTuple
 from uuid import uuid4
 
-from paxos import blocking
+from paxos import FaultError, blocking
 from paxos.contrib.celery._client import acquire_client
 from paxos.contrib.celery._messages import is_transient, peek
 from paxos.contrib.celery._options import Options, priority_steps
@@ -27,6 +27,9 @@ _LARGE: Final = "#large"
 
 _WORKER_CHECK_PERIOD: Final = 1.0
 """Seconds for which the result of `has_older_workers` is cached."""
+
+_UPLOAD_TTL: Final = 600.0
+"""Seconds in which a sender must store a large body and its message."""
 
 
 class Binding(NamedTuple):
@@ -55,6 +58,8 @@ class CeleryStore:
         self.results = self.cluster.dict[str, bytes](f"{key_prefix}:results")
         self.bindings = self.cluster.dict[str, Binding](f"{self.prefix}:bindings")
         self._temporary = self.cluster.set[str](f"{self.prefix}:temporary-queues")
+        self._uploads = self.cluster.dict[str, bool](f"{self.prefix}:uploads")
+        """The keys of the large bodies whose messages may not be queued yet."""
 
         self.declared_temporary: set[str] = set()
         """The queues that this connection has declared as `auto_delete` or `exclusive`."""
@@ -94,6 +99,35 @@ class CeleryStore:
     def large_bodies(self, name: str) -> LargeValues:
         """Return the bodies that do not fit into the messages of a stored queue."""
         return LargeValues(self.cluster.dict[str, bytes](f"{self.prefix}:bodies:{name}"))
+
+    @contextmanager
+    def uploading(self, name: str, body: bytes) -> Generator[str]:
+        """Store a large body, and yield its key. The block must queue the message."""
+        key = uuid4().hex
+        self._uploads.set(key, True, ttl=_UPLOAD_TTL)
+        self.large_bodies(name).set(key, body)
+        yield key
+        if self._uploads.pop(key) is None:  # the body may have been deleted as an orphan
+            raise FaultError(f"a large message took over {_UPLOAD_TTL:g} seconds: send it again")
+
+    def delete_orphaned_bodies(self, name: str) -> None:
+        """Delete the bodies that crashed senders and workers have left, if the queue is empty.
+
+        While it has messages, nothing proves that a body is unused: `jobs` is not a snapshot.
+        """
+        chunks = self.large_bodies(name).chunks
+        if not chunks.size() or self._may_need_bodies(name):
+            return
+        keys = list(chunks)
+        if not self._may_need_bodies(name):  # an upload may have begun before the listing
+            for key in keys:
+                chunks.pop(key)
+
+    def _may_need_bodies(self, name: str) -> bool:
+        if self._uploads.size():  # first, because an upload ends after its message is queued
+            return True
+        stats = self.queue(name).stats()
+        return stats.ready + stats.delayed + stats.in_progress > 0
 
     def delete_queue(self, name: str) -> None:
         """Delete a stored queue, and all its messages."""

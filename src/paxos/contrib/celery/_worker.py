@@ -52,7 +52,7 @@ def note_late_acknowledgment(request: Any, **_: Any) -> None:
 
 
 class Maintenance(bootsteps.StartStopStep):
-    """Maintains delayed tasks and chords, in threads, while the worker is connected."""
+    """Maintains delayed tasks, large bodies and chords while the worker is connected."""
 
     requires = ("celery.worker.consumer.tasks:Tasks",)
 
@@ -94,6 +94,7 @@ class Maintenance(bootsteps.StartStopStep):
                 self._report_unprefixed_tasks(store, queue.name)
             for name in consumer.channel.sources(queue.name):
                 yield from correct_delays(store, name)
+                store.delete_orphaned_bodies(name)
                 yield
 
     def _report_unprefixed_tasks(self, store: CeleryStore, name: str) -> None:
