@@ -11,6 +11,7 @@ Importing this module registers the scheme `paxos://` for both:
 # mypy: disable-error-code="assignment, import-untyped, misc, no-untyped-call, override"
 # pyright: basic, reportIncompatibleMethodOverride=false, reportOptionalMemberAccess=false
 
+import logging
 from typing import Any
 
 try:
@@ -30,6 +31,9 @@ from paxos.contrib.celery._store import Binding as Binding
 from paxos.contrib.celery._worker import note_late_acknowledgment, prepare_worker
 
 __all__ = ["PaxosBackend", "PaxosTransport"]
+
+log = logging.getLogger(__name__)
+"""The logger of all modules in this package."""
 
 
 def _url_for_report(url: Any, mask: str = "**") -> Any:
