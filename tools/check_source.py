@@ -37,8 +37,6 @@ LONG_MODULES: dict[str, str] = {
 """The modules that may be longer, each with the reason why it is not split."""
 
 ALLOWED_BACK_IMPORTS: dict[str, set[str]] = {
-    # A receiver delivers to the channel that owns it.
-    "paxos.contrib.celery._receiver": {"_channel"},
     # A connection reports to its owner, and is passed to the owner's hooks.
     "paxos.runtime._net.connection": {"inbound"},
     "paxos.runtime._net.hooks": {"connection"},

@@ -1,6 +1,5 @@
 """Chords, and storing and waiting for results, in virtual time. The tests act as the worker."""
 
-from contextlib import suppress
 from itertools import product
 
 import pytest
@@ -166,10 +165,13 @@ def test_a_crash_at_any_step_leaves_no_large_body(paxos_cluster, app, monkeypatc
     def crash():
         raise blocking.ClosedError("crashed")
 
-    interleave(monkeypatch, *step, crash)
-    with suppress(blocking.ClosedError):
+    def send_and_receive():
         send_large_message(app)
         take_requests(app)
+
+    interleave(monkeypatch, *step, crash)
+    with pytest.raises(blocking.ClosedError, match="crashed"):
+        send_and_receive()
     take_requests(app)
     paxos_cluster.advance(_store._UPLOAD_TTL + 10)
     maintain_queue(app)

@@ -224,7 +224,8 @@ def test_one_thread_removes_all_subscriptions_that_end_in_an_outage(paxos_cluste
     before = set(threading.enumerate())
     for connection in connections:
         connection.close()
-    assert len(set(threading.enumerate()) - before) == 1
+    started = [thread.name for thread in set(threading.enumerate()) - before]
+    assert started.count("paxos-celery") == 1
     paxos_cluster.start("A", "B", "C")
     wait_until(lambda: not any(info.size for info in paxos_cluster.list_objects()))
 
