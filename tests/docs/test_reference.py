@@ -19,7 +19,7 @@ SECTIONS = {
     "`[quorums]`": cluster_file._Quorums,
     "`[timing]`": cluster_file._Timing,
     "`[limits]`": cluster_file._Limits,
-    "`[lease]`": cluster_file._Lease,
+    "`[lease]`": cluster_file._ReadLease,
     "`[http]`": cluster_file._HTTP,
     "`[tls]`": cluster_file._TLS,
     "`[access]`": cluster_file._Access,
