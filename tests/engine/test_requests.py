@@ -7,7 +7,7 @@ import pytest
 from engine.test_log_service import Ledger, Node, replace_number
 from paxos import Envelope, ProposalID
 from paxos.engine.events import Called, PeerConnected, PeerLost
-from paxos.engine.log_service import read_numbers
+from paxos.engine.requests import read_numbers
 from paxos.engine.rpc import (
     Answered,
     Ask,

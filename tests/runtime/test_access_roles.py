@@ -167,7 +167,9 @@ async def test_a_token_never_acts_as_a_node(secured: Secured, check_names: bool)
     token = secured.token("admin")
     async with serve_log(cluster, secured.open.folder("A"), Ledger, tls=tls) as server:
         handshakes: list[wire.LogHandshake] = [
-            wire.LogPeerHandshake("shop", name, "of B", "127.0.0.1:1", "A", server._settings, 1)
+            wire.LogPeerHandshake(
+                "shop", name, "of B", "127.0.0.1:1", "A", server._peer_gate.settings, 1
+            )
             for name in ("B", token.id)
         ]
         handshakes.append(wire.LogRelayHandshake("shop", Grant("other-00000000", Role.ADMIN)))

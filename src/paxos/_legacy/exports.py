@@ -21,6 +21,7 @@ EXPORTS: Final = {
     "paxos.engine.events": {"AnyJob": "AnyTask", "ServiceReady": "paxos.machine:Ready"},
     "paxos.engine.identity": {"lost_disk": "paxos.codec.compatibility:lost_disk"},
     "paxos.engine.log_service": {
+        "read_numbers": "paxos.engine.requests:read_numbers",
         "MAX_DEFERRED": "paxos.engine.front_end:MAX_DEFERRED",
         "MAX_WAITING": "paxos.engine.front_end:MAX_WAITING",
         "REFUSAL_LASTS": "paxos.engine.front_end:REFUSAL_LASTS",
@@ -76,6 +77,9 @@ EXPORTS: Final = {
     "paxos.proof.scenario.cluster": {"Cluster": "ClusterModel"},
     "paxos.proof.sim.log.clients": {"ObjectClient": "SimulatedObjectClient"},
     "paxos.runtime": {"back_up": "create_backup", "back_up_folder": "create_backup_from_dir"},
+    "paxos.runtime._net.inbound": {
+        "require_own": "paxos.engine.handshakes:require_own",
+    },
     "paxos.runtime._net.listen": {
         "TOO_MANY": "paxos.engine.connection_limit:TOO_MANY",
     },

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
+from paxos._legacy.exports import old_exports
 from paxos.engine import decision_service, rpc
 from paxos.engine.access import Grant
 from paxos.engine.authentication import Authenticator, Credentials
@@ -256,3 +257,6 @@ def _shut_down(transport: asyncio.Transport) -> None:
     descriptor = transport.get_extra_info("socket").fileno()
     with socket.fromfd(descriptor, socket.AF_INET, socket.SOCK_STREAM) as duplicate:
         duplicate.shutdown(socket.SHUT_RDWR)
+
+
+old_exports(globals())
