@@ -9,7 +9,7 @@ import pytest
 from paxos.cli.status_access import summarize_access
 from paxos.runtime import AccessDeniedError, LogClient, LogServer, UnknownOutcomeError
 from runtime.access_kit import Secured, accepts_tokens, has_revoked
-from runtime.event_loop import on_real_sockets, until
+from runtime.event_loop import in_real_time, until
 from runtime.log_loopback import Ledger, LogLoopback
 
 PATIENT = 120.0
@@ -92,7 +92,7 @@ async def write_until_revoked(client: LogClient) -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("start", ["open", "tls_only"])
-@on_real_sockets
+@in_real_time
 async def test_other_clients_see_no_error(log_of_three: LogLoopback, start: str) -> None:
     secured = Secured(log_of_three)
     before: LogLoopback = getattr(secured, start)
