@@ -19,12 +19,12 @@ DEV := $(VENV)/.installed-dev
 ALGORITHM = $(shell $(BIN)/python -c 'import tomllib; \
     print(*tomllib.load(open("pyproject.toml", "rb"))["tool"]["mutmut"]["only_mutate"], sep=",")')
 
-# Test groups run in parallel, one process each. The service tests mostly wait, so they get two groups.
+# Test groups run in parallel, one process each. The slowest one sets the wall time, so keep them even.
 ALGORITHM_TESTS := tests/core tests/durable tests/log tests/store tests/write_ahead_log
-LOG_SERVICE_TESTS := $(wildcard tests/runtime/test_log*.py) tests/objects
-SERVICE_TESTS := $(filter-out $(LOG_SERVICE_TESTS),$(wildcard tests/runtime/test_*.py))
+OBJECT_TESTS := tests/objects
+SERVICE_TESTS := tests/runtime tests/cli
 ALL_TESTS = $(patsubst %/,%,$(sort $(dir $(wildcard tests/*/test_*.py))))
-PROOF_TESTS = $(filter-out $(ALGORITHM_TESTS) tests/objects tests/runtime,$(ALL_TESTS)) benchmarks docs README.md
+PROOF_TESTS = $(filter-out $(ALGORITHM_TESTS) $(OBJECT_TESTS) $(SERVICE_TESTS),$(ALL_TESTS)) benchmarks docs README.md
 
 JOBS = $(shell expr 2 + $$(getconf _NPROCESSORS_ONLN))
 PARALLEL = $(MAKE) --no-print-directory --keep-going --jobs=$(JOBS) \
@@ -60,7 +60,7 @@ docs: $(DEV) ## build the website, with the lab, into site/ (the lab needs npm)
 # Pyright takes as long as a third of the tests, and seldom finds what mypy does not.
 QUICK_LINTERS := mypy style
 LINTERS := pyright $(QUICK_LINTERS)
-QUICK_TESTS := test-proofs test-service test-log-service test-algorithm
+QUICK_TESTS := test-proofs test-service test-objects test-algorithm
 .PHONY: test lint pytest test-long coverage long $(LINTERS) $(QUICK_TESTS)
 $(LINTERS) $(QUICK_TESTS) coverage: $(DEV)
 
@@ -99,8 +99,8 @@ test-algorithm:
 test-service:
 	@$(BIN)/python -m pytest -q -m 'not long' $(SERVICE_TESTS)
 
-test-log-service:
-	@$(BIN)/python -m pytest -q -m 'not long' $(LOG_SERVICE_TESTS)
+test-objects:
+	@$(BIN)/python -m pytest -q -m 'not long' $(OBJECT_TESTS)
 
 test-proofs:
 	@$(BIN)/python -m pytest -q -m 'not long' $(PROOF_TESTS)

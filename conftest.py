@@ -18,6 +18,9 @@ from paxos.store import create_log_store
 # A shell lets its background jobs ignore Ctrl-C. Tests that interrupt a process would wait forever.
 signal.signal(signal.SIGINT, signal.default_int_handler)
 
+# With the default of 700 allocations, the garbage collector takes an eighth of the tests' CPU time.
+gc.set_threshold(50_000)
+
 pytest_collect_file = Sybil(
     parsers=[ClearNamespaceParser(), PythonCodeBlockParser(), SkipParser()],
     patterns=["README.md", "docs/*.md"],
