@@ -12,6 +12,7 @@ import uvloop
 from paxos import FaultError, MisuseError
 from paxos.engine import log_service, rpc
 from paxos.engine.events import Called, Stop
+from paxos.engine.requests import read_numbers
 from paxos.log.entries import Commands
 from paxos.log.events import EntryChosen
 from paxos.machine import MAX_QUEUED
@@ -297,12 +298,12 @@ async def test_an_invalid_request_never_reaches_the_log(log_of_one: LogLoopback)
 
 def test_read_ids_differ_across_restarts() -> None:
     """Else a late answer to a read of the run before would make a new read stale."""
-    one, other = log_service.read_numbers(0.25), log_service.read_numbers(0.5)
+    one, other = read_numbers(0.25), read_numbers(0.5)
     assert not {next(one) for _ in range(100)} & {next(other) for _ in range(100)}
 
 
 def test_read_ids_fit_into_a_message() -> None:
-    assert next(log_service.read_numbers(1 - 2**-53)) + (1 << 9) <= (1 << 63) - 1
+    assert next(read_numbers(1 - 2**-53)) + (1 << 9) <= (1 << 63) - 1
 
 
 @in_event_loop
