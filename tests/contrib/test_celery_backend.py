@@ -51,8 +51,8 @@ def repair(app):
         list(app.backend.repair_chords())
 
 
-def send_large_message(app):
-    (app.signature("first") | app.signature("second", ["x" * 300_000])).delay()
+def send_large_message(app, **options):
+    (app.signature("first", **options) | app.signature("second", ["x" * 300_000])).delay()
 
 
 def maintain_queue(app):
@@ -182,6 +182,24 @@ def test_a_crash_at_any_step_leaves_no_large_body(paxos_cluster, app, monkeypatc
 def test_maintenance_at_any_step_keeps_a_body_that_is_needed(app, monkeypatch, step):
     interleave(monkeypatch, *step, lambda: maintain_queue(app))
     send_large_message(app)
+    assert len(take_requests(app)) == 1
+
+
+@pytest.mark.parametrize("priority", [0, 9])
+def test_maintenance_keeps_the_body_of_a_delayed_task(paxos_cluster, app, priority):
+    send_large_message(app, countdown=120, priority=priority)
+    maintain_queue(app)
+    assert not take_requests(app)
+    paxos_cluster.advance(130)
+    assert len(take_requests(app)) == 1
+
+
+def test_maintenance_keeps_the_body_of_an_unacknowledged_task(app):
+    send_large_message(app)
+    with app.connection() as connection:
+        message = Queue("celery")(connection).get()
+        maintain_queue(app)
+        message.requeue()
     assert len(take_requests(app)) == 1
 
 
