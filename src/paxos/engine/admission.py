@@ -36,7 +36,10 @@ USABLE_SHARE: Final = 0.9
 """The share of a caller's remaining time that the leader may use. The rest is for the network."""
 
 URGENT_HEADROOM: Final = 3
-"""Urgent commands are refused only at this many times `max_pending`."""
+"""Urgent commands are refused once this many times `max_pending` requests of any kind are pending.
+
+Other requests may then still add `max_pending`.
+"""
 
 SMALL_SHARE: Final = 1 / 8
 """Small commands may follow a large one ahead of their turn, up to this share of its size."""

@@ -81,7 +81,7 @@ class LogService(ServiceFrontEnd[M]):
         value_bytes: The maximum size of a command or query.
         snapshot_entries: The number of entries between snapshots.
         nonce: A random number from 0 to 1. Use a new one for each start.
-        max_pending: The maximum number of pending commands and queries.
+        max_pending: The limit on pending requests. With urgent ones, it is up to four times that.
         piece_bytes: The size of the pieces in which snapshots are sent.
         disks: The state of rollback detection, if it is used.
         origin: The cluster identity to record if this node becomes the first leader.
