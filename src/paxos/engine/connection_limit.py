@@ -65,7 +65,7 @@ class ConnectedClient(ABC):
         self.grant: Grant | None = None
         """What the client's token allows. Without a token, it has all rights."""
 
-        self.pending = 0
+        self.pending: int = 0
         """The number of requests that have no reply yet."""
 
         self.polls: set[int] = set()

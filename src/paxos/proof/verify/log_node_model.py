@@ -55,6 +55,7 @@ class LogNodeModel(LogModel):
         )
 
     def choices(self, node_id: str, local: Running) -> list[Action]:
+        actions: list[Action]
         if log_of(local).may_lead:
             actions = super().choices(node_id, local)
         else:

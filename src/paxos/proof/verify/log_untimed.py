@@ -63,8 +63,12 @@ class UntimedNode(BareLog):
     forwarded: frozenset[Envelope[Any]] = frozenset()
     """The followers' reads that have arrived. Each duplicate would start yet another round."""
 
-    def step(self, input: BareInput, now: float) -> LogStep[Self, str]:
+    def step(self, input: BareInput, now: float) -> LogStep[Any, str]:
         """Handle one input."""
+        if isinstance(input, (Append, ChangeMembers)):
+            # A request that would have to wait for a slot arrives later instead.
+            step = self._node().step(input, now)
+            return LogStep(self) if step.node.log.proposer.has_queue else self._after(step)
         request: Any = input
         match request:
             case Tick():
@@ -73,10 +77,6 @@ class UntimedNode(BareLog):
                 node = self._node()
                 challenge = node.heartbeats.challenge(now)
                 return self._after(node._apply_reaction(challenge))  # pyright: ignore[reportPrivateUsage] - skips the pre-vote
-            case Append() | ChangeMembers():
-                # A request that would have to wait for a slot arrives later instead.
-                step = self._node().step(request, now)
-                return LogStep(self) if step.node.log.proposer.has_queue else self._after(step)
             case Read():
                 return self._read(must_see=0)
             case Envelope(message=ReadAfter(slot)):

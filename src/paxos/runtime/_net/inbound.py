@@ -7,6 +7,7 @@ import logging
 import socket
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 from paxos._legacy.exports import old_exports
@@ -200,12 +201,11 @@ class Connections:
     def _credentials_of(self, transport: asyncio.Transport) -> Credentials:
         if self._tls is None or self._is_allowed_plaintext(transport):
             return Credentials()
-        tls = self._tls
         has_tls = transport.get_extra_info("ssl_object") is not None  # not if it is in-process
         return Credentials(
             grant=grant_of(transport),
             is_anonymous=has_tls and not transport.get_extra_info("peercert"),
-            check_name=lambda node_id: tls.check(node_id, transport),
+            check_name=partial(self._tls.check, transport=transport),
         )
 
     def _is_allowed_plaintext(self, transport: asyncio.Transport) -> bool:
