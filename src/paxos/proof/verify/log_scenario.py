@@ -143,7 +143,7 @@ def _possible_steps(table: Table, state: int) -> dict[str, Action]:
 
 def _violation(table: Table, before: int, result: StepResult, after: int) -> Violation | None:
     """Check one step. Progress is checked only on request, once no required step is left."""
-    violation = result.judgement and table.judge.violation(result.judgement, before)
+    violation = table.judge.violation(result.judgement, before) if result.judgement else None
     if violation or table.judge.only != DECIDES:
         return violation
     settled = table.with_replies(after)
