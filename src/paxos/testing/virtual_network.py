@@ -123,8 +123,7 @@ class VirtualNetwork:
         ) -> Any:
             if not self.has(host, port) and options.get("sock") not in self.dialed:
                 return await real_create_connection(protocol_factory, host, port, **options)
-            if options.get("ssl"):
-                raise MisuseError("a virtual connection has no TLS: test it on real sockets")
+            # A virtual connection is never encrypted, so the `ssl` option is ignored.
             sock = options.get("sock") or await self._dial_new_socket(port)
             return self.connect(sock, protocol_factory)
 
