@@ -193,8 +193,8 @@ class Machine(Generic[N, D, V]):
     """One node, and the order of its effects. It is not thread-safe."""
 
     __slots__ = (
-        "_entry",
         "_events",
+        "_guard",
         "_node",
         "_now",
         "_saved",
@@ -218,8 +218,8 @@ class Machine(Generic[N, D, V]):
         self._waiting: dict[Envelope[Waiting[V]], None] = {}
         self._events: tuple[Event[V], ...] = ()
         self._stopped: FaultError | None = None
-        # A lock that never waits: each call takes this one guard in `_enter`, and puts it back.
-        self._entry = [None]
+        # A lock that never waits: each call pops the only item in `_enter`, and puts it back.
+        self._guard = [None]
 
     @property
     def node(self) -> N:
@@ -287,7 +287,7 @@ class Machine(Generic[N, D, V]):
             self._now = now
             self._step(input)
         finally:
-            self._entry.append(None)  # release the lock that `_enter` took
+            self._guard.append(None)  # undo `_enter`
 
     def ready(self) -> Ready[D, V]:
         """Collect the effects to perform now. The result is empty if there is nothing to do."""
@@ -307,7 +307,7 @@ class Machine(Generic[N, D, V]):
             self._events = ()
             return ready
         finally:
-            self._entry.append(None)  # release the lock that `_enter` took
+            self._guard.append(None)  # undo `_enter`
 
     def persisted(self, now: float | None = None) -> None:
         """Report that the persist of the last `Ready` is on stable storage.
@@ -328,7 +328,7 @@ class Machine(Generic[N, D, V]):
                 self._now = max(self._now, now)
             self._step(PersistEnded())
         finally:
-            self._entry.append(None)  # release the lock that `_enter` took
+            self._guard.append(None)  # undo `_enter`
 
     def failed(self, error: FaultError) -> None:
         """Report that a persist or the storage has failed. The machine stops permanently."""
@@ -339,7 +339,7 @@ class Machine(Generic[N, D, V]):
             self._step(PersistFailed())
             self._stop(error)
         finally:
-            self._entry.append(None)  # release the lock that `_enter` took
+            self._guard.append(None)  # undo `_enter`
 
     def snapshot(self) -> Snapshot[N, D]:
         """Return the whole state as one immutable value, so that a simulator can return to it."""
@@ -403,9 +403,9 @@ class Machine(Generic[N, D, V]):
         self._events += (Stopped(error),)
 
     def _enter(self) -> None:
-        # Popping the only guard is atomic, so one of two concurrent threads finds the list empty.
+        # Popping the only item is atomic, so one of two concurrent threads finds the list empty.
         try:
-            self._entry.pop()
+            self._guard.pop()
         except IndexError:
             raise MisuseError(
                 "a machine belongs to one thread, and handles one call at a time"

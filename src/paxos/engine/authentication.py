@@ -1,4 +1,4 @@
-"""Decides whom a new connection may speak for, and with which rights. No I/O."""
+"""Authenticates a new connection, and determines its permissions. No I/O."""
 
 from collections.abc import Callable, Collection
 from typing import NamedTuple
@@ -17,10 +17,10 @@ class Credentials(NamedTuple):
     """What TLS has proved about the other side. The defaults describe a connection without TLS."""
 
     grant: Grant | None = None
-    """What its token says, if it has used one."""
+    """The permissions of its token, if it presented one."""
 
     is_anonymous: bool = False
-    """Whether it has used TLS without a certificate."""
+    """Whether it uses TLS without a certificate."""
 
     check_name: Callable[[str], None] | None = None
     """Compares a node ID with its certificate, as `require_name` does."""

@@ -1,4 +1,4 @@
-"""Decides to which node a client connects next, and when. No I/O."""
+"""Decides which node a client connects to next, and when. No I/O."""
 
 from __future__ import annotations
 
@@ -6,9 +6,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
 from paxos.engine.address_book import AddressBook
-from paxos.engine.rpc import (
-    LogStatus,
-)
+from paxos.engine.rpc import LogStatus
 from paxos.heartbeat import NEVER
 
 if TYPE_CHECKING:

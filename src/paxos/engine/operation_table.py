@@ -2,20 +2,10 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from paxos.engine.long_poll import MARK
 from paxos.engine.operations import Lane, PendingOperation, Priority
-from paxos.engine.rpc import (
-    Ask,
-    AskForMembers,
-    AskToActivate,
-    LogReply,
-)
+from paxos.engine.rpc import Ask, AskForMembers, AskToActivate, LogReply
 from paxos.heartbeat import NEVER
-
-if TYPE_CHECKING:
-    pass
 
 BYPASS_DELAY = 0.25
 """How many seconds a renewal waits behind transfers before it gets a connection of its own."""

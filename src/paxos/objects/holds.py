@@ -72,7 +72,7 @@ class Hold:
 
     @property
     def is_lost(self) -> bool:
-        """Whether it ended before its user ended it. This is safe to read from any thread."""
+        """Whether the hold ended without a release or acknowledgment. Thread-safe."""
         if self.was_lost:
             return True
         try:
@@ -105,7 +105,7 @@ class Holds:
         """The requests that wait for the answer to their release or acknowledgment."""
 
         self._holds: dict[LockRequest, Hold] = {}
-        """What was granted and has not been given back, oldest first."""
+        """The holds that have not been released, oldest first."""
 
         self._waits: dict[asyncio.Timeout, None] = {}
         """The timeouts of the blocks of `waiting_until`."""

@@ -319,7 +319,7 @@ class LeaseClient(OldLeaseClientMethods):
         return tokens
 
     def _fencing_tokens_of_locks(self) -> dict[int, int]:
-        """Cover up to `MAX_RENEWED` locks. Items are never released by force."""
+        """Return the tokens of at most `MAX_RENEWED` locks. Items cannot be force-released."""
         locks = (request for request in self._requests.values() if not request.is_item)
         return {request.number: request.fencing_token for request in islice(locks, MAX_RENEWED)}
 

@@ -23,13 +23,13 @@ class ClaimState(Enum):
 
     HELD = auto()
     RELEASED = auto()
-    """It becomes `LOST` if it was held, but its release does not find it."""
+    """Changes to `LOST` if the claim was held, but was already gone when the release arrived."""
 
     LOST = auto()
     ACKNOWLEDGING = auto()
     ACKNOWLEDGED = auto()
     UNACKNOWLEDGED = auto()
-    """It was lost while `ACKNOWLEDGING`. A late reply may still make it `ACKNOWLEDGED`."""
+    """Lost while `ACKNOWLEDGING`. A late reply may still make it `ACKNOWLEDGED`."""
 
 
 @compatible
@@ -45,7 +45,7 @@ class LockRequest:
 
     number: int
     fencing_token: int = 0
-    """It is 0 while the request waits."""
+    """0 until the claim is granted, and again once it is released or lost."""
 
     state: ClaimState = ClaimState.WANTED
     lease: int = 0

@@ -1,7 +1,7 @@
 """Holding locks, leaderships and queue items.
 
-Each is acquired as a `Hold`. One of the `handles` lets the user give it back. A block gives it back
-on exit, and is cancelled if it is lost.
+Each is acquired as a `Hold`. With a handle, the user releases it explicitly. A block releases it on
+exit, and is cancelled if the hold is lost.
 """
 
 from __future__ import annotations
@@ -397,7 +397,7 @@ class Locks(Holds, OldLocksMethods):
 
 
 def deadline_after(timeout: float | None) -> float:
-    """Return the time of the event loop at which a timeout expires."""
+    """Return the event loop time at which a timeout expires."""
     return NEVER if timeout is None else asyncio.get_running_loop().time() + max(0.0, timeout)
 
 
