@@ -13,6 +13,7 @@ import pytest
 import uvloop
 
 from paxos.cli.client import change_members
+from paxos.codec.decision import MalformedError
 from paxos.engine import rpc
 from paxos.engine.access import Grant, Role
 from paxos.errors import FaultError
@@ -398,3 +399,13 @@ def test_uvloop_serves_tokens_and_plaintext_on_one_port(log_of_one: LogLoopback)
             assert server._access.status().plaintext_connections >= 1
 
     uvloop.run(call())
+
+
+@on_real_sockets
+async def test_a_member_with_an_invalid_address_does_not_lock_out_tokens(secured):
+    async with secured.closed.serve("B") as peer:
+        handshake = peer._peer_gate.handshake_to("A", "127.0.0.1:port")
+    async with secured.closed.serve("A") as server:
+        with pytest.raises(MalformedError, match="port"):
+            server._log_peers.admit(handshake)
+        assert server._access.status().waits_for == ()

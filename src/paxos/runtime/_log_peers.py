@@ -78,9 +78,9 @@ class LogPeers(PeerWorld):
 
     def admit(self, peer: wire.LogPeerHandshake) -> None:
         """Accept a peer's handshake, or raise `MalformedError` with the reason to refuse it."""
-        connected = self.gate.admit(peer)
-        self._world.peers.meet(peer.node_id, peer.address)
-        self._world.feed_soon(connected)
+        self.gate.check(peer)
+        self._world.peers.meet(peer.node_id, peer.address)  # may refuse too, so record it later
+        self._world.feed_soon(self.gate.admit(peer))
 
     def on_frames(self, peer: wire.LogPeerHandshake, bodies: Iterable[bytes]) -> None:
         """Pass a peer's messages to the service, or raise `MalformedError`."""
