@@ -21,9 +21,7 @@ class TaskBlock(Generic[T]):
         self._left: asyncio.Future[BaseException | None]
         """Completes when the block is left, with the exception to raise in it, if any."""
 
-        # Events wake a task one iteration of the loop sooner than `asyncio.wait` does.
-        self._entered_or_ended = asyncio.Event()
-        self._ended = asyncio.Event()
+        self._waiters: list[asyncio.Future[None]] = []
         self.task: asyncio.Task[bool] | None = None
         self._process = os.getpid()
 
@@ -46,7 +44,7 @@ class TaskBlock(Generic[T]):
         task.add_done_callback(self._on_done)
         self.task = task
         try:
-            await self._entered_or_ended.wait()
+            await self._next_change()
         except asyncio.CancelledError:
             self.cancel()
             raise
@@ -63,7 +61,8 @@ class TaskBlock(Generic[T]):
             return False
         if not self.is_ending:
             self._left.set_result(error)
-        await self._ended.wait()
+        while not self.task.done():
+            await self._next_change()
         return self.task.result()
 
     def cancel(self) -> asyncio.Task[bool] | None:
@@ -75,8 +74,9 @@ class TaskBlock(Generic[T]):
 
     async def abort(self) -> None:
         """Cancel the block, unless it is already exiting, and wait until it has exited."""
-        if self.cancel() is not None:
-            await self._ended.wait()
+        task = self.cancel()
+        while task is not None and not task.done():
+            await self._next_change()
 
     def check(self) -> None:
         """Raise the error that ended the block, if there was one."""
@@ -90,15 +90,30 @@ class TaskBlock(Generic[T]):
         error: BaseException | None = None
         async with self._inner as value:
             entered.set_result(value)
-            self._entered_or_ended.set()
+            self._wake()
             error = await self._left
             if error is not None:
                 raise error
-        self._ended.set()
+        self._wake()
         return error is not None
 
+    def _next_change(self) -> asyncio.Future[None]:
+        """Return a future that completes when the block has been entered, or has exited.
+
+        `asyncio.wait` needs another iteration of the loop. A new `asyncio.Event` takes a global
+        lock, which is unsafe in a native thread once gevent or eventlet has patched it.
+        """
+        waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._waiters.append(waiter)
+        return waiter
+
+    def _wake(self) -> None:
+        for waiter in self._waiters:
+            if not waiter.cancelled():
+                waiter.set_result(None)
+        self._waiters.clear()
+
     def _on_done(self, task: asyncio.Task[bool]) -> None:
-        self._entered_or_ended.set()
-        self._ended.set()
+        self._wake()
         if not task.cancelled():
             task.exception()  # keeps asyncio from logging the error of a block that nobody leaves
