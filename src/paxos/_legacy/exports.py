@@ -77,6 +77,9 @@ EXPORTS: Final = {
     "paxos.proof.scenario.cluster": {"Cluster": "ClusterModel"},
     "paxos.proof.sim.log.clients": {"ObjectClient": "SimulatedObjectClient"},
     "paxos.runtime": {"back_up": "create_backup", "back_up_folder": "create_backup_from_dir"},
+    "paxos.runtime._bootstrap.first_start": {
+        "require_unknown": "paxos._legacy.runtime:require_unknown",
+    },
     "paxos.runtime._net.inbound": {
         "require_own": "paxos.engine.handshakes:require_own",
     },
