@@ -35,7 +35,7 @@ def _unpatched(name: str) -> Any:
 
 def _is_patched() -> bool:
     """Whether threads or sockets are patched. If so, a native wait would block all greenlets."""
-    if "gevent" not in sys.modules and "eventlet" not in sys.modules:  # each call asks
+    if "gevent" not in sys.modules and "eventlet" not in sys.modules:  # the fast path
         return False
     modules = socket.socket.__module__, _thread.start_new_thread.__module__
     return any(module.startswith(("gevent", "eventlet")) for module in modules)

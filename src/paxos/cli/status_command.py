@@ -27,9 +27,7 @@ from paxos.cli.status import (
 )
 from paxos.cli.status_load import load_as_json
 from paxos.cli.status_watch import watch
-from paxos.runtime import (
-    protocol,
-)
+from paxos.runtime import protocol
 from paxos.runtime._net.log_protocol import LogStatus
 from paxos.runtime.protocol import text
 from paxos.state_machine._typed.versions import version_text

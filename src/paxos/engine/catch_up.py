@@ -27,11 +27,7 @@ from paxos.engine.rpc import (
     SnapshotPart,
     Want,
 )
-from paxos.engine.snapshot_taking import (
-    NO_SNAPSHOT,
-    SnapshotTaking,
-    info_of,
-)
+from paxos.engine.snapshot_taking import NO_SNAPSHOT, SnapshotTaking, info_of
 from paxos.errors import FaultError, MisuseError
 from paxos.log.entries import Commands, Entry
 from paxos.log.events import Installed

@@ -12,13 +12,7 @@ from paxos._legacy.names import compatible
 from paxos.engine.admission import Admission
 from paxos.engine.budget import Clock, stopped_clock
 from paxos.engine.catch_up import CatchUp
-from paxos.engine.events import (
-    Called,
-    Client,
-    Note,
-    Outbox,
-    StoreView,
-)
+from paxos.engine.events import Called, Client, Note, Outbox, StoreView
 from paxos.engine.identity import FirstEntry, bootstrap_version
 from paxos.engine.leader_transfer import LeaderTransfer
 from paxos.engine.long_poll import Query
@@ -48,14 +42,10 @@ from paxos.engine.rpc import (
 from paxos.engine.stats import Stats
 from paxos.engine.thrifty import Thrifty
 from paxos.heartbeat import NEVER
-from paxos.log.events import (
-    Transfer,
-)
+from paxos.log.events import Transfer
 from paxos.log.log_node import LogMachine, LogNode
 from paxos.log.messages import LogMessage
-from paxos.messages import (
-    Envelope,
-)
+from paxos.messages import Envelope
 from paxos.state_machine._typed.versions import joined, knows, parts_of, requested
 from paxos.state_machine.application import StateMachine
 from paxos.state_machine.replica import Replica

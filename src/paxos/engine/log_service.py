@@ -29,12 +29,7 @@ from paxos.engine.events import (
 )
 from paxos.engine.front_end import M, ServiceFrontEnd
 from paxos.engine.identity import KNOWS_ORIGINS
-from paxos.engine.rpc import (
-    Declined,
-    Done,
-    Part,
-    Unclear,
-)
+from paxos.engine.rpc import Declined, Done, Part, Unclear
 from paxos.errors import FaultError
 from paxos.heartbeat import NEVER
 from paxos.log.events import (

@@ -4,18 +4,10 @@ from typing import Generic
 
 from paxos.immutable import Immutable
 from paxos.log.entries import C, Configuration, Configurations, is_joiner
-from paxos.log.messages import (
-    ChosenBelow,
-    LogMessage,
-)
+from paxos.log.messages import ChosenBelow, LogMessage
 from paxos.log.proposer import LogProposer
 from paxos.log.slots import LogState, Slots
-from paxos.messages import (
-    NO_PROPOSAL,
-    Envelope,
-    Identity,
-    ProposalID,
-)
+from paxos.messages import NO_PROPOSAL, Envelope, Identity, ProposalID
 from paxos.node import Phase
 from paxos.quorum import Quorums
 

@@ -36,9 +36,7 @@ from paxos.log.entries import Member
 from paxos.runtime import protocol
 from paxos.runtime._net import log_protocol as wire
 from paxos.runtime._net.client_driver import UNNUMBERED, ClientDriver
-from paxos.runtime._net.dial import (
-    CONNECT_TIMEOUT,
-)
+from paxos.runtime._net.dial import CONNECT_TIMEOUT
 from paxos.runtime.cluster_file import Cluster
 from paxos.runtime.errors import (
     AccessDeniedError,

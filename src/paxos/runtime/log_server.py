@@ -28,19 +28,9 @@ from paxos.codec.compatibility import OlderPeers, is_lost_disk
 from paxos.codec.log import encode_unchecked
 from paxos.engine import rpc
 from paxos.engine.client_gate import ClientGate, local_answer
-from paxos.engine.events import (
-    Called,
-    LinkEvent,
-    RefusedByNode,
-    StepDown,
-)
+from paxos.engine.events import Called, LinkEvent, RefusedByNode, StepDown
 from paxos.engine.front_end import REFUSAL_LASTS
-from paxos.engine.identity import (
-    Disputes,
-    NodeInfo,
-    cluster_id_of,
-    new_origin,
-)
+from paxos.engine.identity import Disputes, NodeInfo, cluster_id_of, new_origin
 from paxos.engine.link import SendQueue
 from paxos.engine.log_service import LogService
 from paxos.engine.peer_handshake import PeerGate, PeerWorld
@@ -76,11 +66,7 @@ from paxos.runtime.tls import TLS
 from paxos.runtime.work_budget import WorkBudget, running_clock
 from paxos.state_machine.application import StateMachine
 from paxos.state_machine.replica import Make, Replica
-from paxos.state_machine.sessions import (
-    DEFAULT_LIMITS,
-    REQUEST_OVERHEAD,
-    SessionLimits,
-)
+from paxos.state_machine.sessions import DEFAULT_LIMITS, REQUEST_OVERHEAD, SessionLimits
 from paxos.state_machine.snapshots import APPLIED_BELOW
 from paxos.store.disk_tasks import CloseStore, SavePeerPositions
 

@@ -54,11 +54,7 @@ from paxos.state_machine.sessions import (
     answered,
     decode_requests,
 )
-from paxos.state_machine.snapshots import (
-    PartKind,
-    Savepoint,
-    chunks_of,
-)
+from paxos.state_machine.snapshots import PartKind, Savepoint, chunks_of
 
 M = TypeVar("M", bound=StateMachine)
 

@@ -21,12 +21,7 @@ from paxos.errors import FaultError, MisuseError
 from paxos.heartbeat import NEVER
 from paxos.runtime import protocol
 from paxos.runtime._net import log_protocol as wire
-from paxos.runtime._net.dial import (
-    AddressRotation,
-    connect,
-    limit_reads,
-    reason_of,
-)
+from paxos.runtime._net.dial import AddressRotation, connect, limit_reads, reason_of
 from paxos.runtime.cluster_file import Address, Cluster
 from paxos.runtime.errors import (
     AccessDeniedError,

@@ -18,9 +18,7 @@ from contextlib import suppress
 from typing import Any, TypeAlias, TypeVar, cast
 from weakref import WeakSet
 
-from aiohappyeyeballs import (
-    start_connection,  # pyright: ignore[reportUnknownVariableType] - it has a bare `tuple`
-)
+from aiohappyeyeballs import start_connection  # pyright: ignore[reportUnknownVariableType] - it has a bare `tuple`
 
 from paxos._forks import call_in_children, fork_lock, keep_from_children
 from paxos.runtime import protocol
