@@ -233,7 +233,7 @@ class FirstEntry:
         self, origin: Origin | None, machine: LogMachine[bytes], connected: Mapping[str, int]
     ) -> None:
         """`connected` maps each connected node to the highest command version that it supports."""
-        self.peers = set[str]()
+        self.upgraded_peers = set[str]()
         """The connected nodes that have sent `KNOWS_ORIGINS`."""
 
         self._origin = origin
@@ -242,10 +242,10 @@ class FirstEntry:
         self.rest: tuple[bytes, ...] = ()
         """The commands that did not fit into the slot of the origin."""
 
-    def propose(self, replica: Replica[Any], since: float, now: float) -> bool:
+    def propose(self, replica: Replica[Any], elected_at: float, now: float) -> bool:
         """Propose the first entry if it is due. Return whether clients must wait for it.
 
-        Call this until the replica has applied a command. `since` is when this node became the
+        Call this until the replica has applied a command. `elected_at` is when this node became the
         leader, or `NEVER` if no client is waiting.
         """
         origin = self._origin
@@ -254,11 +254,11 @@ class FirstEntry:
         if origin is None or not node.heartbeats.leads:
             return False
         # A peer that has not sent `KNOWS_ORIGINS` may run an earlier release.
-        has_older_peer = any(name not in self.peers for name in connected)
+        has_older_peer = any(name not in self.upgraded_peers for name in connected)
         if has_older_peer:
             return False
         are_all_connected = {node.node_id, *connected}.issuperset(node.log.voters)
-        is_due = are_all_connected or now >= since + node.heartbeats.timeout
+        is_due = are_all_connected or now >= elected_at + node.heartbeats.timeout
         # An earlier leader may have left commands behind. Then it is too late for an origin.
         is_idle = node.log.proposer.next_slot == replica.applied_below
         if is_due and is_idle and node.log.may_change_members:

@@ -186,7 +186,7 @@ class LogService(ServiceFrontEnd[M]):
 
     def _on_part(self, sender: str, part: Part) -> None:
         if part == KNOWS_ORIGINS:
-            self._first_entry.peers.add(sender)
+            self._first_entry.upgraded_peers.add(sender)
         else:
             self._catch_up.receive(sender, part, self.node.log.chosen_below, self._now)
 
@@ -207,7 +207,7 @@ class LogService(ServiceFrontEnd[M]):
                 self._connected.pop(node_id, None)
                 self._thrifty.quorum = ()  # the peer may have been in it
                 self._set_timeout(self.round_trips.forget(self.node.heartbeats, node_id))
-                self._first_entry.peers.discard(node_id)
+                self._first_entry.upgraded_peers.discard(node_id)
                 if node_id == self.node.heartbeats.follows(self._now).node_id:
                     self._leaderless_since = self._now
             case RefusedByNode(node_id, reason):

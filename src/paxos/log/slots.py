@@ -435,12 +435,13 @@ class Slots(Immutable, Generic[C]):
         members = self.configurations.members
         replaced_ids = [member.node_id for member in members if self.has_another_disk(member)]
         member_disks = {(member.node_id, member.incarnation) for member in members}
-        for node_id, seen in self.blank.incarnations:
-            is_unknown_disk = node_id in replaced_ids and (node_id, seen) not in member_disks
+        for node_id, promised_incarnation in self.blank.incarnations:
+            disk = (node_id, promised_incarnation)
+            is_unknown_disk = node_id in replaced_ids and disk not in member_disks
             if is_unknown_disk and self.promises.end_of(node_id) > 0:  # it has promised
                 return self.abandon()
         ranges = self.promises.ranges
-        kept_ids = tuple([member for member, _, _ in ranges if member not in replaced_ids])
+        kept_ids = tuple([node_id for node_id, _, _ in ranges if node_id not in replaced_ids])
         return replace(self, promises=self.promises.of_members(kept_ids))
 
     def has_another_disk(self, member: Member) -> bool:

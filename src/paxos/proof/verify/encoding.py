@@ -33,10 +33,10 @@ class StateEncoding:
         """Start with nothing numbered. `remember` is called with each new fact and its bit."""
         node_indexes = range(len(node_ids))
         self.node_ids = node_ids
-        self.met_local: Callable[[int, int], None] = lambda node, number: None
+        self.on_new_local: Callable[[int, int], None] = lambda node, number: None
         """Called with a node's index and the number of each new local state of that node."""
 
-        self.met_bit: Callable[[int, Deliver | Fact], None] = lambda bit, of: None
+        self.on_new_bit: Callable[[int, Deliver | Fact], None] = lambda bit, of: None
         """Called with each new message or fact, and its bit. Both callbacks may number more."""
 
         self.shifts = [node * LOCAL_BITS for node in node_indexes]
@@ -67,7 +67,7 @@ class StateEncoding:
         if number >> LOCAL_BITS:
             raise MisuseError("too many local states: lower the bounds")
         if number == unused:
-            self.met_local(node, number)
+            self.on_new_local(node, number)
         return number
 
     def bit_of(self, of: Deliver | Fact) -> int:
@@ -82,7 +82,7 @@ class StateEncoding:
             self.keymasks[recipient] |= bit
         else:
             self._remember(bit, of)
-        self.met_bit(bit, of)
+        self.on_new_bit(bit, of)
         return bit
 
     # The contents of a state.

@@ -91,10 +91,10 @@ class Symmetry:
         node_ids = encoding.node_ids
         self._table = table
         self._encoding = encoding
-        self._free = [node_ids.index(name) for name in names]
+        self._renamable = [node_ids.index(name) for name in names]
         """The indexes of the interchangeable nodes. A node's *place* is its position here."""
 
-        self._fixed = [node for node in range(len(node_ids)) if node not in self._free]
+        self._fixed = [node for node in range(len(node_ids)) if node not in self._renamable]
         """The indexes of the other nodes, which are never renamed."""
 
         places = range(len(names))
@@ -110,7 +110,7 @@ class Symmetry:
         """For each place, a renaming that erases its name, to detect values that mention it."""
 
         self._fixed_mask = sum(LOCAL_MASK << encoding.shifts[node] for node in self._fixed)
-        self._piece_masks = [LOCAL_MASK << encoding.shifts[node] for node in self._free]
+        self._piece_masks = [LOCAL_MASK << encoding.shifts[node] for node in self._renamable]
         """For each place, the bits of its piece. They grow as messages and facts are found."""
 
         self._piece_as_first = [Computed(partial(self._moved, place, 0)) for place in places]
@@ -119,30 +119,30 @@ class Symmetry:
         self._piece_at_place = [Computed(partial(self._moved, 0, place)) for place in places]
         """The inverse of `_piece_as_first`: the first node's pieces, renamed to each other node."""
 
-        self._least = Computed(self._least_image)
+        self._least_images = Computed(self._least_image)
         """A cache for `_least_image`, which picks the canonical renaming of the fixed nodes."""
 
         # The encoding calls these whenever it numbers a new local state, message or fact.
-        encoding.met_local = self._met_local
-        encoding.met_bit = self._met_bit
+        encoding.on_new_local = self._on_new_local
+        encoding.on_new_bit = self._on_new_bit
 
     @property
     def order(self) -> int:
         """The number of renamings, including the identity."""
-        return factorial(len(self._free))
+        return factorial(len(self._renamable))
 
     # New local states, messages and facts.
 
-    def _met_local(self, node: int, number: int) -> None:
+    def _on_new_local(self, node: int, number: int) -> None:
         """Check that an interchangeable node's state does not name another such node."""
         local = self._encoding.locals[node][number]
-        for at, order in enumerate(self._adjacent_swaps if node in self._free else ()):
-            is_its_own = self._free.index(node) in (at, at + 1)
+        for at, order in enumerate(self._adjacent_swaps if node in self._renamable else ()):
+            is_its_own = self._renamable.index(node) in (at, at + 1)
             if not is_its_own and self._renamings[order](local) != local:
                 name = self._encoding.node_ids[node]
                 raise NamesMatterError(f"a state of {name} names another interchangeable node")
 
-    def _met_bit(self, bit: int, of: Deliver | Fact) -> None:
+    def _on_new_bit(self, bit: int, of: Deliver | Fact) -> None:
         """Add a new message or fact to the piece of the node that it names."""
         named = [at for at, without in enumerate(self._removals) if without(of) is not of]
         if len(named) > 1:
@@ -159,7 +159,7 @@ class Symmetry:
         alike = [known[piece] for known, piece in zip(self._piece_as_first, pieces)]  # noqa: B905 - the hot path
         ordered = sorted(alike)
         placed = [known[piece] for known, piece in zip(self._piece_at_place, ordered)]  # noqa: B905 - the hot path
-        least = self._least[fixed, tuple(map(ordered.index, alike))]
+        least = self._least_images[fixed, tuple(map(ordered.index, alike))]
         return state - fixed - sum(pieces) + least + sum(placed)
 
     def _least_image(self, of: tuple[int, Order]) -> int:
@@ -175,8 +175,8 @@ class Symmetry:
 
     def _moved(self, place: int, to: int, piece: int) -> int:
         """Return the piece of one interchangeable node, renamed to belong to another node."""
-        order = _exchange(range(len(self._free)), place, to)
-        return self._image_of(piece, [self._free[place]], order)
+        order = _exchange(range(len(self._renamable)), place, to)
+        return self._image_of(piece, [self._renamable[place]], order)
 
     def _image_of(self, part: int, nodes: Iterable[int], order: Order) -> int:
         """Rename the nodes in a part of a state. `nodes` are those whose local states it holds."""

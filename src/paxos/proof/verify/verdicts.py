@@ -103,9 +103,9 @@ class StepJudge:
         self._facts.append((bit, fact))
         self.remembered |= bit
         for judgement in self._judgements.values():
-            judgement.concern |= self._concern(judgement.facts, [(bit, fact)])
+            judgement.concern |= self._relevant_bits(judgement.facts, [(bit, fact)])
 
-    def _concern(self, facts: tuple[Fact, ...], older: Iterable[tuple[int, Fact]]) -> int:
+    def _relevant_bits(self, facts: tuple[Fact, ...], older: Iterable[tuple[int, Fact]]) -> int:
         """Return the bits of the older facts on which the verdict on new ones depends."""
         judged = [fact for fact in facts if self._invariants_for[fact]]
         depends = self._rules.depends
@@ -113,22 +113,22 @@ class StepJudge:
 
     def judgement(
         self,
-        wrong: Iterable[Violation],
+        found: Iterable[Violation],
         sent: Iterable[Sent],
         facts: tuple[Fact, ...],
         bits: Sequence[int],
     ) -> Judgement | None:
         """Return the check for a step, or None if it cannot violate an invariant.
 
-        `wrong` has the violations that the model found, and `sent` has each message with its
+        `found` has the violations from the model itself, and `sent` has each message with its
         sender's disk. `facts` are the facts that the step adds to a state, and `bits` are their
         bits.
         """
-        violations = list(wrong)
+        violations = list(found)
         for message in sent:
-            sentence = self._rules.too_early(message)  # sent before its state was on disk?
-            if sentence:
-                violations.append(Violation(DURABLE_FIRST.id, sentence))
+            reason = self._rules.too_early(message)  # sent before its state was on disk?
+            if reason:
+                violations.append(Violation(DURABLE_FIRST.id, reason))
         for violation in violations:
             is_checked = self.only in (None, violation.invariant)
             if is_checked or violation.invariant == NO_ERROR.id:  # errors are always reported
@@ -137,7 +137,7 @@ class StepJudge:
             if not any(self._invariants_for[fact] for fact in facts):
                 return None  # no invariant applies to these facts
             # The verdict depends on some older facts, and on which new ones a state already has.
-            relevant_bits = self._concern(facts, older=self._facts)
+            relevant_bits = self._relevant_bits(facts, older=self._facts)
             for bit in bits:
                 relevant_bits |= bit
             self._judgements[facts] = Judgement(facts, bits, concern=relevant_bits)
