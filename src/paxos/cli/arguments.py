@@ -546,6 +546,12 @@ def _add_sim(commands: Subparsers) -> None:
         help="node: one decision, without timers; heartbeat: with timers; log: a log with clients "
         "(default: node or heartbeat)",
     )
+    cluster.add_argument(
+        "--plan",
+        choices=("mixed", "long", "consensus", "objects"),
+        help="with --kind log: long runs with many faults, or short ones that stress consensus or "
+        "shared objects (default: mixed)",
+    )
     text = "with --kind log --seed N: keep only these parts of the run: 1,4,9, or none"
     _add(cluster, "--parts LIST", text, type=number_list)
     _add(cluster, "--break RULE", "all nodes ignore this rule", dest="breaks")

@@ -44,7 +44,13 @@ def simulate(options: argparse.Namespace, out: Output) -> Answer:
     min_nodes, max_nodes = options.nodes
     broken_rule_id = options.breaks and rule_named(options.breaks).id
     config = campaign.make_options(
-        min_nodes, max_nodes, options.faults, options.kind, broken_rule_id, options.own
+        min_nodes,
+        max_nodes,
+        options.faults,
+        options.kind,
+        broken_rule_id,
+        options.own,
+        options.plan,
     )
     if options.parts is not None:
         if not isinstance(config, LogSimOptions) or options.seed is None:
@@ -80,6 +86,7 @@ def _run_one(options: argparse.Namespace, config: SimOptions, out: Output) -> An
         "faults": faults,
         "happened": {fault.label: outcome.happened[fault] for fault in outcome.happened},
         "reached": sorted(outcome.reached),
+        "situations": sorted(outcome.situations),
         "failures": [],
     }
     cost = f"{outcome.effects:,} effects in {seconds:.2f} s"
@@ -208,6 +215,8 @@ def _show_summary(summary: Summary, seconds: float, parallel: int, out: Output) 
     counts: dict[str, int] = {}
     for claim in summary.options.claims:
         counts[f"{claim.id}: {claim.sometimes}"] = summary.reached[claim.id]
+    for name, description in summary.options.situations.items():
+        counts[f"{name}: {description}"] = summary.situations[name]
     for fault in summary.options.faults:
         counts[f"{fault.label}: {fault.what}"] = summary.happened[fault.label]
     for situation, count in counts.items():
@@ -239,6 +248,7 @@ def _answer(
         "windows": {name: round(worst, 3) for name, worst in sorted(summary.slowest.items())},
         "reached": {name: summary.reached[name] for name in sorted(summary.reached)},
         "never_reached": summary.never_reached,
+        "situations": {name: summary.situations[name] for name in config.situations},
         "happened": {fault.label: summary.happened[fault.label] for fault in config.faults},
         "never_happened": summary.never_happened,
         "undecided": 0,  # kept for compatibility

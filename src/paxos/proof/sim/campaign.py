@@ -30,7 +30,7 @@ from paxos.proof.sim.log.plan import LogSimOptions
 from paxos.proof.sim.outcome import simulate
 from paxos.proof.sim.plan import SimOptions
 
-VERSION = 3
+VERSION = 4
 """The version of the worker request and reply formats below."""
 
 CHUNK = 25
@@ -47,7 +47,13 @@ MAX_SENTENCE = 500
 
 
 def make_options(
-    fewest: int, most: int, faults: str, kind: str | None, rule: str | None, own: str | None = None
+    fewest: int,
+    most: int,
+    faults: str,
+    kind: str | None,
+    rule: str | None,
+    own: str | None = None,
+    plan: str | None = None,
 ) -> SimOptions:
     """Build simulation options from command-line values. Raises `MisuseError` for invalid ones.
 
@@ -55,7 +61,11 @@ def make_options(
     """
     wanted = parse_faults(faults, kind)
     breaks = rule if own is None else adopt(own, PARTS.get(kind, WITH_HEARTBEATS))
-    return (LogSimOptions if kind == "log" else SimOptions)(fewest, most, wanted, kind, breaks, own)
+    if kind == "log":
+        return LogSimOptions(fewest, most, wanted, kind, breaks, own, plan=plan or "mixed")
+    if plan is not None:
+        raise MisuseError("only a log has several kinds of plans: add --kind log")
+    return SimOptions(fewest, most, wanted, kind, breaks, own)
 
 
 class WorkerRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
@@ -70,6 +80,7 @@ class WorkerRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omi
     kind: str | None
     breaks: str | None
     own: str | None = None
+    plan: str | None = None
 
 
 class Failure(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -102,6 +113,9 @@ class Tally(msgspec.Struct, forbid_unknown_fields=True):
     happened: dict[str, int] = msgspec.field(default_factory=Counter[str])
     """How many runs had each kind of fault."""
 
+    situations: dict[str, int] = msgspec.field(default_factory=Counter[str])
+    """How many runs reached each situation."""
+
     def add(self, other: Tally) -> None:
         """Add the counts of other runs."""
         self.runs += other.runs
@@ -113,6 +127,7 @@ class Tally(msgspec.Struct, forbid_unknown_fields=True):
         self.failures = failures[:MAX_FAILURES]
         self.reached = Counter(self.reached) + Counter(other.reached)
         self.happened = Counter(self.happened) + Counter(other.happened)
+        self.situations = Counter(self.situations) + Counter(other.situations)
 
 
 class Summary(Tally, kw_only=True):
@@ -275,6 +290,7 @@ def answer(request: str) -> str:
         kind=task.kind,
         rule=task.breaks,  # the rule to break on purpose, if any
         own=task.own,  # the user's replacements for library classes, if any
+        plan=task.plan,
     )
     tally = Tally()
     for seed in range(task.first, task.first + task.count):
@@ -287,6 +303,7 @@ def answer(request: str) -> str:
         )
         # A tally counts runs, so each invariant or fault counts at most once per run.
         run_tally.reached = dict.fromkeys(outcome.reached, 1)
+        run_tally.situations = dict.fromkeys(outcome.situations, 1)
         run_tally.happened = {fault.label: 1 for fault, times in outcome.happened.items() if times}
         violation = outcome.broken
         if violation is not None:
@@ -299,8 +316,9 @@ def answer(request: str) -> str:
 def _requests(options: SimOptions, seeds: range) -> Generator[str]:
     faults = format_faults(options.faults, options.kind)
     arguments = options.fewest, options.most, faults, options.kind, options.breaks, options.own
+    plan = options.plan if isinstance(options, LogSimOptions) else None
     for first in seeds[::CHUNK]:
-        request = WorkerRequest(VERSION, first, min(CHUNK, seeds.stop - first), *arguments)
+        request = WorkerRequest(VERSION, first, min(CHUNK, seeds.stop - first), *arguments, plan)
         yield msgspec.json.encode(request).decode()
 
 

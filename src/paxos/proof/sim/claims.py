@@ -118,7 +118,7 @@ _OF_SHARED_OBJECTS = (
     ),
     Invariant(
         "old-tokens-fail",
-        always="No write that is guarded by a lock succeeds after one by a later exclusive holder.",
+        always="No write that is guarded by a lock succeeds once that lock is lost.",
         source="paxos.objects.machine: guarded",
         sometimes="A write fails because its client has lost the lock.",
     ),
@@ -281,7 +281,7 @@ OF_A_LOG = (
     ),
     Invariant(
         "chosen-is-chosen",
-        always="Every entry that a node reports as chosen is chosen.",
+        always="Every entry and membership that a node treats as chosen is chosen.",
         source="PMS 2.3: a learner must find out that a proposal was accepted by a majority",
         sometimes="A node learns entries that it did not vote for.",
     ),
@@ -315,7 +315,8 @@ OF_A_LOG = (
     Invariant(
         "reads-are-fresh",
         always=(
-            "A read reflects every command that any node had applied when the read was requested."
+            "A read reflects every command that was chosen before it was requested, and quorums "
+            "have vouched for its leader since then, or granted it a read lease."
         ),
         source="paxos.log.reads",
         sometimes="A read is confirmed for a follower.",
@@ -369,7 +370,8 @@ OF_A_LOG = (
         "older-is-refused",
         always=(
             "No member accepts messages from a node with a stale data directory, once all members "
-            "have saved that node's later disk position."
+            "have saved that node's later disk position. A node that is told so leaves all "
+            "elections."
         ),
         source="paxos.engine.rollback_detection",
         sometimes="A node with a stale data directory is rejected.",
@@ -409,8 +411,20 @@ OF_A_LOG = (
         sometimes="The target of a leadership transfer becomes the leader.",
     ),
     *_OF_CONNECTIONS,
-    *_OF_SHARED_OBJECTS,
 )
+
+SITUATIONS = {
+    "two-leaders": "Two nodes both believe that they lead.",
+    "read-during-election": "A read begins while a leader has a rival.",
+    "read-during-change": "A read begins during a membership change.",
+    "change-during-election": "A node learns of a membership change during an election.",
+    "election-during-change": "A leader is elected during a membership change.",
+    "snapshot-during-change": "A node installs a snapshot during a membership change.",
+    "restart-during-change": "A node restarts during a membership change.",
+    "reply-to-old-ballot": "A reply to one ballot of a node arrives during a later one.",
+    "all-nodes-down": "All nodes are down at the same time.",
+}
+"""The situations in which a log is most likely to have bugs. `paxos sim` counts them."""
 
 
 class Verdicts:

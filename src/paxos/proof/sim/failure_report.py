@@ -25,7 +25,8 @@ from paxos.proof.sim.checked_cluster import CheckedStage
 from paxos.proof.sim.claims import Verdicts, surprise
 from paxos.proof.sim.faults import format_faults
 from paxos.proof.sim.log.cluster import LogCluster
-from paxos.proof.sim.log.plan import LogPlan, LogSimOptions, draw_log_plan
+from paxos.proof.sim.log.plan import LogPlan, LogSimOptions
+from paxos.proof.sim.log.short_plan import plan_of_seed
 from paxos.proof.sim.outcome import simulate
 from paxos.proof.sim.plan import SimOptions
 from paxos.proof.sim.player import play
@@ -47,6 +48,8 @@ def replay_line(seed: int, options: SimOptions) -> str:
     for flag, value in ("--kind", options.kind), ("--with", options.own), ("--break", options.rule):
         if value is not None:
             words += [flag, value]
+    if isinstance(options, LogSimOptions) and options.plan != "mixed":
+        words += ["--plan", options.plan]
     if isinstance(options, LogSimOptions) and options.parts is not None:
         words += ["--parts", ",".join(map(str, options.parts)) or "none"]
     return shlex.join(words)
@@ -124,7 +127,7 @@ def _find_parts(options: LogSimOptions, failure: Failure, plan: LogPlan) -> Find
     heading = (
         f"It depends on timing. Of {original_count} parts, {len(kept)} are enough: {replay_command}"
     )
-    part_descriptions = [str(part)[:WIDTH] for part in draw_log_plan(failure.seed, options).parts]
+    part_descriptions = [str(part)[:WIDTH] for part in plan_of_seed(failure.seed, options).parts]
     no_commands = ()  # the scenario only describes the parts, in its comment
     text = _scenario(plan.cluster, no_commands, failure, heading, *part_descriptions)
     return Finding(failure, replay_command, steps=len(kept), was=original_count, text=text)

@@ -12,7 +12,8 @@ from paxos.proof.scenario.trace import Broke, TraceEvent
 from paxos.proof.sim.claims import surprise
 from paxos.proof.sim.decision.application import Application
 from paxos.proof.sim.faults import Fault
-from paxos.proof.sim.log.plan import LogPlan, LogSimOptions, draw_log_plan
+from paxos.proof.sim.log.plan import LogPlan, LogSimOptions
+from paxos.proof.sim.log.short_plan import plan_of_seed
 from paxos.proof.sim.log.workload import LogWorkload
 from paxos.proof.sim.plan import Plan, SimOptions, draw_plan
 from paxos.proof.sim.run import Run
@@ -55,6 +56,9 @@ class RunOutcome:
     slots: int | None
     """The number of chosen slots."""
 
+    situations: frozenset[str] = frozenset()
+    """The `SITUATIONS` that the run has reached."""
+
     @property
     def events(self) -> Sequence[Event]:
         """The clients' history of key-value operations."""
@@ -73,7 +77,7 @@ def simulate(
     """
     plan: Plan | LogPlan
     if isinstance(options, LogSimOptions):
-        plan = draw_log_plan(seed, options, mutants)
+        plan = plan_of_seed(seed, options, mutants)
     else:
         plan = draw_plan(seed, options)
     run = Run(plan)
@@ -100,4 +104,5 @@ def simulate(
         took=run.took,
         histories=dict(log_workload.histories.events) if log_workload else {},
         slots=log_workload.members.checker.witness.chosen_below if log_workload else None,
+        situations=frozenset(log_workload.situations.reached if log_workload else ()),
     )

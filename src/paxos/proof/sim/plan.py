@@ -79,6 +79,9 @@ class SimOptions:
     claims: ClassVar[tuple[Invariant, ...]] = OF_ONE_DECISION
     """The invariants that each run checks."""
 
+    situations: ClassVar[Mapping[str, str]] = {}
+    """The situations that runs should reach, each with a description."""
+
     def __post_init__(self) -> None:
         if not 1 <= self.fewest <= self.most <= MAX_NODES:
             raise MisuseError(f"expected 1 to {MAX_NODES} nodes, minimum first, such as 3..5")

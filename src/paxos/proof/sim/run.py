@@ -122,7 +122,7 @@ class Run:
         self.stage = CheckedStage(cluster, self.verdicts, *driver.observers, self, listen=listen)
         for period in self.plan.periods:
             self.time.put(period.at, self.time.begin_period, period)
-        own_actions = (self._inject, self.restart, self.time.free, self._regain_handles)
+        own_actions = (self.inject, self.restart, self.time.free, self._regain_handles)
         driver_actions = driver.begin()
         # These are the scheduled actions that `heal` cancels.
         self._fault_actions = (*own_actions, *driver_actions)
@@ -130,7 +130,7 @@ class Run:
             self.do(node_id, commands.Hang(node_id))  # the timeline decides when persists end
         for planned in self.plan.injections:
             if planned.at is not None:
-                self.time.put(planned.at, self._inject, planned)
+                self.time.put(planned.at, self.inject, planned)
         # The other faults are triggered by the number of effects, and not by the time.
         effect_triggered = [
             planned for planned in reversed(self.plan.injections) if planned.at is None
@@ -324,7 +324,7 @@ class Run:
             return server.can_be_torn
         return server.is_saving if planned.fault in FAILURES else server.is_up
 
-    def _inject(self, planned: Injection, at_node: str | None = None) -> None:
+    def inject(self, planned: Injection, at_node: str | None = None) -> None:
         """Inject a fault at its planned node, or at `at_node` if an effect triggered it."""
         node_id = planned.node if at_node is None else at_node
         if planned.at_leader:
@@ -455,7 +455,7 @@ class Run:
         self._wake(node_id)
         planned = self._pop_due_fault(node_id)
         if planned is not None:
-            self._inject(planned, node_id)
+            self.inject(planned, node_id)
 
     def _wake(self, node_id: str) -> None:
         process = self.process(node_id)

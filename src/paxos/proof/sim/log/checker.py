@@ -1,7 +1,8 @@
 """The checker for a log, which checks the invariants against every event of a simulation.
 
 `Witness` checks the Paxos rules, `Ledger` checks client calls, and `Leaders` checks that leaders
-could commit. This module adds checks for disks, reads and leadership transfers.
+could commit. `ReadChecker` checks the evidence for each read, and `NodeChecker` the memory of each
+node. This module adds checks for disks and leadership transfers.
 """
 
 from collections import Counter, defaultdict
@@ -25,7 +26,9 @@ from paxos.proof.sim.claims import Verdicts
 from paxos.proof.sim.cluster import Stage
 from paxos.proof.sim.log import commands
 from paxos.proof.sim.log.cluster import LogCluster
+from paxos.proof.sim.log.node_checker import NodeChecker
 from paxos.proof.sim.log.nodes import service_of, store_of
+from paxos.proof.sim.log.read_checker import ReadChecker
 from paxos.proof.sim.process import Work
 from paxos.service import Save
 from paxos.state_machine.sessions import (
@@ -71,7 +74,9 @@ class LogChecker(Checker):
             # A real server's limits allow large values, so a persist may take longer.
             leaders.bulk_time = MAX_LAG * self._cluster.timing.window
         self.ledger = Ledger(verdicts)
-        self.observers = [self, self.ledger]
+        self._reads = ReadChecker(stage, self.witness, self._cluster.terms, verdicts)
+        self._nodes = NodeChecker(self.witness, verdicts)
+        self.observers = [self, self.ledger, self._reads, self._nodes]
         if self._cluster.origins:
             self.observers.append(OriginChecker(stage, verdicts))
         self.waiting: dict[trace.Question[calls.LogCall], tuple[float, int, int]] = {}
@@ -116,6 +121,8 @@ class LogChecker(Checker):
         process = self._stage.servers[node_id].process
         if process is not None and not process.is_closed:
             node = process.machine.node
+            self._nodes.check(node_id, process)
+            self._reads.check_grantor(node)
             if node.heartbeats.leads:
                 beats = node.heartbeats
                 self._leaders.check(node_id, beats.quorums, node.deadline, beats.timeout)

@@ -31,10 +31,9 @@ from paxos.engine.rollback_detection import PeerDisks, encode_position
 from paxos.engine.thrifty import Thrifty
 from paxos.immutable import Immutable
 from paxos.log.entries import Configurations, Entry, Limits
-from paxos.log.log_node import LogMachine, LogNode
+from paxos.log.log_node import LogNode
 from paxos.log.slots import LogState
 from paxos.messages import Envelope, Identity
-from paxos.proof.rules.mutants import log_node_without
 from paxos.proof.scenario import trace
 from paxos.proof.scenario.cluster import data_dir_of
 from paxos.proof.scenario.commands import Link
@@ -44,6 +43,7 @@ from paxos.proof.sim.log.cluster import LogCluster
 from paxos.proof.sim.log.commands import Applied, Arrive, CopyRefused, LoseNewest, TookOn
 from paxos.proof.sim.log.gates import Gates
 from paxos.proof.sim.log.key_value import KeyValueMachine, machine_of
+from paxos.proof.sim.log.watched_machine import watched_machine
 from paxos.proof.sim.process import Process
 from paxos.proof.sim.server import NeverSentError, Nodes, Server
 from paxos.proof.sim.simulated_disk import SimulatedDisk
@@ -371,7 +371,7 @@ class LogMemory:
             adaptive_class if cluster.adaptive else _fixed(adaptive_class)
         )
         return service_class(
-            breakage.part(LogMachine[bytes])(log_node_without(breakage, node), now),
+            watched_machine(breakage, node, now, emit),
             replica,
             store,
             value_bytes=sizes.value,

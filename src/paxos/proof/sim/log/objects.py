@@ -6,6 +6,7 @@ from typing import Any
 from paxos.objects.ticking import TICK, Ticker
 from paxos.proof.sim.log.calls import Calls
 from paxos.proof.sim.log.nodes import service_of
+from paxos.proof.sim.plan import rng_for
 from paxos.proof.sim.run import Run
 
 
@@ -15,6 +16,7 @@ class Tickers:
     def __init__(self, run: Run, calls: Calls) -> None:
         self._run = run
         self._calls = calls
+        self._rng = rng_for(run.plan.seed, "ticks")
         self._tickers = defaultdict[tuple[str, int], Ticker](run.plan.cluster.breakage.part(Ticker))
         """The ticker of each process, by node ID and the number of its start."""
 
@@ -36,5 +38,14 @@ class Tickers:
         machine: Any = service.replica.machine
         now = run.stage.servers[node_id].now
         tick = ticker.poll(machine.objects, now(), leads=service.leads)
-        if tick is not None:
+        if tick is None:
+            return
+
+        def submit() -> None:
             self._calls.ask(node_id, tick, lambda _: ticker.answered(machine.objects, now()))
+
+        if run.time.now < run.plan.lasts and self._rng.random() < self._calls.plan.late_ticks:
+            for _ in range(2):
+                run.put_for(node_id, self._rng.uniform(0.0, TICK), submit)
+        else:
+            submit()

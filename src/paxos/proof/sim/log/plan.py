@@ -14,14 +14,16 @@ from typing import Annotated, Any, TypeAlias, TypeVar, get_args, get_type_hints
 from paxos.engine.front_end import MAX_WAITING
 from paxos.engine.rpc import Part
 from paxos.engine.thrifty import DELAY as THRIFTY_DELAY
+from paxos.errors import MisuseError
 from paxos.log.entries import Limits
 from paxos.log.messages import LOG_MESSAGES
 from paxos.proof.rules.breakage import UNBROKEN, Breakage
 from paxos.proof.sim import plan as cluster_plan
-from paxos.proof.sim.claims import OF_A_LOG
+from paxos.proof.sim.claims import OF_A_LOG, SITUATIONS
 from paxos.proof.sim.faults import CRASHES, FAILURES, LOG_FAULTS, Fault
 from paxos.proof.sim.log.cluster import LogCluster, mutants_of_a_log
 from paxos.proof.sim.log.key_value import WITH_OBJECTS
+from paxos.proof.sim.log.triggers import Trigger
 from paxos.proof.sim.plan import WINDOW
 from paxos.state_machine.sessions import DEFAULT_LIMITS
 from paxos.state_machine.snapshots import CHUNK_BYTES
@@ -31,7 +33,11 @@ T = TypeVar("T")
 MESSAGE_TYPES: tuple[type, ...] = (*LOG_MESSAGES, *get_args(Part))
 """The message types. Each can have its own probability of loss."""
 
-CHANGES = ("add", "remove", "replace", "renew", "shuffle", "several", "transfer", "activate")
+PLANS = ("mixed", "long", "consensus", "objects")
+"""The kinds of plans. This module generates the long ones, and `short_plan` the others."""
+
+MEMBER_CHANGES = ("add", "remove", "replace", "renew", "shuffle", "several")
+CHANGES = (*MEMBER_CHANGES, "transfer", "activate")
 PUT_BACK = ("put-back", "put-two-back")
 
 DURING_INSTALL = (*CRASHES, *FAILURES)
@@ -77,10 +83,16 @@ class LogSimOptions(cluster_plan.SimOptions):
     parts: tuple[int, ...] | None = None
     """The 1-based indexes of the `LogPlan.parts` to keep, or None for all."""
 
+    plan: str = "mixed"
+    """One of `PLANS`. With "mixed", the seed chooses."""
+
     claims = OF_A_LOG
+    situations = SITUATIONS
 
     def __post_init__(self) -> None:
         super().__post_init__()
+        if self.plan not in PLANS:
+            raise MisuseError(f"there is no plan {self.plan!r}: use one of {', '.join(PLANS)}")
         if self.breaks is not None:
             mutants_of_a_log(self.breaks)  # validates the rule
 
@@ -170,7 +182,7 @@ class Overload:
     writers: Annotated[int, 1, 3, 8]
 
 
-PlanPart: TypeAlias = cluster_plan.Period | cluster_plan.Injection | Turn
+PlanPart: TypeAlias = cluster_plan.Period | cluster_plan.Injection | Turn | Trigger
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -197,6 +209,19 @@ class LogPlan(cluster_plan.AnyPlan):
 
     overload: Overload | None = None
 
+    is_short: bool = False
+    """Whether the run has a `Nemesis`. Only short plans use the remaining fields."""
+
+    triggers: tuple[Trigger, ...] = ()
+    replays: float = 0.0
+    """The probability that the sender of a message gets an old message from its recipient."""
+
+    probe_pace: float = 0.0
+    """The mean seconds between calls to all nodes that believe they lead, or 0 for none."""
+
+    late_ticks: float = 0.0
+    """The probability that a tick of the log's clock is delayed, and submitted twice."""
+
     @property
     def node_ids(self) -> tuple[str, ...]:
         """All nodes."""
@@ -205,11 +230,11 @@ class LogPlan(cluster_plan.AnyPlan):
     @property
     def parts(self) -> tuple[PlanPart, ...]:
         """The faults and operations that shrinking can remove. The first period is always kept."""
-        return (*self.periods[1:], *self.injections, *self.turns)
+        return (*self.periods[1:], *self.injections, *self.turns, *self.triggers)
 
 
 def draw_log_plan(seed: int, options: LogSimOptions, mutants: Breakage = UNBROKEN) -> LogPlan:
-    """Generate the plan for a seed. The same seed and options always give the same plan."""
+    """Generate the long plan for a seed. The same seed and options always give the same one."""
     rng = cluster_plan.rng_for(seed, "log")
     fault_probability = rng.choice((0.05, 0.2, 0.4, 0.6))
     # Some faults have their own generator, so that they do not affect the other draws.
@@ -221,8 +246,8 @@ def draw_log_plan(seed: int, options: LogSimOptions, mutants: Breakage = UNBROKE
             enabled.append(fault)
     faults = tuple(enabled)
     bad_command_rate = 0.1 if Fault.BAD_COMMAND in faults else 0.0
-    profile = _draw(ClientProfile, rng, bad_commands=bad_command_rate)
-    cluster = _draw_cluster(rng, seed, replace(options, faults=faults), profile.clients, mutants)
+    profile = draw_fields(ClientProfile, rng, bad_commands=bad_command_rate)
+    cluster = draw_cluster(rng, seed, replace(options, faults=faults), profile.clients, mutants)
     # `instant` rounds to whole microseconds.
     duration = cluster_plan.instant(WINDOW * rng.choice((4, 8, 12)) * rng.uniform(0.5, 1.5))
     plan = LogPlan(
@@ -233,7 +258,7 @@ def draw_log_plan(seed: int, options: LogSimOptions, mutants: Breakage = UNBROKE
         retires=rng.random() < 0.5,  # whether removed nodes are shut down
         faults=faults,
         periods=cluster_plan.draw_periods(rng, cluster.node_ids, faults, duration, MESSAGE_TYPES),
-        injections=tuple(_draw_faults(rng, cluster, faults, duration)),
+        injections=tuple(draw_faults(rng, cluster, faults, duration)),
         turns=tuple(_draw_turns(rng, seed, faults, duration)),  # the administrator's operations
         profile=profile,
         lasts=duration,
@@ -244,14 +269,18 @@ def draw_log_plan(seed: int, options: LogSimOptions, mutants: Breakage = UNBROKE
         plan = _with_objects(rng, plan)
     plan = _with_identity(cluster_plan.rng_for(seed, "identity"), plan)
     plan = _with_hardware(cluster_plan.rng_for(seed, "throughput"), plan)
-    if options.parts is None:
+    return with_numbered_parts(plan, options.parts)
+
+
+def with_numbered_parts(plan: LogPlan, numbers: tuple[int, ...] | None) -> LogPlan:
+    """Shrink a plan to the parts with these numbers. None keeps all."""
+    if numbers is None:
         return plan
-    # A shrunk run keeps only the parts with these numbers.
-    selected = [part for number, part in enumerate(plan.parts, 1) if number in options.parts]
+    selected = [part for number, part in enumerate(plan.parts, 1) if number in numbers]
     return _with_parts(plan, selected)
 
 
-def _draw(kind: type[T], rng: random.Random, **given: Any) -> T:
+def draw_fields(kind: type[T], rng: random.Random, **given: Any) -> T:
     """Create a dataclass, choosing each field that is not `given` from its annotated values."""
     hints = get_type_hints(kind, include_extras=True)
     drawn = {name: rng.choice(hints[name].__metadata__) for name in hints if name not in given}
@@ -268,7 +297,7 @@ def _with_objects(rng: random.Random, plan: LogPlan) -> LogPlan:
     for _ in range(4):  # the most processes that a plan can have
         unusual_rate = round(rng.uniform(0.3, 3.0), 3)
         rates.append(rng.choice((usual_rate, usual_rate, unusual_rate)))
-    sharing = _draw(Sharing, rng, rates=tuple(rates))
+    sharing = draw_fields(Sharing, rng, rates=tuple(rates))
     stretch = STRETCH if sharing.length > 0.5 else STRETCH / 2  # `length` is the lease TTL
     # Spread the scheduled faults and operations over the longer run.
     stretched_parts = [
@@ -297,10 +326,10 @@ def _with_identity(rng: random.Random, plan: LogPlan) -> LogPlan:
 
 def _with_hardware(rng: random.Random, plan: LogPlan) -> LogPlan:
     """Limit the throughput in some runs, and add large values and an overload to a few."""
-    hardware = _draw(Hardware, rng)
+    hardware = draw_fields(Hardware, rng)
     if plan.sharing is None or rng.random() >= SHARE_WITH_OVERLOAD:
         return replace(plan, hardware=hardware) if rng.random() < SHARE_WITH_HARDWARE else plan
-    overload = _draw(Overload, rng)
+    overload = draw_fields(Overload, rng)
     smallest_value = min(hardware.link_rate, hardware.disk_rate) // MAX_CAPACITY
     overload = replace(overload, value_bytes=max(overload.value_bytes, smallest_value))
     cluster = with_default_limits(plan.cluster)
@@ -336,10 +365,11 @@ def _with_parts(plan: LogPlan, kept: Sequence[PlanPart]) -> LogPlan:
         ),
         injections=tuple(part for part in kept if isinstance(part, cluster_plan.Injection)),
         turns=tuple(part for part in kept if isinstance(part, Turn)),
+        triggers=tuple(part for part in kept if isinstance(part, Trigger)),
     )
 
 
-def _draw_cluster(
+def draw_cluster(
     rng: random.Random, seed: int, options: LogSimOptions, clients: int, mutants: Breakage
 ) -> LogCluster:
     """Generate a cluster whose limits are small enough for a short run to reach them.
@@ -387,7 +417,7 @@ def _draw_cluster(
     )
 
 
-def _draw_faults(
+def draw_faults(
     rng: random.Random, cluster: LogCluster, faults: tuple[Fault, ...], lasts: float
 ) -> Iterator[cluster_plan.Injection]:
     """Generate the faults. A crash can follow any disk step, and some wait for a snapshot job.

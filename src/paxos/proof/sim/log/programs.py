@@ -96,10 +96,10 @@ class Program:
         self._plan = self._calls.plan
         self._time = self._calls.time
         self._rng = rng_for(self._plan.seed, f"program {self.number}")
-        self._clock = Clock()
+        self.clock = Clock()
         rate = self._sharing.rates[self.number]
         # From time 0 on, the clock runs at its own rate, starting from an arbitrary reading.
-        self._clock.set(0.0, rate=rate, reading=self._rng.uniform(0.0, 1e4))
+        self.clock.set(0.0, rate=rate, reading=self._rng.uniform(0.0, 1e4))
         self._paused_until = 0.0
         self._is_draining = False
         self.is_stopped = False
@@ -157,7 +157,7 @@ class Program:
         else:
             retry = None if self._rng.random() < 0.25 else RETRY
             wanted = self.holder.take(*TASKS, retry)
-        block = LockedBlock(lock, wanted, self._clock, self._clock.rate, self._time, leave_at)
+        block = LockedBlock(lock, wanted, self.clock, self.clock.rate, self._time, leave_at)
         block.limit = terms.limit
         block.retry = retry
         self._blocks.append(block)
@@ -182,7 +182,7 @@ class Program:
 
     def _turn(self) -> None:
         """Update the blocks, and send the calls that the holder requests."""
-        now = self._clock.reading(self._time.now)
+        now = self.clock.reading(self._time.now)
         orders = self.holder.orders(now)
         for block in tuple(self._blocks):
             self._update(block, now)
@@ -320,7 +320,7 @@ class Program:
         """
         if holder is not self.holder:
             return  # that process has died
-        now = self._clock.reading(self._time.now)
+        now = self.clock.reading(self._time.now)
         reply = operation.reply
         if isinstance(reply, Answered) and reply.outcome.verdict is Verdict.ANSWERED:
             answer = reply.outcome.answer

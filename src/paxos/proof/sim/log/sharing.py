@@ -20,6 +20,7 @@ from paxos.proof.sim.log.ephemeral_swaps import EphemeralSwaps
 from paxos.proof.sim.log.expiring import ExpiringKeys
 from paxos.proof.sim.log.histories import Histories
 from paxos.proof.sim.log.idle_client import IdleClient
+from paxos.proof.sim.log.lease_times import LeaseTimes
 from paxos.proof.sim.log.locks import LockChecker
 from paxos.proof.sim.log.nodes import store_of
 from paxos.proof.sim.log.objects import Tickers
@@ -93,6 +94,7 @@ class SharedObjectsWorkload:
                 rng = rng_for(plan.seed, activity_class.__name__)
                 self.activities.append(activity_class(run.time, run.verdicts, rng))
         self.activities.append(Tasks(run.time, run.verdicts, rng_for(plan.seed, "tasks")))
+        self.activities.append(LeaseTimes(run.time, run.verdicts, rng_for(plan.seed, "leases")))
         self._applied_below = 0
         self._objects = Objects()
         """The objects of the node that has applied the most slots."""

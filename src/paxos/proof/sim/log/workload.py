@@ -33,11 +33,13 @@ from paxos.proof.sim.log.clients import KeyValueClient, SimulatedClient
 from paxos.proof.sim.log.histories import Histories
 from paxos.proof.sim.log.key_value import KeyValueAsk, encode_ask
 from paxos.proof.sim.log.members import Administrator
+from paxos.proof.sim.log.nemesis import Nemesis
 from paxos.proof.sim.log.nodes import service_of
 from paxos.proof.sim.log.overload import OverloadPhase, write_largest_value
 from paxos.proof.sim.log.pipes import Pipes
 from paxos.proof.sim.log.plan import LogPlan
 from paxos.proof.sim.log.sharing import SharedObjectsWorkload
+from paxos.proof.sim.log.situations import Situations
 from paxos.proof.sim.log.visitors import Visitors
 from paxos.proof.sim.plan import CALM, Outage, rng_for
 from paxos.proof.sim.run import Run
@@ -78,7 +80,15 @@ class LogWorkload:
         self.may_lose = self.members.may_lose
         """Takes a node ID, and tells whether quorums would remain if that node lost its disk."""
 
-        self.observers: list[object] = [self, self.calls, self.members]
+        self.situations = Situations(run)
+        self._nemesis = Nemesis(run, plan, self.calls, self.members)
+        self.observers: list[object] = [
+            self,
+            self.calls,
+            self.members,
+            self.situations,
+            self._nemesis,
+        ]
         rng = rng_for(plan.seed, "clients")
         self.clients: list[SimulatedClient] = [
             KeyValueClient(n, rng, self.calls, self.histories) for n in range(plan.profile.clients)
@@ -104,6 +114,7 @@ class LogWorkload:
             self.time.put(turn.at, self.members.act, turn.what)
         for client in self.clients:
             client.act()
+        self.time.put(0.0, self._nemesis.probe)
         if self.sharing is not None:
             self.sharing.begin()
         if self.plan.overload is not None:
@@ -132,6 +143,8 @@ class LogWorkload:
 
     def arrival(self, envelope: AnyEnvelope) -> Instruction | None:
         """Return the command that delivers a message, or occasionally breaks its connection."""
+        if self._nemesis.intercepts(envelope):
+            return None
         if self.hang_ups and self.time.rng.random() < self.hang_ups:
             return self._hang_up_command(envelope.sender.node_id, envelope.recipient)
         return self.run.stage.nodes.delivery_of(envelope)
@@ -343,6 +356,10 @@ class LogHealing:
     def _check_answers(self) -> None:
         run = self._run
         began = self._run.time.now
+        if self._driver.plan.is_short:
+            run.time.run_until(began + self._window / 3)
+            if not self._unanswered(began):
+                return
         run.time.run_until(began + WINDOWS_TO_DRAIN * self._window)
         # A node that has measured a slow link has lengthened its election timeout. And no node can
         # reply to a command before it has crossed a link and reached a disk.

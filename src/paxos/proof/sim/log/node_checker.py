@@ -1,0 +1,112 @@
+"""Compares the memory of each node with the messages that it has sent, and with the true log.
+
+A node that has forgotten a vote, or has the wrong members, seldom gets to do harm before the run
+ends. So the state itself counts as the violation.
+"""
+
+from collections import defaultdict
+from typing import cast
+
+from paxos.log.log import Log
+from paxos.log.messages import AcceptedIn, Confirmed, LogMessage, PrepareFrom, PromiseFrom
+from paxos.log.slots import vote_of
+from paxos.messages import NO_PROPOSAL, NOTHING_ACCEPTED, Heartbeat, HeartbeatAnswer, ProposalID
+from paxos.proof.scenario import trace
+from paxos.proof.scenario.log_checker import Witness
+from paxos.proof.sim.claims import Verdicts
+from paxos.proof.sim.process import Process
+
+
+class _Commitments:
+    """What one node has told others, and must remember."""
+
+    def __init__(self) -> None:
+        self.prepared = 0
+        self.promised = NO_PROPOSAL
+        self.votes = trace.Values[int, ProposalID]()
+
+
+class NodeChecker:
+    """Checks a node after each command that has changed its log."""
+
+    def __init__(self, witness: Witness, verdicts: Verdicts) -> None:
+        self._witness = witness
+        self._verdicts = verdicts
+        self._commitments = defaultdict[str, _Commitments](_Commitments)
+        self._checked = trace.Values[str, Log[bytes]]()
+        self._accused: set[str] = set()
+        """The nodes that were told that their data directory is stale."""
+
+    def on_left(self, left: trace.Left) -> None:
+        node_id = left.envelope.sender.node_id
+        commitments = self._commitments[node_id]
+        match cast("LogMessage[bytes]", left.envelope.message):
+            case AcceptedIn(slot, ballot):
+                commitments.votes[slot] = ballot
+                commitments.promised = max(ballot, commitments.promised)
+            case PromiseFrom(ballot):
+                commitments.promised = max(ballot, commitments.promised)
+            case PrepareFrom(ballot):
+                commitments.prepared = max(ballot.number, commitments.prepared)
+            case Confirmed(ballot) if ballot < commitments.promised:
+                sentence = f"{node_id} has promised {commitments.promised}, but confirms {ballot}"
+                self._verdicts.report("reads-are-fresh", sentence)
+            case Heartbeat() | HeartbeatAnswer() if node_id in self._accused:
+                sentence = f"{node_id} knows that its data is stale, but takes part in elections"
+                self._verdicts.report("older-is-refused", sentence)
+            case _:
+                pass
+
+    def on_exit(self, exited: trace.Crashed | trace.Ended) -> None:
+        self._accused.discard(exited.node_id)  # the accusation may not have reached the disk
+
+    def on_damaged(self, damaged: trace.Damaged) -> None:
+        self._commitments.pop(damaged.node_id, None)
+
+    def check(self, node_id: str, process: Process) -> None:
+        """Check a running node."""
+        if process.is_refused:
+            self._accused.add(node_id)
+        log: Log[bytes] = process.machine.node.log
+        before = self._checked.get(node_id)
+        if before is not None and before.slots is log.slots:
+            return
+        self._checked[node_id] = log
+        self._check_commitments(log)
+        if log.chosen_below > self._witness.chosen_below:
+            sentence = (
+                f"{node_id} has passed slot {self._witness.chosen_below}, which is not chosen"
+            )
+            self._verdicts.report("chosen-is-chosen", sentence)
+        else:
+            self._check_members(log)
+
+    def _check_commitments(self, log: Log[bytes]) -> None:
+        commitments = self._commitments[log.node_id]
+        forgotten: list[str] = []
+        if log.ballot.number < commitments.prepared:
+            forgotten.append(f"its ballot number {commitments.prepared}")
+        if log.promised < commitments.promised:
+            forgotten.append(f"its promise of {commitments.promised}")
+        for slot in range(log.chosen_below, max(commitments.votes, default=-1) + 1):
+            vote = vote_of(log.slots.at(slot))
+            remembered = NO_PROPOSAL if vote is NOTHING_ACCEPTED else vote.id
+            if remembered < commitments.votes.get(slot, NO_PROPOSAL):
+                forgotten.append(f"its vote for {commitments.votes[slot]} in slot {slot}")
+        for what in forgotten:
+            self._verdicts.report("promises-are-kept", f"{log.node_id} has forgotten {what}")
+
+    def _check_members(self, log: Log[bytes]) -> None:
+        """Check the quorums of the slots in the pipeline window, which the node must know."""
+        true_members = self._witness.configurations
+        if len(true_members.steps) == 1 and log.configurations == true_members:
+            return
+        for slot in range(log.chosen_below, log.chosen_below + log.slots.limits.window):
+            in_memory = log.slots.get(slot)
+            believed = (in_memory or log.configurations.at(slot)).quorums
+            if believed != true_members.at(slot).quorums:
+                belief = f"{log.node_id} lets {', '.join(believed.members)} decide in slot {slot}"
+                self._verdicts.report(
+                    "chosen-is-chosen", f"{belief}, but the log has other quorums"
+                )
+                return

@@ -1,0 +1,220 @@
+"""Checks that every linearizable read was justified, and not merely that it happened to be fresh.
+
+A stale result needs a bug, a second leader and a write, all at the right moment. Missing evidence
+needs only the bug. So this checker collects the evidence from the messages on the network: the
+promises, confirmations and read leases that `paxos.log.reads` requires.
+"""
+
+import math
+from collections import defaultdict
+from typing import NamedTuple, cast
+
+from paxos.engine import rpc as calls
+from paxos.engine.long_poll import MARK as WATCHED
+from paxos.log.entries import Change, Configurations
+from paxos.log.log_node import LogNode
+from paxos.log.messages import (
+    EVERY_LATER_SLOT,
+    AcceptIn,
+    Confirmed,
+    LogMessage,
+    PrepareFrom,
+    PromiseFrom,
+    TakeOver,
+)
+from paxos.log.reads import Lease, Reader
+from paxos.messages import Envelope, ProposalID
+from paxos.proof.scenario import trace
+from paxos.proof.scenario.log_checker import Witness
+from paxos.proof.sim.claims import Verdicts
+from paxos.proof.sim.cluster import Stage
+from paxos.proof.sim.log.watched_machine import ReadBegan, ReadConfirmed
+from paxos.quorum import Quorums
+
+
+class _Start(NamedTuple):
+    """What was true when a read began, whether or not any node knew it."""
+
+    effect: int
+    chosen_below: int
+    configurations: Configurations
+    queries: tuple[trace.Question[calls.LogCall], ...]
+    """The queries that had reached the reader. The read is too early for any later one."""
+
+
+class _Confirmation(NamedTuple):
+    """A `Confirmed` message. Keeping its envelope keeps its `id()` unique."""
+
+    envelope: trace.AnyEnvelope
+    sent_at_effect: int
+    lease_ends: float
+    """The earliest end of its read lease that the drift bound allows, on the leader's clock."""
+
+
+class _Evidence:
+    """The messages that entitle the leader of one ballot to confirm reads."""
+
+    def __init__(self) -> None:
+        self.promised_from: dict[str, int] = {}
+        """The members whose last page of a promise has arrived, with the slots they had trimmed."""
+
+        self.confirmed_at = defaultdict[str, int](int)
+        """The effect count at which each member sent the newest confirmation that has arrived."""
+
+        self.lease_ends: dict[str, float] = {}
+        self.proposed_changes: dict[int, Quorums] = {}
+        self.is_handed_over = False
+
+
+class ReadChecker:
+    """Checks each read when its leader confirms it, and each query when it is answered."""
+
+    def __init__(
+        self, stage: Stage, witness: Witness, lease: Lease | None, verdicts: Verdicts
+    ) -> None:
+        self._stage = stage
+        self._witness = witness
+        self._lease = lease
+        self._verdicts = verdicts
+        self._starts = trace.Values[Reader, _Start]()
+        self._evidence = defaultdict[ProposalID, _Evidence](_Evidence)
+        self._confirmations = trace.Values[int, _Confirmation]()
+        self._granted_until: dict[str, tuple[str, float]] = {}
+        """The holder of each node's newest read lease, and its end on that node's clock."""
+
+        self._read_points: dict[trace.Question[calls.LogCall], float] = {}
+        """The lowest slot confirmed for each unanswered query, or infinity."""
+
+    # Evidence.
+
+    def on_left(self, left: trace.Left) -> None:
+        message = cast("LogMessage[bytes]", left.envelope.message)
+        if isinstance(message, Confirmed):
+            self._record_confirmation(left.envelope, message)
+        elif isinstance(message, TakeOver):
+            self._evidence[message.id].is_handed_over = True
+        elif isinstance(message, AcceptIn) and isinstance(message.proposal.value, Change):
+            quorums = message.proposal.value.configuration.quorums
+            self._evidence[message.proposal.id].proposed_changes[message.slot] = quorums
+
+    def _record_confirmation(self, envelope: trace.AnyEnvelope, message: Confirmed) -> None:
+        servers = self._stage.servers
+        member = envelope.sender.node_id
+        leader = envelope.recipient
+        lease_ends = -math.inf
+        if self._lease is not None and message.lease:
+            self._granted_until[member] = leader, servers[member].now() + message.lease
+            drift = self._lease.drift
+            lease_ends = servers[leader].now() + message.lease * (1 - drift) / (1 + drift)
+        self._confirmations[id(envelope)] = _Confirmation(envelope, self._stage.effects, lease_ends)
+
+    def on_arrived(self, arrived: trace.Arrived) -> None:
+        member = arrived.envelope.sender.node_id
+        message = cast("LogMessage[bytes]", arrived.envelope.message)
+        if isinstance(message, Confirmed):
+            evidence = self._evidence[message.id]
+            _, sent_at, lease_ends = self._confirmations[id(arrived.envelope)]
+            evidence.confirmed_at[member] = max(sent_at, evidence.confirmed_at[member])
+            evidence.lease_ends[member] = max(
+                lease_ends, evidence.lease_ends.get(member, -math.inf)
+            )
+        elif isinstance(message, PromiseFrom) and message.end == EVERY_LATER_SLOT:
+            promised_from = self._evidence[message.id].promised_from
+            earlier = promised_from.get(member, EVERY_LATER_SLOT)
+            promised_from[member] = min(message.chosen_below, earlier)
+
+    # Reads.
+
+    def on_read_began(self, began: ReadBegan) -> None:
+        witness = self._witness
+        queries = tuple(
+            query for query in self._read_points if query.node_id == began.reader.node_id
+        )
+        self._starts[began.reader] = _Start(
+            self._stage.effects, witness.chosen_below, witness.configurations, queries
+        )
+
+    def on_read_confirmed(self, read: ReadConfirmed) -> None:
+        start = self._starts[read.reader]
+        flaw = self._flaw(read, start)
+        if flaw is not None:
+            action = f"{read.leader.node_id} confirms a read of the slots below {read.slot}"
+            self._verdicts.report("reads-are-fresh", f"{action}, but {flaw}")
+        for query in start.queries:
+            if query in self._read_points:
+                self._read_points[query] = min(read.slot, self._read_points[query])
+
+    def _flaw(self, read: ReadConfirmed, start: _Start) -> str | None:
+        """Return why this read could be stale, or None."""
+        if read.slot < start.chosen_below:
+            return f"slot {start.chosen_below - 1} was chosen before the read began"
+        leader = read.leader
+        evidence = self._evidence[leader.ballot]
+        promisers = [m for m, slot in evidence.promised_from.items() if slot <= leader.chosen_below]
+        confirmers = [m for m, effect in evidence.confirmed_at.items() if effect > start.effect]
+        for quorums in self._rival_quorums(read, start):
+            members = ", ".join(quorums.members)
+            if not quorums.has_phase1(promisers):
+                return f"no quorum of {members} has reported all its votes"
+            is_confirmed = quorums.has_phase2([leader.node_id, *confirmers])
+            if not (is_confirmed or self._holds_lease(leader.ballot, quorums)):
+                return f"no quorum of {members} has vouched for {leader.ballot} since it began"
+        return None
+
+    def _rival_quorums(self, read: ReadConfirmed, start: _Start) -> list[Quorums]:
+        """Return the quorums that could have chosen an entry without the leader's knowledge."""
+        first_open = read.leader.chosen_below
+        newest_start, _ = start.configurations.steps[-1]
+        steps = self._witness.configurations.from_slot(first_open).steps
+        chosen = [configuration.quorums for slot, configuration in steps if slot <= newest_start]
+        changes = self._evidence[read.leader.ballot].proposed_changes
+        proposed = [quorums for slot, quorums in changes.items() if first_open <= slot < read.slot]
+        return chosen + proposed
+
+    # Read leases.
+
+    def _holds_lease(self, ballot: ProposalID, quorums: Quorums) -> bool:
+        evidence = self._evidence[ballot]
+        if self._lease is None or evidence.is_handed_over:
+            return False
+        now = self._stage.servers[ballot.node_id].now()
+        grantors = [member for member, end in evidence.lease_ends.items() if now <= end]
+        return quorums.blocks_phase1([ballot.node_id, *grantors])
+
+    def check_grantor(self, node: LogNode[bytes]) -> None:
+        """Check that a node would refuse a rival of the leader to which it has granted a lease.
+
+        Few rivals ask at the right moment. But a step is pure, so the checker can try it.
+        """
+        if node.node_id not in self._granted_until:
+            return
+        holder, until = self._granted_until[node.node_id]
+        servers = self._stage.servers
+        now = servers[node.node_id].now()
+        rivals = [voter for voter in node.log.voters if voter != holder and voter in servers]
+        if now >= until or not rivals:
+            return
+        ballot = ProposalID(node.log.promised.number + 1, rivals[0])
+        prepare: LogMessage[bytes] = PrepareFrom(ballot, node.log.chosen_below)
+        step = node.step(Envelope(servers[rivals[0]].identity, node.node_id, prepare), now)
+        if step.node.log.promised == ballot:
+            sentence = f"{node.node_id} would promise {ballot} while {holder} holds its read lease"
+            self._verdicts.report("reads-are-fresh", sentence)
+
+    # Queries.
+
+    def on_heard(self, heard: trace.Heard[calls.LogCall]) -> None:
+        call = heard.question.call
+        # A long poll's reply does not say which slots it reflects.
+        if isinstance(call, calls.Ask) and not call.stale and not call.query.startswith(WATCHED):
+            self._read_points[heard.question] = math.inf
+
+    def on_replied(self, replied: trace.Replied[calls.LogCall, calls.LogReply]) -> None:
+        read_point = self._read_points.pop(replied.question, None)
+        if read_point is None or not isinstance(replied.reply, calls.Answered):
+            return
+        applied_below = replied.reply.outcome.sequence  # see `WatchedReplica.query`
+        if applied_below < read_point:
+            action = f"{replied.question.node_id} answers a query from slot {applied_below}"
+            sentence = f"{action}, but no leader has confirmed that slot since the query arrived"
+            self._verdicts.report("reads-are-fresh", sentence)

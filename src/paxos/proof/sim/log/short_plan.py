@@ -1,0 +1,188 @@
+"""Generates short plans, and decides which kind of plan a seed gets.
+
+A long plan mixes many faults, so its cluster is often down, and one fault hides what another would
+reveal. A short plan has a small cluster that mostly works, few features, and few kinds of faults,
+which it aims at the moments that matter.
+"""
+
+import random
+from collections.abc import Sequence
+from dataclasses import replace
+
+from paxos.log.messages import AcceptedIn, AcceptIn, ChosenBelow, Decisions
+from paxos.proof.rules.breakage import UNBROKEN, Breakage
+from paxos.proof.sim.faults import CLUSTER_WIDE, CUTS, Fault
+from paxos.proof.sim.log import plan as log_plan
+from paxos.proof.sim.log.key_value import WITH_OBJECTS
+from paxos.proof.sim.log.plan import ClientProfile, LogPlan, LogSimOptions, Sharing, Turn
+from paxos.proof.sim.log.triggers import Blow, Moment, Trigger
+from paxos.proof.sim.plan import WINDOW, Conditions, Period, draw_periods, draw_time, instant, rng_for
+
+MIX = ("consensus", "objects", "consensus", "objects", "consensus", "consensus", "long")
+"""The kinds of plans of consecutive seeds. Taking turns gives every range the same mix."""
+
+FEATURES = {Fault.LOSS: 0.6, Fault.REORDER: 0.4, Fault.REPEAT: 0.5, Fault.BAD_COMMAND: 0.3, Fault.STALE_DATA_DIR: 0.2, Fault.DRIFT: 0.2}
+"""The faults that leave a cluster working, so that this fraction of runs can have each."""
+
+REPLICATION: tuple[type, ...] = (AcceptIn, AcceptedIn, ChosenBelow, Decisions)
+"""Losing these messages leaves holes, unchosen votes and lagging nodes for the next leader."""
+
+
+def kind_of_plan(seed: int, options: LogSimOptions) -> str:
+    """Return "long", "consensus" or "objects"."""
+    if options.plan != "mixed":
+        return options.plan
+    if log_plan.draw_log_plan(seed, options).overload is not None:
+        return "long"  # these are too rare to skip
+    return MIX[seed % len(MIX)]
+
+
+def plan_of_seed(seed: int, options: LogSimOptions, mutants: Breakage = UNBROKEN) -> LogPlan:
+    """Generate the plan that a seed runs. The same seed and options always give the same plan."""
+    kind = kind_of_plan(seed, options)
+    if kind == "long":
+        return log_plan.draw_log_plan(seed, options, mutants)
+    draw = _draw_consensus_plan if kind == "consensus" else _draw_objects_plan
+    plan = draw(rng_for(seed, kind), seed, options, mutants)
+    return log_plan.with_numbered_parts(plan, options.parts)
+
+
+def _draw_consensus_plan(
+    rng: random.Random, seed: int, options: LogSimOptions, mutants: Breakage
+) -> LogPlan:
+    """Generate a run in which leaders, and often members, change in quick succession."""
+    drawn = rng.sample(options.faults, min(rng.choice((0, 1, 2)), len(options.faults)))
+    faults = tuple(f for f in options.faults if f in drawn or rng.random() < FEATURES.get(f, 0.0))
+    most = options.fewest if rng.random() < 0.8 else options.most
+    plan = _draw_base(rng, seed, replace(options, faults=faults, most=most), mutants, lasts=2.5)
+
+    changes_members = rng.random() < 0.7
+    spare_count = rng.choice((1, 2)) if changes_members else 0
+    cluster = replace(plan.cluster, spares=tuple(log_plan.SPARES[:spare_count]))
+    if rng.random() < 0.3:  # more often than in a long plan
+        cluster = replace(cluster, lease=WINDOW)
+    operations = ["transfer"] * rng.choice((0, 6, 16))
+    moments = set(Moment)
+    blows = set(Blow)
+    if changes_members:
+        operations += rng.choices(rng.sample(log_plan.MEMBER_CHANGES, 3), k=rng.choice((8, 20)))
+    else:
+        moments -= {Moment.CHANGE_PROPOSED, Moment.CHANGE_LEARNED}
+        blows -= {Blow.CHANGE}
+    if Fault.STALE_DATA_DIR in faults:
+        operations.append(rng.choice(log_plan.PUT_BACK))
+    if rng.random() < 0.2:
+        operations.append("activate")
+    plan = replace(
+        plan,
+        cluster=cluster,
+        turns=tuple(Turn(instant(rng.uniform(WINDOW, plan.lasts)), what) for what in operations),
+        probe_pace=rng.choice((0.04, 0.1)),
+        replays=rng.choice((0.1, 0.4)) if Fault.REPEAT in faults else 0.0,
+    )
+    return _with_faults(rng, plan, options, moments, blows, count=rng.choice((6, 12, 20)))
+
+
+def _draw_objects_plan(
+    rng: random.Random, seed: int, options: LogSimOptions, mutants: Breakage
+) -> LogPlan:
+    """Generate a run whose log mostly works, so that leases have time to expire and to return."""
+    plan = _draw_base(rng, seed, replace(options, faults=(), most=options.fewest), mutants, lasts=3)
+    cluster = replace(
+        plan.cluster,
+        spares=(),
+        typed=WITH_OBJECTS,
+        changes=rng.choice((0, 2, 2, 4)),
+        window=8,
+        batch=8,
+        queue=32,
+        sessions=100,
+        snapshot=rng.choice((40, 1000)),
+        piece=4096,
+        waiting=8192,
+    )
+    sharing = log_plan.draw_fields(
+        Sharing, rng, programs=2, length=0.4, rates=(1.0, 1.0), pauses=rng.choice((0.0, 0.03))
+    )
+    plan = replace(
+        plan,
+        cluster=cluster,
+        turn=0.02,
+        profile=replace(plan.profile, clients=0, pace=0.3),
+        sharing=sharing,
+        late_ticks=rng.choice((0.0, 0.5)) if Fault.LATE in options.faults else 0.0,
+    )
+    blows = set(Blow) - {Blow.CHANGE}
+    return _with_faults(rng, plan, options, {Moment.VOTE}, blows, count=rng.choice((0, 2, 4)))
+
+
+def _draw_base(
+    rng: random.Random, seed: int, options: LogSimOptions, mutants: Breakage, lasts: float
+) -> LogPlan:
+    """Generate a cluster and its clients, with nothing scheduled yet."""
+    bad_commands = 0.2 if Fault.BAD_COMMAND in options.faults else 0.0
+    profile = log_plan.draw_fields(
+        ClientProfile, rng, clients=2, pace=0.15, bad_commands=bad_commands
+    )
+    cluster = log_plan.draw_cluster(rng, seed, options, profile.clients, mutants)
+    return LogPlan(
+        seed=seed,
+        cluster=replace(cluster, origins=rng.randint(0, 1), lineages=int(cluster.notes > 0)),
+        turn=rng.choice((0.0, 0.0001, 0.002, 0.02)),
+        hang_ups=rng.choice((0.0, 0.0, 0.01)),
+        retires=rng.random() < 0.3,
+        faults=options.faults,
+        periods=(),
+        injections=(),
+        turns=(),
+        profile=profile,
+        lasts=lasts,
+        is_short=True,
+    )
+
+
+def _with_faults(
+    rng: random.Random,
+    plan: LogPlan,
+    options: LogSimOptions,
+    moments: set[Moment],
+    blows: set[Blow],
+    count: int,
+) -> LogPlan:
+    """Schedule the plan's faults, and `count` triggers with a few of these moments and blows."""
+    allowed = [blow for blow in Blow if blow in blows and blow.fault in (None, *options.faults)]
+    few_blows = rng.choices(allowed, k=3)
+    # Every run has proposals. The other moments may never come unless something happens first.
+    few_moments = [Moment.PROPOSAL, *rng.choices([m for m in Moment if m in moments], k=3)]
+    triggers = tuple(_draw_trigger(rng, plan, few_moments, few_blows) for _ in range(count))
+    kinds = {*plan.faults, *(trigger.blow.fault for trigger in triggers)}
+    return replace(
+        plan,
+        faults=tuple(fault for fault in options.faults if fault in kinds),
+        periods=_draw_periods(rng, plan),
+        injections=tuple(log_plan.draw_faults(rng, plan.cluster, plan.faults, plan.lasts)),
+        triggers=triggers,
+    )
+
+
+def _draw_periods(rng: random.Random, plan: LogPlan) -> tuple[Period, ...]:
+    """Generate the network. Usually it is fast, and loses only a few types of messages."""
+    if any(fault in (*CLUSTER_WIDE, *CUTS) and fault not in FEATURES for fault in plan.faults):
+        return draw_periods(rng, plan.node_ids, plan.faults, plan.lasts, log_plan.MESSAGE_TYPES)
+    lossy = rng.sample(REPLICATION, 2) if Fault.LOSS in plan.faults else []
+    loss = dict.fromkeys(lossy, rng.choice((0.3, 0.6)))
+    conditions = Conditions(loss=loss, in_order=Fault.REORDER not in plan.faults)
+    return (Period(0.0, conditions, None, ()),)
+
+
+def _draw_trigger(
+    rng: random.Random, plan: LogPlan, moments: Sequence[Moment], blows: Sequence[Blow]
+) -> Trigger:
+    return Trigger(
+        at=draw_time(rng, plan.lasts),
+        moment=rng.choice(moments),
+        blow=rng.choice(blows),
+        delay=rng.choice((0.0, 0.0, 0.003, 0.02)),
+        lasts=instant(WINDOW * rng.choice((0.05, 0.4, 1.5, 2.5)) * rng.uniform(0.7, 1.3)),
+        at_leader=rng.random() < 0.3,
+    )
