@@ -21,7 +21,7 @@ from paxos.proof.sim.run import Run
 
 def drawn_with(fault: Fault, mutants: Breakage = UNBROKEN) -> RunOutcome:
     """The run of the first seed that draws this fault, and a machine of bytes."""
-    options = LogSimOptions(1, 3, faults=(fault,))
+    options = LogSimOptions(1, 3, faults=(fault,), plan="long")
     plans = (draw_log_plan(seed, options) for seed in range(50))
     with_it = (plan.seed for plan in plans if plan.faults and not plan.cluster.typed)
     return simulate(next(with_it), options, mutants=mutants)
@@ -64,7 +64,7 @@ def test_a_node_without_handles_runs_until_its_segment_is_full() -> None:
 @pytest.mark.long
 @pytest.mark.parametrize("turn", PUT_BACK)
 def test_nodes_with_stale_data_directories_are_rejected(turn: str) -> None:
-    options = LogSimOptions(2, 3, faults=(Fault.STALE_DATA_DIR,))
+    options = LogSimOptions(2, 3, faults=(Fault.STALE_DATA_DIR,), plan="long")
     plans = [draw_log_plan(seed, options) for seed in range(50)]
     plans = [plan for plan in plans if plan.turns and plan.turns[-1].what == turn]
     plans.sort(key=lambda plan: plan.lasts)  # the shortest first

@@ -143,10 +143,10 @@ def test_a_run_over_pipes_can_be_played_as_a_scenario() -> None:
 def test_seed_7044_passes_at_full_load(extra_activities, monkeypatch):
     """Four clients saturate a leader that admits two calls. None of them may starve."""
     monkeypatch.setattr(sharing, "EXTRA_ACTIVITIES", extra_activities)
-    assert simulate(7044, LogSimOptions()).broken is None
+    assert simulate(7044, LogSimOptions(plan="long")).broken is None
 
 
 @pytest.mark.long
 def test_a_node_with_an_extended_election_timeout_gets_longer_to_reply() -> None:
     """In this run, a removed node holds a read until its election timeout of 3 s expires."""
-    assert simulate(30977, LogSimOptions()).broken is None
+    assert simulate(30977, LogSimOptions(plan="long")).broken is None

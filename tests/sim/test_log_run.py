@@ -18,7 +18,7 @@ from paxos.proof.histories.linearizability import check_history
 from paxos.proof.histories.sequential import KeyValue
 from paxos.proof.scenario.transcript import write
 from paxos.proof.sim.campaign import Summary, answer, make_options
-from paxos.proof.sim.claims import OF_A_LOG
+from paxos.proof.sim.claims import OF_A_LOG, SITUATIONS
 from paxos.proof.sim.failure_report import find, replay_line
 from paxos.proof.sim.faults import LOG_FAULTS
 from paxos.proof.sim.log.plan import LogSimOptions, draw_log_plan
@@ -40,6 +40,7 @@ def test_a_hundred_seeds_pass_and_exercise_all_invariants() -> None:
     assert {o.plan.seed: o.broken for o in outcomes if o.broken is not None} == {}
     assert [claim.id for claim in OF_A_LOG if not reached[claim.id]] == []
     assert [fault.label for fault in LOG_FAULTS if not happened[fault]] == []
+    assert {name for outcome in outcomes for name in outcome.situations} == SITUATIONS.keys()
 
 
 def test_a_seed_gives_the_same_run_each_time() -> None:
@@ -131,7 +132,7 @@ def test_an_unknown_rule_is_refused() -> None:
 
 
 def test_a_worker_runs_a_log_when_it_is_asked_to() -> None:
-    question = {"version": 3, "first": 0, "count": 3, "fewest": 3, "most": 3}
+    question = {"version": 4, "first": 0, "count": 3, "fewest": 3, "most": 3}
     question |= {"faults": "all", "kind": "log", "breaks": None}
     told = json.loads(answer(json.dumps(question)))
     assert told["runs"] == 3

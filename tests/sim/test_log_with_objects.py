@@ -19,8 +19,8 @@ from paxos.proof.sim.run import Run
 
 pytestmark = pytest.mark.long
 
-WISH = LogSimOptions(3, 3)
-CALM = LogSimOptions(3, 3, faults=())
+WISH = LogSimOptions(3, 3, plan="long")
+CALM = LogSimOptions(3, 3, faults=(), plan="long")
 CLAIMS = (
     *("locks-exclude", "tokens-rise", "old-tokens-fail", "locks-come-free", "items-are-kept"),
     *("ephemeral-keys", "watches-follow", "transfers-keep-their-sum"),

@@ -24,5 +24,5 @@ def test_the_simulator_runs_every_command_that_validates_first(monkeypatch):
         # Clients that keep evicting each other's sessions get few commands through, and slowly.
         has_enough_sessions = plan.cluster.sessions >= 100
         if missing and has_enough_sessions and plan.sharing and has_extra_activities(plan):
-            assert simulate(seed, LogSimOptions()).broken is None, f"seed {seed}"
+            assert simulate(seed, LogSimOptions(plan="long")).broken is None, f"seed {seed}"
     assert not missing

@@ -19,7 +19,6 @@ These guards have no mutants here, because a violation needs several rare events
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
@@ -32,12 +31,10 @@ from paxos.engine.rpc import Done, Submit
 from paxos.log.events import LogEvent, Transfer
 from paxos.messages import LeadershipLost
 from paxos.proof.rules.breakage import Breakage
-from paxos.proof.rules.members import AcceptsStalePeers
 from paxos.proof.scenario.trace import Broke
-from paxos.proof.sim.faults import Fault
-from paxos.proof.sim.log.plan import LogPlan, LogSimOptions
+from paxos.proof.sim.log.plan import LogSimOptions
 from paxos.proof.sim.outcome import simulate
-from sim.mutant_search import SEEDS, is_quick, seeds_to_try
+from sim.mutant_search import SEEDS, seeds_for
 
 pytestmark = pytest.mark.long
 
@@ -98,13 +95,8 @@ class Case:
 
     mutant: type[Any]
     invariant: str
-    seed: int
-    """The seed to try first. If a change in timing makes it pass, the search takes longer."""
-
     error: str = ""
     """For a guard that keeps a node running, part of the error that stops the node without it."""
-
-    is_promising: Callable[[LogPlan], bool] = is_quick
 
     def is_caught_by(self, broken: Broke) -> bool:
         if broken.invariant != self.invariant:
@@ -114,24 +106,16 @@ class Case:
         return True
 
 
-def may_depose_within_a_turn(plan: LogPlan) -> bool:
-    """Whether a paused leader may get a call and news of its successor in one batch of inputs."""
-    return is_quick(plan) and plan.turn > 0 and Fault.PAUSE in plan.faults
-
-
 CASES = [
-    Case(AcceptsStalePeers, "older-is-refused", seed=16),
-    Case(AnswersFromLocalState, "reads-are-fresh", seed=0),
-    Case(RefusesProposedCommands, "refused-is-refused", seed=5),
-    Case(IgnoresLostLeadership, "calls-are-answered", seed=4),
-    Case(LetsClientsActivateVersions, "no-surprise", seed=4, error="OutdatedError"),
-    Case(AppliesDuringSnapshots, "no-surprise", seed=1, error="a snapshot is being taken"),
+    Case(AnswersFromLocalState, "reads-are-fresh"),
+    Case(RefusesProposedCommands, "refused-is-refused"),
+    Case(IgnoresLostLeadership, "calls-are-answered"),
+    Case(LetsClientsActivateVersions, "no-surprise", error="OutdatedError"),
+    Case(AppliesDuringSnapshots, "no-surprise", error="a snapshot is being taken"),
     Case(
         DefersLeadershipTransfer,
         "no-surprise",
-        seed=289,
         error="cannot transfer leadership",
-        is_promising=may_depose_within_a_turn,
     ),
 ]
 
@@ -140,11 +124,11 @@ CASES = [
 def test_a_mutant_violates_the_invariant_that_its_guard_protects(case: Case) -> None:
     mutants = Breakage((case.mutant,))
     others: dict[str, int] = {}
-    for seed in seeds_to_try(case.seed, case.is_promising):
+    for seed in seeds_for(case.invariant):
         broken = simulate(seed, LogSimOptions(), mutants=mutants).broken
         if broken is None:
             continue
         if case.is_caught_by(broken):
             return
         others.setdefault(broken.invariant, seed)
-    pytest.fail(f"none of {SEEDS} seeds catches it. The first seeds of other violations: {others}")
+    pytest.fail(f"no seed in {SEEDS} catches it. The first seeds of other violations: {others}")

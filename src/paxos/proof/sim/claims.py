@@ -95,7 +95,7 @@ OF_ONE_DECISION = (
     ),
 )
 
-_OF_SHARED_OBJECTS = (
+OF_SHARED_OBJECTS = (
     Invariant(
         "locks-exclude",
         always=(
@@ -411,6 +411,7 @@ OF_A_LOG = (
         sometimes="The target of a leadership transfer becomes the leader.",
     ),
     *_OF_CONNECTIONS,
+    *OF_SHARED_OBJECTS,
 )
 
 SITUATIONS = {

@@ -162,13 +162,14 @@ class ReadChecker:
         return None
 
     def _rival_quorums(self, read: ReadConfirmed, start: _Start) -> list[Quorums]:
-        """Return the quorums that could have chosen an entry without the leader's knowledge."""
+        """Return the current and coming quorums, any of which could elect another leader."""
         first_open = read.leader.chosen_below
         newest_start, _ = start.configurations.steps[-1]
         steps = self._witness.configurations.from_slot(first_open).steps
         chosen = [configuration.quorums for slot, configuration in steps if slot <= newest_start]
         changes = self._evidence[read.leader.ballot].proposed_changes
-        proposed = [quorums for slot, quorums in changes.items() if first_open <= slot < read.slot]
+        not_in_effect = range(first_open - read.leader.slots.limits.window + 1, read.slot)
+        proposed = [quorums for slot, quorums in changes.items() if slot in not_in_effect]
         return chosen + proposed
 
     # Read leases.

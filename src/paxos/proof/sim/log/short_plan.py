@@ -16,12 +16,27 @@ from paxos.proof.sim.log import plan as log_plan
 from paxos.proof.sim.log.key_value import WITH_OBJECTS
 from paxos.proof.sim.log.plan import ClientProfile, LogPlan, LogSimOptions, Sharing, Turn
 from paxos.proof.sim.log.triggers import Blow, Moment, Trigger
-from paxos.proof.sim.plan import WINDOW, Conditions, Period, draw_periods, draw_time, instant, rng_for
+from paxos.proof.sim.plan import (
+    WINDOW,
+    Conditions,
+    Period,
+    draw_periods,
+    draw_time,
+    instant,
+    rng_for,
+)
 
 MIX = ("consensus", "objects", "consensus", "objects", "consensus", "consensus", "long")
 """The kinds of plans of consecutive seeds. Taking turns gives every range the same mix."""
 
-FEATURES = {Fault.LOSS: 0.6, Fault.REORDER: 0.4, Fault.REPEAT: 0.5, Fault.BAD_COMMAND: 0.3, Fault.STALE_DATA_DIR: 0.2, Fault.DRIFT: 0.2}
+FEATURES = {
+    Fault.LOSS: 0.6,
+    Fault.REORDER: 0.4,
+    Fault.REPEAT: 0.5,
+    Fault.BAD_COMMAND: 0.3,
+    Fault.STALE_DATA_DIR: 0.2,
+    Fault.DRIFT: 0.2,
+}
 """The faults that leave a cluster working, so that this fraction of runs can have each."""
 
 REPLICATION: tuple[type, ...] = (AcceptIn, AcceptedIn, ChosenBelow, Decisions)
