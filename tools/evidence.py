@@ -377,14 +377,16 @@ def _rules_of_logs(results: Results) -> str:
         way = rule_of(rule_id).way
         steps = "" if way is None else len(way.steps)
         if result["ok"]:
-            rows.append((rule_id, result["invariant"], str(result["seed"]), steps))
+            share = f"{100 * result['failed'] // result['runs']}% of {result['runs']}"
+            rows.append((rule_id, result["invariant"], share, steps))
         else:
             rows.append((rule_id, "**nothing**", "", steps))
     return f"""\
-`paxos sim --kind log --break RULE --seed SEED` repeats a run, and shrinks it. The last column has
+`paxos sim --kind log --break RULE --seeds 200 --until-failure` finds a failing run, and shrinks it.
+Each share counts consecutive seeds up to the tenth failure, or 200 at most. The last column has
 the length of the explorer's shortest path to a violation, which `paxos rules RULE` prints.
 
-{_table(("rule", "violated", "seed", "explorer: steps"), rows)}"""
+{_table(("rule", "usually violated", "failing seeds", "explorer: steps"), rows)}"""
 
 
 def _rules_by_test(results: Results) -> str:

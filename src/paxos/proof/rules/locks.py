@@ -9,7 +9,7 @@ from typing import Any
 from paxos.heartbeat import NEVER
 from paxos.objects._machine.leases import LeaseStore
 from paxos.objects._machine.store import ObjectStore
-from paxos.objects._machine.timers import TimerStore
+from paxos.objects._machine.timers import TimerStore, Wait
 from paxos.objects._machine.transactions import Reads, TransactionStore
 from paxos.objects.ephemeral_keys import Ephemeral, EphemeralKeys
 from paxos.objects.lease_client import LeaseClient
@@ -74,6 +74,12 @@ class CountsEveryTick(Objects):
     @command(since=3)
     def elapse(self: TimerStore, seen: int, passed: int, timers_set: int) -> bool:
         return TimerStore.elapse.function(self, self.now, passed, timers_set)
+
+    @command(since=4)
+    def elapse_after(
+        self: TimerStore, seen: int, passed: int, timers_set: int, waits: list[Wait]
+    ) -> bool:
+        return TimerStore.elapse_after.function(self, self.now, passed, timers_set, waits)
 
 
 class StartsUnseenTimers(Objects):

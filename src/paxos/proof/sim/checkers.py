@@ -105,6 +105,18 @@ class Leaders:
         """Return the nodes that still believe they lead with a ballot lower than `id`."""
         return [n for n, node in self._nodes.items() if NO_PROPOSAL != node.ballot < id]
 
+    def check_disk(self, node_id: str, action: str) -> None:
+        """Report `action` as a violation if the node's disk hangs.
+
+        A persist gets extra time after slow ones (`disk_lag`), and for large values (`bulk_time`).
+        """
+        began = self._persist_began(node_id)
+        now = self._reading(node_id)
+        allowed = self._window + self._nodes[node_id].disk_lag + self.bulk_time
+        if began is not None and began + allowed <= now:
+            sentence = f"{action}, and its persist began {now - began:.3f} s ago"
+            self._verdicts.report("leader-can-commit", sentence)
+
     def check(self, node_id: str, quorums: Quorums, deadline: float | None, timeout: float) -> None:
         """Check, after a command, that a node leads only if it could get a value chosen.
 
@@ -122,15 +134,10 @@ class Leaders:
             leading.since = node_now  # new members get a full timeout
         if deadline is not None and deadline <= node_now:
             return  # it will step down at its next tick
-        persist_began = self._persist_began(node_id)
         subject = f"{node_id} leads with {leading.ballot}"
 
-        # A leader must step down if its disk hangs. A persist gets extra time after earlier slow
-        # ones (`disk_lag`), and for large values (`bulk_time`).
-        max_persist_time = self._window + leading.disk_lag + self.bulk_time
-        if persist_began is not None and persist_began + max_persist_time <= node_now:
-            sentence = f"{subject}, and its persist began {node_now - persist_began:.3f} s ago"
-            self._verdicts.report("leader-can-commit", sentence)
+        # A leader must step down if its disk hangs.
+        self.check_disk(node_id, subject)
 
         # It must also step down if no quorum answers it.
         max_silence = leading.timeout

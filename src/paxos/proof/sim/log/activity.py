@@ -22,10 +22,15 @@ class Activity:
     claim: ClassVar[str]
     """The ID of the invariant that is violated if `unmet` never returns None."""
 
-    def __init__(self, time: Timeline, verdicts: Verdicts, rng: Random) -> None:
+    def __init__(
+        self, time: Timeline, verdicts: Verdicts, rng: Random, *, is_short: bool = False
+    ) -> None:
         self.time = time
         self.verdicts = verdicts
         self.rng = rng
+        self.is_short = is_short
+        """Whether the run is short, so that conflicts must be frequent to occur at all."""
+
         self.set_up()
 
     def set_up(self) -> None:

@@ -17,7 +17,7 @@ from paxos.log.entries import Commands
 from paxos.log.events import EntryChosen, LogEvent, Removed
 from paxos.log.messages import TakeOver
 from paxos.log.slots import LogState
-from paxos.messages import NOTHING_ACCEPTED, Identity, LeadershipAcquired, Stopped
+from paxos.messages import NOTHING_ACCEPTED, HeartbeatAnswer, Identity, LeadershipAcquired, Stopped
 from paxos.proof.scenario import trace
 from paxos.proof.scenario.log_checker import Witness, too_early
 from paxos.proof.scenario.trace import AnyEnvelope
@@ -149,6 +149,8 @@ class LogChecker(Checker):
         sentence = too_early(node_id, envelope.message, disk)
         if sentence is not None:
             self._verdicts.report("durable-first", sentence)
+        if isinstance(envelope.message, HeartbeatAnswer):
+            self._leaders.check_disk(node_id, f"{node_id} answers a heartbeat")
         if sender in self._stale:
             self._from_stale[id(envelope)] = envelope
         else:

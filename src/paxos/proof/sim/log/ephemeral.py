@@ -47,8 +47,9 @@ class EphemeralKeys(Activity):
     claim = "ephemeral-keys"
 
     def set_up(self) -> None:
-        self._update_rate = self.rng.choice((0.02, 0.5))
-        self._displacement_rate = self.rng.choice((0.02, 0.3))
+        low_rate = 0.2 if self.is_short else 0.02
+        self._update_rate = self.rng.choice((low_rate, 0.5))
+        self._displacement_rate = self.rng.choice((low_rate, 0.3))
         self._writers: dict[bytes, Writer] = {}
         self._pending: dict[LeaseClient, tuple[KeyWrite, float] | None] = {}
         """The write that each process waits for, and when it stops waiting."""
@@ -90,6 +91,10 @@ class EphemeralKeys(Activity):
         write = KeyWrite(*DICT, KEYS[program.number], value)
         self._pending[program.holder] = write, self.time.now + self.rng.choice((0.1, 0.3, 3.0, 3.0))
         program.holder.keys.write(write)
+        if (
+            self.is_short and self.rng.random() < 0.25
+        ):  # give up sooner than even a fast log replies
+            self.time.put_in(0.01, self._wait, program.holder, write, self.time.now)
 
     def _wait(self, holder: LeaseClient, write: KeyWrite, deadline: float) -> None:
         """Note what the caller of a write is told, as the asyncio driver would tell it."""
@@ -169,5 +174,10 @@ class EphemeralKeys(Activity):
                 return f"the writer of {msgpack.decode(value)} has died, but its key still exists"
         key = KEYS[program.number]
         last = self._last_writer(key)
-        is_missing = last is not None and last.holder is program.holder and key not in entries
-        return f"the owner of {key!r} has not set it again" if is_missing else None
+        if last is None or last.holder is not program.holder:
+            return None
+        # A short run may end before the log has expired the lease that the process gave up.
+        is_doomed = self.is_short and self._written[key].lease != program.holder.lease
+        if is_doomed or key not in entries:
+            return f"the owner of {key!r} has not set it again"
+        return None

@@ -28,8 +28,9 @@ class ExpiringKeys(Activity, ClockObserver):
 
     def act(self, program: Program) -> None:
         """Occasionally write a key. Many TTLs are about one tick long, to catch early expiry."""
-        if self.rng.random() < 0.2:
-            entry = *SEEN, self.rng.randbytes(1).hex()[0].encode(), b"value"
+        if self.rng.random() < (0.4 if self.is_short else 0.2):
+            key = self.rng.choice("01") if self.is_short else self.rng.randbytes(1).hex()[0]
+            entry = *SEEN, key.encode(), b"value"
             ttl = self.rng.choice((0, self.rng.randint(400, 600), self.rng.randint(1, 1500)))
             call = Objects.put_for.call(*entry, ttl) if ttl else Objects.put.call(*entry)
             program.line.begin(operation_of(self._varied(call, entry, ttl)))

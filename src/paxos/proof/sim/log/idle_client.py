@@ -7,7 +7,7 @@ or their lease soon expires. Nothing but the release frees the lock of this proc
 from dataclasses import replace
 
 from paxos.objects.machine import Objects
-from paxos.objects.orders import RETRY_DELAY
+from paxos.objects.orders import RETRY_DELAY, PendingCall, Refusal
 from paxos.proof.sim.log.calls import Calls
 from paxos.proof.sim.log.locks import LockChecker
 from paxos.proof.sim.log.plan import Sharing
@@ -35,6 +35,13 @@ class IdleClient(Program):
             self.want(LOCK, self._rng.uniform(0.0, 2.0) / SESSION)
         if self._blocks or not self.holder.is_idle:
             self._turn()
+
+    def send(self, order: PendingCall, unless: bytes | None = None) -> None:
+        """Send a call. A short run has few outages, so there some calls fail without one."""
+        if self._plan.is_short and not self.is_stopped and self._rng.random() < 0.4:
+            order.refuse(Refusal.TEMPORARY, self.clock.reading(self._time.now))
+        else:
+            super().send(order, unless)
 
     def has_claim(self, objects: Objects) -> bool:
         """Whether the log still has a claim of this process."""

@@ -88,7 +88,8 @@ class SharedObjectsWorkload:
         for activity_class in ACTIVITIES:
             rng = rng_for(plan.seed, activity_class.__name__)
             if rng.random() < 0.5:
-                self.activities.append(activity_class(run.time, run.verdicts, rng))
+                activity = activity_class(run.time, run.verdicts, rng, is_short=plan.is_short)
+                self.activities.append(activity)
         if has_extra_activities(plan):
             for activity_class in EXTRA_ACTIVITIES:
                 rng = rng_for(plan.seed, activity_class.__name__)
