@@ -30,7 +30,7 @@ from paxos.proof.sim.server import Server
 from paxos.state_machine.sessions import ClientRequest, encode_request
 
 SHARE_WITH_VISITORS = 0.4
-"""The fraction of the runs with faults that have visitors."""
+"""The fraction of the short runs with faults that have visitors."""
 
 PEERS = 3
 CLIENTS = 12
@@ -61,7 +61,7 @@ class Visitors:
         rng = self._rng
         time = self._run.time
         time.put(self._plan.lasts, self._check_saves)
-        if not self._plan.faults or rng.random() >= SHARE_WITH_VISITORS:
+        if not (self._plan.is_short and self._plan.faults) or rng.random() >= SHARE_WITH_VISITORS:
             return
         if rng.random() < 0.5:
             self._set_max_clients(rng.randint(1, 3))
