@@ -19,6 +19,7 @@ from paxos.proof.sim.log.triggers import Blow, Moment, Trigger
 from paxos.proof.sim.plan import (
     WINDOW,
     Conditions,
+    Injection,
     Period,
     draw_periods,
     draw_time,
@@ -33,7 +34,7 @@ FEATURES = {
     Fault.LOSS: 0.6,
     Fault.REORDER: 0.4,
     Fault.REPEAT: 0.5,
-    Fault.BAD_COMMAND: 0.3,
+    Fault.BAD_COMMAND: 0.5,
     Fault.STALE_DATA_DIR: 0.2,
     Fault.DRIFT: 0.2,
 }
@@ -95,7 +96,15 @@ def _draw_consensus_plan(
         probe_pace=rng.choice((0.04, 0.1)),
         replays=rng.choice((0.1, 0.4)) if Fault.REPEAT in faults else 0.0,
     )
-    return _with_faults(rng, plan, options, moments, blows, count=rng.choice((6, 12, 20)))
+    plan = _with_faults(rng, plan, options, moments, blows, count=rng.choice((6, 12, 20)))
+    return _with_late_restart(rng, plan) if Fault.KILL in options.faults else plan
+
+
+def _with_late_restart(rng: random.Random, plan: LogPlan) -> LogPlan:
+    """Restart one node near the end, so that its recovered state is compared with the others'."""
+    restart = Injection(Fault.KILL, rng.choice(plan.cluster.members), instant(0.85 * plan.lasts))
+    faults = tuple(fault for fault in Fault if fault in (*plan.faults, Fault.KILL))
+    return replace(plan, faults=faults, injections=(*plan.injections, restart))
 
 
 def _draw_objects_plan(
