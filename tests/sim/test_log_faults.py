@@ -45,7 +45,7 @@ def test_a_command_that_fails_halfway_changes_nothing_on_any_node() -> None:
 def test_a_partially_applied_command_is_detected() -> None:
     broken = drawn_with(Fault.BAD_COMMAND, Breakage((KeepsHalfAChange,))).broken
     assert broken is not None
-    assert broken.invariant == "linearizable"
+    assert broken.invariant == "same-state"
 
 
 def test_a_log_recovers_from_a_shortage_of_file_handles() -> None:

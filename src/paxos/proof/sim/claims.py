@@ -287,7 +287,7 @@ OF_A_LOG = (
     ),
     Invariant(
         "same-state",
-        always="All nodes that have applied the same slots have the same digests.",
+        always="Nodes that have applied the same slots have the state that those slots produce.",
         source="Schneider 1990: replica coordination",
         sometimes="Digests of whole states are compared.",
     ),

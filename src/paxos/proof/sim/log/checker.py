@@ -29,6 +29,7 @@ from paxos.proof.sim.log.cluster import LogCluster
 from paxos.proof.sim.log.node_checker import NodeChecker
 from paxos.proof.sim.log.nodes import service_of, store_of
 from paxos.proof.sim.log.read_checker import ReadChecker
+from paxos.proof.sim.log.state_checker import StateChecker
 from paxos.proof.sim.process import Work
 from paxos.service import Save
 from paxos.state_machine.sessions import (
@@ -76,7 +77,13 @@ class LogChecker(Checker):
         self.ledger = Ledger(verdicts)
         self._reads = ReadChecker(stage, self.witness, self._cluster.terms, verdicts)
         self._nodes = NodeChecker(self.witness, verdicts)
-        self.observers = [self, self.ledger, self._reads, self._nodes]
+        self.observers = [
+            self,
+            self.ledger,
+            self._reads,
+            self._nodes,
+            StateChecker(stage, verdicts),
+        ]
         if self._cluster.origins:
             self.observers.append(OriginChecker(stage, verdicts))
         self.waiting: dict[trace.Question[calls.LogCall], tuple[float, int, int]] = {}

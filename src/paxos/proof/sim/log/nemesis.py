@@ -217,6 +217,10 @@ class Nemesis:
 
     def _next_write(self) -> rpc.Submit:
         number = next(self._writes)
-        value = f"{number}{'.' * self._plan.profile.padding}"
-        command = encode_ask(KeyValueAsk("put", "probe", value))
+        operations = ["put", "append"]
+        if self._plan.profile.bad_commands:
+            operations.append("fail")
+        operation = operations[number % len(operations)]
+        padding = "." * self._plan.profile.padding if operation == "put" else ""
+        command = encode_ask(KeyValueAsk(operation, "probe", f"{number}{padding}"))
         return rpc.Submit(0, encode_request(ClientRequest(None, number, 0, command)))
