@@ -172,12 +172,25 @@ class Nemesis:
 
     def intercepts(self, envelope: AnyEnvelope) -> bool:
         """Drop or hold back a message that is about to arrive. Return False to let it through."""
-        block = self._blocks.get((envelope.sender.node_id, envelope.recipient))
-        if block is None or block.until <= self._time.now or not self._is_active:
+        if not self._is_active:
             return False
+        block = self._blocks.get((envelope.sender.node_id, envelope.recipient))
+        if block is None or block.until <= self._time.now:
+            return self._puts_call_ahead(envelope)
         self._time.happened[block.fault] += 1
         if block.fault is Fault.LATE and not isinstance(envelope.message, HEARTBEATS):
             self._held.append(envelope)
+        return True
+
+    def _puts_call_ahead(self, envelope: AnyEnvelope) -> bool:
+        """Sometimes give a leader a call in the same batch of inputs as its rival's Prepare."""
+        leader = envelope.recipient
+        is_prepare = isinstance(envelope.message, messages.PrepareFrom)
+        if not is_prepare or leader != self._run.stage.leaders.newest or self._rng.random() < 0.7:
+            return False
+        call = self._rng.choice((QUERY, self._next_write(), rpc.AskForTransfer(0, leader)))
+        self._time.put_in(0.0, self._calls.ask, leader, call)
+        self._time.put_in(0.0, self._time.arrive, envelope)
         return True
 
     def _release_held(self) -> None:
