@@ -16,64 +16,19 @@ from pathlib import Path
 
 import pytest
 
-from paxos.engine.access import AccessPolicy
-from paxos.engine.bootstrap import Bootstrapper
-from paxos.engine.client import Caller
-from paxos.engine.log_service import LogService
-from paxos.engine.rollback_detection import PeerDisks
-from paxos.engine.thrifty import Thrifty
-from paxos.heartbeat import HeartbeatNode, Heartbeats, Timing
-from paxos.log.log import Log
-from paxos.log.log_node import LogNode
-from paxos.log.proposer import LogProposer
-from paxos.log.reads import Leases, Reads
-from paxos.machine import Machine
-from paxos.node import Acceptor, Learner, Node, Proposer
-from paxos.objects.lease_client import LeaseClient
-from paxos.objects.machine import Objects
-from paxos.objects.ticking import Ticker
+from paxos.heartbeat import HeartbeatNode
+from paxos.log.log_node import LogMachine
+from paxos.log.reads import Reads
 from paxos.proof.rules.breakage import UNBROKEN, DiskProxy, SendsEarly, WorldProxy
 from paxos.proof.rules.mutants import LOG_MUTANTS, MUTANTS
 from paxos.proof.rules.table import FILES, RULES
 from paxos.proof.scenario.cluster import ClusterModel, Kind
-from paxos.proof.sim.log.key_value import KeyValueMachine, RecordMachine
-from paxos.quorum import Quorums
-from paxos.state_machine._typed.undo import Changes
-from paxos.state_machine.replica import Replica
+from paxos.proof.sim.log.key_value import RecordMachine
 from scenario import without_rule
 
 ROOT = Path(__file__).parents[2]
-REAL = (
-    Acceptor,
-    AccessPolicy,
-    Caller,
-    Changes,
-    DiskProxy,
-    Bootstrapper,
-    HeartbeatNode,
-    Heartbeats,
-    LeaseClient,
-    KeyValueMachine,
-    Learner,
-    Leases,
-    Log,
-    LogNode,
-    LogProposer,
-    LogService,
-    Machine,
-    Node,
-    Objects,
-    PeerDisks,
-    Proposer,
-    Quorums,
-    RecordMachine,
-    Reads,
-    Replica,
-    Thrifty,
-    Ticker,
-    Timing,
-    WorldProxy,
-)
+# A `LogMachine` counts as a `Machine`.
+REAL = {*without_rule.REAL, DiskProxy, Reads, RecordMachine, WorldProxy} - {LogMachine}
 # Read during collection, because the tests of `--with` register more mutants when they run.
 BUILT_IN = MUTANTS.keys() | LOG_MUTANTS.keys()
 CLASSES = sorted(
