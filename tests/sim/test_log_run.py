@@ -73,8 +73,9 @@ def test_without_faults_clients_get_their_answers() -> None:
     assert sum(event.type == "ok" for event in outcome.events) >= 5
 
 
-def test_a_single_node_cluster_passes() -> None:
-    assert simulate(1, LogSimOptions(1, 1)).broken is None
+@pytest.mark.parametrize("plan", ["consensus", "objects", "long"])
+def test_a_single_node_cluster_passes(plan: str) -> None:
+    assert simulate(1, LogSimOptions(1, 1, plan=plan)).broken is None
 
 
 def test_the_client_history_passes_the_standalone_checker(tmp_path: Path) -> None:
