@@ -31,7 +31,7 @@ def test_consecutive_seeds_have_all_kinds_of_plans_but_mostly_short_ones():
 def test_a_short_plan_has_only_the_requested_faults(kind):
     options = LogSimOptions(faults=(Fault.KILL,), plan=kind)
     plans = [plan_of_seed(seed, options) for seed in range(10)]
-    assert {each.blow.fault for plan in plans for each in plan.triggers} == {None, Fault.KILL}
+    assert {each.disruption.fault for plan in plans for each in plan.triggers} == {None, Fault.KILL}
     assert not any(plan.replays or plan.late_ticks for plan in plans)
 
 

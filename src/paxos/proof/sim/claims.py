@@ -316,7 +316,7 @@ OF_A_LOG = (
         "reads-are-fresh",
         always=(
             "A read reflects every command that was chosen before it was requested, and quorums "
-            "have vouched for its leader since then, or granted it a read lease."
+            "have confirmed its leader since then, or granted it a read lease."
         ),
         source="paxos.log.reads",
         sometimes="A read is confirmed for a follower.",

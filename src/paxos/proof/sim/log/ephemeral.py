@@ -91,9 +91,8 @@ class EphemeralKeys(Activity):
         write = KeyWrite(*DICT, KEYS[program.number], value)
         self._pending[program.holder] = write, self.time.now + self.rng.choice((0.1, 0.3, 3.0, 3.0))
         program.holder.keys.write(write)
-        if (
-            self.is_short and self.rng.random() < 0.25
-        ):  # give up sooner than even a fast log replies
+        if self.is_short and self.rng.random() < 0.25:
+            # Give up sooner than even a fast log replies.
             self.time.put_in(0.01, self._wait, program.holder, write, self.time.now)
 
     def _wait(self, holder: LeaseClient, write: KeyWrite, deadline: float) -> None:

@@ -21,7 +21,7 @@ from paxos.proof.sim.log.calls import Calls
 from paxos.proof.sim.log.key_value import KeyValueAsk, encode_ask
 from paxos.proof.sim.log.members import Administrator
 from paxos.proof.sim.log.plan import MEMBER_CHANGES, LogPlan
-from paxos.proof.sim.log.triggers import Blow, Moment, Trigger
+from paxos.proof.sim.log.triggers import Disruption, Moment, Trigger
 from paxos.proof.sim.plan import Injection, between, rng_for
 from paxos.proof.sim.run import Run
 from paxos.state_machine.sessions import ClientRequest, encode_request
@@ -58,7 +58,7 @@ REPLIES: dict[type, type] = {
 HEARTBEATS = (Heartbeat, HeartbeatAnswer)
 """These are never delivered late, because that only lengthens the nodes' election timeouts."""
 
-ENDINGS = {Blow.POWER_CUT: Ending.POWER_TORN, Blow.BLACKOUT: Ending.POWER_OLD}
+ENDINGS = {Disruption.POWER_CUT: Ending.POWER_TORN, Disruption.BLACKOUT: Ending.POWER_OLD}
 
 QUERY = rpc.Ask(0, encode_ask(KeyValueAsk("get", "probe")), False)
 
@@ -128,41 +128,41 @@ class Nemesis:
         for trigger in self._triggers:
             if trigger.moment is moment and trigger.at <= self._time.now:
                 self._triggers.remove(trigger)
-                self._time.put_in(trigger.delay, self._strike, trigger, node_id)
+                self._time.put_in(trigger.delay, self._fire, trigger, node_id)
                 return
 
-    # Blows.
+    # Disruptions.
 
-    def _strike(self, trigger: Trigger, node_id: str) -> None:
+    def _fire(self, trigger: Trigger, node_id: str) -> None:
         if not self._is_active:
             return
         if trigger.at_leader:
             node_id = self._run.stage.leaders.newest or node_id
-        blow = trigger.blow
-        if blow.fault is None:
-            operations = MEMBER_CHANGES if blow is Blow.CHANGE else ("transfer",)
+        disruption = trigger.disruption
+        fault = disruption.fault
+        if fault is None:
+            operations = MEMBER_CHANGES if disruption is Disruption.CHANGE else ("transfer",)
             self._members.act(self._rng.choice(operations))
-        elif blow.fault in (Fault.PARTITION, Fault.ONE_WAY, Fault.LATE):
-            for link in self._links(blow, node_id):
-                self._blocks[link] = _Block(self._time.now + trigger.lasts, blow.fault)
+        elif fault in (Fault.PARTITION, Fault.ONE_WAY, Fault.LATE):
+            for link in self._links(disruption, node_id):
+                self._blocks[link] = _Block(self._time.now + trigger.lasts, fault)
         else:
-            ending = ENDINGS.get(blow, Ending.KILL_WRITTEN)
-            for victim in self._plan.node_ids if blow is Blow.BLACKOUT else (node_id,):
+            ending = ENDINGS.get(disruption, Ending.KILL_WRITTEN)
+            for victim in self._plan.node_ids if disruption is Disruption.BLACKOUT else (node_id,):
                 step = self._rng.randrange(1 << 16)
-                self._run.inject(
-                    Injection(
-                        blow.fault, victim, None, lasts=trigger.lasts, ending=ending, step=step
-                    )
+                injection = Injection(
+                    fault, victim, None, lasts=trigger.lasts, ending=ending, step=step
                 )
+                self._run.inject(injection)
 
-    def _links(self, blow: Blow, node_id: str) -> tuple[Link, ...]:
+    def _links(self, disruption: Disruption, node_id: str) -> tuple[Link, ...]:
         others = [other for other in self._plan.node_ids if other != node_id]
-        match blow:
-            case Blow.MUTE | Blow.HOLD_SENT:
+        match disruption:
+            case Disruption.MUTE | Disruption.HOLD_SENT:
                 return tuple((node_id, other) for other in others)
-            case Blow.DEAFEN | Blow.HOLD_RECEIVED:
+            case Disruption.DEAFEN | Disruption.HOLD_RECEIVED:
                 return tuple((other, node_id) for other in others)
-            case Blow.SPLIT:
+            case Disruption.SPLIT:
                 self._rng.shuffle(others)
                 return between([node_id, *others[:1]], others[1:])
             case _:

@@ -158,7 +158,7 @@ class ReadChecker:
                 return f"no quorum of {members} has reported all its votes"
             is_confirmed = quorums.has_phase2([leader.node_id, *confirmers])
             if not (is_confirmed or self._holds_lease(leader.ballot, quorums)):
-                return f"no quorum of {members} has vouched for {leader.ballot} since it began"
+                return f"no quorum of {members} has confirmed {leader.ballot} since it began"
         return None
 
     def _rival_quorums(self, read: ReadConfirmed, start: _Start) -> list[Quorums]:

@@ -15,7 +15,7 @@ from paxos.proof.sim.faults import CLUSTER_WIDE, CUTS, Fault
 from paxos.proof.sim.log import plan as log_plan
 from paxos.proof.sim.log.key_value import WITH_OBJECTS
 from paxos.proof.sim.log.plan import ClientProfile, LogPlan, LogSimOptions, Sharing, Turn
-from paxos.proof.sim.log.triggers import Blow, Moment, Trigger
+from paxos.proof.sim.log.triggers import Disruption, Moment, Trigger
 from paxos.proof.sim.plan import (
     WINDOW,
     Conditions,
@@ -28,7 +28,7 @@ from paxos.proof.sim.plan import (
 )
 
 MIX = ("consensus", "objects", "consensus", "objects", "consensus", "consensus", "long")
-"""The kinds of plans of consecutive seeds. Taking turns gives every range the same mix."""
+"""The kinds of plans of consecutive seeds. Rotating them gives every range the same mix."""
 
 FEATURES = {
     Fault.LOSS: 0.6,
@@ -79,12 +79,12 @@ def _draw_consensus_plan(
         cluster = replace(cluster, lease=WINDOW)
     operations = ["transfer"] * rng.choice((0, 6, 16))
     moments = set(Moment)
-    blows = set(Blow)
+    disruptions = set(Disruption)
     if changes_members:
         operations += rng.choices(rng.sample(log_plan.MEMBER_CHANGES, 3), k=rng.choice((8, 20)))
     else:
         moments -= {Moment.CHANGE_PROPOSED, Moment.CHANGE_LEARNED}
-        blows -= {Blow.CHANGE}
+        disruptions -= {Disruption.CHANGE}
     if Fault.STALE_DATA_DIR in faults:
         operations.append(rng.choice(log_plan.PUT_BACK))
     if rng.random() < 0.2:
@@ -96,7 +96,7 @@ def _draw_consensus_plan(
         probe_pace=rng.choice((0.04, 0.1)),
         replays=rng.choice((0.1, 0.4)) if Fault.REPEAT in faults else 0.0,
     )
-    plan = _with_faults(rng, plan, options, moments, blows, count=rng.choice((6, 12, 20)))
+    plan = _with_faults(rng, plan, options, moments, disruptions, count=rng.choice((6, 12, 20)))
     return _with_late_restart(rng, plan) if Fault.KILL in options.faults else plan
 
 
@@ -136,8 +136,8 @@ def _draw_objects_plan(
         sharing=sharing,
         late_ticks=rng.choice((0.0, 0.5)) if Fault.LATE in options.faults else 0.0,
     )
-    blows = set(Blow) - {Blow.CHANGE}
-    return _with_faults(rng, plan, options, {Moment.VOTE}, blows, count=rng.choice((0, 2, 4)))
+    disruptions = set(Disruption) - {Disruption.CHANGE}
+    return _with_faults(rng, plan, options, {Moment.VOTE}, disruptions, count=rng.choice((0, 2, 4)))
 
 
 def _draw_base(
@@ -170,16 +170,17 @@ def _with_faults(
     plan: LogPlan,
     options: LogSimOptions,
     moments: set[Moment],
-    blows: set[Blow],
+    disruptions: set[Disruption],
     count: int,
 ) -> LogPlan:
-    """Schedule the plan's faults, and `count` triggers with a few of these moments and blows."""
-    allowed = [blow for blow in Blow if blow in blows and blow.fault in (None, *options.faults)]
-    few_blows = rng.choices(allowed, k=3)
+    """Schedule the plan's faults, and `count` triggers from these moments and disruptions."""
+    allowed_faults = (None, *options.faults)
+    allowed = [each for each in Disruption if each in disruptions and each.fault in allowed_faults]
+    few_disruptions = rng.choices(allowed, k=3)
     # Every run has proposals. The other moments may never come unless something happens first.
     few_moments = [Moment.PROPOSAL, *rng.choices([m for m in Moment if m in moments], k=3)]
-    triggers = tuple(_draw_trigger(rng, plan, few_moments, few_blows) for _ in range(count))
-    kinds = {*plan.faults, *(trigger.blow.fault for trigger in triggers)}
+    triggers = tuple(_draw_trigger(rng, plan, few_moments, few_disruptions) for _ in range(count))
+    kinds = {*plan.faults, *(trigger.disruption.fault for trigger in triggers)}
     return replace(
         plan,
         faults=tuple(fault for fault in options.faults if fault in kinds),
@@ -200,12 +201,12 @@ def _draw_periods(rng: random.Random, plan: LogPlan) -> tuple[Period, ...]:
 
 
 def _draw_trigger(
-    rng: random.Random, plan: LogPlan, moments: Sequence[Moment], blows: Sequence[Blow]
+    rng: random.Random, plan: LogPlan, moments: Sequence[Moment], disruptions: Sequence[Disruption]
 ) -> Trigger:
     return Trigger(
         at=draw_time(rng, plan.lasts),
         moment=rng.choice(moments),
-        blow=rng.choice(blows),
+        disruption=rng.choice(disruptions),
         delay=rng.choice((0.0, 0.0, 0.003, 0.02)),
         lasts=instant(WINDOW * rng.choice((0.05, 0.4, 1.5, 2.5)) * rng.uniform(0.7, 1.3)),
         at_leader=rng.random() < 0.3,

@@ -24,7 +24,7 @@ class Moment(enum.Enum):
     RESTART = enum.auto()
 
 
-class Blow(enum.Enum):
+class Disruption(enum.Enum):
     """What happens to a node. `fault` is the kind of fault that this counts as, if any."""
 
     ISOLATE = "it is cut off", Fault.PARTITION
@@ -47,11 +47,11 @@ class Blow(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class Trigger:
-    """A blow that follows the first `moment` after time `at`. Times are in seconds."""
+    """A disruption that follows the first `moment` after time `at`. Times are in seconds."""
 
     at: float
     moment: Moment
-    blow: Blow
+    disruption: Disruption
     delay: float
     lasts: float
     at_leader: bool
@@ -60,4 +60,4 @@ class Trigger:
     def __str__(self) -> str:
         victim = "the leader" if self.at_leader else "that node"
         when = f"{self.delay} s after the first {self.moment.name} from {self.at} s on"
-        return f"{when}: {self.blow.name} {victim} for {self.lasts} s"
+        return f"{when}: {self.disruption.name} {victim} for {self.lasts} s"
