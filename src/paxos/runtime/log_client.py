@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import random
 import ssl
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
 from contextlib import aclosing, suppress
@@ -91,6 +92,8 @@ class LogClient(ClientDriver):
         tls: A client context that overrides `[tls]` in the cluster file.
         rng: The source of session numbers and retry jitter.
     """
+
+    rng: random.Random
 
     _polls_until = -NEVER
     """Until when watches poll, because the node does not support long polls."""

@@ -98,8 +98,6 @@ class NodeConnection(asyncio.Protocol):
 class ClientDriver:
     """The connection and the timers of a `LogClient`."""
 
-    rng: random.Random
-
     def __init__(
         self,
         cluster: Cluster,
