@@ -7,6 +7,7 @@ import subprocess
 import sys
 from collections import Counter
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -102,13 +103,15 @@ def test_a_run_is_a_scenario_that_can_be_played() -> None:
     assert played.reached >= {"one-value-a-slot", "reads-are-fresh"} & outcome.reached
 
 
-def test_a_failure_shrinks_to_a_short_scenario_that_reproduces_it() -> None:
+def test_a_failure_shrinks_to_a_short_scenario_that_reproduces_it(monkeypatch) -> None:
     options = LogSimOptions(3, 3, breaks="retry-is-answered")
     seed = next(seed for seed in SEEDS if simulate(seed, options).broken is not None)
     finding = find(seed, options, replays=300)
     assert finding.steps < finding.was / 5
     assert "BROKEN exactly-once" in finding.text
     assert play(finding.text).text == finding.text
+    # The command only has to reproduce the failure. Shrinking it again would take a minute.
+    monkeypatch.setattr("paxos.cli.simulate.find", partial(find, replays=0))
     assert main(finding.replay.split()[1:]) == 0
 
 
