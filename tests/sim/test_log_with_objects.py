@@ -9,6 +9,7 @@ import pytest
 
 from paxos.cli import main
 from paxos.heartbeat import NEVER
+from paxos.objects.lease_requests import ClaimState
 from paxos.proof.histories.history import encode_history
 from paxos.proof.scenario.transcript import write
 from paxos.proof.sim.log.plan import LogSimOptions, draw_log_plan
@@ -65,6 +66,7 @@ def test_a_block_that_fails_gives_its_item_back(fails: bool) -> None:
     program = sharing.programs[0]
     block = program.want("", lengths=0.0)
     block.token = block.wanted.fencing_token = 1
+    block.wanted.state = ClaimState.HELD
     block.item, block.fails = "tea", fails
     block.good_until = program.holder.good_until = NEVER
     program._turn()
