@@ -25,7 +25,8 @@ from runtime.loopback import free_addresses
 
 NAMES = [f"infra{number}" for number in range(4)]
 TOKEN = "--initial-cluster-token=etcd-cluster-1"  # noqa: S105 - it only names the cluster
-TIMEOUTS = {"ETCDCTL_DIAL_TIMEOUT": "30s", "ETCDCTL_COMMAND_TIMEOUT": "30s"}
+# The `member` commands of etcdctl 3.4 ignore ETCDCTL_COMMAND_TIMEOUT.
+ETCDCTL = "etcdctl", "--dial-timeout=30s", "--command-timeout=30s"
 
 needs_etcdctl = pytest.mark.skipif(shutil.which("etcdctl") is None, reason="needs etcdctl")
 
@@ -124,8 +125,8 @@ class Operator:
 
     def etcdctl(self, *arguments, through=()):
         urls = ",".join(self[name].url for name in through or self.running[:1])
-        command = "etcdctl", f"--endpoints={urls}", *arguments
-        return run_patiently(*command, cwd=self.root, env=os.environ | TIMEOUTS)
+        command = *ETCDCTL, f"--endpoints={urls}", *arguments
+        return run_patiently(*command, cwd=self.root)
 
     def id_of(self, name):
         self.wait_for(self.running[0])

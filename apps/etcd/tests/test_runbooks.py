@@ -14,7 +14,7 @@ import pytest
 
 from docs.manual import blocks_of, commands_in
 from etcd_cluster import BROKEN, RealCluster, eventually
-from etcd_operator import NAMES, TIMEOUTS, Operator, Writer, needs_etcdctl, run_patiently
+from etcd_operator import ETCDCTL, NAMES, Operator, Writer, needs_etcdctl, run_patiently
 from paxos_etcd.saved_cluster import load_cluster
 
 pytestmark = needs_etcdctl
@@ -49,11 +49,12 @@ class Reader:
                     # The `member list` of etcdctl 3.4 shows what one endpoint has applied so far.
                     operator.wait_for(*{*THREE} - {arguments[1]})
                 continue
-            environment = TIMEOUTS | {
+            environment = {
                 "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
                 "ETCDCTL_ENDPOINTS": ",".join(operator[name].url for name in THREE),
             }
-            run_patiently("sh", "-c", command, cwd=operator.root, env=environment)
+            script = f'etcdctl() {{ command {shlex.join(ETCDCTL)} "$@"; }}; {command}'
+            run_patiently("sh", "-c", script, cwd=operator.root, env=environment)
 
     def run_on_each_host(self, block):
         """The block is that of infra0. Only the list of members is the same on all hosts."""
