@@ -34,8 +34,7 @@ class WatchedMachine(LogMachine[bytes]):
     emit: Callable[[TraceEvent], object]
 
     def _step(self, input: Any) -> None:
-        if isinstance(input, Read):
-            self.emit(ReadBegan(Reader(self.node.node_id, input.number)))
+        self._report_read(input)
         earlier_messages = len(self._send)
         earlier_events = len(self._events)
         super()._step(input)
@@ -51,6 +50,10 @@ class WatchedMachine(LogMachine[bytes]):
         for event in cast("tuple[object, ...]", self._events[earlier_events:]):
             if isinstance(event, ReadReady):
                 self.emit(ReadConfirmed(log, Reader(log.node_id, event.number), event.slot))
+
+    def _report_read(self, input: object) -> None:
+        if isinstance(input, Read):
+            self.emit(ReadBegan(Reader(self.node.node_id, input.number)))
 
 
 def watched_machine(
