@@ -234,13 +234,10 @@ def load(target: Target, clients: int) -> Generator[Run]:
         )
         assert process.stdin is not None
         assert process.stdout is not None
-        with process.stdout, process.stdin:
+        with process:  # closing its input ends it
             if process.stdout.readline():  # otherwise, the leader has changed: retry
                 yield partial(_run, process.stdin, process.stdout)
-                process.stdin.close()
-                process.wait(300)
                 return
-        process.wait(300)
 
 
 def _run(to: IO[str], told: IO[str], job: str, count: int) -> Turn:
