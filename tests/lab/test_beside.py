@@ -46,8 +46,8 @@ def test_two_runs_of_a_log_are_shown_together() -> None:
 
 def test_a_violation_in_a_log_is_described_without_raw_bytes() -> None:
     broke = Broke("same-state", "B has applied slot 3, Commands(b'\\x01'), with another outcome")
-    told = "Violated: All nodes that have applied the same slots have the same digests."
-    assert text_of_broken(broke, is_log=True) == told
+    told = "Nodes that have applied the same slots have the state that those slots produce."
+    assert text_of_broken(broke, is_log=True) == f"Violated: {told}"
 
 
 @pytest.mark.parametrize(
