@@ -119,6 +119,11 @@ def test_a_custom_driver_still_saves_peer_positions_as_a_note():
     assert disks.next_note == 4.0
 
 
+def test_the_election_timeout_of_the_metrics_is_still_called_window():
+    assert resolve_name("paxos.engine.readiness:LeaderReports")(window=0.3).chosen_below == 0
+    assert resolve_name("paxos.engine.stats:Stats")(window=0.3).reports.chosen_below == 0
+
+
 def test_the_demand_within_method_still_checks_a_lease():
     with pytest.raises(MisuseError, match="outlasts the election timeout"):
         Lease(duration=1.0, drift=0.01).demand_within(Timing())

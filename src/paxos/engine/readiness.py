@@ -17,12 +17,12 @@ SAMPLES = 8
 class LeaderReports:
     """Tracks the leader's reported `chosen_below`, now and one election timeout ago."""
 
-    def __init__(self, election_timeout: float) -> None:
-        """`election_timeout` is in seconds."""
+    def __init__(self, window: float) -> None:
+        """`window` is the election timeout in seconds."""
         self.chosen_below = 0
         """All slots below this one are chosen, according to the newest report."""
 
-        self._election_timeout = election_timeout
+        self._election_timeout = window
         self._reported_at = -NEVER
         self._reports: deque[tuple[float, int]] = deque()
         """Timestamped samples from the last election timeout, plus the newest one before it."""

@@ -74,9 +74,9 @@ class Durations:
 class Stats:
     """The metrics of one node since it started."""
 
-    def __init__(self, election_timeout: float) -> None:
-        """`election_timeout` is in seconds."""
-        self.reports = LeaderReports(election_timeout)
+    def __init__(self, window: float) -> None:
+        """`window` is the election timeout in seconds."""
+        self.reports = LeaderReports(window)
         """How far the leader reports the log to be chosen."""
 
         self.saves = Durations()
