@@ -116,7 +116,7 @@ class Position(NamedTuple):
     synced: int
 
 
-class Greeting(Immutable):
+class Preamble(Immutable):
     """What a node sends first on each connection to a peer."""
 
     handshake: LogPeerHandshake
@@ -153,7 +153,7 @@ class LogNodes(Nodes):
         """How many clients the connection limit leaves room for at each node."""
 
         self._gates: dict[str, Gates] = {}
-        self._greetings = trace.Values[tuple[Identity, str], Greeting]()
+        self._preambles = trace.Values[tuple[Identity, str], Preamble]()
 
     def gates_of(self, server: Server) -> Gates:
         """Return the gates of a running node's process."""
@@ -182,8 +182,8 @@ class LogNodes(Nodes):
     def leave(self, server: Server, envelope: AnyEnvelope) -> None:
         self._sent[_kind_of(envelope)].appendleft(envelope)
         route = envelope.sender, envelope.recipient
-        if route not in self._greetings:  # the sender may be down when its message arrives
-            self._greetings[route] = self._greeting(server, envelope.recipient)
+        if route not in self._preambles:  # the sender may be down when its message arrives
+            self._preambles[route] = self._preamble(server, envelope.recipient)
         memory = store_of(server)
         position = Position(len(server.backups), memory, memory.archive.store.synced)
         self._positions[server.identity, server.copy] = position
@@ -244,17 +244,17 @@ class LogNodes(Nodes):
                 if member.node_id != server.node_id:
                     yield Envelope(server.identity, member.node_id, REPORT)
 
-    def _greeting(self, server: Server, recipient: str) -> Greeting:
+    def _preamble(self, server: Server, recipient: str) -> Preamble:
         gate = self.gates_of(server).peers
         markers = gate.markers()
         if not self._own.origins:
             markers.remove(KNOWS_ORIGINS)
-        return Greeting(gate.handshake_to(recipient, server.node_id), tuple(markers))
+        return Preamble(gate.handshake_to(recipient, server.node_id), tuple(markers))
 
     def _pass_gates(self, gates: Gates, process: Process, envelope: AnyEnvelope) -> list[object]:
-        """Present the sender's position, its greeting if the connection is new, and the message."""
-        greeting = self._greetings[envelope.sender, envelope.recipient]
-        peer = greeting.handshake
+        """Present the sender's position, its preamble if the connection is new, and the message."""
+        preamble = self._preambles[envelope.sender, envelope.recipient]
+        peer = preamble.handshake
         if self._own.notes:
             position = self._position_of(envelope)
             gates.peers.inputs(peer, position.memory.reports_to(peer.recipient, position.synced))
@@ -263,7 +263,7 @@ class LogNodes(Nodes):
         if peer.node_id not in process.connected:
             gates.authenticate(peer, certificate_of(peer.node_id))
             inputs.append(gates.peers.admit(peer))
-            inputs += gates.peers.inputs(peer, greeting.markers)
+            inputs += gates.peers.inputs(peer, preamble.markers)
             process.connected.add(peer.node_id)
         if not isinstance(envelope.message, calls.Part):
             inputs += gates.peers.inputs(peer, [envelope])
