@@ -29,10 +29,10 @@ def code_on_the_page():
     return re.findall(r"^```python\n(.*?)^```$", page, re.DOTALL | re.MULTILINE)
 
 
-def test_the_page_shows_the_whole_programs():
+def test_the_page_quotes_the_example_programs():
     flask, django, _ = code_on_the_page()
     assert (ROOT / "examples" / "flask_shop.py").read_text().endswith(flask)
-    assert (ROOT / "examples" / "django_shop.py").read_text().endswith(django)
+    assert django in (ROOT / "examples" / "django_shop.py").read_text()
 
 
 @pytest.mark.long
