@@ -37,9 +37,8 @@ LONG_MODULES: dict[str, str] = {
 """The modules that may be longer, each with the reason why it is not split."""
 
 ALLOWED_BACK_IMPORTS: dict[str, set[str]] = {
-    # A connection reports to its owner, and is passed to the owner's hooks.
+    # A connection calls most methods of its owner, so a protocol would only repeat that class.
     "paxos.runtime._net.connection": {"inbound"},
-    "paxos.runtime._net.hooks": {"connection"},
     # One recursive type: a container has a shape and a journal, which both refer to containers.
     "paxos.state_machine._typed.containers": {"shapes"},
     "paxos.state_machine._typed.undo": {"containers", "heaps", "shapes"},

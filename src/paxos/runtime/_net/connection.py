@@ -18,6 +18,7 @@ from paxos.codec.decision import MalformedError
 from paxos.engine import decision_service, rpc
 from paxos.engine.connection_limit import TOO_MANY, ConnectedClient
 from paxos.engine.events import PromiseInTransit
+from paxos.engine.handshakes import AnyHandshake, AnyPeerHandshake
 from paxos.engine.link import Reassembler
 from paxos.errors import FaultError, MisuseError
 from paxos.heartbeat import NEVER
@@ -25,7 +26,6 @@ from paxos.runtime import protocol
 from paxos.runtime._net import listen
 from paxos.runtime._net import log_protocol as wire
 from paxos.runtime._net.dial import CLOSE_TIMEOUT, Relay, limit_reads
-from paxos.runtime._net.hooks import Handshake, PeerHandshake
 from paxos.runtime._net.http import refusal
 
 if TYPE_CHECKING:  # avoids an import cycle
@@ -91,7 +91,7 @@ class Connection(ConnectedClient, asyncio.Protocol):
         """The name of the other side in log messages."""
 
         self._relay: Relay | None = None
-        self.peer: PeerHandshake | None = None
+        self.peer: AnyPeerHandshake | None = None
         """The remote handshake, if the other side is a node."""
 
         self._on_frame: Callable[[bytes], None] = self._on_handshake
@@ -270,13 +270,13 @@ class Connection(ConnectedClient, asyncio.Protocol):
         self._who = getattr(handshake, "node_id", "a client")
         self._frames.max_bytes = self._connections.admit(self, handshake)
         self._cancel_timer()
-        if isinstance(handshake, PeerHandshake):
+        if isinstance(handshake, AnyPeerHandshake):
             self.peer = handshake
             self._on_frame = self._on_early_frame
         else:
             self._start_client(handshake)
 
-    def _start_client(self, handshake: Handshake) -> None:
+    def _start_client(self, handshake: AnyHandshake) -> None:
         """Find a place for a client, and decide who handles its requests."""
         access = self._connections.hooks.access
         if self.grant is not None and access is not None:
@@ -307,7 +307,7 @@ class Connection(ConnectedClient, asyncio.Protocol):
         if self.peer is not None:
             self._on_peer_frames(self.peer, [body])
 
-    def _on_peer_frames(self, peer: PeerHandshake, bodies: Iterable[bytes]) -> None:
+    def _on_peer_frames(self, peer: AnyPeerHandshake, bodies: Iterable[bytes]) -> None:
         """Pass on a peer's complete messages, and acknowledge its probes."""
         hooks = self._connections.hooks
         hooks.on_frames(peer, self._reassembler.messages(bodies))

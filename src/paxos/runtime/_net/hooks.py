@@ -4,17 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Generic, TypeAlias, TypeVar
+from typing import Any, Generic, TypeAlias, TypeVar
 
 from paxos.engine import handshakes
 from paxos.engine.events import LinkEvent
 from paxos.engine.link import SendQueue
 from paxos.messages import Envelope
 from paxos.runtime._net.access_control import AccessControl
+from paxos.runtime._net.connection import Connection
 from paxos.store.disk_tasks import DiskTask
-
-if TYPE_CHECKING:  # avoids an import cycle
-    from paxos.runtime._net.connection import Connection
 
 PeerHandshake: TypeAlias = handshakes.AnyPeerHandshake
 Handshake: TypeAlias = handshakes.AnyHandshake
