@@ -350,9 +350,9 @@ class Recording:
 
         summary = log_caption(facts) if self.is_log else caption(facts)
         changes_nodes = nodes != before
-        is_news = changes_nodes or new_violation is not None or self._is_progress(happenings)
-        # A step that brings no news is only a detail (rank 1), which may share a beat.
-        if summary.rank > 1 and not is_news:
+        has_effect = changes_nodes or new_violation is not None or self._is_progress(happenings)
+        # A step without any effect is only a detail (rank 1), which may share a beat.
+        if summary.rank > 1 and not has_effect:
             summary = Caption(summary.text, rank=1)
         is_quiet = False  # whether the step only shows a message that changes nothing
         if summary.rank == 1 and not changes_nodes:

@@ -175,8 +175,8 @@ class ElectionWarnings:
         if now < self._quiet_until:
             return
         # With a long election timeout, allow time for several elections.
-        patience = max(LEADERLESS_TIMEOUT, 5 * heartbeats.timeout)
-        if now >= self._leaderless_since + patience:
+        timeout = max(LEADERLESS_TIMEOUT, 5 * heartbeats.timeout)
+        if now >= self._leaderless_since + timeout:
             symptom = f"it has had none for {now - self._leaderless_since:.0f} s"
         elif len(self._losses) == TIMES and now < self._losses[0] + LOSS_SPAN:
             symptom = f"it has lost {TIMES} within {LOSS_SPAN:.0f} s"

@@ -414,18 +414,18 @@ class AsyncioWorld(World[D], Generic[D, E]):
             self._to_save = None
         self.disk.perform(partial(self._hooks.work, job), partial(self._worked, job))
 
-    async def _restore(self, job: Restore[Any]) -> None:
+    async def _restore(self, task: Restore[Any]) -> None:
         try:
-            result = await self.disk.run_blocking(job.perform)
+            result = await self.disk.run_blocking(task.perform)
         except Exception as error:  # noqa: BLE001 - the service handles it
-            self._worked(job, None, error)
+            self._worked(task, None, error)
         else:
-            self._worked(job, result, None)
+            self._worked(task, result, None)
 
-    def _worked(self, job: AnyTask, result: object, error: BaseException | None) -> None:
+    def _worked(self, task: AnyTask, result: object, error: BaseException | None) -> None:
         error = _as_peer_fault(error)
         if error is None or isinstance(error, Exception):
-            self.feed(JobDone(job, result, error))
+            self.feed(JobDone(task, result, error))
         elif not self.is_closed:
             self.fail(error)
 
