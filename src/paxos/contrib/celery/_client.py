@@ -28,6 +28,8 @@ _PROBE_WAIT: Final = 0.1
 """Seconds that a new connection waits for the end of a known outage."""
 
 _RETRY_DELAY: Final = 1.0
+_MAX_RETRY_DELAY: Final = 10.0
+"""The seconds between the attempts of a cleanup double up to this limit."""
 
 _MAX_CLEANUPS: Final = 10_000
 """How many cleanups wait for the end of an outage. The rest is left to the end of the lease."""
@@ -136,10 +138,15 @@ class SharedClient:
                     return
                 call = self._cleanups.popleft()
             try:
-                while not self._attempt(call):
-                    time.sleep(_RETRY_DELAY)
+                self._retry_until_done(call)
             except Exception:  # one cleanup must not hold up the others
                 log.exception("a temporary queue could not be removed")
+
+    def _retry_until_done(self, call: Callable[[], object]) -> None:
+        delay = _RETRY_DELAY
+        while not self._attempt(call):
+            time.sleep(delay)
+            delay = min(2 * delay, _MAX_RETRY_DELAY)
 
     def try_in_background(self, call: Callable[[], object]) -> None:
         """Start a call that may be slow and may be skipped, unless the previous one still runs."""
