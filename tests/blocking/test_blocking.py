@@ -179,7 +179,7 @@ def test_a_forked_child_cannot_use_a_test_cluster(paxos_cluster: LocalCluster) -
 def test_a_node_and_a_client_run_in_one_program_without_asyncio(tmp_path: Path) -> None:
     with (
         log_loopback(tmp_path, "A") as log,
-        blocking.join(log.cluster, "A", folder=log.folder("A")) as node,
+        blocking.join(log.cluster, "A", folder=log.data_dir("A")) as node,
         blocking.connect(log.cluster) as client,
     ):
         client.dict[str, int]("stock").set("bolt", 3)

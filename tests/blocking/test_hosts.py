@@ -30,18 +30,18 @@ HOSTS = [
 @pytest.fixture(scope="module")
 def ways(tmp_path_factory):
     """For each way of connecting: the cluster, the options, and `$PAXOS_TOKEN`."""
-    folder = tmp_path_factory.mktemp("hosts")
-    plain_file, secure_file = folder / "plain.toml", folder / "cluster.toml"
+    directory = tmp_path_factory.mktemp("hosts")
+    plain_file, secure_file = directory / "plain.toml", directory / "cluster.toml"
     with free_addresses(2) as (plain, secure):
         plain_file.write_text(NODE.format("plain", plain))
         secure_file.write_text(NODE.format("secure", secure) + ACCESS)
-        with chdir(folder):
+        with chdir(directory):
             assert main(["certs"]) == 0
             with redirect_stdout(StringIO()) as output:
                 assert main(["tokens", "create", "web", "--role", "writer"]) == 0
         token = output.getvalue().strip()
         url = f"paxos://{secure}/secure"
-        files = f"cacert={folder}/ca.pem&cert={folder}/client.pem&key={folder}/client.key"
+        files = f"cacert={directory}/ca.pem&cert={directory}/client.pem&key={directory}/client.key"
         with blocking.join(plain_file, "A"), blocking.join(secure_file, "A"):
             yield {
                 "file": (str(plain_file), {}, ""),

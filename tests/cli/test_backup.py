@@ -31,7 +31,7 @@ async def test_a_running_cluster_is_backed_up_and_the_backup_described(
 ) -> None:
     file, cluster = str(shop.root / "backup"), str(shop.root / "cluster.toml")
     async with (
-        serve_log(shop.cluster, shop.folder("A"), with_objects(KeyValues)),
+        serve_log(shop.cluster, shop.data_dir("A"), with_objects(KeyValues)),
         LogClient(shop.cluster) as client,
     ):
         await client.call(KeyValues.put.call("tea", "hot"))
@@ -48,14 +48,14 @@ async def test_a_running_cluster_is_backed_up_and_the_backup_described(
 async def test_backing_up_a_data_directory_needs_its_state_machine_class(
     shop: LogLoopback, capsys: Capture
 ) -> None:
-    file, folder = str(shop.root / "backup"), str(shop.folder("A"))
+    file, directory = str(shop.root / "backup"), str(shop.data_dir("A"))
     async with shop.serve("A"), shop.client() as client:
         await client.call(Ledger.add.call("tea"))
-    assert main(["backup", file, "--data-dir", folder]) == 1
+    assert main(["backup", file, "--data-dir", directory]) == 1
     assert "--with my.py:Ledger" in capsys.readouterr().err
     own = shop.root / "own.py"
     own.write_text("from runtime.log_loopback import Ledger\n")
-    assert main(["backup", file, "--data-dir", folder, "--with", f"{own}:Ledger"]) == 0
+    assert main(["backup", file, "--data-dir", directory, "--with", f"{own}:Ledger"]) == 0
     assert "Commands that only other nodes had are missing" in capsys.readouterr().out
 
 
@@ -80,11 +80,11 @@ def test_wrong_arguments_of_backup_are_refused(
 async def test_a_backup_is_restored_under_a_new_name(shop: LogLoopback, capsys: Capture) -> None:
     file, cluster = str(shop.root / "backup"), shop.root / "cluster.toml"
     async with (
-        serve_log(shop.cluster, shop.folder("A"), with_objects(KeyValues)),
+        serve_log(shop.cluster, shop.data_dir("A"), with_objects(KeyValues)),
         LogClient(shop.cluster) as client,
     ):
         await client.call(KeyValues.put.call("tea", "hot"))
-    assert main(["backup", file, "--data-dir", str(shop.folder("A"))]) == 0
+    assert main(["backup", file, "--data-dir", str(shop.data_dir("A"))]) == 0
     capsys.readouterr()
     command = ["restore", file, str(shop.root / "new"), "--node", "A", "--cluster", str(cluster)]
     assert main([*command, "--json"]) == 1
@@ -93,6 +93,6 @@ async def test_a_backup_is_restored_under_a_new_name(shop: LogLoopback, capsys: 
     write_cluster_file(cluster, new)
     assert main([*command, "--json"]) == 0
     assert told(capsys)["backup"]["cluster"] == "shop"
-    folder, make = shop.root / "new", with_objects(KeyValues)
-    async with serve_log(new, folder, make, node_id="A"), LogClient(new) as client:
+    directory, make = shop.root / "new", with_objects(KeyValues)
+    async with serve_log(new, directory, make, node_id="A"), LogClient(new) as client:
         assert await client.ask(KeyValues.get.call("tea")) == "hot"

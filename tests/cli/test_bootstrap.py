@@ -26,8 +26,8 @@ from runtime.loopback import free_addresses
 
 
 @pytest.fixture
-def folder(tmp_path: Path) -> Generator[Path]:
-    """A folder with nothing but a cluster file."""
+def directory(tmp_path: Path) -> Generator[Path]:
+    """A directory with nothing but a cluster file."""
     with free_addresses(3) as addresses:
         nodes = dict(zip("ABC", addresses, strict=True))
         cluster = Cluster("shop", nodes, Quorums.majority("ABC"), is_log=True)
@@ -35,17 +35,17 @@ def folder(tmp_path: Path) -> Generator[Path]:
         yield tmp_path
 
 
-def paxos(folder: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
+def paxos(directory: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
     """Run a command to its end."""
     command = [sys.executable, "-m", "paxos", *arguments]
-    return subprocess.run(command, cwd=folder, capture_output=True, text=True, check=False)
+    return subprocess.run(command, cwd=directory, capture_output=True, text=True, check=False)
 
 
 @contextmanager
-def running(folder: Path, name: str) -> Generator[subprocess.Popen[str]]:
-    """Run a node, whose folder may be missing. Its log can be read."""
+def running(directory: Path, name: str) -> Generator[subprocess.Popen[str]]:
+    """Run a node, whose directory may be missing. Its log can be read."""
     node = subprocess.Popen(
-        [sys.executable, "-m", "paxos", "node", "--node", name], cwd=folder, text=True,
+        [sys.executable, "-m", "paxos", "node", "--node", name], cwd=directory, text=True,
         env={**os.environ, "PYTHONUNBUFFERED": "1"},
         stdout=subprocess.DEVNULL, stderr=subprocess.PIPE,
     )  # fmt: skip
@@ -66,49 +66,51 @@ def read_until(node: subprocess.Popen[str], pattern: str) -> str:
 
 
 @pytest.mark.long
-def test_the_first_of_three_nodes_reports_which_peers_it_is_waiting_for(folder: Path) -> None:
-    with running(folder, "A") as node:
+def test_the_first_of_three_nodes_reports_which_peers_it_is_waiting_for(directory: Path) -> None:
+    with running(directory, "A") as node:
         assert "WARNING" in read_until(node, "A is waiting for B and C: bootstrap needs all")
 
 
-def test_inspect_reports_a_node_that_has_not_bootstrapped(folder: Path, capsys) -> None:
-    prepare(read_cluster_file(folder / "cluster.toml"), "A", folder / "a")
-    assert main(["inspect", str(folder / "a")]) == 0
+def test_inspect_reports_a_node_that_has_not_bootstrapped(directory: Path, capsys) -> None:
+    prepare(read_cluster_file(directory / "cluster.toml"), "A", directory / "a")
+    assert main(["inspect", str(directory / "a")]) == 0
     said = capsys.readouterr().out
     assert "has not started yet: node A has not joined a bootstrap" in said
     assert "will start from a backup" not in said
 
 
-def test_inspect_fails_if_a_restored_directory_has_lost_its_backup(folder: Path, capsys) -> None:
-    prepare(read_cluster_file(folder / "cluster.toml"), "A", folder / "a", state="ab" * 16)
-    assert main(["inspect", str(folder / "a")]) == 1
+def test_inspect_fails_if_a_restored_directory_has_lost_its_backup(directory: Path, capsys) -> None:
+    prepare(read_cluster_file(directory / "cluster.toml"), "A", directory / "a", state="ab" * 16)
+    assert main(["inspect", str(directory / "a")]) == 1
     assert "founding/backup" in capsys.readouterr().err
 
 
 def test_init_does_not_overwrite_a_node_that_joined_a_bootstrap_plan(
-    folder: Path, capsys: pytest.CaptureFixture[str]
+    directory: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    file = folder / "cluster.toml"
+    file = directory / "cluster.toml"
     cluster = read_cluster_file(file)
-    prepare(cluster, "A", folder / "a")
-    with durable.open(folder / "a" / "founding") as store:
+    prepare(cluster, "A", directory / "a")
+    with durable.open(directory / "a" / "founding") as store:
         card = BootstrapRecord("A", "disk", plan=BootstrapPlan(0, cluster.initial_configuration))
         store.save(msgspec.msgpack.encode(card))
-    assert main(["init", "--node", "A", str(folder / "a"), "--cluster", str(file)]) == 1
+    assert main(["init", "--node", "A", str(directory / "a"), "--cluster", str(file)]) == 1
     assert "is already bootstrapping, and does not need `paxos init`" in capsys.readouterr().err
-    assert not (folder / "a" / "state").exists()
+    assert not (directory / "a" / "state").exists()
 
 
-def test_init_replaces_a_node_that_has_not_joined_a_bootstrap_plan(folder: Path) -> None:
-    file = folder / "cluster.toml"
-    prepare(read_cluster_file(file), "A", folder / "a")
-    assert main(["init", "--node", "A", str(folder / "a"), "--cluster", str(file)]) == 0
-    assert (folder / "a" / "state").exists()
+def test_init_replaces_a_node_that_has_not_joined_a_bootstrap_plan(directory: Path) -> None:
+    file = directory / "cluster.toml"
+    prepare(read_cluster_file(file), "A", directory / "a")
+    assert main(["init", "--node", "A", str(directory / "a"), "--cluster", str(file)]) == 0
+    assert (directory / "a" / "state").exists()
 
 
 @pytest.mark.long
-def test_a_rejected_initial_member_can_join_once_its_file_marks_it_as_joining(folder: Path) -> None:
-    file = folder / "cluster.toml"
+def test_a_rejected_initial_member_can_join_once_its_file_marks_it_as_joining(
+    directory: Path,
+) -> None:
+    file = directory / "cluster.toml"
     three = read_cluster_file(file)
     two = replace(
         three,
@@ -118,64 +120,64 @@ def test_a_rejected_initial_member_can_join_once_its_file_marks_it_as_joining(fo
     joining = replace(two, joining=frozenset("B"), quorums=Quorums.majority("A"))
     alone = replace(joining, joining=frozenset(), addresses={"A": three.addresses["A"]})
     write_cluster_file(file, alone)
-    with running(folder, "A") as first:
+    with running(directory, "A") as first:
         read_until(first, "bootstrapping a new cluster")
         write_cluster_file(file, two)
-        refused = paxos(folder, "node", "--node", "B")
+        refused = paxos(directory, "node", "--node", "B")
         assert "Set joins = true under [nodes.B]" in refused.stderr
         write_cluster_file(file, joining)
-        with running(folder, "B"):
-            added = paxos(folder, "members", "--add", "B", "--timeout", "60")
+        with running(directory, "B"):
+            added = paxos(directory, "members", "--add", "B", "--timeout", "60")
             assert added.returncode == 0, added.stderr
 
 
 @pytest.mark.long
 @in_real_time
-async def test_paxos_node_serves_a_data_directory_created_by_join(folder: Path) -> None:
-    file = folder / "cluster.toml"
+async def test_paxos_node_serves_a_data_directory_created_by_join(directory: Path) -> None:
+    file = directory / "cluster.toml"
     three = read_cluster_file(file)
     addresses = {"A": three.addresses["A"]}
     write_cluster_file(file, replace(three, addresses=addresses, quorums=Quorums.majority("A")))
     async with join(file, "A") as program:
         await program.dict[str, int]("stock").set("bolt", 3)
-    with running(folder, "A"):
+    with running(directory, "A"):
         async with connect(file, timeout=60) as client:
             assert await client.dict[str, int]("stock").get("bolt") == 3
 
 
 def test_an_empty_data_directory_requires_a_node_id(
-    folder: Path, capsys: pytest.CaptureFixture[str]
+    directory: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    assert main(["node", str(folder / "a"), "--cluster", str(folder / "cluster.toml")]) == 1
+    assert main(["node", str(directory / "a"), "--cluster", str(directory / "cluster.toml")]) == 1
     assert "For its first start, name the node" in capsys.readouterr().err
 
 
 def test_a_node_id_passed_as_the_directory_gets_a_hint(
-    folder: Path, capsys: pytest.CaptureFixture[str]
+    directory: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    assert main(["node", "A", "--cluster", str(folder / "cluster.toml")]) == 1
+    assert main(["node", "A", "--cluster", str(directory / "cluster.toml")]) == 1
     assert capsys.readouterr().err.endswith("as in: paxos node --node A\n")
 
 
 @pytest.mark.long
 def test_losing_two_of_three_data_directories_does_not_bootstrap_a_new_cluster(
-    folder: Path,
+    directory: Path,
 ) -> None:
     with ExitStack() as stack:
-        for node in [stack.enter_context(running(folder, name)) for name in "ABC"]:
+        for node in [stack.enter_context(running(directory, name)) for name in "ABC"]:
             read_until(node, "bootstrapping a new cluster with the initial members A, B, C")
-        assert paxos(folder, "put", "tea", "hot", "--timeout", "60").returncode == 0
+        assert paxos(directory, "put", "tea", "hot", "--timeout", "60").returncode == 0
     for name in "AB":
-        shutil.rmtree(folder / f"shop-{name}")
-    with running(folder, "C") as kept:
+        shutil.rmtree(directory / f"shop-{name}")
+    with running(directory, "C") as kept:
         read_until(kept, "C cannot reach")
         for name in "AB":
-            again = paxos(folder, "init", "--node", name, f"shop-{name}")
+            again = paxos(directory, "init", "--node", name, f"shop-{name}")
             assert again.returncode == 1
             assert (
                 f"{name} was already bootstrapped with another data directory (reported by C)"
                 in again.stderr
             )
-            started = paxos(folder, "node", "--node", name)
+            started = paxos(directory, "node", "--node", name)
             assert started.returncode == 1
             assert f"{name} was already bootstrapped with another" in started.stderr

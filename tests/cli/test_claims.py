@@ -252,12 +252,16 @@ async def test_inspect_backup_and_restore_claim_that_their_input_is_whole(tmp_pa
             while not servers["A"].status().snapshot_below:
                 await client.call(Ledger.add.call("tea"), timeout=PATIENT)
     backup = tmp_path / "backup"
-    create_backup_from_dir(log.folder("A"), backup, Ledger)
+    create_backup_from_dir(log.data_dir("A"), backup, Ledger)
     write_cluster_file(tmp_path / "new.toml", replace(log.cluster, name="shop-2"))
     restored = tmp_path / "restored"
     paxos("restore", backup, "--node=A", restored, "--cluster", tmp_path / "new.toml")
     assert "will start from a backup" in paxos("inspect", restored)["what"]
-    for file in (backup, restored / "founding/backup", *log.folder("A").glob("snapshot-????????")):
+    for file in (
+        backup,
+        restored / "founding/backup",
+        *log.data_dir("A").glob("snapshot-????????"),
+    ):
         data = bytearray(file.read_bytes())
         data[-40] ^= 1
         file.write_bytes(data)
@@ -265,8 +269,8 @@ async def test_inspect_backup_and_restore_claim_that_their_input_is_whole(tmp_pa
     for words in (
         ("inspect", backup),
         ("inspect", restored),
-        ("inspect", log.folder("A")),
-        ("backup", tmp_path / "copy", "--data-dir", log.folder("A"), "--with", machine),
+        ("inspect", log.data_dir("A")),
+        ("backup", tmp_path / "copy", "--data-dir", log.data_dir("A"), "--with", machine),
         ("restore", backup, "--node=A", tmp_path / "new", "--cluster", tmp_path / "new.toml"),
     ):
         error = paxos(*words)["error"]

@@ -27,9 +27,9 @@ Capture = pytest.CaptureFixture[str]
 Run = Callable[..., Coroutine[Any, Any, int]]
 
 
-def write_cluster(folder: Path, names: str) -> Path:
+def write_cluster(directory: Path, names: str) -> Path:
     addresses = dict(zip(names, free_addresses(len(names)), strict=True))
-    path = folder / "cluster.toml"
+    path = directory / "cluster.toml"
     write_cluster_file(path, Cluster("test", addresses, Quorums.majority(names)))
     return path
 
@@ -53,11 +53,11 @@ async def serving(cluster: Path, names: str) -> AsyncGenerator[Run]:
     """Run these nodes on this loop. Yields a function that runs a command line against them."""
     read = read_cluster_file(cluster)
     async with AsyncExitStack() as nodes:
-        for folder in (cluster.parent / name for name in names):
+        for directory in (cluster.parent / name for name in names):
             node = (
-                serve_log(read, folder, with_objects(KeyValues))
+                serve_log(read, directory, with_objects(KeyValues))
                 if read.is_log
-                else serve(read, folder)
+                else serve(read, directory)
             )
             await nodes.enter_async_context(node)
         yield lambda *words: asyncio.to_thread(main, [*words, "--cluster", str(cluster)])
@@ -67,8 +67,17 @@ async def serving(cluster: Path, names: str) -> AsyncGenerator[Run]:
 async def test_a_manually_started_node_reaches_a_decision_with_its_peers(
     cluster: Path, capsys: Capture
 ) -> None:
-    folder = str(cluster.parent / "A")
-    command = [sys.executable, "-m", "paxos", "node", folder, "--cluster", str(cluster), "--json"]
+    directory = str(cluster.parent / "A")
+    command = [
+        sys.executable,
+        "-m",
+        "paxos",
+        "node",
+        directory,
+        "--cluster",
+        str(cluster),
+        "--json",
+    ]
     async with serving(cluster, "B") as paxos:
         with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as node:  # noqa: ASYNC220 - it only starts
             capsys.readouterr()
@@ -81,7 +90,7 @@ async def test_a_manually_started_node_reaches_a_decision_with_its_peers(
             node.send_signal(signal.SIGTERM)
             out, _ = await asyncio.to_thread(node.communicate)
             assert (node.returncode, json.loads(out)["node"]) == (0, "A")
-    assert main(["inspect", folder, "--json"]) == 0
+    assert main(["inspect", directory, "--json"]) == 0
     found = told(capsys)
     assert found["answer"] == "sound"
     assert found["accepted"] == {"id": id, "value": "tea"}
@@ -149,9 +158,12 @@ def test_init_names_a_missing_parent_directory(cluster: Path, capsys: Capture) -
 
 
 def test_init_reports_the_operating_system_error(cluster: Path, capsys: Capture) -> None:
-    for folder, reason in ((cluster / "A", "Not a directory"), ("x" * 300, "File name too long")):
-        assert main(["init", str(folder), "--node", "A", "--cluster", str(cluster)]) == 1
-        assert capsys.readouterr().err == f"paxos: cannot create {folder}: {reason}\n"
+    for directory, reason in (
+        (cluster / "A", "Not a directory"),
+        ("x" * 300, "File name too long"),
+    ):
+        assert main(["init", str(directory), "--node", "A", "--cluster", str(cluster)]) == 1
+        assert capsys.readouterr().err == f"paxos: cannot create {directory}: {reason}\n"
 
 
 def test_an_empty_path_is_a_usage_error(capsys: Capture) -> None:
@@ -165,10 +177,10 @@ def test_an_empty_path_is_a_usage_error(capsys: Capture) -> None:
 def test_a_directory_name_need_not_be_utf_8(
     cluster: Path, capsys: Capture, json: tuple[str, ...]
 ) -> None:
-    folder = str(cluster.parent / os.fsdecode(b"donn\xe9es"))
-    assert main(["init", folder, "--node", "A", "--cluster", str(cluster), *json]) == 0
+    directory = str(cluster.parent / os.fsdecode(b"donn\xe9es"))
+    assert main(["init", directory, "--node", "A", "--cluster", str(cluster), *json]) == 0
     assert r"donn\udce9es" in capsys.readouterr().out
-    assert main(["inspect", folder, *json]) == 0
+    assert main(["inspect", directory, *json]) == 0
 
 
 def unread_pipe() -> int:
@@ -182,8 +194,8 @@ def unread_pipe() -> int:
 def test_a_node_keeps_running_when_its_output_fails(
     output: Callable[[], int], cluster: Path
 ) -> None:
-    folder = str(cluster.parent / "A")
-    command = [sys.executable, "-m", "paxos", "node", folder, "--cluster", str(cluster)]
+    directory = str(cluster.parent / "A")
+    command = [sys.executable, "-m", "paxos", "node", directory, "--cluster", str(cluster)]
     writer = output()
     with subprocess.Popen(command, stdout=writer, stderr=subprocess.DEVNULL) as node:
         os.close(writer)

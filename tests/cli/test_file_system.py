@@ -17,14 +17,14 @@ MOUNTS = """\
 
 
 @pytest.mark.parametrize(
-    ("folder", "kind"),
+    ("directory", "kind"),
     [("/", "ext4"), ("/database/a", "ext4"), ("/data/a", "btrfs"), ("/data/my logs/a", "xfs")],
 )
 def test_the_innermost_and_newest_mount_takes_precedence(
-    tmp_path: Path, folder: str, kind: str
+    tmp_path: Path, directory: str, kind: str
 ) -> None:
     (tmp_path / "mounts").write_text(MOUNTS)
-    assert file_system_of(Path(folder), tmp_path / "mounts") == kind
+    assert file_system_of(Path(directory), tmp_path / "mounts") == kind
 
 
 def test_an_unknown_file_system_is_not_an_error(tmp_path: Path) -> None:

@@ -18,7 +18,7 @@ SEGMENT_BYTES = 16 * 512
 
 
 @pytest.fixture
-def folder(tmp_path: Path) -> Path:
+def directory(tmp_path: Path) -> Path:
     """Twenty slots in several segments, and a snapshot of the first ten."""
     path = tmp_path / "A"
     create_log_store(path, OWNER, INITIAL, window=4, secret=SECRET, segment_bytes=SEGMENT_BYTES)
@@ -29,13 +29,13 @@ def folder(tmp_path: Path) -> Path:
     return path
 
 
-def contents(folder: Path) -> dict[str, bytes]:
-    return {path.name: path.read_bytes() for path in folder.iterdir()}
+def contents(directory: Path) -> dict[str, bytes]:
+    return {path.name: path.read_bytes() for path in directory.iterdir()}
 
 
-def segments(folder: Path) -> list[Path]:
+def segments(directory: Path) -> list[Path]:
     """The segments in use. The last file is the spare."""
-    return sorted(folder.glob("segment-*"))[:-1]
+    return sorted(directory.glob("segment-*"))[:-1]
 
 
 def damage(path: Path, at: int) -> None:
@@ -44,33 +44,33 @@ def damage(path: Path, at: int) -> None:
     path.write_bytes(image)
 
 
-def test_inspect_describes_a_healthy_log(folder: Path, capsys: Capture) -> None:
-    assert main(["inspect", str(folder), "--json"]) == 0
+def test_inspect_describes_a_healthy_log(directory: Path, capsys: Capture) -> None:
+    assert main(["inspect", str(directory), "--json"]) == 0
     found = told(capsys)
     assert found["answer"] == "sound"
     assert found["owner"]["node_id"] == "A"
     assert (found["snapshot_below"], found["snapshot_bytes"]) == (10, 10)
     assert 0 < found["first_kept"] <= 10
     assert (found["chosen_below"], found["promised"], found["window"]) == (20, "1.A", 4)
-    assert found["segments"] == len(segments(folder))
+    assert found["segments"] == len(segments(directory))
     assert [each["node"] for each in found["members"]] == ["A", "B", "C"]
     assert "a mark, chosen below 20, at byte" in found["last_record"]
 
 
-def test_a_data_directory_that_peers_refuse_is_reported(folder: Path, capsys: Capture) -> None:
+def test_a_data_directory_that_peers_refuse_is_reported(directory: Path, capsys: Capture) -> None:
     disks = PeerDisks(own=(OWNER.node_id, OWNER.incarnation))
     saved = disks.refused(f"the folder of A {ACCUSATION}")
     assert saved is not None
-    with open_log_store(folder) as store:
+    with open_log_store(directory) as store:
         store.keep_note(saved.note)
-    assert main(["inspect", str(folder), "--json"]) == 1
+    assert main(["inspect", str(directory), "--json"]) == 1
     found = told(capsys)
     assert found["chosen_below"] == 20
     assert "its node runs from a stale data directory" in found["error"]
 
 
-def test_the_text_output_describes_a_healthy_log(folder: Path, capsys: Capture) -> None:
-    assert main(["inspect", str(folder)]) == 0
+def test_the_text_output_describes_a_healthy_log(directory: Path, capsys: Capture) -> None:
+    assert main(["inspect", str(directory)]) == 0
     said = capsys.readouterr().out
     for part in (
         'node A of cluster "shop"',
@@ -88,11 +88,11 @@ def test_a_new_log_is_fresh(tmp_path: Path, capsys: Capture) -> None:
 
 
 def test_corruption_is_reported_with_its_file_offset_and_last_good_record(
-    folder: Path, capsys: Capture
+    directory: Path, capsys: Capture
 ) -> None:
-    first = segments(folder)[0]
+    first = segments(directory)[0]
     damage(first, 512 * 8)
-    assert main(["inspect", str(folder), "--json"]) == 1
+    assert main(["inspect", str(directory), "--json"]) == 1
     found = told(capsys)
     assert found["answer"] == "corrupt"
     assert f"{first}: damaged at byte" in found["error"]
@@ -101,53 +101,55 @@ def test_corruption_is_reported_with_its_file_offset_and_last_good_record(
     assert found["first_kept"] > 0  # the undamaged parts are still reported
 
 
-def test_the_secret_of_a_log_is_not_printed(folder: Path, capsys: Capture) -> None:
+def test_the_secret_of_a_log_is_not_printed(directory: Path, capsys: Capture) -> None:
     """Anyone who knows it can make damage look harmless: see `write_ahead_log.init`."""
     for at in (0, 512 * 8, 4):  # intact, a corrupt batch, a corrupt header
         if at:
-            damage(segments(folder)[0], at)
+            damage(segments(directory)[0], at)
         for options in ((), ("--json",)):
-            main(["inspect", str(folder), *options])
+            main(["inspect", str(directory), *options])
             said = capsys.readouterr()
             assert said.out
             for way in (SECRET.decode(), SECRET.hex(), b64encode(SECRET[:15]).decode()):
                 assert way not in said.out + said.err
 
 
-def test_corruption_in_a_snapshot_is_reported(folder: Path, capsys: Capture) -> None:
-    (snapshot,) = folder.glob("snapshot-*")
+def test_corruption_in_a_snapshot_is_reported(directory: Path, capsys: Capture) -> None:
+    (snapshot,) = directory.glob("snapshot-*")
     damage(snapshot, snapshot.stat().st_size - 1)
-    assert main(["inspect", str(folder), "--json"]) == 1
+    assert main(["inspect", str(directory), "--json"]) == 1
     assert f"{snapshot}: damaged at byte" in told(capsys)["error"]
 
 
 def test_a_torn_write_is_reported_and_harmless(tmp_path: Path, capsys: Capture) -> None:
     """The last sector of a multi-sector write never reached the disk."""
-    folder = tmp_path / "A"
-    create_log_store(folder, OWNER, INITIAL, window=4, secret=SECRET, segment_bytes=SEGMENT_BYTES)
-    with open_log_store(folder) as store:
+    directory = tmp_path / "A"
+    create_log_store(
+        directory, OWNER, INITIAL, window=4, secret=SECRET, segment_bytes=SEGMENT_BYTES
+    )
+    with open_log_store(directory) as store:
         append(store, 2)
-        segment = folder / "segment-00000001"
+        segment = directory / "segment-00000001"
         before = segment.read_bytes()
         append(store, 1, size=600)
     after = segment.read_bytes()
     last = max(at for at in range(0, len(after), 512) if after[at:][:512] != before[at:][:512])
     segment.write_bytes(after[:last] + before[last:])
-    assert main(["inspect", str(folder), "--json"]) == 0
+    assert main(["inspect", str(directory), "--json"]) == 0
     found = told(capsys)
     assert found["torn"] is True
     assert found["chosen_below"] == 2
 
 
-def test_inspect_does_not_modify_the_log(folder: Path) -> None:
-    damage(segments(folder)[-1], SEGMENT_BYTES - 1)
-    before = contents(folder)
-    main(["inspect", str(folder)])
-    assert contents(folder) == before
+def test_inspect_does_not_modify_the_log(directory: Path) -> None:
+    damage(segments(directory)[-1], SEGMENT_BYTES - 1)
+    before = contents(directory)
+    main(["inspect", str(directory)])
+    assert contents(directory) == before
 
 
-def test_a_log_in_use_can_be_inspected(folder: Path, capsys: Capture) -> None:
-    with open_log_store(folder) as store:
-        assert main(["inspect", str(folder), "--json"]) == 0
+def test_a_log_in_use_can_be_inspected(directory: Path, capsys: Capture) -> None:
+    with open_log_store(directory) as store:
+        assert main(["inspect", str(directory), "--json"]) == 0
         assert store.state.chosen_below == 20
     assert told(capsys)["in_use"] is True

@@ -38,7 +38,7 @@ async def paxos(shop: LogLoopback, *arguments: str, json: bool = True) -> int:
 
 @in_real_time
 async def test_get_prints_exactly_what_was_put(shop: LogLoopback, capsys: Capture) -> None:
-    async with serve_log(shop.cluster, shop.folder("A"), KeyValues):
+    async with serve_log(shop.cluster, shop.data_dir("A"), KeyValues):
         for value in ("2001:db8:a:b::1", "[bold]x[/bold]\tb\rc\x07 é ", "\n"):
             assert await paxos(shop, "put", "key", value) == 0
             capsys.readouterr()
@@ -51,7 +51,7 @@ async def test_get_without_a_key_lists_all_keys(
     shop: LogLoopback, capsys: Capture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """This holds for any page size."""
-    async with serve_log(shop.cluster, shop.folder("A"), KeyValues):
+    async with serve_log(shop.cluster, shop.data_dir("A"), KeyValues):
         assert await paxos(shop, "get", json=False) == 0
         assert not capsys.readouterr().out
         for key in ("tea", "milk", "sugar"):
@@ -70,8 +70,8 @@ async def test_without_a_quorum_a_stale_value_can_be_read(tmp_path: Path, capsys
     with log_loopback(tmp_path, "ABC") as shop:
         write_cluster_file(tmp_path / "cluster.toml", shop.cluster)
         async with (
-            serve_log(shop.cluster, shop.folder("A"), KeyValues),
-            serve_log(shop.cluster, shop.folder("B"), KeyValues),
+            serve_log(shop.cluster, shop.data_dir("A"), KeyValues),
+            serve_log(shop.cluster, shop.data_dir("B"), KeyValues),
         ):
             for key in (
                 "tea",
@@ -79,7 +79,7 @@ async def test_without_a_quorum_a_stale_value_can_be_read(tmp_path: Path, capsys
                 "sugar",
             ):  # each vote tells A that the earlier ones are chosen
                 assert await paxos(shop, "put", key, "hot") == 0
-        async with serve_log(shop.cluster, shop.folder("A"), KeyValues):
+        async with serve_log(shop.cluster, shop.data_dir("A"), KeyValues):
             assert await paxos(shop, "get", "tea", "--timeout", "0.1") == 1
             capsys.readouterr()
             assert await paxos(shop, "get", "tea", "--stale") == 0
@@ -94,7 +94,7 @@ def test_a_value_that_is_not_utf_8_is_refused(shop: LogLoopback, capsys: Capture
 
 @in_real_time
 async def test_a_missing_key_differs_from_every_value(shop: LogLoopback, capsys: Capture) -> None:
-    async with serve_log(shop.cluster, shop.folder("A"), KeyValues):
+    async with serve_log(shop.cluster, shop.data_dir("A"), KeyValues):
         assert await paxos(shop, "put", "tea", "nothing") == 0
         capsys.readouterr()
         assert await paxos(shop, "get", "tea") == 0
@@ -156,7 +156,7 @@ async def watching(shop: LogLoopback, *options: str) -> AsyncGenerator[asyncio.s
 @in_real_time
 async def test_watch_prints_each_new_value(shop: LogLoopback) -> None:
     async with (
-        serve_log(shop.cluster, shop.folder("A"), KeyValues),
+        serve_log(shop.cluster, shop.data_dir("A"), KeyValues),
         shop.client() as client,
         watching(shop) as process,
     ):
@@ -169,7 +169,7 @@ async def test_watch_prints_each_new_value(shop: LogLoopback) -> None:
 @pytest.mark.long
 @in_real_time
 async def test_watch_reports_a_removed_key_in_json(shop: LogLoopback) -> None:
-    async with serve_log(shop.cluster, shop.folder("A"), KeyValues), shop.client() as client:
+    async with serve_log(shop.cluster, shop.data_dir("A"), KeyValues), shop.client() as client:
         await client.call(KeyValues.put.call("tea", "cold"))
         async with watching(shop, "--json") as process:
             assert await process.stdout.readline() == b'{"value":"cold"}\n'

@@ -14,8 +14,8 @@ from paxos.runtime import Cluster, write_cluster_file
 from paxos.runtime._net.listen import free_addresses
 
 
-def node(cluster: Path, folder: str) -> list[str]:
-    command = [sys.executable, "-m", "paxos", "node", str(cluster.parent / folder)]
+def node(cluster: Path, directory: str) -> list[str]:
+    command = [sys.executable, "-m", "paxos", "node", str(cluster.parent / directory)]
     return [*command, "--cluster", str(cluster), "--log-format", "json"]
 
 

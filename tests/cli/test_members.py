@@ -130,15 +130,15 @@ def test_members_fails_if_no_node_replies(tmp_path: Path, capsys: Capture) -> No
     assert "no node answers" in told_error(capsys)
 
 
-def log_of(folder: Path, names: str, joining: str = "") -> Path:
+def log_of(directory: Path, names: str, joining: str = "") -> Path:
     """A log's cluster file, and a data directory for each of its nodes."""
     addresses = dict(zip(names, free_addresses(len(names)), strict=True))
-    founders = [name for name in names if name not in joining]
-    path = folder / "cluster.toml"
-    cluster = Cluster("shop", addresses, Quorums.majority(founders), is_log=True)
+    initial_members = [name for name in names if name not in joining]
+    path = directory / "cluster.toml"
+    cluster = Cluster("shop", addresses, Quorums.majority(initial_members), is_log=True)
     write_cluster_file(path, replace_joining(cluster, joining))
     for name in names:
-        create_store(read_cluster_file(path), name, folder / name)
+        create_store(read_cluster_file(path), name, directory / name)
     return path
 
 

@@ -100,8 +100,8 @@ def test_rewrite_needs_a_file(capsys: Capture) -> None:
     assert "your own file" in capsys.readouterr().err
 
 
-def broken_scenario(folder: Path) -> Path:
-    path = folder / "broken.scenario"
+def broken_scenario(directory: Path) -> Path:
+    path = directory / "broken.scenario"
     path.write_text(
         "cluster node A B C breaks=disk-before-vote\n\n"
         "propose A x\ndeliver A>A prepare 1.A\ndeliver A>B prepare 1.A\n"

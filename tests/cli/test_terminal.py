@@ -57,7 +57,7 @@ async def test_keys_and_values_are_escaped_on_a_terminal(screen, tmp_path, monke
     monkeypatch.chdir(tmp_path)
     with log_loopback(tmp_path, "A") as shop:
         write_cluster_file("cluster.toml", shop.cluster)
-        async with serve_log(shop.cluster, shop.folder("A"), KeyValues):
+        async with serve_log(shop.cluster, shop.data_dir("A"), KeyValues):
             assert "paxos objects" in await asyncio.to_thread(screen, "get")
             assert "paxos objects" in await asyncio.to_thread(screen, "get", "flags")
             await asyncio.to_thread(screen, "put", "a\x1b[2J\nb", "c\r\nd")

@@ -30,8 +30,8 @@ async def test_one_address_gives_access_to_all_members_by_id(paxos, tmp_path, mo
     with log_loopback(tmp_path, "AB") as shop:
         monkeypatch.setenv("PAXOS_CLUSTER", f"paxos://{shop.cluster.addresses['A']}/shop")
         async with (
-            serve_log(shop.cluster, shop.folder("A"), KeyValues),
-            serve_log(shop.cluster, shop.folder("B"), KeyValues),
+            serve_log(shop.cluster, shop.data_dir("A"), KeyValues),
+            serve_log(shop.cluster, shop.data_dir("B"), KeyValues),
         ):
             await paxos("put", "tea", "hot")
             assert (await paxos("get", "tea"))["value"] == "hot"
@@ -54,7 +54,7 @@ async def test_a_url_can_name_tls_files(paxos, tmp_path):
         await paxos("certs")
         query = "cacert=ca.pem&cert=client.pem&key=client.key"
         url = f"paxos://{shop.cluster.addresses['A']}/shop?{query}"
-        async with serve_log(read_cluster_file("cluster.toml"), shop.folder("A"), KeyValues):
+        async with serve_log(read_cluster_file("cluster.toml"), shop.data_dir("A"), KeyValues):
             assert (await paxos("put", "tea", "hot", "--cluster", url))["writes"] == 1
 
 

@@ -15,7 +15,7 @@ MEMBERS = Quorums.majority("ABC")
 
 
 @pytest.fixture
-def folder(tmp_path: Path) -> Path:
+def directory(tmp_path: Path) -> Path:
     """The memory of a node that has run."""
     durable.init(tmp_path / "A", OWNER, initial=encode_state(DurableState()))
     with durable.open(tmp_path / "A") as store:
@@ -23,20 +23,20 @@ def folder(tmp_path: Path) -> Path:
     return tmp_path / "A"
 
 
-def test_recovery_restores_the_promise_and_the_accepted_proposal(folder: Path) -> None:
-    with durable.open(folder) as store:
+def test_recovery_restores_the_promise_and_the_accepted_proposal(directory: Path) -> None:
+    with durable.open(directory) as store:
         assert recover_machine(store, MEMBERS, now=0.0).node.durable == STATE
 
 
-def test_a_recovered_machine_has_the_identity_stored_on_disk(folder: Path) -> None:
-    with durable.open(folder) as store:
+def test_a_recovered_machine_has_the_identity_stored_on_disk(directory: Path) -> None:
+    with durable.open(directory) as store:
         machine = recover_machine(store, MEMBERS, now=0.0)
     assert machine.node.node.identity == Identity("shop", "A", "a1b2c3d4")
 
 
-def test_a_recovered_machine_uses_the_given_time_and_timing(folder: Path) -> None:
+def test_a_recovered_machine_uses_the_given_time_and_timing(directory: Path) -> None:
     timing = Timing(interval=1.0, window=10.0, backoff=1.0)
-    with durable.open(folder) as store:
+    with durable.open(directory) as store:
         machine = recover_machine(store, MEMBERS, timing=timing, now=100.0)
     assert machine.deadline == 110.0 + timing.delay("A", 0)
 

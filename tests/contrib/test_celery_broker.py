@@ -278,7 +278,7 @@ def test_a_task_is_ready_by_its_eta_after_any_outage(
         store = worker.default_channel.store
         if was_checked:
             list(_worker.correct_delays(store, "celery"))
-        move_wall_clock(monkeypatch, outage)  # while the log's clock stands still
+        move_wall_clock(monkeypatch, outage)  # while the log's clock is stopped
         list(_worker.correct_delays(store, "celery"))
         (job,) = store.queue("celery").jobs()
     assert 3500 - outage <= (job.ready_in or 0) <= max(0, 3600 - outage)

@@ -30,7 +30,7 @@ REPLIES = Queue("replies", Exchange("answers"), "mine", auto_delete=True)
 
 @pytest.fixture
 def limiters(cluster, monkeypatch):
-    """A limiter for each strategy, whose clock stands still."""
+    """A limiter for each strategy, whose clock is stopped."""
     monkeypatch.setattr(limits, "time", SimpleNamespace(time=lambda: 1_800_000_000.5))
     storage = PaxosStorage(cluster=cluster)
     names = ["fixed-window", "moving-window", "sliding-window-counter"]

@@ -61,7 +61,7 @@ def envelope(sender: str, recipient: str, message: Message[Value]) -> AnyEnvelop
 
 @dataclass(frozen=True)
 class Persist:
-    """One persist under way, and what may leave once it is done."""
+    """One persist in progress, and what may leave once it is done."""
 
     state: DurableState[Value]
     then_send: tuple[AnyEnvelope, ...]
@@ -78,7 +78,7 @@ class Cluster:
         self.network: list[AnyEnvelope] = []
         self.to_itself: dict[str, list[AnyEnvelope]] = {n: [] for n in self.node_ids}
         self.on_disk: dict[str, DurableState[Value]] = {n: DurableState() for n in self.node_ids}
-        self.under_way: dict[str, Persist] = {}
+        self.persisting: dict[str, Persist] = {}
         self.machines: dict[str, AnyMachine] = {}
         self.runs: dict[str, int] = dict.fromkeys(self.node_ids, 0)
         self.events: list[tuple[str, Event[Value]]] = []
@@ -99,10 +99,10 @@ class Cluster:
     def kill(
         self, node_id: str, *, ballot: bool = False, promised: bool = False, accepted: bool = False
     ) -> None:
-        """End the process. Each flag says whether that field of a persist under way was written."""
+        """End the process. Each flag says whether that field of a pending persist was written."""
         del self.machines[node_id]
         self.to_itself[node_id].clear()
-        persist = self.under_way.pop(node_id, None)
+        persist = self.persisting.pop(node_id, None)
         if persist is not None:
             old, new = self.on_disk[node_id], persist.state
             self.on_disk[node_id] = DurableState(
@@ -140,8 +140,8 @@ class Cluster:
         if ready.persist is None:
             self._leave(ready.send_after_persist)
         else:
-            assert node_id not in self.under_way, "a second persist is under way"
-            self.under_way[node_id] = Persist(ready.persist, ready.send_after_persist)
+            assert node_id not in self.persisting, "a second persist is in flight"
+            self.persisting[node_id] = Persist(ready.persist, ready.send_after_persist)
         for event in ready.events:
             self.events.append((node_id, event))
             if isinstance(event, ValueChosen):
@@ -149,8 +149,8 @@ class Cluster:
         return ready
 
     def end_persist(self, node_id: str) -> None:
-        """The persist under way is on disk: what waited for it leaves."""
-        persist = self.under_way.pop(node_id)
+        """The persist in progress is on disk: what waited for it leaves."""
+        persist = self.persisting.pop(node_id)
         self.on_disk[node_id] = persist.state
         self.machines[node_id].persisted()
         self._leave(persist.then_send)

@@ -93,7 +93,7 @@ class Walk:
         return self._random.choice(running) if running else None
 
     def _saving(self) -> list[str]:
-        return [n for n in self.cluster.under_way if self.cluster.machines[n].stopped is None]
+        return [n for n in self.cluster.persisting if self.cluster.machines[n].stopped is None]
 
     def _propose(self) -> bool:
         node_id = self._running()
@@ -137,7 +137,7 @@ class Walk:
         if not self.cluster.machines:
             return False
         node_id = self._random.choice(list(self.cluster.machines))
-        torn = node_id in self.cluster.under_way
+        torn = node_id in self.cluster.persisting
         ballot, promised, accepted = (self._random.random() < 0.5 for _ in range(3))
         self.cluster.kill(node_id, ballot=ballot, promised=promised, accepted=accepted)
         self.happened["torn"] += torn and len({ballot, promised, accepted}) == 2

@@ -136,7 +136,7 @@ def test_two_values_under_one_id_stop_an_acceptor_with_a_higher_promise() -> Non
 
 
 def test_an_outsider_that_lost_its_disk_cannot_get_a_second_value_chosen() -> None:
-    """A proposer X, no member, is wiped, and uses 1.X anew for another value.
+    """A proposer X, no member, is wiped, and uses 1.X again for another value.
 
     B and C choose the second value under the ID under which A has accepted the first. A then finds
     both in its promises, takes its own for the highest, and gets it chosen as well.

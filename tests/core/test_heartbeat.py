@@ -58,7 +58,7 @@ def leading() -> tuple[Heartbeats, float]:
 
 
 def following() -> tuple[Heartbeats, float]:
-    """A, following 1.B, and when it last heard of it."""
+    """A, following 1.B, and when it last learned of it."""
     return hears(begun(), B1, START).heartbeats, START
 
 
@@ -284,7 +284,7 @@ def test_a_candidate_does_not_follow_a_leader_below_its_own_promise() -> None:
 def test_a_candidate_does_not_follow_a_leader_below_its_own_ballot() -> None:
     """Else its Prepare, once on disk, ends the leader's ballot as well, and neither is left."""
     state, now = challenging()
-    state = replace(state, ballot=A2)  # and its acceptor has not heard of that yet
+    state = replace(state, ballot=A2)  # and its acceptor has not learned of that yet
     assert hears(state, B1, now, promised=B1).heartbeats == state
 
 
@@ -474,7 +474,7 @@ def test_each_heartbeat_round_resets_the_follower_timeout() -> None:
 
 
 def test_a_duplicate_heartbeat_does_not_reset_the_timeout() -> None:
-    """A network may repeat the heartbeats of a dead leader for ever."""
+    """A network may repeat the heartbeats of a dead leader forever."""
     state, now = following()
     again = state.heard
     assert state.receive_heartbeat(again, NO_PROPOSAL, now + 5).heartbeats == state

@@ -468,16 +468,16 @@ def test_a_restarted_node_has_forgotten_the_decision_and_its_value() -> None:
 )
 @pytest.mark.parametrize("node", [new_node(), leading(), decided()], ids=["new", "leads", "done"])
 def test_an_envelope_of_another_cluster_is_refused_unread(node: AnyNode, message: Any) -> None:
-    stranger = Identity("another", "B", "first")
-    step = node.step(Envelope(stranger, "A", message), NOW)
+    unknown_peer = Identity("another", "B", "first")
+    step = node.step(Envelope(unknown_peer, "A", message), NOW)
     (event,) = step.events
     assert isinstance(event, EnvelopeRefused)
     assert (step.node, step.messages) == (node, ())
 
 
 def test_a_member_that_lost_its_disk_is_not_followed() -> None:
-    anew = Identity("test", "B", "second")
-    step = following().step(Envelope(anew, "A", Heartbeat(B2, 8.0)), NOW)
+    wiped = Identity("test", "B", "second")
+    step = following().step(Envelope(wiped, "A", Heartbeat(B2, 8.0)), NOW)
     assert step.node.heartbeats.follows(NOW) == B1
 
 

@@ -183,7 +183,7 @@ def test_a_value_is_decided_although_its_proposer_cannot_reach_the_leader() -> N
 
 
 def test_a_value_is_decided_although_its_proposer_promised_a_higher_ballot() -> None:
-    """All links work, and did always: that node has heard a ballot that nobody else heard of."""
+    """All links work, and did always: that node has heard a ballot that nobody else learned of."""
     world, leader, one, other = led()
     world.hear(other, one, Prepare(ProposalID(9, one)))
     world.run(5)
@@ -250,7 +250,7 @@ def test_with_any_single_one_way_link_all_decide_within_2_windows(
 
 
 def test_a_node_that_receives_nothing_does_not_disturb_the_leader() -> None:
-    """It asks for ever, and nobody's answer reaches it: no number of its own goes up either."""
+    """It asks forever, and nobody's answer reaches it: no number of its own goes up either."""
     world = World("ABC")
     world.cut_links = {("A", "C"), ("B", "C")}
     world.run(2)

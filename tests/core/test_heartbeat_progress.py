@@ -185,7 +185,7 @@ def lose_accepts_of(world: World, node_id: str) -> None:
 
 @NODES
 def test_when_the_disk_of_the_leader_hangs_the_others_decide_within_3_windows(nodes: str) -> None:
-    """The leader is well but for its disk, and could send heartbeats for ever."""
+    """The leader is well but for its disk, and could send heartbeats forever."""
     for seed in SEEDS:
         world, leader = settled(nodes, seed)
         since = world.now

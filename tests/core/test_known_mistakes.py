@@ -308,10 +308,10 @@ def test_a_nonmember_has_no_vote() -> None:
     votes: Votes = [(voter, Proposal(A1, "value")) for voter in "AXYZ"]
     assert learner_with_votes(*votes).chosen is NOTHING_CHOSEN
     proposer, prepare = new_proposer("A").prepare()
-    for stranger in "XYZ":
-        proposer, accept = proposer.receive_promise(stranger, promise(prepare.id))
+    for non_member in "XYZ":
+        proposer, accept = proposer.receive_promise(non_member, promise(prepare.id))
         assert accept is None
-        proposer = proposer.receive_nack(stranger, Nack(prepare.id, C1))
+        proposer = proposer.receive_nack(non_member, Nack(prepare.id, C1))
     assert proposer.unanswered == prepare
 
 

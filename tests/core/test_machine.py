@@ -389,7 +389,7 @@ def test_a_time_before_the_start_is_rejected() -> None:
         tell(Machine(Scripted(), now=1.0), 1, now=0.5)
 
 
-def test_time_may_stand_still(machine: ScriptedMachine) -> None:
+def test_time_need_not_advance(machine: ScriptedMachine) -> None:
     tell(machine, 1, now=1.0)
     tell(machine, 2, now=1.0)
     assert machine.node.durable == 2
@@ -399,7 +399,7 @@ def test_the_machine_exposes_the_deadline_of_its_node() -> None:
     assert Machine(Scripted(deadline=7.0)).deadline == 7.0
 
 
-# Persists, as the node hears of them.
+# Persists, as the node learns of them.
 
 
 def test_the_node_is_notified_when_a_persist_begins_and_ends(machine: ScriptedMachine) -> None:

@@ -237,9 +237,9 @@ def test_a_lost_ballot_is_reported_once_and_not_retried() -> None:
     node = new_node("A").propose("value").node
     events: list[Any] = []
     for member in "BCB":
-        node, messages, news = node.receive(envelope(member, "A", Nack(A1, C2)))
+        node, messages, new_events = node.receive(envelope(member, "A", Nack(A1, C2)))
         assert messages == ()
-        events += news
+        events += new_events
     assert events == [BallotLost(A1, C2)]
     assert node.send_again().messages == ()
     assert node.propose("again").messages[0].message == Prepare(A3)
@@ -371,7 +371,7 @@ def test_a_cluster_of_one_chooses_once_its_own_vote_is_on_disk() -> None:
     for persists in range(3):
         assert cluster.machines["A"].node.chosen is NOTHING_CHOSEN
         cluster.perform("A")
-        if "A" in cluster.under_way:
+        if "A" in cluster.persisting:
             assert persists < 3
             cluster.end_persist("A")
         for own in cluster.to_itself["A"]:

@@ -172,7 +172,7 @@ def test_every_higher_chosen_proposal_has_the_chosen_value() -> None:
 
 
 def test_every_higher_accepted_proposal_has_the_chosen_value() -> None:
-    """2.2, P2a: also by an acceptor that has never heard of the choice."""
+    """2.2, P2a: also by an acceptor that has never learned of the choice."""
     cluster = Cluster()
     cluster.propose("A", "first")
     cluster.run_phase1("A", "B")

@@ -222,8 +222,8 @@ def test_a_vote_is_recorded_before_it_is_sent() -> None:
     cluster = Cluster()
     cluster.deliver(new_node("A").to("B", Accept(Proposal(A1, "value")))[0])
     cluster.perform("B")
-    assert cluster.under_way["B"].state.accepted == Proposal(A1, "value")
-    assert [e.message for e in cluster.under_way["B"].then_send] == [
+    assert cluster.persisting["B"].state.accepted == Proposal(A1, "value")
+    assert [e.message for e in cluster.persisting["B"].then_send] == [
         Accepted(Proposal(A1, "value"))
     ]
 
@@ -254,7 +254,7 @@ def test_a_proposer_remembers_the_highest_number_that_it_tried() -> None:
     cluster.propose("A", "value")
     cluster.perform("A")
     assert cluster.network == []
-    assert cluster.under_way["A"].state.ballot == 1
+    assert cluster.persisting["A"].state.ballot == 1
     cluster.end_persist("A")
     assert [e.message for e in cluster.network] == [Prepare(A1), Prepare(A1)]
     cluster.kill("A")

@@ -117,7 +117,7 @@ def test_a_restart_recovers_the_expected_state(case: Case, value: Value) -> None
 
 
 def assert_at_rest(node: Node[Value]) -> None:
-    """No ballot is under way, and nothing goes out by itself."""
+    """No ballot is in progress, and nothing goes out by itself."""
     assert node.proposer.phase is Phase.IDLE
     assert node.proposer.value is NO_VALUE
     assert node.proposer.unanswered is None

@@ -32,8 +32,8 @@ def story(tmp_path: Path) -> DecisionDemo:
     return story
 
 
-def incarnation(folder: Path) -> str:
-    with durable.open(folder) as store:
+def incarnation(directory: Path) -> str:
+    with durable.open(directory) as store:
         return store.owner.incarnation
 
 

@@ -22,7 +22,7 @@ from paxos.cli.status import members_in, problems_in, survey
 from paxos.runtime import Address, LogClient, find_cluster
 
 ADMIN = "admin"
-PATIENCE = 90.0
+TIMEOUT = 90.0
 ENVIRONMENT = {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
 
 
@@ -100,7 +100,7 @@ class Hosts:
             umask=0o022,
             capture_output=True,
             text=True,
-            timeout=PATIENCE,
+            timeout=TIMEOUT,
             check=False,
         )
 
@@ -142,7 +142,7 @@ class Hosts:
             self.wait_for_exit(host)
 
     def wait_for_exit(self, host):
-        code = self.processes[host].wait(PATIENCE)
+        code = self.processes[host].wait(TIMEOUT)
         del self.processes[host]
         assert "Traceback" not in self.log_of(host)
         return code
@@ -200,10 +200,10 @@ class Hosts:
 
         async def read():
             async with LogClient(self.cluster) as client:
-                return await all_keys(lambda call: client.ask(call, timeout=PATIENCE))
+                return await all_keys(lambda call: client.ask(call, timeout=TIMEOUT))
 
         self.wait_until_healthy()
-        assert self.try_write(self.cluster, PATIENCE)
+        assert self.try_write(self.cluster, TIMEOUT)
         assert self.acknowledged <= set(asyncio.run(read()))
         poll(lambda: members_in(self.statuses()) == sorted(self.settings.nodes))
 
@@ -236,7 +236,7 @@ def _is_listening(address):
 
 def poll(condition):
     """Wait for a condition that depends on another process."""
-    deadline = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + TIMEOUT
     while not condition():
         assert time.monotonic() < deadline, "the condition is still false"
         time.sleep(0.05)

@@ -44,17 +44,17 @@ ONE_ARENA = {"MALLOC_ARENA_MAX": "1"}
 """Otherwise glibc may keep memory that one thread has freed, and give new memory to the next."""
 
 
-def peak_of(folder: Path, *words: str, meanwhile: Callable[[], object] | None = None) -> int:
+def peak_of(directory: Path, *words: str, meanwhile: Callable[[], object] | None = None) -> int:
     """Return a command's peak memory in bytes. A node is stopped after `meanwhile` has run."""
-    log = folder / "command.log"
+    log = directory / "command.log"
     with log.open("wb") as written:
         command = [sys.executable, "-c", MEASURED, *words]
         process = subprocess.Popen(
-            command, cwd=folder, stdout=written, stderr=written, env=os.environ | ONE_ARENA
+            command, cwd=directory, stdout=written, stderr=written, env=os.environ | ONE_ARENA
         )
     try:
         if meanwhile is not None:
-            wait_for(lambda: "leads with ballot" in log.read_text(), folder)
+            wait_for(lambda: "leads with ballot" in log.read_text(), directory)
             meanwhile()
             process.send_signal(signal.SIGTERM)
         assert process.wait(TIMEOUT) == 0, log.read_text()
@@ -83,7 +83,7 @@ def test_only_a_node_holds_the_state_in_memory_and_only_once(tmp_path: Path) -> 
             words = "backup", "new", "--cluster", cluster_file
             commands.append(peak_of(tmp_path / "elsewhere", *words))
 
-        founding = peak_of(tmp_path, "node", "A", meanwhile=lambda: None)
+        bootstrapping = peak_of(tmp_path, "node", "A", meanwhile=lambda: None)
         starting = peak_of(tmp_path, "node", "A", meanwhile=create_backup)
     assert max(commands) < STATE * 3 / 4
-    assert founding < starting + STATE / 2
+    assert bootstrapping < starting + STATE / 2

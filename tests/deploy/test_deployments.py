@@ -306,7 +306,7 @@ def test_compose_keeps_each_data_directory_in_a_volume() -> None:
 
 @pytest.mark.long
 def test_the_image_is_built_from_what_it_copies(tmp_path: Path) -> None:
-    """The commands of the first stage, in a folder with only what that stage copies."""
+    """The commands of the first stage, in a directory with only what that stage copies."""
     source, place = tmp_path / "source", tmp_path / "opt" / "paxos"
     source.mkdir()
     first = CONTAINERFILE.split("\nFROM ")[1]

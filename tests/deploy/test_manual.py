@@ -15,7 +15,7 @@ from dataclasses import replace
 
 import pytest
 
-from deploy.hosts import ADMIN, PATIENCE, Hosts, Settings, poll
+from deploy.hosts import ADMIN, TIMEOUT, Hosts, Settings, poll
 from docs.manual import advice_in, blocks_of, commands_in
 from docs.pages import ROOT
 from paxos.runtime import find_cluster
@@ -285,7 +285,7 @@ def test_close_a_running_cluster(hosts):
     set_up_access(hosts, "allow_plaintext = true\n")
     restart_one_by_one(hosts)
     assert json.loads(hosts.attempt(CHECK_ACCESS).stdout)["access"] == "open"
-    assert hosts.try_write(plaintext, PATIENCE)
+    assert hosts.try_write(plaintext, TIMEOUT)
     client = give_a_token(hosts)
 
     hosts.configure(replace(hosts.settings, more=ACCESS))

@@ -18,17 +18,17 @@ from runtime.event_loop import in_real_time, until
 from runtime.log_loopback import log_loopback
 from runtime.test_health import BESIDE, get
 
-FOLDER = ROOT / "deploy" / "prometheus"
+DIRECTORY = ROOT / "deploy" / "prometheus"
 
 
 def alerts() -> list[dict[str, Any]]:
-    (group,) = yaml.safe_load((FOLDER / "alerts.yml").read_text())["groups"]
+    (group,) = yaml.safe_load((DIRECTORY / "alerts.yml").read_text())["groups"]
     return list(group["rules"])
 
 
 def queries() -> list[str]:
     """All queries of the alerts and the dashboard."""
-    board = json.loads((FOLDER / "dashboard.json").read_text())
+    board = json.loads((DIRECTORY / "dashboard.json").read_text())
     shown = [target["expr"] for panel in board["panels"] for target in panel["targets"]]
     return [rule["expr"] for rule in alerts()] + shown
 
@@ -67,7 +67,7 @@ def test_prometheus_reads_all_queries(promtool: str, tmp_path: Path) -> None:
         for number, query in enumerate(queries())
     ]
     (tmp_path / "all.yml").write_text(yaml.safe_dump({"groups": [{"name": "all", "rules": rules}]}))
-    files = [str(tmp_path / "all.yml"), str(FOLDER / "alerts.yml")]
+    files = [str(tmp_path / "all.yml"), str(DIRECTORY / "alerts.yml")]
     subprocess.run([promtool, "check", "rules", *files], check=True)
 
 
@@ -103,7 +103,7 @@ def test_alerts_are_raised_for_a_node_in_trouble(promtool: str, tmp_path: Path) 
         for name in (*SERIES, "PaxosNodeDown")
     ]
     test = {"interval": "1m", "input_series": series + down, "promql_expr_test": expected}
-    whole = {"rule_files": [str(FOLDER / "alerts.yml")], "tests": [test]}
+    whole = {"rule_files": [str(DIRECTORY / "alerts.yml")], "tests": [test]}
     (tmp_path / "test.yml").write_text(yaml.safe_dump(whole))
     subprocess.run([promtool, "test", "rules", str(tmp_path / "test.yml")], check=True)
 
@@ -121,7 +121,7 @@ def test_no_alert_fires_for_a_slow_start_a_burst_or_a_distant_peer(
     ever_fired = {"expr": 'max_over_time(ALERTS{alertstate="firing"}[1h])', "eval_time": "20m"}
     ever_fired["exp_samples"] = []
     test = {"interval": "1m", "input_series": series, "promql_expr_test": [ever_fired]}
-    whole = {"rule_files": [str(FOLDER / "alerts.yml")], "tests": [test]}
+    whole = {"rule_files": [str(DIRECTORY / "alerts.yml")], "tests": [test]}
     (tmp_path / "test.yml").write_text(yaml.safe_dump(whole))
     subprocess.run([promtool, "test", "rules", str(tmp_path / "test.yml")], check=True)
 
@@ -154,6 +154,6 @@ def test_an_alert_fires_for_members_that_service_discovery_has_dropped(
         "exp_samples": [{"labels": f'{{alertname="{name}"}}', "value": 1} for name in expected],
     }
     test = {"interval": "1m", "input_series": series, "promql_expr_test": [firing]}
-    whole = {"rule_files": [str(FOLDER / "alerts.yml")], "tests": [test]}
+    whole = {"rule_files": [str(DIRECTORY / "alerts.yml")], "tests": [test]}
     (tmp_path / "test.yml").write_text(yaml.safe_dump(whole))
     subprocess.run([promtool, "test", "rules", str(tmp_path / "test.yml")], check=True)

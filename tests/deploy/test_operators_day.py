@@ -71,8 +71,10 @@ class Machines:
         """Write the cluster file, and make the certificates that are missing."""
         certificates = self.root / "certificates"
         files = (certificates / name for name in ("authority.pem", "{node}.pem", "{node}.key"))
-        founders = Quorums.majority(sorted(addresses.keys() - set(joining)))
-        made = replace(cluster, addresses=addresses, quorums=founders, joining=frozenset(joining))
+        initial_members = Quorums.majority(sorted(addresses.keys() - set(joining)))
+        made = replace(
+            cluster, addresses=addresses, quorums=initial_members, joining=frozenset(joining)
+        )
         write_cluster_file(self.file, replace(made, http=BESIDE, tls=TLSFiles(*files)))
         self.paxos("certs")
 
@@ -94,7 +96,7 @@ class Machines:
         for name in names:
             command = of_systemd().commands["A"]
             places = {"/opt/paxos/bin": str(BIN), "/etc/paxos": str(self.root)}
-            places |= {"/var/lib/paxos/A": str(self.folder(name))}
+            places |= {"/var/lib/paxos/A": str(self.data_dir(name))}
             for place, here in places.items():
                 command = [word.replace(place, here) for word in command]
             command[command.index("--node") + 1] = name
@@ -107,7 +109,7 @@ class Machines:
         pages = [BESIDE.at(self.cluster.addresses[name]) for name in names]
         wait_for(lambda: all(is_ready(page.host, page.port) for page in pages), self.root)
 
-    def folder(self, name: str) -> Path:
+    def data_dir(self, name: str) -> Path:
         return self.root / "var" / name
 
     def stop(self, *names: str) -> None:
@@ -148,7 +150,7 @@ def a_day(machines: Machines, addresses: dict[str, Address], writer: Writer) -> 
     """What the operator does. Returns what was written before the backup."""
     machines.running["C"].kill()
     machines.running.pop("C").wait()
-    shutil.rmtree(machines.folder("C"))
+    shutil.rmtree(machines.data_dir("C"))
     left = {name: address for name, address in addresses.items() if name != "C"}
     machines.write(machines.cluster, left, joining="D")
     machines.start("D")
@@ -179,8 +181,8 @@ async def test_the_operator_workflow_runs_end_to_end(tmp_path: Path) -> None:
         addresses = dict(zip("ABCD", places, strict=False))
         machines = Machines(tmp_path / "here", old_source)
         stack.callback(machines.kill_all)
-        founders = {name: addresses[name] for name in "ABC"}
-        machines.write(read_cluster_file(DEPLOY / "systemd" / "cluster.toml"), founders)
+        initial_members = {name: addresses[name] for name in "ABC"}
+        machines.write(read_cluster_file(DEPLOY / "systemd" / "cluster.toml"), initial_members)
         await asyncio.to_thread(machines.start, *"ABC")
         await asyncio.to_thread(machines.wait, *"ABC")
 
@@ -197,8 +199,8 @@ async def test_the_operator_workflow_runs_end_to_end(tmp_path: Path) -> None:
         stack.callback(elsewhere.kill_all)
         fresh = dict(zip("XYZ", places[4:], strict=True))
         elsewhere.write(replace(machines.cluster, name="shop-2"), fresh, joining="YZ")
-        backup, folder = str(machines.root / "shop.backup"), str(elsewhere.folder("X"))
-        await asyncio.to_thread(elsewhere.paxos, "restore", backup, "--node", "X", folder)
+        backup, directory = str(machines.root / "shop.backup"), str(elsewhere.data_dir("X"))
+        await asyncio.to_thread(elsewhere.paxos, "restore", backup, "--node", "X", directory)
         await asyncio.to_thread(elsewhere.start, *"XYZ")
         await asyncio.to_thread(elsewhere.wait, "X")
         for name in "YZ":

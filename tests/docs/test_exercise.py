@@ -16,8 +16,8 @@ FORGETFUL, FAITHFUL, SECRETIVE = re.findall(r"```python\n(.*?)```", PAGE, flags=
 [SAID] = re.findall(r"```text\n(.*\n)```", PAGE)
 
 
-def explored(acceptor: str, folder: Path, *more: str) -> int:
-    (folder / "my.py").write_text(acceptor)
+def explored(acceptor: str, directory: Path, *more: str) -> int:
+    (directory / "my.py").write_text(acceptor)
     return main([*COMMAND.split(), *more])
 
 

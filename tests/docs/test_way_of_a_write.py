@@ -47,7 +47,7 @@ class Recorder:
 
 
 def knows_the_disks(server: LogServer) -> bool:
-    """Whether the change that names the founders' disks governs: until then, writes do more."""
+    """Whether the change that records the members' disks applies. Until then, writes do more."""
     configurations = server.node.log.configurations
     named = all(member.incarnation for member in configurations.newest.members)
     return named and len(configurations.steps) == 1

@@ -7,7 +7,7 @@ the newest one *always* an acceptable answer? With what it has learnt, more hist
 since now some recoveries happen. So it walks again, until it learns nothing new.
 
 A history may have any length. That is possible because only the order of serials matters: after
-each step they are numbered anew, 1, 2, 3 ..., and few situations remain. Nor does it matter which
+each step they are renumbered, 1, 2, 3 ..., and few situations remain. Nor does it matter which
 sector of a slot, or which of the two slots, is which: so both are kept sorted.
 """
 
@@ -45,7 +45,7 @@ class At(IntEnum):
 
     NOWHERE = 0  # there is no process
     REWRITTEN = 1  # open has rewritten the newest slot
-    MENDED = 2  # and the bad sectors of the other one
+    REPAIRED = 2  # and the bad sectors of the other one
     OPEN = 3
 
 
@@ -87,7 +87,7 @@ def rotten(sector: Sector) -> Sector:
 
 
 @cache  # most situations are reached in many ways
-def numbered_anew(now: Situation) -> Situation:
+def renumbered(now: Situation) -> Situation:
     """Number the serials by their order, and sort all whose order does not matter."""
     present = {serial for slot in now.slots for sector in slot for serial in sector.on_disk}
     present |= {sector.cached for slot in now.slots for sector in slot}
@@ -196,12 +196,12 @@ def steps(now: Situation, sound: set[Found]) -> Iterator[Situation]:
         yield from failures
         is_whole = not knows.bad and len(set(seen[1 - newest])) == 1
         yield done._replace(acceptable=(knows.serial,), at=At.OPEN) if is_whole else done
-    elif now.at == At.REWRITTEN:  # mend what is bad
+    elif now.at == At.REWRITTEN:  # repair what is bad
         where = [n for n in all_sectors if now.slots[other][n].cached == BAD][: now.bad]
         *failures, done = crashes_of_a_write(now, other, where, now.next_serial)
         yield from failures
-        yield done._replace(at=At.MENDED, bad=0)
-    elif now.at == At.MENDED:  # mend the rest
+        yield done._replace(at=At.REPAIRED, bad=0)
+    elif now.at == At.REPAIRED:  # repair the rest
         *failures, done = crashes_of_a_write(now, other, all_sectors, now.next_serial)
         yield from failures
         yield opened(done, other, (now.serial, now.next_serial))
@@ -227,7 +227,7 @@ def is_within_bounds(now: Situation, *, syncs_may_fail: bool) -> bool:
 def walk(sound: set[Found], sectors: int, *, syncs_may_fail: bool) -> dict[Found, bool]:
     """Go through all histories in which exactly these findings are recovered from."""
     after_init = (settled(1),) * sectors, (settled(2),) * sectors
-    start = numbered_anew(Situation(after_init, acceptable=(1, 2)))
+    start = renumbered(Situation(after_init, acceptable=(1, 2)))
     known = {start}
     ahead = [start]
     findings: dict[Found, bool] = {}
@@ -237,7 +237,7 @@ def walk(sound: set[Found], sectors: int, *, syncs_may_fail: bool) -> dict[Found
         newest = newest_whole(seen)
         is_right = newest is not None and seen[newest][0] in now.acceptable
         findings[by_order(*seen)] = findings.get(by_order(*seen), True) and is_right
-        for after in map(numbered_anew, (*misfortunes(now), *steps(now, sound))):
+        for after in map(renumbered, (*misfortunes(now), *steps(now, sound))):
             if after not in known and is_within_bounds(after, syncs_may_fail=syncs_may_fail):
                 known.add(after)
                 ahead.append(after)

@@ -8,8 +8,8 @@ from paxos import durable
 from paxos.proof.sim.disk_state import DiskState
 from paxos.proof.sim.simulated_disk import SimulatedDisk
 
-FOLDER = Path("/store")
-STATE = FOLDER / "state"
+DIRECTORY = Path("/store")
+STATE = DIRECTORY / "state"
 OWNER = durable.Owner("cluster", "a", "first life")
 SECRET = b"sixteen of bytes"
 """Of a log: see `write_ahead_log.init`."""
@@ -32,8 +32,8 @@ def filling(letter: str) -> bytes:
 def store_with(*saves: bytes, initial: bytes = b"initial") -> DiskState:
     """Return the disk after `init` and these saves, all acknowledged."""
     disk = SimulatedDisk()
-    durable.init(FOLDER, OWNER, initial=initial, disk=disk)
-    with durable.open(FOLDER, disk=disk) as store:
+    durable.init(DIRECTORY, OWNER, initial=initial, disk=disk)
+    with durable.open(DIRECTORY, disk=disk) as store:
         for state in saves:
             store.save(state)
     return disk.state
@@ -42,7 +42,7 @@ def store_with(*saves: bytes, initial: bytes = b"initial") -> DiskState:
 def torn_store(*saves: bytes, torn: bytes, sectors: int = 3) -> DiskState:
     """Return the same after one more save, of which only the first sectors reached the disk."""
     disk = SimulatedDisk(store_with(*saves))
-    store = durable.open(FOLDER, disk=disk)
+    store = durable.open(DIRECTORY, disk=disk)
     return disk.moments_of(lambda: store.save(torn))[sectors].flush()
 
 
@@ -53,7 +53,7 @@ def content(state: DiskState) -> bytes:
 
 def reopened(state: DiskState) -> durable.Store:
     """Open the store on the disk that a crash has left."""
-    return durable.open(FOLDER, disk=SimulatedDisk(state))
+    return durable.open(DIRECTORY, disk=SimulatedDisk(state))
 
 
 def serials(state: DiskState) -> list[int]:

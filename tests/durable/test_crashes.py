@@ -8,7 +8,7 @@ from functools import partial
 import pytest
 
 from durable.stores import (
-    FOLDER,
+    DIRECTORY,
     OWNER,
     SLOT_BYTES,
     STATE,
@@ -37,7 +37,7 @@ BEFORE_A_SAVE = {
 def states_of_a_save(before: DiskState) -> Iterator[tuple[DiskState, frozenset[bytes]]]:
     """Yield all that a crash during or after a save can leave, and what may be recovered then."""
     disk = SimulatedDisk(before)
-    store = durable.open(FOLDER, disk=disk)
+    store = durable.open(DIRECTORY, disk=disk)
     assert store.state == OLD
     *during, after = disk.moments_of(lambda: store.save(NEW))
     for crashed in crash_states(during):
@@ -50,7 +50,7 @@ def moments_of_opening(state: DiskState) -> tuple[list[DiskState], bytes]:
     """Open the store; return each moment of that, and what was recovered."""
     disk = SimulatedDisk(state)
     stores: list[durable.Store] = []
-    moments = disk.moments_of(lambda: stores.append(durable.open(FOLDER, disk=disk)))
+    moments = disk.moments_of(lambda: stores.append(durable.open(DIRECTORY, disk=disk)))
     return moments, stores[0].state
 
 
@@ -66,14 +66,14 @@ def test_a_second_crash_during_or_after_opening_loses_no_more_data() -> None:
                 if (state, demanded) not in checked:
                     checked.add((state, demanded))
                     assert reopened(state).state in demanded
-    assert len(checked) > 3**8  # a sector of the other slot: old, new, or what mends it
+    assert len(checked) > 3**8  # a sector of the other slot: old, new, or what repairs it
 
 
 def test_the_serial_of_a_torn_write_is_never_used_again() -> None:
     crashed = torn_store(OLD, torn=OTHER)
     used = set(serials(crashed))
     disk = SimulatedDisk(crashed)
-    store = durable.open(FOLDER, disk=disk)
+    store = durable.open(DIRECTORY, disk=disk)
     store.save(NEW)
     store.save(OLD)
     assert min(serials(disk.state)) > max(used)
@@ -82,7 +82,7 @@ def test_the_serial_of_a_torn_write_is_never_used_again() -> None:
 @pytest.mark.parametrize("before", BEFORE_A_SAVE.values(), ids=BEFORE_A_SAVE)
 def test_a_save_touches_only_the_slot_without_the_newest_state(before: DiskState) -> None:
     disk = SimulatedDisk(before)
-    store = durable.open(FOLDER, disk=disk)
+    store = durable.open(DIRECTORY, disk=disk)
     for state in (NEW, OTHER, NEW):
         newest = max(serials(disk.state))
         moments = disk.moments_of(partial(store.save, state))
@@ -105,32 +105,32 @@ def test_a_power_cut_during_bit_rot_repair_does_not_corrupt_the_store(
 
 def test_an_interrupted_init_is_atomic_and_can_be_retried() -> None:
     disk = SimulatedDisk()
-    moments = disk.moments_of(lambda: durable.init(FOLDER, OWNER, initial=OLD, disk=disk))
+    moments = disk.moments_of(lambda: durable.init(DIRECTORY, OWNER, initial=OLD, disk=disk))
     answers: set[durable.Answer] = set()
     for state in crash_states(moments, unread={"state.new"}):
-        report = durable.inspect(FOLDER, disk=SimulatedDisk(state))
+        report = durable.inspect(DIRECTORY, disk=SimulatedDisk(state))
         answers.add(report.answer)
         again = SimulatedDisk(state)
         if report.answer is durable.Answer.LOST:
-            durable.init(FOLDER, OWNER, initial=NEW, disk=again)
+            durable.init(DIRECTORY, OWNER, initial=NEW, disk=again)
             assert {reopened(left).state for left in crash_states([again.state])} == {NEW}
         else:
             assert report.state == OLD
             with pytest.raises(durable.StoreExistsError):
-                durable.init(FOLDER, OWNER, initial=NEW, disk=again)
+                durable.init(DIRECTORY, OWNER, initial=NEW, disk=again)
     assert answers == {durable.Answer.LOST, durable.Answer.FRESH}
 
 
 def test_init_ignores_the_data_of_an_unfinished_init() -> None:
     disk = SimulatedDisk()
-    moments = disk.moments_of(lambda: durable.init(FOLDER, OWNER, initial=OLD, disk=disk))
+    moments = disk.moments_of(lambda: durable.init(DIRECTORY, OWNER, initial=OLD, disk=disk))
     unfinished = next(
         state for state in moments if state.files and len(state.files[0].sectors) > 10
     )
     disk = SimulatedDisk(unfinished)
     with pytest.raises(durable.LostError):
-        durable.open(FOLDER, disk=disk)
+        durable.open(DIRECTORY, disk=disk)
     with disk.recorded() as record:
-        durable.init(FOLDER, OWNER, initial=NEW, disk=disk)
+        durable.init(DIRECTORY, OWNER, initial=NEW, disk=disk)
     assert "read_at" not in record.methods
     assert reopened(disk.state).state == NEW

@@ -16,20 +16,20 @@ from paxos.errors import MisuseError
 
 def test_a_file_is_written_read_and_renamed(tmp_path: Path) -> None:
     disk = PosixDisk()
-    disk.make_dir(tmp_path / "folder")
-    disk.make_dir(tmp_path / "folder")  # is there, and that is well
-    folder = disk.open_dir(tmp_path / "folder")
-    file = disk.create_file(tmp_path / "folder" / "old")
+    disk.make_dir(tmp_path / "directory")
+    disk.make_dir(tmp_path / "directory")  # is there, and that is well
+    directory = disk.open_dir(tmp_path / "directory")
+    file = disk.create_file(tmp_path / "directory" / "old")
     assert disk.write_at(file, 2, b"data") == 4
     disk.sync(file)
-    disk.rename(tmp_path / "folder" / "old", tmp_path / "folder" / "new")
-    disk.sync_dir(folder)
+    disk.rename(tmp_path / "directory" / "old", tmp_path / "directory" / "new")
+    disk.sync_dir(directory)
     assert disk.size(file) == 6
     assert disk.read_at(file, 1, 4) == b"\0dat"
     assert disk.read_at(file, 4, 100) == b"ta"
     disk.close(file)
-    disk.close(folder)
-    assert [path.name for path in (tmp_path / "folder").iterdir()] == ["new"]
+    disk.close(directory)
+    assert [path.name for path in (tmp_path / "directory").iterdir()] == ["new"]
 
 
 def test_creating_a_file_empties_it(tmp_path: Path) -> None:
@@ -53,7 +53,7 @@ def test_opening_never_creates(tmp_path: Path) -> None:
     with pytest.raises(FileNotFoundError):
         PosixDisk().open_file(tmp_path / "file", writable=True)
     with pytest.raises(FileNotFoundError):
-        PosixDisk().open_dir(tmp_path / "folder")
+        PosixDisk().open_dir(tmp_path / "directory")
     assert not list(tmp_path.iterdir())
 
 

@@ -20,17 +20,17 @@ from paxos.proof.sim.simulated_disk import SimulatedDisk
 
 
 @pytest.fixture
-def folder(tmp_path: Path) -> Path:
-    """Return a folder with a log that has two segments and a snapshot."""
-    folder = tmp_path / "log"
-    write_ahead_log.init(folder, OWNER, secret=SECRET, segment_bytes=8 * 512)
-    with write_ahead_log.open(folder) as log:
+def directory(tmp_path: Path) -> Path:
+    """Return a directory with a log that has two segments and a snapshot."""
+    directory = tmp_path / "log"
+    write_ahead_log.init(directory, OWNER, secret=SECRET, segment_bytes=8 * 512)
+    with write_ahead_log.open(directory) as log:
         for _ in range(4):
             log.append(bytes(1000))
         snapshot = log.write_snapshot()
         snapshot.add(b"stream")
         log.commit(b"", first=2, snapshot=snapshot)
-    return folder
+    return directory
 
 
 @pytest.mark.parametrize(
@@ -40,24 +40,24 @@ def folder(tmp_path: Path) -> Path:
         "snapshot-20261221", "snapshot-2026-12-21", "snapshot-1", "snapshot-", "notes",
     ],
 )  # fmt: skip
-def test_unrelated_files_are_left_alone(folder: Path, name: str) -> None:
-    (folder / name).write_text("mine")
-    write_ahead_log.open(folder).close()
-    assert (folder / name).read_text() == "mine"
+def test_unrelated_files_are_left_alone(directory: Path, name: str) -> None:
+    (directory / name).write_text("mine")
+    write_ahead_log.open(directory).close()
+    assert (directory / name).read_text() == "mine"
 
 
 @pytest.mark.parametrize(
     "name", ["segment-00000001", "snapshot-00000002", "snapshot-00000007.new", "segment.new"]
 )
-def test_leftover_files_of_a_crash_are_removed(folder: Path, name: str) -> None:
-    (folder / name).write_bytes(b"")
-    (folder / "segment-00000003").unlink()  # the spare: so a new one is made
-    write_ahead_log.open(folder).close()
-    assert not (folder / name).exists()
+def test_leftover_files_of_a_crash_are_removed(directory: Path, name: str) -> None:
+    (directory / name).write_bytes(b"")
+    (directory / "segment-00000003").unlink()  # the spare: so a new one is made
+    write_ahead_log.open(directory).close()
+    assert not (directory / name).exists()
 
 
-def test_the_working_directory_may_change(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.chdir(folder.parent)
+def test_the_working_directory_may_change(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(directory.parent)
     with write_ahead_log.open("log") as log:
         os.chdir("/")
         for _ in range(9):
@@ -67,7 +67,7 @@ def test_the_working_directory_may_change(folder: Path, monkeypatch: pytest.Monk
 
 @pytest.mark.parametrize("error", [errno.EAGAIN, errno.EACCES], ids=["NFS", "SMB"])
 def test_only_one_host_can_open_a_store_on_a_network_share(
-    folder: Path, monkeypatch: pytest.MonkeyPatch, error: int
+    directory: Path, monkeypatch: pytest.MonkeyPatch, error: int
 ) -> None:
     flock = fcntl.flock
 
@@ -79,20 +79,20 @@ def test_only_one_host_can_open_a_store_on_a_network_share(
                 raise OSError(error, os.strerror(error)) from None
 
     monkeypatch.setattr(fcntl, "flock", on_a_share)
-    with write_ahead_log.open(folder):
+    with write_ahead_log.open(directory):
         with pytest.raises(durable.LockedError):
-            durable.open(folder)
-        assert durable.inspect(folder).locked
-    assert not durable.inspect(folder).locked
+            durable.open(directory)
+        assert durable.inspect(directory).locked
+    assert not durable.inspect(directory).locked
 
 
-def test_a_share_without_locks_is_refused(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_share_without_locks_is_refused(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def without_locks(*_: int) -> None:
         raise OSError(errno.ENOLCK, "No locks available")
 
     monkeypatch.setattr(fcntl, "flock", without_locks)
     with pytest.raises(durable.UnsupportedError, match="a network file system that supports locks"):
-        durable.open(folder)
+        durable.open(directory)
 
 
 @pytest.mark.parametrize("method", ["sync_folder", "sync", "lock", "rename"])
@@ -122,24 +122,24 @@ def test_a_file_that_cannot_be_removed_yet_is_removed_by_the_next_opening() -> N
     assert "segment-00000001" not in disk.names(Path("/log"))
 
 
-def test_an_incomplete_copy_is_named_as_a_possible_cause(folder: Path) -> None:
-    (folder / "snapshot-00000001").unlink()
+def test_an_incomplete_copy_is_named_as_a_possible_cause(directory: Path) -> None:
+    (directory / "snapshot-00000001").unlink()
     with pytest.raises(durable.CorruptError, match="while its node ran may be incomplete"):
-        write_ahead_log.open(folder)
+        write_ahead_log.open(directory)
 
 
-def test_a_store_without_a_lock_file_is_inspected_and_opened(folder: Path) -> None:
-    (folder / "lock").unlink()  # as older versions made it
-    assert not durable.inspect(folder).locked
-    assert not (folder / "lock").exists()
-    write_ahead_log.open(folder).close()
+def test_a_store_without_a_lock_file_is_inspected_and_opened(directory: Path) -> None:
+    (directory / "lock").unlink()  # as older versions made it
+    assert not durable.inspect(directory).locked
+    assert not (directory / "lock").exists()
+    write_ahead_log.open(directory).close()
 
 
 def test_a_store_opens_even_if_no_file_can_be_created(
-    folder: Path, monkeypatch: pytest.MonkeyPatch
+    directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A store for one decision needs no new file, so older versions asked for no such right."""
-    (folder / "lock").unlink()
+    (directory / "lock").unlink()
     opened = os.open
 
     def refused(path: str, flags: int, *mode: int, dir_fd: int | None = None) -> int:
@@ -148,8 +148,8 @@ def test_a_store_opens_even_if_no_file_can_be_created(
         return opened(path, flags, *mode, dir_fd=dir_fd)
 
     monkeypatch.setattr(os, "open", refused)
-    with durable.open(folder), pytest.raises(durable.LockedError):
-        durable.open(folder)
+    with durable.open(directory), pytest.raises(durable.LockedError):
+        durable.open(directory)
 
 
 def init_log(disk: SimulatedDisk, *, sectors: int) -> None:

@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 import pytest
 
-from durable.stores import FOLDER, OWNER, SLOTS, STATE, filling, reopened, store_with, torn_store
+from durable.stores import DIRECTORY, OWNER, SLOTS, STATE, filling, reopened, store_with, torn_store
 from paxos import durable
 from paxos.proof.sim.disk_state import DiskState
 from paxos.proof.sim.simulated_disk import SimulatedDisk, nth_call_fails
@@ -31,11 +31,11 @@ NAMES = {
 
 
 def init(disk: SimulatedDisk) -> None:
-    durable.init(FOLDER, OWNER, initial=OLD, disk=disk)
+    durable.init(DIRECTORY, OWNER, initial=OLD, disk=disk)
 
 
 def open_and_close(disk: SimulatedDisk) -> None:
-    durable.open(FOLDER, disk=disk).close()
+    durable.open(DIRECTORY, disk=disk).close()
 
 
 def calls_of(state: DiskState, action: Callable[[SimulatedDisk], object]) -> int:
@@ -71,7 +71,7 @@ def every_call_fails(
 def test_init_reports_any_failure_and_can_be_retried(error: int) -> None:
     for disk in every_call_fails(DiskState(), init, error):
         again = SimulatedDisk(disk.state)
-        if durable.inspect(FOLDER, disk=again).answer is durable.Answer.LOST:
+        if durable.inspect(DIRECTORY, disk=again).answer is durable.Answer.LOST:
             init(again)
         assert reopened(again.state).state == OLD
 
@@ -87,7 +87,7 @@ def test_open_reports_any_failure_and_loses_nothing(error: int) -> None:
 @pytest.mark.parametrize("error", NAMES)
 def test_save_reports_any_failure(method: str, error: int) -> None:
     disk = SimulatedDisk(store_with(OLD))
-    store = durable.open(FOLDER, disk=disk)
+    store = durable.open(DIRECTORY, disk=disk)
     disk.fault = lambda called: error if called == method else None
     with pytest.raises(NAMES[error]) as caught:
         store.save(NEW)
@@ -98,13 +98,13 @@ def test_save_reports_any_failure(method: str, error: int) -> None:
 @pytest.mark.parametrize("error", [errno.EIO, errno.ENOSPC])
 def test_inspect_raises_only_if_it_cannot_produce_a_report(error: int) -> None:
     state = store_with(OLD)
-    disks = every_call_fails(state, lambda disk: durable.inspect(FOLDER, disk=disk), error)
+    disks = every_call_fails(state, lambda disk: durable.inspect(DIRECTORY, disk=disk), error)
     assert {disk.state for disk in disks} == {state}
 
 
 def test_sync_failure_is_final() -> None:
     disk = SimulatedDisk(store_with(OLD))
-    store = durable.open(FOLDER, disk=disk)
+    store = durable.open(DIRECTORY, disk=disk)
     disk.fault = lambda method: errno.EIO if method == "sync" else None
     with pytest.raises(durable.DiskError) as first:
         store.save(NEW)
@@ -127,7 +127,7 @@ def test_an_interrupted_save_also_makes_the_store_unusable() -> None:
             raise KeyboardInterrupt
 
     disk = SimulatedDisk(store_with(OLD))
-    store = durable.open(FOLDER, disk=disk)
+    store = durable.open(DIRECTORY, disk=disk)
     disk.fault = interrupt
     with pytest.raises(KeyboardInterrupt):
         store.save(NEW)
@@ -137,7 +137,7 @@ def test_an_interrupted_save_also_makes_the_store_unusable() -> None:
 
 def test_a_short_write_is_a_failure() -> None:
     disk = SimulatedDisk(store_with(OLD))
-    store = durable.open(FOLDER, disk=disk)
+    store = durable.open(DIRECTORY, disk=disk)
     disk.taken_by_a_write = 1024
     with pytest.raises(durable.DiskError, match="wrote only 1024 of 4096 bytes at byte 8192"):
         store.save(NEW)
@@ -151,7 +151,7 @@ def test_init_never_exposes_a_partially_written_store() -> None:
     disk.taken_by_a_write = 4096
     with pytest.raises(durable.DiskError):
         init(disk)
-    assert durable.inspect(FOLDER, disk=disk).answer is durable.Answer.LOST
+    assert durable.inspect(DIRECTORY, disk=disk).answer is durable.Answer.LOST
 
 
 def test_a_short_read_is_a_failure() -> None:
@@ -160,12 +160,12 @@ def test_a_short_read_is_a_failure() -> None:
             return super().read_at(file, offset, length - 1)
 
     with pytest.raises(durable.DiskError, match="read returned 12287 of 12288 bytes"):
-        durable.open(FOLDER, disk=ShortReads(store_with(OLD)))
+        durable.open(DIRECTORY, disk=ShortReads(store_with(OLD)))
 
 
 def test_a_failure_reports_the_operation_path_cause_and_remedy() -> None:
     disk = SimulatedDisk(store_with(OLD))
-    store = durable.open(FOLDER, disk=disk)
+    store = durable.open(DIRECTORY, disk=disk)
     disk.fault = lambda method: errno.ENOSPC
     with pytest.raises(durable.FullError) as caught:
         store.save(NEW)
@@ -182,7 +182,7 @@ def test_an_os_error_without_a_message_is_still_described() -> None:
             raise OSError
 
     with pytest.raises(durable.DiskError, match=r"sync failed \(OSError\(\)\)"):
-        durable.open(FOLDER, disk=Wordless(store_with(OLD)))
+        durable.open(DIRECTORY, disk=Wordless(store_with(OLD)))
 
 
 @pytest.mark.parametrize(

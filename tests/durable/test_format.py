@@ -10,8 +10,8 @@ import pytest
 
 from durable.stores import (
     BLOCK_BYTES,
+    DIRECTORY,
     FILE_BYTES,
-    FOLDER,
     OWNER,
     SECTOR_BYTES,
     SLOTS,
@@ -43,7 +43,7 @@ def patched(offset: int, data: bytes, state: DiskState = STORE) -> DiskState:
 
 
 def inspected(state: DiskState) -> durable.Report:
-    return durable.inspect(FOLDER, disk=SimulatedDisk(state))
+    return durable.inspect(DIRECTORY, disk=SimulatedDisk(state))
 
 
 def with_file(data: bytes) -> DiskState:
@@ -89,7 +89,7 @@ def test_a_store_with_a_later_format_is_foreign() -> None:
     state = patched(12, b"\0\2")
     assert inspected(state).answer is Answer.FOREIGN
     with pytest.raises(durable.ForeignError, match="format 2, but this release reads 1"):
-        durable.open(FOLDER, disk=SimulatedDisk(state))
+        durable.open(DIRECTORY, disk=SimulatedDisk(state))
 
 
 def test_a_file_with_another_magic_is_foreign() -> None:

@@ -9,8 +9,8 @@ from hypothesis import strategies as st
 
 from durable.stores import (
     BLOCK_BYTES,
+    DIRECTORY,
     FILE_BYTES,
-    FOLDER,
     SECTOR_BYTES,
     STATE,
     content,
@@ -28,9 +28,9 @@ GOOD = content(STORE)
 def open_or_fault(data: bytes) -> None:
     """Open a store whose file has these bytes: it opens for good, or a fault says why not."""
     disk = SimulatedDisk(STORE.with_content(STATE, data))
-    report = durable.inspect(FOLDER, disk=disk)
+    report = durable.inspect(DIRECTORY, disk=disk)
     try:
-        store = durable.open(FOLDER, disk=disk)
+        store = durable.open(DIRECTORY, disk=disk)
     except FaultError:
         assert report.answer in {Answer.CORRUPT, Answer.FOREIGN}
         return
@@ -38,7 +38,7 @@ def open_or_fault(data: bytes) -> None:
     assert store.state == report.state
     store.save(b"third")
     store.close()
-    assert durable.inspect(FOLDER, disk=disk).state == b"third"
+    assert durable.inspect(DIRECTORY, disk=disk).state == b"third"
 
 
 def summed(body: bytes) -> bytes:

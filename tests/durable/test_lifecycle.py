@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from durable.stores import CAPACITY, FILE_BYTES, FOLDER, OWNER, store_with
+from durable.stores import CAPACITY, DIRECTORY, FILE_BYTES, OWNER, store_with
 from paxos import durable
 from paxos.durable import Answer
 from paxos.errors import MisuseError
@@ -25,37 +25,37 @@ with durable.open(sys.argv[1]):
 
 
 @pytest.fixture
-def folder(tmp_path: Path) -> Path:
-    """Return a folder with a fresh store."""
+def directory(tmp_path: Path) -> Path:
+    """Return a directory with a fresh store."""
     durable.init(tmp_path / "store", OWNER, initial=b"initial")
     return tmp_path / "store"
 
 
-def bytes_in(folder: Path) -> dict[str, bytes]:
-    return {path.name: path.read_bytes() for path in folder.iterdir()}
+def bytes_in(directory: Path) -> dict[str, bytes]:
+    return {path.name: path.read_bytes() for path in directory.iterdir()}
 
 
-def test_the_last_saved_state_survives_reopening(folder: Path) -> None:
+def test_the_last_saved_state_survives_reopening(directory: Path) -> None:
     for state in (b"first", b"second", b"", b"fourth"):
-        with durable.open(folder) as store:
+        with durable.open(directory) as store:
             store.save(state)
             assert store.state == state
-        with durable.open(folder) as store:
+        with durable.open(directory) as store:
             assert store.state == state
 
 
-def test_a_fresh_store_holds_the_initial_state(folder: Path) -> None:
-    with durable.open(str(folder)) as store:
+def test_a_fresh_store_holds_the_initial_state(directory: Path) -> None:
+    with durable.open(str(directory)) as store:
         assert store.state == b"initial"
         assert store.owner == OWNER
         assert store.report.answer is Answer.FRESH
 
 
-def test_a_store_is_one_file_that_never_grows(folder: Path) -> None:
-    with durable.open(folder) as store:
+def test_a_store_is_one_file_that_never_grows(directory: Path) -> None:
+    with durable.open(directory) as store:
         for n in range(10):
             store.save(bytes(n))
-    sizes = {name: len(content) for name, content in bytes_in(folder).items()}
+    sizes = {name: len(content) for name, content in bytes_in(directory).items()}
     assert sizes == {"lock": 0, "state": FILE_BYTES}
 
 
@@ -70,13 +70,13 @@ def test_a_state_may_fill_its_slot(tmp_path: Path, slot_bytes: int) -> None:
         assert store.state == full
 
 
-def test_an_oversized_state_is_rejected_and_the_store_stays_usable(folder: Path) -> None:
-    with durable.open(folder) as store:
+def test_an_oversized_state_is_rejected_and_the_store_stays_usable(directory: Path) -> None:
+    with durable.open(directory) as store:
         store.save(b"kept")
-        before = bytes_in(folder)
+        before = bytes_in(directory)
         with pytest.raises(MisuseError, match=f"{CAPACITY + 1} bytes.*4096 bytes holds {CAPACITY}"):
             store.save(bytes(CAPACITY + 1))
-        assert bytes_in(folder) == before
+        assert bytes_in(directory) == before
         assert store.state == b"kept"
         store.save(b"next")
         assert store.state == b"next"
@@ -94,11 +94,11 @@ def test_init_needs_the_parent_directory(tmp_path: Path) -> None:
         durable.init(tmp_path / "missing" / "store", OWNER, initial=b"")
 
 
-def test_init_leaves_a_store_alone(folder: Path) -> None:
-    before = bytes_in(folder)
+def test_init_leaves_a_store_alone(directory: Path) -> None:
+    before = bytes_in(directory)
     with pytest.raises(durable.StoreExistsError, match="open it"):
-        durable.init(folder, OWNER, initial=b"other")
-    assert bytes_in(folder) == before
+        durable.init(directory, OWNER, initial=b"other")
+    assert bytes_in(directory) == before
 
 
 def test_init_overwrites_the_leftovers_of_an_unfinished_init(tmp_path: Path) -> None:
@@ -191,64 +191,64 @@ def test_somebody_elses_file_is_foreign_and_left_alone(tmp_path: Path) -> None:
     ],
 )
 def test_the_store_of_another_node_is_foreign_and_left_alone(
-    folder: Path, cluster: str | None, node_id: str | None, complaint: str
+    directory: Path, cluster: str | None, node_id: str | None, complaint: str
 ) -> None:
-    before = bytes_in(folder)
+    before = bytes_in(directory)
     with pytest.raises(durable.ForeignError, match=complaint):
-        durable.open(folder, cluster=cluster, node_id=node_id)
-    assert bytes_in(folder) == before
+        durable.open(directory, cluster=cluster, node_id=node_id)
+    assert bytes_in(directory) == before
 
 
-def test_the_store_of_the_expected_node_opens(folder: Path) -> None:
-    durable.open(folder, cluster="cluster", node_id="a").close()
+def test_the_store_of_the_expected_node_opens(directory: Path) -> None:
+    durable.open(directory, cluster="cluster", node_id="a").close()
 
 
-def test_inspect_reports_everything_and_changes_nothing(folder: Path) -> None:
-    with durable.open(folder) as store:
+def test_inspect_reports_everything_and_changes_nothing(directory: Path) -> None:
+    with durable.open(directory) as store:
         store.save(b"saved")
-    before = bytes_in(folder)
-    assert durable.inspect(folder) == durable.Report(
+    before = bytes_in(directory)
+    assert durable.inspect(directory) == durable.Report(
         Answer.SOUND, "both slots are whole", locked=False, owner=OWNER, state=b"saved"
     )
-    assert bytes_in(folder) == before
+    assert bytes_in(directory) == before
 
 
 def test_concurrent_inspections_do_not_block_each_other() -> None:
     disk = SimulatedDisk(store_with(b"saved"))
-    assert disk.lock(disk.open_dir(FOLDER), shared=True)
-    assert not durable.inspect(FOLDER, disk=disk).locked
+    assert disk.lock(disk.open_dir(DIRECTORY), shared=True)
+    assert not durable.inspect(DIRECTORY, disk=disk).locked
 
 
-def test_a_second_process_fails_immediately_to_open_the_store(folder: Path) -> None:
+def test_a_second_process_fails_immediately_to_open_the_store(directory: Path) -> None:
     with subprocess.Popen(
-        [sys.executable, "-c", HOLD_THE_STORE_OPEN, str(folder)],
+        [sys.executable, "-c", HOLD_THE_STORE_OPEN, str(directory)],
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
     ) as other:
         assert other.stdout is not None
         assert other.stdout.readline() == b"open\n"
         with pytest.raises(durable.LockedError, match="another process has this store open"):
-            durable.open(folder)
+            durable.open(directory)
         with pytest.raises(durable.LockedError):
-            durable.init(folder, OWNER, initial=b"")
-        assert durable.inspect(folder).locked
+            durable.init(directory, OWNER, initial=b"")
+        assert durable.inspect(directory).locked
         other.communicate()
-    durable.open(folder).close()
-    assert not durable.inspect(folder).locked
+    durable.open(directory).close()
+    assert not durable.inspect(directory).locked
 
 
-def test_the_lock_is_released_after_close_or_a_failed_open(folder: Path) -> None:
-    store = durable.open(folder)
+def test_the_lock_is_released_after_close_or_a_failed_open(directory: Path) -> None:
+    store = durable.open(directory)
     with pytest.raises(durable.LockedError):
-        durable.open(folder)
+        durable.open(directory)
     store.close()
     with pytest.raises(durable.ForeignError):
-        durable.open(folder, node_id="other")
-    durable.open(folder).close()
+        durable.open(directory, node_id="other")
+    durable.open(directory).close()
 
 
-def test_using_a_closed_store_raises(folder: Path) -> None:
-    store = durable.open(folder)
+def test_using_a_closed_store_raises(directory: Path) -> None:
+    store = durable.open(directory)
     store.close()
     store.close()
     with pytest.raises(MisuseError, match="closed: open it again"):
@@ -260,9 +260,9 @@ def test_using_a_closed_store_raises(folder: Path) -> None:
 
 def test_a_deep_copy_of_an_open_store_is_independent() -> None:
     disk = SimulatedDisk(store_with(b"first"))
-    with durable.open(FOLDER, disk=disk) as store:
+    with durable.open(DIRECTORY, disk=disk) as store:
         copied, its_disk = deepcopy((store, disk))
         copied.save(b"second")
         store.save(b"another")
-    with durable.open(FOLDER, disk=SimulatedDisk(its_disk.state)) as found:
+    with durable.open(DIRECTORY, disk=SimulatedDisk(its_disk.state)) as found:
         assert found.state == b"second"

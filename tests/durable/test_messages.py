@@ -10,7 +10,7 @@ import pytest
 
 from durable.stores import (
     BLOCK_BYTES,
-    FOLDER,
+    DIRECTORY,
     OWNER,
     SLOT_BYTES,
     STATE,
@@ -76,7 +76,7 @@ def test_a_failure_in_open_names_the_operation_and_path() -> None:
 
 def test_a_short_write_or_read_is_reported_with_its_path() -> None:
     disk = SimulatedDisk(store_with(OLD))
-    store = durable.open(FOLDER, disk=disk)
+    store = durable.open(DIRECTORY, disk=disk)
     disk.taken_by_a_write = 512
     with pytest.raises(durable.DiskError) as caught:
         store.save(NEW)
@@ -88,13 +88,13 @@ def test_a_short_write_or_read_is_reported_with_its_path() -> None:
             return super().read_at(file, offset, length - 1)
 
     with pytest.raises(durable.DiskError) as caught:
-        durable.open(FOLDER, disk=ShortReads(store_with(OLD)))
+        durable.open(DIRECTORY, disk=ShortReads(store_with(OLD)))
     assert caught.value.path == STATE
 
 
 def test_a_broken_store_names_its_file() -> None:
     disk = SimulatedDisk(store_with(OLD))
-    store = durable.open(FOLDER, disk=disk)
+    store = durable.open(DIRECTORY, disk=disk)
     disk.fault = lambda method: errno.EIO
     with pytest.raises(durable.DiskError):
         store.save(NEW)
@@ -105,7 +105,7 @@ def test_a_broken_store_names_its_file() -> None:
 
 def test_an_owner_mismatch_is_reported_with_the_file() -> None:
     with pytest.raises(durable.ForeignError) as caught:
-        durable.open(FOLDER, node_id="Z", disk=SimulatedDisk(store_with(OLD)))
+        durable.open(DIRECTORY, node_id="Z", disk=SimulatedDisk(store_with(OLD)))
     assert caught.value.path == STATE
     assert "not to 'Z'" in str(caught.value)
 
@@ -141,8 +141,8 @@ def test_a_report_describes_the_store_and_whether_it_is_in_use(
 ) -> None:
     disk = SimulatedDisk(state)
     if locked and answer is not Answer.LOST:
-        assert disk.lock(disk.open_dir(FOLDER), shared=False)
-    report = durable.inspect(FOLDER, disk=disk)
+        assert disk.lock(disk.open_dir(DIRECTORY), shared=False)
+    report = durable.inspect(DIRECTORY, disk=disk)
     assert (report.answer, report.locked) == (answer, locked and answer is not Answer.LOST)
     assert report.what.startswith(what)
 
@@ -150,8 +150,8 @@ def test_a_report_describes_the_store_and_whether_it_is_in_use(
 def test_a_corrupt_slot_in_use_is_reported_as_in_use() -> None:
     state = store_with(OLD, NEW).damage(STATE, BLOCK_BYTES + SLOT_BYTES, b"rot")
     disk = SimulatedDisk(state)
-    assert disk.lock(disk.open_dir(FOLDER), shared=False)
-    report = durable.inspect(FOLDER, disk=disk)
+    assert disk.lock(disk.open_dir(DIRECTORY), shared=False)
+    report = durable.inspect(DIRECTORY, disk=disk)
     assert (report.answer, report.locked) == (Answer.CORRUPT, True)
 
 
@@ -161,12 +161,12 @@ def test_contradictory_slots_are_reported_at_the_offset_of_the_first() -> None:
     from paxos.durable.state_file import encode_slot
 
     image = encode_slot(0, SLOT_BYTES, 2, OLD, saved=True)
-    report = durable.inspect(FOLDER, disk=SimulatedDisk(store.damage(STATE, BLOCK_BYTES, image)))
+    report = durable.inspect(DIRECTORY, disk=SimulatedDisk(store.damage(STATE, BLOCK_BYTES, image)))
     assert f"damaged at byte {BLOCK_BYTES}: the slots contradict each other" in report.what
 
 
 def test_an_open_store_is_not_reported_as_in_use_by_another() -> None:
-    with durable.open(FOLDER, disk=SimulatedDisk(store_with(OLD))) as store:
+    with durable.open(DIRECTORY, disk=SimulatedDisk(store_with(OLD))) as store:
         assert store.report.locked is False
 
 
@@ -179,7 +179,9 @@ def test_an_open_store_is_not_reported_as_in_use_by_another() -> None:
             "Windows cannot sync a directory, so a store could vanish after a power cut. Run this",
         ),
         (
-            lambda: durable.init(FOLDER, OWNER, initial=OLD, disk=SimulatedDisk(store_with(OLD))),
+            lambda: durable.init(
+                DIRECTORY, OWNER, initial=OLD, disk=SimulatedDisk(store_with(OLD))
+            ),
             "/store already holds a store: open it, or use another directory",
         ),
     ],
@@ -192,7 +194,7 @@ def test_a_misuse_error_suggests_the_fix(misuse: object, words: str) -> None:
 
 
 def closed_store() -> durable.Store:
-    store = durable.open(FOLDER, disk=SimulatedDisk(store_with(OLD)))
+    store = durable.open(DIRECTORY, disk=SimulatedDisk(store_with(OLD)))
     store.close()
     return store
 
@@ -212,23 +214,23 @@ def closed_store() -> durable.Store:
 )
 def test_an_invalid_file_is_reported_with_its_path(state: DiskState, words: str) -> None:
     with pytest.raises(durable.StorageError) as caught:
-        durable.open(FOLDER, disk=SimulatedDisk(state))
+        durable.open(DIRECTORY, disk=SimulatedDisk(state))
     assert caught.value.path == STATE
     assert str(caught.value).startswith(f"{STATE}: {words}")
 
 
 def test_a_locked_store_is_reported_with_its_directory() -> None:
     disk = SimulatedDisk(store_with(OLD))
-    assert disk.lock(disk.open_dir(FOLDER), shared=False)
+    assert disk.lock(disk.open_dir(DIRECTORY), shared=False)
     with pytest.raises(durable.LockedError) as caught:
-        durable.open(FOLDER, disk=disk)
-    assert caught.value.path == FOLDER
-    assert str(caught.value).startswith(f"{FOLDER}: another process has this store open. Stop")
+        durable.open(DIRECTORY, disk=disk)
+    assert caught.value.path == DIRECTORY
+    assert str(caught.value).startswith(f"{DIRECTORY}: another process has this store open. Stop")
 
 
 def test_an_init_in_progress_is_reported_as_lost_and_locked() -> None:
     disk = SimulatedDisk()
-    disk.make_dir(FOLDER)
-    assert disk.lock(disk.open_dir(FOLDER), shared=False)
-    report = durable.inspect(FOLDER, disk=disk)
+    disk.make_dir(DIRECTORY)
+    assert disk.lock(disk.open_dir(DIRECTORY), shared=False)
+    report = durable.inspect(DIRECTORY, disk=disk)
     assert (report.answer, report.locked) == (Answer.LOST, True)

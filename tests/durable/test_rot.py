@@ -6,8 +6,8 @@ import pytest
 
 from durable.stores import (
     BLOCK_BYTES,
+    DIRECTORY,
     FILE_BYTES,
-    FOLDER,
     SECTOR_BYTES,
     SLOT_BYTES,
     STATE,
@@ -33,7 +33,7 @@ def flip(state: DiskState, offset: int, bits: int) -> DiskState:
 
 
 def inspected(state: DiskState) -> Report:
-    return durable.inspect(FOLDER, disk=SimulatedDisk(state))
+    return durable.inspect(DIRECTORY, disk=SimulatedDisk(state))
 
 
 def sector_of(offset: int) -> int:
@@ -71,7 +71,7 @@ def test_damage_outside_the_newest_state_is_detected_and_loses_nothing(bits: int
 @pytest.mark.parametrize("offset", range(BLOCK_BYTES, BLOCK_BYTES + SLOT_BYTES, 100))
 def test_damage_outside_the_newest_state_is_repaired_on_open(offset: int) -> None:
     disk = SimulatedDisk(flip(STORE, offset, 0xFF))
-    with durable.open(FOLDER, disk=disk) as store:
+    with durable.open(DIRECTORY, disk=disk) as store:
         assert store.state == NEW
         assert store.report.bad == (sector_of(offset),)
     report = inspected(disk.state)
@@ -83,7 +83,7 @@ def test_opening_a_corrupt_store_names_the_place_and_changes_nothing(offset: int
     damaged = flip(STORE, offset, 0xFF)
     disk = SimulatedDisk(damaged)
     with pytest.raises(durable.CorruptError) as caught:
-        durable.open(FOLDER, disk=disk)
+        durable.open(DIRECTORY, disk=disk)
     assert caught.value.path == STATE
     assert caught.value.offset == (0 if offset < BLOCK_BYTES else sector_of(offset))
     assert disk.state == damaged
@@ -125,7 +125,7 @@ def test_all_bit_rot_is_reported_and_the_first_offset_is_named() -> None:
 
 def test_a_repaired_fresh_store_is_still_fresh() -> None:
     healed = SimulatedDisk(flip(store_with(initial=OLD), BLOCK_BYTES, 0xFF))
-    durable.open(FOLDER, disk=healed).close()
+    durable.open(DIRECTORY, disk=healed).close()
     assert max(serials(healed.state)) == 3
     assert inspected(healed.state).answer is Answer.FRESH
 
@@ -139,11 +139,12 @@ def test_the_report_of_a_corrupt_store_still_names_its_owner() -> None:
 
 def test_bit_rot_in_an_open_store_is_detected_on_the_next_open() -> None:
     disk = SimulatedDisk(STORE)
-    store = durable.open(FOLDER, disk=disk)
+    store = durable.open(DIRECTORY, disk=disk)
     disk.state = flip(disk.state, NEWEST.start, 0xFF)  # under the newest state
     moments = disk.moments_of(lambda: store.save(OLD))
     assert reopened(disk.state).state == OLD
     cut_off = {
-        durable.inspect(FOLDER, disk=SimulatedDisk(s)).answer for s in crash_states(moments[1:-1])
+        durable.inspect(DIRECTORY, disk=SimulatedDisk(s)).answer
+        for s in crash_states(moments[1:-1])
     }
     assert Answer.CORRUPT in cut_off

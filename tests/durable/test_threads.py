@@ -9,7 +9,7 @@ from itertools import count
 
 import pytest
 
-from durable.stores import FOLDER, filling, reopened, store_with
+from durable.stores import DIRECTORY, filling, reopened, store_with
 from paxos import durable
 from paxos.errors import MisuseError
 from paxos.proof.sim.simulated_disk import SimulatedDisk
@@ -27,7 +27,7 @@ def test_a_call_during_a_save_is_rejected_and_the_save_completes(call: str) -> N
                 store.save(OTHER) if call == "save" else store.close()
 
     disk = SimulatedDisk(store_with(OLD))
-    store = durable.open(FOLDER, disk=disk)
+    store = durable.open(DIRECTORY, disk=disk)
     disk.fault = meanwhile
     store.save(NEW)
     assert store.state == NEW
@@ -52,7 +52,7 @@ def test_a_store_can_be_closed_after_an_interrupt_at_any_point_of_a_save() -> No
             raise KeyboardInterrupt
 
     for nth in count():  # noqa: B007 - `interrupt` reads it
-        store, calls = durable.open(FOLDER, disk=SimulatedDisk(store_with(OLD))), count()
+        store, calls = durable.open(DIRECTORY, disk=SimulatedDisk(store_with(OLD))), count()
         before = sys.gettrace()
         sys.settrace(interrupt)
         try:

@@ -15,13 +15,13 @@ A, B, C = (BootstrapRecord(name, f"disk-{name}", ABC) for name in ABC)
 
 
 def having_heard(record: BootstrapRecord, *answers: BootstrapRecord | Voter) -> Bootstrapper:
-    """A founder that has heard these answers, and has saved all that follows from them."""
-    founder = Bootstrapper(record, FILE)
+    """A initial member that has heard these answers, and has saved all that follows from them."""
+    bootstrapper = Bootstrapper(record, FILE)
     for answer in answers:
-        founder.receive(answer)
-        while founder.to_save is not None:
-            founder.saved()
-    return founder
+        bootstrapper.receive(answer)
+        while bootstrapper.to_save is not None:
+            bootstrapper.saved()
+    return bootstrapper
 
 
 LISTED = having_heard(A, B, C).record
@@ -31,9 +31,9 @@ B_JOINED, C_JOINED = (having_heard(record, LISTED).record for record in (B, C))
 
 
 def test_the_first_member_proposes_a_plan_with_all_disks() -> None:
-    founding = LISTED.plan
-    assert founding is not None
-    disks = [(each.node_id, each.incarnation) for each in founding.configuration.members]
+    plan = LISTED.plan
+    assert plan is not None
+    disks = [(each.node_id, each.incarnation) for each in plan.configuration.members]
     assert disks == [("A", "disk-A"), ("B", "disk-B"), ("C", "disk-C")]
 
 
@@ -59,10 +59,10 @@ def test_a_joined_node_votes_once_another_member_does() -> None:
 
 
 def test_an_unsaved_record_is_not_published() -> None:
-    founder = Bootstrapper(B, FILE)
-    founder.receive(LISTED)
-    assert founder.to_save == B_JOINED
-    assert founder.record == B
+    bootstrapper = Bootstrapper(B, FILE)
+    bootstrapper.receive(LISTED)
+    assert bootstrapper.to_save == B_JOINED
+    assert bootstrapper.record == B
 
 
 def test_a_single_initial_member_bootstraps_alone() -> None:
@@ -98,9 +98,9 @@ def test_a_node_keeps_its_plan_if_the_lost_disks_may_have_decided_something() ->
 
 def test_a_plan_that_omits_a_member_of_the_local_file_is_not_joined() -> None:
     file = Configuration((*FILE.members, Member("D", "")))
-    founder = Bootstrapper(B, file)
-    founder.receive(LISTED)
-    assert founder.to_save is None
+    bootstrapper = Bootstrapper(B, file)
+    bootstrapper.receive(LISTED)
+    assert bootstrapper.to_save is None
 
 
 def test_no_plan_is_proposed_while_the_cluster_files_differ() -> None:
@@ -108,11 +108,11 @@ def test_no_plan_is_proposed_while_the_cluster_files_differ() -> None:
 
 
 def test_the_log_starts_at_the_highest_proposed_slot() -> None:
-    founding = having_heard(
+    plan = having_heard(
         replace(A, first_slot=5), replace(B, first_slot=9), replace(C, first_slot=7)
     ).record.plan
-    assert founding is not None
-    assert founding.first_slot == 9
+    assert plan is not None
+    assert plan.first_slot == 9
 
 
 def test_members_with_different_backups_refuse_each_other() -> None:
@@ -144,11 +144,11 @@ def test_a_node_that_abandoned_a_completed_plan_names_the_remedy() -> None:
 
 
 def test_a_plan_is_not_abandoned_while_a_silent_member_may_be_voting() -> None:
-    founder = Bootstrapper(LISTED, FILE)
-    founder.receive(C_JOINED)
-    founder.missed("C")
-    founder.receive(replace(B, disk="new"))
-    assert founder.to_save is None
+    bootstrapper = Bootstrapper(LISTED, FILE)
+    bootstrapper.receive(C_JOINED)
+    bootstrapper.missed("C")
+    bootstrapper.receive(replace(B, disk="new"))
+    assert bootstrapper.to_save is None
 
 
 def test_a_disk_gets_another_incarnation_in_each_round() -> None:

@@ -365,4 +365,4 @@ def test_a_declined_session_fails_its_waiting_commands():
     assert first in made.ready(0.0).ended
     assert (first.problem, first.reason) == (Problem.REFUSED, "not here")
     made.begin(second)
-    assert len(sent_by(made, 0.0)) == 1  # it tries anew
+    assert len(sent_by(made, 0.0)) == 1  # it tries again

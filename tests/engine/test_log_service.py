@@ -44,7 +44,7 @@ from paxos.store.archive import Archive
 from paxos.store.disk_tasks import AddChunk, AddPiece, BeginFetch, BeginSnapshot, FinishSnapshot
 from paxos.store.task_results import TaskRefusedError
 
-FOLDER = Path("/node")
+DIRECTORY = Path("/node")
 ALONE = Configurations.fixed(Configuration.of([Member("A", "of A")]))
 NAMES = 2_000
 """In a ledger whose snapshot has several chunks."""
@@ -82,9 +82,9 @@ class Node:
     def __init__(self, make=Ledger, every=1000, **options):
         disk, owner = SimulatedDisk(), Owner("shop", "A", "of A")
         create_log_store(
-            FOLDER, owner, ALONE, window=64, secret=SECRET, segment_bytes=1 << 18, disk=disk
+            DIRECTORY, owner, ALONE, window=64, secret=SECRET, segment_bytes=1 << 18, disk=disk
         )
-        self.archive = Archive(open_log_store(FOLDER, disk=disk))
+        self.archive = Archive(open_log_store(DIRECTORY, disk=disk))
         self.now = 0.0
         node = LogNode.recover(
             Identity("shop", "A", "of A"),
@@ -379,7 +379,7 @@ class StillRateLedger(RateLedger, StillLedger):
 
 @pytest.mark.parametrize("make", [RateLedger, StillRateLedger])
 def test_a_node_continues_if_its_machine_fails_to_produce_a_snapshot(make):
-    """All nodes would end, and again after each start. So the log is kept until that is mended."""
+    """All nodes would end, and again after each start. So the log is kept until that is fixed."""
     node = Node(make, every=3)
     rate = node.service.replica.machine.rate
     rate.value = "much"
@@ -479,7 +479,7 @@ def test_an_unreadable_snapshot_offer_is_refused_without_stopping_the_node():
 
 
 def test_one_of_several_concurrent_offers_is_accepted():
-    """Three nodes offer three snapshots, again and again: to change would be to begin anew."""
+    """Three nodes offer three snapshots, again and again: to change would be to begin again."""
     node = Fetcher()
     for sender, below in (("A", 10), ("B", 11), ("C", 12), ("A", 10), ("B", 11)):
         node.hear(sender, offer(below, b"a stream"))

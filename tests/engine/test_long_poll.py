@@ -26,8 +26,8 @@ def watch(node: Node, known: int | None, call: Any = TEA) -> int:
     return node.number
 
 
-def news(node: Node, number: int) -> int | None:
-    """The new answer to this question, or None if there is no news yet."""
+def new_answer(node: Node, number: int) -> int | None:
+    """The new answer to this question, or None if there is no change yet."""
     reply = node.replies.get(number)
     if not isinstance(reply, Answered) or reply.outcome.sequence != CHANGED:
         return None
@@ -36,8 +36,8 @@ def news(node: Node, number: int) -> int | None:
 
 def test_a_changed_result_is_returned_immediately() -> None:
     node = Node()
-    assert news(node, watch(node, None)) == 0
-    assert news(node, watch(node, 1)) == 0
+    assert new_answer(node, watch(node, None)) == 0
+    assert new_answer(node, watch(node, 1)) == 0
 
 
 def test_a_long_poll_returns_when_its_result_changes() -> None:
@@ -47,7 +47,7 @@ def test_a_long_poll_returns_when_its_result_changes() -> None:
     assert asked not in node.replies
     node.now += 0.01
     node.add("tea")
-    assert news(node, asked) == 1
+    assert new_answer(node, asked) == 1
 
 
 def test_a_long_poll_times_out_as_unchanged() -> None:
@@ -75,7 +75,7 @@ def test_a_differently_encoded_equal_result_is_not_a_change() -> None:
 
 
 def test_many_watchers_do_not_slow_down_a_busy_log(monkeypatch: pytest.MonkeyPatch) -> None:
-    """They hear of changes a little later instead."""
+    """They learn of changes a little later instead."""
     node = Node()
     asked, looks = [watch(node, 0) for _ in range(100)], []
     real = node.service.replica.query
@@ -87,7 +87,7 @@ def test_many_watchers_do_not_slow_down_a_busy_log(monkeypatch: pytest.MonkeyPat
     node.add("tea")
     while asked[-1] not in node.replies:
         node.wait()
-    assert {news(node, each) for each in asked} == {1}
+    assert {new_answer(node, each) for each in asked} == {1}
 
 
 def test_an_exception_in_a_watched_query_is_reported() -> None:

@@ -22,7 +22,7 @@ from paxos.store.disk_tasks import SavePeerPositions
 
 
 def refusal(disks: PeerDisks, run: int, began: int, synced: int, node_id: str = "C") -> str:
-    """Why this report is refused, or an empty text."""
+    """Why this report is refused, or an empty string."""
     try:
         disks.check(node_id, "of C", encode_position(run, began, synced))
     except MalformedError as error:
@@ -50,11 +50,11 @@ def test_a_healthy_disk_is_accepted_for_any_order_of_reports(seed: int) -> None:
 
 
 class Run:
-    """A run of one node, perhaps from a copy of its folder: the batches in it, by their writers."""
+    """A run of one node, perhaps from a copied directory. It lists who wrote each batch."""
 
-    def __init__(self, number: int, folder: tuple[int, ...]) -> None:
-        self.number, self.began, self.folder = number, len(folder), folder
-        self.has_news = True  # it reports at its start, and soon after each batch
+    def __init__(self, number: int, directory: tuple[int, ...]) -> None:
+        self.number, self.began, self.directory = number, len(directory), directory
+        self.has_changed = True  # it reports at its start, and soon after each batch
 
 
 @pytest.mark.parametrize("seed", range(100))
@@ -64,24 +64,24 @@ def test_a_run_that_lacks_a_batch_from_another_run_is_refused(seed: int) -> None
     runs, copies = [Run(1000, heard)], [heard]
     for number in range(1, 100):
         run = random.choice(runs)
-        if run.has_news:
-            run.has_news = False
-            lacks_some = run.folder[: len(heard)] != heard
-            report = run.number, run.began, len(run.folder)
+        if run.has_changed:
+            run.has_changed = False
+            lacks_some = run.directory[: len(heard)] != heard
+            report = run.number, run.began, len(run.directory)
             assert is_sound(disks, *report) is not lacks_some, f"seed {seed}, step {number}"
-            heard = heard if lacks_some else run.folder
-            if lacks_some:  # it hears why, and is silent for ever
+            heard = heard if lacks_some else run.directory
+            if lacks_some:  # it hears why, and is silent forever
                 runs = [each for each in runs if each is not run] or [Run(100 + number, heard)]
             continue
         match random.choice(["write", "copy", "start a copy", "restart", "restart the observer"]):
             case "write":
-                run.folder, run.has_news = (*run.folder, run.number), True
+                run.directory, run.has_changed = (*run.directory, run.number), True
             case "copy":
-                copies.append(run.folder)
+                copies.append(run.directory)
             case "start a copy":
                 runs.append(Run(number, random.choice(copies)))
             case "restart":
-                runs[runs.index(run)] = Run(number, run.folder)
+                runs[runs.index(run)] = Run(number, run.directory)
             case _:
                 disks = PeerDisks(disks.encode())
 
@@ -122,7 +122,7 @@ class Node:
         return Node(self.name, self.disks.encode(), self.synced)
 
     def report_to(self, peer):
-        """Return why the peer refuses this run, or an empty text."""
+        """Return why the peer refuses this run, or an empty string."""
         try:
             for piece in self.disks.report(peer.name, self.synced):
                 assert is_report(piece)

@@ -40,7 +40,7 @@ def test_a_client_is_declined_if_the_node_cannot_take_a_snapshot():
     node.add()
     below = node.service.replica.applied_below
     reason = "the node could not take a snapshot: see its log"
-    answers = [asked(node, below) for _ in range(4)]  # it tries again when asked anew
+    answers = [asked(node, below) for _ in range(4)]  # it tries again when asked again
     assert answers == [Overloaded(2), Declined(3, reason), Overloaded(4), Declined(5, reason)]
 
 

@@ -73,7 +73,7 @@ class Example:
     """One of the example programs, and the directory in which its nodes run."""
 
     program: str
-    folder: Path
+    directory: Path
     names: list[str]
     running: ExitStack
 
@@ -108,7 +108,7 @@ class Example:
     def _run(self, program: str, *arguments: str) -> subprocess.Popen[str]:
         return subprocess.Popen(
             [sys.executable, str(ROOT / "examples" / program), *arguments],
-            cwd=self.folder,
+            cwd=self.directory,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             text=True,
@@ -116,9 +116,9 @@ class Example:
 
 
 @contextmanager
-def example(program: str, folder: Path, nodes: int) -> Generator[Example]:
+def example(program: str, directory: Path, nodes: int) -> Generator[Example]:
     """Prepare this many nodes of an example. Any that still run at the end are killed."""
     with ExitStack() as running:
-        made = Example(program, folder, free_ports(nodes), running)
+        made = Example(program, directory, free_ports(nodes), running)
         made.init()
         yield made

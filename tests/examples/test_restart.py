@@ -36,7 +36,7 @@ def life(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactor
         for node in nodes:
             node.kill()
         two = cluster.names[1:]
-        promised = [promised_on_disk(cluster.folder / name) for name in two]
+        promised = [promised_on_disk(cluster.directory / name) for name in two]
         restarted = [cluster.start(name, "water") for name in two]
         return Life(
             chosen,
@@ -46,8 +46,8 @@ def life(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactor
         )
 
 
-def promised_on_disk(folder: Path) -> str:
-    state = durable.inspect(folder).state
+def promised_on_disk(directory: Path) -> str:
+    state = durable.inspect(directory).state
     assert state is not None
     return str(decode_state(state).promised)
 

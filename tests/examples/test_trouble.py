@@ -30,7 +30,7 @@ def test_only_a_member_gets_a_promise_over_udp(program: str, tmp_path: Path) -> 
     with (
         example(program, tmp_path, nodes=2) as cluster,
         socket(type=SOCK_DGRAM) as member,
-        socket(type=SOCK_DGRAM) as stranger,
+        socket(type=SOCK_DGRAM) as unknown_peer,
     ):
         name, other = cluster.names
         member.bind((HOST, int(other)))
@@ -38,7 +38,7 @@ def test_only_a_member_gets_a_promise_over_udp(program: str, tmp_path: Path) -> 
         node = (HOST, int(name))
         for noise in (b"", b"noise", b"\xff" * 60_000):
             member.sendto(noise, node)
-        stranger.sendto(encode_envelope(prepare(other, name, HIGHER)), node)
+        unknown_peer.sendto(encode_envelope(prepare(other, name, HIGHER)), node)
         member.sendto(encode_envelope(prepare(other, name, HIGH)), node)
         while not isinstance(answer := decode_envelope(member.recv(60_000)).message, Promise):
             pass  # it also asks whether it may lead

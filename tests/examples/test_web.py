@@ -45,15 +45,15 @@ def test_the_page_shows_the_whole_program() -> None:
 
 
 @contextmanager
-def serving(folder: Path, *command: str) -> Generator[subprocess.Popen[str]]:
+def serving(directory: Path, *command: str) -> Generator[subprocess.Popen[str]]:
     """Run the service with a cluster of one node, from when it answers."""
     (node,) = free_ports(1)
     cluster = Cluster("shop", {"A": Address("127.0.0.1", int(node))}, Quorums.majority("A"))
-    cluster_file = folder / "cluster.toml"
+    cluster_file = directory / "cluster.toml"
     write_cluster_file(cluster_file, cluster)
     cluster_file.write_text('mode = "log"\n' + cluster_file.read_text())
     service = subprocess.Popen(
-        [sys.executable, *command], cwd=folder, env=os.environ | {"NODE": "A"}, text=True,
+        [sys.executable, *command], cwd=directory, env=os.environ | {"NODE": "A"}, text=True,
         stderr=subprocess.PIPE,
     )  # fmt: skip
     with service:

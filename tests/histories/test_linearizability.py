@@ -334,13 +334,13 @@ def test_the_longest_valid_order_is_reported_with_its_final_state() -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("patience", [0, 1_000])
+@pytest.mark.parametrize("max_steps", [0, 1_000])
 @pytest.mark.parametrize("near", [1, 200])
 def test_the_reported_order_covers_the_longest_linearizable_prefix(
-    near: int, patience: int, monkeypatch: pytest.MonkeyPatch
+    near: int, max_steps: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("paxos.proof.histories.conflict.NEAR", near)
-    monkeypatch.setattr("paxos.proof.histories.ordering.MAX_FRUITLESS_STEPS", patience)
+    monkeypatch.setattr("paxos.proof.histories.ordering.MAX_FRUITLESS_STEPS", max_steps)
     for seed in range(600):
         chance = random.Random(seed)
         history = clients(chance, "register", 8, processes=3, values=1000, unknown=0.1)

@@ -24,12 +24,12 @@ CALLS = {
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("patience", [0, 1_000])
+@pytest.mark.parametrize("max_steps", [0, 1_000])
 @pytest.mark.parametrize("model", CALLS)
 def test_thousands_of_small_histories_match_brute_force(
-    model: str, patience: int, monkeypatch: pytest.MonkeyPatch
+    model: str, max_steps: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("paxos.proof.histories.ordering.MAX_FRUITLESS_STEPS", patience)
+    monkeypatch.setattr("paxos.proof.histories.ordering.MAX_FRUITLESS_STEPS", max_steps)
     judge = MODELS[model]()
     verdicts = {True: 0, False: 0}
     for seed in range(3_000):

@@ -107,7 +107,7 @@ class Facts:
         events = self.told(node_id, ValueChosen, there[crashes[-1] :] if crashes else there)
         return any(event.proposal.value == value for event in events)
 
-    def news(self) -> list[TraceEvent]:
+    def new_events(self) -> list[TraceEvent]:
         """Messages that left for the first time in this beat, except heartbeats."""
         old = {h.envelope for h in self.before if isinstance(h, Left)}
         new = [h for h in self.now if isinstance(h, Left) and h.envelope not in old]
@@ -375,7 +375,7 @@ CLAIMS: dict[str, Check] = {
     f"In the middle of this step: {V}.": lambda f, what: (
         what in [str(h.command) for h in f.now if isinstance(h, Commanded)]
     ),
-    "Time passes, and nothing new happens.": lambda f: not f.news(),
+    "Time passes, and nothing new happens.": lambda f: not f.new_events(),
     f"Violated: {V}.": lambda f, what: any(
         f"{what}." in (EVERY[h.invariant], f"{h.sentence}.") for h in f.now if isinstance(h, Broke)
     ),

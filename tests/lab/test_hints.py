@@ -29,7 +29,7 @@ STORIES = [
 
 
 def advice_in(run: Recording) -> str:
-    """What the page says about the ballots under way, if it says anything."""
+    """What the page says about the ballots in progress, if it says anything."""
     found = needs(run)
     words = join([advice(run, found)]) if found else ""
     return unescape(re.sub(r"<[^>]*>", "", str(words))).strip()

@@ -24,8 +24,8 @@ class Slip(Acceptor):
 """
 
 
-def begin(folder: Path, name: str) -> Reader:
-    file = folder / "my.py"
+def begin(directory: Path, name: str) -> Reader:
+    file = directory / "my.py"
     file.write_text(MINE)
     return Reader().do("link", f"#0.{pack(with_own_code(FRESH, f'{file}:{name}'))}")
 

@@ -94,7 +94,7 @@ REASONS: dict[str, Check] = {
 
 
 def told(f: Facts, node: str) -> list:
-    """The votes that a node has heard of, its own among them."""
+    """The votes that a node has learned of, its own among them."""
     own = [h.envelope for h in f.all_up_to_now if isinstance(h, Left)]
     mine = [e for e in own if e.sender.node_id == node and isinstance(e.message, Accepted)]
     return [*heard(f, node, Accepted), *mine]

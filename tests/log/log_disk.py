@@ -72,7 +72,7 @@ class LogDisk:
         """What it holds of one decision.
 
         What a snapshot holds is settled: who restarts from it never promises there again, so a vote
-        that was under way when it came needs no record of its own.
+        that was in progress when it came needs no record of its own.
         """
         vote = self.entries.get(slot, NOTHING_ACCEPTED)
         if slot < self.trimmed_below and vote is not NOTHING_ACCEPTED:

@@ -239,7 +239,7 @@ class LogWorld(World):
             assert command not in self.refused, f"{command} was refused, and is chosen"
 
     def _check_that_it_is_free(self, node_id: str) -> None:
-        """Whoever of the members leads next hears of one of them that all before is chosen."""
+        """Whoever of the members leads next learns of one of them that all before is chosen."""
         log = self.log(node_id)
         start, quorums = log.configurations.start, log.slots.blank.quorums
         saved = [n for n in quorums.members if self.disk(n).chosen_below >= start]

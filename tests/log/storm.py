@@ -18,7 +18,7 @@ class Storm:
     """One storm over one world: so many turns, all drawn from the world's seed."""
 
     world: LogWorld
-    strangers: str = ""
+    non_members: str = ""
     """Nodes that are no members at first."""
     commands: int = 0
     happened: Counter[str] = field(default_factory=Counter)
@@ -32,7 +32,7 @@ class Storm:
             (0.08, self.transfer),
             (0.10, self.trim),
             (0.06, self.hang),
-            (0.15 if self.strangers else 0.0, self.change),
+            (0.15 if self.non_members else 0.0, self.change),
         ]
         for _ in range(turns):
             for node_id in self.world.up:

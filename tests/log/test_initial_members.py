@@ -35,7 +35,7 @@ def apart(*commands: str, made: Made = as_it_is) -> LogWorld:
 
 @pytest.mark.parametrize("known", [[], ["tea", "milk", "salt"]], ids=["nothing", "some slots"])
 def test_a_node_with_different_initial_members_gets_no_votes(known: list[str]) -> None:
-    """Also not where others know more to be chosen than it does: then it would lead for ever."""
+    """Also not where others know more to be chosen than it does: then it would lead forever."""
     world = apart(*known)
     assert world.leader == ""
     world.start("B")
@@ -55,10 +55,10 @@ def test_a_ballot_ends_if_it_counted_a_promise_from_a_wiped_initial_member() -> 
     Led by the promises of these two, C would overwrite what B and itself have chosen.
     """
     window, old = SMALL.window, ProposalID(1, "B")
-    founders = Configuration((Member("A", ""), Member("B", ""), Member("C", "")))
+    initial = Configuration((Member("A", ""), Member("B", ""), Member("C", "")))
     entries: list[Entry[str]] = [Change(configuration(*"ABC")), *[NO_OP] * (window - 1)]
     votes = tuple(Proposal(old, entry) for entry in (*entries, commands("tea")))
-    log = new_log("C", state=LogState(1, old, 0, votes, 0, Configurations.fixed(founders)))
+    log = new_log("C", state=LogState(1, old, 0, votes, 0, Configurations.fixed(initial)))
     log = log.admit(Envelope(identity("B", "another"), "C", Learn(0))).node.prepare().node
     log = after(log, "B", page(log))
     log = after(log, "A", page(log, window, chosen_below=window))
@@ -69,8 +69,8 @@ def test_a_ballot_ends_if_it_counted_a_promise_from_a_wiped_initial_member() -> 
 
 def test_a_leader_logs_no_incarnations_while_it_may_have_missed_a_change() -> None:
     """It would be made from the old members, and undo the change that comes to light."""
-    founders = Configuration((Member("A", ""), Member("B", ""), Member("C", "")))
-    state = LogState[str](configurations=Configurations.fixed(founders))
+    initial = Configuration((Member("A", ""), Member("B", ""), Member("C", "")))
+    state = LogState[str](configurations=Configurations.fixed(initial))
     log = new_log(state=state).admit(envelope("B", "A", Learn(0))).node.prepare().node
     log = after(log, "A", page(log))
     old = ProposalID(0, "C")
@@ -80,22 +80,22 @@ def test_a_leader_logs_no_incarnations_while_it_may_have_missed_a_change() -> No
     assert not log.may_change_members
     hasty = log_without(LOG_MUTANTS["changes-wait-for-all-slots"], log)
     assert hasty.may_change_members
-    grown = Change(Configuration((*founders.members, Member("D", "first"))))
+    grown = Change(Configuration((*initial.members, Member("D", "first"))))
     step = hear(log, "B", page(log, 1, accepted={1: Proposal(old, grown)}))
     assert proposed(step) == {1: grown}
 
 
 def test_a_leader_logs_the_incarnations_of_the_initial_members() -> None:
-    founders = Configuration((Member("A", ""), Member("B", "", "b:1"), Member("C", "")), 1, 3)
-    state = LogState[str](configurations=Configurations.fixed(founders))
+    initial = Configuration((Member("A", ""), Member("B", "", "b:1"), Member("C", "")), 1, 3)
+    state = LogState[str](configurations=Configurations.fixed(initial))
     log = leading(new_log(state=state).admit(envelope("B", "A", Learn(0))).node)
     named = (Member("A", "first"), Member("B", "first", "b:1"), Member("C", ""))
     assert proposed(log.name_disks())[0] == Change(Configuration(named, 1, 3))
 
 
 def test_a_leader_logs_nothing_until_it_sees_the_member_with_an_unknown_incarnation() -> None:
-    founders = Configuration((Member("A", "first"), Member("B", "first"), Member("C", "")))
-    log = leading(new_log(state=LogState[str](configurations=Configurations.fixed(founders))))
+    initial = Configuration((Member("A", "first"), Member("B", "first"), Member("C", "")))
+    log = leading(new_log(state=LogState[str](configurations=Configurations.fixed(initial))))
     assert log.may_change_members
     assert log.name_disks() == LogStep(log)
 
@@ -120,8 +120,8 @@ def test_adding_members_to_custom_quorums_requires_new_quorum_sizes() -> None:
 
 
 def test_majorities_stay_majorities() -> None:
-    founders = Configuration(configuration(*"ABC").members, 2, 2)
-    assert founders.with_members(configuration(*"ABCDE").members) == configuration(*"ABCDE")
+    initial = Configuration(configuration(*"ABC").members, 2, 2)
+    assert initial.with_members(configuration(*"ABCDE").members) == configuration(*"ABCDE")
 
 
 def test_a_remaining_member_keeps_its_known_incarnation() -> None:

@@ -113,7 +113,7 @@ def test_a_node_that_was_cut_off_does_not_unseat_the_leader(seed: int) -> None:
 
 
 def world_with_a_lost_ballot(seed: int) -> LogWorld:
-    """A leader, and C, whose own ballot was higher if it began one: nobody else has heard of it."""
+    """A leader, and C, whose own ballot was higher if it began one: no other node has seen it."""
     world = LogWorld("ABC", seed=seed)
     world.loses = lambda envelope: (
         envelope.sender.node_id == "C" and isinstance(envelope.message, PrepareFrom)
@@ -162,12 +162,12 @@ def test_a_leadership_transfer_pauses_commits_for_less_than_a_window(
     world = LogWorld(nodes, seed=seed)
     leader = world.elect()
     append_often(world, 1, "before")
-    heir = next(node_id for node_id in nodes if node_id != leader)
+    successor = next(node_id for node_id in nodes if node_id != leader)
     since = world.now
-    world.transfer(leader, heir)
+    world.transfer(leader, successor)
     append_often(world, 2, "after")
     acquired = [at for at, n, e in world.events if isinstance(e, LeadershipAcquired)]
-    assert world.leader == heir, world
+    assert world.leader == successor, world
     assert acquired[-1] - since < WINDOW, world
     assert longest_gap(world, since) < 1, world
 
@@ -176,9 +176,9 @@ def test_a_leadership_transfer_pauses_commits_for_less_than_a_window(
 def test_an_idle_leader_hands_over_as_well(seed: int) -> None:
     world = LogWorld("ABC", seed=seed)
     leader = world.elect()
-    heir = next(node_id for node_id in "ABC" if node_id != leader)
-    world.transfer(leader, heir)
-    assert world.run(1, until=partial(is_led_by, world, heir)), world
+    successor = next(node_id for node_id in "ABC" if node_id != leader)
+    world.transfer(leader, successor)
+    assert world.run(1, until=partial(is_led_by, world, successor)), world
 
 
 def test_only_a_leader_can_transfer_leadership_and_only_to_a_member() -> None:
@@ -235,27 +235,27 @@ def test_a_failed_takeover_does_not_mark_a_later_ballot_as_a_transfer() -> None:
 
 def laggard(world: LogWorld, leader: str) -> str:
     """A follower that has heard the leader all the while, and nothing of what is chosen."""
-    heir = next(node_id for node_id in world.servers if node_id != leader)
+    successor = next(node_id for node_id in world.servers if node_id != leader)
     world.loses = lambda envelope: (
-        envelope.recipient == heir and isinstance(envelope.message, AcceptIn | ChosenBelow)
+        envelope.recipient == successor and isinstance(envelope.message, AcceptIn | ChosenBelow)
     )
     append_often(world, 5, "missed")
-    assert world.log(heir).chosen_below < world.log(leader).chosen_below - 2 * SMALL.window
-    return heir
+    assert world.log(successor).chosen_below < world.log(leader).chosen_below - 2 * SMALL.window
+    return successor
 
 
 @each_seed
 def test_a_lagging_successor_catches_up_while_the_leader_keeps_serving(seed: int) -> None:
     world = LogWorld("ABC", seed=seed)
     leader = world.elect()
-    heir = laggard(world, leader)
+    successor = laggard(world, leader)
     since, below = world.now, world.log(leader).chosen_below
-    world.transfer(leader, heir)
+    world.transfer(leader, successor)
     world.loses = lambda _: False
     append_often(world, 3, "after")
-    assert world.leader == heir, world
-    assert world.log(heir).ballot != NO_PROPOSAL
-    assert world.log(heir).chosen_below >= below
+    assert world.leader == successor, world
+    assert world.log(successor).ballot != NO_PROPOSAL
+    assert world.log(successor).chosen_below >= below
     assert longest_gap(world, since) < 1, world
 
 
@@ -264,13 +264,13 @@ def test_a_lagging_successor_catches_up_while_the_leader_keeps_serving(seed: int
 def test_a_successor_that_cannot_catch_up_does_not_take_over(seed: int) -> None:
     world = LogWorld("ABC", seed=seed)
     leader = world.elect()
-    heir = laggard(world, leader)
+    successor = laggard(world, leader)
     world.loses = lambda envelope: (
-        envelope.recipient == heir
+        envelope.recipient == successor
         and isinstance(envelope.message, AcceptIn | ChosenBelow | Decisions)
     )
     since = world.now
-    world.transfer(leader, heir)
+    world.transfer(leader, successor)
     append_often(world, 5, "after")
     assert list(world.leaders) == [leader], world
     assert longest_gap(world, since) < 0.5, world

@@ -81,7 +81,7 @@ def leased(world: LogWorld, old: str) -> None:
 
 
 def an_acceptor_restarts(made: Made) -> None:
-    """The old leader has its lease from itself and from one other, which starts anew."""
+    """The old leader has its lease from itself and from one other, which starts again."""
     world = LogWorld("ABC", made=made, lease=LEASE)
     old = world.elect()
     keeper, other = (node_id for node_id in "ABC" if node_id != old)
@@ -97,11 +97,11 @@ def the_leader_hands_over(made: Made) -> None:
     """And hears no more of what becomes of it."""
     world = LogWorld("ABC", made=made, lease=LEASE)
     old = world.elect()
-    heir, other = (node_id for node_id in "ABC" if node_id != old)
+    successor, other = (node_id for node_id in "ABC" if node_id != old)
     leased(world, old)
-    world.transfer(old, heir)
-    assert world.run(1, until=lambda: world.log(heir).phase is Phase.PREPARING)
-    world.cut(old, heir)
+    world.transfer(old, successor)
+    assert world.run(1, until=lambda: world.log(successor).phase is Phase.PREPARING)
+    world.cut(old, successor)
     world.cut(old, other)
     read_on(world, old, 1)
 

@@ -84,19 +84,19 @@ class Deposed:
     def __init__(self, made: Made = as_it_is) -> None:
         world = self.world = LogWorld("ABCDE", made=made)
         self.old = world.elect()
-        self.heir, self.loyal, *rest = (n for n in "ABCDE" if n != self.old)
+        self.successor, self.loyal, *rest = (n for n in "ABCDE" if n != self.old)
         self.ballot = world.log(self.old).ballot
-        world.transfer(self.old, self.heir)
-        assert world.run(1, until=lambda: world.log(self.heir).phase is Phase.PREPARING)
-        for other in (self.heir, *rest):
+        world.transfer(self.old, self.successor)
+        assert world.run(1, until=lambda: world.log(self.successor).phase is Phase.PREPARING)
+        for other in (self.successor, *rest):
             world.cut(self.old, other)
             world.cut(self.loyal, other)
 
     def new_leader_commits(self, command: str) -> None:
         """The old leader still believes that it leads."""
-        world, heir = self.world, self.heir
-        assert world.run(1, until=lambda: world.log(heir).leads)
-        world.append(heir, command)
+        world, successor = self.world, self.successor
+        assert world.run(1, until=lambda: world.log(successor).leads)
+        world.append(successor, command)
         assert world.run(1, until=lambda: command in world.slot_of)
         assert self.old in world.leaders
 
@@ -107,8 +107,8 @@ def deposed_leader_tells(made: Made) -> None:
     world, slot = scene.world, scene.world.log(scene.old).chosen_below
     world.append(scene.old, "own")
     scene.new_leader_commits("tea")
-    chosen = world.disk(scene.heir).entries[slot]
-    world.hear(scene.old, scene.heir, Decisions(slot, (chosen,), slot + 1))
+    chosen = world.disk(scene.successor).entries[slot]
+    world.hear(scene.old, scene.successor, Decisions(slot, (chosen,), slot + 1))
     world.run(1)
     assert "own" not in world.commands(scene.loyal)
 
@@ -137,11 +137,11 @@ def first_round_is_over_when_old_answers_come(made: Made) -> None:
     scene = Deposed(made)
     world = scene.world
     world.read(scene.old)
-    world.hear(scene.old, scene.heir, Confirmed(scene.ballot, 1))
+    world.hear(scene.old, scene.successor, Confirmed(scene.ballot, 1))
     assert world.run(0.2, until=lambda: len(world.reads_done) == 1)
     scene.new_leader_commits("tea")
     world.read(scene.old)
-    late = next(n for n in "EDCBA" if n not in (scene.old, scene.loyal, scene.heir))
+    late = next(n for n in "EDCBA" if n not in (scene.old, scene.loyal, scene.successor))
     world.hear(scene.old, late, Confirmed(scene.ballot, 1))
     world.run(0.2)
 

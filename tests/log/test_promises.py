@@ -286,7 +286,7 @@ def test_a_candidate_repeats_its_request_for_trimmed_slots() -> None:
 
 
 def test_a_leader_repeats_its_request_for_slots_that_a_member_has_trimmed() -> None:
-    """Else it would stand before that slot for ever, and all would follow it."""
+    """Else it would stand before that slot forever, and all would follow it."""
     log = leading()
     log = after(log, "C", page(log, 2, chosen_below=2))
     assert log.leads

@@ -380,7 +380,7 @@ def test_a_leader_that_missed_a_change_still_reads_the_new_members_decisions() -
     """
     world = LogWorld("ABC", newcomers="D")
     old = world.elect()
-    heir, leaving = (node_id for node_id in "ABC" if node_id != old)
+    successor, leaving = (node_id for node_id in "ABC" if node_id != old)
     assert world.run(3, until=lambda: bool(world.log(old).proposer.non_voters))
 
     def tells_of_more_than_the_change(message: Any) -> bool:
@@ -393,9 +393,9 @@ def test_a_leader_that_missed_a_change_still_reads_the_new_members_decisions() -
                 return False
 
     world.loses = lambda e: e.sender.node_id == old and tells_of_more_than_the_change(e.message)
-    world.change(old, *sorted([old, heir, "D"]))
+    world.change(old, *sorted([old, successor, "D"]))
     assert world.run(1, until=lambda: world.log(old).chosen_below == W)
-    for other in (heir, leaving, "D"):
+    for other in (successor, leaving, "D"):
         world.cut(old, other)
     world.loses = lambda e: (
         (
@@ -404,14 +404,14 @@ def test_a_leader_that_missed_a_change_still_reads_the_new_members_decisions() -
         )
         or (e.recipient == "D" and isinstance(e.message, Heartbeat))
     )
-    assert world.run(8, until=lambda: world.log(heir).knows_what_was_accepted)
+    assert world.run(8, until=lambda: world.log(successor).knows_what_was_accepted)
     world.loses = lambda e: e.sender.node_id == leaving and tells_of_more_than_the_change(e.message)
-    world.connect_only(old + "D", heir + leaving)
+    world.connect_only(old + "D", successor + leaving)
     assert world.run(3, until=lambda: world.leader in (old, "D"))
     world.append(world.leader, "tea")
     assert world.run(1, until=lambda: world.has_applied("tea", [world.leader]))
-    assert heir in world.leaders
-    number = world.read(heir)
+    assert successor in world.leaders
+    number = world.read(successor)
     world.run(1)  # the world looks at each answer
     assert number not in world.reads_done
 

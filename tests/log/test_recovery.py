@@ -291,7 +291,7 @@ def test_leadership_gained_through_a_snapshot_is_announced() -> None:
     assert node.told(LeadershipAcquired) == [LeadershipAcquired(A1)]
 
 
-def test_a_snapshot_may_come_while_a_persist_is_under_way() -> None:
+def test_a_snapshot_may_come_while_a_persist_is_in_flight() -> None:
     log = after(new_log(), "B", AcceptIn(0, TEA)).persist_began()
     log = log.install(3, fixed()).node.persist_ended().node
     assert (log.slots.first, log.chosen_below) == (3, 3)

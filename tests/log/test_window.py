@@ -149,7 +149,7 @@ def test_an_idle_leader_proposes_nothing() -> None:
     assert said(log.send_again(), AcceptIn) == []
 
 
-def test_while_a_persist_is_under_way_the_next_batch_waits_for_it() -> None:
+def test_while_a_persist_is_in_flight_the_next_batch_waits_for_it() -> None:
     log = leading().append(("first",)).node.persist_began()
     step = log.append(("a",))
     assert proposed(step) == {}
@@ -157,7 +157,7 @@ def test_while_a_persist_is_under_way_the_next_batch_waits_for_it() -> None:
     assert proposed(step.node.persist_ended()) == {1: commands("a", "b")}
 
 
-def test_while_a_persist_is_under_way_a_full_batch_is_proposed() -> None:
+def test_while_a_persist_is_in_flight_a_full_batch_is_proposed() -> None:
     log = leading().append(("first",)).node.persist_began()
     assert proposed(log.append(tuple("abc"))) == {1: commands("a", "b", "c")}
 

@@ -136,7 +136,7 @@ class Contest:
 
     def send(self, program: Program, order: PendingCall) -> None:
         """Lose the call or its reply, or deliver both. An abandoned call may be applied later."""
-        lost, patience = self.draw.random() < self.trouble, self.draw.uniform(0.1, 1.0) * LENGTH
+        lost, timeout = self.draw.random() < self.trouble, self.draw.uniform(0.1, 1.0) * LENGTH
         run = self.log.query if order.call.kind == "query" else self.log.apply
 
         def arrive() -> None:
@@ -147,7 +147,7 @@ class Contest:
         if not lost or self.draw.random() < 0.7:
             self.after(self.way(), arrive)
         if lost:
-            self.after(patience, lambda: self.hear(program, order.failed))
+            self.after(timeout, lambda: self.hear(program, order.failed))
 
     def hear(self, program: Program, listener: Callable[..., None], *answer: Any) -> None:
         if self.now < program.paused_until:

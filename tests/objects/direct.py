@@ -1,6 +1,6 @@
 """Real clients that call the real state machine without a node, so that single requests can fail.
 
-Time is virtual, and the log's clock stands still, so the log never expires a lease. No version is
+Time is virtual, and the log's clock is stopped, so the log never expires a lease. No version is
 activated unless a client asks for it.
 """
 

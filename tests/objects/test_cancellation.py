@@ -205,7 +205,7 @@ async def test_a_cancelled_node_leaves_nothing_behind(moment: str, one: LogLoopb
     """The next `join` also shows that the port and the data directory are free."""
 
     def joined() -> Any:
-        return join(one.cluster, "A", data_dir=one.folder("A"))
+        return join(one.cluster, "A", data_dir=one.data_dir("A"))
 
     async def prepare(run: Run) -> None:
         async with joined() as cluster:

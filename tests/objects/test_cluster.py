@@ -31,7 +31,7 @@ async def joined(
     async with AsyncExitStack() as stack:
         yield [
             await stack.enter_async_context(
-                join(log.cluster, name, folder=log.folder(name), **options)
+                join(log.cluster, name, data_dir=log.data_dir(name), **options)
             )
             for name in names
         ]
@@ -250,15 +250,15 @@ async def test_the_data_directory_is_created_next_to_the_cluster_file(
 @in_event_loop
 async def test_a_node_refuses_the_data_directory_of_another(three: LogLoopback) -> None:
     with pytest.raises(MisuseError, match="belongs to node B"):
-        async with join(three.cluster, "A", folder=three.folder("B")):
+        async with join(three.cluster, "A", data_dir=three.data_dir("B")):
             pass
 
 
 @in_event_loop
 async def test_joining_twice_is_refused(one: LogLoopback) -> None:
-    async with join(one.cluster, "A", folder=one.folder("A")):
+    async with join(one.cluster, "A", data_dir=one.data_dir("A")):
         with pytest.raises(LockedError) as caught:
-            async with join(one.cluster, "A", folder=one.folder("A")):
+            async with join(one.cluster, "A", data_dir=one.data_dir("A")):
                 pass
     assert "If this process already started the node" in caught.value.__notes__[0]
     assert "--preload" in caught.value.__notes__[1]
@@ -266,8 +266,8 @@ async def test_joining_twice_is_refused(one: LogLoopback) -> None:
 
 @in_event_loop
 async def test_the_data_directory_of_another_machine_is_refused(one: LogLoopback) -> None:
-    async with serve_log(one.cluster, one.folder("A"), Ledger), one.client() as client:
+    async with serve_log(one.cluster, one.data_dir("A"), Ledger), one.client() as client:
         await client.call(Ledger.add.call("tea"))
     with pytest.raises(MisuseError, match="holds the state of Ledger, not of paxos"):
-        async with join(one.cluster, "A", folder=one.folder("A")):
+        async with join(one.cluster, "A", data_dir=one.data_dir("A")):
             pass

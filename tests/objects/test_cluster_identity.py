@@ -141,7 +141,7 @@ def test_objects_are_active_although_a_node_crashes_before_their_first_use():
 @pytest.mark.parametrize("way", ["restart", "backup", "backup-data-dir"])
 @in_event_loop
 async def test_a_joined_cluster_that_never_wrote_an_object_can_run_its_machine_alone(one, way):
-    cluster, data_dir, backup = one.cluster, one.folder("A"), one.root / "shop.backup"
+    cluster, data_dir, backup = one.cluster, one.data_dir("A"), one.root / "shop.backup"
     async with join(cluster, "A", data_dir=data_dir, machine=Ledger) as program:
         await program.call(ADD)
         assert await program.dict[str, int]("stock").copy() == {}
@@ -150,7 +150,7 @@ async def test_a_joined_cluster_that_never_wrote_an_object_can_run_its_machine_a
     if way == "backup-data-dir":
         create_backup_from_dir(data_dir, backup, Ledger)
     if way != "restart":
-        cluster, data_dir = replace(cluster, name="shop-2"), one.folder("restored")
+        cluster, data_dir = replace(cluster, name="shop-2"), one.data_dir("restored")
         restore(backup, cluster, "A", data_dir)
     async with serve_log(cluster, data_dir, Ledger) as server, server.client() as client:
         assert await client.call(ADD) == (2 if way == "backup" else 3)
@@ -160,7 +160,7 @@ async def test_a_joined_cluster_that_never_wrote_an_object_can_run_its_machine_a
 @in_event_loop
 async def test_the_first_write_to_an_object_is_refused_while_a_node_runs_without_objects(three):
     def start(node):
-        return join(three.cluster, node, data_dir=three.folder(node), machine=Ledger)
+        return join(three.cluster, node, data_dir=three.data_dir(node), machine=Ledger)
 
     async with start("A") as program, start("B"):
         await program.call(ADD)
@@ -171,12 +171,12 @@ async def test_the_first_write_to_an_object_is_refused_while_a_node_runs_without
                 await program.counter("starts").add()
             assert plain_node.replica.machine.counts == {"tea": 1}
         program.timeout = 10
-        assert await program.counter("starts").add() == 1  # all founders had objects
+        assert await program.counter("starts").add() == 1  # all initial members had objects
 
 
 @in_event_loop
 async def test_a_watch_that_begins_before_the_first_write_misses_no_change(one):
-    async with join(one.cluster, "A", data_dir=one.folder("A"), machine=Ledger) as program:
+    async with join(one.cluster, "A", data_dir=one.data_dir("A"), machine=Ledger) as program:
         stock = program.dict[str, int]("stock")
         changes = aiter(stock.watch())
         first = asyncio.ensure_future(anext(changes))
@@ -210,9 +210,9 @@ async def enter(block):
 async def test_every_kind_of_call_fails_in_another_cluster(one):
     async with connect(one.cluster) as old:
         stock = old.dict[str, int]("stock")
-        async with join(one.cluster, "A", data_dir=one.folder("A"), machine=Ledger):
+        async with join(one.cluster, "A", data_dir=one.data_dir("A"), machine=Ledger):
             await stock.set("bolt", 1)
-        async with join(one.cluster, "A", data_dir=one.folder("new"), machine=Ledger) as new:
+        async with join(one.cluster, "A", data_dir=one.data_dir("new"), machine=Ledger) as new:
             for attempt in (
                 lambda: stock.set("bolt", 2),
                 lambda: stock.get("bolt"),
@@ -242,8 +242,8 @@ async def test_only_a_node_configured_to_bootstrap_alone_refuses_to_grow(
         write_cluster_file(file, alone)
         first = read_cluster_file(file) if has_file else alone
         async with (
-            serve_log(first, log.folder("A"), Ledger, node_id=node_id) as server,
-            serve_log(both, log.folder("B"), Ledger, node_id="B"),
+            serve_log(first, log.data_dir("A"), Ledger, node_id=node_id) as server,
+            serve_log(both, log.data_dir("B"), Ledger, node_id="B"),
             server.client() as client,
         ):
             await until(lambda: server._service.is_connected("B"))
@@ -265,8 +265,8 @@ async def test_reinitialized_nodes_refuse_calls_once_an_original_member_contacts
             await client.call(ADD)
             known = servers["C"].node.log.configurations
     for node in "AB":
-        shutil.rmtree(three.folder(node))
-        create_store(three.cluster, node, three.folder(node))
+        shutil.rmtree(three.data_dir(node))
+        create_store(three.cluster, node, three.data_dir(node))
     async with three.serving("AB") as servers, three.serve("C"), three.client("A") as client:
         await until(lambda: all("second" in each.not_ready_reason() for each in servers.values()))
         with pytest.raises(RefusedError, match="C knows another data directory of"):
@@ -305,7 +305,7 @@ async def test_the_first_command_activates_a_machine_that_all_members_have_added
             if node in running:
                 await running[node].aclose()
             running[node] = await stack.enter_async_context(AsyncExitStack())
-            block = join(cluster, node, data_dir=log.folder(node), **options)
+            block = join(cluster, node, data_dir=log.data_dir(node), **options)
             return await running[node].enter_async_context(block)
 
         async with AsyncExitStack() as stack:

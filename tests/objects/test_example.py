@@ -30,10 +30,10 @@ def test_the_readme_shows_the_whole_program() -> None:
 
 
 @contextmanager
-def running(folder: Path, name: str) -> Generator[subprocess.Popen[str]]:
+def running(directory: Path, name: str) -> Generator[subprocess.Popen[str]]:
     """Start this node. Its data directory may not exist yet."""
     program = subprocess.Popen(
-        [sys.executable, PROGRAM, name], cwd=folder, text=True,
+        [sys.executable, PROGRAM, name], cwd=directory, text=True,
         env={**os.environ, "PYTHONUNBUFFERED": "1"}, stdout=subprocess.PIPE,
     )  # fmt: skip
     with program:

@@ -91,7 +91,7 @@ def collect_garbage():
 def node(tmp_path: Path) -> Generator[tuple[Cluster, blocking.ObjectCluster]]:
     with (
         log_loopback(tmp_path, "A") as log,
-        blocking.join(log.cluster, "A", data_dir=log.folder("A")) as joined,
+        blocking.join(log.cluster, "A", data_dir=log.data_dir("A")) as joined,
     ):
         yield log.cluster, joined
 
@@ -180,7 +180,7 @@ def test_a_cluster_is_closed_by_the_time_the_process_exits(
     def opened() -> Any:
         if how == "connect":
             return api.connect(log.cluster)
-        return api.join(log.cluster, "A", data_dir=log.folder("A"))
+        return api.join(log.cluster, "A", data_dir=log.data_dir("A"))
 
     async def main(run: Interrupt) -> None:
         with run.armed():

@@ -220,7 +220,7 @@ async def test_a_first_call_of_any_size_waits_for_the_cluster(
 
     if state == "bootstrapping":
         for name in "ABC":
-            shutil.rmtree(three.folder(name))
+            shutil.rmtree(three.data_dir(name))
     async with AsyncExitStack() as stack:
 
         def start(name: str) -> asyncio.Task[Any]:

@@ -174,7 +174,7 @@ async def hold_and_fall_silent(cluster: ObjectCluster) -> None:
 async def test_a_crashed_client_loses_its_lock_under_paxos_node(one: LogLoopback) -> None:
     file = one.root / "cluster.toml"
     write_cluster_file(file, one.cluster)
-    node = NodeProcess(one.cluster, file, "A", one.folder("A"))
+    node = NodeProcess(one.cluster, file, "A", one.data_dir("A"))
     await node.start()
     try:
         async with connect(one.cluster) as a, connect(one.cluster) as b:

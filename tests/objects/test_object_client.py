@@ -354,7 +354,7 @@ async def test_leaving_join_cancels_the_tasks_that_hold_locks(one: LogLoopback) 
             has_lock.set()
             await asyncio.Event().wait()
 
-    async with join(one.cluster, "A", data_dir=one.folder("A")) as cluster:
+    async with join(one.cluster, "A", data_dir=one.data_dir("A")) as cluster:
         holder = asyncio.create_task(hold(cluster))
         await has_lock.wait()
     assert holder.cancelled()

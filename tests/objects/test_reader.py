@@ -219,12 +219,12 @@ async def test_a_watcher_of_an_empty_object_receives_each_change(cluster: Direct
 @in_event_loop
 async def test_all_watchers_of_a_client_share_a_few_polls(cluster: Direct) -> None:
     cluster.state = LargePages()
-    asked, has_news = list[int](), asyncio.Event()
+    asked, has_changed = list[int](), asyncio.Event()
     real = cluster.read_when_changed
 
     async def wait_for_news(call: Call[Any], known: bytes | None) -> bytes | None:
         asked.append(len(call.payload))
-        await has_news.wait()
+        await has_changed.wait()
         return await real(call, known)
 
     cluster.read_when_changed = wait_for_news
@@ -235,7 +235,7 @@ async def test_all_watchers_of_a_client_share_a_few_polls(cluster: Direct) -> No
     assert len(asked) == 1
     for counter in counters[::2]:
         await counter.add(7)
-    has_news.set()
+    has_changed.set()
     assert await asyncio.gather(*heard[::2]) == [7] * 150
     assert len(asked) < 9
     for each in heard[1::2]:

@@ -214,13 +214,13 @@ def test_bad_arguments_are_refused_and_change_nothing() -> None:
 def test_a_bad_session_ttl_is_refused_before_anything_starts(ttl: Any, one: LogLoopback) -> None:
     for opening in (
         connect(one.cluster, session_ttl=ttl),
-        join(one.cluster, "A", data_dir=one.folder("new"), session_ttl=ttl),
+        join(one.cluster, "A", data_dir=one.data_dir("new"), session_ttl=ttl),
     ):
         with pytest.raises(MisuseError, match="`session_ttl`"):
             asyncio.run(enter(opening))
     with pytest.raises(MisuseError, match="`session_ttl`"):
         blocking.connect(one.cluster, session_ttl=ttl)
-    assert not one.folder("new").exists()
+    assert not one.data_dir("new").exists()
 
 
 @on_local_nodes

@@ -165,10 +165,10 @@ def cluster(tmp_path: Path) -> Generator[Cluster]:
 
 
 @contextmanager
-def stopped(program: str, folder: Path) -> Generator[subprocess.Popen[str]]:
+def stopped(program: str, directory: Path) -> Generator[subprocess.Popen[str]]:
     """Run a program, and send it SIGTERM when it is ready."""
     command = [sys.executable, "-c", program]
-    with subprocess.Popen(command, cwd=folder, text=True, stdout=subprocess.PIPE) as process:
+    with subprocess.Popen(command, cwd=directory, text=True, stdout=subprocess.PIPE) as process:
         try:
             assert process.stdout is not None
             assert process.stdout.readline() == "ready\n"
@@ -196,7 +196,7 @@ async def test_a_terminated_process_releases_its_locks(
     with stopped(program, tmp_path) as process:
         assert process.communicate()[0] == "tidied up\n"
         assert process.returncode == code
-    async with join(cluster, "A", folder=tmp_path / "shop-A") as again:
+    async with join(cluster, "A", data_dir=tmp_path / "shop-A") as again:
         assert await again.contenders("invoices") == []
         assert await again.dict[str, int]("alive").copy() == {}
 

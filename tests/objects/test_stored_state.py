@@ -181,7 +181,7 @@ async def check_objects_of_release_0_4_0(cluster: ObjectCluster) -> None:
 async def test_a_data_directory_of_release_0_4_0_keeps_its_data_and_id(one: LogLoopback) -> None:
     """It has a snapshot, and later entries."""
     unpack("node-0.4.0.tar.xz", one.root)
-    async with join(one.cluster, "A", data_dir=one.root / "shop-A", timeout=60) as cluster:
+    async with join(one.cluster, "A", folder=one.root / "shop-A", timeout=60) as cluster:
         await check_objects_of_release_0_4_0(cluster)
         assert cluster.server.cluster_id == "36b57ac65ccccc29"
 
@@ -190,6 +190,6 @@ async def test_a_data_directory_of_release_0_4_0_keeps_its_data_and_id(one: LogL
 @in_event_loop
 async def test_a_backup_of_release_0_4_0_is_restored(one: LogLoopback) -> None:
     renamed = replace(one.cluster, name="shop-2")
-    restore(FIXTURES / "backup-0.4.0", renamed, "A", one.folder("restored"))
-    async with join(renamed, "A", data_dir=one.folder("restored"), timeout=60) as cluster:
+    restore(FIXTURES / "backup-0.4.0", renamed, "A", one.data_dir("restored"))
+    async with join(renamed, "A", data_dir=one.data_dir("restored"), timeout=60) as cluster:
         await check_objects_of_release_0_4_0(cluster)

@@ -28,7 +28,7 @@ from paxos.store.archive import Archive
 from paxos.testing.virtual_network import HOST, Host, on
 from paxos.testing.virtual_threads import VirtualDiskThread
 
-PATIENCE = 20.0
+TIMEOUT = 20.0
 """Seconds of virtual time within which every action must complete."""
 
 
@@ -194,7 +194,7 @@ class Site:
             await asyncio.wait([node.process.task])
 
     async def until(self, condition, what):
-        deadline = self.now() + PATIENCE
+        deadline = self.now() + TIMEOUT
         while not condition():
             self.check()
             assert self.now() < deadline, f"stuck: waiting until {what}"

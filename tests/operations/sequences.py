@@ -23,7 +23,7 @@ from pathlib import Path
 from random import Random
 from tempfile import TemporaryDirectory
 
-from operations.hosts import PATIENCE, Site, simulated
+from operations.hosts import TIMEOUT, Site, simulated
 from paxos.cli.client import change_members
 from paxos.errors import FaultError, MisuseError
 from paxos.proof.rules.breakage import UNBROKEN
@@ -182,7 +182,7 @@ class Operator:
     async def check_available(self):
         self._check_not_removed(self.members)
         async with LogClient(self.settings()) as client:
-            await self._write(client, PATIENCE)
+            await self._write(client, TIMEOUT)
         self.site.check()
 
     def _check_not_removed(self, nodes):
@@ -219,7 +219,7 @@ class Operator:
         """Run `paxos members`, again if a crash interrupts it, until a quorum has the change."""
         self._start_quorum_of(wanted)
         self.note(f"  members add {add}, remove {remove}, move {move}")
-        deadline = self.site.now() + PATIENCE
+        deadline = self.site.now() + TIMEOUT
         async with self._with_fault([*self.members, *wanted]):
             while not self._is_in_effect(wanted):
                 self._check_not_removed(wanted)
@@ -318,11 +318,11 @@ class Operator:
     async def transfer(self):
         node = self.rng.choice(self._running())
         await self.check_replica(node)
-        deadline = self.site.now() + PATIENCE
+        deadline = self.site.now() + TIMEOUT
         async with LogClient(self.settings()) as client:
             while not node.server.leads:
                 assert self.site.now() < deadline, f"stuck: {node} does not take over"
-                await client.transfer_leadership(node.name, timeout=PATIENCE)
+                await client.transfer_leadership(node.name, timeout=TIMEOUT)
                 await asyncio.sleep(0.1)
 
     async def take_down(self):

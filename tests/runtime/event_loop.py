@@ -35,7 +35,7 @@ UNTIL_TIMEOUT = 120.0
 """Seconds after which `until` fails. It is below `TIMEOUT`, so that its error is the one shown."""
 
 TOO_LONG = 25.0
-"""Seconds within which a stop or an answer must come. A bug takes for ever, or the 30 seconds after
+"""Seconds within which a stop or an answer must come. A bug takes forever, or the 30 seconds after
 which asyncio gives up the end of a TLS connection."""
 
 LONGEST_TURN = 0.01

@@ -47,27 +47,27 @@ class Ledger(TypedStateMachine):
 
 @dataclass(frozen=True)
 class LogLoopback:
-    """A cluster and a folder for each of its nodes."""
+    """A cluster and a directory for each of its nodes."""
 
     cluster: Cluster
     root: Path
 
-    def folder(self, node_id: str) -> Path:
+    def data_dir(self, node_id: str) -> Path:
         return self.root / node_id
 
     def create_stores(self, node_ids: str) -> None:
         for node_id in node_ids:
             create_store(
-                self.cluster, node_id, self.folder(node_id), new_incarnation=f"of {node_id}".strip
+                self.cluster, node_id, self.data_dir(node_id), new_incarnation=f"of {node_id}".strip
             )
 
     def with_cluster(self, **changes: Any) -> LogLoopback:
-        """The same folders under another cluster file."""
+        """The same directories under another cluster file."""
         return replace(self, cluster=replace(self.cluster, **changes))
 
     def serve(self, node_id: str) -> Any:
         """Run this node."""
-        return serve_log(self.cluster, self.folder(node_id), Ledger, jitter=lambda: 0.5)
+        return serve_log(self.cluster, self.data_dir(node_id), Ledger, jitter=lambda: 0.5)
 
     @asynccontextmanager
     async def serving(self, node_ids: str) -> AsyncGenerator[dict[str, LogServer]]:

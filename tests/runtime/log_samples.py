@@ -13,7 +13,7 @@ from paxos.state_machine.sessions import DEFAULT_LIMITS, Outcome, SessionID, Ver
 MEMBER = ("A", "of A", "127.0.0.1:7001")
 OUTCOME = Outcome(SessionID(3, 1), 7, Verdict.ANSWERED, b"an answer")
 
-GREETINGS: dict[str, wire.LogHandshake] = {
+HANDSHAKES: dict[str, wire.LogHandshake] = {
     "log peer": wire.LogPeerHandshake(
         "shop",
         "A",
@@ -67,7 +67,7 @@ PARTS: dict[str, rpc.Part] = {
 
 def written() -> dict[str, bytes]:
     """Each as a frame."""
-    spoken = GREETINGS | CALLS | REPLIES
+    spoken = HANDSHAKES | CALLS | REPLIES
     frames = {name: wire.encode(each) for name, each in spoken.items()}
     return frames | {name: wire.encode_part(each) for name, each in PARTS.items()}
 

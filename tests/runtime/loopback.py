@@ -34,12 +34,12 @@ def free_addresses(count: int) -> Generator[list[Address]]:
 
 @dataclass(frozen=True)
 class Loopback:
-    """A cluster and a folder for each of its nodes."""
+    """A cluster and a directory for each of its nodes."""
 
     cluster: Cluster
     root: Path
 
-    def folder(self, node_id: str) -> Path:
+    def data_dir(self, node_id: str) -> Path:
         return self.root / node_id
 
     def address(self, node_id: str) -> Address:
@@ -54,7 +54,7 @@ class Loopback:
         """Make the memory of each of these nodes."""
         for node_id in node_ids:
             create_store(
-                self.cluster, node_id, self.folder(node_id), new_incarnation=lambda: "first"
+                self.cluster, node_id, self.data_dir(node_id), new_incarnation=lambda: "first"
             )
 
     @asynccontextmanager
@@ -64,13 +64,13 @@ class Loopback:
         async with AsyncExitStack() as running:
             yield [
                 await running.enter_async_context(
-                    serve(self.cluster, self.folder(node_id), **options)
+                    serve(self.cluster, self.data_dir(node_id), **options)
                 )
                 for node_id in node_ids
             ]
 
     def with_cluster(self, **changes: Any) -> Loopback:
-        """The same folders under another cluster file."""
+        """The same directories under another cluster file."""
         return replace(self, cluster=replace(self.cluster, **changes))
 
 

@@ -166,7 +166,7 @@ async def test_a_token_never_acts_as_a_node(secured: Secured, check_names: bool)
     assert tls is not None
     tls = replace(tls, check_names=check_names)
     token = secured.token("admin")
-    async with serve_log(cluster, secured.open.folder("A"), Ledger, tls=tls) as server:
+    async with serve_log(cluster, secured.open.data_dir("A"), Ledger, tls=tls) as server:
         handshakes: list[wire.LogHandshake] = [
             wire.LogPeerHandshake(
                 "shop", name, "of B", "127.0.0.1:1", "A", server._peer_gate.settings, 1
@@ -193,7 +193,7 @@ async def test_tls_without_a_client_certificate_has_no_rights(
     anonymous = ssl.create_default_context(cafile=files.authority)
     address = cluster.addresses["A"]
     async with (
-        serve_log(cluster, secured.open.folder("A"), Ledger, tls=TLS(listening, anonymous)),
+        serve_log(cluster, secured.open.data_dir("A"), Ledger, tls=TLS(listening, anonymous)),
         connection(address.host, address.port, ssl=anonymous) as (reader, writer),
     ):
         writer.write(wire.encode(DIRECT) + wire.encode(rpc.AskLogStatus(1)))

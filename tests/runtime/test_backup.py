@@ -29,12 +29,12 @@ async def test_a_backup_under_load_contains_all_earlier_acknowledged_writes(
     file, seen = tmp_path / "backup", 0
     async with log_of_three.serving("ABC"), log_of_three.client() as client:
 
-        async def add_for_ever() -> None:
+        async def add_forever() -> None:
             nonlocal seen
             while True:
                 seen = await client.call(Ledger.add.call("tea"))
 
-        loading = asyncio.create_task(add_for_ever())
+        loading = asyncio.create_task(add_forever())
         for _ in range(5):
             before = seen
             written = await create_backup(log_of_three.cluster, file)
@@ -75,7 +75,7 @@ async def test_the_data_directory_of_a_running_node_can_be_backed_up(
         for _ in range(5):
             await client.call(Ledger.add.call("tea"))
             await until(lambda: servers[leader].world.disk._pending == 0)
-        found = create_backup_from_dir(log_of_three.folder(leader), file, Ledger)
+        found = create_backup_from_dir(log_of_three.data_dir(leader), file, Ledger)
     assert counts_in(file)["tea"] in {4, 5}  # the leader does not wait for everybody
     assert found.undecided
 

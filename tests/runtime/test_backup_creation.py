@@ -143,7 +143,7 @@ async def test_a_backup_connects_with_the_given_tls_context(log_of_one, tmp_path
     certificate = Certificate.make(tmp_path, "shop")
     tls = TLS(certificate.listening(certificate), certificate.connecting(certificate))
     cluster = log_of_one.cluster
-    async with serve_log(cluster, log_of_one.folder("A"), Ledger, tls=tls):
+    async with serve_log(cluster, log_of_one.data_dir("A"), Ledger, tls=tls):
         written = await create_backup(cluster, io.BytesIO(), node_id="A", tls=tls.connecting)
     assert written.node_id == "A"
 
@@ -197,12 +197,14 @@ def test_a_directory_without_a_node_is_refused(tmp_path):
 
 def test_the_directory_of_a_single_decision_node_has_no_state_machine(alone):
     with pytest.raises(MisuseError, match="A is not the data directory of a log node"):
-        create.machine_in(alone.folder("A"))
+        create.machine_in(alone.data_dir("A"))
 
 
 def test_a_node_without_a_snapshot_is_backed_up_with_the_given_session_limits(log_of_one):
     limits = SessionLimits(sessions=7)
-    written = create_backup_from_dir(log_of_one.folder("A"), io.BytesIO(), Ledger, sessions=limits)
+    written = create_backup_from_dir(
+        log_of_one.data_dir("A"), io.BytesIO(), Ledger, sessions=limits
+    )
     assert (written.limits, written.chosen_below, written.undecided) == (limits, 0, 0)
 
 
@@ -211,14 +213,14 @@ def test_an_error_names_the_directory_that_cannot_hold_the_temporary_copy(
 ):
     missing = tmp_path / "missing"
     with pytest.raises(BackupError, match=r"temporary copy of .*A in .*missing: No such file"):
-        create_backup_from_dir(log_of_one.folder("A"), missing / "backup", Ledger)
+        create_backup_from_dir(log_of_one.data_dir("A"), missing / "backup", Ledger)
     monkeypatch.setattr(tempfile, "tempdir", str(missing))
     with pytest.raises(BackupError, match="in TMPDIR: No such file"):
-        create_backup_from_dir(log_of_one.folder("A"), io.BytesIO(), Ledger)
+        create_backup_from_dir(log_of_one.data_dir("A"), io.BytesIO(), Ledger)
 
 
 def test_a_damaged_directory_is_reported_under_its_own_name(log_of_one, tmp_path):
-    data_dir = log_of_one.folder("A")
+    data_dir = log_of_one.data_dir("A")
     for path in data_dir.iterdir():
         path.write_bytes(b"damaged")
     with pytest.raises(BackupError, match="no backup was written, because") as raised:
@@ -244,14 +246,14 @@ def fail_copies(monkeypatch, count):
 
 def test_a_directory_is_copied_again_if_a_file_vanishes(log_of_one, monkeypatch):
     failed = fail_copies(monkeypatch, create.MAX_COPIES - 1)
-    assert create_backup_from_dir(log_of_one.folder("A"), io.BytesIO(), Ledger).node_id == "A"
+    assert create_backup_from_dir(log_of_one.data_dir("A"), io.BytesIO(), Ledger).node_id == "A"
     assert len(failed) == create.MAX_COPIES - 1
 
 
 def test_a_backup_fails_if_files_keep_vanishing(log_of_one, monkeypatch):
     failed = fail_copies(monkeypatch, create.MAX_COPIES)
     with pytest.raises(BackupError, match="no backup was written"):
-        create_backup_from_dir(log_of_one.folder("A"), io.BytesIO(), Ledger)
+        create_backup_from_dir(log_of_one.data_dir("A"), io.BytesIO(), Ledger)
     assert len(failed) == create.MAX_COPIES
 
 

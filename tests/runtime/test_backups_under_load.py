@@ -32,18 +32,18 @@ COPIES = 25
 def found_alone(log: LogLoopback, file: Path) -> None:
     """Begin a log of one node with this backup."""
     new = restored(log, file, "A")
-    folder, members = new.folder("A"), Configuration.of([Member("A", "of A")])
-    founding = BootstrapPlan(0, members, read_backup(file).id, FIRST_SLOT)
+    directory, members = new.data_dir("A"), Configuration.of([Member("A", "of A")])
+    plan = BootstrapPlan(0, members, read_backup(file).id, FIRST_SLOT)
     owner = Owner("shop-2", "A", "of A")
-    begin_restored(folder, folder / BOOTSTRAP_DIR, owner, founding, new.cluster, Ledger)
+    begin_restored(directory, directory / BOOTSTRAP_DIR, owner, plan, new.cluster, Ledger)
 
 
 @pytest.fixture
 def place(tmp_path: Path) -> Generator[Path]:
-    """A folder in memory, if the system has one: thousands of syncs would show nothing here."""
+    """A directory in memory, if the system has one: thousands of syncs would show nothing here."""
     memory = Path("/dev/shm")  # noqa: S108 - only tests run here
-    with TemporaryDirectory(dir=memory if memory.is_dir() else tmp_path) as folder:
-        yield Path(folder)
+    with TemporaryDirectory(dir=memory if memory.is_dir() else tmp_path) as directory:
+        yield Path(directory)
 
 
 @pytest.mark.long
@@ -56,13 +56,13 @@ async def test_a_copied_directory_is_backed_up_and_restored_or_refused_with_the_
     file, copy, refused = place / "backup", place / "copy", list[str]()
 
     def create_backup(number: int) -> None:
-        folder = busy.folder("ABC"[number % 3])
+        directory = busy.data_dir("ABC"[number % 3])
         if number % 2:  # somebody has copied it by hand
             with suppress(shutil.Error):  # a file is gone
-                shutil.copytree(folder, copy)
-            folder = copy
+                shutil.copytree(directory, copy)
+            directory = copy
         try:
-            create_backup_from_dir(folder, file, Ledger)
+            create_backup_from_dir(directory, file, Ledger)
         except BackupError as error:
             refused.append(str(error))
         else:
@@ -77,11 +77,11 @@ async def test_a_copied_directory_is_backed_up_and_restored_or_refused_with_the_
         busy = made.with_cluster(snapshot_entries=20, value_bytes=200_000)
         async with busy.serving("ABC"), busy.client() as client:
 
-            async def add_for_ever() -> None:
+            async def add_forever() -> None:
                 for number in count():
                     await client.call(Ledger.add.call(NAMES[number % len(NAMES)]))
 
-            loading = asyncio.create_task(add_for_ever())
+            loading = asyncio.create_task(add_forever())
             for number in range(again, again + COPIES):
                 await asyncio.to_thread(create_backup, number)
             loading.cancel()

@@ -33,20 +33,20 @@ __all__ = ["ours", "tls"]  # fixtures
 
 @pytest.fixture
 def three(tmp_path: Path) -> Generator[LogLoopback]:
-    """Addresses for A, B and C, whose folders are missing."""
+    """Addresses for A, B and C, whose directories are missing."""
     with log_loopback(tmp_path, "ABC") as made:
         for name in "ABC":
-            shutil.rmtree(made.folder(name))
+            shutil.rmtree(made.data_dir(name))
         yield made
 
 
 async def started(
     stack: AsyncExitStack, log: LogLoopback, names: str, **options: Any
 ) -> list[LogServer]:
-    """Start these nodes at the same time, with whatever their folders hold."""
+    """Start these nodes at the same time, with whatever their directories hold."""
     serving = [
         serve_log(
-            log.cluster, log.folder(name), Ledger, node_id=name, jitter=lambda: 0.5, **options
+            log.cluster, log.data_dir(name), Ledger, node_id=name, jitter=lambda: 0.5, **options
         )
         for name in names
     ]
@@ -70,7 +70,7 @@ async def test_three_nodes_without_data_directories_bootstrap_a_cluster(three: L
 @in_event_loop
 async def test_an_empty_volume_counts_as_a_missing_data_directory(three: LogLoopback) -> None:
     for name in "ABC":
-        (three.folder(name) / "lost+found").mkdir(parents=True)
+        (three.data_dir(name) / "lost+found").mkdir(parents=True)
     async with AsyncExitStack() as stack:
         await started(stack, three, "ABC")
         assert await add(three, "tea") == 1
@@ -78,7 +78,7 @@ async def test_an_empty_volume_counts_as_a_missing_data_directory(three: LogLoop
 
 @in_event_loop
 async def test_an_interrupted_bootstrap_resumes(three: LogLoopback) -> None:
-    prepare(three.cluster, "B", three.folder("B"))
+    prepare(three.cluster, "B", three.data_dir("B"))
     async with AsyncExitStack() as stack:
         await started(stack, three, "ABC")
         assert await add(three, "tea") == 1
@@ -90,7 +90,7 @@ async def test_two_wiped_disks_of_three_do_not_bootstrap_again(three: LogLoopbac
         await started(stack, three, "ABC")
         await add(three, "tea")
     for name in "AB":
-        shutil.rmtree(three.folder(name))
+        shutil.rmtree(three.data_dir(name))
     async with AsyncExitStack() as stack:
         await started(stack, three, "C")
         for name in "AB":
@@ -108,7 +108,7 @@ async def test_two_wiped_disks_of_three_do_not_bootstrap_again(three: LogLoopbac
 async def test_a_node_whose_log_was_deleted_does_not_bootstrap_again(three: LogLoopback) -> None:
     async with AsyncExitStack() as stack:
         await started(stack, three, "ABC")
-    for file in three.folder("A").iterdir():
+    for file in three.data_dir("A").iterdir():
         if file.is_file():  # as `rm shop-A/*` does
             file.unlink()
     async with AsyncExitStack() as stack:
@@ -159,11 +159,11 @@ async def test_a_new_member_needs_no_init_step(three: LogLoopback) -> None:
 @in_event_loop
 async def test_a_new_member_may_start_before_the_log_begins(three: LogLoopback) -> None:
     quorums = type(three.cluster.quorums).majority("AB")
-    founders = {name: three.cluster.addresses[name] for name in "AB"}
-    two = three.with_cluster(addresses=founders, quorums=quorums)
+    initial_members = {name: three.cluster.addresses[name] for name in "AB"}
+    two = three.with_cluster(addresses=initial_members, quorums=quorums)
     async with AsyncExitStack() as stack:
         waiting = asyncio.create_task(started(stack, two, "A"))
-        await until((three.folder("A") / "founding" / "state").exists)
+        await until((three.data_dir("A") / "founding" / "state").exists)
         joining = three.with_cluster(joining=frozenset("C"), quorums=quorums)
         (new,) = await started(stack, joining, "C")
         assert not new.node.log.is_member
@@ -194,8 +194,8 @@ async def test_a_disk_that_joined_a_plan_cannot_immediately_become_a_joining_nod
     joining = three.with_cluster(
         joining=frozenset("C"), quorums=type(three.cluster.quorums).majority("AB")
     )
-    prepare(three.cluster, "C", three.folder("C"))
-    with durable.open(three.folder("C") / "founding") as store:
+    prepare(three.cluster, "C", three.data_dir("C"))
+    with durable.open(three.data_dir("C") / "founding") as store:
         card = BootstrapRecord(
             "C", "disk", plan=BootstrapPlan(0, three.cluster.initial_configuration)
         )
@@ -211,7 +211,7 @@ async def test_a_disk_that_joined_a_plan_cannot_immediately_become_a_joining_nod
 
 @in_event_loop
 async def test_a_first_start_under_a_wrong_name_does_not_block_the_next(three: LogLoopback) -> None:
-    prepare(three.cluster, "B", three.folder("A"))
+    prepare(three.cluster, "B", three.data_dir("A"))
     async with AsyncExitStack() as stack:
         await started(stack, three, "ABC")
         assert await add(three, "tea") == 1
@@ -232,7 +232,7 @@ async def test_bootstrap_next_to_a_node_of_an_earlier_version_names_the_remedy(
 async def test_two_processes_cannot_bootstrap_from_one_data_directory(three: LogLoopback) -> None:
     async with AsyncExitStack() as stack:
         waiting = asyncio.create_task(started(stack, three, "A"))
-        await until((three.folder("A") / "founding" / "state").exists)
+        await until((three.data_dir("A") / "founding" / "state").exists)
         with pytest.raises(LockedError):
             await started(stack, three, "A")
         waiting.cancel()
@@ -244,7 +244,7 @@ async def test_a_node_does_not_start_in_another_nodes_data_directory(three: LogL
     three.create_stores("B")
     other = replace(three, root=three.root)
     with pytest.raises(MisuseError, match="belongs to node B, not A"):
-        async with serve_log(other.cluster, other.folder("B"), Ledger, node_id="A"):
+        async with serve_log(other.cluster, other.data_dir("B"), Ledger, node_id="A"):
             pass
 
 
@@ -284,16 +284,16 @@ async def test_an_invalid_address_counts_as_an_unreachable_peer(three: LogLoopba
 async def test_a_leftover_bootstrap_record_is_removed_before_the_node_votes(
     three: LogLoopback,
 ) -> None:
-    prepare(three.cluster, "A", three.folder("A"))
+    prepare(three.cluster, "A", three.data_dir("A"))
     three.create_stores("A")
-    async with serve_log(three.cluster, three.folder("A"), Ledger):
-        assert not (three.folder("A") / "founding").exists()
+    async with serve_log(three.cluster, three.data_dir("A"), Ledger):
+        assert not (three.data_dir("A") / "founding").exists()
 
 
 def test_a_data_directory_in_use_is_not_prepared_again(three: LogLoopback) -> None:
-    prepare(three.cluster, "A", three.folder("A"))
+    prepare(three.cluster, "A", three.data_dir("A"))
     with pytest.raises(MisuseError, match="is in use"):
-        prepare(three.cluster, "A", three.folder("A"))
+        prepare(three.cluster, "A", three.data_dir("A"))
 
 
 def test_the_bootstrap_record_survives_a_power_cut(three: LogLoopback) -> None:
@@ -312,7 +312,7 @@ async def test_a_bootstrapping_node_of_another_cluster_is_logged(
         serving = [
             asyncio.create_task(
                 stack.enter_async_context(
-                    serve_log(cluster, three.folder(name), Ledger, node_id=name)
+                    serve_log(cluster, three.data_dir(name), Ledger, node_id=name)
                 )
             )
             for cluster, name in ((three.cluster, "A"), (other, "B"))

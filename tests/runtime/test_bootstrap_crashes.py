@@ -15,7 +15,7 @@ from paxos.log.entries import Member
 from paxos.proof.sim.disk_state import Drawn, old
 from paxos.proof.sim.simulated_disk import SimulatedDisk
 from paxos.runtime import Cluster
-from paxos.runtime._bootstrap import first_start as founding
+from paxos.runtime._bootstrap import first_start
 from paxos.runtime._bootstrap.protocol import decode_record
 from paxos.runtime._data_dir.create import open_node_log
 from paxos.store import create_log_store
@@ -27,9 +27,9 @@ MOMENTS = 40
 
 
 def starts(cluster: Cluster, disk: SimulatedDisk) -> Iterator[str]:
-    """Start A beside B and C, which wait for it. Yield its disk when others may hear of it."""
-    folder = Path("/data/A")
-    store = founding._open(cluster, "A", folder, disk)
+    """Start A beside B and C, which wait for it. Yield its disk when others may learn of it."""
+    directory = Path("/data/A")
+    store = first_start._open(cluster, "A", directory, disk)
     if store is not None:
         card = decode_record(store.state)
         if card.plan is None:
@@ -37,13 +37,13 @@ def starts(cluster: Cluster, disk: SimulatedDisk) -> Iterator[str]:
             members = tuple(Member(name, disks[name]) for name in disks)
             configuration = replace(cluster.initial_configuration, members=members)
             card = replace(card, plan=BootstrapPlan(0, configuration))
-            store.save(founding._encode(card))
+            store.save(first_start._encode(card))
         yield card.disk
         assert card.plan is not None
-        founding._create_log(cluster, card, card.plan, folder, Ledger, disk)
+        first_start._create_log(cluster, card, card.plan, directory, Ledger, disk)
         store.close()
-        founding._discard_record(folder, disk)
-    with open_node_log(folder, cluster, disk) as log:
+        first_start._discard_record(directory, disk)
+    with open_node_log(directory, cluster, disk) as log:
         yield log.owner.incarnation
 
 
@@ -52,7 +52,7 @@ def test_a_published_disk_id_survives_any_crash(
     log_of_three: LogLoopback, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     small = partial(create_log_store, segment_bytes=1 << 13, manifest_bytes=1 << 13)
-    monkeypatch.setattr(founding, "create_log_store", small)
+    monkeypatch.setattr(first_start, "create_log_store", small)
     disk, random, heard = SimulatedDisk(), Random(SEED), list[tuple[int, str]]()
     disk.make_dir(Path("/data"))
     disk.state = disk.state.flush()

@@ -48,11 +48,11 @@ TEA = Ledger.add.call("tea")
 
 @pytest.fixture(scope="module")
 def made(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A folder with certificates for A, B and clients."""
-    folder = tmp_path_factory.mktemp("made")
-    with loopback(folder, "AB") as shop:
-        certified(shop, folder)
-    return folder
+    """A directory with certificates for A, B and clients."""
+    directory = tmp_path_factory.mktemp("made")
+    with loopback(directory, "AB") as shop:
+        certified(shop, directory)
+    return directory
 
 
 @pytest.fixture
@@ -77,13 +77,13 @@ def pair(files: TLSFiles, tmp_path: Path) -> Generator[Loopback]:
         yield made.with_cluster(tls=files)
 
 
-def files_in(folder: Path) -> TLSFiles:
-    return TLSFiles(folder / "ca.pem", folder / "{node}.pem", folder / "{node}.pem.key")
+def files_in(directory: Path) -> TLSFiles:
+    return TLSFiles(directory / "ca.pem", directory / "{node}.pem", directory / "{node}.pem.key")
 
 
-def certified(shop: Loopback | LogLoopback, folder: Path) -> TLSFiles:
+def certified(shop: Loopback | LogLoopback, directory: Path) -> TLSFiles:
     """Have `paxos certs` make certificates for all."""
-    files, path = files_in(folder), folder / "cluster.toml"
+    files, path = files_in(directory), directory / "cluster.toml"
     write_cluster_file(path, replace(shop.cluster, tls=files))
     assert read_cluster_file(path).tls == files
     assert main(["certs", "--cluster", str(path)]) == 0
@@ -338,7 +338,7 @@ def test_contexts_may_ask_for_another_curve(pair: Loopback) -> None:
 def renew(
     shop: Loopback | LogLoopback, name: str, lifetime: timedelta, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Make this certificate anew, with the same key."""
+    """Make this certificate again, with the same key."""
     authority = shop.root / "ca.pem", shop.root / "ca.key"
     own, signed_by = (shop.root / f"{name}.pem", shop.root / f"{name}.pem.key"), authority
     if name == "authority":

@@ -105,7 +105,7 @@ async def test_any_one_member_is_enough_to_connect_and_may_then_stop(tmp_path):
 async def test_connect_uses_the_environment(tmp_path, monkeypatch):
     with log_loopback(tmp_path, "A") as shop:
         monkeypatch.setenv("PAXOS_CLUSTER", f"paxos://{shop.cluster.addresses['A']}/shop")
-        async with join(shop.cluster, "A", data_dir=shop.folder("A")), connect() as cluster:
+        async with join(shop.cluster, "A", data_dir=shop.data_dir("A")), connect() as cluster:
             assert await cluster.counter("hits").add() == 1
 
 

@@ -120,7 +120,7 @@ def test_a_hung_dns_lookup_does_not_block_the_program(monkeypatch: pytest.Monkey
         earlier.join(TOO_LONG)
     names(monkeypatch, hang)
     asyncio.run(main())
-    (thread,) = look_ups()  # all three shared it, and it is still under way
+    (thread,) = look_ups()  # all three shared it, and it is still in progress
     assert thread.daemon
     answered.set()
     thread.join()

@@ -22,11 +22,11 @@ from runtime.event_loop import (
 )
 from runtime.slow_store import DISK_FAILED, Clock, SlowStore
 
-FOLDER = Path("/disk/A")
+DIRECTORY = Path("/disk/A")
 
 
 def thread_for(store: SlowStore) -> DiskThread:
-    return DiskThread(store.close, FOLDER)
+    return DiskThread(store.close, DIRECTORY)
 
 
 class Results:

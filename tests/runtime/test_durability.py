@@ -148,7 +148,7 @@ async def test_a_shortage_of_file_descriptors_does_not_block_a_stop(log_of_one, 
 
 
 def saved_in(loopback, node_id):
-    return PeerDisks(inspect(loopback.folder(node_id)).note, (node_id, f"of {node_id}"))
+    return PeerDisks(inspect(loopback.data_dir(node_id)).note, (node_id, f"of {node_id}"))
 
 
 @in_event_loop

@@ -127,8 +127,8 @@ async def test_a_node_with_a_hung_disk_is_live_but_not_ready(
 async def test_a_node_refused_by_its_peers_is_live_but_not_ready(three: LogLoopback) -> None:
     async with three.serving("ABC") as servers:
         await until(lambda: all(map(is_ready, servers.values())))
-    shutil.rmtree(three.folder("C"))
-    create_store(three.cluster, "C", three.folder("C"), new_incarnation=lambda: "another disk")
+    shutil.rmtree(three.data_dir("C"))
+    create_store(three.cluster, "C", three.data_dir("C"), new_incarnation=lambda: "another disk")
     async with three.serving("AB") as servers, three.serve("C") as refused:
         await until(lambda: all(map(is_ready, servers.values())))
         await until(lambda: refused.node.heartbeats.follows(refused.world.now()).node_id)
@@ -144,7 +144,7 @@ async def test_a_stopped_node_reports_the_reason(
     disks = put_on_slow_disks(monkeypatch)
     with suppress(FaultError):
         async with one.serving("A") as servers:
-            disks["A"].error = DiskError(one.folder("A"), "sync failed")
+            disks["A"].error = DiskError(one.data_dir("A"), "sync failed")
             with suppress(asyncio.CancelledError):
                 async with one.client() as client:
                     await client.call(Ledger.add.call("tea"))
@@ -167,10 +167,10 @@ async def test_a_recovering_node_is_live_but_not_ready(one: LogLoopback) -> None
 async def test_a_bootstrapping_node_is_live_but_not_ready(
     three: LogLoopback,
 ) -> None:
-    shutil.rmtree(three.folder("A"))
+    shutil.rmtree(three.data_dir("A"))
 
     async def wait_for_others() -> None:
-        async with serve_log(three.cluster, three.folder("A"), Ledger, node_id="A"):
+        async with serve_log(three.cluster, three.data_dir("A"), Ledger, node_id="A"):
             pytest.fail("it began without the others")
 
     waiting = asyncio.create_task(wait_for_others())
@@ -249,11 +249,11 @@ async def test_the_documented_metrics_match_those_of_a_node(one: LogLoopback) ->
 @pytest.mark.long
 @on_real_sockets
 async def test_a_scrape_is_cheap_for_a_busy_leader(one: LogLoopback) -> None:
-    """Less than a hundredth of its processor time, if Prometheus asks every 15 seconds."""
+    """Less than a hundredth of its CPU time, if Prometheus asks every 15 seconds."""
     async with one.serving("A") as servers, one.client() as client:
         for _ in range(100):
             await client.call(Ledger.add.call("tea"))
-        metrics = Metrics(servers["A"], one.folder("A"))
+        metrics = Metrics(servers["A"], one.data_dir("A"))
         began = time.thread_time()
         for _ in range(20):
             await metrics.page()

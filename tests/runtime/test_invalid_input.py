@@ -89,21 +89,21 @@ GARBAGE = {
     "ones": b"\xff" * 100,
     "an empty frame": protocol.frame(b""),
     "a frame of another protocol version": b"\0\0\0\x01\x02\xc0",
-    "a frame longer than any greeting": (ENVELOPE_OVERHEAD + 1).to_bytes(4, "big") + b"\x01",
-    "a greeting of an unknown kind": framed(["stranger", "shop"]),
-    "a greeting with no name": framed(["client", ""]),
-    "a greeting with a name that is too long": framed(["client", "x" * 65]),
-    "a greeting with too many fields": framed(["client", "shop", 1]),
-    "a greeting with too few fields": framed(["peer", "shop", "B"]),
-    "a greeting that is no Unicode": protocol.frame(b"\x92\xa6client\xa1\xff"),
-    "a greeting of a kind that is no Unicode": protocol.frame(b"\x92\xa6clien\xff\xa4shop"),
-    "a greeting that is nested without end": protocol.frame(b"\x92" * 2000),
+    "a frame longer than any handshake": (ENVELOPE_OVERHEAD + 1).to_bytes(4, "big") + b"\x01",
+    "a handshake of an unknown kind": framed(["stranger", "shop"]),
+    "a handshake with no name": framed(["client", ""]),
+    "a handshake with a name that is too long": framed(["client", "x" * 65]),
+    "a handshake with too many fields": framed(["client", "shop", 1]),
+    "a handshake with too few fields": framed(["peer", "shop", "B"]),
+    "a handshake that is no Unicode": protocol.frame(b"\x92\xa6client\xa1\xff"),
+    "a handshake of a kind that is no Unicode": protocol.frame(b"\x92\xa6clien\xff\xa4shop"),
+    "a handshake that is nested without end": protocol.frame(b"\x92" * 2000),
     "a call of an unknown kind": HELLO + framed(["drop tables"]),
     "a call that is no Unicode": HELLO + protocol.frame(b"\x92\xa6decid\xff\xc4\x00"),
     "a call with text for a value": HELLO + framed(["decide", "text"]),
     "a call with too many fields": HELLO + framed(["status", 1]),
     "a call longer than the cluster allows": HELLO + (10_000).to_bytes(4, "big") + b"\x01",
-    "a second greeting": HELLO + HELLO,
+    "a second handshake": HELLO + HELLO,
     "a peer's frame that is no envelope": protocol.encode(PeerHandshake("shop", "B", "first"))
     + framed(["hello"]),
     "a peer's envelope that is no Unicode": protocol.encode(PeerHandshake("shop", "B", "first"))
@@ -178,8 +178,8 @@ async def test_a_client_of_another_cluster_is_refused(alone: Loopback) -> None:
 @in_event_loop
 async def test_a_log_client_of_a_single_decision_node_gets_a_hint(alone: Loopback) -> None:
     async with undisturbed(alone):
-        greeting = log_protocol.encode(log_protocol.LogClientHandshake("shop"))
-        (reply,) = await answer_to(alone, greeting)
+        handshake = log_protocol.encode(log_protocol.LogClientHandshake("shop"))
+        (reply,) = await answer_to(alone, handshake)
         assert isinstance(reply, Refused)
         assert "this node makes one decision" in reply.reason
 
@@ -369,7 +369,7 @@ async def test_idle_clients_do_not_keep_peers_out(pair: Loopback) -> None:
 
 @in_event_loop
 async def test_connections_from_one_peer_do_not_accumulate(alone_with_b: Loopback) -> None:
-    # A peer whose machine lost its power never hangs up. It comes back, and connects anew.
+    # A peer whose machine lost its power never hangs up. It comes back, and connects again.
     alone_with_b = alone_with_b.with_cluster(connections=6)
     async with undisturbed(alone_with_b), AsyncExitStack() as half_open:
         for _ in range(10):
@@ -397,8 +397,8 @@ def test_a_dead_connection_is_eventually_closed(
             sock = transport.get_extra_info("socket")
             assert sock.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
             if hasattr(socket, "TCP_USER_TIMEOUT"):
-                patience = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT)
-                assert patience == listen.LOST_TIMEOUT * 1000
+                timeout = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT)
+                assert timeout == listen.LOST_TIMEOUT * 1000
             transport.close()
         listener.close()
 
@@ -422,7 +422,7 @@ def test_the_maximum_ballot_number_does_not_corrupt_a_store(alone_with_b: Loopba
 
     with suppress(PaxosError, TimeoutError):
         go_beyond()
-    assert inspect_store(alone_with_b.folder("A")).is_sound
+    assert inspect_store(alone_with_b.data_dir("A")).is_sound
 
 
 @pytest.mark.parametrize("host", ["0.0.0.0", "::"])  # noqa: S104 - to see the warning

@@ -21,13 +21,13 @@ from paxos.runtime._net.outbound import Link
 from paxos.runtime.protocol import PeerHandshake, Refused
 from runtime.event_loop import TOO_LONG, on_real_sockets, turns, until
 
-GREETING = protocol.encode(PeerHandshake("shop", "A", "first"))
+HANDSHAKE = protocol.encode(PeerHandshake("shop", "A", "first"))
 HOST = "127.0.0.1"
 
 Peer = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
 
 
-OPENING = len(GREETING) + len(protocol.frame(FIRST_PROBE))
+OPENING = len(HANDSHAKE) + len(protocol.frame(FIRST_PROBE))
 """The bytes with which a link starts a connection."""
 
 
@@ -70,7 +70,7 @@ async def running(link: Link) -> AsyncGenerator[asyncio.Task[None]]:
 
 def link_to(address: Address, *, probes: bool = False) -> Link:
     new_queue = partial(SendQueue, Timing(), probes=probes)
-    return Link("B", address, GREETING, lambda: 1.0, new_queue)
+    return Link("B", address, HANDSHAKE, lambda: 1.0, new_queue)
 
 
 def send_entries(link: Link, slot: int, size: int) -> None:
@@ -84,7 +84,7 @@ async def test_a_link_sends_its_handshake_first() -> None:
     heard: asyncio.Queue[bytes] = asyncio.Queue()
 
     async def peer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        heard.put_nowait(await reader.readexactly(len(GREETING)))
+        heard.put_nowait(await reader.readexactly(len(HANDSHAKE)))
         link.send_control(b"a frame")
         heard.put_nowait(await protocol.read_frame(reader, 100))
         writer.close()
@@ -92,7 +92,7 @@ async def test_a_link_sends_its_handshake_first() -> None:
     async with listening(peer) as address:
         link = link_to(address)
         async with running(link):
-            assert await heard.get() == GREETING
+            assert await heard.get() == HANDSHAKE
             assert await heard.get() == b"a frame"
 
 
@@ -101,7 +101,7 @@ async def test_a_link_connects_again_when_the_connection_ends() -> None:
     greeted: asyncio.Queue[None] = asyncio.Queue()
 
     async def peer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        await reader.readexactly(len(GREETING))
+        await reader.readexactly(len(HANDSHAKE))
         greeted.put_nowait(None)
         writer.close()
 
@@ -119,7 +119,7 @@ def test_frames_for_a_peer_that_just_disconnected_are_dropped_silently() -> None
 
         async def peer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             nonlocal gone
-            await reader.readexactly(len(GREETING))
+            await reader.readexactly(len(HANDSHAKE))
             writer.transport.abort()
             gone += 1
 
@@ -138,7 +138,7 @@ async def test_nothing_is_queued_for_a_disconnected_peer() -> None:
     heard: asyncio.Queue[bytes] = asyncio.Queue()
 
     async def peer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        await reader.readexactly(len(GREETING))
+        await reader.readexactly(len(HANDSHAKE))
         link.send_control(b"new")
         heard.put_nowait(await protocol.read_frame(reader, 100))
         writer.close()
@@ -179,7 +179,7 @@ async def test_a_link_reconnects_after_any_reply(said: bytes) -> None:
     greeted: asyncio.Queue[None] = asyncio.Queue()
 
     async def peer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        await reader.readexactly(len(GREETING))
+        await reader.readexactly(len(HANDSHAKE))
         greeted.put_nowait(None)
         writer.write(said)
         await reader.read()  # until the link has hung up
@@ -254,7 +254,7 @@ async def test_waking_a_link_ends_its_backoff() -> None:
     greeted = asyncio.Event()
 
     async def peer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        await reader.readexactly(len(GREETING))
+        await reader.readexactly(len(HANDSHAKE))
         greeted.set()
         writer.close()
 
@@ -299,7 +299,7 @@ async def test_a_heartbeat_overtakes_the_backlog_of_a_slow_peer() -> None:
     heard: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
 
     async def peer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        await reader.readexactly(len(GREETING))
+        await reader.readexactly(len(HANDSHAKE))
         for slot in range(8):
             send_entries(link, slot, 1 << 20)
         link.send_control(b"heartbeat")

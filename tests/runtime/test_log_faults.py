@@ -56,8 +56,8 @@ async def test_a_stopping_leader_transfers_leadership_first(log_of_three: LogLoo
         servers[leader].watch(said.append)
         await servers[leader].world.transfer_leadership()
         assert [event.id.node_id for event in said if isinstance(event, LeadershipLost)] == [leader]
-        heir = servers[leader].node.log.promised
-        assert heir.node_id != leader  # it left because it had promised another's ballot
+        successor = servers[leader].node.log.promised
+        assert successor.node_id != leader  # it left because it had promised another's ballot
         rest = {node_id: each for node_id, each in servers.items() if node_id != leader}
         await until(lambda: leader_of(rest) is not None)
 
@@ -77,7 +77,7 @@ async def test_a_leader_stays_reachable_during_a_transfer(log_of_three: LogLoopb
 async def test_a_query_does_not_wait_for_slots_that_were_lost_with_their_leader(
     log_of_three: LogLoopback,
 ) -> None:
-    """It is asked anew, or the client is told to ask elsewhere."""
+    """It is asked again, or the client is told to ask elsewhere."""
     async with log_of_three.serving("ABC") as servers:
         leader = leader_of(servers)
         assert leader is not None
@@ -86,7 +86,7 @@ async def test_a_query_does_not_wait_for_slots_that_were_lost_with_their_leader(
         query = Query(Asker(replies), 1, Ledger.count.call("tea").payload)
         servers[follower]._service._requests.answer_at(
             1000, query
-        )  # which nobody else has heard of
+        )  # which nobody else has learned of
         await servers[leader].world.transfer_leadership()
         await until(lambda: bool(replies))
 
@@ -96,7 +96,7 @@ async def test_a_query_does_not_wait_for_slots_that_were_lost_with_their_leader(
 async def test_a_leader_that_stops_finds_a_member_that_can_lead(
     log_of_three: LogLoopback, monkeypatch: pytest.MonkeyPatch, first: bool
 ) -> None:
-    """The disk of the other one hangs, so it begins a ballot that nobody hears of."""
+    """The disk of the other one hangs, so it begins a ballot that nobody learns of."""
     disks = put_on_slow_disks(monkeypatch)
     async with log_of_three.serving("ABC") as servers:
         leader = leader_of(servers)
@@ -140,7 +140,7 @@ async def test_a_snapshot_that_ran_out_of_space_does_not_break_shutdown(
     disks = put_on_slow_disks(monkeypatch)
 
     def refuse(_: LogStore) -> None:
-        raise FullError(log_of_one.folder("A"), "no space left on the device")
+        raise FullError(log_of_one.data_dir("A"), "no space left on the device")
 
     monkeypatch.setattr(LogStore, "begin_snapshot", refuse)
     async with log_of_one.serving("A") as servers:
@@ -286,7 +286,7 @@ class Broken(TypedStateMachine):
 async def test_a_failing_command_does_not_affect_others(log_of_one: LogLoopback) -> None:
     for _ in range(2):  # a restart applies it once more
         async with (
-            serve_log(log_of_one.cluster, log_of_one.folder("A"), Broken),
+            serve_log(log_of_one.cluster, log_of_one.data_dir("A"), Broken),
             log_of_one.client() as client,
         ):
             with pytest.raises(CommandError, match="ZeroDivisionError"):
@@ -299,7 +299,7 @@ async def test_a_lack_of_memory_ends_the_node(log_of_one: LogLoopback) -> None:
 
     async def outlive() -> None:
         async with (
-            serve_log(log_of_one.cluster, log_of_one.folder("A"), Broken),
+            serve_log(log_of_one.cluster, log_of_one.data_dir("A"), Broken),
             log_of_one.client() as client,
         ):
             await client.call(Broken.add.call("memory"))
@@ -313,7 +313,7 @@ async def test_a_lack_of_memory_ends_the_node(log_of_one: LogLoopback) -> None:
 async def test_an_exception_in_a_query_stops_no_node(log_of_one: LogLoopback, stale: bool) -> None:
     """Its client would ask the next node, and so end them all."""
     async with (
-        serve_log(log_of_one.cluster, log_of_one.folder("A"), Broken) as server,
+        serve_log(log_of_one.cluster, log_of_one.data_dir("A"), Broken) as server,
         log_of_one.client() as client,
     ):
         await until(lambda: server.leads)
@@ -368,7 +368,7 @@ async def test_a_data_directory_without_a_store_is_refused(
 async def test_a_single_decision_cluster_cannot_serve_a_log(log_of_one: LogLoopback) -> None:
     cluster: Cluster = log_of_one.with_cluster(is_log=False).cluster
     with pytest.raises(MisuseError, match="single-decision cluster"):
-        async with serve_log(cluster, log_of_one.folder("A"), Ledger):
+        async with serve_log(cluster, log_of_one.data_dir("A"), Ledger):
             pass
 
 

@@ -19,7 +19,7 @@ from hypothesis import strategies as st
 from paxos.codec import MalformedError
 from paxos.engine import rpc
 from paxos.runtime._net import log_protocol as wire
-from runtime.log_samples import CALLS, GREETINGS, PARTS, REPLIES, body, written
+from runtime.log_samples import CALLS, HANDSHAKES, PARTS, REPLIES, body, written
 
 FROZEN: dict[str, str] = json.loads(
     (Path(__file__).parent / "fixtures" / "log-protocol-1.json").read_text(encoding="utf-8")
@@ -106,7 +106,7 @@ def test_unbounded_nesting_is_malformed() -> None:
 
 def test_the_fixture_has_one_of_each_kind() -> None:
     kinds = get_args(wire.LogHandshake | rpc.LogCall | rpc.LogReply | rpc.Part)
-    samples = GREETINGS | CALLS | REPLIES | PARTS
+    samples = HANDSHAKES | CALLS | REPLIES | PARTS
     assert {type(each) for each in samples.values()} == set(kinds)
     assert FROZEN.keys() == written().keys()
 
@@ -118,8 +118,8 @@ def test_frame_encoding_matches_the_fixture(name: str) -> None:
 
 @pytest.mark.parametrize(
     ("samples", "decode"),
-    list(zip((GREETINGS, CALLS, REPLIES, PARTS), DECODERS, strict=True)),
-    ids=("greetings", "calls", "replies", "parts"),
+    list(zip((HANDSHAKES, CALLS, REPLIES, PARTS), DECODERS, strict=True)),
+    ids=("handshakes", "calls", "replies", "parts"),
 )
 def test_frame_decoding_matches_the_fixture(
     samples: dict[str, object], decode: Callable[[bytes], object]

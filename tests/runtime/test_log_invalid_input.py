@@ -25,7 +25,7 @@ from variants import first_quick
 COMMON = wire.SharedSettings.of("Ledger", 64, DEFAULT_LIMITS)
 
 
-def greeting(
+def handshake(
     node_id: str = "B",
     incarnation: str = "x",
     address: str = "127.0.0.1:1",
@@ -38,22 +38,22 @@ def greeting(
     )
 
 
-PEER = greeting(incarnation="founder")
+PEER = handshake(incarnation="founder")
 CLIENT = wire.encode(wire.LogClientHandshake("shop"))
 
 BAD = {
     "noise": b"\xff" * 100,
     "another version": b"\0\0\0\1\xff.",
-    "no greeting": wire.encode(rpc.AskLogStatus(1)),
+    "no handshake": wire.encode(rpc.AskLogStatus(1)),
     "a peer of one decision": protocol.encode(protocol.PeerHandshake("shop", "B", "first")),
     "another cluster": wire.encode(wire.LogClientHandshake("bank")),
-    "this node's own name": greeting(node_id="A"),
-    "a peer nowhere": greeting(address="nowhere"),
-    "a peer that means another": greeting(recipient="C"),
-    "a peer with another window": greeting(
+    "this node's own name": handshake(node_id="A"),
+    "a peer nowhere": handshake(address="nowhere"),
+    "a peer that means another": handshake(recipient="C"),
+    "a peer with another window": handshake(
         common=wire.SharedSettings.of("Ledger", 32, DEFAULT_LIMITS)
     ),
-    "a peer of another machine": greeting(
+    "a peer of another machine": handshake(
         common=wire.SharedSettings.of("Orders", 64, DEFAULT_LIMITS)
     ),
     "a huge frame": CLIENT + b"\x7f\xff\xff\xff\1",
@@ -142,7 +142,7 @@ async def test_answers_that_a_client_does_not_read_do_not_pile_up(
 ) -> None:
     book = Library.book.call().payload
     asked = [wire.encode(rpc.Ask(number, book, stale)) for number in range(1000)]
-    async with serve_log(log_of_one.cluster, log_of_one.folder("A"), Library) as server:
+    async with serve_log(log_of_one.cluster, log_of_one.data_dir("A"), Library) as server:
         await until(lambda: server.leads)
         async with log_of_one.speaking("A", CLIENT, *asked) as speaker:
             opened = server.world._connections._open
@@ -161,7 +161,7 @@ async def test_answers_that_a_client_does_not_read_do_not_pile_up(
 async def test_clients_cannot_exhaust_the_connections_of_members(
     log_of_three: LogLoopback, asked: rpc.LogCall
 ) -> None:
-    """They come back at once when a node is started anew, and before the members do."""
+    """They come back at once when a node is started again, and before the members do."""
     async with (
         log_of_three.with_cluster(connections=10).serve("A") as a,
         AsyncExitStack() as clients,

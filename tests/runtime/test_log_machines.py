@@ -26,13 +26,13 @@ class Book(Ledger):
 
 @in_event_loop
 async def test_a_log_is_not_opened_for_another_machine(log_of_one: LogLoopback) -> None:
-    """As `paxos node` would open the folder of somebody's own service."""
+    """As `paxos node` would open the directory of somebody's own service."""
     async with log_of_one.serving("A"), log_of_one.client() as client:
         await client.call(Ledger.add.call("tea"))
     with pytest.raises(
         MisuseError, match=r"state of Ledger, not of Orders: start the node with Ledger$"
     ):
-        async with serve_log(log_of_one.cluster, log_of_one.folder("A"), Orders):
+        async with serve_log(log_of_one.cluster, log_of_one.data_dir("A"), Orders):
             pass
 
 
@@ -41,7 +41,7 @@ async def test_a_renamed_class_keeps_working_under_its_old_name(log_of_one: LogL
     async with log_of_one.serving("A"), log_of_one.client() as client:
         assert await client.call(Ledger.add.call("tea")) == 1
     async with (
-        serve_log(log_of_one.cluster, log_of_one.folder("A"), Book),
+        serve_log(log_of_one.cluster, log_of_one.data_dir("A"), Book),
         LogClient(log_of_one.cluster) as client,
     ):
         assert await client.ask(Book.count.call("tea")) == 1
@@ -51,7 +51,7 @@ async def test_a_renamed_class_keeps_working_under_its_old_name(log_of_one: LogL
 async def test_nodes_with_different_machines_never_form_a_quorum(
     log_of_three: LogLoopback, caplog: pytest.LogCaptureFixture
 ) -> None:
-    other = serve_log(log_of_three.cluster, log_of_three.folder("B"), Orders)
+    other = serve_log(log_of_three.cluster, log_of_three.data_dir("B"), Orders)
     async with log_of_three.serve("A") as a, other as b:
         await until(lambda: "A and B differ: machine Ledger and Orders" in caplog.text)
         await until(lambda: "B and A differ: machine Orders and Ledger" in caplog.text)
@@ -63,7 +63,7 @@ async def test_a_node_started_with_the_wrong_machine_can_switch(
     log_of_three: LogLoopback,
 ) -> None:
     """The others did not listen to it, so nothing is chosen there."""
-    async with serve_log(log_of_three.cluster, log_of_three.folder("B"), Orders):
+    async with serve_log(log_of_three.cluster, log_of_three.data_dir("B"), Orders):
         pass
     async with log_of_three.serving("AB"), log_of_three.client() as client:
         assert await client.call(Ledger.add.call("tea")) == 1
@@ -73,7 +73,7 @@ async def test_a_node_started_with_the_wrong_machine_can_switch(
 async def test_a_cluster_with_only_an_id_may_change_its_machine(
     log_of_one: LogLoopback,
 ) -> None:
-    cluster, data_dir = log_of_one.cluster, log_of_one.folder("new")
+    cluster, data_dir = log_of_one.cluster, log_of_one.data_dir("new")
     async with serve_log(cluster, data_dir, Orders, node_id="A") as first:
         await until(lambda: bool(first.cluster_id))
     async with serve_log(cluster, data_dir, Ledger) as second, second.client() as client:
@@ -90,7 +90,7 @@ async def test_a_node_that_has_accepted_one_command_keeps_its_machine(
         await client.call(Ledger.add.call("tea"))
     for name in "AB":
         with pytest.raises(MisuseError, match="holds the state of Ledger, not of Orders"):
-            async with serve_log(log_of_three.cluster, log_of_three.folder(name), Orders):
+            async with serve_log(log_of_three.cluster, log_of_three.data_dir(name), Orders):
                 pass
 
 
@@ -111,7 +111,7 @@ class Plain(StateMachine):
 
 @in_event_loop
 async def test_a_machine_without_typed_methods_is_served(log_of_one: LogLoopback) -> None:
-    async with serve_log(log_of_one.cluster, log_of_one.folder("A"), Plain) as server:
+    async with serve_log(log_of_one.cluster, log_of_one.data_dir("A"), Plain) as server:
         await until(lambda: server.leads)
         async with log_of_one.client() as client:
             assert await client.command(b"tea") == b"tea"

@@ -65,13 +65,13 @@ def at_another_address(made: LogLoopback, node_id: str, address: Address) -> Log
 
 
 @asynccontextmanager
-async def greeted_at(address: Address) -> AsyncGenerator[asyncio.Queue[wire.LogHandshake]]:
+async def handshakes_at(address: Address) -> AsyncGenerator[asyncio.Queue[wire.LogHandshake]]:
     """Who greets at this address, in the place of a node."""
-    greetings: asyncio.Queue[wire.LogHandshake] = asyncio.Queue()
+    handshakes: asyncio.Queue[wire.LogHandshake] = asyncio.Queue()
 
     async def hear(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:
-            greetings.put_nowait(
+            handshakes.put_nowait(
                 wire.decode_handshake(await protocol.read_frame(reader, wire.HANDSHAKE_BYTES))
             )
             await reader.read()
@@ -79,7 +79,7 @@ async def greeted_at(address: Address) -> AsyncGenerator[asyncio.Queue[wire.LogH
             writer.close()
 
     async with await asyncio.start_server(hear, address.host, address.port):
-        yield greetings
+        yield handshakes
 
 
 @in_event_loop
@@ -120,12 +120,12 @@ async def test_an_address_that_earlier_versions_allowed_stops_no_node(
 
 @in_event_loop
 async def test_idle_clients_are_notified_of_new_members(log_of_three: LogLoopback) -> None:
-    greeting = wire.encode(wire.LogClientHandshake(log_of_three.cluster.name))
+    handshake = wire.encode(wire.LogClientHandshake(log_of_three.cluster.name))
     with free_addresses(1) as (elsewhere,):
         async with (
             log_of_three.serving("ABC") as servers,
             log_of_three.client() as client,
-            log_of_three.speaking("A", greeting) as speaker,
+            log_of_three.speaking("A", handshake) as speaker,
         ):
             await client.change_members(moved(members_of(servers["A"]), "C", elsewhere))
             while str(elsewhere) not in str((await speaker.hear()).members):
@@ -139,10 +139,10 @@ async def test_a_node_uses_the_member_addresses_in_its_log(log_of_three: LogLoop
         async with log_of_three.serving("ABC") as servers, log_of_three.client() as client:
             await client.change_members(moved(members_of(servers["A"]), "C", elsewhere))
             await until(lambda: str(elsewhere) in str(members_of(servers["B"])))
-        async with greeted_at(elsewhere) as greetings, log_of_three.serve("B"):
-            greeting = await greetings.get()
-            assert isinstance(greeting, wire.LogPeerHandshake)
-            assert (greeting.node_id, greeting.recipient) == ("B", "C")
+        async with handshakes_at(elsewhere) as handshakes, log_of_three.serve("B"):
+            handshake = await handshakes.get()
+            assert isinstance(handshake, wire.LogPeerHandshake)
+            assert (handshake.node_id, handshake.recipient) == ("B", "C")
 
 
 @in_event_loop
@@ -152,10 +152,10 @@ async def test_a_node_falls_back_to_the_cluster_file_if_its_log_is_behind(
     """All have moved at once: nobody could have chosen that before."""
     with free_addresses(1) as (elsewhere,):
         b_knows = at_another_address(log_of_three, "C", elsewhere)
-        async with greeted_at(elsewhere) as greetings, b_knows.serve("B"):
-            greeting = await greetings.get()
-            assert isinstance(greeting, wire.LogPeerHandshake)
-            assert greeting.recipient == "C"
+        async with handshakes_at(elsewhere) as handshakes, b_knows.serve("B"):
+            handshake = await handshakes.get()
+            assert isinstance(handshake, wire.LogPeerHandshake)
+            assert handshake.recipient == "C"
 
 
 @in_event_loop
@@ -209,12 +209,12 @@ async def test_a_newcomer_that_has_not_caught_up_is_refused(log_with_d: LogLoopb
             await client.call(TEA)
         leader = leader_of(servers)
         assert leader is not None
-        greeting = wire.LogPeerHandshake("shop", "D", "of D", str(address), leader, common, 1)
+        handshake = wire.LogPeerHandshake("shop", "D", "of D", str(address), leader, common, 1)
         async with (
-            greeted_at(address) as greetings,
-            log_with_d.speaking(leader, wire.encode(greeting)),
+            handshakes_at(address) as handshakes,
+            log_with_d.speaking(leader, wire.encode(handshake)),
         ):
-            await greetings.get()  # the leader has met it, and has not heard how far it is
+            await handshakes.get()  # the leader has met it, and has not heard how far it is
             with pytest.raises(RefusedError, match="D has not caught up yet"):
                 await client.change_members([*members_of(servers["A"]), joining(log_with_d, "D")])
 
@@ -249,9 +249,9 @@ async def test_an_initial_member_without_its_disk_is_refused_by_nodes_that_never
         await until(lambda: all(each.incarnation for each in members_of(servers["A"])))
     async with log_of_three.serving("BC"), log_of_three.client() as client:
         await client.call(TEA)
-    rmtree(log_of_three.folder("B"))
+    rmtree(log_of_three.data_dir("B"))
     create_store(
-        log_of_three.cluster, "B", log_of_three.folder("B"), new_incarnation=lambda: "another"
+        log_of_three.cluster, "B", log_of_three.data_dir("B"), new_incarnation=lambda: "another"
     )
     async with log_of_three.serve("A"), log_of_three.serve("B"):
         await until(lambda: "B has lost its disk" in caplog.text)
@@ -269,8 +269,10 @@ async def test_a_second_node_with_the_same_id_does_not_disconnect_the_first(
         assert leader is not None
         other = "A" if leader != "A" else "B"
         await until(lambda: servers[leader]._service.is_connected(other))
-        greeting = wire.LogPeerHandshake("shop", other, "another", "127.0.0.1:1", leader, common, 1)
-        async with log_of_three.speaking(leader, wire.encode(greeting)) as second:
+        handshake = wire.LogPeerHandshake(
+            "shop", other, "another", "127.0.0.1:1", leader, common, 1
+        )
+        async with log_of_three.speaking(leader, wire.encode(handshake)) as second:
             assert "runs twice" in (await second.hear()).reason
         assert servers[leader]._service.is_connected(other)
 
@@ -440,10 +442,10 @@ async def test_links_to_a_removed_node_are_closed(
 async def test_a_peer_with_other_limits_is_refused_with_the_difference(
     log_of_three: LogLoopback, limits: wire.SharedSettings, why: str
 ) -> None:
-    greeting = wire.LogPeerHandshake("shop", "B", "of B", "127.0.0.1:1", "A", limits, 1)
+    handshake = wire.LogPeerHandshake("shop", "B", "of B", "127.0.0.1:1", "A", limits, 1)
     async with (
         log_of_three.serve("A"),
-        log_of_three.speaking("A", wire.encode(greeting)) as speaker,
+        log_of_three.speaking("A", wire.encode(handshake)) as speaker,
     ):
         refused = await speaker.hear()
         assert isinstance(refused, protocol.Refused)
@@ -455,7 +457,7 @@ async def test_nodes_with_unequal_limits_never_decide_together(
     log_of_three: LogLoopback, caplog: pytest.LogCaptureFixture
 ) -> None:
     other = serve_log(
-        log_of_three.cluster, log_of_three.folder("B"), Ledger, sessions=SessionLimits(sessions=7)
+        log_of_three.cluster, log_of_three.data_dir("B"), Ledger, sessions=SessionLimits(sessions=7)
     )
     async with log_of_three.serve("A") as a, other as b:
         await until(lambda: "A and B differ" in caplog.text)

@@ -103,12 +103,12 @@ def test_acknowledged_commands_survive_sigkill_under_load(tmp_path: Path, victim
         asyncio.run(_outlive(replace(cluster, snapshot_entries=200), tmp_path, victim))
 
 
-async def _outlive(cluster: Cluster, folder: Path, victim: str) -> None:
-    write_cluster_file(folder / "cluster.toml", cluster)
+async def _outlive(cluster: Cluster, directory: Path, victim: str) -> None:
+    write_cluster_file(directory / "cluster.toml", cluster)
     nodes: dict[str, NodeProcess] = {}
     for name in NAMES:
-        create_store(cluster, name, folder / name)
-        nodes[name] = NodeProcess(cluster, folder / "cluster.toml", name, folder / name)
+        create_store(cluster, name, directory / name)
+        nodes[name] = NodeProcess(cluster, directory / "cluster.toml", name, directory / name)
     try:
         for node in nodes.values():
             await node.start()

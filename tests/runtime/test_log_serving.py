@@ -48,7 +48,7 @@ from runtime.log_loopback import (
     until_all_follow,
 )
 
-GREETING = wire.encode(wire.LogClientHandshake("shop"))
+HANDSHAKE = wire.encode(wire.LogClientHandshake("shop"))
 
 
 def follower_of(servers: dict[str, LogServer]) -> str:
@@ -149,7 +149,7 @@ async def test_a_follower_names_the_leader_and_its_address(
         leader, follower = leader_of(servers), follower_of(servers)
         assert leader is not None
         call = wire.encode(rpc.Submit(7, encode_request(OpenSession(1))))
-        async with log_of_three.speaking(follower, GREETING, call) as speaker:
+        async with log_of_three.speaking(follower, HANDSHAKE, call) as speaker:
             address = str(log_of_three.cluster.addresses[leader])
             assert await speaker.hear() == rpc.NotLeader(7, leader, address)
 
@@ -164,7 +164,7 @@ async def test_commands_of_one_loop_iteration_share_an_entry(log_of_one: LogLoop
             wire.encode(rpc.Submit(number, encode_request(OpenSession(number))))
             for number in range(50)
         ]
-        async with log_of_one.speaking("A", GREETING, *asked) as speaker:
+        async with log_of_one.speaking("A", HANDSHAKE, *asked) as speaker:
             replies = [await speaker.hear() for _ in asked]
     assert [reply.number for reply in replies] == list(range(50))
     (entry,) = [e.proposal.value for e in chosen if isinstance(e.proposal.value, Commands)]
@@ -193,7 +193,7 @@ async def test_other_threads_cannot_wait_until_a_node_is_removed(log_of_one: Log
 async def test_the_same_request_twice_is_applied_once(log_of_one: LogLoopback) -> None:
     async with log_of_one.serving("A") as servers:
         opening = wire.encode(rpc.Submit(0, encode_request(OpenSession(1))))
-        async with log_of_one.speaking("A", GREETING, opening) as speaker:
+        async with log_of_one.speaking("A", HANDSHAKE, opening) as speaker:
             session = (await speaker.hear()).outcome.session
             request = encode_request(ClientRequest(session, 0, 0, Ledger.add.call("tea").payload))
             for number in (1, 2):
@@ -246,7 +246,7 @@ async def test_a_command_that_is_too_large_is_refused(log_of_one: LogLoopback) -
     request = bytes(log_of_one.cluster.value_bytes + 100)
     async with (
         log_of_one.serving("A"),
-        log_of_one.speaking("A", GREETING, wire.encode(rpc.Submit(1, request))) as speaker,
+        log_of_one.speaking("A", HANDSHAKE, wire.encode(rpc.Submit(1, request))) as speaker,
     ):
         assert isinstance(await speaker.hear(), rpc.Declined)
 
@@ -255,9 +255,9 @@ async def test_a_command_that_is_too_large_is_refused(log_of_one: LogLoopback) -
 async def test_leadership_can_be_transferred(log_of_three: LogLoopback) -> None:
     async with log_of_three.serving("ABC") as servers, log_of_three.client() as client:
         await until_all_follow(servers, leader_of(servers))
-        heir = follower_of(servers)
-        await client.transfer_leadership(heir)
-        await until(lambda: servers[heir].leads)
+        successor = follower_of(servers)
+        await client.transfer_leadership(successor)
+        await until(lambda: servers[successor].leads)
         assert await client.call(Ledger.add.call("tea")) == 1
 
 
@@ -280,7 +280,7 @@ async def test_no_client_may_activate_a_version(log_of_one: LogLoopback) -> None
     request = encode_request(ActivateVersion(99, 1))
     async with log_of_one.serving("A"):
         call = wire.encode(rpc.Submit(7, request))
-        async with log_of_one.speaking("A", GREETING, call) as speaker:
+        async with log_of_one.speaking("A", HANDSHAKE, call) as speaker:
             assert isinstance(await speaker.hear(), rpc.Declined)
         async with log_of_one.client() as client:
             assert await client.call(Ledger.add.call("tea")) == 1
@@ -291,7 +291,7 @@ async def test_an_invalid_request_never_reaches_the_log(log_of_one: LogLoopback)
     async with log_of_one.serving("A") as servers:
         before = servers["A"].node.log.slots.end
         call = wire.encode(rpc.Submit(7, b"\xffno request"))
-        async with log_of_one.speaking("A", GREETING, call) as speaker:
+        async with log_of_one.speaking("A", HANDSHAKE, call) as speaker:
             assert isinstance(await speaker.hear(), rpc.Declined)
         assert servers["A"].node.log.slots.end == before
 
@@ -311,7 +311,7 @@ async def test_requests_beyond_the_session_window_wait_their_turn(
     log_of_one: LogLoopback,
 ) -> None:
     few = SessionLimits(window=2)
-    serving = serve_log(log_of_one.cluster, log_of_one.folder("A"), Ledger, sessions=few)
+    serving = serve_log(log_of_one.cluster, log_of_one.data_dir("A"), Ledger, sessions=few)
     async with serving, log_of_one.client() as client:
         asked = [client.call(Ledger.add.call("tea")) for _ in range(10)]
         assert sorted(await asyncio.gather(*asked)) == list(range(1, 11))
@@ -356,10 +356,10 @@ async def test_any_number_of_calls_may_arrive_in_one_loop_iteration(
     """Each of these makes the leader send a message, and a machine keeps a few thousand."""
     async with log_of_three.serving("ABC") as servers:
         leader = leader_of(servers)
-        heir = follower_of(servers)
+        successor = follower_of(servers)
         replies: list[rpc.LogReply] = []
         for number in range(MAX_QUEUED + 1):
-            call = rpc.AskForTransfer(number, heir)
+            call = rpc.AskForTransfer(number, successor)
             servers[str(leader)].world.feed_soon(Called(Asker(replies), call))
         await until(lambda: len(replies) > MAX_QUEUED)
 

@@ -38,7 +38,7 @@ async def test_a_node_that_took_a_snapshot_still_has_all_its_entries(
 async def test_a_node_continues_if_its_snapshot_cannot_list_all_members(
     log_of_three: LogLoopback, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Many changes are under way: it tries again when as many entries more have come."""
+    """Many changes are in progress: it tries again when as many entries more have come."""
     often = log_of_three.with_cluster(snapshot_entries=10)
     async with often.serving("ABC") as servers, often.client() as client:
         with monkeypatch.context() as crowded:

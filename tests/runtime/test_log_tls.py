@@ -28,7 +28,7 @@ TEA = Ledger.add.call("tea")
 
 def test_a_log_with_tls_is_served_by_uvloop(log_of_one: LogLoopback, tls: TLS) -> None:
     async def call() -> int:
-        serving = serve_log(log_of_one.cluster, log_of_one.folder("A"), Ledger, tls=tls)
+        serving = serve_log(log_of_one.cluster, log_of_one.data_dir("A"), Ledger, tls=tls)
         async with serving, log_of_one.client(tls=tls.connecting) as client:
             return await client.call(TEA)
 
@@ -48,7 +48,7 @@ async def test_a_client_without_tls_is_rejected(
     log_of_one: LogLoopback,
     tls: TLS,
 ) -> None:
-    async with serve_log(log_of_one.cluster, log_of_one.folder("A"), Ledger, tls=tls) as server:
+    async with serve_log(log_of_one.cluster, log_of_one.data_dir("A"), Ledger, tls=tls) as server:
         await until(lambda: server.leads)
         with pytest.raises(UnreachableError):
             await log_status(log_of_one.cluster, "A", timeout=0.1)
@@ -69,7 +69,7 @@ async def test_a_client_with_another_certificate_changes_nothing(
     ours: Certificate,
     foreign: Certificate,
 ) -> None:
-    async with serve_log(log_of_one.cluster, log_of_one.folder("A"), Ledger, tls=tls) as server:
+    async with serve_log(log_of_one.cluster, log_of_one.data_dir("A"), Ledger, tls=tls) as server:
         await until(lambda: server.leads)
         async with log_of_one.client(tls=foreign.connecting(ours)) as client:
             with pytest.raises(Exception, match=r"nothing was done|no answer in time"):

@@ -31,7 +31,7 @@ TAKE = NewLedger.take.call("tea")
 
 def serve_new(log: LogLoopback, node_id: str) -> Any:
     """Run this node with the new code."""
-    return serve_log(log.cluster, log.folder(node_id), NewLedger, jitter=lambda: 0.5)
+    return serve_log(log.cluster, log.data_dir(node_id), NewLedger, jitter=lambda: 0.5)
 
 
 async def refusal(client: LogClient, version: int) -> str:

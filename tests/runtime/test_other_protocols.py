@@ -54,10 +54,10 @@ async def test_without_http_a_browser_is_shown_how_to_enable_it(log_of_one: LogL
 
 @on_real_sockets
 async def test_a_bootstrapping_node_answers_a_browser_too(log_of_three: LogLoopback) -> None:
-    shutil.rmtree(log_of_three.folder("A"))
+    shutil.rmtree(log_of_three.data_dir("A"))
 
     async def wait_for_others() -> None:
-        async with serve_log(log_of_three.cluster, log_of_three.folder("A"), Ledger, node_id="A"):
+        async with serve_log(log_of_three.cluster, log_of_three.data_dir("A"), Ledger, node_id="A"):
             pytest.fail("it began without the others")
 
     waiting = asyncio.create_task(wait_for_others())
@@ -83,7 +83,7 @@ async def test_a_browser_at_a_single_decision_node_is_pointed_to_paxos_status(
 async def test_a_browser_without_tls_is_named_in_the_log(
     log_of_one: LogLoopback, tls: TLS, caplog: pytest.LogCaptureFixture
 ) -> None:
-    async with serve_log(log_of_one.cluster, log_of_one.folder("A"), Ledger, tls=tls):
+    async with serve_log(log_of_one.cluster, log_of_one.data_dir("A"), Ledger, tls=tls):
         await answer_to(BROWSER, log_of_one)
     assert "A refuses a connection: received an HTTP request" in caplog.text
 

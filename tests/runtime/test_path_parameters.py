@@ -32,7 +32,7 @@ def enter(context) -> None:
 
 def decision(root, one, _) -> None:
     with loopback(root, "A") as shop:
-        enter(runtime.serve(shop.cluster, one(shop.folder("A"))))
+        enter(runtime.serve(shop.cluster, one(shop.data_dir("A"))))
         runtime.create_store(shop.cluster, "A", one(root / "new"))
         assert runtime.inspect_store(one(root / "new")).is_sound
 
@@ -47,12 +47,12 @@ def cluster_file(root, one, other) -> None:
 
 def backups(root, one, other) -> None:
     async def back_up() -> None:
-        async with runtime.serve_log(shop.cluster, one(shop.folder("A")), Ledger, node_id="A"):
+        async with runtime.serve_log(shop.cluster, one(shop.data_dir("A")), Ledger, node_id="A"):
             await runtime.create_backup(shop.cluster, other(root / "live"))
 
     with log_loopback(root, "A") as shop:
         asyncio.run(back_up())
-        runtime.create_backup_from_dir(one(shop.folder("A")), other(root / "copy"), Ledger)
+        runtime.create_backup_from_dir(one(shop.data_dir("A")), other(root / "copy"), Ledger)
         new = replace(shop.cluster, name="shop-2")
         restored = runtime.restore(one(root / "live"), new, "A", other(root / "new"))
         assert restored == runtime.read_backup(other(root / "live"))

@@ -37,7 +37,7 @@ fuzz = settings(
     suppress_health_check=[HealthCheck.too_slow],  # the clock on the wall proves nothing
 )
 
-GREETINGS: dict[str, protocol.Handshake] = {
+HANDSHAKES: dict[str, protocol.Handshake] = {
     "greeting of a peer": PeerHandshake("shop", "A", "a1b2c3d4"),
     "greeting of a client": ClientHandshake("shop"),
 }
@@ -59,11 +59,11 @@ REPLIES: dict[str, protocol.Reply] = {
 }
 
 DECODERS: dict[str, Callable[[bytes], object]] = {
-    **dict.fromkeys(GREETINGS, protocol.decode_handshake),
+    **dict.fromkeys(HANDSHAKES, protocol.decode_handshake),
     **dict.fromkeys(CALLS, protocol.decode_call),
     **dict.fromkeys(REPLIES, protocol.decode_reply),
 }
-ALL: dict[str, Any] = GREETINGS | CALLS | REPLIES
+ALL: dict[str, Any] = HANDSHAKES | CALLS | REPLIES
 
 FROZEN: dict[str, str] = json.loads(
     (Path(__file__).parent / "fixtures" / "protocol-1.json").read_text(encoding="utf-8")

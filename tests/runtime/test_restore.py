@@ -61,11 +61,11 @@ class Plain(StateMachine):
 
 
 def restored(log: LogLoopback, file: Path, names: str = "ABC", now: float = NOW) -> LogLoopback:
-    """Restore these founders at their old addresses."""
+    """Restore these initial members at their old addresses."""
     new = replace(log.with_cluster(name="shop-2"), root=log.root / "new")
     new.root.mkdir(exist_ok=True)
     for name in names:
-        restore(file, new.cluster, name, new.folder(name), clock=lambda: now)
+        restore(file, new.cluster, name, new.data_dir(name), clock=lambda: now)
     return new
 
 
@@ -75,7 +75,7 @@ async def starting(
 ) -> AsyncGenerator[list[LogServer]]:
     """Start these nodes at the same time, as for the first time."""
     async with AsyncExitStack() as running:
-        serving = [serve_log(log.cluster, log.folder(name), make) for name in names]
+        serving = [serve_log(log.cluster, log.data_dir(name), make) for name in names]
         yield await asyncio.gather(*map(running.enter_async_context, serving))
 
 
@@ -115,9 +115,9 @@ async def test_the_last_data_directory_can_be_restored_as_a_cluster(
         for _ in range(20):
             await client.call(Ledger.add.call("tea"))
         known = servers["C"].status().applied_below
-    shutil.rmtree(log_of_three.folder("A"))
-    shutil.rmtree(log_of_three.folder("B"))
-    found = create_backup_from_dir(log_of_three.folder("C"), tmp_path / "backup", Ledger)
+    shutil.rmtree(log_of_three.data_dir("A"))
+    shutil.rmtree(log_of_three.data_dir("B"))
+    found = create_backup_from_dir(log_of_three.data_dir("C"), tmp_path / "backup", Ledger)
     assert found.chosen_below >= known
     count = counts_in(tmp_path / "backup")["tea"]
     assert 0 < count <= 20
@@ -148,7 +148,7 @@ async def test_clients_and_nodes_of_the_lost_log_are_refused(
 async def test_every_object_is_restored(own: Any, log_of_one: LogLoopback, tmp_path: Path) -> None:
     make = with_objects(own)
     async with (
-        serve_log(log_of_one.cluster, log_of_one.folder("A"), make) as server,
+        serve_log(log_of_one.cluster, log_of_one.data_dir("A"), make) as server,
         connect(log_of_one.cluster) as cluster,
     ):
         await cluster.dict[str, int]("stock").set("bolt", 3)
@@ -176,7 +176,7 @@ async def test_every_object_is_restored(own: Any, log_of_one: LogLoopback, tmp_p
             assert again.fencing_token > max(held.fencing_token, FIRST_SLOT)
         stock = cluster.dict[str, int]("stock")
         known = Objects.since.call("stock", stock.kind, before.objects.last)
-        assert await cluster.read(known) is None  # a watcher would read the dict anew
+        assert await cluster.read(known) is None  # a watcher would read the dict again
 
 
 @pytest.mark.long
@@ -185,11 +185,11 @@ async def test_a_restored_bytes_machine_is_notified_of_the_new_log(
     log_of_one: LogLoopback, tmp_path: Path
 ) -> None:
     async with (
-        serve_log(log_of_one.cluster, log_of_one.folder("A"), Plain),
+        serve_log(log_of_one.cluster, log_of_one.data_dir("A"), Plain),
         log_of_one.client() as client,
     ):
         assert await client.command(b"one") == b""
-    create_backup_from_dir(log_of_one.folder("A"), tmp_path / "backup", Plain)
+    create_backup_from_dir(log_of_one.data_dir("A"), tmp_path / "backup", Plain)
     new = restored(log_of_one, tmp_path / "backup", "A")
     async with starting(new, "A", Plain) as (server,), new.client() as client:
         assert await client.command(b"two") == str(FIRST_SLOT).encode()
@@ -232,7 +232,7 @@ async def test_an_interrupted_restore_is_repeated(
             patch.setattr(Path, "replace", crashing)
             with pytest.raises(FaultError, match="the power is gone"):
                 await begin(new, "A")
-        assert not (new.folder("A") / "state").exists()
+        assert not (new.data_dir("A") / "state").exists()
     async with starting(new, "A"), new.client() as client:
         assert await client.call(Ledger.add.call("tea")) == 2
 
@@ -263,17 +263,17 @@ async def test_a_restore_is_refused_where_it_would_do_harm(
     async with log_of_three.serving("ABC"):
         await create_backup(log_of_three.cluster, tmp_path / "backup")
     new = restored(log_of_three, tmp_path / "backup")
-    for changes, node_id, folder, reason in (
-        ({"name": "shop"}, "A", new.folder("other"), 'cluster = "shop-2"'),
-        ({}, "A", new.folder("A"), "is in use"),
-        ({}, "A", log_of_three.folder("A"), "is in use"),
-        ({"joining": frozenset("B")}, "B", new.folder("other"), "B is not an initial member"),
-        ({"is_log": False}, "A", new.folder("other"), "single-decision cluster"),
-        ({}, "X", new.folder("other"), "'X' is not a node"),
+    for changes, node_id, directory, reason in (
+        ({"name": "shop"}, "A", new.data_dir("other"), 'cluster = "shop-2"'),
+        ({}, "A", new.data_dir("A"), "is in use"),
+        ({}, "A", log_of_three.data_dir("A"), "is in use"),
+        ({"joining": frozenset("B")}, "B", new.data_dir("other"), "B is not an initial member"),
+        ({"is_log": False}, "A", new.data_dir("other"), "single-decision cluster"),
+        ({}, "X", new.data_dir("other"), "'X' is not a node"),
     ):
         with pytest.raises(MisuseError, match=reason):
-            restore(tmp_path / "backup", new.with_cluster(**changes).cluster, node_id, folder)
-        assert not new.folder("other").exists()
+            restore(tmp_path / "backup", new.with_cluster(**changes).cluster, node_id, directory)
+        assert not new.data_dir("other").exists()
 
 
 @in_event_loop
@@ -284,9 +284,9 @@ async def test_a_restored_directory_and_its_parents_survive_a_power_cut(
         await create_backup(log_of_one.cluster, tmp_path / "backup")
     synced, sync = set[Path](), Directory.sync
 
-    def noting(folder: Directory) -> None:
-        synced.add(folder.path)
-        sync(folder)
+    def noting(directory: Directory) -> None:
+        synced.add(directory.path)
+        sync(directory)
 
     monkeypatch.setattr(Directory, "sync", noting)
     new = log_of_one.with_cluster(name="shop-2").cluster
@@ -301,7 +301,7 @@ async def test_two_concurrent_starts_build_one_log(log_of_one: LogLoopback, tmp_
     async with log_of_one.serving("A"):
         await create_backup(log_of_one.cluster, tmp_path / "backup")
     new = restored(log_of_one, tmp_path / "backup", "A")
-    with Directory(real_disk(), new.folder("A")) as earlier:
+    with Directory(real_disk(), new.data_dir("A")) as earlier:
         assert earlier.lock()
         with pytest.raises(LockedError, match="another start of this node is still in progress"):
             await begin(new, "A")
@@ -326,14 +326,14 @@ async def test_a_copy_that_runs_out_of_space_is_removed_and_blocks_startup(
     async with log_of_one.serving("A"):
         made = await create_backup(log_of_one.cluster, tmp_path / "backup")
     new = log_of_one.with_cluster(name="shop-2")
-    folder = tmp_path / "new"
+    directory = tmp_path / "new"
     with files_of_at_most(made.size), pytest.raises(MisuseError, match=r"cannot .*: File too"):
-        restore(tmp_path / "backup", new.cluster, "A", folder)
-    assert not sum(each.stat().st_size for each in folder.rglob("*") if each.is_file())
+        restore(tmp_path / "backup", new.cluster, "A", directory)
+    assert not sum(each.stat().st_size for each in directory.rglob("*") if each.is_file())
     with pytest.raises(MisuseError, match="is incomplete: run `paxos restore` again"):
-        async with serve_log(new.cluster, folder, Ledger, node_id="A"):
+        async with serve_log(new.cluster, directory, Ledger, node_id="A"):
             pass
-    restore(tmp_path / "backup", new.cluster, "A", folder)
+    restore(tmp_path / "backup", new.cluster, "A", directory)
 
 
 @in_event_loop

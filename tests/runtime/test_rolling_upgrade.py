@@ -30,16 +30,16 @@ WRITES = 200
 pytestmark = pytest.mark.long
 
 
-def made_by(old_source: Path, cluster: Cluster, folder: Path) -> dict[str, NodeProcess]:
-    """The nodes of a cluster whose folders an earlier release has made."""
-    file = folder / "cluster.toml"
+def made_by(old_source: Path, cluster: Cluster, directory: Path) -> dict[str, NodeProcess]:
+    """The nodes of a cluster whose directories an earlier release has made."""
+    file = directory / "cluster.toml"
     write_cluster_file(file, cluster)
     for name in NAMES:
         subprocess.run(
             [sys.executable, "-m", "paxos", "init", "--node", name, name],
-            cwd=folder, env={"PYTHONPATH": str(old_source)}, check=True,
+            cwd=directory, env={"PYTHONPATH": str(old_source)}, check=True,
         )  # fmt: skip
-    return {name: NodeProcess(cluster, file, name, folder / name) for name in NAMES}
+    return {name: NodeProcess(cluster, file, name, directory / name) for name in NAMES}
 
 
 async def watch(cluster: Cluster, latest: list[tuple[int, int]]) -> None:

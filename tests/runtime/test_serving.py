@@ -131,7 +131,7 @@ async def test_a_restart_keeps_promises_and_votes(alone: Loopback) -> None:
     async with alone.serve("A") as (a,):
         await a.decide(b"a value")
         before = a.node.durable
-    assert inspect_store(alone.folder("A")).state == before
+    assert inspect_store(alone.data_dir("A")).state == before
     async with alone.serve("A") as (a,):
         assert a.node.durable == before
 
@@ -161,7 +161,7 @@ def test_a_value_that_is_not_bytes_is_refused_without_effect(
                 await a.decide(value)  # type: ignore[arg-type] # the wrong type is the point
 
     propose()
-    assert inspect_store(alone.folder("A")).is_sound
+    assert inspect_store(alone.data_dir("A")).is_sound
 
 
 @in_event_loop
@@ -254,10 +254,10 @@ async def test_a_client_watches_from_the_status_to_the_decision(alone: Loopback)
     async with alone.serve("A") as (a,), aclosing(client.watch(alone.cluster, "A")) as watching:
         assert await anext(watching) == a.status()
         await a.decide(b"a value")
-        async for news in watching:
-            assert isinstance(news, protocol.Happened)
-            if news.event == "ValueChosen":
-                assert "b'a value' is chosen" in news.text
+        async for update in watching:
+            assert isinstance(update, protocol.Happened)
+            if update.event == "ValueChosen":
+                assert "b'a value' is chosen" in update.text
                 break
 
 
@@ -296,7 +296,7 @@ def test_a_client_with_too_large_a_value_is_refused(alone: Loopback, excess: int
 
 @in_event_loop
 async def test_there_is_no_leader_after_the_decision(three: Loopback) -> None:
-    """No heartbeat says so any more, and a leader that died would seem to lead for ever."""
+    """No heartbeat says so any more, and a leader that died would seem to lead forever."""
     async with three.serve("ABC") as nodes:
         await nodes[0].decide(b"a value")
         for node in nodes:

@@ -21,12 +21,12 @@ from runtime.loopback import free_addresses
 
 
 def copy_of(made: LogLoopback, node_id: str) -> Path:
-    return Path(shutil.copytree(made.folder(node_id), made.root / f"copy of {node_id}"))
+    return Path(shutil.copytree(made.data_dir(node_id), made.root / f"copy of {node_id}"))
 
 
 def put_back(made: LogLoopback, copy: Path, node_id: str) -> None:
-    shutil.rmtree(made.folder(node_id))
-    copy.rename(made.folder(node_id))
+    shutil.rmtree(made.data_dir(node_id))
+    copy.rename(made.data_dir(node_id))
 
 
 async def add(made: LogLoopback, node_ids: str, name: str) -> None:
@@ -59,7 +59,7 @@ async def test_a_majority_with_stale_data_directories_serves_nothing_outdated(
             assert await client.ask(Ledger.count.call("tea"), stale=True) == 1
             with pytest.raises(UnreachableError):
                 await client.ask(Ledger.count.call("tea"), timeout=0.5)
-            with pytest.raises(UnreachableError):  # and no watcher hears "no news" for ever
+            with pytest.raises(UnreachableError):  # and no watcher hears "no news" forever
                 await client.ask_when_changed(Ledger.count.call("tea").payload, b"\1", timeout=0.5)
     async with AsyncExitStack() as running:  # C, which knew better, is gone
         a, b = [await running.enter_async_context(made.serve(name)) for name in "AB"]
@@ -99,7 +99,7 @@ async def test_copies_that_grew_elsewhere_leave_the_originals_in_service(
     await add(made, "ABC", "tea")
     lab = replace(made, root=made.root / "lab")
     for node_id in "AB":
-        shutil.copytree(made.folder(node_id), lab.folder(node_id))
+        shutil.copytree(made.data_dir(node_id), lab.data_dir(node_id))
     for _ in range(3):
         await add(lab, "AB", "test")
     await add(made, "ABC", "tea")
@@ -117,7 +117,7 @@ async def test_records_are_saved_although_no_further_report_arrives(
         peer = LogPeerHandshake("", "C", "of C", "", "A", a._peer_gate.settings, 1)
         a._peer_gate.disks.next_save = a.world.now() + 0.05  # as after a recent save
         a._peer_gate._compare_disks(peer, Piece(0, 0, encode_position(1, 1, 100)))
-        await until(lambda: b"of C" in (inspect(log_of_three.folder("A")).note))
+        await until(lambda: b"of C" in (inspect(log_of_three.data_dir("A")).note))
 
 
 @in_event_loop
@@ -127,8 +127,8 @@ async def test_a_node_refused_by_its_leader_reports_no_leader(
     """Its vote does not count, and a health check must see that."""
     made = log_of_three
     await add(made, "ABC", "tea")
-    shutil.rmtree(made.folder("C"))
-    create_store(made.cluster, "C", made.folder("C"), new_incarnation=lambda: "another disk")
+    shutil.rmtree(made.data_dir("C"))
+    create_store(made.cluster, "C", made.data_dir("C"), new_incarnation=lambda: "another disk")
     async with made.serving("AB") as servers, made.serve("C") as c:
         await until(lambda: c._service._refused)  # the other one may not know the old disk
         for _ in range(100):  # meanwhile, it may hear the leader's heartbeats

@@ -79,7 +79,7 @@ async def test_a_missing_store_is_reported(alone: Loopback) -> None:
 @in_event_loop
 async def test_a_store_in_use_is_reported(alone: Loopback) -> None:
     async with alone.serve("A"):
-        with pytest.raises(durable.LockedError, match=str(alone.folder("A"))):
+        with pytest.raises(durable.LockedError, match=str(alone.data_dir("A"))):
             await start(alone)
 
 
@@ -100,10 +100,10 @@ async def test_a_store_of_an_unknown_node_is_reported(alone: Loopback) -> None:
 
 @in_event_loop
 async def test_a_store_with_foreign_contents_is_reported(alone: Loopback) -> None:
-    folder = alone.root / "else"
-    durable.init(folder, durable.Owner("shop", "A", "first"), initial=b"a diary")
-    with pytest.raises(FaultError, match=str(folder)):
-        async with serve(alone.cluster, folder):
+    directory = alone.root / "else"
+    durable.init(directory, durable.Owner("shop", "A", "first"), initial=b"a diary")
+    with pytest.raises(FaultError, match=str(directory)):
+        async with serve(alone.cluster, directory):
             pytest.fail("the block began")
 
 
@@ -113,16 +113,16 @@ async def test_a_store_that_is_too_small_for_the_cluster_is_refused_at_once(
 ) -> None:
     # Otherwise the first large value stops the node that accepts it, and with it all the others.
     larger = alone.with_cluster(value_bytes=100_000)
-    with pytest.raises(MisuseError, match=str(alone.folder("A"))):
+    with pytest.raises(MisuseError, match=str(alone.data_dir("A"))):
         await start(larger)
 
 
 @in_event_loop
 async def test_a_size_limit_below_the_accepted_value_is_refused_at_startup(alone: Loopback) -> None:
-    # Otherwise the others hang up on this node whenever it tells them of that value: for ever.
+    # Otherwise the others hang up on this node whenever it tells them of that value: forever.
     async with alone.serve("A") as (a,):
         await a.decide(bytes(100))
-    with pytest.raises(MisuseError, match=str(alone.folder("A"))):
+    with pytest.raises(MisuseError, match=str(alone.data_dir("A"))):
         await start(alone.with_cluster(value_bytes=99))
 
 
@@ -208,12 +208,12 @@ async def test_a_node_may_start_again_in_the_same_loop(alone: Loopback) -> None:
 
 
 def test_a_data_directory_may_have_any_name(alone: Loopback, tmp_path: Path) -> None:
-    folder = tmp_path / "Ünïcode and spaces"
-    alone.folder("A").rename(folder)
+    directory = tmp_path / "Ünïcode and spaces"
+    alone.data_dir("A").rename(directory)
 
     @in_event_loop
     async def run() -> None:
-        async with serve(alone.cluster, folder) as a:
+        async with serve(alone.cluster, directory) as a:
             assert (await a.decide(b"a value")).value == b"a value"
 
     run()

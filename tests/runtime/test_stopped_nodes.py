@@ -102,7 +102,7 @@ async def test_a_failed_single_decision_node_raises_the_cause_of_its_failure(
     disk = SlowStore(error=DISK_FAILED)
     disk.go_on.set()
     put_on_slow_disk(monkeypatch, disk)
-    server, error = await ended(serve(alone.cluster, alone.folder("A")))
+    server, error = await ended(serve(alone.cluster, alone.data_dir("A")))
     assert error is DISK_FAILED
     for ask in (server.status, server.watch().__enter__):
         with pytest.raises(FaultError) as caught:
@@ -138,7 +138,7 @@ async def test_an_error_seen_by_a_health_check_is_raised_once(
             await asyncio.sleep(0)
 
     async def run() -> None:
-        async with serve(alone.cluster, alone.folder("A")) as server:
+        async with serve(alone.cluster, alone.data_dir("A")) as server:
             if not in_a_task:
                 await check(server)
             async with asyncio.TaskGroup() as tasks:

@@ -280,7 +280,7 @@ async def test_a_hung_sync_is_reported_and_does_not_delay_a_stop(
     monkeypatch.setattr(world, "DISK_TIMEOUT", 0.01)
     slow = SlowStore()
     put_on_slow_disk(monkeypatch, slow)
-    with pytest.raises(SyncHungError, match=str(alone.folder("A"))):
+    with pytest.raises(SyncHungError, match=str(alone.data_dir("A"))):
         async with alone.serve("A"):
             await until(slow.begun.is_set)
     await until(lambda: len(disk_threads()) == 1)  # the one that opened the store may linger
@@ -348,7 +348,7 @@ def test_a_hung_sync_does_not_keep_a_process_from_ending(alone: Loopback) -> Non
 
         async def main():
             asyncio.get_running_loop().slow_callback_duration = 60  # the machine may be busy
-            async with serve(cluster, Path({str(alone.folder("A"))!r})):
+            async with serve(cluster, Path({str(alone.data_dir("A"))!r})):
                 await asyncio.to_thread(saving.wait)
 
         try:
@@ -362,7 +362,7 @@ def test_a_hung_sync_does_not_keep_a_process_from_ending(alone: Loopback) -> Non
         text=True,
         check=True,
     )
-    assert f"saving to {alone.folder('A')} has hung" in ended.stdout
+    assert f"saving to {alone.data_dir('A')} has hung" in ended.stdout
     assert ended.stderr == ""
 
 

@@ -17,7 +17,7 @@ A1 = ProposalID(1, "A")
 
 
 def test_a_new_store_is_fresh_and_promises_nothing(alone: Loopback) -> None:
-    found = inspect_store(alone.folder("A"))
+    found = inspect_store(alone.data_dir("A"))
     assert found.is_sound
     assert found.report.answer is durable.Answer.FRESH
     assert found.state == DurableState(0, ProposalID(0, ""), NOTHING_ACCEPTED)
@@ -31,10 +31,10 @@ def test_two_stores_have_different_incarnations(alone: Loopback, tmp_path: Path)
 
 
 def test_a_store_can_be_created_only_once(alone: Loopback) -> None:
-    before = inspect_store(alone.folder("A"))
-    with pytest.raises(durable.StoreExistsError, match=str(alone.folder("A"))):
-        create_store(alone.cluster, "A", alone.folder("A"))
-    assert inspect_store(alone.folder("A")) == before
+    before = inspect_store(alone.data_dir("A"))
+    with pytest.raises(durable.StoreExistsError, match=str(alone.data_dir("A"))):
+        create_store(alone.cluster, "A", alone.data_dir("A"))
+    assert inspect_store(alone.data_dir("A")) == before
 
 
 def test_a_log_store_is_not_mistaken_for_a_single_decision_store(
@@ -43,7 +43,7 @@ def test_a_log_store_is_not_mistaken_for_a_single_decision_store(
     """As it is when the line was forgotten in one of the files."""
     cluster = log_of_one.with_cluster(is_log=False).cluster
     with pytest.raises(MisuseError, match=r'write mode = "log" in cluster.toml'):
-        open_store(log_of_one.folder("A"), cluster)
+        open_store(log_of_one.data_dir("A"), cluster)
 
 
 def test_a_store_is_made_only_for_a_node_of_the_cluster(alone: Loopback, tmp_path: Path) -> None:
@@ -54,17 +54,17 @@ def test_a_store_is_made_only_for_a_node_of_the_cluster(alone: Loopback, tmp_pat
 
 def test_a_store_shows_what_was_saved(alone: Loopback) -> None:
     state = DurableState(1, A1, Proposal(A1, b""))
-    with open_store(alone.folder("A"), alone.cluster) as opened:
+    with open_store(alone.data_dir("A"), alone.cluster) as opened:
         opened.save(encode_state(state))
-        assert inspect_store(alone.folder("A")).report.locked
-    found = inspect_store(alone.folder("A"))
+        assert inspect_store(alone.data_dir("A")).report.locked
+    found = inspect_store(alone.data_dir("A"))
     assert found.state == state
     assert found.report.answer is durable.Answer.SOUND
     assert not found.report.locked
 
 
 def test_a_store_has_room_for_the_largest_state(alone: Loopback) -> None:
-    with open_store(alone.folder("A"), alone.cluster) as opened:
+    with open_store(alone.data_dir("A"), alone.cluster) as opened:
         assert opened.capacity >= alone.cluster.value_bytes + STATE_OVERHEAD
         opened.save(bytes(alone.cluster.value_bytes + STATE_OVERHEAD))
 
@@ -86,5 +86,5 @@ def test_a_valid_store_with_foreign_contents_is_refused(tmp_path: Path) -> None:
 
 def test_a_store_that_is_refused_is_unlocked_again(alone: Loopback) -> None:
     with pytest.raises(MisuseError):
-        open_store(alone.folder("A"), alone.with_cluster(name="bakery").cluster)
-    open_store(alone.folder("A"), alone.cluster).close()
+        open_store(alone.data_dir("A"), alone.with_cluster(name="bakery").cluster)
+    open_store(alone.data_dir("A"), alone.cluster).close()

@@ -38,8 +38,8 @@ class Certificate:
     key: Path
 
     @classmethod
-    def make(cls, folder: Path, name: str) -> Certificate:
-        made = cls(folder / f"{name}.crt", folder / f"{name}.key")
+    def make(cls, directory: Path, name: str) -> Certificate:
+        made = cls(directory / f"{name}.crt", directory / f"{name}.key")
         host = x509.IPAddress(ip_address(HOST))
         make_certificate(name, host, made.certificate, made.key, signed_by=None)
         return made
@@ -123,11 +123,11 @@ async def test_a_peer_without_our_certificate_has_no_vote(
     foreign: Certificate,
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    stranger = TLS(foreign.listening(ours), foreign.connecting(ours))
+    unknown_peer = TLS(foreign.listening(ours), foreign.connecting(ours))
     async with pair.serve("A", tls=tls) as (a,):
         deciding = asyncio.create_task(a.decide(b"a value"))
         caplog.set_level(logging.DEBUG, "paxos.runtime")
-        async with pair.serve("B", tls=stranger):
+        async with pair.serve("B", tls=unknown_peer):
             # Each has tried to reach the other, and was told of the certificate.
             await until(lambda: "the link to A " in caplog.text)
             await until(lambda: "cannot reach B " in caplog.text)
@@ -209,16 +209,16 @@ async def test_a_connection_that_never_starts_tls_counts_toward_the_limit(
 ) -> None:
     monkeypatch.setattr(listening, "MAX_OVERFLOW", 0)
     async with alone.with_cluster(connections=3).serve("A", tls=tls) as (a,):
-        strangers = [await asyncio.open_connection(*alone.where("A")) for _ in range(5)]
+        unknown_peers = [await asyncio.open_connection(*alone.where("A")) for _ in range(5)]
         try:
             accept_loop = a.world._connections._accept_loop
             await until(lambda: accept_loop._is_paused)
             assert len(accept_loop._opening) == 3
-            for _, writer in strangers[:3]:
+            for _, writer in unknown_peers[:3]:
                 writer.close()
             await client.status(alone.cluster, "A", tls=tls.connecting)
         finally:
-            for _, writer in strangers:
+            for _, writer in unknown_peers:
                 writer.transport.abort()
 
 

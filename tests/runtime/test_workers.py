@@ -46,11 +46,11 @@ async def test_a_worker_that_outlives_its_node_holds_none_of_its_resources(tmp_p
         await _outlive(tmp_path, address)
 
 
-async def _outlive(folder: Path, address: Address) -> None:
+async def _outlive(directory: Path, address: Address) -> None:
     cluster = Cluster("c", {"A": address}, Quorums.majority("A"), is_log=True)
-    write_cluster_file(folder / "cluster.toml", cluster)
-    create_store(cluster, "A", folder / "A")
-    command = [sys.executable, "-W", "ignore", "-c", PROGRAM, str(folder)]
+    write_cluster_file(directory / "cluster.toml", cluster)
+    create_store(cluster, "A", directory / "A")
+    command = [sys.executable, "-W", "ignore", "-c", PROGRAM, str(directory)]
     with subprocess.Popen(  # noqa: ASYNC220 - nothing else runs here
         command, stdout=subprocess.PIPE, text=True
     ) as program:
@@ -62,7 +62,7 @@ async def _outlive(folder: Path, address: Address) -> None:
             program.wait()
             try:
                 assert client.recv(1) == b""  # the connection has ended
-                async with serve_log(cluster, folder / "A", KeyValues):
-                    pass  # so has the hold on the folder and on the port
+                async with serve_log(cluster, directory / "A", KeyValues):
+                    pass  # so has the hold on the directory and on the port
             finally:
                 os.kill(worker, signal.SIGKILL)

@@ -13,10 +13,10 @@ from paxos.proof.rules.page import render
 from paxos.proof.rules.table import BELIEFS, CHAPTERS, FILES, RULES, rule_of
 
 PAGE = Path(__file__).parents[2] / "docs" / "rules.md"
-FOLDER = Path(paxos.proof.rules.__file__).parent
+DIRECTORY = Path(paxos.proof.rules.__file__).parent
 
 
-@pytest.mark.parametrize("text", [PAGE, *(FOLDER / f"{name}.md" for name in FILES)])
+@pytest.mark.parametrize("text", [PAGE, *(DIRECTORY / f"{name}.md" for name in FILES)])
 def test_all_links_resolve(text: Path) -> None:
     links = re.findall(r"\]\(([^)#]+)[^)]*\)", text.read_text(encoding="utf-8"))
     assert links
@@ -47,6 +47,6 @@ def test_all_rules_can_be_printed_as_one_page() -> None:
 
 @pytest.mark.parametrize("name", FILES)
 def test_modules_named_in_the_text_exist(name: str) -> None:
-    text = (FOLDER / f"{name}.md").read_text(encoding="utf-8")
+    text = (DIRECTORY / f"{name}.md").read_text(encoding="utf-8")
     for module in re.findall(r"`(paxos(?:\.\w+)+)`", text):
         assert find_spec(module), module

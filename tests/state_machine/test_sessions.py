@@ -176,7 +176,7 @@ class Wordy(Journal):
 
 
 def test_long_rejection_messages_do_not_evict_the_active_session() -> None:
-    """Else a repetition is told that its session has expired, and its caller asks anew."""
+    """Else a repetition is told that its session has expired, and its caller asks again."""
     replica = Replica(Wordy, limits=SMALL)
     (opened,) = apply_next(replica, opening(1))
     assert opened.session is not None

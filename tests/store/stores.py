@@ -13,7 +13,7 @@ from paxos.log.slots import ChosenRecord, LogState, PromiseRecord, Record, VoteR
 from paxos.proof.sim.simulated_disk import SimulatedDisk
 from paxos.store import LogStore, create_log_store, open_log_store
 
-FOLDER = Path("/log")
+DIRECTORY = Path("/log")
 OWNER = Owner("shop", "A", "first life")
 WINDOW = 4
 SEGMENT_BYTES = 16 * 512
@@ -95,7 +95,7 @@ def made(window: int = WINDOW, segment_bytes: int = SEGMENT_BYTES) -> SimulatedD
     """A disk with a store that was never saved to."""
     disk = SimulatedDisk()
     create_log_store(
-        FOLDER,
+        DIRECTORY,
         OWNER,
         INITIAL,
         window=window,
@@ -108,7 +108,7 @@ def made(window: int = WINDOW, segment_bytes: int = SEGMENT_BYTES) -> SimulatedD
 
 
 def opened(disk: SimulatedDisk) -> LogStore:
-    return open_log_store(FOLDER, disk=disk)
+    return open_log_store(DIRECTORY, disk=disk)
 
 
 def disk_with(*states: LogState[bytes]) -> SimulatedDisk:

@@ -55,7 +55,7 @@ def test_a_node_that_lacks_trimmed_entries_gets_the_snapshot(lender):
 
 
 def test_a_snapshot_that_is_being_fetched_outlives_a_newer_one(lender):
-    """Else a newcomer that is slower than the log would begin again for ever."""
+    """Else a newcomer that is slower than the log would begin again forever."""
     take(lender, 30)
     assert offered(lender, "D", 0) == 30
     take(lender, 50, b"a newer one", 1.0)

@@ -25,7 +25,7 @@ from paxos.store.disk_tasks import (
     SnapshotInfo,
 )
 from paxos.store.task_results import TaskRefusedError
-from store.stores import FOLDER, INITIAL, made, opened, state_of
+from store.stores import DIRECTORY, INITIAL, made, opened, state_of
 
 STREAM = b"snapshot"
 INFO = SnapshotInfo(2, INITIAL, len(STREAM), blake2b(STREAM, digest_size=32).digest())
@@ -69,10 +69,10 @@ def test_finishing_a_snapshot_saves_the_state_first_so_that_the_entries_stay_val
 
 
 def test_a_dropped_snapshot_leaves_no_file(archive, disk):
-    before = disk.names(FOLDER)
+    before = disk.names(DIRECTORY)
     for job in (BeginSnapshot(), AddChunk(STREAM), DropSnapshot()):
         archive.perform(job)
-    assert (disk.names(FOLDER), stored(archive)) == (before, None)
+    assert (disk.names(DIRECTORY), stored(archive)) == (before, None)
 
 
 @pytest.mark.parametrize("job", [AddChunk(b""), AddPiece(0, b""), OpenFetched(4), InstallFetched()])
@@ -92,7 +92,7 @@ def test_a_fetched_snapshot_can_be_read_before_it_is_installed(archive):
 
 
 def test_a_fetched_snapshot_that_cannot_be_opened_is_refused_and_removed(archive, disk):
-    before = disk.names(FOLDER)
+    before = disk.names(DIRECTORY)
     archive.perform(BeginFetch(INFO))
     archive.perform(AddPiece(0, STREAM))
     disk.fault = lambda method: errno.ENOSPC if method in {"write_at", "sync"} else None
@@ -100,7 +100,7 @@ def test_a_fetched_snapshot_that_cannot_be_opened_is_refused_and_removed(archive
         archive.perform(OpenFetched(8))
     disk.fault = None
     assert isinstance(refusal.value.__cause__, FullError)
-    assert disk.names(FOLDER) == before
+    assert disk.names(DIRECTORY) == before
 
 
 def test_a_slot_that_is_neither_in_the_log_nor_in_a_snapshot_is_a_fault(archive):
@@ -130,5 +130,5 @@ def test_the_name_of_the_machine_survives_a_kill(disk):
 
 
 def test_the_store_of_a_log_is_distinguished_from_other_stores(disk):
-    assert is_of_a_log(inspect(FOLDER, disk=disk).state)
+    assert is_of_a_log(inspect(DIRECTORY, disk=disk).state)
     assert not is_of_a_log(b"the state of one decision")

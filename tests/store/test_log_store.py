@@ -27,7 +27,7 @@ from paxos.proof.sim.simulated_disk import SimulatedDisk
 from paxos.store import SnapshotRefusedError, create_log_store, open_log_store, snapshot_info
 from paxos.store.anchor import Anchor, SnapshotInfo, encode_anchor
 from store.stores import (
-    FOLDER,
+    DIRECTORY,
     INITIAL,
     OWNER,
     SEGMENT_BYTES,
@@ -128,7 +128,7 @@ def test_a_proposal_has_the_same_bytes_on_disk_as_in_messages() -> None:
     (vote,) = state.votes
     data = encoder.proposal(vote)  # type: ignore[arg-type]  # it is one
     disk = made()
-    with open_log_store(FOLDER, encoder=encoder, disk=disk) as store:
+    with open_log_store(DIRECTORY, encoder=encoder, disk=disk) as store:
         store.save(state)
     assert any(data in disk.state.content(path) for path in disk.state.paths)
 
@@ -161,18 +161,18 @@ def test_only_init_creates_a_store_and_only_once() -> None:
         opened(disk)
     disk = made()
     with pytest.raises(StoreExistsError):
-        create_log_store(FOLDER, OWNER, INITIAL, window=WINDOW, secret=SECRET, disk=disk)
+        create_log_store(DIRECTORY, OWNER, INITIAL, window=WINDOW, secret=SECRET, disk=disk)
 
 
 @pytest.mark.parametrize("names", [{"cluster": "other"}, {"node_id": "B"}], ids=str)
 def test_the_store_of_another_node_is_refused(names: dict[str, str]) -> None:
     with pytest.raises(ForeignError):
-        open_log_store(FOLDER, disk=made(), **names)
+        open_log_store(DIRECTORY, disk=made(), **names)
 
 
 def labelled(disk: SimulatedDisk, label: bytes) -> None:
     write_ahead_log.init(
-        FOLDER, OWNER, secret=SECRET, label=label, segment_bytes=SEGMENT_BYTES, disk=disk
+        DIRECTORY, OWNER, secret=SECRET, label=label, segment_bytes=SEGMENT_BYTES, disk=disk
     )
 
 
@@ -238,7 +238,7 @@ def test_the_newest_vote_of_a_chosen_slot_is_returned() -> None:
 def test_reading_an_entry_with_bit_rot_fails() -> None:
     disk = filled(3)
     store = opened(disk)
-    disk.state = disk.state.flip(FOLDER / "segment-00000001", 600)
+    disk.state = disk.state.flip(DIRECTORY / "segment-00000001", 600)
     with pytest.raises(CorruptError, match="is damaged"):
         store.entries(0, 1000)
 

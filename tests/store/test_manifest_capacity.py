@@ -17,7 +17,7 @@ from paxos.proof.sim.simulated_disk import SimulatedDisk
 from paxos.state_machine.sessions import DEFAULT_LIMITS
 from paxos.state_machine.snapshots import Description, digest_of, encode_description
 from paxos.store import LogStore, SnapshotRefusedError, create_log_store
-from store.stores import FOLDER, INITIAL, OWNER, append, filled, opened
+from store.stores import DIRECTORY, INITIAL, OWNER, append, filled, opened
 
 WINDOW = 64
 
@@ -53,7 +53,7 @@ def take(store: LogStore, configurations: Configurations) -> None:
 def disk() -> SimulatedDisk:
     """A disk with a store of the default size, in which ten slots are chosen."""
     disk = SimulatedDisk()
-    create_log_store(FOLDER, OWNER, INITIAL, window=WINDOW, secret=SECRET, disk=disk)
+    create_log_store(DIRECTORY, OWNER, INITIAL, window=WINDOW, secret=SECRET, disk=disk)
     with opened(disk) as store:
         append(store, 10)
     return disk

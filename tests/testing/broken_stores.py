@@ -46,15 +46,15 @@ class NoSync(ReplacingStore):
 
 
 @fails("test_a_save_that_returned_survives_a_power_cut", "lost: the name /store/state")
-class NoFolderSync(ReplacingStore):
+class NoDirectorySync(ReplacingStore):
     def sync_names(self) -> None:
         pass
 
 
 @fails("test_a_new_store_survives_a_power_cut", "lost: the name /store")
-class NoSyncOfTheParentFolder(ReplacingStore):
+class NoSyncOfTheParentDirectory(ReplacingStore):
     @classmethod
-    def sync_parent(cls, disk: Disk, folder: Path) -> None:
+    def sync_parent(cls, disk: Disk, directory: Path) -> None:
         pass
 
 
@@ -65,7 +65,7 @@ class AcknowledgesBeforeTheSync(ReplacingStore):
     def replace(self, state: bytes) -> None:
         self.disk.sync_dir(self.handle)
         self.write_file(UNFINISHED, self.encoded(state))
-        self.disk.rename(self.folder / UNFINISHED, self.folder / NAME)
+        self.disk.rename(self.directory / UNFINISHED, self.directory / NAME)
 
 
 @fails(
@@ -77,7 +77,7 @@ class SyncsTheWrongFile(ReplacingStore):
 
     def sync(self, file: int) -> None:
         if self.exists():
-            before = self.disk.open_file(self.folder / NAME, writable=True)
+            before = self.disk.open_file(self.directory / NAME, writable=True)
             self.disk.sync(before)
             self.disk.close(before)
         else:
@@ -107,10 +107,10 @@ class RenamesBeforeTheSync(ReplacingStore):
     """All is on the disk when it returns; a crash may find the name, and nothing behind it."""
 
     def replace(self, state: bytes) -> None:
-        file = self.disk.create_file(self.folder / UNFINISHED)
+        file = self.disk.create_file(self.directory / UNFINISHED)
         try:
             self.write_all(file, self.encoded(state))
-            self.disk.rename(self.folder / UNFINISHED, self.folder / NAME)
+            self.disk.rename(self.directory / UNFINISHED, self.directory / NAME)
             self.disk.sync_dir(self.handle)
             self.disk.sync(file)
         finally:
@@ -136,7 +136,7 @@ class StumblesOverAnUnfinishedFile(ReplacingStore):
 
     def write_first(self, state: bytes) -> None:
         with suppress(FileNotFoundError):
-            self.disk.close(self.disk.open_file(self.folder / UNFINISHED, writable=False))
+            self.disk.close(self.disk.open_file(self.directory / UNFINISHED, writable=False))
             raise StoreFaultError("somebody is writing")
         self.replace(state)
 
@@ -153,7 +153,7 @@ class NoFinalWriteOnOpen(ReplacingStore):
 )
 class OnlySyncsOnOpen(ReplacingStore):
     def settle(self) -> None:
-        file = self.disk.open_file(self.folder / NAME, writable=True)
+        file = self.disk.open_file(self.directory / NAME, writable=True)
         self.disk.sync(file)
         self.disk.close(file)
         self.sync_names()
@@ -163,11 +163,11 @@ class OnlySyncsOnOpen(ReplacingStore):
     "test_opening_ends_with_a_write",
     "lost: the name /store/state",
 )
-class NoFolderSyncOnOpen(ReplacingStore):
+class NoDirectorySyncOnOpen(ReplacingStore):
     """It rewrites the content, but assumes that the name is durable."""
 
     def settle(self) -> None:
-        file = self.disk.open_file(self.folder / NAME, writable=True)
+        file = self.disk.open_file(self.directory / NAME, writable=True)
         self.write_all(file, self.encoded(self.state))
         self.sync(file)
         self.disk.close(file)
@@ -257,9 +257,9 @@ class TakesAShortReadForTheEnd(ReplacingStore):
 @fails("test_an_opening_whose_disk_fails_loses_nothing", "open left files open")
 class LeavesFilesOpenWhenOpeningFails(ReplacingStore):
     @classmethod
-    def open(cls, disk: Disk, folder: Path) -> Self:
+    def open(cls, disk: Disk, directory: Path) -> Self:
         with faults_named():
-            store = cls(disk, folder)
+            store = cls(disk, directory)
             store.lock()
             store.state = store.decoded(store.read())
             store.settle()
@@ -319,14 +319,14 @@ class TakesAnEmptyFileForANewStore(ReplacingStore):
     "test_a_lost_file_is_a_fault_or_costs_nothing",
     "The directory was missing, and open changed the disk",
 )
-class StartsAnewWithoutItsFolder(ReplacingStore):
+class StartsAnewWithoutItsDirectory(ReplacingStore):
     @classmethod
-    def open(cls, disk: Disk, folder: Path) -> Self:
+    def open(cls, disk: Disk, directory: Path) -> Self:
         try:
-            return super().open(disk, folder)
+            return super().open(disk, directory)
         except StoreFaultError:
-            disk.make_dir(folder)
-            return super().open(disk, folder)
+            disk.make_dir(directory)
+            return super().open(disk, directory)
 
 
 # Bugs that need no disk fault.
@@ -363,12 +363,12 @@ class CreatesOverAStore(ReplacingStore):
 @fails("test_open_never_creates", "where there is no store, raised no fault")
 class OpenCreates(ReplacingStore):
     @classmethod
-    def open(cls, disk: Disk, folder: Path) -> Self:
+    def open(cls, disk: Disk, directory: Path) -> Self:
         try:
-            return super().open(disk, folder)
+            return super().open(disk, directory)
         except StoreFaultError:
-            cls.create(disk, folder, b"")
-            return super().open(disk, folder)
+            cls.create(disk, directory, b"")
+            return super().open(disk, directory)
 
 
 @fails("test_only_one_process_has_the_store_open", "while the store is open, raised no fault")
@@ -463,7 +463,7 @@ def believes_a_sector_wherever_it_is(patch: pytest.MonkeyPatch) -> None:
 
 
 @breaks_durable("test_what_was_found_sound_stays_sound", "During the opening, .*found a fault")
-def mends_all_in_one_write(patch: pytest.MonkeyPatch) -> None:
+def repairs_all_in_one_write(patch: pytest.MonkeyPatch) -> None:
     """Good sectors of the new serial beside one that is bad still: that looks like rot."""
     whole_settle = durable._settle
 

@@ -64,22 +64,22 @@ class TellsEverybody(PlainTransport):
 
 @fails("test_nobody_speaks_for_another", "node_id='C'.* never sent")
 class BelievesEveryEnvelope(PlainTransport):
-    def believes(self, sender: Identity, greeting: tuple[str, str, str]) -> bool:
+    def believes(self, sender: Identity, handshake: tuple[str, str, str]) -> bool:
         return True
 
 
 @fails("test_nobody_speaks_for_another", "incarnation='second'.* never sent")
 class BelievesEveryIncarnation(PlainTransport):
-    def believes(self, sender: Identity, greeting: tuple[str, str, str]) -> bool:
-        return (sender.cluster, sender.node_id) == greeting[:2]
+    def believes(self, sender: Identity, handshake: tuple[str, str, str]) -> bool:
+        return (sender.cluster, sender.node_id) == handshake[:2]
 
 
 @fails("test_nobody_speaks_for_another", "cluster='bakery'.* never sent")
 class BelievesEveryNameOfACluster(PlainTransport):
     """It checks the sender in the handshake, and never again."""
 
-    def believes(self, sender: Identity, greeting: tuple[str, str, str]) -> bool:
-        return (sender.node_id, sender.incarnation) == greeting[1:]
+    def believes(self, sender: Identity, handshake: tuple[str, str, str]) -> bool:
+        return (sender.node_id, sender.incarnation) == handshake[1:]
 
 
 @fails("test_strangers_are_not_heard", "cluster='bakery'.* never sent")
@@ -165,9 +165,9 @@ class RemembersIncarnations(PlainTransport):
         super().__init__(*arguments)
         self.known: dict[str, str] = {}
 
-    def believes(self, sender: Identity, greeting: tuple[str, str, str]) -> bool:
+    def believes(self, sender: Identity, handshake: tuple[str, str, str]) -> bool:
         first = self.known.setdefault(sender.node_id, sender.incarnation)
-        return super().believes(sender, greeting) and first == sender.incarnation
+        return super().believes(sender, handshake) and first == sender.incarnation
 
 
 @fails("test_noise_disturbs_nobody", "B never received it")

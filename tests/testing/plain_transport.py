@@ -89,7 +89,7 @@ class PlainTransport:
         reader, writer = await asyncio.open_connection(address.host, address.port)
         gone = asyncio.get_running_loop().create_task(reader.read(1))
         try:
-            writer.write(json.dumps([*self.greeting()]).encode() + b"\n")
+            writer.write(json.dumps([*self.handshake()]).encode() + b"\n")
             while not gone.done():
                 await self.say_all(writer, peer)
                 await asyncio.wait((gone,), timeout=RETRY)
@@ -103,7 +103,7 @@ class PlainTransport:
             writer.write(len(data).to_bytes(4, "big") + data)
             await writer.drain()
 
-    def greeting(self) -> tuple[str, str, str]:
+    def handshake(self) -> tuple[str, str, str]:
         return (self.identity.cluster, self.identity.node_id, self.identity.incarnation)
 
     async def attend(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -131,8 +131,8 @@ class PlainTransport:
     def knows(self, cluster: object, node_id: object) -> bool:
         return cluster == self.identity.cluster and node_id in self.addresses
 
-    def believes(self, sender: Identity, greeting: tuple[str, str, str]) -> bool:
-        return (sender.cluster, sender.node_id, sender.incarnation) == greeting
+    def believes(self, sender: Identity, handshake: tuple[str, str, str]) -> bool:
+        return (sender.cluster, sender.node_id, sender.incarnation) == handshake
 
     def heard(self, envelope: Envelope[Any]) -> None:
         self.hear(envelope)

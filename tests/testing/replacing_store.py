@@ -36,14 +36,14 @@ def faults_named() -> Generator[None]:
 class ReplacingStore:
     """A file with a checksum, a length and a state; a new one is written, and renamed over it."""
 
-    def __init__(self, disk: Disk, folder: Path) -> None:
+    def __init__(self, disk: Disk, directory: Path) -> None:
         self.disk = disk
-        self.folder = folder
+        self.directory = directory
         self.state = b""
         self.is_closed = False
         self.is_broken = False
         self.opened = ExitStack()
-        self.handle = self.hold(disk.open_dir(folder))
+        self.handle = self.hold(disk.open_dir(directory))
 
     def hold(self, handle: int) -> int:
         """Close it when the store is closed."""
@@ -51,11 +51,11 @@ class ReplacingStore:
         return handle
 
     @classmethod
-    def create(cls, disk: Disk, folder: Path, initial: bytes) -> None:
+    def create(cls, disk: Disk, directory: Path, initial: bytes) -> None:
         with faults_named():
-            disk.make_dir(folder)
-            cls.sync_parent(disk, folder)
-            store = cls(disk, folder)
+            disk.make_dir(directory)
+            cls.sync_parent(disk, directory)
+            store = cls(disk, directory)
             with store.opened:
                 store.lock()
                 if store.exists():
@@ -63,9 +63,9 @@ class ReplacingStore:
                 store.write_first(initial)
 
     @classmethod
-    def open(cls, disk: Disk, folder: Path) -> Self:
+    def open(cls, disk: Disk, directory: Path) -> Self:
         with faults_named():
-            store = cls(disk, folder)
+            store = cls(disk, directory)
             with ExitStack() as on_failure:
                 on_failure.push(store.opened)
                 store.lock()
@@ -93,8 +93,8 @@ class ReplacingStore:
     # The steps. A broken store breaks one of them.
 
     @classmethod
-    def sync_parent(cls, disk: Disk, folder: Path) -> None:
-        parent = disk.open_dir(folder.parent)
+    def sync_parent(cls, disk: Disk, directory: Path) -> None:
+        parent = disk.open_dir(directory.parent)
         try:
             disk.sync_dir(parent)
         finally:
@@ -106,7 +106,7 @@ class ReplacingStore:
 
     def exists(self) -> bool:
         try:
-            self.disk.close(self.disk.open_file(self.folder / NAME, writable=False))
+            self.disk.close(self.disk.open_file(self.directory / NAME, writable=False))
         except FileNotFoundError:
             return False
         return True
@@ -119,14 +119,14 @@ class ReplacingStore:
 
     def replace(self, state: bytes) -> None:
         self.write_file(UNFINISHED, self.encoded(state))
-        self.disk.rename(self.folder / UNFINISHED, self.folder / NAME)
+        self.disk.rename(self.directory / UNFINISHED, self.directory / NAME)
         self.sync_names()
 
     def sync_names(self) -> None:
         self.disk.sync_dir(self.handle)
 
     def write_file(self, name: str, data: bytes) -> None:
-        file = self.disk.create_file(self.folder / name)
+        file = self.disk.create_file(self.directory / name)
         try:
             self.write_all(file, data)
             self.sync(file)
@@ -142,7 +142,7 @@ class ReplacingStore:
         self.disk.sync(file)
 
     def read(self) -> bytes:
-        file = self.disk.open_file(self.folder / NAME, writable=False)
+        file = self.disk.open_file(self.directory / NAME, writable=False)
         try:
             return self.disk.read_at(file, 0, self.disk.size(file))
         finally:

@@ -26,21 +26,21 @@ from paxos.errors import MisuseError
 from paxos.proof.sim.disk_state import DiskState, old
 from paxos.proof.sim.simulated_disk import SimulatedDisk
 
-FOLDER = Path("/log")
+DIRECTORY = Path("/log")
 SECTOR = 512
 SEGMENT_BYTES = 16 * SECTOR
 FULL_BATCH = bytes(15 * PAYLOAD_BYTES)
 
 
 def segment(number: int) -> Path:
-    return FOLDER / f"segment-{number:08d}"
+    return DIRECTORY / f"segment-{number:08d}"
 
 
 def made(secret: bytes = SECRET, segment_bytes: int = SEGMENT_BYTES) -> SimulatedDisk:
     """A disk with a log that was never appended to."""
     disk = SimulatedDisk()
     write_ahead_log.init(
-        FOLDER,
+        DIRECTORY,
         OWNER,
         secret=secret,
         label=b"label",
@@ -54,7 +54,7 @@ def made(secret: bytes = SECRET, segment_bytes: int = SEGMENT_BYTES) -> Simulate
 def opened(disk: SimulatedDisk) -> tuple[WriteAheadLog, dict[int, bytes]]:
     """Open the log, and return it with all that it holds, by position."""
     found: dict[int, bytes] = {}
-    return write_ahead_log.open(FOLDER, replay=found.__setitem__, disk=disk), found
+    return write_ahead_log.open(DIRECTORY, replay=found.__setitem__, disk=disk), found
 
 
 def log_with(*batches: bytes) -> SimulatedDisk:
@@ -209,7 +209,7 @@ def test_only_the_reserve_is_left_if_a_spare_segment_does_not_fit() -> None:
 def test_a_disk_full_error_at_sync_keeps_the_reserve() -> None:
     disk = made()
     log, _ = opened(disk)
-    unfinished = FOLDER / "segment.new"
+    unfinished = DIRECTORY / "segment.new"
     disk.fault = lambda method: (
         errno.ENOSPC if method == "sync" and unfinished in disk.state.paths else None
     )
@@ -298,7 +298,7 @@ def test_a_disk_that_fills_up_during_preallocation_keeps_the_reserve() -> None:
     assert log.full is None
     log.append(two := bytes(4 * PAYLOAD_BYTES))
     assert log.full is not None
-    assert FOLDER / "segment.new" not in disk.state.paths
+    assert DIRECTORY / "segment.new" not in disk.state.paths
     with pytest.raises(FullError):
         log.append(b"refused")
     log.append(b"from the reserve", from_reserve=True)
@@ -341,7 +341,7 @@ def test_a_spare_segment_that_did_not_fit_is_removed() -> None:
     disk.fault = fills_up
     log.append(FULL_BATCH)
     assert log.full is not None
-    assert FOLDER / "segment.new" not in disk.state.paths
+    assert DIRECTORY / "segment.new" not in disk.state.paths
 
 
 def test_a_full_disk_does_not_keep_the_log_from_opening() -> None:
@@ -361,7 +361,7 @@ def test_a_full_disk_does_not_keep_the_log_from_opening() -> None:
 
 
 def test_a_log_that_was_never_appended_to_is_fresh() -> None:
-    report = write_ahead_log.inspect(FOLDER, disk=made())
+    report = write_ahead_log.inspect(DIRECTORY, disk=made())
     assert (report.answer, report.label, report.batches) == (Answer.FRESH, b"label", 0)
     log, _ = opened(made())
     assert log.report.answer is Answer.FRESH
@@ -370,27 +370,27 @@ def test_a_log_that_was_never_appended_to_is_fresh() -> None:
 def test_inspect_reports_the_contents_and_changes_nothing() -> None:
     disk = log_with(FULL_BATCH, b"two")
     before = disk.state
-    report = write_ahead_log.inspect(FOLDER, disk=disk)
+    report = write_ahead_log.inspect(DIRECTORY, disk=disk)
     assert (report.answer, report.batches, report.segments) == (Answer.SOUND, 2, 2)
     assert report.owner == OWNER
     assert disk.state == before
 
 
 def test_inspect_reports_lost_corrupt_and_foreign_logs() -> None:
-    assert write_ahead_log.inspect(FOLDER, disk=SimulatedDisk()).answer is Answer.LOST
+    assert write_ahead_log.inspect(DIRECTORY, disk=SimulatedDisk()).answer is Answer.LOST
     disk = log_with(b"one")
     rotten = SimulatedDisk(disk.state.flip(segment(1), SECTOR))
-    report = write_ahead_log.inspect(FOLDER, disk=rotten)
+    report = write_ahead_log.inspect(DIRECTORY, disk=rotten)
     assert report.answer is Answer.CORRUPT
     assert f"{segment(1)}: damaged at byte 512" in report.what
     store = SimulatedDisk()
-    durable.init(FOLDER, OWNER, initial=b"a state", disk=store)
-    assert write_ahead_log.inspect(FOLDER, disk=store).answer is Answer.FOREIGN
+    durable.init(DIRECTORY, OWNER, initial=b"a state", disk=store)
+    assert write_ahead_log.inspect(DIRECTORY, disk=store).answer is Answer.FOREIGN
 
 
 def test_a_store_that_is_not_a_log_is_left_alone() -> None:
     disk = SimulatedDisk()
-    durable.init(FOLDER, OWNER, initial=b"a state", disk=disk)
+    durable.init(DIRECTORY, OWNER, initial=b"a state", disk=disk)
     before = disk.state
     with pytest.raises(ForeignError, match="does not belong to a write-ahead log"):
         opened(disk)
@@ -400,7 +400,7 @@ def test_a_store_that_is_not_a_log_is_left_alone() -> None:
 def test_a_log_in_another_format_reports_its_version() -> None:
     disk = SimulatedDisk()
     state = b"PaxosLog" + (2).to_bytes(2, "big") + bytes(100)
-    durable.init(FOLDER, OWNER, initial=state, disk=disk)
+    durable.init(DIRECTORY, OWNER, initial=state, disk=disk)
     with pytest.raises(ForeignError, match="has format 2, but this release reads 1"):
         opened(disk)
 
@@ -410,8 +410,8 @@ def other_log(*batches: bytes) -> DiskState:
     disk = SimulatedDisk()
     owner = durable.Owner(OWNER.cluster, OWNER.node_id, "an earlier life")
     secret = bytes(16)
-    write_ahead_log.init(FOLDER, owner, secret=secret, segment_bytes=SEGMENT_BYTES, disk=disk)
-    with write_ahead_log.open(FOLDER, disk=disk) as log:
+    write_ahead_log.init(DIRECTORY, owner, secret=secret, segment_bytes=SEGMENT_BYTES, disk=disk)
+    with write_ahead_log.open(DIRECTORY, disk=disk) as log:
         for batch in batches:
             log.append(batch)
     return disk.state
@@ -497,7 +497,7 @@ def test_a_torn_batch_is_reported_and_left_out() -> None:
     disk = log_with(b"one")
     log, _ = opened(disk)
     torn = disk.moments_of(lambda: log.append(bytes(3000)))[2].flush()
-    report = write_ahead_log.inspect(FOLDER, disk=SimulatedDisk(torn))
+    report = write_ahead_log.inspect(DIRECTORY, disk=SimulatedDisk(torn))
     assert (report.torn, report.batches) == (True, 1)
     assert report.what == "a write was cut off before it was acknowledged"
 
@@ -508,7 +508,7 @@ def test_damage_after_the_last_batch_is_reported_and_repaired() -> None:
     log, _ = opened(disk)
     assert log.report.bad == (place,)
     log.close()
-    assert write_ahead_log.inspect(FOLDER, disk=disk).bad == ()
+    assert write_ahead_log.inspect(DIRECTORY, disk=disk).bad == ()
 
 
 # Trouble
@@ -569,7 +569,7 @@ def test_a_log_that_is_open_elsewhere_is_locked() -> None:
     log, _ = opened(disk)
     with pytest.raises(LockedError, match="another process has this store open"):
         opened(disk)
-    assert write_ahead_log.inspect(FOLDER, disk=disk).locked
+    assert write_ahead_log.inspect(DIRECTORY, disk=disk).locked
     log.close()
 
 

@@ -22,7 +22,7 @@ from paxos.durable.write_ahead_log import WriteAheadLog
 from paxos.errors import MisuseError
 from paxos.proof.sim.disk_state import DiskState, Drawn
 from paxos.proof.sim.simulated_disk import SimulatedDisk, nth_call_fails
-from write_ahead_log.test_write_ahead_log import FOLDER, made, opened
+from write_ahead_log.test_write_ahead_log import DIRECTORY, made, opened
 
 STREAM = bytes(range(250)) * 600  # three blocks, the last one not full
 OLD, NEW = b"old " * 300, b"new " * 400
@@ -205,7 +205,7 @@ def test_a_full_disk_at_the_end_of_a_snapshot_does_not_affect_the_log() -> None:
 @pytest.mark.parametrize("bits", [0xFF, 1])
 def test_no_damaged_byte_goes_unnoticed(bits: int) -> None:
     state = disk_with(OLD).state
-    path = FOLDER / "snapshot-00000001"
+    path = DIRECTORY / "snapshot-00000001"
     for offset in range(0, len(state.content(path)), 13):
         disk = SimulatedDisk(state.flip(path, offset, bits))
         with pytest.raises(CorruptError) as caught:
@@ -216,7 +216,7 @@ def test_no_damaged_byte_goes_unnoticed(bits: int) -> None:
 
 def test_a_missing_or_wrong_length_snapshot_is_corrupt() -> None:
     state = disk_with(OLD).state
-    path = FOLDER / "snapshot-00000001"
+    path = DIRECTORY / "snapshot-00000001"
     content = state.content(path)
     for other in (b"", content[:-1], content + b"x"):
         with pytest.raises(CorruptError, match="should end at byte"):
@@ -227,11 +227,11 @@ def test_a_missing_or_wrong_length_snapshot_is_corrupt() -> None:
 
 def test_a_different_snapshot_under_the_same_name_is_foreign() -> None:
     disk = disk_with(OLD)
-    first = disk.state.content(FOLDER / "snapshot-00000001")
+    first = disk.state.content(DIRECTORY / "snapshot-00000001")
     log, _ = opened(disk)
     log.commit(b"newer", snapshot=written(log, NEW[: len(OLD)]))
     log.close()
-    state = disk.state.with_content(FOLDER / "snapshot-00000002", first)
+    state = disk.state.with_content(DIRECTORY / "snapshot-00000002", first)
     with pytest.raises(ForeignError, match="another snapshot"):
         opened(SimulatedDisk(state))
 
@@ -241,9 +241,9 @@ def test_leftovers_of_an_unfinished_snapshot_are_harmless() -> None:
     log, _ = opened(disk)
     written(log, NEW)  # neither finished nor given up
     disk.kill()
-    leftover = FOLDER / "snapshot-00000002.new"
+    leftover = DIRECTORY / "snapshot-00000002.new"
     assert leftover in disk.state.paths
-    disk.create_file(FOLDER / "snapshot-00000003.new")
+    disk.create_file(DIRECTORY / "snapshot-00000003.new")
     log, _ = opened(disk)
     assert leftover not in disk.state.paths
     log.commit(b"newer", snapshot=written(log, NEW))
@@ -252,8 +252,8 @@ def test_leftovers_of_an_unfinished_snapshot_are_harmless() -> None:
 
 def test_valid_blocks_with_a_wrong_overall_digest_are_corrupt() -> None:
     disk = disk_with(OLD)
-    with Directory(disk, FOLDER) as folder:
-        reader = SnapshotReader(folder, OWNER, SnapshotID(1, len(OLD), bytes(32)))
+    with Directory(disk, DIRECTORY) as directory:
+        reader = SnapshotReader(directory, OWNER, SnapshotID(1, len(OLD), bytes(32)))
         assert reader.read(0, len(OLD)) == OLD
         with pytest.raises(CorruptError, match="the snapshot does not match its digest"):
             reader.check()

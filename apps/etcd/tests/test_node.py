@@ -88,7 +88,7 @@ def test_a_barrier_that_fails_after_its_reader_left_logs_nothing(cluster, tmp_pa
 
 def test_the_has_leader_flag_is_cleared_without_a_quorum(tmp_path):
     async def lose_leader(log):
-        async with serve_log(log.cluster, log.folder("A"), Store) as server:
+        async with serve_log(log.cluster, log.data_dir("A"), Store) as server:
             node = StoreNode(server, LeaseClock(), "", Limits())
             assert node.has_leader  # an election may still succeed
             await node.is_leaderless.wait()
@@ -103,7 +103,7 @@ def test_a_follower_with_a_watcher_keeps_reading_so_that_no_entry_is_delayed(tmp
         async with AsyncExitStack() as stack:
             servers = {
                 name: await stack.enter_async_context(
-                    serve_log(log.cluster, log.folder(name), Store)
+                    serve_log(log.cluster, log.data_dir(name), Store)
                 )
                 for name in "AB"
             }
