@@ -7,7 +7,7 @@ from pathlib import Path
 from pkgutil import resolve_name
 
 import pytest
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
 from paxos import Heartbeat, Heartbeats, Identity, MisuseError, Node, ProposalID, Quorums, Timing
 from paxos._legacy.exports import EXPORTS
@@ -117,6 +117,19 @@ def test_a_custom_driver_still_saves_peer_positions_as_a_note():
     assert disks.note() == saved
     assert disks.due_note(1.0) == resolve_name("paxos.store.jobs:KeepNote")(saved)
     assert disks.next_note == 4.0
+
+
+@pytest.mark.parametrize(
+    ("path", "fields"),
+    [
+        ("paxos.log.proposer:LogProposer", {"learners": ((Identity("shop", "B", "1"), 0),)}),
+        ("paxos.store.jobs:KeepNote", {"note": b"positions"}),
+    ],
+)
+def test_a_struct_keeps_the_names_of_its_fields(path, fields):
+    struct = resolve_name(path)(**fields)
+    assert fields.items() <= asdict(struct).items()
+    assert replace(struct, **fields) == struct
 
 
 def test_the_election_timeout_of_the_metrics_is_still_called_window():

@@ -111,7 +111,7 @@ class Node:
     def __init__(self, name, note=b"", synced=1):
         self.name, self.synced = name, synced
         self.disks = PeerDisks(note, (name, f"of {name}"))
-        self.saved = self.disks.start(next(self.numbers), synced).data
+        self.saved = self.disks.start(next(self.numbers), synced).note
 
     def write(self, batches=1):
         self.synced += batches
@@ -270,8 +270,8 @@ def test_a_node_persists_that_it_was_refused_as_stale() -> None:
     saved = disks.refused(refusal(others, 2, 50, 50))
     assert saved is not None
     assert disks.refused(refusal(others, 2, 50, 50)) is None
-    assert PeerDisks(saved.data, own).is_outdated
-    assert not PeerDisks(saved.data, ("C", "another")).is_outdated
+    assert PeerDisks(saved.note, own).is_outdated
+    assert not PeerDisks(saved.note, ("C", "another")).is_outdated
 
 
 @pytest.mark.parametrize("is_member", [True, False])

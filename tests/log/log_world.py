@@ -279,7 +279,7 @@ class LogWorld(World):
         assert log.slots.end <= log.chosen_below + 2 * limits.reach, log
         assert len(log.slots.nodes) <= 4 * limits.reach + limits.page, "the window grows"
         assert len(log.proposer.queue) <= limits.queue
-        assert len(log.proposer.non_voters) <= limits.window
+        assert len(log.proposer.learners) <= limits.window
         assert {member for member, _, _ in log.slots.promises.ranges} <= set(self.servers)
         if log.leads:
             are_open = log.proposer.next_slot - log.chosen_below

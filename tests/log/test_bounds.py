@@ -120,17 +120,17 @@ def test_the_number_of_tracked_non_voters_is_bounded_by_the_window() -> None:
     log = leading()
     for n in range(50):
         log = log.handle(identity(f"learner {n}"), Learn(n)).node
-    assert len(log.proposer.non_voters) == SMALL.window
-    assert log.proposer.non_voters[-1] == (identity("learner 49"), 49)
+    assert len(log.proposer.learners) == SMALL.window
+    assert log.proposer.learners[-1] == (identity("learner 49"), 49)
 
 
 def test_the_latest_report_of_a_learner_wins() -> None:
     log = after(leading(), "D", Learn(1), Learn(2))
-    assert log.proposer.non_voters == ((identity("D"), 2),)
+    assert log.proposer.learners == ((identity("D"), 2),)
 
 
 def test_members_are_not_remembered_as_non_voters() -> None:
-    assert after(leading(), "B", Learn(0)).proposer.non_voters == ()
+    assert after(leading(), "B", Learn(0)).proposer.learners == ()
 
 
 @pytest.mark.parametrize("slot", [SMALL.reach, 1 << 40, 1 << 70])

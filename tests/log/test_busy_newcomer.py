@@ -32,6 +32,6 @@ def test_a_new_member_that_falls_far_behind_must_catch_up_again() -> None:
         world.append(leader, f"missed {number}")
         world.run(0.3)
     world.start("D")
-    assert world.run(2, until=lambda: bool(world.log(leader).proposer.non_voters))
+    assert world.run(2, until=lambda: bool(world.log(leader).proposer.learners))
     world.change(leader, *"ABCD")
     assert world.told(ChangeRefused)

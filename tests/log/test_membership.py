@@ -248,14 +248,14 @@ def test_a_node_that_died_after_catching_up_cannot_become_a_member() -> None:
     """Once four are to decide, three must run. If it does not, none of the others may stop."""
     world = LogWorld("ABC", newcomers="D")
     leader = world.elect()
-    assert world.run(2, until=lambda: bool(world.log(leader).proposer.non_voters))
+    assert world.run(2, until=lambda: bool(world.log(leader).proposer.learners))
     world.crash("D")
     world.run(3)
     world.change(leader, *"ABCD")
     (refused,) = [event for _, event in world.told(ChangeRefused)]
     assert refused.reason.startswith("D has not caught up")
     world.start("D")
-    assert world.run(2, until=lambda: bool(world.log(leader).proposer.non_voters))
+    assert world.run(2, until=lambda: bool(world.log(leader).proposer.learners))
     world.change(leader, *"ABCD")
     assert world.run(4, until=lambda: world.members == tuple("ABCD"))
 
@@ -521,7 +521,7 @@ def test_nothing_is_lost_if_the_old_members_stop_and_the_new_ones_lose_power(
     """Below the slot from which the new ones decide, only the old ones could prepare."""
     world = LogWorld("ABC", newcomers="DEF", seed=seed)
     leader = world.elect()
-    world.run(2, until=lambda: len(world.log(leader).proposer.non_voters) == 3)
+    world.run(2, until=lambda: len(world.log(leader).proposer.learners) == 3)
     world.feed(leader, Append(("tea", "milk")))
     world.change(leader, *"DEF")
     switch_off_who_is_free(world, *"ABC")
@@ -540,7 +540,7 @@ def test_a_member_may_be_lost_right_after_another_was_replaced(seed: int) -> Non
     world = LogWorld("ABC", newcomers="D", seed=seed)
     leader = world.elect()
     removed, other = (node_id for node_id in "ABC" if node_id != leader)
-    world.run(2, until=lambda: bool(world.log(leader).proposer.non_voters))
+    world.run(2, until=lambda: bool(world.log(leader).proposer.learners))
     world.cut(leader, other)
     world.cut(leader, "D")
     world.feed(leader, Append(("tea",)))

@@ -86,7 +86,7 @@ def any_message(draw: random.Random) -> Any:
 def assert_small(machine: LogMachine[str]) -> None:
     log = machine.node.log
     assert len(log.slots.nodes) <= 3 * SMALL.reach
-    assert len(log.proposer.non_voters) <= SMALL.window
+    assert len(log.proposer.learners) <= SMALL.window
     assert len(log.slots.promises.ranges) <= 4
     assert len(log.configurations.steps) <= 3 * SMALL.reach
     assert len(log.slots.blank.incarnations) <= 4

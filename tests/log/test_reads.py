@@ -381,7 +381,7 @@ def test_a_leader_that_missed_a_change_still_reads_the_new_members_decisions() -
     world = LogWorld("ABC", newcomers="D")
     old = world.elect()
     successor, leaving = (node_id for node_id in "ABC" if node_id != old)
-    assert world.run(3, until=lambda: bool(world.log(old).proposer.non_voters))
+    assert world.run(3, until=lambda: bool(world.log(old).proposer.learners))
 
     def tells_of_more_than_the_change(message: Any) -> bool:
         match message:

@@ -228,7 +228,7 @@ async def test_a_new_member_that_has_stopped_is_refused(log_with_d: LogLoopback)
         await client.call(TEA)
         leader = servers[leader_of(servers) or ""]
         async with log_with_d.serve("D"):
-            await until(lambda: leader.node.log.proposer.non_voters)
+            await until(lambda: leader.node.log.proposer.learners)
         await client.call(TEA)  # meanwhile the leader sees that the connection has ended
         wanted = [*members_of(leader), joining(log_with_d, "D")]
         with pytest.raises(RefusedError, match="start the new members first: D is not connected"):

@@ -156,11 +156,13 @@ MEMBERS: Final = {
     },
     "paxos.log.log": {
         "Log": {"without_non_voters": "without_learners"},
-        "LogProposer": {"having_heard.non_voter": "learner", "non_voters": "learners"},
+        "LogProposer": {"having_heard.non_voter": "learner"},
     },
-    "paxos.store.disk_tasks": {"SavePeerPositions": {"data": "note"}},
 }
-"""The old names in classes that are not exported, but that the public API takes or returns."""
+"""The old names in classes that are not exported, but that the public API takes or returns.
+
+The fields of a struct keep their names, because its constructor and `replace` accept no alias.
+"""
 
 
 def old_exports(namespace: dict[str, Any]) -> None:

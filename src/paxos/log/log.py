@@ -258,10 +258,10 @@ class Log(LogView[C]):
         """Forget the progress of these non-voting nodes, so that they cannot be added yet."""
         non_voters = tuple(
             (non_voter, slot)
-            for non_voter, slot in self.proposer.non_voters
+            for non_voter, slot in self.proposer.learners
             if non_voter.node_id not in node_ids
         )
-        proposer = replace(self.proposer, non_voters=non_voters)
+        proposer = replace(self.proposer, learners=non_voters)
         return replace(self, proposer=proposer)
 
     def drop_queue(self) -> LogStep[Self, C]:

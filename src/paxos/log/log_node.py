@@ -271,7 +271,7 @@ class LogNode(Immutable, Generic[C]):
         step = self._apply_log_step(self.log.handle(non_voter, Learn(slot)), now)
         log = step.node.log
         targets = dict(self.targets)
-        earlier_progress = dict(self.log.proposer.non_voters)
+        earlier_progress = dict(self.log.proposer.learners)
 
         deadline, target_slot = targets.get(non_voter.node_id, (now, 0))
         has_reached_target = slot >= target_slot - log.slots.limits.window
@@ -286,7 +286,7 @@ class LogNode(Immutable, Generic[C]):
             targets[non_voter.node_id] = (next_deadline, log.chosen_below)
 
         # Keep targets only for the nodes that the proposer still tracks.
-        node_ids = [identity.node_id for identity, _ in log.proposer.non_voters]
+        node_ids = [identity.node_id for identity, _ in log.proposer.learners]
         kept_targets = tuple((node_id, targets[node_id]) for node_id in node_ids)
         return replace(step, node=replace(step.node, log=log, targets=kept_targets))
 

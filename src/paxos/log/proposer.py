@@ -80,7 +80,7 @@ class LogProposer(Immutable, Generic[C]):
     handed_over_by: ProposalID = NO_PROPOSAL
     """The ballot of the leader that transfers its leadership to this node, if any."""
 
-    non_voters: tuple[tuple[Identity, int], ...] = ()
+    learners: tuple[tuple[Identity, int], ...] = ()
     """The progress of non-voting nodes: the first slot that each has not learned yet."""
 
     @property
@@ -383,7 +383,7 @@ class LogProposer(Immutable, Generic[C]):
 
     def _has_caught_up(self, newcomer: Member, chosen_below: int) -> bool:
         """Whether `newcomer` has reported that it knows all slots below `chosen_below`."""
-        for non_voter, slot in self.non_voters:
+        for non_voter, slot in self.learners:
             is_same_node = non_voter.node_id == newcomer.node_id
             is_same_disk = newcomer.incarnation in ("", non_voter.incarnation)
             if is_same_node and is_same_disk and slot >= chosen_below:
@@ -396,12 +396,12 @@ class LogProposer(Immutable, Generic[C]):
             return self
         non_voters = [
             (other, progress)
-            for other, progress in self.non_voters
+            for other, progress in self.learners
             if other.node_id != non_voter.node_id
         ]
         non_voters.append((non_voter, slot))
         most_recent = non_voters[-slots.limits.window :]
-        return replace(self, non_voters=tuple(most_recent))
+        return replace(self, learners=tuple(most_recent))
 
 
 def _ask_for_votes(

@@ -163,10 +163,10 @@ class DropFetched(DiskTask):
 class SavePeerPositions(DiskTask):
     """Replace the peer positions of rollback detection, which are stored next to the log."""
 
-    data: bytes
+    note: bytes
 
     def __call__(self, archive: Archive) -> None:
-        archive.store.keep_note(self.data)
+        archive.store.keep_note(self.note)
 
 
 class CloseStore(DiskTask):

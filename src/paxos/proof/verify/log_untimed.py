@@ -116,7 +116,7 @@ class UntimedNode(BareLog):
 
 
 def _with_non_voters(log: Log[str], non_voters: tuple[tuple[Identity, int], ...]) -> Log[str]:
-    return replace(log, proposer=replace(log.proposer, non_voters=non_voters))
+    return replace(log, proposer=replace(log.proposer, learners=non_voters))
 
 
 def _election_of(log: Log[str]) -> Heartbeats:

@@ -174,7 +174,7 @@ class RollbackModel:
     def _after_start(self, directory: DataDir, run: int, saved: Knowledge) -> int:
         """Return the state of a data directory after its node starts from the saved records."""
         began = len(directory.batches)
-        saved = saved._replace(note=self._load(directory, saved).start(run, began).data)
+        saved = saved._replace(note=self._load(directory, saved).start(run, began).note)
         return self._number(directory._replace(run=run, began=began, memory=saved, saved=saved))
 
     def _after_contact(
@@ -212,7 +212,7 @@ class RollbackModel:
         if violation:
             return event, violation
         if retirement is not None:
-            saved = Knowledge(retirement.data, sender.memory.recorded, is_retired=True)
+            saved = Knowledge(retirement.note, sender.memory.recorded, is_retired=True)
             sender = sender._replace(memory=saved, saved=saved)
         recorded = list(peer.memory.recorded)
         if not is_refused:

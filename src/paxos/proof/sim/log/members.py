@@ -221,7 +221,7 @@ class Administrator:
         job = ended.done.job
         is_stale = self._run.stage.servers[ended.node_id].copy
         if isinstance(job, SavePeerPositions) and ended.done.error is None and not is_stale:
-            self._notes[ended.node_id] = job.data
+            self._notes[ended.node_id] = job.note
 
     def _put_back(self, nodes: Sequence[str]) -> bool:
         """Run nodes from stale data directories for a while. Return False if that is unsafe now.
