@@ -37,6 +37,18 @@ def test_a_client_does_not_load_the_server():
 
 
 @pytest.mark.long
+def test_the_evidence_of_a_proof_or_a_search_does_not_depend_on_the_engine():
+    program = """
+import sys
+from paxos.cli import main
+for command in "prove --lemmas", "explore --nodes 1", "explore --kind log --nodes 1 --reads 1":
+    assert main(command.split()) == 0
+print(*sys.modules)
+"""
+    assert {"paxos.engine", "paxos.objects", "paxos.state_machine"}.isdisjoint(printed_by(program))
+
+
+@pytest.mark.long
 @pytest.mark.parametrize("package", LAZY_PACKAGES)
 def test_every_export_is_listed_before_it_is_loaded(package):
     program = f"import paxos.{package} as it; print(*set(it.__all__) - set(dir(it)))"

@@ -60,6 +60,9 @@ REAL: tuple[type[Any], ...] = (
     AccessPolicy, Authenticator, ClientGate, ClusterPin, ConnectionLimit, PeerGate,
 )  # fmt: skip
 
+BREAKAGES = {**LOG_MUTANTS, **MUTANTS}
+"""Imported now: a mutant that is imported while another is in force would derive from it."""
+
 
 class InForce:
     """The rule that is currently broken."""
@@ -165,7 +168,7 @@ def run_without(rule: Rule) -> str:
 
 def mutant_of(rule: Rule) -> Breakage:
     """Return the mutants that break the rule."""
-    return MUTANTS[rule.id] if rule.id in MUTANTS else LOG_MUTANTS[rule.id]
+    return BREAKAGES[rule.id]
 
 
 def is_made_on_import(rule: Rule) -> bool:

@@ -1,10 +1,16 @@
-"""`paxos explore`: model-check every order of events within bounds."""
+"""`paxos explore`: model-check every order of events within bounds.
+
+The simulator is imported only to play a counterexample. A search that finds none does not load it,
+and so its saved evidence stays valid when the engine or the objects change.
+"""
+
+from __future__ import annotations
 
 import argparse
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass, replace
 from functools import cached_property
-from typing import Any, TypeAlias
+from typing import TYPE_CHECKING, Any, TypeAlias
 
 from msgspec import to_builtins
 
@@ -32,16 +38,17 @@ from paxos.cli.progress import ProgressLine, watch_search
 from paxos.cli.rules import rule_named
 from paxos.proof.rules.rule import FoundBy, Rule
 from paxos.proof.scenario.invariants import INVARIANTS
-from paxos.proof.scenario.trace import Broke, TraceEvent
 from paxos.proof.scenario.transcript import lab_command, write
-from paxos.proof.sim.player import Player, play
 from paxos.proof.verify import Counterexample, Plan, Result, Sometimes, specification
 from paxos.proof.verify.counterexample import LogCounterexample
 from paxos.proof.verify.explore import LogResult, invariant_of
 from paxos.proof.verify.lamport import EXACT_COUNT
 from paxos.proof.verify.log_invariants import FRESH_READS, SAFE_REMOVAL
-from paxos.proof.verify.log_scenario import scenario_of
 from paxos.proof.verify.verdicts import DECIDES, NO_ERROR, Violation
+
+if TYPE_CHECKING:
+    from paxos.proof.scenario.trace import TraceEvent
+    from paxos.proof.sim.player import Player
 
 AnyResult: TypeAlias = Result | LogResult
 
@@ -64,7 +71,8 @@ def explore(options: argparse.Namespace, out: Output) -> Answer:
     Succeeds if no invariant breaks or, with `--break`, if one does.
     """
     rule = None if options.breaks is None else rule_named(options.breaks)
-    if options.kind is None and rule is not None and rule.is_of_a_log and rule.way:
+    bounding_rule = rule if options.like is None else rule_named(options.like)
+    if options.kind is None and bounding_rule and bounding_rule.is_of_a_log and bounding_rule.way:
         options.kind = "log"
     if options.spec or (rule is not None and rule.found_by is FoundBy.EXACT_COUNT):
         return _count(options, out, rule)
@@ -168,6 +176,8 @@ class Exploration:
         example = self.last.counterexample
         if not isinstance(example, Counterexample):
             return None
+        from paxos.proof.sim.player import play  # noqa: PLC0415 - see the top
+
         return play(write(example.opening, example.commands, self._comment(example.violation)))
 
     @cached_property
@@ -175,6 +185,8 @@ class Exploration:
         """The counterexample as a file for `paxos replay`."""
         result = self.last
         if isinstance(result, LogResult) and result.counterexample is not None:
+            from paxos.proof.verify.log_scenario import scenario_of  # noqa: PLC0415 - see the top
+
             example = result.counterexample
             return scenario_of(result.bounds, example, self._comment(example.violation))
         return None if self.played is None else self.played.text
@@ -200,6 +212,8 @@ class Exploration:
         played = self.played
         if violation is None or played is None:
             return []
+        from paxos.proof.scenario.trace import Broke  # noqa: PLC0415 - see the top
+
         already_broken = {broken.invariant for broken in played.broken}
         if played.has_failed or violation.invariant in already_broken:
             return played.happenings

@@ -1,8 +1,9 @@
 """The mutants of each rule, by rule ID: for a single decision, for a log, or both."""
 
+from collections import UserDict
 from collections.abc import Hashable
 from dataclasses import replace
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from paxos.heartbeat import Heartbeats
 from paxos.log.log import Log
@@ -14,12 +15,23 @@ from paxos.proof.rules.table import RULES
 
 T = TypeVar("T", bound=Hashable)
 
-MUTANTS: dict[str, Breakage] = {
-    rule.id: Breakage.named(*rule.classes) for rule in RULES if rule.classes
-}
-LOG_MUTANTS: dict[str, Breakage] = {
-    rule.id: Breakage.named(*rule.log_classes) for rule in RULES if rule.log_classes
-}
+
+class _Mutants(UserDict[str, Any]):
+    """Holds the class names of each mutant, and imports the classes at the first lookup.
+
+    Together, the mutants load most of the library, which a proof or a search does not depend on.
+    """
+
+    def __getitem__(self, key: str) -> Breakage:
+        mutant = self.data[key]
+        if isinstance(mutant, Breakage):
+            return mutant
+        imported = self.data[key] = Breakage.named(*mutant)
+        return imported
+
+
+MUTANTS = _Mutants({rule.id: rule.classes for rule in RULES if rule.classes})
+LOG_MUTANTS = _Mutants({rule.id: rule.log_classes for rule in RULES if rule.log_classes})
 
 
 def log_without(breakage: Breakage, log: Log[T]) -> Log[T]:
