@@ -9,6 +9,7 @@ import pytest
 from paxos.cli import main
 from paxos.cli.arguments import program
 from paxos.cli.explore_bounds import log_bounds
+from paxos.errors import MisuseError
 from paxos.proof.verify.log_bounds import LogBounds
 
 SMALL = ["explore", "--kind", "log", "--acceptors", "1", "--taught", "none"]
@@ -51,6 +52,25 @@ def test_a_stale_read_is_saved_as_a_scenario_that_replays(tmp_path, capsys):
     assert main(["replay", file, "--json"]) == 0
     answer = json.loads(capsys.readouterr().out)
     assert [(it["invariant"], it["step"]) for it in answer["broken"]] == [("reads-are-fresh", 7)]
+
+
+def test_the_bounds_of_a_log_rule_imply_a_log():
+    assert main(["explore", "--like", "read-asks-a-quorum", "--max-states", "1"]) == 3
+
+
+@pytest.mark.parametrize(
+    ("arguments", "error"),
+    [
+        ("--reads 1 --readers none", "reads need readers"),
+        ("--crashing A", "no node can crash"),
+        ("--crashing none --crashes 1", "no node can crash"),
+        ("--crashing X --crashes 1", "X cannot crash"),
+        ("--change A,B", r"write A\+B\+C"),
+    ],
+)
+def test_options_that_would_not_check_what_they_name_are_refused(arguments, error):
+    with pytest.raises(MisuseError, match=error):
+        bounds_of(*arguments.split())
 
 
 def test_options_override_the_bounds_of_a_rule():

@@ -64,6 +64,12 @@ def test_the_bounded_state_space_is_exhausted_without_violations(named: str) -> 
     assert {*situations.split()} <= {each.id for each in result.sometimes if each.reached}
 
 
+def test_a_state_is_quiet_although_duplicates_lead_a_node_in_a_cycle() -> None:
+    # A remembers whether B or C was the last to ask for entries.
+    bounds = LogBounds(("A",), ("A",), ballots=0, changes=(("A", "B", "C"),), taught=())
+    assert explore_log(bounds).progress.quiet == 1
+
+
 def test_a_stopped_search_is_not_reported_as_a_proof() -> None:
     result = explore_log(ALONE, Plan(watch=lambda _: "enough"))
     assert not result.exhausted

@@ -6,6 +6,10 @@ from dataclasses import replace
 
 import pytest
 
+from paxos.log.events import LogStep
+from paxos.log.log import Log
+from paxos.log.messages import ChosenBelow
+from paxos.proof.rules.breakage import Breakage
 from paxos.proof.rules.log import marks_first
 from paxos.proof.rules.mutants import LOG_MUTANTS
 from paxos.proof.rules.rule import Rule
@@ -44,6 +48,38 @@ def test_writing_the_commit_index_before_its_entries_loses_them_in_a_crash() -> 
     violation = explore_log(bounds).violation
     assert violation is not None
     assert violation.invariant == "in-order"
+
+
+class AnnouncesUnderOldBallot(Log):
+    def _receive_promise(self, sender, page):
+        if self.slots.has_ballot:
+            return super()._receive_promise(sender, page)
+        return LogStep(self, self.to(sender, ChosenBelow(self.ballot, self.chosen_below)))
+
+
+def test_a_reply_that_does_not_change_its_sender_is_checked() -> None:
+    rules = LogRules(Breakage((AnnouncesUnderOldBallot,)))
+    result = explore_log(replace(ONE, slots=1, taught=("A", "P"), rules=rules))
+    assert result.violation.invariant == "chosen-below-is-chosen"
+
+
+class RepliesAfterTwoPromises(Log):
+    """Its second step undoes the first, which no other node can observe."""
+
+    def _receive_promise(self, sender, page):
+        if self.removal_saved_by is None:
+            return LogStep(replace(self, removal_saved_by=()))
+        log = replace(self, removal_saved_by=None)
+        return LogStep(log, self.to(sender, ChosenBelow(self.ballot, 0)))
+
+    def _receive_chosen_below(self, sender, message):
+        raise AssertionError("the message has arrived")
+
+
+def test_a_message_is_delivered_although_deferred_steps_have_restored_its_sender() -> None:
+    rules = LogRules(Breakage((RepliesAfterTwoPromises,)))
+    result = explore_log(replace(ONE, once=True, taught=("A",), rules=rules))
+    assert "the message has arrived" in result.violation.sentence
 
 
 @pytest.mark.long

@@ -44,6 +44,16 @@ def test_a_followers_read_is_checked():
     assert violation.sentence.startswith("C answers a read without slot 0")
 
 
+@pytest.mark.long
+def test_the_removal_of_a_member_that_was_added_is_checked():
+    changes = (("A", "B"), ("A",))
+    bounds = replace(ONE_LEADER, members=("A",), window=1, changes=changes, asked=(), taught=("B",))
+    result = explore_log(bounds)
+    assert result.exhausted
+    assert "removed-is-free" in {invariant.id for invariant in result.always}
+    assert "released" in {situation.id for situation in result.sometimes if situation.reached}
+
+
 LAGGING_LEADER = """\
 cluster explored-log members=A+B+C proposers=A+B elected=1 slots=3 changes=A taught=none
 A is asked to change the members to A

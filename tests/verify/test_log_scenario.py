@@ -29,6 +29,12 @@ def test_a_run_that_needs_a_slow_disk_says_so(monkeypatch):
     assert LogReplay(scenario.replace("hang A\n----\n", "")).broken == []
 
 
+@pytest.mark.parametrize("node_id", ["n-1", "none"])
+def test_a_new_member_may_have_any_name_that_the_options_allow(node_id):
+    replay = LogReplay(f"{OPENING} changes={node_id}\n{node_id} resends its unanswered messages")
+    assert f"{node_id} -> A" in replay.text
+
+
 def test_a_hung_disk_loses_its_write_in_a_crash_and_then_works_again():
     begin = "A begins a ballot"
     crash = "A crashes, and loses its unsynced data"

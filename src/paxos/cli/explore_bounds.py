@@ -24,7 +24,7 @@ from paxos.proof.sim.log.cluster import mutants_of_a_log
 from paxos.proof.verify import Bounds, Plan, Result, bounds_of, explore, separate_roles
 from paxos.proof.verify.explore import LogResult, explore_log
 from paxos.proof.verify.lamport import compare_with_specification
-from paxos.proof.verify.log_bounds import LogBounds, LogRules
+from paxos.proof.verify.log_bounds import NOBODY, LogBounds, LogRules, parse_nodes
 from paxos.quorum import Quorums
 
 Search: TypeAlias = Callable[[Plan], Result | LogResult]
@@ -349,6 +349,8 @@ def log_bounds(options: argparse.Namespace) -> LogBounds:
     given = _given_for_log(options)
     rule = bounding_log_rule(options)
     bounds = LogBounds(**{**rule.bounds, **given}) if rule else _bounds_of_log(options, given)
+    if options.crashing is not None and not bounds.who_may_crash:
+        raise MisuseError("no node can crash: name one with --crashing, and give --crashes 1")
     for node_id in bounds.crashing or ():
         if node_id not in bounds.node_ids:
             raise MisuseError(f"{node_id} cannot crash: the nodes are {'+'.join(bounds.node_ids)}")
@@ -370,11 +372,11 @@ def _given_for_log(options: argparse.Namespace) -> dict[str, Any]:
     """Return the fields of `LogBounds` that were given as options, with parsed lists of nodes."""
     given = _given(options, LogBounds)
     for name in given.keys() & {"taught", "asked", "crashing", "readers"}:
-        given[name] = () if given[name] == "none" else _names(given[name])
+        given[name] = () if given[name] == NOBODY else parse_nodes(given[name])
     if options.hints is False:
         given.setdefault("taught", ())
     if options.change:
-        given["changes"] = tuple(map(_names, options.change))
+        given["changes"] = tuple(map(parse_nodes, options.change))
     return given
 
 
@@ -398,11 +400,3 @@ def _bounds_of_log(options: argparse.Namespace, given: dict[str, Any]) -> LogBou
     return LogBounds(
         member_ids, tuple(candidates[:proposer_count]), number=max_ballot_number, **given
     )
-
-
-def _names(text: str) -> tuple[str, ...]:
-    """Split node IDs, written as A+B+C."""
-    names = tuple(text.split("+"))
-    if not all(names):
-        raise MisuseError(f"{text!r} is not a list of nodes: write A+B+C")
-    return names

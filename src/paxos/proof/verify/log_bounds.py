@@ -1,5 +1,6 @@
 """The bounds for exploring a log."""
 
+import re
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import ClassVar
@@ -13,6 +14,9 @@ from paxos.proof.verify.model import check_counts, option
 
 CLUSTER_NAME = "explored"
 FIRST_INCARNATION = "first"
+
+NOBODY = "none"
+"""How options and scenarios write an empty list of nodes."""
 
 
 @dataclass(frozen=True)
@@ -114,6 +118,8 @@ class LogBounds:
             raise MisuseError("only a proposer can be asked for commands")
         if self.readers and not self.reads:
             raise MisuseError("readers need reads: allow at least one")
+        if self.reads and not self.who_reads:
+            raise MisuseError("reads need readers: name at least one")
         for reader in self.readers or ():
             if reader not in self.node_ids:
                 raise MisuseError(f"{reader} cannot read: the nodes are {'+'.join(self.node_ids)}")
@@ -138,6 +144,15 @@ class LogBounds:
         """The nodes that are not members initially, but may become members."""
         named = dict.fromkeys(member for members in self.changes for member in members)
         return tuple(member for member in named if member not in self.members)
+
+    @property
+    def removable(self) -> tuple[str, ...]:
+        """The nodes that a membership change may remove, perhaps after another has added them."""
+        return tuple(
+            node_id
+            for node_id in (*self.members, *self.newcomers)
+            if any(node_id not in members for members in self.changes)
+        )
 
     @property
     def node_ids(self) -> tuple[str, ...]:
@@ -192,6 +207,14 @@ class LogBounds:
         if node_id not in (self.proposers if self.asked is None else self.asked):
             return ()
         return tuple(f"{node_id.lower()}{slot}" for slot in range(self.slots))
+
+
+def parse_nodes(text: str) -> tuple[str, ...]:
+    """Split node IDs, written as A+B+C."""
+    node_ids = tuple(text.split("+"))
+    if not all(re.fullmatch(r"[^\s,#]+", node_id) for node_id in node_ids):
+        raise MisuseError(f"{text!r} is not a list of nodes: write A+B+C")
+    return node_ids
 
 
 def identity_of(node_id: str) -> Identity:

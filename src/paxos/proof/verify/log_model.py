@@ -103,6 +103,7 @@ class LogModel(NodeModel):
 
     bounds: LogBounds
     machine = Machine
+    checks_replies = True  # `ChosenBelow` also makes a claim about the proposals of a ballot
 
     def __init__(self, bounds: LogBounds) -> None:
         self.bounds = bounds
@@ -151,8 +152,7 @@ class LogModel(NodeModel):
             "vote-kept": not (bounds.crashes and bounds.restarts),
             "changed": not memberships,
             "newcomer": all(members <= initial_members for members in memberships),
-            "released": not has_learners
-            or all(initial_members <= members for members in memberships),
+            "released": set(bounds.removable).isdisjoint(bounds.who_is_taught),
         }
         descriptions = {invariant.id: invariant.sometimes for invariant in OF_A_LOG} | SOMETIMES
         return {id: sentence for id, sentence in descriptions.items() if not impossible.get(id)}

@@ -99,7 +99,7 @@ class LogNodeModel(LogModel):
                     violations.append(Violation(FRESH_READS.id, sentence))
                 case ReadReady(number) if slots_to_see(number):
                     reached.append(FRESH_READS.id)
-                case Removed():
+                case Removed() if SAFE_REMOVAL.id in self.always:
                     facts.append(Left(log.node_id, log.configurations.start, log.quorums))
                 case _:
                     pass

@@ -19,19 +19,18 @@ from paxos.errors import MisuseError
 from paxos.proof.rules.mutants import LOG_MUTANTS
 from paxos.proof.scenario.header import EXPLORED_LOG
 from paxos.proof.scenario.invariants import NO_CONFLICT
-from paxos.proof.scenario.syntax import parse_count, parse_node_id
+from paxos.proof.scenario.syntax import parse_count
 from paxos.proof.scenario.transcript import Line, numbered, parse, render, rewrite, write
 from paxos.proof.sim.log.cluster import mutants_of_a_log
 from paxos.proof.sim.player import Broken
 from paxos.proof.verify.counterexample import LogCounterexample, text_of_action
-from paxos.proof.verify.log_bounds import LogBounds, LogRules
+from paxos.proof.verify.log_bounds import NOBODY, LogBounds, LogRules, parse_nodes
 from paxos.proof.verify.log_node_model import model_of
 from paxos.proof.verify.model import Action
 from paxos.proof.verify.table import StepResult, Table
 from paxos.proof.verify.verdicts import DECIDES, NO_ERROR, Violation
 
 OPENING = f"cluster {EXPLORED_LOG}"
-NOBODY = "none"
 DEFAULTS = {field.name: field.default for field in fields(LogBounds) if field.name != "rules"}
 
 
@@ -176,14 +175,10 @@ def _parse_option(name: str, value: str) -> object:
     if name not in DEFAULTS:
         raise MisuseError(f"{name!r} is not an option: use {', '.join(DEFAULTS)}, checks or breaks")
     if name == "changes":
-        return tuple(map(_parse_nodes, value.split(",")))
+        return tuple(map(parse_nodes, value.split(",")))
     if name == "number" or isinstance(DEFAULTS[name], int):
         return parse_count(value)
-    return _parse_nodes(value)
-
-
-def _parse_nodes(text: str) -> tuple[str, ...]:
-    return () if text == NOBODY else tuple(map(parse_node_id, text.split("+")))
+    return () if value == NOBODY else parse_nodes(value)
 
 
 def _text_of_option(name: str, value: Any) -> str:

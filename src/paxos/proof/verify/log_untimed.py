@@ -51,7 +51,7 @@ def slots_to_see(read_number: int) -> int:
 
 
 class UntimedNode(BareLog):
-    """The parts of a `LogNode` that do not depend on time. Each step runs the real class."""
+    """The parts of a `LogNode` that do not depend on time. All steps but ticks run that class."""
 
     node_class: type[LogNode[str]]
     reads: Reads

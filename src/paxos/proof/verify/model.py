@@ -168,6 +168,9 @@ class NodeModel(ABC):
     may_reply = True
     """Whether a node may send something without changing its own state."""
 
+    checks_replies = False
+    """Whether such a reply may claim more than what was checked when its sender learned it."""
+
     steps_wait = False
     """Whether every step that sends nothing is deferred, even if it saves state. If so, a crash may
     follow any of them.

@@ -355,14 +355,18 @@ class Table:
                 delta = local_delta + counter_delta
                 # A fair run must take the move, unless one of its actions is optional.
                 is_duty = not any(isinstance(action, CHOICES) for action in actions)
-                # A reply only sends messages, none of which can cause a violation.
-                is_reply = self._may_reply and not delta and self._is_harmless(result)
+                # `with_replies` takes no deferred steps, even if they lead back to `local`.
+                only_sends = not delta and not path.actions
+                is_reply = self._may_reply and only_sends and self._is_harmless(result)
                 move = Move(delta, result.sent, result.judgement, is_duty, actions, is_reply)
             # Keep a move that checks a deferred step, always violates an invariant, or changes the
             # state. `only_tells` means that it changes nothing.
             if is_deferred or move.is_wrong or not move.only_tells:
                 self.reached.update(result.effect.reached)
                 moves.append(move)
+            if move.is_reply and move.judgement is not None and self.model.checks_replies:
+                # `with_replies` checks nothing, so add a move with no effect here, too.
+                moves.append(move._replace(sent=0, is_duty=False, is_reply=False))
         return moves
 
     def _results(self, node: int, local: int, left: BoundsLeft, number: int) -> list[StepResult]:
@@ -406,7 +410,7 @@ class Table:
         return [move for move in moves if move.is_reply]
 
     def _is_harmless(self, result: StepResult) -> bool:
-        """Whether none of the sent messages can cause a violation, now or later."""
+        """Whether the step is not wrong in itself, and no later verdict depends on its messages."""
         judgement = result.judgement
         if result.sent & self.judge.remembered or (judgement and judgement.wrong):
             return False
@@ -471,11 +475,16 @@ class Table:
         return [self._end_of(at, path, self.arriving(at, state)) for at, path in enumerate(starts)]
 
     def _end_of(self, node: int, path: Path, arriving: list[int]) -> Path:
-        for number in (*self.own_actions(node, path.local).duties, *arriving):
-            result = self.result((node, path.local, number, True))
-            if result is not None and result.is_unnoticed and result.local != path.local:
-                return self._end_of(node, Path(result.local, (*path.actions, number)), arriving)
-        return path
+        visited = {path.local}  # duplicates of messages may lead a node in a cycle
+        while True:
+            for number in (*self.own_actions(node, path.local).duties, *arriving):
+                result = self.result((node, path.local, number, True))
+                if result is not None and result.is_unnoticed and result.local not in visited:
+                    visited.add(result.local)
+                    path = Path(result.local, (*path.actions, number))
+                    break
+            else:
+                return path
 
     def undecided(self, state: int) -> Violation | None:
         """Return a violation if something should have been decided in this quiescent state."""
