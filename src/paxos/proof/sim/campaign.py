@@ -36,6 +36,9 @@ VERSION = 4
 CHUNK = 25
 """The number of seeds per worker request: about half a second of work, for smooth progress."""
 
+LOG_CHUNK = 1
+"""`CHUNK` for a log, whose runs take much longer."""
+
 MAX_FAILURES = 1000
 """The maximum number of failures that a summary keeps."""
 
@@ -317,8 +320,9 @@ def _requests(options: SimOptions, seeds: range) -> Generator[str]:
     faults = format_faults(options.faults, options.kind)
     arguments = options.fewest, options.most, faults, options.kind, options.breaks, options.own
     plan = options.plan if isinstance(options, LogSimOptions) else None
-    for first in seeds[::CHUNK]:
-        request = WorkerRequest(VERSION, first, min(CHUNK, seeds.stop - first), *arguments, plan)
+    chunk = LOG_CHUNK if isinstance(options, LogSimOptions) else CHUNK
+    for first in seeds[::chunk]:
+        request = WorkerRequest(VERSION, first, min(chunk, seeds.stop - first), *arguments, plan)
         yield msgspec.json.encode(request).decode()
 
 

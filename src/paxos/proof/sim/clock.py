@@ -1,4 +1,4 @@
-"""A simulated clock with drift and offset."""
+"""Simulated clocks."""
 
 import math
 
@@ -34,3 +34,16 @@ class Clock:
         self._reading = self.reading(now) if reading is None else reading
         self._since = now
         self.rate = self.rate if rate is None else rate
+
+
+class WorkClock:
+    """The clock of a time budget. Simulated work takes no time, so each reading advances it."""
+
+    def __init__(self, seconds_per_reading: float) -> None:
+        self._step = seconds_per_reading
+        self._reading = 0.0
+
+    def read(self) -> float:
+        """Advance the clock, and return its reading."""
+        self._reading += self._step
+        return self._reading

@@ -70,6 +70,9 @@ class Timeline:
         self.changes = 0
         """Incremented by every event that could make the `done` predicate of `run_until` true."""
 
+        self.tick_delay = 0.0
+        """The longest that a node with work left over waits for its next tick, in seconds."""
+
         self.network = Network(self.rng, self.happened)
         self.schedules: defaultdict[str, Schedule] = defaultdict(Schedule)
         self._queue: list[Entry] = []
@@ -111,6 +114,7 @@ class Timeline:
         Each message in flight either arrives promptly or is lost.
         """
         self._is_calm = True
+        self.tick_delay = 0.0
         self.network.set_conditions(CALM)  # low latency, and no faults
         self.network.latest.clear()  # new messages may overtake those in flight
         # Empty the queue, and put back only the events that should still happen.
@@ -178,7 +182,14 @@ class Timeline:
             at = round(clock.instant_of(deadline, self.now), 6)
             while clock.reading(at) < deadline:
                 at = round(at + 1e-6, 6)
+            if self.tick_delay and at == self.now:
+                at = self._next_turn()
             self.put(at, self._tick, node_id, schedule.tick)
+
+    def _next_turn(self) -> float:
+        """Return the next multiple of `tick_delay`, which further inputs do not postpone."""
+        turns = math.floor(round(self.now / self.tick_delay, 6)) + 1
+        return round(turns * self.tick_delay, 6)
 
     def _tick(self, node_id: str, tick: int) -> None:
         schedule = self.schedules[node_id]

@@ -25,6 +25,7 @@ from paxos.proof.sim.checkers import Checker, Leaders
 from paxos.proof.sim.claims import Verdicts
 from paxos.proof.sim.cluster import Stage
 from paxos.proof.sim.log import commands
+from paxos.proof.sim.log.change_checker import ChangeChecker
 from paxos.proof.sim.log.cluster import LogCluster
 from paxos.proof.sim.log.node_checker import NodeChecker
 from paxos.proof.sim.log.nodes import service_of, store_of
@@ -34,6 +35,7 @@ from paxos.proof.sim.process import Work
 from paxos.service import Save
 from paxos.state_machine.sessions import (
     ActivateVersion,
+    ClientRequest,
     Origin,
     Outcome,
     SessionID,
@@ -41,6 +43,7 @@ from paxos.state_machine.sessions import (
     decode_request,
 )
 from paxos.store.disk_tasks import CloseStore, DiskTask, FinishSnapshot, InstallFetched
+from paxos.store.snapshot_info import SnapshotInfo
 
 WITNESSED = {
     "agreement": "one-value-a-slot",
@@ -83,6 +86,7 @@ class LogChecker(Checker):
             self._reads,
             self._nodes,
             StateChecker(stage, verdicts),
+            ChangeChecker(self.witness, self._cluster.window, verdicts),
         ]
         if self._cluster.origins:
             self.observers.append(OriginChecker(stage, verdicts))
@@ -129,7 +133,7 @@ class LogChecker(Checker):
         if process is not None and not process.is_closed:
             node = process.machine.node
             self._nodes.check(node_id, process)
-            self._reads.check_grantor(node)
+            self._reads.check_leases(node)
             if node.heartbeats.leads:
                 beats = node.heartbeats
                 self._leaders.check(node_id, beats.quorums, node.deadline, beats.timeout)
@@ -205,12 +209,23 @@ class LogChecker(Checker):
     # Disks.
 
     def on_job_ended(self, ended: trace.JobEnded) -> None:
-        job = ended.done.job
+        task = ended.done.job
         failed = ended.done.error is not None
-        if isinstance(job, FinishSnapshot) and not failed:
-            self.ledger.whole_state(ended.node_id, job.info.chosen_below, job.info.digest)
-        elif isinstance(job, InstallFetched) and not failed:
+        if isinstance(task, FinishSnapshot) and not failed:
+            self._check_snapshot(ended.node_id, task.info)
+        elif isinstance(task, InstallFetched) and not failed:
             self._verdicts.reach("installed")
+
+    def _check_snapshot(self, node_id: str, snapshot: SnapshotInfo) -> None:
+        """Check a snapshot when it is taken, because few are ever installed."""
+        below = snapshot.chosen_below
+        self.ledger.whole_state(node_id, below, snapshot.digest)
+        for slot in range(below, below + self._cluster.window):
+            true_quorums = self.witness.configurations.at(slot).quorums
+            if snapshot.configurations.at(slot).quorums != true_quorums:
+                sentence = f"a snapshot of {node_id} has the wrong members for slot {slot}"
+                self._verdicts.report("same-state", sentence)
+                return
 
     def on_crashed(self, crashed: trace.Crashed | trace.Ended) -> None:
         node_id = crashed.node_id
@@ -322,6 +337,9 @@ class Ledger:
         self.positions = trace.Values[tuple[SessionID, int], tuple[int, int]]()
         """The slot and index at which each command of each session was applied."""
 
+        self.executions: Counter[bytes] = Counter()
+        """How often each command has run in any session."""
+
     def refused(self, data: bytes) -> None:
         """Record that a node has definitely rejected a command."""
         self._refused[data] += 1
@@ -388,12 +406,18 @@ class Ledger:
             if outcome.repeated:  # a retry that its session recognized, and did not apply again
                 self._verdicts.reach("exactly-once")
             elif outcome.verdict is Verdict.ANSWERED and outcome.session is not None:
+                self._count_execution(entry.commands[index])
                 request = outcome.session, outcome.sequence
                 first_slot, _ = self.positions.setdefault(request, (slot, index))
                 if first_slot != slot:
                     subject = f"request {outcome.sequence} of session {outcome.session}"
                     sentence = f"{subject} is applied in slot {first_slot} and in slot {slot}"
                     self._verdicts.report("exactly-once", sentence)
+
+    def _count_execution(self, data: bytes) -> None:
+        request = decode_request(data)
+        if isinstance(request, ClientRequest):
+            self.executions[request.command] += 1
 
     def _check_count(self, data: bytes) -> None:
         """Check that a command is chosen no more often than it was submitted and not rejected."""

@@ -99,6 +99,11 @@ class LogCluster:
     log does, in each message.
     """
 
+    work: float = 0.0
+    """The seconds that each step of applying or querying takes from a node's time budget. What
+    exceeds the budget waits for a tick.
+    """
+
     kind: ClassVar[str] = "log"
     abstract_time: ClassVar[bool] = False
 

@@ -2,11 +2,11 @@
 
 `paxos check` must search for a valid order of the operations, which can take exponential time. The
 simulator already knows the order: a command takes effect in its slot, and a query just before the
-first slot that its node has not applied. If this order respects real time and the sequential model,
+first command that its node has not run. If this order respects real time and the sequential model,
 the history is linearizable. So the check takes one pass, and always reaches a verdict.
 """
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping
 
 from paxos.engine.client import PendingOperation
@@ -16,8 +16,8 @@ from paxos.proof.histories.sequential import MODELS, Hint, Model, State
 from paxos.proof.sim.claims import Verdicts
 from paxos.state_machine.sessions import SessionID
 
-Position = tuple[int, int]
-"""A slot, and the index of a command in it. A query has the index -1."""
+Position = tuple[int, float]
+"""A slot, and the index of a command in it. A query lies between two indexes."""
 
 Positions = Mapping[tuple[SessionID, int], Position]
 """The position at which the log applied each request, by session and sequence number."""
@@ -46,6 +46,15 @@ class Histories:
             flaw = flaw_in_order(MODELS[model](), history_of(events).operations, positions)
             if flaw is not None:
                 verdicts.report("linearizable", flaw)
+
+    def check_repeats(self, executions: Counter[bytes], verdicts: Verdicts) -> None:
+        """Check that no retry ran again under another session or sequence number."""
+        for requests in self._requests.values():
+            invocations = Counter(request.command for request in requests.values())
+            for command, invoked in invocations.items():
+                if command is not None and executions[command] > invoked:
+                    sentence = f"{command!r:.60} ran more often than clients invoked it"
+                    verdicts.report("exactly-once", sentence)
 
 
 def flaw_in_order(
@@ -91,8 +100,11 @@ def flaw_in_order(
 def _position(request: PendingOperation, applied: Positions) -> Position | None:
     if request.session is not None:
         return applied.get((request.session.id, request.sequence))
-    reply = request.reply  # see `WatchedReplica.query`
-    return (reply.outcome.sequence, -1) if isinstance(reply, Answered) else None
+    if not isinstance(request.reply, Answered):
+        return None
+    outcome = request.reply.outcome  # see `WatchedReplica.query`
+    commands_run = 0 if outcome.session is None else outcome.session.place
+    return outcome.sequence, commands_run - 0.5
 
 
 def _describe(operation: Operation) -> str:

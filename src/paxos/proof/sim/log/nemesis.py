@@ -24,7 +24,7 @@ from paxos.proof.sim.log.plan import MEMBER_CHANGES, LogPlan
 from paxos.proof.sim.log.triggers import Disruption, Moment, Trigger
 from paxos.proof.sim.plan import Injection, between, rng_for
 from paxos.proof.sim.run import Run
-from paxos.state_machine.sessions import ClientRequest, encode_request
+from paxos.state_machine.sessions import ClientRequest, OpenSession, encode_request
 from paxos.store.disk_tasks import FinishSnapshot, InstallFetched
 
 MOMENTS: dict[type, Moment] = {
@@ -230,6 +230,8 @@ class Nemesis:
 
     def _next_write(self) -> rpc.Submit:
         number = next(self._writes)
+        if self._rng.random() < self._plan.evictions:
+            return rpc.Submit(0, encode_request(OpenSession(number)))
         operations = ["put", "append"]
         if self._plan.profile.bad_commands:
             operations.append("fail")

@@ -38,6 +38,7 @@ from paxos.proof.scenario import trace
 from paxos.proof.scenario.cluster import data_dir_of
 from paxos.proof.scenario.commands import Link
 from paxos.proof.scenario.trace import AnyEnvelope, TraceEvent
+from paxos.proof.sim.clock import WorkClock
 from paxos.proof.sim.disk_state import DiskState
 from paxos.proof.sim.log.cluster import LogCluster
 from paxos.proof.sim.log.commands import Applied, Arrive, CopyRefused, LoseNewest, TookOn
@@ -48,7 +49,7 @@ from paxos.proof.sim.process import Process
 from paxos.proof.sim.server import NeverSentError, Nodes, Server
 from paxos.proof.sim.simulated_disk import SimulatedDisk
 from paxos.state_machine.replica import Replica, Restored
-from paxos.state_machine.sessions import REQUEST_OVERHEAD, Outcome, SessionLimits
+from paxos.state_machine.sessions import REQUEST_OVERHEAD, Outcome, SessionID, SessionLimits
 from paxos.state_machine.snapshots import CHUNK_BYTES
 from paxos.store import create_log_store, open_log_store
 from paxos.store.archive import PAGE_BYTES, Archive
@@ -382,6 +383,7 @@ class LogMemory:
             disks=self.peer_disks,
             origin=new_origin(self.identity.node_id, EPOCH + now) if cluster.origins else None,
             thrifty=breakage.part(Thrifty)(node.log, cluster.thrifty),
+            clock=WorkClock(cluster.work).read,
             may_redirect=lambda _: True,  # no simulated client is pinned
         )
 
@@ -415,6 +417,9 @@ def _kind_of(envelope: AnyEnvelope) -> tuple[Link, str]:
 class WatchedReplica(Replica[KeyValueMachine]):
     """A replica that reports each applied entry, and the slot that each query result reflects."""
 
+    _commands_run = 0
+    """How many commands of a partly applied entry have run."""
+
     def watch(self, node_id: str, emit: Callable[[Any], object]) -> None:
         """Send trace events to `emit` from now on."""
         self._node_id = node_id
@@ -424,6 +429,7 @@ class WatchedReplica(Replica[KeyValueMachine]):
         expected = self.applied_below
         # The replica would raise an error for another slot. The checker names the invariant.
         outcomes = super().apply(slot, entry) if slot == expected else []
+        self._commands_run = 0
         self._emit(Applied(self._node_id, slot, expected, entry, outcomes, self.digest))
         return outcomes
 
@@ -436,15 +442,24 @@ class WatchedReplica(Replica[KeyValueMachine]):
     ) -> bool:
         if slot != self.applied_below:
             return True  # `apply` reports it
-        return super().apply_part(slot, entry, must_pause, finish)
+
+        def after_command() -> bool:
+            self._commands_run += 1
+            return must_pause()
+
+        return super().apply_part(slot, entry, after_command, finish)
 
     def install(self, restored: Restored[KeyValueMachine]) -> None:
         super().install(restored)
         self._emit(TookOn(self._node_id, self.applied_below, self.digest))
 
     def query(self, query: bytes) -> Outcome:
-        """Run a query, and store `applied_below` in the outcome's otherwise unused `sequence`."""
-        return replace(super().query(query), sequence=self.applied_below)
+        """Run a query, and record what it reflects in the fields that only commands use.
+
+        `sequence` is `applied_below`. Within an entry, `session` is the next command's position.
+        """
+        position = SessionID(self.applied_below, self._commands_run) if self._commands_run else None
+        return replace(super().query(query), session=position, sequence=self.applied_below)
 
 
 @lru_cache

@@ -222,6 +222,12 @@ class LogPlan(cluster_plan.AnyPlan):
     late_ticks: float = 0.0
     """The probability that a tick of the log's clock is delayed, and submitted twice."""
 
+    tick_delay: float = 0.0
+    """The longest that a node with work left over waits for its next tick, in seconds."""
+
+    evictions: float = 0.0
+    """The probability that a call of the nemesis opens a session, which may evict another."""
+
     @property
     def node_ids(self) -> tuple[str, ...]:
         """All nodes."""

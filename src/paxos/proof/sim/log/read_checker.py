@@ -9,9 +9,13 @@ import math
 from collections import defaultdict
 from typing import NamedTuple, cast
 
+from msgspec.structs import replace
+
 from paxos.engine import rpc as calls
 from paxos.engine.long_poll import MARK as WATCHED
+from paxos.heartbeat import NOBODY
 from paxos.log.entries import Change, Configurations
+from paxos.log.events import Read, ReadReady
 from paxos.log.log_node import LogNode
 from paxos.log.messages import (
     EVERY_LATER_SLOT,
@@ -22,14 +26,18 @@ from paxos.log.messages import (
     PromiseFrom,
     TakeOver,
 )
-from paxos.log.reads import Lease, Reader
+from paxos.log.reads import Lease, Reader, ReadLeases
 from paxos.messages import Envelope, ProposalID
 from paxos.proof.scenario import trace
 from paxos.proof.scenario.log_checker import Witness
 from paxos.proof.sim.claims import Verdicts
 from paxos.proof.sim.cluster import Stage
+from paxos.proof.sim.log.nodes import store_of
 from paxos.proof.sim.log.watched_machine import ReadBegan, ReadConfirmed
 from paxos.quorum import Quorums
+
+INSTANT = 1e-6
+"""The resolution of simulated time, in seconds."""
 
 
 class _Start(NamedTuple):
@@ -79,6 +87,7 @@ class ReadChecker:
         self._starts = trace.Values[Reader, _Start]()
         self._evidence = defaultdict[ProposalID, _Evidence](_Evidence)
         self._confirmations = trace.Values[int, _Confirmation]()
+        self._checked_leases = trace.Values[str, ReadLeases]()
         self._granted_until: dict[str, tuple[str, float]] = {}
         """The holder of each node's newest read lease, and its end on that node's clock."""
 
@@ -182,13 +191,35 @@ class ReadChecker:
         grantors = [member for member, end in evidence.lease_ends.items() if now <= end]
         return quorums.blocks_phase1([ballot.node_id, *grantors])
 
-    def check_grantor(self, node: LogNode[bytes]) -> None:
-        """Check that a node would refuse a rival of the leader to which it has granted a lease.
+    def check_leases(self, node: LogNode[bytes]) -> None:
+        """Check both ends of a node's read leases, if they have changed.
 
-        Few rivals ask at the right moment. But a step is pure, so the checker can try it.
+        Few requests arrive just as a lease ends. But a step is pure, so the checker can try them.
         """
-        if node.node_id not in self._granted_until:
+        if self._lease is None or self._checked_leases.get(node.node_id) is node.leases:
             return
+        self._checked_leases[node.node_id] = node.leases
+        if node.node_id in self._granted_until:
+            self._check_grantor(node)
+        if node.heartbeats.leads:
+            self._check_holder(node)
+
+    def _check_holder(self, node: LogNode[bytes]) -> None:
+        """Check that a leader would ask the others again once its last lease has ended."""
+        quorums = node.log.quorums
+        if quorums.blocks_phase1([node.node_id]):
+            return  # no rival can lead without this node
+        evidence = self._evidence[node.log.ballot]
+        ends = [self._stage.servers[node.node_id].now()]
+        if not evidence.is_handed_over:
+            ends += evidence.lease_ends.values()
+        step = node.step(Read(0), max(ends) + INSTANT)
+        if any(isinstance(event, ReadReady) for event in step.events):
+            sentence = f"{node.node_id} would confirm a read on its own after its read lease ends"
+            self._verdicts.report("reads-are-fresh", sentence)
+
+    def _check_grantor(self, node: LogNode[bytes]) -> None:
+        """Check that a node would refuse the holder's rivals, even if it no longer followed it."""
         holder, until = self._granted_until[node.node_id]
         servers = self._stage.servers
         now = servers[node.node_id].now()
@@ -197,7 +228,9 @@ class ReadChecker:
             return
         ballot = ProposalID(node.log.promised.number + 1, rivals[0])
         prepare: LogMessage[bytes] = PrepareFrom(ballot, node.log.chosen_below)
-        step = node.step(Envelope(servers[rivals[0]].identity, node.node_id, prepare), now)
+        envelope = Envelope(servers[rivals[0]].identity, node.node_id, prepare)
+        leaderless = replace(node, heartbeats=replace(node.heartbeats, followed=NOBODY))
+        step = leaderless.step(envelope, until - INSTANT)
         if step.node.log.promised == ballot:
             sentence = f"{node.node_id} would promise {ballot} while {holder} holds its read lease"
             self._verdicts.report("reads-are-fresh", sentence)
@@ -206,8 +239,7 @@ class ReadChecker:
 
     def on_heard(self, heard: trace.Heard[calls.LogCall]) -> None:
         call = heard.question.call
-        # A long poll's reply does not say which slots it reflects.
-        if isinstance(call, calls.Ask) and not call.stale and not call.query.startswith(WATCHED):
+        if isinstance(call, calls.Ask) and not call.stale:
             self._read_points[heard.question] = math.inf
 
     def on_replied(self, replied: trace.Replied[calls.LogCall, calls.LogReply]) -> None:
@@ -215,6 +247,11 @@ class ReadChecker:
         if read_point is None or not isinstance(replied.reply, calls.Answered):
             return
         applied_below = replied.reply.outcome.sequence  # see `WatchedReplica.query`
+        call = replied.question.call
+        if isinstance(call, calls.Ask) and call.query.startswith(WATCHED):
+            # A long poll's reply does not say which slots it reflects, so take the upper bound.
+            server = self._stage.servers[replied.question.node_id]
+            applied_below = store_of(server).replica.applied_below
         if applied_below < read_point:
             action = f"{replied.question.node_id} answers a query from slot {applied_below}"
             sentence = f"{action}, but no leader has confirmed that slot since the query arrived"

@@ -95,15 +95,47 @@ def _draw_consensus_plan(
         turns=tuple(Turn(instant(rng.uniform(WINDOW, plan.lasts)), what) for what in operations),
         probe_pace=rng.choice((0.04, 0.1)),
         replays=rng.choice((0.1, 0.4)) if Fault.REPEAT in faults else 0.0,
+        evictions=rng.choice((0.0, 0.0, 0.4)),
     )
-    plan = _with_faults(rng, plan, options, moments, disruptions, count=rng.choice((6, 12, 20)))
+    has_laggard = Fault.PARTITION in options.faults and rng.random() < 0.3
+    count = 4 if has_laggard else rng.choice((6, 12, 20))  # the others must get ahead
+    plan = _with_faults(rng, plan, options, moments, disruptions, count)
+    if has_laggard:
+        plan = _with_laggard(rng, plan)
+    if Fault.SLOW in options.faults and rng.random() < 0.3:
+        plan = _with_slow_replicas(rng, plan)
     return _with_late_restart(rng, plan) if Fault.KILL in options.faults else plan
+
+
+def _with_laggard(rng: random.Random, plan: LogPlan) -> LogPlan:
+    """Cut one node off until it needs a snapshot, and disturb the cluster when it installs one."""
+    cluster = replace(plan.cluster, snapshot=rng.choice((2, 4)), keep=0)
+    moment = rng.choice((Moment.PROPOSAL, Moment.VOTE))
+    lasts = instant(rng.uniform(0.3, 0.5) * plan.lasts)
+    isolation = Trigger(0.0, moment, Disruption.ISOLATE, delay=0.0, lasts=lasts, at_leader=False)
+    at_install = replace(rng.choice(plan.triggers), at=0.0, moment=Moment.INSTALL)
+    return replace(
+        plan,
+        cluster=cluster,
+        faults=_including(Fault.PARTITION, plan.faults),
+        triggers=(isolation, at_install, *plan.triggers),
+    )
+
+
+def _with_slow_replicas(rng: random.Random, plan: LogPlan) -> LogPlan:
+    """Let inputs arrive while chosen entries are unapplied, or a snapshot is being gathered."""
+    cluster = replace(plan.cluster, work=rng.choice((0.002, 0.005)))
+    return replace(plan, cluster=cluster, tick_delay=rng.choice((0.005, 0.02)))
+
+
+def _including(added: Fault, faults: tuple[Fault, ...]) -> tuple[Fault, ...]:
+    return tuple(fault for fault in Fault if fault is added or fault in faults)
 
 
 def _with_late_restart(rng: random.Random, plan: LogPlan) -> LogPlan:
     """Restart one node near the end, so that its recovered state is compared with the others'."""
     restart = Injection(Fault.KILL, rng.choice(plan.cluster.members), instant(0.85 * plan.lasts))
-    faults = tuple(fault for fault in Fault if fault in (*plan.faults, Fault.KILL))
+    faults = _including(Fault.KILL, plan.faults)
     return replace(plan, faults=faults, injections=(*plan.injections, restart))
 
 

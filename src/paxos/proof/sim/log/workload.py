@@ -110,6 +110,7 @@ class LogWorkload:
 
         Return the actions to cancel when the faults end.
         """
+        self.time.tick_delay = self.plan.tick_delay
         for turn in self.plan.turns:
             self.time.put(turn.at, self.members.act, turn.what)
         for client in self.clients:
@@ -152,7 +153,9 @@ class LogWorkload:
     def check_progress(self) -> None:
         """End all faults, check that the log makes progress, and check the histories."""
         LogHealing(self).check_progress()
-        self.histories.check(self.members.checker.ledger.positions, self.run.verdicts)
+        ledger = self.members.checker.ledger
+        self.histories.check_repeats(ledger.executions, self.run.verdicts)
+        self.histories.check(ledger.positions, self.run.verdicts)
 
     # Events.
 
@@ -395,10 +398,10 @@ class LogHealing:
         for node_id in self.healthy:
             service = service_of(self._run.stage.servers[node_id])
             if service is not None:
-                below = service.replica.applied_below
                 ledger = self._checker.ledger
                 with suppress(MisuseError):  # a snapshot is in progress, and is compared when done
-                    ledger.whole_state(node_id, below, service.replica.state_digest())
+                    digest = service.replica.state_digest()  # finishes a partly applied entry
+                    ledger.whole_state(node_id, service.replica.applied_below, digest)
 
     def _report_no_progress(self, what: str) -> None:
         self._run.verdicts.report("progress", f"{what} (healthy: {', '.join(self.healthy)})")
