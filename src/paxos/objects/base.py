@@ -17,7 +17,7 @@ from paxos.objects.lock_handle import HeldLock
 from paxos.objects.machine import Objects
 from paxos.objects.reader import RETRY_DELAY, UNSUPPORTED, Entries, ObjectReader, Step, batches
 from paxos.objects.records import Watched
-from paxos.objects.serializers import Coder, Timeout, check_text
+from paxos.objects.serializers import Coder, Timeout, check_text, coder_for
 from paxos.state_machine.application import Call
 
 R = TypeVar("R")
@@ -60,7 +60,7 @@ class SharedObject:
         if len(types) != len(parameters):
             example = f"{type(self).__name__}[...](cluster, {self.name!r})"
             raise MisuseError(f"type parameters are required, as in {example}")
-        return tuple(map(Coder[Any], types))
+        return tuple(map(coder_for, types))
 
     async def delete(self, *, holding: HeldLock | None = None) -> bool:
         """Delete the object and all its contents.

@@ -35,6 +35,7 @@ _OF_A_KEY: Final = {
 }
 _OF_A_COUNTER: Final = {"add", "add_for"}
 _OF_A_QUEUE: Final = {"append", "append_later"}
+_SUPPORTED: Final = _OF_A_KEY | _OF_A_COUNTER | _OF_A_QUEUE
 
 
 class TransactionBuffer:
@@ -107,7 +108,7 @@ class TransactionBuffer:
 
 def _target_of(call: Call[Any]) -> tuple[str, str, bytes | None, bool]:
     """Return a call's object, type and key, and whether it ignores the key's current value."""
-    if call.name not in _OF_A_KEY | _OF_A_COUNTER | _OF_A_QUEUE:
+    if call.name not in _SUPPORTED:
         raise MisuseError(UNSUPPORTED)
     _, name, kind, key, *rest = decode(call.payload)
     if call.name in _OF_A_COUNTER:

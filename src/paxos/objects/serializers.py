@@ -5,6 +5,7 @@ from contextlib import suppress
 from copy import copy
 from dataclasses import fields, is_dataclass
 from datetime import timedelta
+from functools import lru_cache
 from inspect import isfunction
 from math import ceil
 from typing import Any, Final, Generic, TypeAlias, TypeVar, cast
@@ -199,6 +200,17 @@ class Coder(Generic[T]):
     def _lenient(self) -> msgspec.msgpack.Decoder[T]:
         """A decoder that also reads 1 as True, if the type allows no integer."""
         return msgpack_decoder(self._decoder.type, strict=False, dec_hook=load_model)
+
+
+_coder_for_class = lru_cache(maxsize=256)(Coder[Any])
+
+
+def coder_for(annotation: Any) -> Coder[Any]:
+    """Return a coder. Inspecting a type is slow, and every transaction declares its types again.
+
+    Only classes are cached. Other annotations may be equal without being the same, or unhashable.
+    """
+    return _coder_for_class(annotation) if isinstance(annotation, type) else Coder(annotation)
 
 
 def check_text(what: str, text: str) -> str:
