@@ -54,6 +54,9 @@ class NodeConnection(asyncio.Protocol):
 
     def __init__(self, client: ClientDriver, *, has_tls: bool) -> None:
         self.transport: asyncio.Transport | None = None
+        self.may_identify = True
+        """False if the node's release has no cluster IDs. Only earlier programs read this."""
+
         self._client = client
         self._frames = wire.Frames(MAX_ENTRY_BYTES + wire.CALL_OVERHEAD)
         self._close_reason = NO_REASON
@@ -207,14 +210,14 @@ class ClientDriver:
             )
         self.check_loop()
         loop = asyncio.get_running_loop()
-        # A timer is much cheaper than `asyncio.timeout`. The operation records what is known.
         operation.timeout = NEVER if timeout is None else timeout
         operation.deadline = loop.time() + operation.timeout
-        timer = loop.call_later(operation.timeout, self._wake, operation, context=self._context)
         woken = loop.create_future()
         self._answers[operation] = woken
         caller.begin(operation)
         self._perform_soon(is_alone=len(self._answers) == 1)
+        # A timer is much cheaper than `asyncio.timeout`. Set it last, while the node is working.
+        timer = loop.call_later(operation.timeout, self._wake, operation, context=self._context)
         try:
             await woken
         finally:
@@ -251,6 +254,8 @@ class ClientDriver:
         self._caller.heard(reply, asyncio.get_running_loop().time())
         if reply.number < 0:  # the node reports that a request is arriving slowly
             self.receiving(connection)
+        elif reply.number == 0 and not isinstance(reply, rpc.LogStatus):  # it answers `identify`
+            connection.may_identify = bool(self._pin.node.library_version)
         self._perform_soon(is_alone=reply.number > 0 and len(self._answers) == 1)
 
     def receiving(self, connection: NodeConnection) -> None:
@@ -322,7 +327,8 @@ class ClientDriver:
             self._hang_up()
         if ready.connect is not None:
             self._connecting = loop.create_task(self._connect(ready.connect), context=self._context)
-        self._write(ready.send)
+        if ready.send:
+            self._write(ready.send)
         for operation in ready.ended:
             self._wake(operation)
         deadline = caller.deadline
@@ -367,7 +373,7 @@ class ClientDriver:
 
     def _write(self, calls: list[rpc.LogCall]) -> None:
         connection = self._connection
-        if not calls or connection is None or connection.transport is None:
+        if connection is None or connection.transport is None:
             return
         if connection.transport.is_closing():  # uvloop would raise an error
             return
