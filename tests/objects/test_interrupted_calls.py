@@ -17,6 +17,7 @@ from objects.local import in_virtual_time
 from objects.test_cancellation import MOMENTS, Run
 from paxos.objects import DecodeError, Queue, UnreachableError
 from paxos.objects.machine import Objects
+from paxos.objects.queue_hints import MIN_READY_STREAK
 
 KIND = "queue[int]"
 RETRIED = {"max_attempts": 2, "dead_letters": "dead"}
@@ -45,6 +46,15 @@ class Worker:
         async with self.queue.take(timeout=self.timeout) as item:
             await asyncio.sleep(0)
             self.expected[item] -= 1
+
+    async def take_from_backlog(self) -> None:
+        async with self._take_from_backlog(self.timeout) as item:
+            await asyncio.sleep(0)
+            self.expected[item] -= 1
+
+    def _take_from_backlog(self, timeout: float) -> Any:
+        self.cluster.locks.hints.of("jobs").ready_streak = MIN_READY_STREAK
+        return self.queue.take(timeout=timeout)
 
     async def take_with_attempt(self) -> None:
         async with self.queue.take_with_attempt(timeout=0) as (item, _):
@@ -163,6 +173,7 @@ async def test_a_cancellation_neither_loses_nor_duplicates_an_item(use: str, ver
 
 WAITS = {
     "take": lambda worker, timeout: worker.queue.take(timeout=timeout),
+    "take_from_backlog": Worker._take_from_backlog,
     "receive": lambda worker, timeout: worker.queue.receive(timeout=timeout),
     "receive_many": lambda worker, timeout: worker.cluster.receive_many(
         [worker.queue, worker.cluster.queue[int]("empty")], 5, timeout=timeout
@@ -217,7 +228,7 @@ async def test_a_timeout_holds_whenever_an_outage_begins(wait: str, version: int
 @pytest.mark.long
 @pytest.mark.parametrize("version", [4, 5])
 @pytest.mark.parametrize("state", ["undecodable", "failing", "spent", "suspects"])
-@pytest.mark.parametrize("wait", ["take", "receive", "receive_many"])
+@pytest.mark.parametrize("wait", ["take", "take_from_backlog", "receive", "receive_many"])
 @in_virtual_time
 async def test_a_timeout_holds_while_items_are_skipped(wait: str, state: str, version: int) -> None:
     worker = Worker(version, [], {} if state == "undecodable" else RETRIED)

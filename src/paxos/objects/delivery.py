@@ -21,7 +21,7 @@ from paxos.objects.handles import ReceivedJob
 from paxos.objects.holds import CONFIRM_TIMEOUT
 from paxos.objects.lease_requests import BatchRequest
 from paxos.objects.lock_handle import LockLostError, UnavailableError
-from paxos.objects.locks import TakenItem, deadline_after, retrying
+from paxos.objects.locks import TakenItem, deadline_after, retrying, time_until
 from paxos.objects.machine import Objects
 from paxos.objects.orders import RETRY_DELAY
 from paxos.objects.queue_hints import MAX_REMEMBERED, QueueHint
@@ -49,9 +49,6 @@ BUSY_HINT_TTL: Final = 1.0
 
 MAX_SOURCES: Final = 32
 """The maximum number of queues in one batch, because their names are written to the log."""
-
-UPGRADE_CHECK_INTERVAL: Final = 5.0
-"""Seconds after which a client tries a batch again, while nodes run an earlier release."""
 
 NONE_READY: Final = encode([])
 
@@ -82,6 +79,11 @@ class Consumer(Generic[V]):
     """The hashes of the items that have been logged as undecodable."""
 
     @property
+    def source(self) -> Source:
+        """The queue and its options, as commands name them."""
+        return Source(self.name, self.kind, self.retry)
+
+    @property
     def hint(self) -> QueueHint:
         """What this client remembers about the queue."""
         return self.cluster.locks.hints.of(self.name)
@@ -92,15 +94,13 @@ class Consumer(Generic[V]):
         deadline = deadline_after(timeout)
         if timeout is not None and timeout <= 0:
             await self._check_not_empty()
-        locks = self.cluster.locks
         while True:
             while await self.is_stuck(deadline):
                 if _now() >= deadline:
                     raise TimeoutError(f"the queue {self.name!r} has no item that can be decoded")
                 await asyncio.sleep(min(self.resume_at, deadline) - _now())
-            taking = locks.take_item(self.name, self.kind, _time_until(deadline), self.retry)
             with suppress(_SkipError):
-                async with taking as taken:
+                async with self.cluster.locks.hold_item(self.source, time_until(deadline)) as taken:
                     delivery = self.decode(taken)
                     if delivery is not None:
                         yield delivery
@@ -115,9 +115,9 @@ class Consumer(Generic[V]):
         Raises:
             TimeoutError: The queue was empty after `max_wait` or `timeout` seconds.
         """
-        source = Source(self.name, self.kind, self.retry)
+        locks = self.cluster.locks
         with suppress(_SkipError, LockLostError):
-            return await self.cluster.locks.receive_item(source, timeout, max_wait, self.job_of)
+            return await locks.receive_item(self.source, timeout, max_wait, self.job_of)
         return None
 
     def job_of(self, taken: TakenItem) -> ReceivedJob[V]:
@@ -126,7 +126,7 @@ class Consumer(Generic[V]):
         if delivery is None:
             raise _SkipError
         item, attempt = delivery
-        return ReceivedJob(self.cluster.locks, taken.hold, item, attempt, taken.is_redelivery)
+        return ReceivedJob(self.cluster.locks, taken.hold, item, attempt, taken.hold.is_redelivery)
 
     def decode(self, taken: TakenItem) -> tuple[V, int] | None:
         """Return the item and its attempt's number, or None if the caller has to release it."""
@@ -325,11 +325,9 @@ class Receiver(Generic[V]):
             return await self._take_one(ready)
 
         batch = self._batch_for(asked, limit)
-        timeout = _time_until(self._deadline)
+        timeout = time_until(self._deadline)
         items = await self._locks.take_batch(batch, timeout, f"a job of {self._names()}")
-        self._hints.supports_batches = not batch.is_unsupported
         if batch.is_unsupported:
-            self._hints.try_batches_at = _now() + UPGRADE_CHECK_INTERVAL
             return await self._take_one(ready)
 
         remaining = [queue for queue in asked if queue.name in batch.ready]
@@ -348,7 +346,7 @@ class Receiver(Generic[V]):
 
     def _batch_for(self, consumers: list[Consumer[V]], limit: int) -> BatchRequest:
         """Return a request for as many of these queues as fit into one command."""
-        sources = [Source(queue.name, queue.kind, queue.retry) for queue in consumers]
+        sources = [queue.source for queue in consumers]
         batch = BatchRequest(sources, self._is_ordered, min(limit, MAX_BATCH))
         while len(sources) > 1 and not self._cluster.fits(batch.command(LARGEST, LARGEST), None):
             sources.pop()
@@ -377,7 +375,7 @@ class Receiver(Generic[V]):
             # Wait only at the last queue, so that an empty one does not hold up the others.
             max_wait = self._max_wait() if consumer is ready[-1] else 0.0
             try:
-                job = await consumer.try_receive(_time_until(self._deadline), max_wait)
+                job = await consumer.try_receive(time_until(self._deadline), max_wait)
             except UnavailableError:
                 raise
             except TimeoutError:  # another worker was faster
@@ -449,7 +447,3 @@ async def _read_with_retries(
 
 def _now() -> float:
     return asyncio.get_running_loop().time()
-
-
-def _time_until(deadline: float) -> float | None:
-    return None if deadline == NEVER else max(0.0, deadline - _now())

@@ -70,6 +70,12 @@ class Hold:
     earlier_error: BaseException | None = None
     """The exception that the caller was already handling. This job cannot have caused it."""
 
+    is_redelivery: bool = False
+    """Whether the item was delivered before."""
+
+    has_handle: bool = False
+    """Only `_legacy.claims` reads this."""
+
     @property
     def is_lost(self) -> bool:
         """Whether the hold ended without a release or acknowledgment. Thread-safe."""
@@ -163,7 +169,7 @@ class Holds:
         """Give back a claim at once. With `wait`, wait briefly for the log to confirm that."""
         self._give_back(request, what)
         self.lease.step()
-        if wait and request.releases > 0 and not request.is_lost:
+        if wait:
             await self._wait_for_release(request, RELEASE_TIMEOUT)
 
     async def _reserve(self, category: str, timeout: float | None) -> float | None:
@@ -217,15 +223,23 @@ class Holds:
         if not request.is_there:
             raise TimeoutError(f"{description} was not granted in time")
 
-    async def _wait_for_release(self, request: LockRequest, timeout: float | None) -> None:
+    async def _wait_for_release(self, request: LockRequest, timeout: float) -> None:
         """Wait for the answer to a release or an acknowledgment, which continues in any case."""
-        answered: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        if self._has_ended(request):
+            return
+        loop = asyncio.get_running_loop()
+        answered: asyncio.Future[None] = loop.create_future()
         self._ending[answered] = request
+        timer = loop.call_later(timeout, _wake, answered)  # `asyncio.wait` would resume later
         try:
-            self.lease.step_soon()
-            await asyncio.wait([answered], timeout=timeout)
+            await answered
         finally:
+            timer.cancel()
             del self._ending[answered]
+
+    def _has_ended(self, request: LockRequest) -> bool:
+        """Whether no answer to a release or an acknowledgment is worth waiting for."""
+        return self.lease.is_closed or request.is_lost or request.releases == 0
 
     def unavailable(self, what: str) -> UnavailableError:
         """Return the error for a wait that timed out without an answer from the cluster."""
@@ -310,13 +324,13 @@ class Holds:
             return False
         self._cluster.client.check_loop()
         self._lease_client.acknowledge(hold.request)
-        self.lease.step_soon()
+        self.lease.step_promptly()
         return True
 
     async def acknowledge(self, hold: Hold) -> None:
         """Remove a taken item from its queue. Raises `LockLostError` if it was lost instead."""
         if self.begin_acknowledgment(hold):
-            await self._wait_for_release(hold.request, None)
+            await self._wait_for_release(hold.request, NEVER)
         if not hold.request.is_acknowledged:
             raise self._report_loss(hold)
 
@@ -345,8 +359,7 @@ class Holds:
 
     async def finish_release(self, hold: Hold) -> None:
         """Wait briefly for the answer to `begin_release`."""
-        if not hold.request.is_lost:
-            await self._wait_for_release(hold.request, RELEASE_TIMEOUT)
+        await self._wait_for_release(hold.request, RELEASE_TIMEOUT)
         if hold.request.is_lost:
             self._report_loss(hold)
 
@@ -379,22 +392,20 @@ class Holds:
 
     def _update(self, now: float) -> None:
         """Wake the waiters, and cancel the blocks that have lost their locks."""
-        is_closed = self.lease.is_closed
         for answered, request in self._ending.items():
-            has_ended = is_closed or request.is_lost or request.releases == 0
-            if has_ended and not answered.done():
-                answered.set_result(None)
-        if is_closed:
+            if self._has_ended(request):
+                _wake(answered)
+        if self.lease.is_closed:
             self._fail_waiters(MisuseError(CLOSED), about=None)
             return
         for request, granted in self._waiting.items():
             # `is_there` means granted. The waiter also waits until the log has its process ID.
             is_granted = request.is_there and not self._lease_client.is_identifying
-            if (is_granted or request.is_busy) and not granted.done():
-                granted.set_result(None)
+            if is_granted or request.is_busy:
+                _wake(granted)
         for batch, answered in self._batches.items():
-            if batch.is_done and not (self._lease_client.is_identifying or answered.done()):
-                answered.set_result(None)
+            if batch.is_done and not self._lease_client.is_identifying:
+                _wake(answered)
         self._update_holds(now)
 
     def _update_holds(self, now: float) -> None:
@@ -426,6 +437,11 @@ class Holds:
                 granted.set_exception(error)
                 has_waiter = True
         return has_waiter
+
+
+def _wake(waiter: asyncio.Future[None]) -> None:
+    if not waiter.done():
+        waiter.set_result(None)
 
 
 async def _call_back(on_lost: Callable[[], object]) -> None:

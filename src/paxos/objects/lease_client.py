@@ -422,6 +422,7 @@ class LeaseClient(OldLeaseClientMethods):
             request.state = ClaimState.HELD
         elif request.state is ClaimState.WANTED:
             request.state = ClaimState.QUEUED
+            request.has_waited = True
 
     def _add_request(self, lock: str, claim: Callable[[int, int], Call[int | None]]) -> LockRequest:
         request = LockRequest(lock, claim, self._next_claim)

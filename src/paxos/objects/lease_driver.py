@@ -232,6 +232,13 @@ class LeaseDriver:
             asyncio.get_running_loop().call_soon(self.step)
             self._is_step_scheduled = True
 
+    def step_promptly(self) -> None:
+        """Step now, unless other commands are in flight, whose outcomes may share the step."""
+        if self._is_step_scheduled or self.calls:
+            self.step_soon()
+        else:
+            self.step()
+
     def _on_timer(self) -> None:
         self._has_timer = False
         self.step()
@@ -264,13 +271,14 @@ class LeaseDriver:
             if self._poller is not None:
                 self._poller.cancel()  # it polls an earlier lease
             self._poller = task
-            task.add_done_callback(self._forget_poller)
         else:
             self.calls.add(task)
-            task.add_done_callback(self.calls.discard)
+        task.add_done_callback(self._forget)  # in case it is canceled
 
-    def _forget_poller(self, ended: asyncio.Task[None]) -> None:
-        """Free the task's context variables, which may refer to a discarded client."""
+    def _forget(self, ended: asyncio.Task[None] | None) -> None:
+        """Free a task, whose context variables may refer to a discarded client."""
+        if ended in self.calls:
+            self.calls.remove(ended)
         if self._poller is ended:
             self._poller = None
 
@@ -291,7 +299,8 @@ class LeaseDriver:
             order.answered(result, clock())
             if isinstance(order.about, KeyWrite) and order.about.has_ended:
                 self._end_write(order.about, None)
-        self.step_soon()
+        self._forget(asyncio.current_task())
+        self.step_promptly()
 
     async def _call(self, order: PendingCall) -> Any:
         call = order.call

@@ -79,6 +79,9 @@ class LockRequest:
     goes_to_back: bool = False
     """Whether the released item is refunded and appended, even without a `return_delay`."""
 
+    has_waited: bool = False
+    """Whether the claim was ever `QUEUED`."""
+
     @property
     def in_line(self) -> bool:
         """Whether the log has this claim under the current lease."""

@@ -15,6 +15,7 @@ from inspect import signature
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeVar
 
+from paxos._legacy.claims import OldItemMethods
 from paxos._legacy.exports import old_exports
 from paxos._legacy.objects import OldLocksMethods
 from paxos.errors import FaultError, MisuseError
@@ -68,7 +69,6 @@ class TakenItem(NamedTuple):
     """The attempt's number. It is 0 without retry options, and None if the item must be skipped."""
 
     hold: Hold
-    is_redelivery: bool = False
 
 
 class _Owner(CallSender, Protocol):
@@ -78,7 +78,7 @@ class _Owner(CallSender, Protocol):
     server: LogServer | None
 
 
-class Locks(Holds, OldLocksMethods):
+class Locks(Holds, OldItemMethods, OldLocksMethods):
     """The locks, taken items and ephemeral keys of one client."""
 
     def __init__(self, cluster: _Owner, duration: float = LEASE_DURATION) -> None:
@@ -158,32 +158,18 @@ class Locks(Holds, OldLocksMethods):
         return caller in [hold.thread or hold.task for hold in blocks if hold.held.lock == lock]
 
     @asynccontextmanager
-    async def take(
-        self, queue: str, kind: str, timeout: float | None, retry: Retry | None = None
-    ) -> AsyncGenerator[tuple[bytes, int | None]]:
-        """Like `take_item`, but the block gets only the item and its attempt number."""
-        async with self.take_item(queue, kind, timeout, retry) as taken:
-            yield taken.data, taken.attempt
-
-    @asynccontextmanager
-    async def take_item(
-        self,
-        queue: str,
-        kind: str,
-        timeout: float | None,
-        retry: Retry | None,
-        *,
-        max_wait: float = NEVER,
-    ) -> AsyncGenerator[TakenItem]:
+    async def hold_item(self, source: Source, timeout: float | None) -> AsyncGenerator[TakenItem]:
         """Wait for an item, and acknowledge it if the block exits normally."""
         self._check_usable()
         deadline = deadline_after(timeout)
         # A shutdown refunds the attempt of a block that it interrupts, if attempts are counted.
-        is_shutdown = None if retry is None else observe_shutdown()
-        make_request = partial(self._lease_client.take, queue, kind, retry)
-        hold = await self._acquire(make_request, timeout, ITEM, max_wait=max_wait)
+        is_shutdown = None if source.retry is None else observe_shutdown()
+        taken = await self._take_if_ready(source, timeout)
+        hold = taken.hold if taken else await self._claim_item(source, time_until(deadline), ITEM)
         async with self._block(hold):
-            taken = await self._fetch_item(hold, retry, deadline)
+            if taken is None:
+                taken = await self._fetch_item(hold, source.retry, deadline)
+                self.hints.of(source.name).record_claim(hold.request, taken.data)
             try:
                 yield taken
             except BaseException as error:
@@ -191,6 +177,27 @@ class Locks(Holds, OldLocksMethods):
                     hold.request.is_refundable = self._is_closing or is_shutdown(error)
                 raise
             await self.acknowledge(hold)
+
+    async def _take_if_ready(self, source: Source, timeout: float | None) -> TakenItem | None:
+        """Try a batch of one, if the queue probably has an item.
+
+        That takes one round trip, and a claim takes two or three. But only a claim can wait.
+        """
+        hint = self.hints.of(source.name)
+        if not hint.is_usually_ready or self._clock() < self.hints.try_batches_at:
+            return None
+        batch = BatchRequest([source], is_ordered=True, limit=1)
+        items = await self.take_batch(batch, timeout, f"{ITEM} {source.name!r}", ITEM)
+        if not items:
+            hint.ready_streak = 0
+            return None
+        return items[0]
+
+    async def _claim_item(
+        self, source: Source, timeout: float | None, category: str, max_wait: float = NEVER
+    ) -> Hold:
+        make_request = partial(self._lease_client.take, source.name, source.kind, source.retry)
+        return await self._acquire(make_request, timeout, category, max_wait=max_wait)
 
     async def receive_item(
         self,
@@ -202,8 +209,7 @@ class Locks(Holds, OldLocksMethods):
         """Wait for an item, and pass it to `make_job`. If that raises, the attempt has failed."""
         self._check_usable()
         deadline = deadline_after(timeout)
-        make_request = partial(self._lease_client.take, source.name, source.kind, source.retry)
-        hold = await self._acquire(make_request, timeout, JOB, max_wait=max_wait)
+        hold = await self._claim_item(source, timeout, JOB, max_wait)
         try:
             async with self._cancel_on_loss(hold):
                 taken = await self._fetch_item(hold, source.retry, deadline)
@@ -235,7 +241,8 @@ class Locks(Holds, OldLocksMethods):
         except TimeoutError:
             hold.is_unreachable = True
             raise self.unavailable(f"{hold.what} {hold.held.lock!r}") from None
-        return TakenItem(taken.item, attempt, hold, taken.is_redelivery)
+        hold.is_redelivery = taken.is_redelivery
+        return TakenItem(taken.item, attempt, hold)
 
     async def _read_item(
         self, hold: Hold, lease: int, number: int, *, stale: bool = False
@@ -250,13 +257,13 @@ class Locks(Holds, OldLocksMethods):
         return await retrying(partial(self._cluster.change, call, timeout=NEVER))
 
     async def take_batch(
-        self, batch: BatchRequest, timeout: float | None, description: str
+        self, batch: BatchRequest, timeout: float | None, description: str, category: str = JOB
     ) -> list[TakenItem]:
-        """Take the items that are ready now. The caller must pass each to a handle, or end it."""
+        """Take the items that are ready now. The caller must end each of their holds."""
         self._check_usable()
         self._clock = asyncio.get_running_loop().time
-        capacity = self._capacity[JOB]
-        timeout = await self._reserve(JOB, timeout)
+        capacity = self._capacity[category]
+        timeout = await self._reserve(category, timeout)
         reserved = 1
         while reserved < batch.limit and not capacity.locked():
             await capacity.acquire()  # returns at once
@@ -274,15 +281,17 @@ class Locks(Holds, OldLocksMethods):
         finally:
             for _ in range(reserved):
                 capacity.release()
+        self.hints.record_batch(batch, self._clock())
         items: list[TakenItem] = []
         for request, taken in batch.granted.items():
             if self._has_expired(request):
-                self._give_back(request, JOB)
+                self._give_back(request, category)
                 self.lease.step_soon()
                 continue
-            hold = self._new_hold(request, JOB, None)
+            hold = self._new_hold(request, category, None)
             attempt = 0 if taken.retry is None else taken.attempts
-            items.append(TakenItem(taken.item, attempt, hold, taken.is_redelivery))
+            hold.is_redelivery = taken.is_redelivery
+            items.append(TakenItem(taken.item, attempt, hold))
         return items
 
     async def _wait_for_batch(
@@ -293,7 +302,7 @@ class Locks(Holds, OldLocksMethods):
         self._batches[batch] = answered
         self._lease_client.take_many(batch)
         try:
-            self.lease.step_soon()
+            self.lease.step_promptly()
             async with self.waiting_until(deadline):
                 await answered
         except TimeoutError:
@@ -399,6 +408,11 @@ class Locks(Holds, OldLocksMethods):
 def deadline_after(timeout: float | None) -> float:
     """Return the event loop time at which a timeout expires."""
     return NEVER if timeout is None else asyncio.get_running_loop().time() + max(0.0, timeout)
+
+
+def time_until(deadline: float) -> float | None:
+    """Return the timeout that expires at this event loop time."""
+    return None if deadline == NEVER else max(0.0, deadline - asyncio.get_running_loop().time())
 
 
 async def retrying(call: Callable[[], Awaitable[R]], subject: str = "a taken item") -> R:

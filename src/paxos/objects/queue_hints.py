@@ -4,9 +4,17 @@ from dataclasses import dataclass
 from typing import Final
 
 from paxos.heartbeat import NEVER
+from paxos.objects._machine.batches import MAX_BATCH_BYTES
+from paxos.objects.lease_requests import BatchRequest, LockRequest
 
 MAX_REMEMBERED: Final = 10_000
 """How many queues a client remembers."""
+
+MIN_READY_STREAK: Final = 3
+"""After this many ready items in a row, `take` expects another. A wrong guess costs a write."""
+
+UPGRADE_CHECK_INTERVAL: Final = 5.0
+"""Seconds after which a client tries a batch again, while nodes run an earlier release."""
 
 
 @dataclass(slots=True)
@@ -22,6 +30,21 @@ class QueueHint:
     last_reported: int | None = None
     """The hash of the undecodable item that was logged last."""
 
+    ready_streak: int = 0
+    """How many claims of `take` in a row got an item that a batch would have got too."""
+
+    @property
+    def is_usually_ready(self) -> bool:
+        """Whether `take` should try a batch before it makes a claim."""
+        return self.ready_streak >= MIN_READY_STREAK
+
+    def record_claim(self, request: LockRequest, item: bytes) -> None:
+        """Record that a claim of `take` has got this item."""
+        if request.has_waited or len(item) > MAX_BATCH_BYTES:
+            self.ready_streak = 0
+        else:
+            self.ready_streak += 1
+
 
 class QueueHints:
     """The hints of the queues that a client has used most recently."""
@@ -34,6 +57,12 @@ class QueueHints:
         """When to try a batch again, after the log has refused one as unsupported."""
 
         self._hints: dict[str, QueueHint] = {}
+
+    def record_batch(self, batch: BatchRequest, now: float) -> None:
+        """Record that the log has answered a batch."""
+        self.supports_batches = not batch.is_unsupported
+        if batch.is_unsupported:
+            self.try_batches_at = now + UPGRADE_CHECK_INTERVAL
 
     def of(self, queue: str) -> QueueHint:
         """Return the hint of a queue, to read or to change."""

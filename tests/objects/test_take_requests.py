@@ -1,0 +1,76 @@
+"""Which requests `take` sends, depending on how it has found the queue before."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+from msgspec.msgpack import encode
+
+from objects.direct import DirectCluster, without_nodes
+from paxos.objects import Queue
+from paxos.objects._machine.batches import MAX_BATCH_BYTES
+from paxos.objects.queue_hints import MIN_READY_STREAK
+
+
+async def take(queue: Queue[bytes]) -> bytes:
+    async with queue.take() as item:
+        return item
+
+
+async def backlog(local: DirectCluster, items: list[bytes], **options: object) -> Queue[bytes]:
+    """Return a queue with these items, from which the client has just taken several others."""
+    queue = local.queue[bytes]("jobs", **options)
+    for item in [b"earlier"] * MIN_READY_STREAK + items:
+        local.log.objects.append("jobs", queue.kind, encode(item))
+    for _ in range(MIN_READY_STREAK):
+        await take(queue)
+    local.client.requests.clear()
+    return queue
+
+
+@pytest.mark.parametrize("retry_delay", [None, 0])
+@without_nodes
+async def test_an_item_of_a_backlog_costs_two_requests(local: DirectCluster, retry_delay) -> None:
+    queue = await backlog(local, [b"a", b"b"], retry_delay=retry_delay)
+    assert [await take(queue), await take(queue)] == [b"a", b"b"]
+    assert local.client.sent == ["take_many", "finish"] * 2
+
+
+@without_nodes
+async def test_a_failed_item_of_a_backlog_uses_up_its_attempts(local: DirectCluster) -> None:
+    queue = await backlog(local, [b"a"], max_attempts=2, dead_letters="dead")
+    for expected in ("1", "2"):
+        with pytest.raises(ValueError, match=expected):
+            async with queue.take_with_attempt() as (_, attempt):
+                raise ValueError(attempt)
+    assert await local.queue[bytes]("dead").copy() == [b"a"]
+
+
+@without_nodes
+async def test_a_lost_reply_costs_no_attempt(local: DirectCluster) -> None:
+    queue = await backlog(local, [b"a", b"b"])
+    local.client.lose_reply("take_many")
+    async with queue.take_with_attempt() as delivery:
+        assert delivery == (b"a", 1)
+
+
+@without_nodes
+async def test_a_worker_that_has_caught_up_tries_only_one_more_batch(local: DirectCluster) -> None:
+    queue = await backlog(local, [])
+    for _ in range(2 * MIN_READY_STREAK):
+        taking = asyncio.create_task(take(queue))
+        await asyncio.sleep(0.1)
+        await queue.put(b"a")
+        assert await taking == b"a"
+    assert local.client.sent.count("take_many") == 1
+
+
+@pytest.mark.parametrize(("version", "size"), [(4, 1), (5, MAX_BATCH_BYTES)])
+@without_nodes
+async def test_a_batch_that_cannot_work_is_tried_once(local: DirectCluster, version, size) -> None:
+    local.log.start_at(version)
+    items = [bytes([number]) * size for number in range(2 * MIN_READY_STREAK)]
+    queue = await backlog(local, items)
+    assert [await take(queue) for _ in items] == items
+    assert local.client.sent.count("take_many") == 1
