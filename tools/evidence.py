@@ -58,6 +58,7 @@ _CHANGING = f"{_LOG} --nodes 2 --proposers 1 --ballots 1"
 _ELECTED = f"{_LOG} --nodes 3 --elected"
 _COMPETING = f"{_ELECTED} --once --taught none"
 _REPLACING = f"{_COMPETING} --window 1 --change A+B+D"
+_PENDING = f"{_ELECTED} --proposers 1 --ballots 1 --taught none --slots 3 --change A+B+D"
 _REJOINING = f"{_ELECTED} --proposers 1 --window 1 --change A+B --change A+B+C --taught C"
 
 EXPLORATIONS = (
@@ -94,6 +95,7 @@ EXPLORATIONS_OF_LOGS = (
     f"{_COMPETING} --window 1 --asked A --reads 1 --readers B {MEMORY} --seconds 600",
     f"{_REPLACING} {MEMORY} --seconds 600",
     f"{_REPLACING} --asked A --reads 1 --readers B {MEMORY} --seconds 600",
+    f"{_PENDING} --reads 1 --readers A",
     f"{_REJOINING} --slots 3 --ballots 1 --crashes 1 {MEMORY} --seconds 600",
     f"{_REJOINING} --asked none --crashes 1 --crashing A {MEMORY} --seconds 600",
 )

@@ -3,6 +3,7 @@
 Run as a program with the ID of a rule, it prints the share of seeds that fail, as JSON.
 """
 
+import gc
 import json
 import os
 import sys
@@ -68,4 +69,5 @@ def measure_share(rule_id):
 
 
 if __name__ == "__main__":
+    gc.set_threshold(100_000)  # as in the workers of `paxos sim`
     sys.stdout.write(json.dumps(measure_share(sys.argv[1])) + "\n")

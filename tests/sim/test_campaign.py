@@ -146,6 +146,12 @@ def test_a_worker_rejects_a_request_of_another_version() -> None:
         campaign.answer(json.dumps(other))
 
 
+def test_a_worker_gets_one_seed_of_a_log_at_a_time() -> None:
+    options = campaign.make_options(3, 5, "all", "log", None)
+    requests = map(json.loads, campaign._requests(options, range(5, 7)))
+    assert [(request["first"], request["count"]) for request in requests] == [(5, 1), (6, 1)]
+
+
 def test_an_undecodable_reply_raises_a_fault_error() -> None:
     reply: Future[str] = Future()
     reply.set_result('{"runs": "many"}')

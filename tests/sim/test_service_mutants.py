@@ -12,7 +12,6 @@ because they protect no invariant that a run can violate:
 
 These guards have no mutants here, because a violation needs several rare events to coincide:
 
-- Two runs of a node number their reads differently.
 - A query stops waiting for slots that were lost with their leader.
 - A snapshot is installed with the newest state.
 """

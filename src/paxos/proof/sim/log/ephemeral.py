@@ -1,5 +1,6 @@
 """Client processes set, update and displace ephemeral keys, while a model tracks their owners."""
 
+import math
 from typing import NamedTuple
 
 from msgspec import msgpack
@@ -7,6 +8,7 @@ from msgspec import msgpack
 from paxos.objects.ephemeral_keys import KeyWrite
 from paxos.objects.lease_client import LeaseClient
 from paxos.objects.machine import Objects
+from paxos.objects.orders import RETRY_DELAY
 from paxos.proof.sim.log.activity import Activity, entries_of
 from paxos.proof.sim.log.applied import AppliedCall
 from paxos.proof.sim.log.clients import DICT, operation_of
@@ -58,6 +60,8 @@ class EphemeralKeys(Activity):
         self._applied = set[bytes]()
         self._reported_unapplied = set[bytes]()
         self._programs: dict[int, Program] = {}
+        self._resumes_at: float | None = None
+        """When the pause after the last write of a short run ends."""
 
     def act(self, program: Program) -> None:
         """Set or update the process's ephemeral key, or displace another process's key."""
@@ -164,8 +168,25 @@ class EphemeralKeys(Activity):
         value = self._written[key].value if key in self._written else None
         return None if value is None else self._writers.get(value)
 
+    def _has_lost_last_lease(self, program: Program) -> bool:
+        """Let a process write once more and lose its lease, now that nobody displaces its key."""
+        if self._resumes_at is None:
+            self._resumes_at = math.inf
+            self._write(program)
+            self.time.put_in(2 * RETRY_DELAY, self._pause, program)
+        return self.time.now > self._resumes_at
+
+    def _pause(self, program: Program) -> None:
+        self._resumes_at = program.outlast_lease()
+        self.time.put(round(self._resumes_at + RETRY_DELAY, 6), self._check_again)
+
+    def _check_again(self) -> None:
+        self.time.changes += 1
+
     def unmet(self, program: Program, objects: Objects) -> str | None:
         """Check that dead processes' keys are gone, and that this process has restored its key."""
+        if self.is_short and not self._has_lost_last_lease(program):
+            return "the owner of a key is still paused"
         entries = entries_of(objects, DICT[0])
         living = {other.holder for other in self._programs.values()}
         for value in entries.values():

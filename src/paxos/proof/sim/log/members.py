@@ -52,7 +52,7 @@ class Administrator:
         self._in_transit: list[Configuration] = []
         """The requested configurations that wait for a paused node to resume."""
 
-        self._notes: dict[str, bytes] = {}
+        self._peer_positions: dict[str, bytes] = {}
         """The peer disk positions that each node has saved in its own data directory."""
 
         self._nodes_on_copies: Sequence[str] = ()
@@ -112,16 +112,13 @@ class Administrator:
         if not running_nodes:
             return
         node_id = leader or rng.choice(running_nodes)
-        node = self._run.node(node_id)
         if what in PUT_BACK:
             # Restore stale data directories: one for the first name in `PUT_BACK`, or else two.
             count = min(PUT_BACK.index(what) + 1, len(self._plan.node_ids))
             if not self._put_back(rng.sample(self._plan.node_ids, count)):
                 self._run.time.put_in(0.1, self.act, what)  # not safe yet, so retry
-        elif what == "transfer":
-            if node is not None:
-                successor = rng.choice(node.log.voters)
-                self._ask(node_id, calls.AskForTransfer(number=0, node_id=successor))
+        elif what in ("transfer", "duel"):
+            self._transfer(node_id, to_all=what == "duel")
         elif what == "activate":  # an unsupported version, requested in both ways
             version = KeyValueMachine.version + 1
             self._ask(node_id, calls.AskToActivate(number=0, version=version))
@@ -132,6 +129,15 @@ class Administrator:
                 self._change(node_id, "shuffle")
         else:
             self._change(node_id, what)
+
+    def _transfer(self, node_id: str, *, to_all: bool) -> None:
+        """Hand over to one member, or to all, which then compete with the same ballot number."""
+        node = self._run.node(node_id)
+        if node is None:
+            return
+        successors = node.log.voters if to_all else [self._rng.choice(node.log.voters)]
+        for successor in successors:
+            self._ask(node_id, calls.AskForTransfer(number=0, node_id=successor))
 
     def _change(self, node_id: str, change: str) -> None:
         """Request a membership change, unless the new members might never form a quorum."""
@@ -221,7 +227,7 @@ class Administrator:
         job = ended.done.job
         is_stale = self._run.stage.servers[ended.node_id].copy
         if isinstance(job, SavePeerPositions) and ended.done.error is None and not is_stale:
-            self._notes[ended.node_id] = job.note
+            self._peer_positions[ended.node_id] = job.note
 
     def _put_back(self, nodes: Sequence[str]) -> bool:
         """Run nodes from stale data directories for a while. Return False if that is unsafe now.
@@ -291,7 +297,7 @@ class Administrator:
         if node_id in self._run.rotten:  # its saved positions may be corrupt
             return False
         sender = backup.identity
-        known = PeerDisks(self._notes.get(node_id, b""))
+        known = PeerDisks(self._peer_positions.get(node_id, b""))
         store = cast("LogMemory", backup.memory).archive.store
         position = encode_position(ANONYMOUS, store.began, store.synced)
         try:

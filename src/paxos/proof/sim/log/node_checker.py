@@ -5,12 +5,31 @@ ends. So the state itself counts as the violation.
 """
 
 from collections import defaultdict
+from collections.abc import Iterator
 from typing import cast
 
+from msgspec.structs import replace
+
+from paxos.log.entries import NO_OP
 from paxos.log.log import Log
-from paxos.log.messages import AcceptedIn, Confirmed, LogMessage, PrepareFrom, PromiseFrom
+from paxos.log.messages import (
+    AcceptedIn,
+    ChosenBelow,
+    Confirmed,
+    Decisions,
+    LogMessage,
+    PrepareFrom,
+    PromiseFrom,
+)
 from paxos.log.slots import vote_of
-from paxos.messages import NO_PROPOSAL, NOTHING_ACCEPTED, Heartbeat, HeartbeatAnswer, ProposalID
+from paxos.messages import (
+    NO_PROPOSAL,
+    NOTHING_ACCEPTED,
+    Heartbeat,
+    HeartbeatAnswer,
+    Proposal,
+    ProposalID,
+)
 from paxos.proof.scenario import trace
 from paxos.proof.scenario.log_checker import Witness
 from paxos.proof.sim.claims import Verdicts
@@ -34,6 +53,7 @@ class NodeChecker:
         self._verdicts = verdicts
         self._commitments = defaultdict[str, _Commitments](_Commitments)
         self._checked = trace.Values[str, Log[bytes]]()
+        self._tried_ballots: set[ProposalID] = set()
         self._accused: set[str] = set()
         """The nodes that were told that their data directory is stale."""
 
@@ -80,6 +100,10 @@ class NodeChecker:
             self._verdicts.report("chosen-is-chosen", sentence)
         else:
             self._check_members(log)
+        has_open_proposal = log.leads and log.proposer.next_slot > log.chosen_below
+        if has_open_proposal and log.ballot not in self._tried_ballots:
+            self._tried_ballots.add(log.ballot)
+            self._check_other_ballots(log)
 
     def _check_commitments(self, log: Log[bytes]) -> None:
         commitments = self._commitments[log.node_id]
@@ -96,6 +120,17 @@ class NodeChecker:
         for what in forgotten:
             self._verdicts.report("promises-are-kept", f"{log.node_id} has forgotten {what}")
 
+    def _check_other_ballots(self, leader: Log[bytes]) -> None:
+        """Check that no message of a nearby ballot makes a leader take its proposal for chosen.
+
+        Few arrive while a proposal is open. But a step is pure, so the checker can try them.
+        """
+        for message in _messages_of_nearby_ballots(leader):
+            if _announces_after(leader, message):
+                sentence = f"{leader.ballot} would announce its proposal as chosen after {message}"
+                self._verdicts.report("chosen-is-chosen", sentence)
+                return
+
     def _check_members(self, log: Log[bytes]) -> None:
         """Check the quorums of the slots in the pipeline window, which the node must know."""
         true_members = self._witness.configurations
@@ -110,3 +145,28 @@ class NodeChecker:
                     "chosen-is-chosen", f"{belief}, but the log has other quorums"
                 )
                 return
+
+
+def _messages_of_nearby_ballots(leader: Log[bytes]) -> Iterator[LogMessage[bytes]]:
+    """Yield what the ballots around a leader's own could say about its first open slot."""
+    slot = leader.chosen_below
+    number = leader.ballot.number
+    for nearby in range(max(1, number - 1), number + 2):
+        for voter in leader.voters:
+            ballot = ProposalID(nearby, voter)
+            if ballot != leader.ballot:
+                yield AcceptedIn(slot, ballot)
+            if ballot > leader.ballot:  # the leader would have adopted a lower ballot's decision
+                yield Decisions[bytes](slot, (Proposal(ballot, NO_OP),), slot + 1)
+
+
+def _announces_after(leader: Log[bytes], message: LogMessage[bytes]) -> bool:
+    """Whether a leader sends `ChosenBelow` for its ballot if every voter sends it this message."""
+    log = leader
+    for voter in leader.voters:
+        step = log.handle(replace(leader.identity, node_id=voter), message)
+        for envelope in step.messages:
+            if isinstance(envelope.message, ChosenBelow) and envelope.message.id == leader.ballot:
+                return True
+        log = step.node
+    return False

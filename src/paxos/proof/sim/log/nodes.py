@@ -147,6 +147,7 @@ class LogNodes(Nodes):
         self._openings = 0
         """How often a store was opened, which gives each process a unique run number."""
 
+        self._nonces: set[float] = set()
         self._sent_from_copies: dict[int, tuple[int, AnyEnvelope]] = {}
         """The messages sent by nodes that run from stale copies, by `id()`."""
 
@@ -178,7 +179,7 @@ class LogNodes(Nodes):
 
     def open(self, identity: Identity, disk: SimulatedDisk) -> LogMemory:
         self._openings += 1
-        return LogMemory(self._own, identity, disk, self._openings)
+        return LogMemory(self._own, identity, disk, self._openings, self._nonces)
 
     def leave(self, server: Server, envelope: AnyEnvelope) -> None:
         self._sent[_kind_of(envelope)].appendleft(envelope)
@@ -285,9 +286,18 @@ class LogMemory:
     """The replica of the latest process. It is available even while that process starts."""
 
     def __init__(
-        self, cluster: LogCluster, identity: Identity, disk: SimulatedDisk, run: int
+        self,
+        cluster: LogCluster,
+        identity: Identity,
+        disk: SimulatedDisk,
+        run: int,
+        nonces: set[float],
     ) -> None:
-        """Open a node's store. `run` is a unique number for the process that opens it."""
+        """Open a node's store. `run` is a unique number for the process that opens it.
+
+        `nonces` collects the nonces of all processes of the cluster.
+        """
+        self._nonces = nonces
         self.cluster = cluster
         self.identity = identity
         self._run = run
@@ -334,6 +344,13 @@ class LogMemory:
     def perform(self, work: Any) -> Any:
         return self.archive.perform(work)
 
+    def _new_nonce(self, now: float) -> float:
+        nonce = _draw(self.cluster.seed, self.identity.node_id, now)
+        while nonce in self._nonces:  # a node may start twice at the same instant
+            nonce = _draw(nonce)
+        self._nonces.add(nonce)
+        return nonce
+
     def start(self, now: float, emit: Callable[[TraceEvent], object]) -> LogService[Any]:
         """Start a service. Raises `StorageError` if its store turns out to be damaged."""
         cluster = self.cluster
@@ -377,7 +394,7 @@ class LogMemory:
             store,
             value_bytes=sizes.value,
             snapshot_entries=cluster.snapshot,
-            nonce=_draw(cluster.seed, self.identity.node_id, now),
+            nonce=self._new_nonce(now),
             max_pending=cluster.waiting,
             piece_bytes=cluster.piece,
             disks=self.peer_disks,
@@ -490,7 +507,7 @@ def _fixed(mutant: Any) -> type[FixedService]:
 
 
 def _draw(*seed: object) -> float:
-    """Return a pseudorandom number in [0, 1) that differs for each start of each node."""
+    """Return a pseudorandom number in [0, 1) that depends only on the arguments."""
     digest = blake2b(repr(seed).encode(), digest_size=6).digest()
     return int.from_bytes(digest) / (1 << 48)
 

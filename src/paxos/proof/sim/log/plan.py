@@ -103,7 +103,7 @@ class Turn:
 
     at: float
     what: str
-    """One of `CHANGES` or `PUT_BACK`."""
+    """One of `CHANGES` or `PUT_BACK`, or "duel"."""
 
 
 @dataclass(frozen=True, slots=True)

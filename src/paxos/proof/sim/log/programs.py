@@ -163,9 +163,10 @@ class Program:
         self._blocks.append(block)
         return block
 
-    def outlast_lease(self) -> None:
-        """Pause for just long enough that the process gives up on its lease."""
+    def outlast_lease(self) -> float:
+        """Pause for just long enough to give up on the lease. Return when the process resumes."""
         self._paused_until = round(self._time.now + self._sharing.length + RETRY_DELAY, 6)
+        return self._paused_until
 
     def stop(self) -> None:
         """Release all locks, and stop requesting new ones."""

@@ -135,6 +135,9 @@ class ReadChecker:
     # Reads.
 
     def on_read_began(self, began: ReadBegan) -> None:
+        if began.reader in self._starts:
+            sentence = f"{began.reader.node_id} reuses a read number, so an old reply could match"
+            self._verdicts.report("reads-are-fresh", sentence)
         witness = self._witness
         queries = tuple(
             query for query in self._read_points if query.node_id == began.reader.node_id

@@ -77,7 +77,7 @@ def _draw_consensus_plan(
     cluster = replace(plan.cluster, spares=tuple(log_plan.SPARES[:spare_count]))
     if rng.random() < 0.3:  # more often than in a long plan
         cluster = replace(cluster, lease=WINDOW)
-    operations = ["transfer"] * rng.choice((0, 6, 16))
+    operations = [rng.choice(("transfer", "duel"))] * rng.choice((0, 6, 16))
     moments = set(Moment)
     disruptions = set(Disruption)
     if changes_members:
