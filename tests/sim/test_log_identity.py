@@ -69,3 +69,13 @@ def test_a_restarted_node_is_accepted() -> None:
 def test_a_false_rollback_accusation_is_detected() -> None:
     player = played(RESTART, notes=0.1, lineages=1, mutants=Breakage((TakesRestartForRollback,)))
     assert player.broken[0].invariant == "intact-is-accepted"
+
+
+def test_a_leader_whose_window_waits_for_its_disk_queues_the_origin_once() -> None:
+    player = Player(LogCluster(tuple("ABCDEFG"), origins=1, window=1))
+    # Membership changes fill the leader's memory, while the origin waits for the missing member.
+    lines = "crash G; timeout A; run; hang A; ask A members A B C D E G; tick A; run"
+    lines += "; ask A members A B C D G; tick A; run; tick A; run"
+    for line in f"{lines}; restart G; ask A put k v; run 0.25".split("; "):
+        player.perform(line)
+    assert len(player.servers["A"].machine.node.log.proposer.queue) == 1

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from paxos.engine.client import PendingOperation
 from paxos.engine.log_service import LogService
 from paxos.engine.rpc import AskForMembers, Done, Submit
-from paxos.log.events import MembersChanged
+from paxos.log.events import MembersChanged, Removed
 from paxos.log.log import Log
 from paxos.proof.histories.history import Event
 from paxos.proof.rules.breakage import Breakage
@@ -91,3 +91,15 @@ def test_a_command_may_run_only_as_often_as_it_was_invoked(executions, violation
     verdicts = Verdicts()
     histories.check_repeats(Counter({b"put": executions}), verdicts)
     assert len(verdicts.broken) == violations
+
+
+class NeverRests(LogService):
+    def ready(self):
+        ready = super().ready()
+        return ready._replace(events=(Removed(),)) if self.leads else ready
+
+
+def test_an_endless_step_ends_the_run(monkeypatch):
+    monkeypatch.setattr("paxos.proof.sim.server.MAX_EFFECTS_PER_INPUT", 50)
+    with pytest.raises(RuntimeError, match="A never finishes"):
+        played("show", mutants=Breakage((NeverRests,)))

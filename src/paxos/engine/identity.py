@@ -260,7 +260,9 @@ class FirstEntry:
         are_all_connected = {node.node_id, *connected}.issuperset(node.log.voters)
         is_due = are_all_connected or now >= elected_at + node.heartbeats.timeout
         # An earlier leader may have left commands behind. Then it is too late for an origin.
-        is_idle = node.log.proposer.next_slot == replica.applied_below
+        # If the window waits for the disk, this leader's own first entry may still be queued.
+        proposer = node.log.proposer
+        is_idle = proposer.next_slot == replica.applied_below and not proposer.queue
         if is_due and is_idle and node.log.may_change_members:
             commands = self._commands(origin, replica)
             # Hold back the rest: a second slot could be chosen even if the origin's slot is not.

@@ -33,6 +33,9 @@ from paxos.proof.sim.simulated_disk import Record, SimulatedDisk, nth_call_fails
 from paxos.service import Save, World
 from paxos.store.disk_tasks import CloseStore
 
+MAX_EFFECTS_PER_INPUT = 50_000
+"""A node with more effects in one step is in an endless loop."""
+
 
 class NeverSentError(MisuseError):
     """A command names a message that no node has sent."""
@@ -172,6 +175,9 @@ class Server(World[State]):
         self._performing: Process | None = None
         """The process whose effects are being performed."""
 
+        self._effect_limit = 0
+        """The effect count by which the current step must end."""
+
     @property
     def node_id(self) -> str:
         """The node's ID."""
@@ -236,6 +242,8 @@ class Server(World[State]):
         process = self.process
         if process is None:
             return
+        if self._performing is None:
+            self._effect_limit = self._around.effects + MAX_EFFECTS_PER_INPUT
         try:
             for item in inputs:
                 if process.machine.stopped is None:
@@ -359,6 +367,8 @@ class Server(World[State]):
         around = self._around
         process = self.process
         around.effects += 1
+        if around.effects > self._effect_limit and self.is_performing:
+            raise RuntimeError(f"{self.node_id} never finishes its effects")
         if around.effects >= around.alarm:
             around.ring(self.node_id)
             if self.process is not process:
