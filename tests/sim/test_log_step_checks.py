@@ -96,7 +96,7 @@ def test_a_command_may_run_only_as_often_as_it_was_invoked(executions, violation
 class NeverRests(LogService):
     def ready(self):
         ready = super().ready()
-        return ready._replace(events=(Removed(),)) if self.leads else ready
+        return replace(ready, events=(Removed(),)) if self.leads else ready
 
 
 def test_an_endless_step_ends_the_run(monkeypatch):

@@ -150,6 +150,9 @@ class NodeChecker:
 def _messages_of_nearby_ballots(leader: Log[bytes]) -> Iterator[LogMessage[bytes]]:
     """Yield what the ballots around a leader's own could say about its first open slot."""
     slot = leader.chosen_below
+    # The leader may have voted in a higher ballot, whose decision cannot contradict that vote.
+    vote = vote_of(leader.slots.at(slot))
+    entry = NO_OP if vote is NOTHING_ACCEPTED else vote.value
     number = leader.ballot.number
     for nearby in range(max(1, number - 1), number + 2):
         for voter in leader.voters:
@@ -157,7 +160,7 @@ def _messages_of_nearby_ballots(leader: Log[bytes]) -> Iterator[LogMessage[bytes
             if ballot != leader.ballot:
                 yield AcceptedIn(slot, ballot)
             if ballot > leader.ballot:  # the leader would have adopted a lower ballot's decision
-                yield Decisions[bytes](slot, (Proposal(ballot, NO_OP),), slot + 1)
+                yield Decisions[bytes](slot, (Proposal(ballot, entry),), slot + 1)
 
 
 def _announces_after(leader: Log[bytes], message: LogMessage[bytes]) -> bool:

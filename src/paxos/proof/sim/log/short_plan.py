@@ -68,11 +68,13 @@ def _draw_consensus_plan(
 ) -> LogPlan:
     """Generate a run in which leaders, and often members, change in quick succession."""
     drawn = rng.sample(options.faults, min(rng.choice((0, 1, 2)), len(options.faults)))
+    changes_members = rng.random() < 0.7
+    if not changes_members and rng.random() < 0.7:
+        drawn.append(Fault.STALE_DATA_DIR)  # a new member could not detect one
     faults = tuple(f for f in options.faults if f in drawn or rng.random() < FEATURES.get(f, 0.0))
     most = options.fewest if rng.random() < 0.8 else options.most
     plan = _draw_base(rng, seed, replace(options, faults=faults, most=most), mutants, lasts=2.5)
 
-    changes_members = rng.random() < 0.7
     spare_count = rng.choice((1, 2)) if changes_members else 0
     cluster = replace(plan.cluster, spares=tuple(log_plan.SPARES[:spare_count]))
     if rng.random() < 0.3:  # more often than in a long plan
@@ -86,7 +88,7 @@ def _draw_consensus_plan(
         moments -= {Moment.CHANGE_PROPOSED, Moment.CHANGE_LEARNED}
         disruptions -= {Disruption.CHANGE}
     if Fault.STALE_DATA_DIR in faults:
-        operations.append(rng.choice(log_plan.PUT_BACK))
+        operations += log_plan.PUT_BACK
     if rng.random() < 0.2:
         operations.append("activate")
     plan = replace(

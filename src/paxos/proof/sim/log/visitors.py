@@ -29,7 +29,7 @@ from paxos.proof.sim.run import Run
 from paxos.proof.sim.server import Server
 from paxos.state_machine.sessions import ClientRequest, encode_request
 
-SHARE_WITH_VISITORS = 0.4
+SHARE_WITH_VISITORS = 0.6
 """The fraction of the short runs with faults that have visitors."""
 
 PEERS = 3
