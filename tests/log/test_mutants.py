@@ -54,10 +54,20 @@ def without(rule: str) -> Made:
     return partial(log_node_without, LOG_MUTANTS[rule])
 
 
-def twelve_storms(nodes: str, newcomers: str, made: Made = as_it_is) -> None:
+def twelve_storms(nodes: str, newcomers: str) -> None:
     """The world names its seed when one of them finds something."""
     for seed in range(12):
-        weather(nodes, newcomers, seed, made=made)
+        weather(nodes, newcomers, seed)
+
+
+def first_failing_seed(nodes: str, newcomers: str, made: Made) -> int:
+    """Try enough seeds that finding a mutant which fails one run in five takes no luck."""
+    for seed in range(50):
+        try:
+            weather(nodes, newcomers, seed, made=made)
+        except AssertionError:
+            return seed
+    pytest.fail("no run catches the mutant")
 
 
 @pytest.mark.long
@@ -65,15 +75,13 @@ def twelve_storms(nodes: str, newcomers: str, made: Made = as_it_is) -> None:
     ("rule", "nodes", "newcomers"),
     [pytest.param(*case, id=case[0]) for case in FOUND_BY_STORMS],
 )
-def test_one_of_twelve_fault_runs_catches_each_mutant(
-    rule: str, nodes: str, newcomers: str
-) -> None:
-    with pytest.raises(AssertionError):
-        twelve_storms(nodes, newcomers, without(rule))
+def test_a_fault_run_catches_each_mutant(rule: str, nodes: str, newcomers: str) -> None:
+    seed = first_failing_seed(nodes, newcomers, without(rule))
+    weather(nodes, newcomers, seed)  # the correct log passes this run
 
 
 @pytest.mark.long
-def test_the_correct_log_passes_the_same_fault_runs() -> None:
+def test_the_correct_log_passes_twelve_fault_runs() -> None:
     for nodes, newcomers in sorted({case[1:] for case in FOUND_BY_STORMS}):
         twelve_storms(nodes, newcomers)
 

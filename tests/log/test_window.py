@@ -103,14 +103,12 @@ def test_adopted_entries_bypass_the_size_limit_but_block_new_batches() -> None:
     assert chosen(log, 0, 1, 2).proposer.queue == ()
 
 
-def test_a_membership_change_and_its_no_ops_bypass_the_size_limit() -> None:
-    log = heavy("aaaa", "bbbb", "cccc")
-    step = log.change_members(configuration("A", "B"))
-    assert proposed(step) == {2: change("A", "B")}
-    log = step.node.append(("dddd", "eeee")).node
-    step = vote(chosen(log, 0, 1, 2, voters="A"), "B", 0, 1, 2)
-    assert proposed(step) == dict.fromkeys(range(5, 2 + HEAVY.window), NO_OP)
-    assert step.node.proposer.queue == ("eeee",)
+def test_the_no_ops_of_a_membership_change_bypass_the_size_limit() -> None:
+    log = heavy().change_members(configuration("A", "B")).node
+    log = log.append(("aaaa", "bbbb", "cccc")).node
+    step = vote(chosen(log, 0, voters="A"), "B", 0)
+    assert proposed(step) == dict.fromkeys(range(3, HEAVY.window), NO_OP)
+    assert step.node.proposer.queue == ("cccc",)
 
 
 def test_a_change_is_open_until_it_is_chosen() -> None:
@@ -119,12 +117,18 @@ def test_a_change_is_open_until_it_is_chosen() -> None:
     assert chosen(log, 0).open_changes == ()
 
 
-def test_a_change_waits_for_a_free_slot_in_the_window() -> None:
-    log = heavy(*"abcdefgh", limits=replace(HEAVY, window_weight=1 << 20))
-    log = log.change_members(configuration("A", "B")).node
-    assert log.proposer.next_slot == HEAVY.window
-    log = chosen(log, 0, voters="A")
-    assert proposed(vote(log, "B", 0)) == {8: change("A", "B")}
+def test_a_change_waits_until_all_earlier_slots_are_chosen() -> None:
+    log = heavy("a", "b").change_members(configuration("A", "B")).node
+    log = chosen(log, 0)
+    assert log.open_changes == ()
+    log = chosen(log, 1, voters="A")
+    assert proposed(vote(log, "B", 1)) == {2: change("A", "B")}
+
+
+def test_commands_do_not_overtake_a_waiting_change() -> None:
+    log = heavy("a").change_members(configuration("A", "B")).node
+    log = chosen(log.append(("b",)).node, 0, voters="A")
+    assert proposed(vote(log, "B", 0)) == {1: change("A", "B"), 2: commands("b")}
 
 
 def test_a_chosen_slot_after_a_gap_does_not_count_as_in_flight() -> None:

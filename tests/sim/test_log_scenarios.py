@@ -56,3 +56,31 @@ def test_calls_that_share_a_connection_get_their_own_replies() -> None:
     assert "A answers put a 1: done" in played.text
     assert "A answers cas a 2 0: False" in played.text
     assert played.broken == []
+
+
+COMPETING_CHANGES = """
+timeout A
+run 0.2
+isolate A
+ask A put k v
+ask A members A B instead-of A B C
+run 1.5
+ask C members A C instead-of A B C
+arrive C>B AcceptIn
+arrive B>C AcceptedIn
+crash C
+lose all
+heal
+run 1.5
+"""
+
+
+@pytest.mark.parametrize(
+    ("options", "members"),
+    [("serial_changes=1", "AC"), ("", "AB"), ("breaks=holes-are-filled", "AB")],
+)
+def test_only_a_pipelined_change_can_undo_an_acknowledged_one(options, members) -> None:
+    played = play(f"cluster log A B C disks=1 {options}{COMPETING_CHANGES}")
+    assert "C answers members A C instead-of A B C: done" in played.text
+    newest = played.servers["A"].machine.node.log.configurations.newest
+    assert newest.quorums.members == tuple(members)

@@ -265,6 +265,8 @@ class LogProposer(Immutable, Generic[C]):
         if slot < slots.end:
             return NO_OP, self
         if self.changes and self.may_change(slots):
+            if self._is_behind_open_slot(slots, slot):
+                return None, self  # commands wait too, or they could starve the change
             return Change(self.changes[0]), replace(self, changes=self.changes[1:])
 
         limits = slots.limits
@@ -284,6 +286,13 @@ class LogProposer(Immutable, Generic[C]):
             count, weight = limits.first_batch(self.queue)
         proposer = replace(self, queue=self.queue[count:], queue_weight=self.queue_weight - weight)
         return Commands(self.queue[:count]), proposer
+
+    def _is_behind_open_slot(self, slots: Slots[C], slot: int) -> bool:
+        """Whether a later leader could still put another change before one in this slot.
+
+        A change replaces the whole member list, so it would undo that other change.
+        """
+        return slot > slots.chosen_below
 
     def advance(self, chosen_below: int, count: int) -> Self:
         """Move to the current slot `chosen_below`, which is `count` slots further than before."""

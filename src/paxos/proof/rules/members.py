@@ -140,6 +140,13 @@ class ChangesMembersBeforeAllPromises(AnyProposer):
         return self.leads
 
 
+class PipelinesChanges(AnyProposer):
+    """Proposes a membership change while earlier slots are open."""
+
+    def _is_behind_open_slot(self, slots: AnySlots, slot: int) -> bool:
+        return False
+
+
 class AcceptsStalePeers(PeerDisks):
     """Accepts a peer that runs from a stale data directory."""
 

@@ -28,6 +28,7 @@ OUTCOMES = {
     "replicas differ": "same-state",
     "a client can no longer find the cluster": "clients-go-on",
     "a node leaves while others need it": "removed-is-free",
+    "a membership change undoes a newer one": "changes-are-serial",
     "a lock has too many holders": "locks-exclude",
     "two lock holders get the same fencing token": "tokens-rise",
     "an old holder's write succeeds": "old-tokens-fail",

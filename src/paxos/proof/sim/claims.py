@@ -392,6 +392,12 @@ OF_A_LOG = (
         sometimes="A node learns the cluster ID from a snapshot.",
     ),
     Invariant(
+        "changes-are-serial",
+        always="A membership change is proposed only when the members that it replaces are final.",
+        source="Ours: a change replaces the whole member list",
+        sometimes="A membership change is proposed.",
+    ),
+    Invariant(
         "removed-is-free",
         always=(
             "A removed node reports that it can be shut down only once every phase-1 quorum of "

@@ -1,10 +1,14 @@
 """Checks membership changes: the replies to their requests, and when they take effect."""
 
+from typing import cast
+
 from paxos.engine import rpc
 from paxos.log.entries import Change, Configuration
+from paxos.log.messages import AcceptIn, LogMessage
 from paxos.proof.scenario import trace
 from paxos.proof.scenario.log_checker import Witness
 from paxos.proof.sim.claims import Verdicts
+from paxos.proof.sim.log.cluster import LogCluster
 from paxos.proof.sim.log.commands import Applied
 
 
@@ -15,15 +19,25 @@ def _node_ids(configuration: Configuration) -> list[str]:
 class ChangeChecker:
     """Checks that an acknowledged change is chosen, and that a refused one never is."""
 
-    def __init__(self, witness: Witness, window: int, verdicts: Verdicts) -> None:
+    def __init__(self, witness: Witness, cluster: LogCluster, verdicts: Verdicts) -> None:
         self._witness = witness
         self._verdicts = verdicts
-        self._window = window
-        self._quorums = [witness.configurations.newest.quorums] * window
+        self._cluster = cluster
+        self._quorums = [witness.configurations.newest.quorums] * cluster.window
         """The quorums of each slot. `Witness` computes them with the same code as the nodes."""
 
         self._requested: dict[trace.Question[rpc.LogCall], list[str]] = {}
         """The sorted node IDs in each request that was not refused."""
+
+    def on_left(self, left: trace.Left) -> None:
+        message = cast("LogMessage[bytes]", left.envelope.message)
+        if not (isinstance(message, AcceptIn) and isinstance(message.proposal.value, Change)):
+            return
+        self._verdicts.reach("changes-are-serial")
+        first_open = self._witness.chosen_below
+        if message.slot > first_open and self._cluster.serial_changes:
+            action = f"{left.envelope.sender.node_id} proposes a change in slot {message.slot}"
+            self._verdicts.report("changes-are-serial", f"{action}, but slot {first_open} is open")
 
     def on_heard(self, heard: trace.Heard[rpc.LogCall]) -> None:
         call = heard.question.call
@@ -43,7 +57,7 @@ class ChangeChecker:
 
     def on_applied(self, applied: Applied) -> None:
         """Check the slot whose members this entry determines, and the slot of the entry itself."""
-        determined = applied.slot + self._window
+        determined = applied.slot + self._cluster.window
         if determined != len(self._quorums):
             return  # another node was first
         if isinstance(applied.entry, Change):

@@ -86,7 +86,7 @@ class LogChecker(Checker):
             self._reads,
             self._nodes,
             StateChecker(stage, verdicts),
-            ChangeChecker(self.witness, self._cluster.window, verdicts),
+            ChangeChecker(self.witness, self._cluster, verdicts),
         ]
         if self._cluster.origins:
             self.observers.append(OriginChecker(stage, verdicts))

@@ -104,6 +104,11 @@ class LogCluster:
     exceeds the budget waits for a tick.
     """
 
+    serial_changes: int = 0
+    """1 if a membership change waits for all earlier slots, as in a real server. With 0, it is
+    pipelined as in releases up to 0.5.0, whose recorded scenarios depend on each message.
+    """
+
     kind: ClassVar[str] = "log"
     abstract_time: ClassVar[bool] = False
 

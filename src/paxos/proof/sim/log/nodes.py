@@ -32,8 +32,11 @@ from paxos.engine.thrifty import Thrifty
 from paxos.immutable import Immutable
 from paxos.log.entries import Configurations, Entry, Limits
 from paxos.log.log_node import LogNode
+from paxos.log.proposer import LogProposer
 from paxos.log.slots import LogState
 from paxos.messages import Envelope, Identity
+from paxos.proof.rules.breakage import Breakage
+from paxos.proof.rules.members import PipelinesChanges
 from paxos.proof.scenario import trace
 from paxos.proof.scenario.cluster import data_dir_of
 from paxos.proof.scenario.commands import Link
@@ -383,6 +386,8 @@ class LogMemory:
             self.identity, store.state, limits=limits, timing=cluster.timing, now=now,
             lease=cluster.terms,
         )  # fmt: skip
+        if not cluster.serial_changes:
+            breakage = _with_pipelined_changes(breakage)
         # Unless the cluster is adaptive, timeouts and admission ignore the measured delays.
         adaptive_class: Any = breakage.part(LogService[KeyValueMachine])
         service_class: type[LogService[Any]] = (
@@ -504,6 +509,16 @@ def _fixed(mutant: Any) -> type[FixedService]:
     """Return the `FixedService` class for this mutant."""
     is_none = mutant is LogService[KeyValueMachine]
     return FixedService if is_none else type("Fixed", (mutant, FixedService), {})
+
+
+@lru_cache
+def _with_pipelined_changes(breakage: Breakage) -> Breakage:
+    """Return the same mutants, with a proposer that does not wait to propose a change."""
+    mutant: Any = breakage.part(LogProposer[bytes])
+    proposer: type = PipelinesChanges
+    if mutant in breakage.classes and mutant is not PipelinesChanges:
+        proposer = type(mutant)("Pipelined", (mutant, PipelinesChanges), {})
+    return Breakage((proposer, *breakage.classes))
 
 
 def _draw(*seed: object) -> float:

@@ -419,6 +419,7 @@ def draw_cluster(
         thrifty=cluster_plan.rng_for(seed, "thrifty").choice((0.0, 0.0, 0.01, 0.04)),
         adaptive=1,
         handshakes=1,
+        serial_changes=1,
         mutants=mutants,
     )
 
