@@ -127,12 +127,15 @@ class DirectClient:
 
         self._planned[name] += [time_out] * ALWAYS
 
-    def delay(self, name: str, seconds: float) -> None:
-        """Send the request late, whatever its timeout."""
+    def delay(self, name: str, seconds: float, *, reply: float = 0) -> None:
+        """Send the request late, whatever its timeout. Its result takes `reply` more seconds."""
 
         async def delay(send: Send, _timeout: float) -> Any:
             await asyncio.sleep(seconds)
-            return await send()
+            result = await send()
+            if reply:
+                await asyncio.sleep(reply)
+            return result
 
         self._planned[name] += [delay] * ALWAYS
 

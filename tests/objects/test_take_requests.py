@@ -10,6 +10,7 @@ from msgspec.msgpack import encode
 from objects.direct import DirectCluster, without_nodes
 from paxos.objects import Queue
 from paxos.objects._machine.batches import MAX_BATCH_BYTES
+from paxos.objects.lease_client import LONGEST_SILENCE
 from paxos.objects.queue_hints import MIN_READY_STREAK
 
 
@@ -74,3 +75,40 @@ async def test_a_batch_that_cannot_work_is_tried_once(local: DirectCluster, vers
     queue = await backlog(local, items)
     assert [await take(queue) for _ in items] == items
     assert local.client.sent.count("take_many") == 1
+
+
+@pytest.mark.parametrize("workers", [1, 2])
+@without_nodes
+async def test_closing_refunds_a_batch_that_its_refund_overtook(local: DirectCluster, workers):
+    async with local.connect("worker") as worker:
+        queue = await backlog(worker, [b"a", b"b"], max_attempts=1, dead_letters="dead")
+        worker.client.delay("take_many", 0.2)
+        tasks = [asyncio.create_task(take(queue)) for _ in range(workers)]
+        await asyncio.sleep(0.1)
+        for task in tasks:
+            task.cancel()
+        await asyncio.wait(tasks)
+    assert sorted(await local.queue[bytes]("jobs").copy()) == [b"a", b"b"]
+
+
+@without_nodes
+async def test_a_renewal_does_not_fail_the_item_of_a_canceled_batch(local: DirectCluster) -> None:
+    queue = await backlog(local, [b"a"], max_attempts=1, dead_letters="dead")
+    local.client.delay("take_many", 0.2, reply=LONGEST_SILENCE + 1)
+    async with local.lock("keeps the lease"):
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(take(queue), 0.1)
+        await asyncio.sleep(LONGEST_SILENCE + 2)
+    assert await queue.copy() == [b"a"]
+
+
+@without_nodes
+async def test_a_batch_does_not_overtake_a_waiting_worker(local: DirectCluster) -> None:
+    queue = await backlog(local, [])
+    async with local.connect("other") as other:
+        waiting = asyncio.create_task(take(other.queue[bytes]("jobs")))
+        await asyncio.sleep(0.1)
+        await queue.put(b"a")
+        with pytest.raises(TimeoutError, match=r"'jobs' was not granted in time$"):
+            await queue.take(timeout=0.1).__aenter__()
+        assert await waiting == b"a"

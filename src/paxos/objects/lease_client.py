@@ -115,6 +115,7 @@ class LeaseClient(OldLeaseClientMethods):
 
         self._requests: dict[int, LockRequest] = {}
         self._batches: dict[BatchRequest, None] = {}  # those that are not done
+        self._sent_batches: set[BatchRequest] = set()  # those in flight, even if canceled
         self._next_claim = 1
         self._releases: dict[Release, None] = {}  # an ordered set
         self._polled_under = 0
@@ -131,6 +132,11 @@ class LeaseClient(OldLeaseClientMethods):
     def pending_releases(self) -> int:
         """How many releases and acknowledgments the log has yet to answer."""
         return len(self._releases)
+
+    @property
+    def pending_batches(self) -> int:
+        """How many batches the log has yet to answer."""
+        return len(self._sent_batches)
 
     @property
     def requests(self) -> list[LockRequest]:
@@ -275,7 +281,7 @@ class LeaseClient(OldLeaseClientMethods):
         self._is_renewing = True
         held_tokens = self._claims_to_renew()
         # The log drops the claims below this number that the renewal does not name.
-        in_flight = [batch.first for batch in self._batches if batch.lease]
+        in_flight = [batch.first for batch in self._sent_batches]
         drop_below = min(in_flight, default=self._next_claim)
         if len(held_tokens) > MAX_RENEWED:  # check only the locks, and drop nothing
             held_tokens = self._fencing_tokens_of_locks()
@@ -438,9 +444,14 @@ class LeaseClient(OldLeaseClientMethods):
         batch.lease = lease
         batch.first = self._next_claim
         self._next_claim += batch.limit
+        self._sent_batches.add(batch)
+
+        def end_flight() -> None:
+            batch.lease = 0
+            self._sent_batches.discard(batch)
 
         def answered(result: Batch | None, now: float) -> None:
-            batch.lease = 0
+            end_flight()
             if result is None:
                 self._on_lease_ended(lease)
             elif batch in self._batches and lease == self.lease and now < self.good_until:
@@ -449,7 +460,7 @@ class LeaseClient(OldLeaseClientMethods):
                 self._refund(lease, batch.first, len(result.items))
 
         def refused(refusal: Refusal, now: float) -> None:
-            batch.lease = 0
+            end_flight()
             batch.send_at = now + RETRY_DELAY
             if refusal is Refusal.UNSUPPORTED:
                 batch.is_unsupported = True

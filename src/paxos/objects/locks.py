@@ -369,16 +369,24 @@ class Locks(Holds, OldItemMethods, OldLocksMethods):
         for request in self._lease_client.requests:
             if request not in running:
                 self._lease_client.give_back(request)
-        self.lease.step()
-        pending = [
-            task for task in (*self.lease.calls, *self._background_tasks) if task is not closer
-        ]
-        while pending:  # for as long as the cluster answers releases and acknowledgments
-            before = self._lease_client.pending_releases
-            await asyncio.wait(pending, timeout=RELEASE_TIMEOUT)
-            if not 0 < self._lease_client.pending_releases < before:
-                break
+        await self._finish_calls(closer)
         await self.lease.close()
+
+    async def _finish_calls(self, closer: object) -> None:
+        """Wait for as long as the cluster answers batches, releases and acknowledgments."""
+        client = self._lease_client
+        while True:
+            self.lease.step()
+            tasks = (*self.lease.calls, *self._background_tasks)
+            pending = [task for task in tasks if task is not closer]
+            if not pending:
+                return
+            batches = client.pending_batches
+            releases = client.pending_releases
+            await asyncio.wait(pending, timeout=RELEASE_TIMEOUT)
+            may_have_new_refunds = client.pending_batches < batches
+            if not (may_have_new_refunds or 0 < client.pending_releases < releases):
+                return
 
     async def _return_handles(self) -> None:
         """Give back all handles, newest first, because each item returns to the front.
