@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import sys
 
 import pytest
 
@@ -274,3 +275,20 @@ async def test_a_waiter_under_a_new_lease_leaves_no_poll_behind(local: DirectClu
         assert waiter.client.sent.count("open_lease") == 2
         waiter.client.fail("end_lease", UnreachableError("no node is up"))
     assert other_tasks() == set()
+
+
+@pytest.mark.skipif(sys.version_info < (3, 12), reason="needs eager tasks")
+@without_nodes
+async def test_eager_calls_that_fail_at_once_do_not_recurse(
+    local: DirectCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def refuse(*_arguments: object) -> None:
+        raise OverloadedError("too busy")
+
+    alive = local.dict[str, int]("alive")
+    await alive.set("web", 0, ephemeral=True)
+    asyncio.get_running_loop().set_task_factory(asyncio.eager_task_factory)
+    monkeypatch.setattr(local.client, "submit", refuse)
+    writes = [alive.set("web", number, ephemeral=True) for number in range(300)]
+    errors = await asyncio.gather(*writes, return_exceptions=True)
+    assert {type(error) for error in errors} == {OverloadedError}

@@ -299,8 +299,12 @@ class LeaseDriver:
             order.answered(result, clock())
             if isinstance(order.about, KeyWrite) and order.about.has_ended:
                 self._end_write(order.about, None)
-        self._forget(asyncio.current_task())
-        self.step_promptly()
+        task = asyncio.current_task()
+        if task in self.calls or task is self._poller:
+            self._forget(task)
+            self.step_promptly()
+        else:  # an eager task can end inside the step that creates it
+            self.step_soon()
 
     async def _call(self, order: PendingCall) -> Any:
         call = order.call
