@@ -372,3 +372,13 @@ async def test_a_batched_command_reaches_the_service_before_a_later_input(log_of
         world.feed_soon(Called(Asker(replies), rpc.Submit(1, b"invalid")))
         world.feed(Stop())  # after which the command would be redirected instead
         assert [type(reply) for reply in replies] == [rpc.Declined]
+
+
+def test_a_timeout_of_nan_abandons_its_command_under_uvloop(log_of_one: LogLoopback) -> None:
+    async def call() -> None:
+        async with log_of_one.client() as client:
+            with pytest.raises(UnreachableError):
+                await client.call(Ledger.add.call("tea"), timeout=float("nan"))
+            assert not client._answers
+
+    uvloop.run(call())

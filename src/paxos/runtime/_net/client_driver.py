@@ -217,7 +217,8 @@ class ClientDriver:
         caller.begin(operation)
         self._perform_soon(is_alone=len(self._answers) == 1)
         # A timer is much cheaper than `asyncio.timeout`. Set it last, while the node is working.
-        timer = loop.call_later(operation.timeout, self._wake, operation, context=self._context)
+        delay = max(0.0, operation.timeout)  # also for NaN, which uvloop would reject too late
+        timer = loop.call_later(delay, self._wake, operation, context=self._context)
         try:
             await woken
         finally:
