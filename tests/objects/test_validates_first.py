@@ -14,6 +14,8 @@ from msgspec.msgpack import decode, encode
 from msgspec.structs import astuple
 
 from objects.commands import random_calls
+from paxos.objects._machine import grant_times, suspects
+from paxos.objects._machine.lapsed_keys import KEEPS_REWRITTEN
 from paxos.objects._machine.store import LARGEST, digest_of
 from paxos.objects.machine import Objects
 from paxos.objects.records import Retry, Source, Watched
@@ -62,6 +64,37 @@ def more_calls(rng, last_change):
     ]
 
 
+class Cramped(Objects):
+    """Reaches every limit within a few commands."""
+
+    max_change_bytes = 20
+    max_removed = 2
+    max_returned = 2
+    max_lapsed = 2
+    max_lapsed_bytes = 1
+
+
+def crashing_workers(objects, rng):
+    """Yield the calls of clients whose leases keep expiring while they have jobs and keys."""
+    sources = [Source("jobs", "queue", Retry(0, 3, "mail"))]
+    while True:
+        lease = KEEPS_REWRITTEN + rng.randrange(2)
+        if lease not in objects.leases:
+            yield Objects.open_lease.call(lease, 1000)
+        place = "a", "dict", b"%d" % rng.randrange(6)
+        number = rng.choice([0, *objects._taken_by(lease)])
+        yield rng.choice(
+            [
+                *[Objects.append.call("jobs", "queue", encode(objects.last))] * 2,
+                *[Objects.take_many.call(sources, True, 3, lease, objects.token + 1)] * 2,
+                rng.choice([Objects.finish, Objects.release]).call(lease, number),
+                Objects.put_under.call(*place, b"0", lease, []),
+                Objects.put_keeping.call(*place, b"1", 0),
+                Objects.elapse.call(objects.now, 400, objects.timers_set),
+            ]
+        )
+
+
 def failing_transaction(*place):
     """Return a command that removes a key, and is then undone."""
     return Objects.transact.call({}, [Objects.remove.call(*place).payload, b"invalid"])
@@ -102,7 +135,7 @@ def state_of(objects):
     return {name: with_types(getattr(objects, name)) for name in objects._attributes}
 
 
-def compare(cls, seed, version, steps):
+def compare(cls, seed, version, steps, workload=random_calls):
     """Run random calls with and without undo. Return the names of those that have succeeded."""
     rng = random.Random(seed)
     fast = type("Fast", (cls,), {"max_changes": 5})()
@@ -111,7 +144,7 @@ def compare(cls, seed, version, steps):
     reference.active_version = version
     names = declared(version)
     succeeded = set()
-    calls = random_calls(reference, rng)
+    calls = workload(reference, rng)
     for _ in range(steps // 50):
         expected = [*reference.snapshot()]
         in_progress = fast.snapshot() if rng.random() < 0.5 else [*fast.snapshot()]
@@ -137,6 +170,15 @@ def test_a_short_run_has_the_same_results_and_states_as_with_undo():
 @pytest.mark.parametrize("seed", LONG_SEEDS)
 def test_every_declared_method_has_the_same_results_and_states_as_with_undo(seed, version):
     assert compare(Objects, seed, version, 1000) >= declared(version)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("workload", [random_calls, crashing_workers])
+@pytest.mark.parametrize("seed", LONG_SEEDS)
+def test_reaching_a_limit_gives_the_same_states_as_with_undo(seed, workload, monkeypatch):
+    monkeypatch.setattr(grant_times, "MAX_RECORDS", 3)
+    monkeypatch.setattr(suspects, "MAX_SUSPECTS", 3)
+    assert compare(Cramped, seed, Objects.version, 500, workload)
 
 
 def test_the_comparison_finds_a_command_that_validates_too_late():
