@@ -260,7 +260,7 @@ class FirstEntry:
         are_all_connected = {node.node_id, *connected}.issuperset(node.log.voters)
         is_due = are_all_connected or now >= elected_at + node.heartbeats.timeout
         # An earlier leader may have left commands behind. Then it is too late for an origin.
-        # If the window waits for the disk, this leader's own first entry may still be queued.
+        # This leader's own first entry may also still be queued, waiting for a disk sync.
         proposer = node.log.proposer
         is_idle = proposer.next_slot == replica.applied_below and not proposer.queue
         if is_due and is_idle and node.log.may_change_members:

@@ -138,7 +138,11 @@ class PendingRequests:
         """The queries that wait only for time to run."""
 
         self._tickets = numbers_from(0)
+        """Sequence numbers, which keep the queries for one slot in arrival order."""
+
         self._is_held = False
+        """Whether the replica must stay unchanged, while a snapshot is taken or installed."""
+
         self._unapplied: deque[tuple[int, Entry[bytes]]] = deque()
         """The chosen entries, with their slots, that wait for `release` or for the next tick."""
 

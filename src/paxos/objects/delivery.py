@@ -80,7 +80,7 @@ class Consumer(Generic[V]):
 
     @property
     def source(self) -> Source:
-        """The queue and its options, as commands name them."""
+        """The queue and its options, in the form that commands take."""
         return Source(self.name, self.kind, self.retry)
 
     @property

@@ -225,20 +225,21 @@ class Holds:
 
     async def _wait_for_release(self, request: LockRequest, timeout: float) -> None:
         """Wait for the answer to a release or an acknowledgment, which continues in any case."""
-        if self._has_ended(request):
+        if self._is_release_over(request):
             return
         loop = asyncio.get_running_loop()
         answered: asyncio.Future[None] = loop.create_future()
         self._ending[answered] = request
-        timer = loop.call_later(timeout, _wake, answered)  # `asyncio.wait` would resume later
+        # A timer, because `asyncio.wait` would take an extra iteration of the event loop.
+        timer = loop.call_later(timeout, _wake, answered)
         try:
             await answered
         finally:
             timer.cancel()
             del self._ending[answered]
 
-    def _has_ended(self, request: LockRequest) -> bool:
-        """Whether no answer to a release or an acknowledgment is worth waiting for."""
+    def _is_release_over(self, request: LockRequest) -> bool:
+        """Whether the release or acknowledgment was answered, or its answer no longer matters."""
         return self.lease.is_closed or request.is_lost or request.releases == 0
 
     def unavailable(self, what: str) -> UnavailableError:
@@ -393,7 +394,7 @@ class Holds:
     def _update(self, now: float) -> None:
         """Wake the waiters, and cancel the blocks that have lost their locks."""
         for answered, request in self._ending.items():
-            if self._has_ended(request):
+            if self._is_release_over(request):
                 _wake(answered)
         if self.lease.is_closed:
             self._fail_waiters(MisuseError(CLOSED), about=None)

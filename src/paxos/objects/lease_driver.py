@@ -233,7 +233,7 @@ class LeaseDriver:
             self._is_step_scheduled = True
 
     def step_promptly(self) -> None:
-        """Step now, unless other commands are in flight, whose outcomes may share the step."""
+        """Step now if idle. Otherwise, step soon, so that one step can handle several replies."""
         if self._is_step_scheduled or self.calls:
             self.step_soon()
         else:
@@ -276,7 +276,7 @@ class LeaseDriver:
         task.add_done_callback(self._forget)  # in case it is canceled
 
     def _forget(self, ended: asyncio.Task[None] | None) -> None:
-        """Free a task, whose context variables may refer to a discarded client."""
+        """Drop a finished task, because its context variables could keep a client alive."""
         if ended in self.calls:
             self.calls.remove(ended)
         if self._poller is ended:
@@ -301,7 +301,7 @@ class LeaseDriver:
                 self._end_write(order.about, None)
         task = asyncio.current_task()
         if task in self.calls or task is self._poller:
-            self._forget(task)
+            self._forget(task)  # first, so that this call no longer counts as in flight
             self.step_promptly()
         else:  # an eager task can end inside the step that creates it
             self.step_soon()

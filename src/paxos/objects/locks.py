@@ -165,7 +165,10 @@ class Locks(Holds, OldItemMethods, OldLocksMethods):
         # A shutdown refunds the attempt of a block that it interrupts, if attempts are counted.
         is_shutdown = None if source.retry is None else observe_shutdown()
         taken = await self._take_if_ready(source, timeout)
-        hold = taken.hold if taken else await self._claim_item(source, time_until(deadline), ITEM)
+        if taken is None:
+            hold = await self._claim_item(source, time_until(deadline), ITEM)
+        else:
+            hold = taken.hold
         async with self._block(hold):
             if taken is None:
                 taken = await self._fetch_item(hold, source.retry, deadline)
@@ -181,7 +184,8 @@ class Locks(Holds, OldItemMethods, OldLocksMethods):
     async def _take_if_ready(self, source: Source, timeout: float | None) -> TakenItem | None:
         """Try a batch of one, if the queue probably has an item.
 
-        That takes one round trip, and a claim takes two or three. But only a claim can wait.
+        A batch needs one round trip, while a claim needs two or three. But only a claim can wait
+        for an item to arrive.
         """
         hint = self.hints.of(source.name)
         if not hint.is_usually_ready or self._clock() < self.hints.try_batches_at:
@@ -373,7 +377,10 @@ class Locks(Holds, OldItemMethods, OldLocksMethods):
         await self.lease.close()
 
     async def _finish_calls(self, closer: object) -> None:
-        """Wait for as long as the cluster answers batches, releases and acknowledgments."""
+        """Wait for pending batches, releases and acknowledgments while they make progress.
+
+        `closer` is the task that closes the client, which must not wait for itself.
+        """
         client = self._lease_client
         while True:
             self.lease.step()
@@ -381,11 +388,13 @@ class Locks(Holds, OldItemMethods, OldLocksMethods):
             pending = [task for task in tasks if task is not closer]
             if not pending:
                 return
-            batches = client.pending_batches
-            releases = client.pending_releases
+            batches_before = client.pending_batches
+            releases_before = client.pending_releases
             await asyncio.wait(pending, timeout=RELEASE_TIMEOUT)
-            may_have_new_refunds = client.pending_batches < batches
-            if not (may_have_new_refunds or 0 < client.pending_releases < releases):
+            # The items of a batch that was answered just now still have to be given back.
+            was_batch_answered = client.pending_batches < batches_before
+            are_releases_draining = 0 < client.pending_releases < releases_before
+            if not (was_batch_answered or are_releases_draining):
                 return
 
     async def _return_handles(self) -> None:

@@ -31,7 +31,7 @@ class QueueHint:
     """The hash of the undecodable item that was logged last."""
 
     ready_streak: int = 0
-    """How many claims of `take` in a row got an item that a batch would have got too."""
+    """How many consecutive claims found an item that was ready, and small enough for a batch."""
 
     @property
     def is_usually_ready(self) -> bool:
@@ -39,7 +39,7 @@ class QueueHint:
         return self.ready_streak >= MIN_READY_STREAK
 
     def record_claim(self, request: LockRequest, item: bytes) -> None:
-        """Record that a claim of `take` has got this item."""
+        """Record that `take` received this item through a claim."""
         if request.has_waited or len(item) > MAX_BATCH_BYTES:
             self.ready_streak = 0
         else:

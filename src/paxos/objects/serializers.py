@@ -206,9 +206,10 @@ _coder_for_class = lru_cache(maxsize=256)(Coder[Any])
 
 
 def coder_for(annotation: Any) -> Coder[Any]:
-    """Return a coder. Inspecting a type is slow, and every transaction declares its types again.
+    """Return the coder for a type, from a cache if the type is a class.
 
-    Only classes are cached. Other annotations may be equal without being the same, or unhashable.
+    Inspecting a type is slow, and every transaction declares its types again. Other annotations
+    make poor cache keys: some are unhashable, and different ones can compare equal.
     """
     return _coder_for_class(annotation) if isinstance(annotation, type) else Coder(annotation)
 

@@ -95,8 +95,8 @@ class LogClient(ClientDriver):
 
     rng: random.Random
 
-    _polls_until = -NEVER
-    """Until when watches poll, because the node does not support long polls."""
+    _fallback_until = -NEVER
+    """Watches use ordinary queries until this time, because the node lacks long polls."""
 
     async def call(self, call: Call[R], *, timeout: float = DEFAULT_TIMEOUT) -> R:
         """Apply a command of a typed state machine, and return its result.
@@ -200,7 +200,7 @@ class LogClient(ClientDriver):
         if len(query) > wire.MEMBERS_BYTES:  # any node accepts shorter queries
             self._cluster.require_value(query)
         loop = asyncio.get_running_loop()
-        if loop.time() >= self._polls_until:
+        if loop.time() >= self._fallback_until:
             long_poll = rpc.Ask(UNNUMBERED, when_changed(query, known), stale=False)
             with suppress(RefusedError):  # an earlier release: fall back to polling
                 reply = await self._read(long_poll, timeout)
@@ -214,8 +214,8 @@ class LogClient(ClientDriver):
         # The node does not support long polls, so run an ordinary query.
         reply = await self._read(rpc.Ask(UNNUMBERED, query, stale=False), timeout)
         answer = _outcome(reply).value()
-        if loop.time() >= self._polls_until:
-            self._polls_until = loop.time() + POLL_FALLBACK_PERIOD
+        if loop.time() >= self._fallback_until:
+            self._fallback_until = loop.time() + POLL_FALLBACK_PERIOD
         if answer != known:
             return answer
         await asyncio.sleep(POLL_INTERVAL)

@@ -222,7 +222,7 @@ class MachineMethod(Generic[S, P, R]):
         self.kind = kind
         self.since = since
         self.validates_first_since = NEWEST
-        """The version from which the method runs without undo.
+        """The version from which the method runs without undo. By default, it never does.
 
         :meta private:
         """
@@ -299,6 +299,7 @@ class MachineMethod(Generic[S, P, R]):
             if machine.active_version < self.validates_first_since or machine._always_undoes:  # pyright: ignore[reportPrivateUsage] - same module
                 run = changes.run if self.kind == "command" else changes.run_and_undo
                 return run(state, self._answer, (machine, arguments, changes.journal))
+            # The method validates first, so neither its changes nor its result need checks.
             function: Callable[..., R] = self.function
             values = (machine, *astuple(arguments))
             if self.kind == "command":
@@ -369,16 +370,18 @@ def validates_first(*, since: int = 1) -> Callable[[M], M]:
 
     A query must change nothing. A command must meet these conditions:
 
-    - It raises nothing but `CommandError` after its first change.
+    - After its first change, it raises only `CommandError`, which never undoes changes anyway.
     - It stores only values that a snapshot would restore unchanged.
     - It assigns no dict, list or record to an attribute or a field, and does not call `apply`.
 
-    The result of either must contain no dict of the state, and no field that is newer than `since`.
-    The tests and the simulator also run such methods with undo, and compare the states.
+    The method's result is encoded as is, so it must not contain a dict from the state, or a field
+    that is newer than `since`. Nothing enforces these conditions at run time. Instead, the tests
+    and the simulator run each such method with and without undo, and compare the states.
 
     Args:
-        since: The version from which this applies. If forged calls can make a command fail halfway,
-            choose a version that no release runs with undo. Then all nodes still agree.
+        since: The first version in which the method runs without undo. If a forged call can make
+            it fail halfway, use an unreleased version. Otherwise, older nodes would undo the
+            partial change, and newer nodes would keep it.
     """
 
     def mark(method: M) -> M:
@@ -434,7 +437,7 @@ class TypedStateMachine(StateMachine):
     undoes_failures: ClassVar[bool] = True
 
     _always_undoes: ClassVar[bool] = False
-    """Whether to ignore `validates_first`. The simulator compares both kinds of machine."""
+    """Whether to ignore `validates_first`. The simulator sets it to verify that declaration."""
 
     _may_use_heapq: ClassVar[bool] = True
     """False skips the search for `heapq`, which delays the first use of each command."""

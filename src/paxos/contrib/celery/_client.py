@@ -29,7 +29,7 @@ _PROBE_WAIT: Final = 0.1
 
 _RETRY_DELAY: Final = 1.0
 _MAX_RETRY_DELAY: Final = 10.0
-"""The seconds between the attempts of a cleanup double up to this limit."""
+"""The longest delay between attempts of a cleanup, in seconds."""
 
 _MAX_CLEANUPS: Final = 10_000
 """How many cleanups wait for the end of an outage. The rest is left to the end of the lease."""

@@ -51,7 +51,10 @@ def slots_to_see(read_number: int) -> int:
 
 
 class UntimedNode(BareLog):
-    """The parts of a `LogNode` that do not depend on time. All steps but ticks run that class."""
+    """The parts of a `LogNode` that do not depend on time.
+
+    Every step except a tick runs the real `LogNode`.
+    """
 
     node_class: type[LogNode[str]]
     reads: Reads

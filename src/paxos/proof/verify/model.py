@@ -169,7 +169,7 @@ class NodeModel(ABC):
     """Whether a node may send something without changing its own state."""
 
     checks_replies = False
-    """Whether such a reply may claim more than what was checked when its sender learned it."""
+    """Whether to check such replies too, because they can assert facts that no step has checked."""
 
     steps_wait = False
     """Whether every step that sends nothing is deferred, even if it saves state. If so, a crash may

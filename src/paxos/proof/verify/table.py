@@ -410,7 +410,7 @@ class Table:
         return [move for move in moves if move.is_reply]
 
     def _is_harmless(self, result: StepResult) -> bool:
-        """Whether the step is not wrong in itself, and no later verdict depends on its messages."""
+        """Whether the step violates nothing by itself, and no later check needs its messages."""
         judgement = result.judgement
         if result.sent & self.judge.remembered or (judgement and judgement.wrong):
             return False
@@ -475,7 +475,7 @@ class Table:
         return [self._end_of(at, path, self.arriving(at, state)) for at, path in enumerate(starts)]
 
     def _end_of(self, node: int, path: Path, arriving: list[int]) -> Path:
-        visited = {path.local}  # duplicates of messages may lead a node in a cycle
+        visited = {path.local}  # duplicate messages can return a node to an earlier state
         while True:
             for number in (*self.own_actions(node, path.local).duties, *arriving):
                 result = self.result((node, path.local, number, True))

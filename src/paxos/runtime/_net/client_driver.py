@@ -55,7 +55,7 @@ class NodeConnection(asyncio.Protocol):
     def __init__(self, client: ClientDriver, *, has_tls: bool) -> None:
         self.transport: asyncio.Transport | None = None
         self.may_identify = True
-        """False if the node's release has no cluster IDs. Only earlier programs read this."""
+        """False if the node's release has no cluster IDs. Kept only for compatibility."""
 
         self._client = client
         self._frames = wire.Frames(MAX_ENTRY_BYTES + wire.CALL_OVERHEAD)
@@ -216,8 +216,8 @@ class ClientDriver:
         self._answers[operation] = woken
         caller.begin(operation)
         self._perform_soon(is_alone=len(self._answers) == 1)
-        # A timer is much cheaper than `asyncio.timeout`. Set it last, while the node is working.
-        delay = max(0.0, operation.timeout)  # also for NaN, which uvloop would reject too late
+        # A timer is much cheaper than `asyncio.timeout`. Set it last, so the request leaves sooner.
+        delay = max(0.0, operation.timeout)  # also turns NaN, which uvloop rejects, into 0
         timer = loop.call_later(delay, self._wake, operation, context=self._context)
         try:
             await woken

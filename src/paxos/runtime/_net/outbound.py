@@ -409,7 +409,9 @@ class Link:
                     delay = FIRST_RETRY  # only a lasting connection resets the backoff
             jitter_factor = 0.5 + self._jitter() / 2
             await self._back_off(delay * jitter_factor)
-            delay = min(2 * delay, LAST_RETRY / len(self._addresses))
+            # The delays of one pass over all addresses add up to at most `LAST_RETRY` seconds.
+            max_delay = LAST_RETRY / len(self._addresses)
+            delay = min(2 * delay, max_delay)
 
     async def _back_off(self, seconds: float) -> None:
         self._awake.clear()

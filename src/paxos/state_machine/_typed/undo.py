@@ -204,7 +204,7 @@ class Changes:
             journal.close()
 
     def run_without_undo(self, state: State, run: Callable[..., R], args: tuple[object, ...]) -> R:
-        """Run a command that `validates_first`."""
+        """Run a command marked `@validates_first`, without logging or checking its changes."""
         journal = self.journal
         if journal.is_open:  # the outer command may still fail
             return run(*args)
@@ -224,7 +224,7 @@ class Changes:
                 self._track_new_values(state)
 
     def _track_new_values(self, state: State) -> None:
-        """Replace the new dicts, lists and records by copies that later commands can undo."""
+        """Replace the new dicts, lists and records with copies whose changes can be undone."""
         try:
             self._settle_values(state)
         except BaseException as error:
