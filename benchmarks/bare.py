@@ -5,7 +5,7 @@ collects the next batch while the current one is being synced. It sends each bat
 and to its own disk in parallel, and replies when two of the three have synced it. Records have a
 checksum, and every process keeps the values in a dict, as a replica would.
 
-Usage: python benchmarks/bare.py NUMBER FOLDER PORT PORT PORT, where NUMBER is 0, 1 or 2.
+Usage: python benchmarks/bare.py NUMBER DIRECTORY PORT PORT PORT, where NUMBER is 0, 1 or 2.
 """
 
 from __future__ import annotations
@@ -187,10 +187,10 @@ class Client(Framed):
             self.leader.propose(payload, self)
 
 
-async def main(number: int, folder: Path, ports: list[int]) -> None:
+async def main(number: int, directory: Path, ports: list[int]) -> None:
     """Run one of the three processes until it is killed."""
     loop = asyncio.get_running_loop()
-    journal = Journal(folder / f"bare-{number}")
+    journal = Journal(directory / f"bare-{number}")
     if number:
         server = await loop.create_server(lambda: Follower(journal), "127.0.0.1", ports[number])
     else:

@@ -1,6 +1,6 @@
 """A node whose state machine keeps values in a dict, like the baseline in `bare.py`.
 
-Usage: python benchmarks/commit_node.py FOLDER CLUSTER_FILE
+Usage: python benchmarks/commit_node.py DATA_DIR CLUSTER_FILE
 
 It syncs on the event loop, like `paxos node`.
 """
@@ -55,18 +55,18 @@ class Values(StateMachine):
                 self.values[key] = chunk[at - int.from_bytes(size) : at]
 
 
-async def main(folder: Path, cluster_file: Path) -> None:
+async def main(data_dir: Path, cluster_file: Path) -> None:
     """Run the node until SIGTERM."""
     stop = asyncio.Event()
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, stop.set)
-    async with serve_log(read_cluster_file(cluster_file), folder, Values, worker=InlineDisk):
+    async with serve_log(read_cluster_file(cluster_file), data_dir, Values, worker=InlineDisk):
         await stop.wait()
 
 
 if __name__ == "__main__":
-    folder, cluster_file = sys.argv[1:]
-    running = main(Path(folder), Path(cluster_file))
+    data_dir, cluster_file = sys.argv[1:]
+    running = main(Path(data_dir), Path(cluster_file))
     if "PROFILE" in os.environ:  # write one pstats file per node
-        cProfile.run("uvloop.run(running)", f"{os.environ['PROFILE']}-{Path(folder).name}")
+        cProfile.run("uvloop.run(running)", f"{os.environ['PROFILE']}-{Path(data_dir).name}")
     else:
         uvloop.run(running)

@@ -106,26 +106,26 @@ def _cpu(pid: int) -> float:
 
 
 @contextmanager
-def bare(folder: Path) -> Generator[Target]:
+def bare(directory: Path) -> Generator[Target]:
     """Run the three baseline processes of `bare.py`."""
-    folder.mkdir(exist_ok=True)
+    directory.mkdir(exist_ok=True)
     addresses = free_addresses(3)
     ports = [str(each.port) for each in addresses]
     with _processes() as processes:
         for number in (1, 2, 0):
-            command = [sys.executable, str(HERE / "bare.py"), str(number), str(folder), *ports]
+            command = [sys.executable, str(HERE / "bare.py"), str(number), str(directory), *ports]
             processes.append(subprocess.Popen(command))
             _wait_for(addresses[number])
         yield Target("bare", lambda: addresses[0], processes)
 
 
 def etcd_command(
-    folder: Path, name: str, peers: Mapping[str, Address], listen: Address, client: Address
+    directory: Path, name: str, peers: Mapping[str, Address], listen: Address, client: Address
 ) -> list[str]:
     """Return the command for an etcd node that listens for its peers on `listen`."""
     options = {
         "name": name,
-        "data-dir": folder / f"etcd-{name}",
+        "data-dir": directory / f"etcd-{name}",
         "listen-peer-urls": f"http://{listen}",
         "initial-advertise-peer-urls": f"http://{peers[name]}",
         "listen-client-urls": f"http://{client}",
@@ -138,13 +138,13 @@ def etcd_command(
 
 
 @contextmanager
-def etcd(folder: Path) -> Generator[Target]:
+def etcd(directory: Path) -> Generator[Target]:
     """Run three etcd nodes with default settings."""
     addresses = free_addresses(6)
     peers = dict(zip(NAMES, addresses[:3], strict=True))
     with _processes() as processes:
         for name, client in zip(NAMES, addresses[3:], strict=True):
-            command = etcd_command(folder, name, peers, peers[name], client)
+            command = etcd_command(directory, name, peers, peers[name], client)
             processes.append(subprocess.Popen(command))
         for address in addresses[3:]:
             _wait_for(address)
@@ -162,27 +162,27 @@ def etcd(folder: Path) -> Generator[Target]:
 
 
 @contextmanager
-def nodes(folder: Path, kind: str, python: str = sys.executable) -> Generator[Target]:
+def nodes(directory: Path, kind: str, python: str = sys.executable) -> Generator[Target]:
     """Run three Plain Paxos nodes of this kind, each as a process of this interpreter."""
-    folder.mkdir(exist_ok=True)
+    directory.mkdir(exist_ok=True)
     addresses = dict(zip(NAMES, free_addresses(3), strict=True))
     cluster = Cluster(CLUSTER, addresses, Quorums.majority(NAMES), is_log=True)
-    write_cluster_file(folder / "cluster.toml", cluster)
+    write_cluster_file(directory / "cluster.toml", cluster)
     with _processes() as processes:
         for name in NAMES:
-            create_store(cluster, name, folder / name)
-            processes.append(start_node(folder, name, kind, python))
+            create_store(cluster, name, directory / name)
+            processes.append(start_node(directory, name, kind, python))
         for address in addresses.values():
             _wait_for(address)
         yield Target(kind, lambda: addresses[asyncio.run(find_leader(cluster))], processes, python)
 
 
 def start_node(
-    folder: Path, name: str, kind: str, python: str = sys.executable
+    directory: Path, name: str, kind: str, python: str = sys.executable
 ) -> subprocess.Popen[bytes]:
     """Start the process of one node."""
     return subprocess.Popen(
-        [python, str(HERE / SCRIPTS[kind]), str(folder / name), str(folder / "cluster.toml")]
+        [python, str(HERE / SCRIPTS[kind]), str(directory / name), str(directory / "cluster.toml")]
     )
 
 

@@ -1,6 +1,6 @@
 """A node with shared objects and a custom state machine.
 
-Usage: python benchmarks/object_node.py FOLDER CLUSTER_FILE
+Usage: python benchmarks/object_node.py DATA_DIR CLUSTER_FILE
 """
 
 from __future__ import annotations
@@ -14,11 +14,11 @@ from paxos.cli.key_values import KeyValues
 from paxos.objects import join
 
 
-async def main(folder: Path, cluster_file: Path) -> None:
+async def main(data_dir: Path, cluster_file: Path) -> None:
     """Run the node until SIGTERM."""
     ended = asyncio.Event()
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, ended.set)
-    async with join(cluster_file, folder.name, machine=KeyValues, folder=folder):
+    async with join(cluster_file, data_dir.name, machine=KeyValues, data_dir=data_dir):
         await ended.wait()
 
 

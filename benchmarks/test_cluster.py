@@ -41,18 +41,18 @@ pytestmark = pytest.mark.long
 def test_recovery(benchmark: Any, tmp_path: Path, kind: str) -> None:
     """Measure a node's memory after filling a dict, and the time to recover the dict from disk."""
     count = 50 if benchmark.disabled else KEYS
-    folder = tmp_path / "log"
-    with commits.nodes(folder, kind) as target:
+    directory = tmp_path / "log"
+    with commits.nodes(directory, kind) as target:
         with commits.load(target, 64) as run:
             run("write", count)
         memory = max(target.memory())
-        assert asyncio.run(read_back(folder / "cluster.toml", b"%016d" % count)) == VALUE
-    cluster = read_cluster_file(folder / "cluster.toml")
+        assert asyncio.run(read_back(directory / "cluster.toml", b"%016d" % count)) == VALUE
+    cluster = read_cluster_file(directory / "cluster.toml")
     seconds: list[float] = []
 
     def reopen() -> Recovered:
         began = time.perf_counter()
-        found = recover(folder / "A", cluster, with_objects(KeyValues), DEFAULT_LIMITS)
+        found = recover(directory / "A", cluster, with_objects(KeyValues), DEFAULT_LIMITS)
         seconds.append(time.perf_counter() - began)
         found.archive.close()
         return found
@@ -95,7 +95,7 @@ def test_failover(benchmark: Any, tmp_path: Path) -> None:
 
 
 async def kill_leaders(
-    processes: commits.Processes, cluster: Cluster, folder: Path, kills: int
+    processes: commits.Processes, cluster: Cluster, directory: Path, kills: int
 ) -> list[float]:
     """Kill the leader repeatedly. For each kill, return the longest stall of three clients."""
     writers = [Writer(cluster, b"%016d" % number) for number in range(3)]
@@ -116,7 +116,7 @@ async def kill_leaders(
                 await writer.answered.wait()
             gaps.append(max(writer.gap for writer in writers))
             process.wait()
-            processes[commits.NAMES.index(leader)] = commits.start_node(folder, leader, "node")
+            processes[commits.NAMES.index(leader)] = commits.start_node(directory, leader, "node")
             await until_it_follows(cluster, leader)
         for task in tasks:
             task.cancel()

@@ -50,11 +50,11 @@ def decide_by_roles() -> object:
 def decide_by_nodes() -> object:
     nodes: dict[str, Node[str]] = {name: Node.recover(IDENTITIES[name], QUORUMS) for name in "ABC"}
     nodes["A"], messages, _ = nodes["A"].propose("tea")
-    under_way: deque[Envelope[Message[str]]] = deque(messages)
-    while under_way:
-        envelope = under_way.popleft()
+    in_flight: deque[Envelope[Message[str]]] = deque(messages)
+    while in_flight:
+        envelope = in_flight.popleft()
         nodes[envelope.recipient], messages, _ = nodes[envelope.recipient].step(envelope, 0.0)
-        under_way.extend(messages)
+        in_flight.extend(messages)
     return nodes["C"].chosen.value
 
 

@@ -45,10 +45,10 @@ class Unsynced(PosixDisk):
         pass
 
 
-def made(folder: Path, *, synced: bool = True) -> LogStore:
+def made(directory: Path, *, synced: bool = True) -> LogStore:
     owner = Owner("benchmark", "A", "first")
-    create_log_store(folder, owner, THREE, window=64, secret=bytes(16))
-    return open_log_store(folder, disk=None if synced else Unsynced())
+    create_log_store(directory, owner, THREE, window=64, secret=bytes(16))
+    return open_log_store(directory, disk=None if synced else Unsynced())
 
 
 def saver(store: LogStore, commands: int) -> Callable[[], None]:
@@ -66,10 +66,10 @@ def saver(store: LogStore, commands: int) -> Callable[[], None]:
     return save
 
 
-def bare(benchmark: Any, folder: Path, size: int) -> None:
+def bare(benchmark: Any, directory: Path, size: int) -> None:
     """Measure sequential writes of `size` bytes to a preallocated file, with a sync after each."""
     benchmark.extra_info["is_baseline"] = True
-    file = os.open(folder / "bare", os.O_RDWR | os.O_CREAT)
+    file = os.open(directory / "bare", os.O_RDWR | os.O_CREAT)
     os.pwrite(file, bytes(PREALLOCATED), 0)
     os.fsync(file)
     offsets = itertools.cycle(range(0, PREALLOCATED - size, size))

@@ -1,4 +1,4 @@
-"""Lamport's TLA+ specification *Paxos*, written down anew in plain Python. It knows no library.
+"""Lamport's TLA+ specification *Paxos*, rewritten in plain Python without using the library.
 
 Its variables are, for each acceptor, `maxBal`, `maxVBal` and `maxVal`, and the set `msgs`; its
 actions Phase1a, Phase1b, Phase2a, Phase2b. A quorum is any majority; ballots count from 0.
