@@ -1,4 +1,4 @@
-"""Parses the numbers, durations, sizes and file names of all commands.
+"""Parses the numbers, durations, sizes and names of all commands.
 
 argparse prints the message of an `ArgumentTypeError`. Nothing heavy is imported here, so that
 `--help` is fast.
@@ -7,14 +7,20 @@ argparse prints the message of an `ArgumentTypeError`. Nothing heavy is imported
 # ruff: noqa: PTH110, PTH112, PTH116 - `Path` raises for a path that is not accessible
 
 import argparse
+import difflib
 import math
 import os
 import re
 import stat
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from pathlib import Path
 from typing import IO, Final
+
+from paxos.errors import MisuseError
+
+MAX_SUGGESTED = 5
+"""The maximum number of names that an error suggests."""
 
 DECIMAL: Final = r"[0-9]{1,8}(?:\.[0-9]+)?|\.[0-9]+"
 
@@ -199,3 +205,22 @@ def number_list(argument: str) -> tuple[int, ...]:
     if re.fullmatch(r"[0-9]{1,6}(,[0-9]{1,6})*", argument) is None:
         raise argparse.ArgumentTypeError(f"{argument!r} is not a list: write none, or 1,4,9")
     return tuple(map(int, argument.split(",")))
+
+
+def name_in(known: Collection[str], query: str, noun: str, listing: str) -> str:
+    """Resolve a name, ignoring case and separators. A unique number or substring also matches.
+
+    Raises `MisuseError` if no single name matches. `listing` is the command that lists the names.
+    """
+    fragment = re.sub(r"[\s_]+", "-", query.lower())
+    if fragment.isdecimal():  # numbered names start like "03-"
+        fragment = f"{int(fragment):02}-"
+    if fragment in known:
+        return fragment
+    matches = [name for name in known if fragment and fragment in name]
+    if len(matches) == 1:
+        return matches[0]
+    if not matches or len(matches) > MAX_SUGGESTED:
+        matches = difflib.get_close_matches(fragment, known, n=1, cutoff=0.4)
+    hint = f" Did you mean {' or '.join(matches)}?" if matches else ""
+    raise MisuseError(f"there is no {noun} {query!r}.{hint} `paxos {listing}` lists them")

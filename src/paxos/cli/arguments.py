@@ -5,12 +5,10 @@ implements it, and `paxos.cli.main` imports that function on demand.
 """
 
 import argparse
-import difflib
 import json
 import os
-import re
 import sys
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from importlib import import_module
 from itertools import pairwise
 from pathlib import Path
@@ -26,6 +24,7 @@ from paxos.cli.argument_types import (
     file_to_read,
     file_to_write,
     files_on_stdout,
+    name_in,
     node_range,
     number_list,
     positive_duration,
@@ -34,16 +33,12 @@ from paxos.cli.argument_types import (
     whole_number,
 )
 from paxos.cli.terminal import printable
-from paxos.errors import MisuseError
 
 __all__ = ["Command", "files_on_stdout", "name_in", "positive_number", "program", "whole_number"]
 
 # argparse has no public names for these types.
 Subparsers: TypeAlias = "argparse._SubParsersAction[Command]"  # pyright: ignore[reportPrivateUsage] - see above
 ArgumentGroup: TypeAlias = "argparse._ActionsContainer"  # pyright: ignore[reportPrivateUsage] - see above
-
-MAX_SUGGESTED = 5
-"""The maximum number of names that an error suggests."""
 
 JSON_HELP = "print JSON instead of text"
 TIMEOUT_HELP = "how long to wait for a reply (default: 10)"
@@ -194,25 +189,6 @@ def _command(commands: Subparsers, name: str, function: str, text: str, example:
     _add_flag(command, "--json", JSON_HELP)
     command.set_defaults(function=function)
     return command
-
-
-def name_in(known: Collection[str], query: str, noun: str, listing: str) -> str:
-    """Resolve a name, ignoring case and separators. A unique number or substring also matches.
-
-    Raises `MisuseError` if no single name matches. `listing` is the command that lists the names.
-    """
-    fragment = re.sub(r"[\s_]+", "-", query.lower())
-    if fragment.isdecimal():  # numbered names start like "03-"
-        fragment = f"{int(fragment):02}-"
-    if fragment in known:
-        return fragment
-    matches = [name for name in known if fragment and fragment in name]
-    if len(matches) == 1:
-        return matches[0]
-    if not matches or len(matches) > MAX_SUGGESTED:
-        matches = difflib.get_close_matches(fragment, known, n=1, cutoff=0.4)
-    hint = f" Did you mean {' or '.join(matches)}?" if matches else ""
-    raise MisuseError(f"there is no {noun} {query!r}.{hint} `paxos {listing}` lists them")
 
 
 def _add(arguments: ArgumentGroup, name: str, text: str, **settings: Any) -> None:
