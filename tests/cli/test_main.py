@@ -101,6 +101,14 @@ def test_help_lists_each_command_in_exactly_one_group() -> None:
     assert sorted(listed) == sorted(parser.subcommands)
 
 
+def test_each_command_is_the_same_if_unrelated_ones_are_left_out() -> None:
+    everything = program().subcommands
+    for name, command in everything.items():
+        related = program(name).subcommands
+        assert len(related) < len(everything)
+        assert related[name].format_help() == command.format_help()
+
+
 def test_a_missing_cryptography_package_is_reported_with_its_extra(
     monkeypatch: pytest.MonkeyPatch, capsys: Capture
 ) -> None:

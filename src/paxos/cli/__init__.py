@@ -44,10 +44,10 @@ __all__ = ["main"]
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run a command line, and return its exit code."""
     _prepare_standard_streams()
-    parser = program()
     words = sys.argv[1:] if arguments is None else list(arguments)
     if words[:1] == ["help"]:  # accept `paxos help` and `paxos help get`
         words = [*words[1:], "--help"]
+    parser = program(words[0] if words else None)
     options = parser.parse_args(words)
     if options.command is None:
         parser.print_help(sys.stderr)

@@ -55,8 +55,11 @@ GROUPS = {
 """The sections of `paxos --help`, with their commands in order."""
 
 
-def program() -> "Command":
-    """Build the parser for the whole command line."""
+def program(command: str | None = None) -> "Command":
+    """Build the parser for the whole command line.
+
+    If `command` names a command, unrelated ones are left out, which is several times faster.
+    """
     parser = Command(
         prog="paxos",
         usage="paxos [-h] [-V] COMMAND ...",
@@ -67,16 +70,21 @@ def program() -> "Command":
     commands = parser.add_subparsers(
         prog="paxos", dest="command", metavar="COMMAND", help=argparse.SUPPRESS
     )
-    _add_demo(commands)
-    _add_node_commands(commands)
-    _add_tokens(commands)
-    _add_client_commands(commands)
-    _add_objects(commands)
-    _add_lock_commands(commands)
-    _add_backup_commands(commands)
-    _add_learning_commands(commands)
-    _add_sim(commands)
-    _add_checkers(commands)
+    builders = {
+        _add_demo: "demo",
+        _add_node_commands: "init node inspect certs",
+        _add_tokens: "tokens",
+        _add_client_commands: "status decide put get watch members transfer activate",
+        _add_objects: "objects",
+        _add_lock_commands: "locks lock",
+        _add_backup_commands: "backup restore",
+        _add_learning_commands: "rules replay lab",
+        _add_sim: "sim",
+        _add_checkers: "explore prove check",
+    }
+    needed = [build for build, names in builders.items() if command in names.split()]
+    for build in needed or builders:
+        build(commands)
     parser.subcommands = commands.choices
     return parser
 
