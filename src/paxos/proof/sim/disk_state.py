@@ -120,6 +120,22 @@ class Drawn:
         return self._random.choice(cell.on_disk)
 
 
+# Equal sectors share one cell. Most sectors of a log are free, and a cell for each of them would
+# keep the garbage collector busy.
+@lru_cache(maxsize=4096)
+def _written_sector(sector: Cell[bytes], content: bytes) -> Cell[bytes]:
+    return sector.write(content)
+
+
+@lru_cache(maxsize=4096)
+def _synced_sector(sector: Cell[bytes], *, fails: bool) -> Cell[bytes]:
+    return sector.sync(fails=fails)
+
+
+def _split_into_sectors(content: bytes) -> list[bytes]:
+    return [content[at : at + SECTOR_BYTES] for at in range(0, len(content), SECTOR_BYTES)]
+
+
 class SimulatedFile(NamedTuple):
     """A file: its sectors, the last one padded with zeros, and its size in bytes."""
 
@@ -147,20 +163,13 @@ class SimulatedFile(NamedTuple):
         # the values that a power cut could leave. A `settled` cell has nothing unsynced.
         sectors = list(self.sectors)
         end = offset + len(data)
-        sectors_needed = (end + SECTOR_BYTES - 1) // SECTOR_BYTES
-        sectors.extend([settled(_ZEROS)] * (sectors_needed - len(sectors)))
-        at = offset
-        while at < end:
-            sector_index, start_in_sector = divmod(at, SECTOR_BYTES)
-            written = at - offset
-            room = SECTOR_BYTES - start_in_sector
-            piece = data[written : written + room]
-            cell = sectors[sector_index]
-            at += len(piece)
-            if len(piece) < SECTOR_BYTES:  # keep the rest of the sector
-                before = cell.cached
-                piece = before[:start_in_sector] + piece + before[start_in_sector + len(piece) :]
-            sectors[sector_index] = cell.write(piece)
+        first, start_in_first = divmod(offset, SECTOR_BYTES)
+        last, last_byte = divmod(end - 1, SECTOR_BYTES)
+        sectors.extend([settled(_ZEROS)] * (last + 1 - len(sectors)))
+        kept_before = sectors[first].cached[:start_in_first]
+        kept_after = sectors[last].cached[last_byte + 1 :]
+        pieces = _split_into_sectors(kept_before + data + kept_after)
+        sectors[first : last + 1] = map(_written_sector, sectors[first : last + 1], pieces)
         size = self.size if end <= self.size.cached else self.size.write(end)
         return SimulatedFile(tuple(sectors), size)
 
@@ -178,7 +187,9 @@ class SimulatedFile(NamedTuple):
 
     def sync(self, *, fails: bool = False) -> SimulatedFile:
         """Return the file after a sync. A failed sync only clears the dirty flags."""
-        sectors = [cell.sync(fails=fails) if cell.dirty else cell for cell in self.sectors]
+        sectors = [
+            _synced_sector(cell, fails=fails) if cell.dirty else cell for cell in self.sectors
+        ]
         return SimulatedFile(tuple(sectors), self.size.sync(fails=fails))
 
     def power_cut(self, survivor: Survivor) -> SimulatedFile:
@@ -206,7 +217,7 @@ def _with_size(sectors: Sequence[Cell[bytes]], size: Cell[int]) -> SimulatedFile
 
 def file_of(content: bytes) -> SimulatedFile:
     """Return a fully synced file with this content."""
-    sectors = (content[at : at + SECTOR_BYTES] for at in range(0, len(content), SECTOR_BYTES))
+    sectors = _split_into_sectors(bytes(content))
     padded = (sector.ljust(SECTOR_BYTES, b"\0") for sector in sectors)
     return SimulatedFile(tuple(map(settled, padded)), settled(len(content)))
 
@@ -277,7 +288,7 @@ class DiskState(NamedTuple):
     def names_in(self, directory: Path) -> tuple[str, ...]:
         """Return the visible names in a directory, sorted."""
         there = (path for path, cell in self.names if cell.cached is not None)
-        return tuple(sorted(path.name for path in there if path.parent == directory != path))
+        return tuple(sorted(path.name for path in there if directory in _parents(path)[:1]))
 
     def content(self, path: Path) -> bytes:
         """Return the contents of a file. Raises `MisuseError` if it does not exist."""
