@@ -88,7 +88,7 @@ def with_checksum(fields: bytes, size: int) -> bytes:
 
 def is_good(block: bytes) -> bool:
     """Whether a block or sector has a valid checksum."""
-    return with_checksum(block[_CHECKSUM.size :], len(block)) == block
+    return block.startswith(_CHECKSUM.pack(crc32(block[_CHECKSUM.size :])))
 
 
 def encode_header(owner: Owner, slot_bytes: int) -> bytes:
@@ -178,15 +178,14 @@ def read_slot(image: bytes, slot: int) -> SlotReading:
     descriptions: dict[int, tuple[int, int]] = {}  # by serial
     bad_offsets: list[int] = []
     slot_offset = BLOCK_BYTES + slot * len(image)
+    max_length = capacity(len(image))
     for number, offset in enumerate(range(0, len(image), SECTOR_BYTES)):
         sector = image[offset : offset + SECTOR_BYTES]
         fields = _SECTOR.unpack_from(sector, _CHECKSUM.size)
         version, sector_slot, saved_flag, sector_number, length, serial = fields
 
         is_in_place = version == FORMAT_VERSION and sector_slot == slot and sector_number == number
-        is_possible = (
-            saved_flag <= 1 and length <= capacity(len(image)) and 1 <= serial <= MAX_SERIAL
-        )
+        is_possible = saved_flag <= 1 and length <= max_length and 1 <= serial <= MAX_SERIAL
         if not (is_good(sector) and is_in_place and is_possible):
             bad_offsets.append(slot_offset + offset)
         elif serial not in descriptions:
