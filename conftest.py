@@ -39,6 +39,13 @@ def pytest_collection() -> Generator[None, object, object]:
         gc.enable()
 
 
+@pytest.fixture(autouse=True, scope="module")
+def frozen_heap() -> None:
+    """Keep the garbage collector from scanning the reports and caches of earlier modules."""
+    gc.collect()
+    gc.freeze()
+
+
 @pytest.fixture(autouse=True)
 def unblocked_signals() -> Iterator[None]:
     """Fail a test that leaves signals blocked. Later tests could not stop their processes."""

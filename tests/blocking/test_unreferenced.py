@@ -40,9 +40,7 @@ def file(tmp_path_factory):
         path = tmp_path_factory.mktemp("node") / "cluster.toml"
         path.write_text(f'cluster = "shop"\nmode = "log"\nnodes.A.address = "{address}"\n')
         node = blocking.join(path, "A")._portal
-        gc.freeze()  # so that collections are quick
         yield path
-        gc.unfreeze()
         node.abort()
 
 
