@@ -190,7 +190,7 @@ GOOD = {
     Seconds: st.floats(allow_nan=False, allow_infinity=False),
 }
 
-ANY_NAMES = st.text(max_size=2 * MAX_NAME_LENGTH)
+ANY_NAMES = st.text(st.characters(exclude_categories=["Cs"]), max_size=2 * MAX_NAME_LENGTH)
 ANY_NUMBERS = st.integers(-(2**65), 2**65)
 ANY_IDS = st.builds(ProposalID, ANY_NUMBERS, ANY_NAMES) | st.just(NO_PROPOSAL)
 ANY = {ProposalID: ANY_IDS, IDOrNone: ANY_IDS, Number: ANY_NUMBERS, Seconds: st.floats()}

@@ -9,6 +9,7 @@ from __future__ import annotations
 import ast
 import re
 from collections.abc import Iterator
+from functools import cache
 
 from docs.pages import ROOT, code_in, tables
 from paxos.durable import errors as storage
@@ -119,7 +120,7 @@ def count_words(text: str) -> int:
 def said_by_nodes() -> set[str]:
     found: set[str] = set()
     for path in (path for room in ROOMS for path in (ROOT / "src/paxos").glob(room)):
-        is_speaking = any(path.match(f"{module}.py") for module in SPEAKING.split())
+        is_speaking = any(path.as_posix().endswith(f"/{module}.py") for module in SPEAKING.split())
         for node in ast.walk(ast.parse(path.read_text())):
             found.update(filter(count_words, logged_in(node)))
             if is_speaking:
@@ -136,10 +137,15 @@ def explained() -> list[str]:
     return [quoted for first, *_ in rows for quoted in code_in(first) if " " in quoted]
 
 
+@cache
+def pattern_of(quoted: str) -> re.Pattern[str]:
+    pieces = [re.escape(piece) for piece in re.split(r"\s*…\s*", quoted.strip("…"))]
+    return re.compile(".*".join(pieces))
+
+
 def quotes(quoted: str, text: str) -> bool:
     """Whether the text has these pieces, in this order."""
-    pieces = [re.escape(piece) for piece in re.split(r"\s*…\s*", quoted.strip("…"))]
-    return re.search(".*".join(pieces), text) is not None
+    return pattern_of(quoted).search(text) is not None
 
 
 def test_each_message_has_a_row_and_each_row_a_message() -> None:

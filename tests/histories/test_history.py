@@ -198,7 +198,12 @@ LINE = st.one_of(
             "f": st.sampled_from(["read", "write", "cas", 5]),
             "key": st.sampled_from(["k", 1, None, 1.5]),
             "value": st.recursive(
-                st.one_of(st.none(), st.booleans(), st.integers(), st.text(max_size=3)),
+                st.one_of(
+                    st.none(),
+                    st.booleans(),
+                    st.integers(),
+                    st.text(st.characters(exclude_categories=["Cs"]), max_size=3),
+                ),
                 lambda inner: st.lists(inner, max_size=3),
                 max_leaves=4,
             ),

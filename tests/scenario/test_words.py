@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import replace
+from string import ascii_letters, digits
 
 import pytest
 from hypothesis import given, settings
@@ -57,7 +58,7 @@ from paxos.quorum import Quorums
 A1, B2 = ProposalID(1, "A"), ProposalID(2, "B")
 X = Proposal(A1, "x")
 
-node_ids = st.from_regex(r"[A-Za-z0-9_]{1,8}", fullmatch=True)
+node_ids = st.text(ascii_letters + digits + "_", min_size=1, max_size=8)
 proposal_ids = st.builds(ProposalID, st.integers(1, 10**18 - 1), node_ids)
 values = st.text(st.characters(exclude_categories=["Cs"]), max_size=MAX_VALUE_BYTES // 4)
 proposals = st.builds(Proposal[str], proposal_ids, values)
