@@ -9,10 +9,10 @@ from cli.test_members import log_of
 from paxos import __version__
 from paxos.objects import connect
 from paxos.objects.machine import Objects
-from runtime.event_loop import in_real_time
+from runtime.event_loop import with_threads
 
 
-@in_real_time
+@with_threads
 async def test_a_version_is_activated_if_all_nodes_support_it(
     tmp_path: Path, capsys: Capture
 ) -> None:
@@ -23,8 +23,7 @@ async def test_a_version_is_activated_if_all_nodes_support_it(
         assert told(capsys)["version"] == 1
         assert await paxos("activate", "2", "--json") == 1
         assert "on all nodes first: A knows version 1" in told_error(capsys)
-        while await paxos("status", "--json") != 0:  # a slow machine loses its leader for a moment
-            capsys.readouterr()
+        assert await paxos("status", "--json") == 0
         status = told(capsys)["nodes"]["A"]
         assert (status["version"], status["active_version"]) == (1, 1)
         assert (status["objects"], status["active_objects"]) == (Objects.version,) * 2
@@ -32,7 +31,7 @@ async def test_a_version_is_activated_if_all_nodes_support_it(
         assert len(bytes.fromhex(status["cluster_id"])) == 8
 
 
-@in_real_time
+@with_threads
 async def test_a_node_serves_objects_beside_keys_and_values(
     tmp_path: Path, capsys: Capture
 ) -> None:

@@ -13,7 +13,7 @@ from paxos.cli import main
 from paxos.cli.key_values import KeyValues
 from paxos.objects.combined import with_objects
 from paxos.runtime import LogClient, serve_log, write_cluster_file
-from runtime.event_loop import in_real_time
+from runtime.event_loop import with_threads
 from runtime.log_loopback import Ledger, LogLoopback, log_loopback
 
 
@@ -25,7 +25,7 @@ def shop(tmp_path: Path) -> Generator[LogLoopback]:
         yield made
 
 
-@in_real_time
+@with_threads
 async def test_a_running_cluster_is_backed_up_and_the_backup_described(
     shop: LogLoopback, capsys: Capture
 ) -> None:
@@ -44,7 +44,7 @@ async def test_a_running_cluster_is_backed_up_and_the_backup_described(
     assert capsys.readouterr().out.startswith("sound: all slots below ")
 
 
-@in_real_time
+@with_threads
 async def test_backing_up_a_data_directory_needs_its_state_machine_class(
     shop: LogLoopback, capsys: Capture
 ) -> None:
@@ -76,7 +76,7 @@ def test_wrong_arguments_of_backup_are_refused(
 
 
 @pytest.mark.long
-@in_real_time
+@with_threads
 async def test_a_backup_is_restored_under_a_new_name(shop: LogLoopback, capsys: Capture) -> None:
     file, cluster = str(shop.root / "backup"), shop.root / "cluster.toml"
     async with (

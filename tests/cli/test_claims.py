@@ -21,7 +21,7 @@ from paxos.cli.status import Details, problems_in_details
 from paxos.engine.trust import IDS_PER_PAGE, Trust, ask_trust
 from paxos.runtime import NodeInfo, create_backup_from_dir, find_cluster, write_cluster_file
 from runtime.access_kit import paxos
-from runtime.event_loop import in_real_time, until
+from runtime.event_loop import until, with_threads
 from runtime.log_loopback import Ledger, log_loopback
 
 __all__ = ["secured"]
@@ -69,7 +69,7 @@ MANY = [f"web-{number:08x}" for number in range(IDS_PER_PAGE + 1)]
         (MANY, MANY[-1:], ""),
     ],
 )
-@in_real_time
+@with_threads
 async def test_status_claims_that_the_tokens_revoked_here_are_refused(
     secured, admin, on_node, here, complaint
 ):
@@ -85,7 +85,7 @@ async def test_status_claims_that_the_tokens_revoked_here_are_refused(
 @pytest.mark.parametrize(
     ("text", "complaint"), [("", "would accept web-00000000 again"), ("?", "cannot read its list")]
 )
-@in_real_time
+@with_threads
 async def test_status_claims_that_revocations_survive_a_restart(secured, text, complaint):
     secured.access.revoked.write_text(MANY[0])
     async with secured.closed.serving("A") as servers:
@@ -98,7 +98,7 @@ async def test_status_claims_that_revocations_survive_a_restart(secured, text, c
         assert not await complaints()
 
 
-@in_real_time
+@with_threads
 async def test_status_claims_that_no_token_of_a_replaced_ca_works(secured, admin):
     async with secured.closed.serving("A") as servers:
         async with secured.client(secured.token("writer")) as client:
@@ -112,7 +112,7 @@ async def test_status_claims_that_no_token_of_a_replaced_ca_works(secured, admin
 
 
 @pytest.mark.long
-@in_real_time
+@with_threads
 async def test_status_claims_that_nodes_trust_the_cas_of_the_host_that_signs(secured, admin):
     bundle = admin / "authority.pem"
     old = bundle.read_text()
@@ -218,7 +218,7 @@ def test_certs_claims_that_kept_certificates_name_their_hosts(admin):
         "backup output --node A",
     ],
 )
-@in_real_time
+@with_threads
 async def test_a_command_claims_that_a_quorum_agrees(tmp_path, monkeypatch, command):
     monkeypatch.chdir(tmp_path)
     (tmp_path / "input").write_text(json.dumps({"name": "hits", "type": "counter", "value": 1}))
@@ -231,7 +231,7 @@ async def test_a_command_claims_that_a_quorum_agrees(tmp_path, monkeypatch, comm
 
 
 @pytest.mark.long
-@in_real_time
+@with_threads
 async def test_members_claims_that_its_list_is_current(tmp_path, capsys):
     with log_loopback(tmp_path, "AB") as log:
         write_cluster_file(tmp_path / "cluster.toml", log.cluster)
@@ -244,7 +244,7 @@ async def test_members_claims_that_its_list_is_current(tmp_path, capsys):
 
 
 @pytest.mark.long
-@in_real_time
+@with_threads
 async def test_inspect_backup_and_restore_claim_that_their_input_is_whole(tmp_path):
     with log_loopback(tmp_path, "A") as plain:
         log = plain.with_cluster(snapshot_entries=2)

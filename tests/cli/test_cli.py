@@ -21,7 +21,7 @@ from paxos.cli.key_values import KeyValues
 from paxos.objects import with_objects
 from paxos.runtime import Cluster, read_cluster_file, serve, serve_log, write_cluster_file
 from paxos.runtime._net.listen import free_addresses
-from runtime.event_loop import in_real_time
+from runtime.event_loop import with_threads
 
 Capture = pytest.CaptureFixture[str]
 Run = Callable[..., Coroutine[Any, Any, int]]
@@ -63,7 +63,7 @@ async def serving(cluster: Path, names: str) -> AsyncGenerator[Run]:
         yield lambda *words: asyncio.to_thread(main, [*words, "--cluster", str(cluster)])
 
 
-@in_real_time
+@with_threads
 async def test_a_manually_started_node_reaches_a_decision_with_its_peers(
     cluster: Path, capsys: Capture
 ) -> None:
@@ -102,7 +102,7 @@ def wait_until_it_answers(cluster: Path) -> None:
         pass
 
 
-@in_real_time
+@with_threads
 async def test_without_a_quorum_the_outcome_is_unknown(cluster: Path, capsys: Capture) -> None:
     async with serving(cluster, "A") as paxos:
         assert await paxos("decide", "tea", "--node", "A", "--timeout", "0.1") == 3
@@ -126,7 +126,7 @@ def told_error(capture: Capture) -> str:
     return str(answer["error"])
 
 
-@in_real_time
+@with_threads
 async def test_status_fails_unless_all_nodes_reply(cluster: Path, capsys: Capture) -> None:
     async with serving(cluster, "A") as paxos:
         assert await paxos("status", "--node", "A") == 0
@@ -204,7 +204,7 @@ def test_a_node_keeps_running_when_its_output_fails(
         assert node.wait() == 0
 
 
-@in_real_time
+@with_threads
 async def test_a_node_of_another_cluster_reports_why_it_refuses(
     cluster: Path, capsys: Capture
 ) -> None:
@@ -266,7 +266,7 @@ def test_invalid_arguments_exit_with_two(capsys: Capture) -> None:
     assert "invalid choice" in capsys.readouterr().err
 
 
-@in_real_time
+@with_threads
 async def test_a_binary_value_can_be_proposed(cluster: Path, capsys: Capture) -> None:
     """A shell can pass any bytes, which Python decodes to surrogates."""
     async with serving(cluster, "AB") as paxos:

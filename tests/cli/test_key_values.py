@@ -16,7 +16,7 @@ from paxos.cli import main
 from paxos.cli.key_values import KeyValues, all_keys
 from paxos.runtime import serve_log, write_cluster_file
 from paxos.state_machine import Call, key_values
-from runtime.event_loop import in_real_time
+from runtime.event_loop import with_threads
 from runtime.log_loopback import LogLoopback, log_loopback
 
 
@@ -36,7 +36,7 @@ async def paxos(shop: LogLoopback, *arguments: str, json: bool = True) -> int:
     return await asyncio.to_thread(main, [*arguments, "--cluster", file])
 
 
-@in_real_time
+@with_threads
 async def test_get_prints_exactly_what_was_put(shop: LogLoopback, capsys: Capture) -> None:
     async with serve_log(shop.cluster, shop.data_dir("A"), KeyValues):
         for value in ("2001:db8:a:b::1", "[bold]x[/bold]\tb\rc\x07 é ", "\n"):
@@ -46,7 +46,7 @@ async def test_get_prints_exactly_what_was_put(shop: LogLoopback, capsys: Captur
             assert capsys.readouterr().out == f"{value}\n"
 
 
-@in_real_time
+@with_threads
 async def test_get_without_a_key_lists_all_keys(
     shop: LogLoopback, capsys: Capture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -65,7 +65,7 @@ async def test_get_without_a_key_lists_all_keys(
         assert told(capsys)["keys"] == ["tea", "milk", "sugar"]
 
 
-@in_real_time
+@with_threads
 async def test_without_a_quorum_a_stale_value_can_be_read(tmp_path: Path, capsys: Capture) -> None:
     with log_loopback(tmp_path, "ABC") as shop:
         write_cluster_file(tmp_path / "cluster.toml", shop.cluster)
@@ -92,7 +92,7 @@ def test_a_value_that_is_not_utf_8_is_refused(shop: LogLoopback, capsys: Capture
     assert "VALUE is not UTF-8" in capsys.readouterr().err
 
 
-@in_real_time
+@with_threads
 async def test_a_missing_key_differs_from_every_value(shop: LogLoopback, capsys: Capture) -> None:
     async with serve_log(shop.cluster, shop.data_dir("A"), KeyValues):
         assert await paxos(shop, "put", "tea", "nothing") == 0
@@ -104,7 +104,7 @@ async def test_a_missing_key_differs_from_every_value(shop: LogLoopback, capsys:
 
 
 @pytest.mark.long
-@in_real_time
+@with_threads
 async def test_a_log_of_another_machine_has_no_keys_and_values(
     shop: LogLoopback, capsys: Capture
 ) -> None:
@@ -153,7 +153,7 @@ async def watching(shop: LogLoopback, *options: str) -> AsyncGenerator[asyncio.s
 
 
 @pytest.mark.long
-@in_real_time
+@with_threads
 async def test_watch_prints_each_new_value(shop: LogLoopback) -> None:
     async with (
         serve_log(shop.cluster, shop.data_dir("A"), KeyValues),
@@ -167,7 +167,7 @@ async def test_watch_prints_each_new_value(shop: LogLoopback) -> None:
 
 
 @pytest.mark.long
-@in_real_time
+@with_threads
 async def test_watch_reports_a_removed_key_in_json(shop: LogLoopback) -> None:
     async with serve_log(shop.cluster, shop.data_dir("A"), KeyValues), shop.client() as client:
         await client.call(KeyValues.put.call("tea", "cold"))

@@ -26,7 +26,7 @@ from paxos.runtime import (
 )
 from paxos.runtime._net.listen import free_addresses
 from paxos.runtime.protocol import ConnectionClosedError
-from runtime.event_loop import in_real_time, until
+from runtime.event_loop import until, with_threads
 from runtime.log_loopback import log_loopback
 from runtime.test_log_client import cluster_at, node_that
 
@@ -98,7 +98,7 @@ def test_an_invisible_typo_in_a_node_id_is_pointed_out() -> None:
         wanted(remove=("C\r",))
 
 
-@in_real_time
+@with_threads
 async def test_a_change_is_retried_if_its_reply_is_lost() -> None:
     """The next leader refuses it until the newcomer has caught up."""
     asked = 0
@@ -207,7 +207,7 @@ def test_a_member_is_replaced_by_one_command_and_exits_cleanly(
         assert told(capsys)["value"] == "cold"
 
 
-@in_real_time
+@with_threads
 async def test_a_completed_change_is_idempotent(tmp_path: Path) -> None:
     """The first reply was lost, for example because the operator interrupted the command."""
     with log_loopback(tmp_path, "ABC") as log:
@@ -221,7 +221,7 @@ async def test_a_completed_change_is_idempotent(tmp_path: Path) -> None:
                 await change_members(log.cluster, 60, add=[], remove=["C"])
 
 
-@in_real_time
+@with_threads
 async def test_adding_a_member_again_with_a_new_disk_requires_a_new_node_id() -> None:
     async with node_that(lambda _: None, Address("h", 2)) as address:
         with pytest.raises(MisuseError, match="a new disk needs a new node ID"):

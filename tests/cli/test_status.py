@@ -17,7 +17,7 @@ from paxos.cli import main, status_command
 from paxos.cli import status as command
 from paxos.runtime import Address, Cluster, RefusedError, UnreachableError, write_cluster_file
 from paxos.runtime._net.log_protocol import LogStatus
-from runtime.event_loop import in_real_time, until
+from runtime.event_loop import until, with_threads
 from runtime.log_loopback import Ledger, log_loopback
 
 Ask = Callable[..., int]
@@ -136,7 +136,7 @@ def test_replicas_at_different_slots_may_differ(ask: Ask) -> None:
     assert ask(status("A"), status("B"), status("C", below=6, digest=b"other")) == 0
 
 
-@in_real_time
+@with_threads
 async def test_a_node_is_missing_if_another_one_answers_at_its_address(tmp_path: Path) -> None:
     with log_loopback(tmp_path, "AB") as log:
         address = log.cluster.addresses["A"]
@@ -148,7 +148,7 @@ async def test_a_node_is_missing_if_another_one_answers_at_its_address(tmp_path:
     assert command.problems_in(statuses, "AB", ())[0] == "no answer from B"
 
 
-@in_real_time
+@with_threads
 async def test_each_node_reports_its_load(tmp_path: Path, capsys: Capture) -> None:
     with log_loopback(tmp_path, "AB") as log:
         write_cluster_file(tmp_path / "cluster.toml", log.cluster)
@@ -166,7 +166,7 @@ async def test_each_node_reports_its_load(tmp_path: Path, capsys: Capture) -> No
     assert list(node["round_trip_seconds"]) == ["B"]
 
 
-@in_real_time
+@with_threads
 async def test_diverged_states_are_reported_even_if_all_results_matched(
     tmp_path: Path, capsys: Capture
 ) -> None:

@@ -21,7 +21,7 @@ from paxos.cli.status import NoStatus
 from paxos.cli.status_watch import Comparison, Sample, as_json, compare, table_of
 from paxos.runtime import write_cluster_file
 from paxos.runtime._net.listen import free_addresses
-from runtime.event_loop import in_real_time
+from runtime.event_loop import with_threads
 from runtime.log_loopback import Ledger, log_loopback
 
 DAY = 86400.0
@@ -106,7 +106,7 @@ def test_a_certificate_is_shown_if_it_expires_soon() -> None:
     assert "certificate" not in shown(compare(sample(now, certificate_end=now + 31 * DAY), None))
 
 
-@in_real_time
+@with_threads
 async def test_each_sample_is_one_line_until_interrupted(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: Capture
 ) -> None:

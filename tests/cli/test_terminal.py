@@ -16,7 +16,7 @@ from paxos.cli.key_values import KeyValues
 from paxos.cli.output import encode_json
 from paxos.cli.terminal import PrintableFormatter, printable
 from paxos.runtime import serve_log, write_cluster_file
-from runtime.event_loop import in_real_time
+from runtime.event_loop import with_threads
 from runtime.log_loopback import log_loopback
 
 HOSTILE = "x\x1b[2J\x9b2J\u202e\x7fy"
@@ -52,7 +52,7 @@ def test_a_log_record_has_no_control_characters() -> None:
     assert PrintableFormatter().format(logging.makeLogRecord({"msg": HOSTILE})).isprintable()
 
 
-@in_real_time
+@with_threads
 async def test_keys_and_values_are_escaped_on_a_terminal(screen, tmp_path, monkeypatch) -> None:
     monkeypatch.chdir(tmp_path)
     with log_loopback(tmp_path, "A") as shop:

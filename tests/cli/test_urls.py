@@ -8,7 +8,7 @@ from cli.test_cli import told, told_error
 from paxos.cli import main
 from paxos.cli.key_values import KeyValues
 from paxos.runtime import read_cluster_file, serve, serve_log, write_cluster_file
-from runtime.event_loop import in_real_time
+from runtime.event_loop import with_threads
 from runtime.log_loopback import log_loopback
 from runtime.loopback import loopback
 
@@ -25,7 +25,7 @@ def paxos(capsys, tmp_path, monkeypatch):
     return run
 
 
-@in_real_time
+@with_threads
 async def test_one_address_gives_access_to_all_members_by_id(paxos, tmp_path, monkeypatch):
     with log_loopback(tmp_path, "AB") as shop:
         monkeypatch.setenv("PAXOS_CLUSTER", f"paxos://{shop.cluster.addresses['A']}/shop")
@@ -43,7 +43,7 @@ async def test_one_address_gives_access_to_all_members_by_id(paxos, tmp_path, mo
             assert [member["node"] for member in members] == ["A"]
 
 
-@in_real_time
+@with_threads
 async def test_a_url_can_name_tls_files(paxos, tmp_path):
     with log_loopback(tmp_path, "A") as shop:
         write_cluster_file("cluster.toml", shop.cluster)
@@ -59,7 +59,7 @@ async def test_a_url_can_name_tls_files(paxos, tmp_path):
 
 
 @pytest.mark.long
-@in_real_time
+@with_threads
 async def test_a_url_can_point_to_a_single_decision_cluster(paxos, tmp_path):
     with loopback(tmp_path, "A") as made:
         address = str(made.cluster.addresses["A"])
@@ -70,7 +70,7 @@ async def test_a_url_can_point_to_a_single_decision_cluster(paxos, tmp_path):
 
 
 @pytest.mark.long
-@in_real_time
+@with_threads
 async def test_a_wrong_cluster_name_is_reported_with_the_right_one(tmp_path, capsys):
     with log_loopback(tmp_path, "A") as shop:
         url = f"paxos://{shop.cluster.addresses['A']}/shoe"

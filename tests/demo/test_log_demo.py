@@ -89,7 +89,10 @@ def test_get_returns_the_value_of_put(node: Path) -> None:
     assert put.returncode == 0, put.stderr
     got = paxos("get", "tea", "--cluster", str(node), "--json")
     assert json.loads(got.stdout)["value"] == "hot"
-    asked = paxos("status", "--cluster", str(node), "--json")
+    for _ in range(20):  # a busy host can cause an election at any time
+        asked = paxos("status", "--cluster", str(node), "--json")
+        if asked.returncode == 0:
+            break
     status = json.loads(asked.stdout)["nodes"]["A"]
     assert status["leads"] is True
     assert status["members"] == ["A"]

@@ -29,7 +29,7 @@ import yaml
 
 from docs.pages import ROOT
 from paxos.runtime import read_cluster_file, write_cluster_file
-from runtime.event_loop import in_real_time, until
+from runtime.event_loop import until, with_threads
 from runtime.log_loopback import log_loopback
 from runtime.loopback import free_addresses
 from runtime.test_health import BESIDE
@@ -243,7 +243,7 @@ def test_containers_start_again_after_a_reboot() -> None:
 
 
 @pytest.mark.long
-@in_real_time
+@with_threads
 async def test_the_health_check_of_compose_reports_readiness_and_ignores_proxies(
     tmp_path: Path,
 ) -> None:

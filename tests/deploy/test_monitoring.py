@@ -14,7 +14,7 @@ import yaml
 from prometheus_client.parser import text_string_to_metric_families
 
 from docs.pages import ROOT, code_in, tables
-from runtime.event_loop import in_real_time, until
+from runtime.event_loop import until, with_threads
 from runtime.log_loopback import log_loopback
 from runtime.test_health import BESIDE, get
 
@@ -33,7 +33,7 @@ def queries() -> list[str]:
     return [rule["expr"] for rule in alerts()] + shown
 
 
-@in_real_time
+@with_threads
 async def test_alerts_and_dashboard_query_only_exported_metrics(tmp_path: Path) -> None:
     with log_loopback(tmp_path, "AB") as log:
         made = log.with_cluster(http=BESIDE)

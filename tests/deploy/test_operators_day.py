@@ -78,9 +78,9 @@ class Machines:
         write_cluster_file(self.file, replace(made, http=BESIDE, tls=TLSFiles(*files)))
         self.paxos("certs")
 
-    def paxos(self, *words: str) -> str:
+    def run(self, *words: str) -> subprocess.CompletedProcess[str]:
         command = [BIN / "paxos", *words, "--cluster", self.file]
-        done = subprocess.run(
+        return subprocess.run(
             command,
             cwd=self.root,
             env=self.environment,
@@ -88,6 +88,9 @@ class Machines:
             text=True,
             check=False,
         )
+
+    def paxos(self, *words: str) -> str:
+        done = self.run(*words)
         assert done.returncode == 0, (words, done.stdout, done.stderr)
         return done.stdout
 
@@ -161,7 +164,7 @@ def a_day(machines: Machines, addresses: dict[str, Address], writer: Writer) -> 
         for path in (machines.root / "certificates").glob(f"{name}.*"):
             path.unlink()
     machines.paxos("certs")
-    machines.paxos("status")
+    wait_for(lambda: machines.run("status").returncode == 0, machines.root)  # fails in an election
 
     machines.source = None  # a new version is installed
     for name in "ABD":

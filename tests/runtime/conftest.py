@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 
 from paxos import Quorums
-from paxos.runtime._driver import watchdog
+from paxos.runtime._driver import disk_thread, loop, watchdog
 from paxos.runtime._net import listen
-from runtime.event_loop import EARLIER_THREADS
+from runtime.event_loop import EARLIER_THREADS, TOO_LONG
 from runtime.log_loopback import LogLoopback, log_loopback
 from runtime.loopback import Loopback, loopback
 
@@ -33,6 +33,13 @@ def earlier_threads_are_ignored(monkeypatch: pytest.MonkeyPatch) -> None:
     EARLIER_THREADS.clear()
     EARLIER_THREADS.update(threading.enumerate())
     monkeypatch.setattr(watchdog.log, "filters", [*watchdog.log.filters, is_of_this_test])
+
+
+@pytest.fixture
+def long_disk_timeouts(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keep a stall of the host from looking like a hung disk thread."""
+    monkeypatch.setattr(loop, "DISK_TIMEOUT", TOO_LONG)
+    monkeypatch.setattr(disk_thread, "TIMEOUT", TOO_LONG)
 
 
 @pytest.fixture

@@ -5,6 +5,7 @@ Use the first of these decorators that leaves the subject of the test real:
     decorator          clock                        sockets    disk thread
     in_event_loop      virtual                      virtual    virtual
     on_real_sockets    stops while the loop works   real       virtual
+    with_threads       the same, in every loop      real       virtual
     in_real_time       real                         real       real
 """
 
@@ -23,7 +24,7 @@ import pytest
 
 from paxos.testing import virtual_network
 from paxos.testing.transport_bench import no_files_left_open, open_files, turns
-from paxos.testing.virtual_loop import VirtualLoop
+from paxos.testing.virtual_loop import Pace, VirtualLoop
 from runtime.virtual_disk import virtual_disks
 
 __all__ = ["no_files_left_open", "open_files", "turns"]  # tests take them from here
@@ -84,6 +85,31 @@ class VirtualWatchingLoop(WatchingLoop, VirtualLoop):
         super()._run_once()
 
 
+class SharedClockLoop(VirtualWatchingLoop):
+    """Lends its clock to the loops that other threads create while it runs.
+
+    The clock advances by at most `LONGEST_TURN` at a time, however long the process has stalled.
+    """
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.pace_of_callers = lambda: Pace.REAL_TIME
+        self._tick()
+
+    def _tick(self) -> None:
+        self.call_later(LONGEST_TURN, self._tick)
+
+    def run_forever(self) -> None:
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(asyncio.events, "new_event_loop", self._new_loop)
+            super().run_forever()
+
+    def _new_loop(self) -> asyncio.AbstractEventLoop:
+        loop = asyncio.SelectorEventLoop()
+        loop.time = self.time
+        return loop
+
+
 def in_event_loop(test: Callable[P, Coroutine[Any, Any, None]]) -> Callable[P, None]:
     """Run a test in virtual time, with an in-memory network in place of 127.0.0.1."""
     return virtual_ports()(on_real_sockets(test))
@@ -94,6 +120,11 @@ def on_real_sockets(test: Callable[P, Coroutine[Any, Any, None]]) -> Callable[P,
     return virtual_disks()(in_loop(VirtualWatchingLoop, test))
 
 
+def with_threads(test: Callable[P, Coroutine[Any, Any, None]]) -> Callable[P, None]:
+    """Run a test with threads, as for the CLI or DNS. A stall causes no election or timeout."""
+    return virtual_disks()(in_loop(SharedClockLoop, test))
+
+
 def in_real_time(test: Callable[P, Coroutine[Any, Any, None]]) -> Callable[P, None]:
     """Run a test of threads, signals or processes. It must tolerate an election at any time."""
     return in_loop(WatchingLoop, test)
@@ -101,7 +132,7 @@ def in_real_time(test: Callable[P, Coroutine[Any, Any, None]]) -> Callable[P, No
 
 @contextmanager
 def virtual_ports() -> Generator[None]:
-    """Make every port virtual, so that the same fixtures serve all three kinds of tests."""
+    """Make every port virtual, so that the same fixtures serve all kinds of tests."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(virtual_network, "MAX_PORTS", 65535)
         yield

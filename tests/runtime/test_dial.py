@@ -27,10 +27,10 @@ from paxos.runtime._net.dial import (
 from paxos.runtime._net.listen import listen
 from runtime.event_loop import (
     TOO_LONG,
-    in_real_time,
     no_files_left_open,
     turns,
     until,
+    with_threads,
 )
 from runtime.log_loopback import Ledger, LogLoopback
 from runtime.loopback import HOST, Loopback
@@ -77,7 +77,7 @@ def test_a_second_address_is_tried_while_the_first_is_silent(
         run(main())
 
 
-@in_real_time
+@with_threads
 async def test_attempts_that_were_not_needed_leave_no_socket(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -88,7 +88,7 @@ async def test_attempts_that_were_not_needed_leave_no_socket(
         await turns(3)
 
 
-@in_real_time
+@with_threads
 async def test_the_error_names_all_addresses(monkeypatch: pytest.MonkeyPatch) -> None:
     with socket.socket() as first, socket.socket() as second:
         first.bind((HOST, 0))
@@ -126,7 +126,7 @@ def test_a_hung_dns_lookup_does_not_block_the_program(monkeypatch: pytest.Monkey
     thread.join()
 
 
-@in_real_time
+@with_threads
 async def test_a_failed_lookup_is_not_cached(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -143,7 +143,7 @@ async def test_a_failed_lookup_is_not_cached(
     assert asked == ["two", "two"]
 
 
-@in_real_time
+@with_threads
 async def test_a_dns_lookup_succeeds_after_a_thread_shortage(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -155,7 +155,7 @@ async def test_a_dns_lookup_succeeds_after_a_thread_shortage(
     assert await look_up(NAME) == found((HOST, 1))
 
 
-@in_real_time
+@with_threads
 async def test_a_node_binds_only_the_local_addresses_of_its_hostname(
     alone: Loopback, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -169,7 +169,7 @@ async def test_a_node_binds_only_the_local_addresses_of_its_hostname(
 
 
 @pytest.mark.skipif(not socket.has_dualstack_ipv6(), reason="needs IPv6")
-@in_real_time
+@with_threads
 async def test_a_wildcard_bind_listens_on_ipv4_and_ipv6(
     alone: Loopback,
 ) -> None:
@@ -180,7 +180,7 @@ async def test_a_wildcard_bind_listens_on_ipv4_and_ipv6(
     await listener.wait_closed()
 
 
-@in_real_time
+@with_threads
 async def test_a_limited_transport_reads_less_than_asyncio_would():
     sizes = []
 
@@ -202,7 +202,7 @@ async def test_a_limited_transport_reads_less_than_asyncio_would():
 
 
 @pytest.mark.parametrize("resolver_rotates", [False, True])
-@in_real_time
+@with_threads
 async def test_each_client_tries_all_addresses_of_a_name_in_turn(
     monkeypatch: pytest.MonkeyPatch, resolver_rotates: bool
 ) -> None:
@@ -225,7 +225,7 @@ async def test_each_client_tries_all_addresses_of_a_name_in_turn(
 
 
 @pytest.mark.long
-@in_real_time
+@with_threads
 async def test_a_client_gets_past_a_frozen_node_behind_a_shared_name(
     log_of_one: LogLoopback, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -137,13 +137,13 @@ async def test_closing_waits_while_a_slow_disk_makes_progress(
 
     def end(*_: object) -> None:
         nonlocal late
-        late += 6.0
+        late += 60.0
 
     disk = thread_for(store)
     for _ in range(2):
         disk.perform(partial(store.save, b"a state"), end)
-    closing = asyncio.create_task(disk.close(10.0))
-    await until(lambda: late > 10.0)
+    closing = asyncio.create_task(disk.close(100.0))
+    await until(lambda: late > 100.0)
     await turns(3)
     assert not closing.done()
     is_closed.set()
@@ -255,7 +255,10 @@ async def test_a_fast_disk_that_hangs_does_not_block_the_loop(
 
 
 @in_real_time
-async def test_a_cancelled_call_finishes_before_the_cancellation_propagates() -> None:
+async def test_a_cancelled_call_finishes_before_the_cancellation_propagates(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(disk_thread, "TIMEOUT", TIMEOUT)
     began, go_on, discarded = threading.Event(), threading.Event(), list[str]()
 
     def call() -> str:

@@ -30,6 +30,8 @@ from runtime.event_loop import (
 from runtime.log_loopback import Ledger, put_on_slow_disks
 from runtime.slow_store import DISK_FAILED
 
+pytestmark = pytest.mark.usefixtures("long_disk_timeouts")
+
 NO_HANDLE = NoHandleError(Path("/disk/A"), f"list failed ({errno.errorcode[errno.EMFILE]})")
 
 

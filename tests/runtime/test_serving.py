@@ -17,7 +17,7 @@ from paxos import (
     ValueChosen,
 )
 from paxos.runtime import client, inspect_store, protocol, server
-from runtime.event_loop import in_event_loop, in_real_time
+from runtime.event_loop import in_event_loop, with_threads
 from runtime.loopback import Loopback
 
 
@@ -43,9 +43,10 @@ async def test_a_single_node_decides(alone: Loopback) -> None:
         assert (await a.decide(b"a value")).value == b"a value"
 
 
-@in_real_time
+@with_threads
 async def test_other_threads_may_only_read_the_status(alone: Loopback) -> None:
-    async with alone.serve("A") as (a,):
+    no_election = alone.with_cluster(timing=Timing(window=80.0))  # it would change the status
+    async with no_election.serve("A") as (a,):
         assert await asyncio.to_thread(a.status) == a.status()
         for wait in (a.decide(b"a value"), a.chosen()):
             with pytest.raises(MisuseError, match="runs in another event loop"):

@@ -25,6 +25,8 @@ from runtime.event_loop import (
 )
 from runtime.loopback import Loopback
 
+pytestmark = pytest.mark.usefixtures("long_disk_timeouts")
+
 
 async def start(shop: Loopback, node_id: str = "A") -> None:
     """Start a node, and demand that it does not start."""

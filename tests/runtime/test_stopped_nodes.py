@@ -21,6 +21,8 @@ from runtime.loopback import Loopback
 from runtime.slow_store import DISK_FAILED, SlowStore, put_on_slow_disk
 from variants import first_quick
 
+pytestmark = pytest.mark.usefixtures("long_disk_timeouts")
+
 
 async def ended(running: Any) -> tuple[Any, BaseException | None]:
     """Run this node in a task of its own until it ends; return it and what ended it."""

@@ -34,6 +34,8 @@ from runtime.event_loop import (
 from runtime.loopback import Loopback
 from runtime.slow_store import DISK_FAILED, SlowStore, put_on_slow_disk
 
+pytestmark = pytest.mark.usefixtures("long_disk_timeouts")
+
 HELLO_FROM_B = protocol.encode(PeerHandshake("shop", "B", "first"))
 
 

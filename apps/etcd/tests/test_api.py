@@ -168,8 +168,12 @@ def test_a_client_without_a_certificate_is_refused(cluster):
 
 
 def test_paxos_status_works(cluster):
+    def status():
+        with suppress(AssertionError):  # a busy host can cause an election at any time
+            return json.loads(cluster.paxos("status", "--json"))
+
     eventually(lambda: all(cluster[name].page("/readyz")[0] == 200 for name in "ABC"))
-    assert json.loads(cluster.paxos("status", "--json"))["ok"]
+    assert eventually(status)["ok"]
 
 
 @ETCDCTL
