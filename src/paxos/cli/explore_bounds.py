@@ -200,7 +200,7 @@ def standard_searches(kind: str | None, mutant: str | None) -> dict[str, Search]
     """Return the `STANDARD` searches that apply to this kind of node and to this mutant."""
     searches: dict[str, Search] = {}
     for line in STANDARD:
-        options = program().parse_args(["explore", *line.split()])
+        options = program("explore").parse_args(["explore", *line.split()])
         if _is_of_kind(options, kind) and _can_run(options, mutant):
             searches[line] = _search(options, None, mutant)
     return searches
