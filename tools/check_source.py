@@ -16,6 +16,7 @@ Run as `python tools/check_source.py DIRECTORY ...`. It prints each problem as
 
 import ast
 import builtins
+import gc
 import io
 import json
 import re
@@ -170,6 +171,8 @@ def shared_names(paths: Iterable[Path]) -> Iterator[str]:
         source = path.read_text(encoding="utf-8")
         if "blocking" in path.parts:  # it mirrors the classes of `paxos.objects`
             continue
+        if exported.isdisjoint(re.findall(r"class\s+(\w+)", source)):
+            continue  # true of most files, and parsing is slow
         for node in ast.parse(source).body:
             if isinstance(node, ast.ClassDef) and node.name in exported:
                 if node.name in first:
@@ -224,4 +227,5 @@ def main(directories: list[str]) -> int:
 
 
 if __name__ == "__main__":
+    gc.disable()  # syntax trees have many objects, and no cycles
     sys.exit(main(sys.argv[1:]))
