@@ -85,7 +85,8 @@ def long_module(source: str) -> Iterator[tuple[int, str]]:
 
 def silenced_without_reason(source: str) -> Iterator[tuple[int, str]]:
     """Yield line and complaint for each comment that silences a tool and does not say why."""
-    if not SILENCER.search(source):
+    silenced_lines = filter(SILENCER.search, source.split("\n"))
+    if all(REASON.search(SILENCER.split(line)[-1]) for line in silenced_lines):
         return  # true of most files, and tokenizing is the slowest step
     for token in tokenize.generate_tokens(io.StringIO(source).readline):
         if token.type != tokenize.COMMENT:
