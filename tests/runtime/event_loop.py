@@ -126,7 +126,7 @@ def with_threads(test: Callable[P, Coroutine[Any, Any, None]]) -> Callable[P, No
 
 
 def in_real_time(test: Callable[P, Coroutine[Any, Any, None]]) -> Callable[P, None]:
-    """Run a test of threads, signals or processes. It must tolerate an election at any time."""
+    """Run a test of disk threads, signals or processes. An election may occur at any time."""
     return in_loop(WatchingLoop, test)
 
 

@@ -170,6 +170,14 @@ class VirtualLoop(SelectorEventLoop):
     def _end_call(self, _: asyncio.Future[Any]) -> None:
         self._executor_calls -= 1
 
+    async def shutdown_default_executor(self, *args: Any, **kwargs: Any) -> None:
+        """Wait for the executor's threads in real time, so that asyncio does not time out."""
+        self._executor_calls += 1
+        try:
+            await super().shutdown_default_executor(*args, **kwargs)
+        finally:
+            self._executor_calls -= 1
+
 
 def run_in_virtual_time(main: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine like `asyncio.run`, but on a `VirtualLoop`, and return its result."""
