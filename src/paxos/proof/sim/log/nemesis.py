@@ -148,10 +148,11 @@ class Nemesis:
                 self._blocks[link] = _Block(self._time.now + trigger.lasts, fault)
         else:
             ending = ENDINGS.get(disruption, Ending.KILL_WRITTEN)
-            for victim in self._plan.node_ids if disruption is Disruption.BLACKOUT else (node_id,):
-                step = self._rng.randrange(1 << 16)
+            victims = self._plan.node_ids if disruption is Disruption.BLACKOUT else (node_id,)
+            for victim in victims:
+                step = self._rng.randrange(1 << 16)  # selects the disk step of a crash
                 injection = Injection(
-                    fault, victim, None, lasts=trigger.lasts, ending=ending, step=step
+                    fault, victim, at=None, lasts=trigger.lasts, ending=ending, step=step
                 )
                 self._run.inject(injection)
 

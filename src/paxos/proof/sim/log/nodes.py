@@ -140,7 +140,7 @@ class LogNodes(Nodes):
     """
 
     def __init__(self, cluster: LogCluster) -> None:
-        self.cluster = self._own = cluster
+        self.cluster = self._own = cluster  # `_own` has the narrower type
         self.nothing = LogState[bytes](configurations=cluster.initial)
         kept = KEPT_LARGE_MESSAGES if cluster.full_size else KEPT_MESSAGES
         self._sent = defaultdict[tuple[Link, str], deque[Any]](lambda: deque(maxlen=kept))

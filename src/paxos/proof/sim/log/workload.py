@@ -200,7 +200,7 @@ class LogWorkload:
         is_connected = process is not None and sender in process.connected
         return commands.HangUp((sender, recipient)) if is_connected else None
 
-    def on_job_ended(self, _: JobEnded) -> None:
+    def on_progress(self, _: JobEnded | commands.Applied) -> None:
         self.time.changes += 1
 
     def _probe(self, node_id: str) -> None:
