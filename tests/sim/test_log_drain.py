@@ -19,6 +19,8 @@ def test_a_draining_process_has_a_reliable_connection(fault: str) -> None:
     plans = (draw_log_plan(seed, LogSimOptions(faults=())) for seed in count())
     plan = next(plan for plan in plans if plan.sharing is not None)
     plan = replace(plan, turns=(), profile=replace(plan.profile, **{fault: 1.0}))
+    # The other clients never get a reply, and would keep evicting sessions from a small table.
+    plan = replace(plan, cluster=replace(plan.cluster, sessions=1000))
     run = Run(plan)
     workload = LogWorkload(run, plan)
     run.begin(workload)
