@@ -179,7 +179,7 @@ def test_a_node_whose_disk_has_failed_reports_it_and_sets_no_timer():
 def test_a_deposed_leader_tells_each_client_whether_its_call_may_have_had_an_effect():
     cluster = Cluster("AB").elect()
     cluster.silent.add("B")
-    for call in (add(), COUNT, ForceMembers(0, members("A")), ForceMembers(0, members("B"))):
+    for call in (ForceMembers(0, members("A")), COUNT, add(), ForceMembers(0, members("B"))):
         cluster.send("A", call)
     cluster.run(WINDOW)
     assert cluster.replies == {
