@@ -54,6 +54,7 @@ class NodeChecker:
         self._commitments = defaultdict[str, _Commitments](_Commitments)
         self._checked = trace.Values[str, Log[bytes]]()
         self._tried_ballots: set[ProposalID] = set()
+        self._tried_votes: set[ProposalID] = set()
         self._accused: set[str] = set()
         """The nodes that were told that their data directory is stale."""
 
@@ -104,6 +105,8 @@ class NodeChecker:
         if has_open_proposal and log.ballot not in self._tried_ballots:
             self._tried_ballots.add(log.ballot)
             self._check_other_ballots(log)
+        self._check_open_vote(log)
+        self._check_recovery(log)
 
     def _check_commitments(self, log: Log[bytes]) -> None:
         commitments = self._commitments[log.node_id]
@@ -131,6 +134,27 @@ class NodeChecker:
                 self._verdicts.report("chosen-is-chosen", sentence)
                 return
 
+    def _check_open_vote(self, log: Log[bytes]) -> None:
+        """Check, once per ballot, that no other ballot's announcement makes a vote a decision."""
+        slot = log.chosen_below
+        node = log.slots.get(slot)
+        vote = NOTHING_ACCEPTED if node is None else vote_of(node)
+        if vote is NOTHING_ACCEPTED or vote.id in self._tried_votes:
+            return
+        self._tried_votes.add(vote.id)
+        for ballot in _ballots_near(vote.id, log.voters):
+            sender = replace(log.identity, node_id=ballot.node_id)
+            step = log.handle(sender, ChosenBelow(ballot, slot + 1))
+            if step.node.chosen_below > slot:
+                sentence = f"{log.node_id} would take its vote for {vote.id} as chosen by {ballot}"
+                self._verdicts.report("chosen-is-chosen", sentence)
+                return
+
+    def _check_recovery(self, log: Log[bytes]) -> None:
+        """Check that a restart would keep the votes, whenever several slots are open."""
+        if log.slots.end > log.chosen_below + 1:
+            self._check_commitments(log.recover(log.identity, log.durable, log.slots.limits))
+
     def _check_members(self, log: Log[bytes]) -> None:
         """Check the quorums of the slots in the pipeline window, which the node must know."""
         true_members = self._witness.configurations
@@ -153,14 +177,19 @@ def _messages_of_nearby_ballots(leader: Log[bytes]) -> Iterator[LogMessage[bytes
     # The leader may have voted in a higher ballot, whose decision cannot contradict that vote.
     vote = vote_of(leader.slots.at(slot))
     entry = NO_OP if vote is NOTHING_ACCEPTED else vote.value
-    number = leader.ballot.number
-    for nearby in range(max(1, number - 1), number + 2):
-        for voter in leader.voters:
-            ballot = ProposalID(nearby, voter)
-            if ballot != leader.ballot:
-                yield AcceptedIn(slot, ballot)
-            if ballot > leader.ballot:  # the leader would have adopted a lower ballot's decision
-                yield Decisions[bytes](slot, (Proposal(ballot, entry),), slot + 1)
+    for ballot in _ballots_near(leader.ballot, leader.voters):
+        yield AcceptedIn(slot, ballot)
+        if ballot > leader.ballot:  # the leader would have adopted a lower ballot's decision
+            yield Decisions[bytes](slot, (Proposal(ballot, entry),), slot + 1)
+
+
+def _ballots_near(ballot: ProposalID, voters: tuple[str, ...]) -> Iterator[ProposalID]:
+    """Yield the other ballots whose number differs by at most one."""
+    for number in range(max(1, ballot.number - 1), ballot.number + 2):
+        for voter in voters:
+            other = ProposalID(number, voter)
+            if other != ballot:
+                yield other
 
 
 def _announces_after(leader: Log[bytes], message: LogMessage[bytes]) -> bool:
