@@ -172,6 +172,7 @@ class EphemeralKeys(Activity):
         """Let a process write once more and lose its lease, now that nobody displaces its key."""
         if self._resumes_at is None:
             self._resumes_at = math.inf
+            self._programs[program.number] = program  # it may have been paused for the whole run
             self._write(program)
             self.time.put_in(2 * RETRY_DELAY, self._pause, program)
         return self.time.now > self._resumes_at
