@@ -50,13 +50,16 @@ class Hold:
     request: LockRequest
     held: HeldLock
     what: str
+    guard: asyncio.Timeout | None
+    """Cancels `task` when the lock is lost. It is set while that task is in a block."""
+
     task: asyncio.Task[Any] | None
     thread: object
     """The thread for which the task holds the lock, or None if the task runs the block itself."""
 
     on_lost: Callable[[], object] | None = None
-    guard: asyncio.Timeout | None = None
-    """Cancels `task` when the lock is lost. It is set while that task is in a block."""
+    has_handle: bool = False
+    """Only `_legacy.claims` reads this."""
 
     is_returned: bool = False
     """Whether the user has called `release` or `fail`, even after a loss."""
@@ -72,9 +75,6 @@ class Hold:
 
     is_redelivery: bool = False
     """Whether the item was delivered before."""
-
-    has_handle: bool = False
-    """Only `_legacy.claims` reads this."""
 
     @property
     def is_lost(self) -> bool:
@@ -278,7 +278,8 @@ class Holds:
         self._clock = asyncio.get_running_loop().time
         must_stop = partial(self._must_stop, request, thread)
         held = HeldLock(request.lock, request.fencing_token, must_stop, category)
-        hold = Hold(request, held, category, asyncio.current_task(), thread, on_lost)
+        task = asyncio.current_task()
+        hold = Hold(request, held, category, guard=None, task=task, thread=thread, on_lost=on_lost)
         if category == JOB:
             hold.earlier_error = callers_error()
         self._holds[request] = hold
