@@ -63,8 +63,8 @@ class _Evidence:
     """The messages that entitle the leader of one ballot to confirm reads."""
 
     def __init__(self) -> None:
-        self.promised_from: dict[str, int] = {}
-        """The members whose last page of a promise has arrived, with the slots they had trimmed."""
+        self.pages = defaultdict[str, set[tuple[int, int]]](set)
+        """The first slot and the end of each page of a promise that has arrived, by member."""
 
         self.confirmed_at = defaultdict[str, int](int)
         """The effect count at which each member sent the newest confirmation that has arrived."""
@@ -72,6 +72,14 @@ class _Evidence:
         self.lease_ends: dict[str, float] = {}
         self.proposed_changes: dict[int, Quorums] = {}
         self.is_handed_over = False
+
+    def has_reported_from(self, member: str, slot: int) -> bool:
+        """Whether a member's pages cover this slot and all later ones."""
+        covered_below = slot
+        for start, end in sorted(self.pages[member]):
+            if start <= covered_below:
+                covered_below = max(end, covered_below)
+        return covered_below == EVERY_LATER_SLOT
 
 
 class ReadChecker:
@@ -127,10 +135,8 @@ class ReadChecker:
             evidence.lease_ends[member] = max(
                 lease_ends, evidence.lease_ends.get(member, -math.inf)
             )
-        elif isinstance(message, PromiseFrom) and message.end == EVERY_LATER_SLOT:
-            promised_from = self._evidence[message.id].promised_from
-            earlier = promised_from.get(member, EVERY_LATER_SLOT)
-            promised_from[member] = min(message.chosen_below, earlier)
+        elif isinstance(message, PromiseFrom):
+            self._evidence[message.id].pages[member].add((message.slot, message.end))
 
     # Reads.
 
@@ -162,7 +168,9 @@ class ReadChecker:
             return f"slot {start.chosen_below - 1} was chosen before the read began"
         leader = read.leader
         evidence = self._evidence[leader.ballot]
-        promisers = [m for m, slot in evidence.promised_from.items() if slot <= leader.chosen_below]
+        promisers = [
+            m for m in evidence.pages if evidence.has_reported_from(m, leader.chosen_below)
+        ]
         confirmers = [m for m, effect in evidence.confirmed_at.items() if effect > start.effect]
         for quorums in self._rival_quorums(read, start):
             members = ", ".join(quorums.members)
