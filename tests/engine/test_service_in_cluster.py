@@ -190,6 +190,26 @@ def test_a_deposed_leader_tells_each_client_whether_its_call_may_have_had_an_eff
     }
 
 
+@pytest.mark.parametrize(
+    ("outage", "replies", "voters"),
+    [
+        (TIMING.interval, [Answered, Done, Declined], "AB"),
+        (2 * WINDOW, [Unclear, NotLeader, NotLeader], "ABC"),
+    ],
+)
+def test_competing_changes_behind_an_open_slot_get_accurate_replies(outage, replies, voters):
+    cluster = Cluster().elect()
+    cluster.silent.add("A")
+    cluster.send("A", add())
+    for names in ("AB", "AC"):
+        cluster.send("A", ForceMembers(0, members(names), instead_of=members("ABC")))
+    cluster.run(outage)
+    cluster.silent.clear()
+    cluster.run(2 * WINDOW)
+    assert [type(cluster.replies[number]) for number in (1, 2, 3)] == replies
+    assert cluster["A"].node.log.voters == tuple(voters)
+
+
 def test_requests_wait_for_an_election_instead_of_being_refused():
     cluster = Cluster("AB")
     cluster.run(WINDOW / 2)
