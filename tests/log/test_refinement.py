@@ -56,7 +56,11 @@ def test_all_nodes_agree_and_make_progress_after_many_fault_runs(
     nodes: str, newcomers: str, tens: int
 ) -> None:
     seen: Counter[str] = Counter()
-    for seed in range(100 + tens * 5, 105 + tens * 5):
+    first_seed = 100 + tens * 5
+    # If the members change, only one run in three has a transfer, so five may not be enough.
+    for seed in range(first_seed, first_seed + 30):
+        if seed >= first_seed + 5 and seen["transfers"]:
+            break
         storm = weather(nodes, newcomers, seed, turns=60)
         seen += storm.happened
         seen["reads answered"] += len(storm.world.reads_done)
