@@ -154,6 +154,8 @@ def test_a_member_that_never_met_a_node_does_not_count_its_successor_for_it(has_
         new_c = site.new_node("C", c.port)
         if has_caught_up:
             await operator.join(new_c)
+            # B is down, so this write needs C's vote, which makes C's membership durable.
+            await operator.check_available()
         site.kill(a)
         site.kill(d)
         operator.start(new_c, operator.settings(new_c))
