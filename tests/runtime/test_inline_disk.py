@@ -185,6 +185,7 @@ async def freeze_the_leader(cluster, root):
     frozen, log = root / f"{name}.frozen", root / f"{name}.log"
     async with LogClient(cluster) as client:
         await client.call(KeyValues.put.call("tea", "cold"))
+        await until_equal(cluster)  # a follower turns clients away until it knows the cluster ID
         frozen.touch()
         while f"event loop of {name} blocked" not in log.read_text():
             started = time.monotonic()
