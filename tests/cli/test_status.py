@@ -175,7 +175,7 @@ async def test_diverged_states_are_reported_even_if_all_results_matched(
         async with log.serving("AB") as servers, log.client() as client:
             await client.call(Ledger.add.call("tea"))
             # Only equal slots are compared, and the leader has yet to log the incarnations.
-            await until(lambda: servers["A"].replica.configurations.start > 0)
+            await until(lambda: servers["A"].replica.configurations.newest.incarnation_of("B"))
             await until(lambda: servers["A"].replica.digest == servers["B"].replica.digest)
             asking = ["status", "--cluster", str(tmp_path / "cluster.toml")]
             assert await asyncio.to_thread(main, asking) == 0
