@@ -384,7 +384,7 @@ def _rules_of_logs(results: Results) -> str:
         else:
             rows.append((rule_id, "**nothing**", "", steps))
     return f"""\
-`paxos sim --kind log --break RULE --seeds 200 --until-failure` finds a failing run, and shrinks it.
+`paxos sim --kind log --break RULE --seeds 200 --until-failure` finds a failing run.
 Each share counts consecutive seeds up to the tenth failure, or 200 at most. The last column has
 the length of the explorer's shortest path to a violation, which `paxos rules RULE` prints.
 

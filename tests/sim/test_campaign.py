@@ -190,6 +190,13 @@ def test_the_command_finds_shrinks_and_saves_a_mutant(capsys: Capture, tmp_path:
 
 
 @pytest.mark.long
+def test_a_failure_is_not_shrunk_if_no_output_has_its_scenario(capsys, monkeypatch) -> None:
+    monkeypatch.delattr("paxos.cli.simulate.find")
+    assert main(["sim", "--seeds", "10", "--break", "quorum-of-votes", "--until-failure"]) == 0
+    assert "run it again:" in capsys.readouterr().out
+
+
+@pytest.mark.long
 def test_the_replay_line_fails_in_the_same_way(capsys: Capture) -> None:
     _, said = run_sim(capsys, "--seeds", "25", "--break", "quorum-of-votes", "--until-failure")
     (failure,) = said["failures"]

@@ -546,7 +546,7 @@ def _add_sim(commands: Subparsers) -> None:
         campaign, "--workers", minimum=1, text="number of processes (default: one per core)"
     )
     _add(campaign, "--dask ADDRESS", "run on the Dask cluster with this scheduler")
-    _add_flag(campaign, "--until-failure", "stop at the first failure, and shrink it")
+    _add_flag(campaign, "--until-failure", "stop at the first failure")
     _add(campaign, "--save DIR", "write shrunk failures to this directory", type=directory_to_write)
 
 

@@ -161,10 +161,10 @@ def _shrink_some(summary: Summary, options: argparse.Namespace) -> dict[int, Fin
     """Shrink one failure per invariant, then others, up to a limit. Returns them by seed."""
     if options.save is not None:
         limit = MAX_SAVED
-    elif options.until_failure or options.breaks is not None:
+    elif options.json and (options.until_failure or options.breaks is not None):
         limit = 1
     else:
-        limit = 0
+        limit = 0  # shrinking can take minutes, and the text output shows no scenario
     first_by_invariant = {failure.invariant: failure for failure in reversed(summary.failures)}
     by_priority = [*first_by_invariant.values(), *summary.failures]
     distinct_seeds = dict.fromkeys(failure.seed for failure in by_priority)

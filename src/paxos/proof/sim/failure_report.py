@@ -32,7 +32,7 @@ from paxos.proof.sim.plan import SimOptions
 from paxos.proof.sim.player import play
 
 MAX_REPLAYS = 6000
-"""The maximum number of replays for shrinking one failure. They take about ten seconds."""
+"""The maximum number of replays for shrinking one failure. Those of a log can take minutes."""
 
 MAX_RUNS = 60
 """The maximum number of full runs for shrinking a failure that depends on timing."""
