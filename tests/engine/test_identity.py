@@ -2,8 +2,9 @@
 
 import pytest
 
-from engine.cluster import TIMING, Cluster, add
+from engine.cluster import COUNT, TIMING, Cluster, add
 from engine.test_log_service import Ledger
+from paxos import Tick
 from paxos.codec.compatibility import lost_disk
 from paxos.engine.events import PartReceived, PeerConnected, PeerLost
 from paxos.engine.identity import (
@@ -55,6 +56,21 @@ def test_the_origin_waits_for_a_missing_member_until_a_client_has_waited_too_lon
     cluster.run(0.02)
     assert cluster["A"].replica.origin == ORIGIN
     assert isinstance(cluster.replies[number], Answered)
+
+
+def test_a_batch_that_is_held_for_the_origin_causes_no_busy_loop():
+    cluster = new_cluster("ABC", up_to_date="B").elect()
+    cluster.silent = {"B", "C"}
+    cluster.send("A", COUNT)  # after this slow read, batches wait for more requests
+    cluster.silent = set()
+    cluster.run(TIMING.interval)
+    cluster.silent = {"B", "C"}
+    cluster.send("A", COUNT)
+    cluster.send("A", COUNT)
+    cluster.disconnect("C")  # without the older peer, an origin is possible
+    cluster.now = cluster["A"].deadline
+    cluster.give("A", Tick())
+    assert cluster["A"].deadline > cluster.now
 
 
 def test_a_peer_that_returns_with_an_earlier_release_prevents_the_origin():

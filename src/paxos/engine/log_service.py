@@ -91,8 +91,8 @@ class LogService(ServiceFrontEnd[M]):
     _is_saving = False
     _changed_while_saving = False
     _lost_leadership = False
-    _leader_due = NEVER
-    """When to refuse the requests that are held for lack of a leader."""
+    _held_until = NEVER
+    """When to reconsider the requests that wait for a leader or for the cluster's first entry."""
 
     _leaderless_since = NEVER
     """When the last leader was lost, or the first request arrived."""
@@ -114,8 +114,8 @@ class LogService(ServiceFrontEnd[M]):
             return self._now  # each tick gathers one chunk
         if self._machine.stopped is not None:  # a stale node still serves stale reads
             return self._requests.due if self.is_outdated else NEVER
-        # While requests are held for lack of a leader, their batches' own deadlines do not count.
-        batches_due = self._leader_due
+        # While requests are held, their batches' own deadlines do not count.
+        batches_due = self._held_until
         if batches_due == NEVER:
             batches_due = min(self._proposing.due, self._reading.due)
         election_due = max(self.node.heartbeats.deadline, self._election_paused_until)
@@ -361,6 +361,7 @@ class LogService(ServiceFrontEnd[M]):
         machine = self._machine
         now = self._now
         replica = self._requests.replica
+        self._held_until = NEVER
         if self._first_entry.rest and machine.stopped is None:
             self._first_entry.propose_rest(replica, now)
         has_requests = self._admission.has_commands or self._reading.waiting
@@ -372,7 +373,9 @@ class LogService(ServiceFrontEnd[M]):
         awaits_first_entry = replica.is_blank and self._first_entry.propose(
             replica, waiting_since, now
         )
-        if has_requests and not self._awaits_leader() and not awaits_first_entry:
+        if has_requests:
+            self._held_until = self._hold_deadline(awaits_first_entry=awaits_first_entry)
+        if has_requests and self._held_until == NEVER:
             in_flight = log.leads and log.proposer.next_slot > log.chosen_below
             if not log.leads:
                 self._admission.admit_all()  # so that the machine refuses them promptly
@@ -395,15 +398,16 @@ class LogService(ServiceFrontEnd[M]):
             part = tuple(commands[start : start + size])
             self._machine.receive(Append(part), self._now)
 
-    def _awaits_leader(self) -> bool:
-        """Return whether to hold requests because a leader may be elected soon."""
+    def _hold_deadline(self, *, awaits_first_entry: bool) -> float:
+        """Return until when to hold the requests, or `NEVER` to pass them on now."""
         beats = self.node.heartbeats
         self._leaderless_since = min(self._leaderless_since, self._now)
+        if awaits_first_entry:
+            return self._now + beats.timeout
         due = self._leaderless_since + LEADER_WAIT_TIMEOUTS * self._election_timeout
         is_known = beats.leads or beats.follows(self._now).node_id in self._connected
-        waits = not is_known and not self.is_stopping and self._now < due
-        self._leader_due = due if waits else NEVER
-        return waits
+        awaits_leader = not is_known and not self.is_stopping and self._now < due
+        return due if awaits_leader else NEVER
 
     def _on_event(self, event: LogEvent[bytes]) -> None:
         match event:
