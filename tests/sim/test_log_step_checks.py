@@ -1,4 +1,4 @@
-"""The checks of single steps report a bug before any client can see it."""
+"""The per-step checks report a bug before any client can see it."""
 
 from collections import Counter
 from itertools import count
@@ -93,7 +93,7 @@ def test_a_command_may_run_only_as_often_as_it_was_invoked(executions, violation
     assert len(verdicts.broken) == violations
 
 
-class NeverRests(LogService):
+class LoopsForever(LogService):
     def ready(self):
         ready = super().ready()
         return replace(ready, events=(Removed(),)) if self.leads else ready
@@ -102,4 +102,4 @@ class NeverRests(LogService):
 def test_an_endless_step_ends_the_run(monkeypatch):
     monkeypatch.setattr("paxos.proof.sim.server.MAX_EFFECTS_PER_INPUT", 50)
     with pytest.raises(RuntimeError, match="A never finishes"):
-        played("show", mutants=Breakage((NeverRests,)))
+        played("show", mutants=Breakage((LoopsForever,)))

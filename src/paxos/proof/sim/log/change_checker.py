@@ -24,7 +24,7 @@ class ChangeChecker:
         self._verdicts = verdicts
         self._cluster = cluster
         self._quorums = [witness.configurations.newest.quorums] * cluster.window
-        """The quorums of each slot. `Witness` computes them with the same code as the nodes."""
+        """The quorums of each slot, tracked separately because `Witness` uses the nodes' code."""
 
         self._requested: dict[trace.Question[rpc.LogCall], list[str]] = {}
         """The sorted node IDs in each request that was not refused."""
@@ -50,7 +50,7 @@ class ChangeChecker:
             return
         if not isinstance(replied.reply, rpc.Done):
             del self._requested[question]
-            self._check_changes()
+            self._check_no_refused_change_is_chosen()
         elif self._requested[question] not in self._memberships():
             sentence = f"{question.node_id} acknowledges a membership change that is not chosen"
             self._verdicts.report("chosen-is-chosen", sentence)
@@ -59,10 +59,10 @@ class ChangeChecker:
         """Check the slot whose members this entry determines, and the slot of the entry itself."""
         determined = applied.slot + self._cluster.window
         if determined != len(self._quorums):
-            return  # another node was first
+            return  # another node has already applied this slot
         if isinstance(applied.entry, Change):
             self._quorums.append(applied.entry.configuration.quorums)
-            self._check_changes()
+            self._check_no_refused_change_is_chosen()
         else:
             self._quorums.append(self._quorums[-1])
         for slot in (applied.slot, determined):
@@ -73,7 +73,7 @@ class ChangeChecker:
     def _memberships(self) -> list[list[str]]:
         return [_node_ids(configuration) for _, configuration in self._witness.configurations.steps]
 
-    def _check_changes(self) -> None:
+    def _check_no_refused_change_is_chosen(self) -> None:
         first, *later = self._memberships()
         for members in later:
             # A leader records the incarnations of the initial members without a request.

@@ -100,8 +100,8 @@ class LogCluster:
     """
 
     work: float = 0.0
-    """The seconds that each step of applying or querying takes from a node's time budget. What
-    exceeds the budget waits for a tick.
+    """The cost of each step of applying or querying, in seconds. Work that exceeds a node's time
+    budget waits for the next tick.
     """
 
     serial_changes: int = 0

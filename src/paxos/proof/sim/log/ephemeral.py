@@ -60,7 +60,8 @@ class EphemeralKeys(Activity):
         self._applied = set[bytes]()
         self._reported_unapplied = set[bytes]()
         self._programs: dict[int, Program] = {}
-        self._resumes_at: float | None = None
+        self._has_begun_last_write = False
+        self._resumes_at = math.inf
         """When the pause after the last write of a short run ends."""
 
     def act(self, program: Program) -> None:
@@ -168,14 +169,12 @@ class EphemeralKeys(Activity):
         value = self._written[key].value if key in self._written else None
         return None if value is None else self._writers.get(value)
 
-    def _has_lost_last_lease(self, program: Program) -> bool:
+    def _begin_last_write(self, program: Program) -> None:
         """Let a process write once more and lose its lease, now that nobody displaces its key."""
-        if self._resumes_at is None:
-            self._resumes_at = math.inf
-            self._programs[program.number] = program  # it may have been paused for the whole run
-            self._write(program)
-            self.time.put_in(2 * RETRY_DELAY, self._pause, program)
-        return self.time.now > self._resumes_at
+        self._has_begun_last_write = True
+        self._programs[program.number] = program  # it may have been paused for the whole run
+        self._write(program)
+        self.time.put_in(2 * RETRY_DELAY, self._pause, program)
 
     def _pause(self, program: Program) -> None:
         self._resumes_at = program.outlast_lease()
@@ -186,7 +185,9 @@ class EphemeralKeys(Activity):
 
     def unmet(self, program: Program, objects: Objects) -> str | None:
         """Check that dead processes' keys are gone, and that this process has restored its key."""
-        if self.is_short and not self._has_lost_last_lease(program):
+        if self.is_short and not self._has_begun_last_write:
+            self._begin_last_write(program)
+        if self.is_short and self.time.now <= self._resumes_at:
             return "the owner of a key is still paused"
         entries = entries_of(objects, DICT[0])
         living = {other.holder for other in self._programs.values()}
@@ -198,7 +199,7 @@ class EphemeralKeys(Activity):
         if last is None or last.holder is not program.holder:
             return None
         # A short run may end before the log has expired the lease that the process gave up.
-        is_doomed = self.is_short and self._written[key].lease != program.holder.lease
-        if is_doomed or key not in entries:
+        will_expire = self.is_short and self._written[key].lease != program.holder.lease
+        if will_expire or key not in entries:
             return f"the owner of {key!r} has not set it again"
         return None

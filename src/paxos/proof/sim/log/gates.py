@@ -37,7 +37,7 @@ def enforces_roles(cluster: LogCluster, node_id: str) -> bool:
 
 
 class LenientGate(PeerGate):
-    """The gate on which scenarios without `handshakes=1` depend, step by step.
+    """The gate that scenarios without `handshakes=1` need in order to replay exactly.
 
     It leaves incarnations to the log, and saves the peers' positions after a refusal too.
     """
@@ -57,7 +57,7 @@ class LenientGate(PeerGate):
 
 
 class Gates(PeerWorld):
-    """The gates of a running node, and their world."""
+    """The gates of a running node, and the `PeerWorld` that they use."""
 
     def __init__(
         self,

@@ -54,6 +54,7 @@ REPLIES: dict[type, type] = {
     messages.AskToRead: messages.ReadFrom,
     messages.Learn: messages.Decisions,
 }
+"""The type of the reply to each type of request."""
 
 HEARTBEATS = (Heartbeat, HeartbeatAnswer)
 """These are never delivered late, because that only lengthens the nodes' election timeouts."""
@@ -103,7 +104,8 @@ class Nemesis:
         self._react(sender, message)
         if isinstance(message, messages.AcceptIn):
             self._react(sender, message.proposal.value)
-        self._sent[sender, envelope.recipient].setdefault(type(message), []).append(envelope)
+        sent_by_type = self._sent[sender, envelope.recipient]
+        sent_by_type.setdefault(type(message), []).append(envelope)
         if self._rng.random() < self._plan.replays:
             self._replay((envelope.recipient, sender), REPLIES.get(type(message)))
 
@@ -177,17 +179,22 @@ class Nemesis:
             return False
         block = self._blocks.get((envelope.sender.node_id, envelope.recipient))
         if block is None or block.until <= self._time.now:
-            return self._puts_call_ahead(envelope)
+            return self._race_with_prepare(envelope)
         self._time.happened[block.fault] += 1
         if block.fault is Fault.LATE and not isinstance(envelope.message, HEARTBEATS):
             self._held.append(envelope)
         return True
 
-    def _puts_call_ahead(self, envelope: AnyEnvelope) -> bool:
-        """Sometimes give a leader a call in the same batch of inputs as its rival's Prepare."""
+    def _race_with_prepare(self, envelope: AnyEnvelope) -> bool:
+        """Sometimes give a leader a call in the same batch of inputs as its rival's Prepare.
+
+        Return True if the message was rescheduled to arrive after that call.
+        """
         leader = envelope.recipient
         is_prepare = isinstance(envelope.message, messages.PrepareFrom)
-        if not is_prepare or leader != self._run.stage.leaders.newest or self._rng.random() < 0.7:
+        if not is_prepare or leader != self._run.stage.leaders.newest:
+            return False
+        if self._rng.random() < 0.7:
             return False
         call = self._rng.choice((QUERY, self._next_write(), rpc.AskForTransfer(0, leader)))
         self._time.put_in(0.0, self._calls.ask, leader, call)

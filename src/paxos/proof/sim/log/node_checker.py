@@ -1,6 +1,6 @@
-"""Compares the memory of each node with the messages that it has sent, and with the true log.
+"""Compares the state of each node with the messages that it has sent, and with the chosen log.
 
-A node that has forgotten a vote, or has the wrong members, seldom gets to do harm before the run
+A node that has forgotten a vote, or has the wrong members, rarely causes harm before the run
 ends. So the state itself counts as the violation.
 """
 
@@ -55,7 +55,7 @@ class NodeChecker:
         self._checked = trace.Values[str, Log[bytes]]()
         self._tried_ballots: set[ProposalID] = set()
         self._tried_votes: set[ProposalID] = set()
-        self._accused: set[str] = set()
+        self._stale_nodes: set[str] = set()
         """The nodes that were told that their data directory is stale."""
 
     def on_left(self, left: trace.Left) -> None:
@@ -72,14 +72,14 @@ class NodeChecker:
             case Confirmed(ballot) if ballot < commitments.promised:
                 sentence = f"{node_id} has promised {commitments.promised}, but confirms {ballot}"
                 self._verdicts.report("reads-are-fresh", sentence)
-            case Heartbeat() | HeartbeatAnswer() if node_id in self._accused:
+            case Heartbeat() | HeartbeatAnswer() if node_id in self._stale_nodes:
                 sentence = f"{node_id} knows that its data is stale, but takes part in elections"
                 self._verdicts.report("older-is-refused", sentence)
             case _:
                 pass
 
     def on_exit(self, exited: trace.Crashed | trace.Ended) -> None:
-        self._accused.discard(exited.node_id)  # the accusation may not have reached the disk
+        self._stale_nodes.discard(exited.node_id)  # the refusal may not have reached the disk
 
     def on_damaged(self, damaged: trace.Damaged) -> None:
         self._commitments.pop(damaged.node_id, None)
@@ -87,7 +87,7 @@ class NodeChecker:
     def check(self, node_id: str, process: Process) -> None:
         """Check a running node."""
         if process.is_refused:
-            self._accused.add(node_id)
+            self._stale_nodes.add(node_id)
         log: Log[bytes] = process.machine.node.log
         before = self._checked.get(node_id)
         if before is not None and before.slots is log.slots:
@@ -101,10 +101,8 @@ class NodeChecker:
             self._verdicts.report("chosen-is-chosen", sentence)
         else:
             self._check_members(log)
-        has_open_proposal = log.leads and log.proposer.next_slot > log.chosen_below
-        if has_open_proposal and log.ballot not in self._tried_ballots:
-            self._tried_ballots.add(log.ballot)
-            self._check_other_ballots(log)
+        if log.leads:
+            self._check_open_proposal(log)
         self._check_open_vote(log)
         self._check_recovery(log)
 
@@ -123,11 +121,16 @@ class NodeChecker:
         for what in forgotten:
             self._verdicts.report("promises-are-kept", f"{log.node_id} has forgotten {what}")
 
-    def _check_other_ballots(self, leader: Log[bytes]) -> None:
-        """Check that no message of a nearby ballot makes a leader take its proposal for chosen.
+    def _check_open_proposal(self, leader: Log[bytes]) -> None:
+        """Check that no message of a nearby ballot makes a leader treat its proposal as chosen.
 
-        Few arrive while a proposal is open. But a step is pure, so the checker can try them.
+        Such messages rarely arrive while a proposal is open. Steps have no side effects, so the
+        checker delivers them itself and discards the result.
         """
+        has_open_proposal = leader.proposer.next_slot > leader.chosen_below
+        if not has_open_proposal or leader.ballot in self._tried_ballots:
+            return
+        self._tried_ballots.add(leader.ballot)
         for message in _messages_of_nearby_ballots(leader):
             if _announces_after(leader, message):
                 sentence = f"{leader.ballot} would announce its proposal as chosen after {message}"
@@ -135,7 +138,7 @@ class NodeChecker:
                 return
 
     def _check_open_vote(self, log: Log[bytes]) -> None:
-        """Check, once per ballot, that no other ballot's announcement makes a vote a decision."""
+        """Check, once per ballot, that another ballot's `ChosenBelow` cannot commit a vote."""
         slot = log.chosen_below
         node = log.slots.get(slot)
         vote = NOTHING_ACCEPTED if node is None else vote_of(node)
@@ -153,17 +156,18 @@ class NodeChecker:
     def _check_recovery(self, log: Log[bytes]) -> None:
         """Check that a restart would keep the votes, whenever several slots are open."""
         if log.slots.end > log.chosen_below + 1:
-            self._check_commitments(log.recover(log.identity, log.durable, log.slots.limits))
+            recovered = log.recover(log.identity, log.durable, log.slots.limits)
+            self._check_commitments(recovered)
 
     def _check_members(self, log: Log[bytes]) -> None:
         """Check the quorums of the slots in the pipeline window, which the node must know."""
-        true_members = self._witness.configurations
-        if len(true_members.steps) == 1 and log.configurations == true_members:
+        expected = self._witness.configurations
+        if len(expected.steps) == 1 and log.configurations == expected:
             return
         for slot in range(log.chosen_below, log.chosen_below + log.slots.limits.window):
             in_memory = log.slots.get(slot)
             believed = (in_memory or log.configurations.at(slot)).quorums
-            if believed != true_members.at(slot).quorums:
+            if believed != expected.at(slot).quorums:
                 belief = f"{log.node_id} lets {', '.join(believed.members)} decide in slot {slot}"
                 self._verdicts.report(
                     "chosen-is-chosen", f"{belief}, but the log has other quorums"

@@ -211,7 +211,7 @@ class LogNodes(Nodes):
         return None
 
     def inputs(self, server: Server, process: Process, envelope: AnyEnvelope) -> Iterator[object]:
-        """Yield what a node's gate makes of a message. If it refuses the sender, notify that."""
+        """Yield the inputs that a message produces, or tell its sender why it was refused."""
         sender = envelope.sender.node_id
         message = envelope.message
         if isinstance(message, Refusal):
@@ -362,8 +362,8 @@ class LogMemory:
         sizes = sizes_of(cluster)
         # `breakage.part` returns the given class, or the mutant that replaces it in this run.
         replica_class: Any = breakage.part(Replica[KeyValueMachine])
-        # Only node B runs the commands that validate first with undo and checks. Replicas are
-        # compared, so a wrong declaration shows up as a difference.
+        # Commands that declare that they validate first skip undo and checks, except on node B.
+        # Replicas are compared, so a wrong declaration shows up as a difference.
         is_checked = self.identity.node_id == "B"
         replica = _watched(replica_class)(
             machine_of(cluster.typed, breakage, cluster.changes, is_checked=is_checked),
@@ -487,8 +487,8 @@ class WatchedReplica(Replica[KeyValueMachine]):
 @lru_cache
 def _watched(mutant: Any) -> type[WatchedReplica]:
     """Return the `WatchedReplica` class for this mutant."""
-    is_none = mutant is Replica[KeyValueMachine]
-    return WatchedReplica if is_none else type("Watched", (WatchedReplica, mutant), {})
+    is_unbroken = mutant is Replica[KeyValueMachine]
+    return WatchedReplica if is_unbroken else type("Watched", (WatchedReplica, mutant), {})
 
 
 class FixedService(LogService[KeyValueMachine]):
@@ -507,8 +507,8 @@ class FixedService(LogService[KeyValueMachine]):
 @lru_cache
 def _fixed(mutant: Any) -> type[FixedService]:
     """Return the `FixedService` class for this mutant."""
-    is_none = mutant is LogService[KeyValueMachine]
-    return FixedService if is_none else type("Fixed", (mutant, FixedService), {})
+    is_unbroken = mutant is LogService[KeyValueMachine]
+    return FixedService if is_unbroken else type("Fixed", (mutant, FixedService), {})
 
 
 @lru_cache

@@ -103,7 +103,7 @@ class Turn:
 
     at: float
     what: str
-    """One of `CHANGES` or `PUT_BACK`, or "duel"."""
+    """One of `CHANGES` or `PUT_BACK`, or "duel": a leadership transfer to all voters at once."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -223,7 +223,7 @@ class LogPlan(cluster_plan.AnyPlan):
     """The probability that a tick of the log's clock is delayed, and submitted twice."""
 
     tick_delay: float = 0.0
-    """The longest that a node with work left over waits for its next tick, in seconds."""
+    """The maximum delay before the next tick of a node with unfinished work, in seconds."""
 
     evictions: float = 0.0
     """The probability that a call of the nemesis opens a session, which may evict another."""

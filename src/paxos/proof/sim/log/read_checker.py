@@ -47,7 +47,7 @@ class _Start(NamedTuple):
     chosen_below: int
     configurations: Configurations
     queries: tuple[trace.Question[calls.LogCall], ...]
-    """The queries that had reached the reader. The read is too early for any later one."""
+    """The queries that had reached the reader. This read cannot serve any later query."""
 
 
 class _Confirmation(NamedTuple):
@@ -69,12 +69,19 @@ class _Evidence:
         self.confirmed_at = defaultdict[str, int](int)
         """The effect count at which each member sent the newest confirmation that has arrived."""
 
-        self.lease_ends: dict[str, float] = {}
+        self.lease_ends = defaultdict[str, float](lambda: -math.inf)
         self.proposed_changes: dict[int, Quorums] = {}
         self.is_handed_over = False
 
-    def has_reported_from(self, member: str, slot: int) -> bool:
-        """Whether a member's pages cover this slot and all later ones."""
+    def promised_from(self, slot: int) -> list[str]:
+        """Return the members that have reported their votes in this slot and all later ones."""
+        return [member for member in self.pages if self._has_reported_from(member, slot)]
+
+    def confirmed_after(self, effect: int) -> list[str]:
+        """Return the members that sent a confirmation after this effect."""
+        return [member for member, sent_at in self.confirmed_at.items() if sent_at > effect]
+
+    def _has_reported_from(self, member: str, slot: int) -> bool:
         covered_below = slot
         for start, end in sorted(self.pages[member]):
             if start <= covered_below:
@@ -132,9 +139,7 @@ class ReadChecker:
             evidence = self._evidence[message.id]
             _, sent_at, lease_ends = self._confirmations[id(arrived.envelope)]
             evidence.confirmed_at[member] = max(sent_at, evidence.confirmed_at[member])
-            evidence.lease_ends[member] = max(
-                lease_ends, evidence.lease_ends.get(member, -math.inf)
-            )
+            evidence.lease_ends[member] = max(lease_ends, evidence.lease_ends[member])
         elif isinstance(message, PromiseFrom):
             self._evidence[message.id].pages[member].add((message.slot, message.end))
 
@@ -168,10 +173,8 @@ class ReadChecker:
             return f"slot {start.chosen_below - 1} was chosen before the read began"
         leader = read.leader
         evidence = self._evidence[leader.ballot]
-        promisers = [
-            m for m in evidence.pages if evidence.has_reported_from(m, leader.chosen_below)
-        ]
-        confirmers = [m for m, effect in evidence.confirmed_at.items() if effect > start.effect]
+        promisers = evidence.promised_from(leader.chosen_below)
+        confirmers = evidence.confirmed_after(start.effect)
         for quorums in self._rival_quorums(read, start):
             members = ", ".join(quorums.members)
             if not quorums.has_phase1(promisers):
@@ -182,7 +185,7 @@ class ReadChecker:
         return None
 
     def _rival_quorums(self, read: ReadConfirmed, start: _Start) -> list[Quorums]:
-        """Return the current and coming quorums, any of which could elect another leader."""
+        """Return the current and pending quorums, any of which could elect another leader."""
         first_open = read.leader.chosen_below
         newest_start, _ = start.configurations.steps[-1]
         steps = self._witness.configurations.from_slot(first_open).steps
@@ -203,9 +206,10 @@ class ReadChecker:
         return quorums.blocks_phase1([ballot.node_id, *grantors])
 
     def check_leases(self, node: LogNode[bytes]) -> None:
-        """Check both ends of a node's read leases, if they have changed.
+        """Check the read leases that a node has granted or holds, if they have changed.
 
-        Few requests arrive just as a lease ends. But a step is pure, so the checker can try them.
+        Requests rarely arrive just as a read lease ends. Steps have no side effects, so the checker
+        delivers them itself and discards the result.
         """
         if self._lease is None or self._checked_leases.get(node.node_id) is node.leases:
             return

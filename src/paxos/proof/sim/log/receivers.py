@@ -1,9 +1,7 @@
 """Workers that wait on several queues and take batches, as `receive_many` does."""
 
-from __future__ import annotations
-
 from collections import Counter
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from msgspec import msgpack
 
@@ -15,10 +13,8 @@ from paxos.objects.records import Retry, Source, Taken
 from paxos.proof.sim.log.activity import Activity, entries_of
 from paxos.proof.sim.log.applied import AppliedCall
 from paxos.proof.sim.log.clients import operation_of
+from paxos.proof.sim.log.programs import Program
 from paxos.state_machine.sessions import Verdict
-
-if TYPE_CHECKING:
-    from paxos.proof.sim.log.programs import Program
 
 KIND: Final = "queue[str]"
 DEAD: Final = "dead mail"
@@ -28,7 +24,7 @@ NAMES: Final = [source.name for source in SOURCES]
 
 
 class Receivers(Activity):
-    """Checks that each item is in one place, is marked once it returns, and reaches a worker."""
+    """Checks that each item is in one place, is marked if redelivered, and reaches a worker."""
 
     claim = "items-are-kept"
 

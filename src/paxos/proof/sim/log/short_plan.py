@@ -30,7 +30,7 @@ from paxos.proof.sim.plan import (
 MIX = ("consensus", "objects", "consensus", "objects", "consensus", "consensus", "long")
 """The kinds of plans of consecutive seeds. Rotating them gives every range the same mix."""
 
-FEATURES = {
+MILD_FAULTS = {
     Fault.LOSS: 0.6,
     Fault.REORDER: 0.4,
     Fault.REPEAT: 0.5,
@@ -38,7 +38,7 @@ FEATURES = {
     Fault.STALE_DATA_DIR: 0.2,
     Fault.DRIFT: 0.2,
 }
-"""The faults that leave a cluster working, so that this fraction of runs can have each."""
+"""The faults that leave a cluster working, and the probability of adding each to a run."""
 
 REPLICATION: tuple[type, ...] = (AcceptIn, AcceptedIn, ChosenBelow, Decisions)
 """Losing these messages leaves holes, unchosen votes and lagging nodes for the next leader."""
@@ -71,7 +71,11 @@ def _draw_consensus_plan(
     changes_members = rng.random() < 0.7
     if not changes_members and rng.random() < 0.7:
         drawn.append(Fault.STALE_DATA_DIR)  # a new member could not detect one
-    faults = tuple(f for f in options.faults if f in drawn or rng.random() < FEATURES.get(f, 0.0))
+    faults = tuple(
+        fault
+        for fault in options.faults
+        if fault in drawn or rng.random() < MILD_FAULTS.get(fault, 0.0)
+    )
     most = options.fewest if rng.random() < 0.8 else options.most
     plan = _draw_base(rng, seed, replace(options, faults=faults, most=most), mutants, lasts=2.5)
 
@@ -79,18 +83,12 @@ def _draw_consensus_plan(
     cluster = replace(plan.cluster, spares=tuple(log_plan.SPARES[:spare_count]))
     if rng.random() < 0.3:  # more often than in a long plan
         cluster = replace(cluster, lease=WINDOW)
-    operations = [rng.choice(("transfer", "duel"))] * rng.choice((0, 6, 16))
+    operations = _draw_operations(rng, faults, changes_members=changes_members)
     moments = set(Moment)
     disruptions = set(Disruption)
-    if changes_members:
-        operations += rng.choices(rng.sample(log_plan.MEMBER_CHANGES, 3), k=rng.choice((8, 20)))
-    else:
+    if not changes_members:
         moments -= {Moment.CHANGE_PROPOSED, Moment.CHANGE_LEARNED}
         disruptions -= {Disruption.CHANGE}
-    if Fault.STALE_DATA_DIR in faults:
-        operations += log_plan.PUT_BACK
-    if rng.random() < 0.2:
-        operations.append("activate")
     plan = replace(
         plan,
         cluster=cluster,
@@ -106,7 +104,25 @@ def _draw_consensus_plan(
         plan = _with_laggard(rng, plan)
     if Fault.SLOW in options.faults and rng.random() < 0.3:
         plan = _with_slow_replicas(rng, plan)
-    return _with_late_restart(rng, plan) if Fault.KILL in options.faults else plan
+    if Fault.KILL in options.faults:
+        plan = _with_late_restart(rng, plan)
+    return plan
+
+
+def _draw_operations(
+    rng: random.Random, faults: tuple[Fault, ...], *, changes_members: bool
+) -> list[str]:
+    """Generate the administrator's operations."""
+    handover = rng.choice(("transfer", "duel"))
+    operations = [handover] * rng.choice((0, 6, 16))
+    if changes_members:
+        kinds = rng.sample(log_plan.MEMBER_CHANGES, 3)
+        operations += rng.choices(kinds, k=rng.choice((8, 20)))
+    if Fault.STALE_DATA_DIR in faults:
+        operations += log_plan.PUT_BACK
+    if rng.random() < 0.2:
+        operations.append("activate")
+    return operations
 
 
 def _with_laggard(rng: random.Random, plan: LogPlan) -> LogPlan:
@@ -144,7 +160,7 @@ def _with_late_restart(rng: random.Random, plan: LogPlan) -> LogPlan:
 def _draw_objects_plan(
     rng: random.Random, seed: int, options: LogSimOptions, mutants: Breakage
 ) -> LogPlan:
-    """Generate a run whose log mostly works, so that leases have time to expire and to return."""
+    """Generate a run whose log mostly works, so that leases can expire and be replaced."""
     plan = _draw_base(rng, seed, replace(options, faults=(), most=options.fewest), mutants, lasts=3)
     cluster = replace(
         plan.cluster,
@@ -211,8 +227,9 @@ def _with_faults(
     allowed_faults = (None, *options.faults)
     allowed = [each for each in Disruption if each in disruptions and each.fault in allowed_faults]
     few_disruptions = rng.choices(allowed, k=3)
+    ordered_moments = [moment for moment in Moment if moment in moments]
     # Every run has proposals. The other moments may never come unless something happens first.
-    few_moments = [Moment.PROPOSAL, *rng.choices([m for m in Moment if m in moments], k=3)]
+    few_moments = [Moment.PROPOSAL, *rng.choices(ordered_moments, k=3)]
     triggers = tuple(_draw_trigger(rng, plan, few_moments, few_disruptions) for _ in range(count))
     kinds = {*plan.faults, *(trigger.disruption.fault for trigger in triggers)}
     return replace(
@@ -226,7 +243,7 @@ def _with_faults(
 
 def _draw_periods(rng: random.Random, plan: LogPlan) -> tuple[Period, ...]:
     """Generate the network. Usually it is fast, and loses only a few types of messages."""
-    if any(fault in (*CLUSTER_WIDE, *CUTS) and fault not in FEATURES for fault in plan.faults):
+    if any(fault in (*CLUSTER_WIDE, *CUTS) and fault not in MILD_FAULTS for fault in plan.faults):
         return draw_periods(rng, plan.node_ids, plan.faults, plan.lasts, log_plan.MESSAGE_TYPES)
     lossy = rng.sample(REPLICATION, 2) if Fault.LOSS in plan.faults else []
     loss = dict.fromkeys(lossy, rng.choice((0.3, 0.6)))
