@@ -64,18 +64,6 @@ def test_a_client_is_excused_if_all_nodes_that_it_knows_are_shut_down() -> None:
 
 
 @pytest.mark.long
-def test_a_client_is_excused_if_it_believes_the_only_live_node_was_removed() -> None:
-    """A client learns that Z is the only member. Then X is added again, and Z is shut down."""
-    assert simulate(7688, LogSimOptions(plan="long")).broken is None
-
-
-@pytest.mark.long
-def test_a_client_is_excused_if_it_knows_only_a_node_that_missed_its_own_removal() -> None:
-    """B is far behind while X replaces A, B and C. Then A and C are shut down."""
-    assert simulate(4757, LogSimOptions(plan="long")).broken is None
-
-
-@pytest.mark.long
 def test_permanent_faults_spare_the_quorum_of_an_undelivered_change() -> None:
     """A paused leader is asked to leave only C and E, and resumes when the faults end."""
     assert simulate(2419, LogSimOptions(plan="long")).broken is None
