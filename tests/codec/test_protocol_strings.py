@@ -52,6 +52,7 @@ CONSTANTS = {
     "state_machine.sessions.REQUEST_VERSION": b"\x01",
     "runtime._net.log_protocol.ENVELOPE": b"\0",
     "runtime._net.log_protocol.PIECE": b"\1",
+    "log.entries.JOINED_SUFFIX": "-joined",
     "objects.combined.MARK": b"\xc1",
     "objects._machine.leases.QUEUE": "\0queue ",
     "objects._machine.store.ONLY": b"",

@@ -1,21 +1,24 @@
 """What the backends keep in a cluster, where workers of different releases share it.
 
-Each fixture is a dump of the objects that a release wrote: 0.6.0 for `celery-2`, otherwise 0.5.0.
+Each fixture is a dump of the objects that a release wrote: 0.5.0 for number 1, otherwise 0.6.0.
 """
 
 import json
+import lzma
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 from celery import Celery
+from celery.app.task import Context
 from kombu import Connection, Exchange, Queue
 from limits import parse, strategies
 
 from cli.test_objects import cluster, node, paxos
-from contrib.test_celery_backend import callbacks, repair, take_requests
+from contrib.test_celery_backend import callbacks, finish, repair, take_requests
 from paxos.contrib import limits
-from paxos.contrib.celery import PaxosBackend
+from paxos.contrib.celery import PaxosBackend, _messages
+from paxos.contrib.celery._store import Binding
 from paxos.contrib.limits import PaxosStorage
 
 __all__ = ["cluster", "node", "paxos"]
@@ -48,6 +51,26 @@ def backend(cluster):
     with Celery(set_as_current=False) as app:
         app.conf.result_backend_transport_options = {"cluster": cluster}
         yield PaxosBackend(app, "paxos://")
+
+
+@pytest.fixture(scope="module")
+def app(node):
+    """Shared, because kombu would give a second one with these options the same, closed pool."""
+    cluster, _ = node
+    options = {"cluster": cluster}
+    with Celery(broker="paxos://", backend="paxos://", set_as_current=False) as app:
+        app.conf.update(broker_transport_options=options, result_backend_transport_options=options)
+        yield app
+        app.pool.force_close_all()
+
+
+@pytest.fixture
+def loaded_app(app, cluster, paxos, tmp_path):  # noqa: ARG001 - `cluster` cleans up
+    """An application with the objects of `celery-3`, which is compressed for its large message."""
+    dump = tmp_path / "dump"
+    dump.write_bytes(lzma.decompress((FIXTURES / "celery-3.jsonl.xz").read_bytes()))
+    paxos("load", str(dump))
+    return app
 
 
 def lines_of(dump):
@@ -115,3 +138,31 @@ def test_a_stored_chord_with_priorities_and_a_separate_body_completes(cluster, p
         repair(app)
         assert callbacks(app) == [[1, 2]]
         app.pool.force_close_all()
+
+
+def test_a_stored_message_in_several_chunks_is_delivered(loaded_app):
+    (request,) = take_requests(loaded_app)
+    assert request.chain[0]["args"] == ["x" * 300_000]
+
+
+def test_a_stored_chord_waits_for_its_added_task(loaded_app):
+    repair(loaded_app)
+    assert [request.task for request in take_requests(loaded_app)] == ["first"]
+    group = "ffcef78f-f30d-424c-85cb-89d699ae08ee"
+    finish(loaded_app, Context(id="added", group=group, chord=loaded_app.signature("callback")), 2)
+    assert callbacks(loaded_app) == [[1, 2]]
+
+
+@pytest.mark.usefixtures("loaded_app")
+def test_a_stored_event_keeps_its_age(cluster, monkeypatch):
+    monkeypatch.setattr(_messages, "time", SimpleNamespace(time=lambda: 1_798_468_884.325688))
+    (event,) = cluster.queue[str]("celery:queue:events").jobs("ready")
+    assert _messages.age_of(_messages.peek(event.item)) == pytest.approx(60)
+
+
+@pytest.mark.parametrize(("suffix", "is_older"), [("", True), ("#subscriber-1f2e", False)])
+def test_the_control_binding_of_a_worker_shows_its_release(connection, suffix, is_older):
+    store = connection.default_channel.store
+    queue = f"celery@web.celery.pidbox{suffix}"
+    store.bindings.set(f"celery.pidbox\n\n{queue}\n3d4c", Binding("", None, queue))
+    assert store.has_older_workers() == is_older

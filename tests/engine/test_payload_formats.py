@@ -8,11 +8,14 @@ from msgspec import msgpack
 
 from engine.test_link import BALLOT, PROPOSAL, paced, put
 from engine.test_poll_timeouts import SHORT, Node
+from paxos.codec.compatibility import cluster_named_in
 from paxos.engine import link
 from paxos.engine.access import ENFORCES_ROLES, AccessStatus
 from paxos.engine.identity import KNOWS_ORIGINS, NodeInfo, identify
+from paxos.engine.last_reports import LastReports
 from paxos.engine.long_poll import Query, offered_poll_timeout, when_changed, with_poll_timeout
 from paxos.engine.rpc import Ask
+from paxos.engine.trust import Trust, ask_trust
 from paxos.log.messages import AcceptIn, PromiseFrom
 from paxos.runtime._net import log_protocol as wire
 
@@ -30,6 +33,18 @@ INFO_OF_0_5_0 = (
     b"\xa6access\x86\xb0allows_plaintext\xc3\xb1plaintext_clients\x01\xb5plaintext_connections\x02"
     b"\xa9waits_for\x91\xa1B\xa7revoked\x03\xaerevoked_digest\xb000000000000000ab"
 )
+INFO_OF_0_6_0 = (
+    b"\x88\xaacluster_id\xb036b57ac65ccccc29\xaflibrary_version\xa50.6.0"
+    b"\xa7machine\xadpaxos.objects\xb2knows_timed_submit\xc3\xb3knows_force_members\xc3"
+    b"\xa6access\xc0\xa7node_id\xa1A\xadreports_trust\xc3"
+)
+TRUST_OF_0_6_0 = (
+    b"\x86\xabauthorities\x91\xa2ab\xb1token_authorities\x91\xa2cd\xb8has_outdated_connections\xc3"
+    b"\xa7revoked\x92\xa5web-1\xa5web-2\xa8unlisted\x91\xa5web-2\xafis_list_damaged\xc3"
+)
+
+REPORT_REQUEST = b"\x01\x94\xa5piece\xcf\x7f\xff\xff\xff\xff\xff\xff\xff\x01\xc4\x00"
+REPORT_ANSWER = b"\x01\x94\xa5piece\xcf\x7f\xff\xff\xff\xff\xff\xff\xff\x02\xc4\x08\0\0\0\0\0\0\0\7"
 
 
 def test_the_markers_after_a_handshake_keep_their_format():
@@ -53,6 +68,32 @@ def test_the_description_of_a_node_keeps_its_format():
     assert msgpack.decode(INFO_OF_0_5_0, type=NodeInfo) == info
     added = {"node_id": "", "reports_trust": False}  # earlier releases skip unknown keys
     assert msgpack.encode(info) == msgpack.encode(msgpack.decode(INFO_OF_0_5_0) | added)
+
+
+def test_a_node_of_release_0_6_0_announces_its_id_and_the_trust_query():
+    info = NodeInfo("36b57ac65ccccc29", "0.6.0", "paxos.objects", True, True, None, "A", True)
+    assert msgpack.decode(INFO_OF_0_6_0, type=NodeInfo) == info
+    assert msgpack.encode(info) == INFO_OF_0_6_0
+
+
+def test_the_reply_to_the_trust_query_keeps_its_format():
+    trust = Trust(frozenset({"ab"}), frozenset({"cd"}), True, ("web-1", "web-2"), ("web-2",), True)
+    assert ask_trust(0).decode(TRUST_OF_0_6_0) == trust
+    assert msgpack.encode(trust) == TRUST_OF_0_6_0
+
+
+def test_the_last_exchange_of_a_stopping_node_keeps_its_format():
+    stopping, peer = LastReports(), LastReports()
+    stopping.is_stopping = True
+    (request,) = stopping.after_report_to("B", 7)
+    assert wire.part_body(request) == REPORT_REQUEST
+    peer.receive("A", request)
+    (answer,) = peer.after_report_to("A", 7)
+    assert wire.part_body(answer) == REPORT_ANSWER
+
+
+def test_a_new_node_reads_the_name_of_the_cluster_from_a_refusal():
+    assert cluster_named_in("this is cluster shop, not etcd-cluster") == "shop"
 
 
 @pytest.mark.parametrize(

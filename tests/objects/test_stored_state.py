@@ -1,4 +1,4 @@
-"""Data from earlier versions of objects: results, snapshots, data directories and a backup.
+"""Data from earlier versions of objects: results, snapshots, data directories and backups.
 
 Release 0.4.0 has version 3, 0.5.0 has version 4, and 0.6.0 has version 5.
 """
@@ -14,11 +14,12 @@ from typing import Any
 import msgspec
 import pytest
 
+from objects.test_job_machine import elapse, ready
 from paxos.engine.identity import cluster_id_of
 from paxos.log.entries import Commands
 from paxos.objects import ObjectCluster, join, with_objects
 from paxos.objects.machine import Objects
-from paxos.runtime import restore
+from paxos.runtime import read_membership, restore
 from paxos.state_machine import CommandError, UnknownCommandError
 from paxos.state_machine.replica import Replica
 from paxos.state_machine.snapshots import decode_description, encode_description
@@ -29,6 +30,13 @@ FIXTURES = Path(__file__).parent / "fixtures"
 WRITTEN = json.loads((FIXTURES / "state-1.json").read_text())
 SNAPSHOT = [bytes.fromhex(chunk) for chunk in WRITTEN["snapshot"]]
 ORIGIN = json.loads((FIXTURES / "origin-0.4.0.json").read_text())
+
+CLUSTER_IDS = {
+    "0.4.0": "36b57ac65ccccc29",
+    "0.5.0": "12ec60f0f11a2d90",
+    "0.6.0": "1be25ece851d817e",
+}
+LAST_FENCING_TOKENS = {"0.4.0": 58927275104342, "0.5.0": 58932226273330, "0.6.0": 58932226181708}
 
 
 def answer(objects: Objects, command: bytes) -> str:
@@ -122,6 +130,18 @@ def test_a_snapshot_of_version_5_loads_and_goes_on_ending_its_lease() -> None:
     assert objects.size("bulk", "queue") == 203
 
 
+def test_a_snapshot_of_version_5_loads_and_wakes_its_postponed_job() -> None:
+    written = json.loads((FIXTURES / "postponed-5.json").read_text())
+    snapshot = [bytes.fromhex(chunk) for chunk in written["snapshot"]]
+    objects = Objects()
+    objects.active_version = 5
+    objects.restore(snapshot)
+    assert [*objects.snapshot()] == snapshot
+    objects.finish(1, 0)
+    elapse(objects, 50)
+    assert ready(objects) == [b"c"]
+
+
 def test_a_snapshot_of_version_3_loads_and_continues_under_version_4() -> None:
     written = json.loads((FIXTURES / "state-3.json").read_text())
     snapshot = [bytes.fromhex(chunk) for chunk in written["snapshot"]]
@@ -166,30 +186,46 @@ async def test_a_data_directory_of_the_first_version_opens(one: LogLoopback) -> 
             assert held.fencing_token > 1
 
 
-async def check_objects_of_release_0_4_0(cluster: ObjectCluster) -> None:
+async def check_objects(cluster: ObjectCluster, release: str) -> None:
     stock = cluster.dict[str, int]("stock")
     assert await stock.copy() == {"bolt": 3, "nut": 1}
     assert await stock.ttl("bolt") == pytest.approx(86400, abs=3600)
     assert await cluster.counter("hits").add() == 151
     assert [job.item for job in await cluster.queue[str]("jobs").jobs("delayed")] == ["wash"]
     async with cluster.lock("invoices") as held:
-        assert held.fencing_token > 58927275104342
+        assert held.fencing_token > LAST_FENCING_TOKENS[release]
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("release", CLUSTER_IDS)
 @in_event_loop
-async def test_a_data_directory_of_release_0_4_0_keeps_its_data_and_id(one: LogLoopback) -> None:
+async def test_a_data_directory_keeps_its_data_and_id(one: LogLoopback, release: str) -> None:
     """It has a snapshot, and later entries."""
-    unpack("node-0.4.0.tar.xz", one.root)
+    unpack(f"node-{release}.tar.xz", one.root)
     async with join(one.cluster, "A", folder=one.root / "shop-A", timeout=60) as cluster:
-        await check_objects_of_release_0_4_0(cluster)
-        assert cluster.server.cluster_id == "36b57ac65ccccc29"
+        await check_objects(cluster, release)
+        assert cluster.server.cluster_id == CLUSTER_IDS[release]
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("release", CLUSTER_IDS)
 @in_event_loop
-async def test_a_backup_of_release_0_4_0_is_restored(one: LogLoopback) -> None:
+async def test_a_backup_is_restored(one: LogLoopback, release: str) -> None:
     renamed = replace(one.cluster, name="shop-2")
-    restore(FIXTURES / "backup-0.4.0", renamed, "A", one.data_dir("restored"))
+    restore(FIXTURES / f"backup-{release}", renamed, "A", one.data_dir("restored"))
     async with join(renamed, "A", data_dir=one.data_dir("restored"), timeout=60) as cluster:
-        await check_objects_of_release_0_4_0(cluster)
+        await check_objects(cluster, release)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("release", "members"), [("0.5.0", []), ("0.6.0", ["A"])])
+@in_event_loop
+async def test_a_restored_directory_starts_for_the_first_time(
+    one: LogLoopback, release: str, members: list[str]
+) -> None:
+    unpack(f"restored-{release}.tar.xz", one.root)
+    data_dir = one.root / "shop-2-A"
+    assert [*read_membership(data_dir).members] == members
+    renamed = replace(one.cluster, name="shop-2")
+    async with join(renamed, "A", data_dir=data_dir, timeout=60) as cluster:
+        await check_objects(cluster, release)

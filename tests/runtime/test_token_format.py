@@ -1,7 +1,9 @@
-"""Tokens and their files, as `paxos certs` and `paxos tokens` of release 0.5.0 wrote them.
+"""Tokens and their files, as `paxos certs` and `paxos tokens` wrote them.
 
-The fixture has throwaway private keys, because a TLS handshake needs that of the node and that of
+`tokens-1` has throwaway private keys, because a TLS handshake needs that of the node and that of
 the token. They protect nothing. Its certificates are valid from 2020 until 2219.
+
+Release 0.5.0 wrote `tokens-1`. Release 0.6.0 wrote `tokens-2`, which adds the issuers.
 """
 
 from __future__ import annotations
@@ -17,7 +19,8 @@ from runtime.access_kit import Issued, Secured
 from runtime.event_loop import on_real_sockets
 from runtime.log_loopback import Ledger, LogLoopback
 
-FROZEN = json.loads((Path(__file__).parent / "fixtures" / "tokens-1.json").read_text())
+FIXTURES = Path(__file__).parent / "fixtures"
+FROZEN = json.loads((FIXTURES / "tokens-1.json").read_text())
 READER = Issued("reader-14ae1d27", FROZEN["tokens"]["reader"])
 REVOKED = Issued("admin-508893f6", FROZEN["tokens"]["admin"])
 
@@ -64,3 +67,16 @@ def test_the_record_of_issued_tokens_is_still_readable(secured: Secured) -> None
         {"id": READER.id, "role": "reader", "created": "2026-12-26", "revoked": False},
         {"id": REVOKED.id, "role": "admin", "created": "2026-12-26", "revoked": True},
     ]
+
+
+@pytest.mark.long
+def test_the_record_of_issuers_still_identifies_tokens_of_replaced_cas(secured: Secured) -> None:
+    written = json.loads((FIXTURES / "tokens-2.json").read_text())
+    for name, text in written["files"].items():
+        secured.access.authority.with_name(name).write_text(text)
+    assert {token["id"]: token["state"] for token in secured.run("tokens")["tokens"]} == {
+        "unrecorded-f3daa248": "invalid",
+        "old-signer-c4f9177a": "invalid",
+        "old-ca-44008259": "outdated",
+        "current-077ea361": "active",
+    }

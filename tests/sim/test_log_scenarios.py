@@ -19,6 +19,12 @@ def test_a_run_that_an_earlier_release_recorded_can_be_played() -> None:
     assert play(RECORDED.read_text()).broken == []
 
 
+def test_a_run_of_release_0_6_0_with_handshakes_and_serial_changes_can_be_played() -> None:
+    played = play(RECORDED.with_name("recorded-by-0.6.0.scenario").read_text())
+    assert "C answers get k0: done" in played.text
+    assert played.broken == []
+
+
 @pytest.mark.parametrize(
     "line",
     [

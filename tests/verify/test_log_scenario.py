@@ -1,5 +1,7 @@
 """The explorer's runs of a log, as scenarios."""
 
+from pathlib import Path
+
 import pytest
 
 from paxos.errors import MisuseError
@@ -12,6 +14,7 @@ from paxos.proof.verify.log_bounds import LogBounds, LogRules
 from paxos.proof.verify.log_scenario import LogReplay, scenario_of
 
 OPENING = "cluster explored-log members=A proposers=A"
+SAVED = Path(__file__).parent / "fixtures" / "explored-by-0.6.0.scenario"
 
 
 class FailsWhileSaving(Log):
@@ -58,3 +61,9 @@ def test_an_invalid_option_is_refused(option):
 def test_the_simulator_names_the_command_that_plays_it():
     with pytest.raises(MisuseError, match="paxos replay"):
         play(OPENING)
+
+
+def test_a_stale_read_that_release_0_6_0_saved_replays_with_the_same_output():
+    replay = LogReplay(SAVED.read_text())
+    assert replay.text == SAVED.read_text()
+    assert [broken.invariant for broken in replay.broken] == ["reads-are-fresh"]

@@ -1,6 +1,7 @@
 """What a restore checks, and what flags can do to the directory that it creates."""
 
 import shutil
+import tarfile
 from contextlib import closing
 from itertools import combinations
 from pathlib import Path
@@ -15,6 +16,9 @@ from paxos_etcd.cli import main, parser
 from paxos_etcd.flags import read_flags
 from paxos_etcd.saved_cluster import save_cluster
 from paxos_etcd.settings import settings_from
+
+RESTORED = Path(__file__).parent / "fixtures" / "restored-0.6.0.tar.xz"
+RESTORED_NAME = "etcd-cluster-restored-2f58fdf06abb"
 
 
 def initial_cluster(names, scheme="http"):
@@ -42,6 +46,32 @@ def backup(tmp_path_factory):
 def snapshot(tmp_path, backup, monkeypatch):
     monkeypatch.chdir(tmp_path)
     return Path(shutil.copy(backup, tmp_path))
+
+
+@pytest.fixture
+def released_snapshot(tmp_path):
+    """Unpack the `A.etcd` that release 0.6.0 restored for A, B and C, and return its snapshot."""
+    with tarfile.open(RESTORED) as packed:
+        packed.extraction_filter = getattr(tarfile, "data_filter", None)  # new in Python 3.11.4
+        packed.extractall(tmp_path)  # noqa: S202 - our own fixture
+    return tmp_path / "A.etcd/founding/backup"
+
+
+def test_a_member_restored_now_has_the_cluster_of_one_from_0_6_0(released_snapshot, snapshot):
+    released = cluster_with()
+    assert released.name == RESTORED_NAME
+    shutil.copy(released_snapshot, snapshot)
+    shutil.rmtree("A.etcd")
+    assert restore(initial_cluster("ABC")) == 0
+    assert cluster_with() == released
+
+
+def test_a_snapshot_of_0_6_0_keeps_its_keys(released_snapshot, tmp_path):
+    with closing(RealCluster(tmp_path, "A")) as cluster:
+        cluster.name = "etcd-2"
+        cluster.write_file()
+        cluster.paxos("restore", released_snapshot, "etcd-2-A", "--node=A")
+        assert cluster.start_all()["A"].get("key") == "value"
 
 
 @pytest.mark.parametrize("size", range(5))
