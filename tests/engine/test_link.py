@@ -61,6 +61,16 @@ def test_a_heartbeat_waits_behind_at_most_one_window_of_a_large_message(message)
     assert sum(map(len, in_pipe)) < 1.1 * link.INITIAL_WINDOW
 
 
+@pytest.mark.parametrize("first_round_trip", [0.1, 0.5, 5.0])
+def test_a_slow_first_probe_does_not_leave_an_idle_link_with_a_large_window(first_round_trip):
+    queue = paced(first_round_trip)
+    for _ in range(5):
+        deliver_all(queue, queue.deadline)
+    now = queue.deadline
+    put(queue, AcceptIn(0, PROPOSAL), bytes(1 << 20), now)
+    assert sum(map(len, queue.take(now))) < 1.1 * link.INITIAL_WINDOW
+
+
 @pytest.mark.parametrize("seed", range(3))
 def test_messages_of_any_size_arrive_whole_and_in_order(seed):
     rng = random.Random(seed)

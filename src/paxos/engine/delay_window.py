@@ -81,6 +81,10 @@ class DelayWindow:
         # No minimum applies, or the same small burst could be refused forever.
         self._size = min(self._size, load / 2)
 
+    def lower_initial(self, size: int) -> None:
+        """Lower the size to which an unused window shrinks, unless it is already lower."""
+        self._initial = min(self._initial, size)
+
     def _review(self, now: float) -> None:
         is_recent = now < self._measured_at + REVIEW_INTERVAL
         proven = 2 * self._peak_load if is_recent else 0

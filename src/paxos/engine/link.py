@@ -252,11 +252,13 @@ class SendQueue:
         probe = self._probes.popleft()
         self.round_trip = now - probe.sent_at
         self._in_flight -= probe.covers
+        initial = INITIAL_WINDOW + int(MIN_RATE * min(self.round_trip, FIRST_PROBE_TIMEOUT))
         if self._window is None:  # the first acknowledgment: the peer accepts fragments
-            initial = INITIAL_WINDOW + int(MIN_RATE * min(self.round_trip, FIRST_PROBE_TIMEOUT))
             target = TARGET_DELAY_TIMEOUTS * self._timing.window
             self._window = DelayWindow(target=target, minimum=MIN_WINDOW, initial=initial)
             self._undecided_until = -NEVER
+        # The fastest probe counts, because the first may have waited for a peer that was starting.
+        self._window.lower_initial(initial)
         self._window.observe(probe.load, self.round_trip, now)
         if not self._probes:
             self._probe_at = now + PROBE_INTERVAL
