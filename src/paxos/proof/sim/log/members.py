@@ -288,6 +288,8 @@ class Administrator:
         The other members include any second stale node, because it may receive delayed messages
         after it returns to its real data directory.
         """
+        if any(config.quorums.members == (node_id,) for config in self.configurations):
+            return []  # the only member of a cluster leads without asking anyone
         members = {m.node_id for config in self.configurations for m in config.members}
         others = members - self._run.lost - {node_id}
         backups = enumerate(self._run.stage.servers[node_id].backups if others else (), start=1)
