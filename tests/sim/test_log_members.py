@@ -6,6 +6,7 @@ from dataclasses import replace
 
 import pytest
 
+from paxos.engine.rpc import ForceMembers
 from paxos.proof.scenario.commands import Restart
 from paxos.proof.scenario.trace import Lost
 from paxos.proof.sim.faults import Fault
@@ -47,6 +48,15 @@ def test_positions_saved_by_a_copy_are_unknown_to_the_original_directory() -> No
     assert driver.members.noticed("A") == [
         1
     ]  # only the copy knows that A went on after its start 2
+
+
+@pytest.mark.long
+def test_the_directory_of_a_sole_member_is_not_restored() -> None:
+    driver = begun(comparing(3))
+    assert driver.members.noticed("A") == [1]
+    driver.calls.ask(driver.run.stage.leaders.newest, ForceMembers(0, (("A", "1", ""),)))
+    driver.run.time.run_until(2.0)
+    assert driver.members.noticed("A") == []
 
 
 @pytest.mark.long
