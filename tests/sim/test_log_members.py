@@ -52,7 +52,7 @@ def test_positions_saved_by_a_copy_are_unknown_to_the_original_directory() -> No
 
 @pytest.mark.long
 def test_the_directory_of_a_sole_member_is_not_restored() -> None:
-    driver = begun(comparing(3))
+    driver = begun(replace(comparing(3), turns=()))
     assert driver.members.noticed("A") == [1]
     driver.calls.ask(driver.run.stage.leaders.newest, ForceMembers(0, (("A", "1", ""),)))
     driver.run.time.run_until(2.0)
