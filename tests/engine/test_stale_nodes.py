@@ -1,7 +1,9 @@
 """A node with a stale data directory replies to clients, but neither votes nor leads."""
 
 from engine.test_log_service import Ledger, Node
+from paxos import Tick
 from paxos.engine.events import Called, RefusedByNode, Stop
+from paxos.engine.long_poll import when_changed, with_poll_timeout
 from paxos.engine.rollback_detection import ACCUSATION, StaleDataError
 from paxos.engine.rpc import Answered, Ask, AskForMembers, AskLogStatus, NotLeader, Unclear
 from paxos.heartbeat import NEVER
@@ -65,3 +67,15 @@ def test_becoming_outdated_is_logged_as_a_warning() -> None:
     node.service.receive(OUTDATED, node.now)
     (note,) = node.service.ready().notes
     assert isinstance(note.error, StaleDataError)
+
+
+def test_a_long_poll_causes_no_busy_loop_on_a_stale_node():
+    node = Node()
+    node.add()
+    node.give(OUTDATED)
+    known = node.call(Ask(0, COUNT, stale=True)).outcome.answer
+    poll = with_poll_timeout(when_changed(COUNT, known), 30)
+    node.give(Called("client", Ask(1, poll, stale=True)))
+    node.now = node.service.deadline
+    node.give(Tick())
+    assert node.service.deadline > node.now

@@ -471,10 +471,10 @@ class LogService(ServiceFrontEnd[M]):
             self._machine.receive(Tick(), now)
             if self.leads:
                 self.stats.reports.record(self.node.log.chosen_below, now)
-        if self._machine.stopped is None:
-            read = self._reads.next_shared_read(self.node.heartbeats.timeout, now)
-            if read is not None:
-                self._machine.receive(read, now)
+        # On a stale node the read is never confirmed, which ends the extended polls.
+        read = self._reads.next_shared_read(self.node.heartbeats.timeout, now)
+        if read is not None and self._machine.stopped is None:
+            self._machine.receive(read, now)
         if now >= self._leader_transfer.due:
             self._leader_transfer.ask_next(now, leads=self.leads)
 
