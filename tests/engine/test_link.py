@@ -14,6 +14,7 @@ from paxos.heartbeat import NEVER
 from paxos.log.entries import NO_OP
 from paxos.log.messages import AcceptIn, ChosenBelow, Decisions, PromiseFrom
 from paxos.messages import Accept, Proposal
+from paxos.timing import allowance_for_size
 
 WINDOW = Timing().window
 BALLOT = ProposalID(1, "A")
@@ -230,6 +231,17 @@ def test_a_retransmission_also_waits_for_two_round_trips():
         put(queue, WITH_ENTRIES[0], b"entry", now)
         sent.append(queue.take(now))
     assert sent == [[b"entry"], [], [b"entry"]]
+
+
+def test_a_large_entry_is_not_retransmitted_while_the_peer_may_still_be_saving_it():
+    queue = paced()
+    body = bytes(256 << 10)
+    due = WINDOW + allowance_for_size(len(body), WINDOW)
+    counts = []
+    for now in (0.0, due - 0.01, due):
+        put(queue, AcceptIn(0, PROPOSAL), body, now)
+        counts.append(len(deliver_all(queue, now)))
+    assert counts == [1, 0, 1]
 
 
 def test_only_the_latest_messages_are_recognized_as_retransmissions(monkeypatch):

@@ -24,6 +24,7 @@ from paxos.engine.rpc import Offer, Piece
 from paxos.heartbeat import NEVER, Timing
 from paxos.log.messages import AcceptIn, ChosenBelow, Decisions, PromiseFrom
 from paxos.messages import Accept, Accepted, Chosen, Promise, Request
+from paxos.timing import SMALL_PERSIST_BYTES, allowance_for_size
 
 ENVELOPE: Final = b"\0"
 PART: Final = b"\1"
@@ -362,6 +363,9 @@ class SendQueue:
         earlier = self._sent.pop(message.key, None)
         times = 0 if earlier is None else earlier.times
         backoff = self._timing.window * 2 ** min(times, MAX_REPEAT_DOUBLINGS)
+        size = len(message.body)
+        if size > SMALL_PERSIST_BYTES and message.key[0] is AcceptIn:
+            backoff += allowance_for_size(size, self._timing.window)  # the vote waits for the disk
         self._sent[message.key] = Sent(now + 2 * self.round_trip + backoff, times + 1)
         if len(self._sent) > MAX_REMEMBERED:
             self._sent.popitem(last=False)
