@@ -185,9 +185,20 @@ def _encodable(value: Any) -> Any:
         return frozenset(map(_encodable, value))
     if isinstance(known, list | tuple):
         return tuple(map(_encodable, value))
+    return _json_form(value)
+
+
+def _json_form(value: Any) -> Any:
+    from pydantic import PydanticUserError  # noqa: PLC0415 - an optional dependency
     from pydantic_core import to_jsonable_python  # noqa: PLC0415 - an optional dependency
 
-    return to_jsonable_python(value)
+    try:
+        return to_jsonable_python(value)
+    except ValueError:
+        # Pydantic 2.11 needs a schema for some classes, such as deques and IP addresses.
+        with suppress(PydanticUserError):
+            return _adapter(value.__class__).dump_python(value, mode="json")
+        raise
 
 
 def as_record(declared: inspect.Type, value: Any) -> tuple[inspect.Type, Any]:
