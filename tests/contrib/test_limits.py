@@ -31,6 +31,12 @@ each_strategy = pytest.mark.parametrize("strategy", strategies.STRATEGIES)
 THREE = parse("3/minute")
 
 
+def skip_unless_clearable(strategy: str) -> None:
+    has_own_clear = "clear" in vars(strategies.SlidingWindowCounterRateLimiter)
+    if strategy == "sliding-window-counter" and not has_own_clear:
+        pytest.skip("this version of limits cannot clear a sliding window in any storage")
+
+
 def follow_clock(monkeypatch: pytest.MonkeyPatch, cluster: Any) -> SimpleNamespace:
     """Make the storage use the cluster's virtual time, from the start of a minute."""
     clock = SimpleNamespace(offset=6000 - cluster.now)
@@ -51,6 +57,7 @@ def test_a_limit_holds_until_it_expires_or_is_cleared(
     assert limiter.hit(THREE, "bob", cost=2)
     assert limiter.get_window_stats(THREE, "bob").remaining == 1
     assert [limiter.test(THREE, "bob", cost=cost) for cost in (1, 2)] == [True, False]
+    skip_unless_clearable(strategy)
     limiter.clear(THREE, "bob")
     assert limiter.hit(THREE, "bob", cost=3)
     paxos_cluster.advance(121)
@@ -66,6 +73,8 @@ def test_a_limit_holds_until_it_expires_or_is_cleared(
 def test_concurrent_hits_of_three_clients_are_counted_exactly(
     monkeypatch: pytest.MonkeyPatch, strategy: str
 ) -> None:
+    skip_unless_clearable(strategy)
+
     async def test(local: AsyncLocalCluster) -> None:
         follow_clock(monkeypatch, local)
         async with programs(local, "x", "y", "z") as clients:

@@ -125,6 +125,8 @@ def test_celery_uses_the_objects_and_keys_of_the_fixture(connection, backend, pa
         if line["name"] != "celery:bindings":
             line.pop("value", None)
             line.pop("value_msgpack", None)
+        elif "value" in line:
+            del line["value"][1]  # the regular expression depends on the version of kombu
     assert written == frozen
 
 

@@ -390,7 +390,8 @@ def test_a_sqlmodel_round_trips(table):
         id: UUID = sqlmodel.Field(default_factory=uuid4, primary_key=True)
         price: Decimal = sqlmodel.Field(alias="Price")
 
-    products = [Product(Price=Decimal("3.50"))]
+    name = Product.model_fields["price"].validation_alias or "price"  # older ones ignore the alias
+    products = [Product(**{name: Decimal("3.50")})]
     coder = Coder(list[Product])
     assert coder.decode(coder.encode(products)) == products
 
