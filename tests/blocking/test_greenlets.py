@@ -165,3 +165,31 @@ def test_django_runs_under_gunicorn(library: str, cluster_file: Path) -> None:
             finally:
                 web.terminate()
         assert node.dict[str, int]("alive").copy() == {}
+
+
+FORK_DURING_A_WAIT = """
+import _thread, os, posix, threading, time
+from paxos.blocking.green import Wakeup
+
+wakeup, woken = Wakeup(), threading.Event()
+def wait():
+    wakeup.wait()
+    woken.set()
+
+_thread.start_new_thread(wait, ())
+time.sleep(0)  # yields to the new greenlet
+child = os.fork()
+if not child:
+    wakeup.set()
+    os._exit(0 if woken.wait(60) else 1)
+assert posix.waitpid(child, 0)[1] == 0  # unpatched, so no greenlet of the parent runs meanwhile
+wakeup.set()
+print(woken.wait(60))
+"""
+
+
+@pytest.mark.parametrize("library", PATCHES)
+def test_a_greenlet_wakes_up_even_if_its_copy_in_a_forked_child_woke_first(library: str) -> None:
+    command = [sys.executable, "-W", "ignore", "-c", PATCHES[library] + FORK_DURING_A_WAIT]
+    ran = subprocess.run(command, capture_output=True, text=True, timeout=180, check=False)
+    assert (ran.stdout, ran.stderr) == ("True\n", "")

@@ -21,6 +21,9 @@ from typing import Any, Final
 POLL_INTERVAL: Final = 0.05
 """Seconds between two polls of the relay greenlet for callbacks from the native thread."""
 
+REREGISTER_INTERVAL: Final = 1.0
+"""Seconds after which a waiting greenlet registers its socket with eventlet's hub again."""
+
 LOGGERS: Final = ("asyncio", "paxos.objects", "paxos.runtime")
 
 
@@ -39,6 +42,22 @@ def _is_patched() -> bool:
         return False
     modules = socket.socket.__module__, _thread.start_new_thread.__module__
     return any(module.startswith(("gevent", "eventlet")) for module in modules)
+
+
+def _wait_for_eof(green_socket: socket.socket) -> None:
+    """Wait until the peer shuts down, even if the process forks meanwhile.
+
+    Under eventlet, a forked child shares its parent's epoll instance. If the child's copy of this
+    greenlet wakes up first, it unregisters the socket for both, and the parent gets no event.
+    """
+    if not type(green_socket).__module__.startswith("eventlet"):
+        green_socket.recv(1)
+        return
+    while True:
+        # Not a socket timeout, which looks like a `TimeoutError` from a signal handler.
+        with sys.modules["eventlet"].Timeout(REREGISTER_INTERVAL, exception=False):
+            green_socket.recv(1)
+            return
 
 
 class Wakeup:
@@ -70,7 +89,7 @@ class Wakeup:
         if self._reader is not None:
             with socket.socket(fileno=self._reader.detach()) as green_socket:
                 green_socket.settimeout(None)
-                green_socket.recv(1)
+                _wait_for_eof(green_socket)
         elif self._lock is not None:
             self._lock.acquire()
 
