@@ -38,8 +38,8 @@ TIMEOUT = 60
 DESCRIBE = """
 exec 9>"$1"
 for fd in 0 1 2 3 4 5 6 7 8 60; do
-    kind=$(stat -L -c %F /proc/$$/fd/$fd 2>&-)
-    echo "$fd $kind" >&9
+    # Command substitution would open a pipe in this shell while stat inspects it.
+    (stat -L -c "$fd %F" /proc/$$/fd/$fd >&9 2>&-; true)
 done
 echo "$(grep -E '^(Sig(Ign|Blk)|Umask)' /proc/self/status; cat /proc/$$/limits; pwd)" >&9
 echo "$(tr '\\0' '\\n' </proc/$$/environ | grep -v ^PAXOS_FENCING_TOKEN= | sort)" >&9
