@@ -379,7 +379,8 @@ def _rules_of_logs(results: Results) -> str:
         way = rule_of(rule_id).way
         steps = "" if way is None else len(way.steps)
         if result["ok"]:
-            share = f"{100 * result['failed'] // result['runs']}% of {result['runs']}"
+            per_mille = 1000 * result["failed"] // result["runs"]  # rounded down
+            share = f"{per_mille / 10:g}% of {result['runs']}"
             rows.append((rule_id, result["invariant"], share, steps))
         else:
             rows.append((rule_id, "**nothing**", "", steps))
