@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 from collections.abc import Callable
+from contextlib import AsyncExitStack
 from dataclasses import replace
 from pathlib import Path
 
@@ -17,7 +18,8 @@ from paxos.cli import main, status_command
 from paxos.cli import status as command
 from paxos.runtime import Address, Cluster, RefusedError, UnreachableError, write_cluster_file
 from paxos.runtime._net.log_protocol import LogStatus
-from runtime.event_loop import until, with_threads
+from paxos.testing.virtual_loop import VirtualLoop
+from runtime.event_loop import in_event_loop, until, with_threads
 from runtime.log_loopback import Ledger, log_loopback
 
 Ask = Callable[..., int]
@@ -43,6 +45,7 @@ def ask(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Ask:
 
         monkeypatch.setattr(command, "log_status", log_status)
         monkeypatch.setattr(status_command, "details_of", no_details)
+        monkeypatch.setattr(asyncio.events, "new_event_loop", VirtualLoop)  # skips retry delays
         return main(["status", "--cluster", str(path)])
 
     return run
@@ -134,6 +137,33 @@ def test_status_reports_replicas_that_diverge_at_the_same_slot(ask: Ask, capsys:
 
 def test_replicas_at_different_slots_may_differ(ask: Ask) -> None:
     assert ask(status("A"), status("B"), status("C", below=6, digest=b"other")) == 0
+
+
+@pytest.mark.parametrize("node_ids", ["A", "ABC"])
+@with_threads
+async def test_status_waits_for_the_first_election(tmp_path: Path, node_ids: str) -> None:
+    with log_loopback(tmp_path, node_ids) as log:
+        path = tmp_path / "cluster.toml"
+        write_cluster_file(path, log.cluster)
+        async with AsyncExitStack() as running:  # `log.serving` would wait for the election
+            for node_id in node_ids:
+                await running.enter_async_context(log.serve(node_id))
+            assert await asyncio.to_thread(main, ["status", "--cluster", str(path)]) == 0
+
+
+@pytest.mark.parametrize(
+    "others",
+    [
+        pytest.param({}, id="not asked"),
+        pytest.param({"B": command.NoStatus("no answer", is_silent=True)}, id="down"),
+    ],
+)
+@in_event_loop
+async def test_status_does_not_wait_unless_all_members_have_answered(others) -> None:
+    cluster = Cluster("shop", {}, Quorums.majority("ABC"), is_log=True)
+    statuses = {"A": without_leader("A"), "C": without_leader("C"), **others}
+    async with asyncio.timeout(0):  # fails if the call waits at all
+        assert await command.wait_for_leader(cluster, statuses) == (cluster, statuses)
 
 
 @with_threads

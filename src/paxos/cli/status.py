@@ -39,6 +39,9 @@ from paxos.state_machine.snapshots import STATE_DIGESTS
 
 T = TypeVar("T")
 
+LEADER_RETRY_DELAYS = (0.1, 0.2, 0.4, 0.8)
+"""Seconds to wait before each retry while a member has no leader."""
+
 
 @dataclass(frozen=True)
 class NoStatus:
@@ -213,6 +216,28 @@ async def survey(
         cluster = replace(cluster, addresses={**cluster.addresses, **omitted})
         statuses |= await statuses_of(cluster, omitted, seconds)
     return cluster, statuses
+
+
+async def wait_for_leader(
+    cluster: Cluster, statuses: dict[str, Described]
+) -> tuple[Cluster, dict[str, Described]]:
+    """Retry the survey briefly while a member has no leader. Return the latest result."""
+    for delay in LEADER_RETRY_DELAYS:
+        if not _should_wait_for_leader(statuses):
+            break
+        await asyncio.sleep(delay)
+        cluster, latest = await survey(cluster, members_in(statuses), all_members=True)
+        statuses = statuses | latest
+    return cluster, statuses
+
+
+def _should_wait_for_leader(statuses: Mapping[str, Described]) -> bool:
+    """Whether all members of a log have answered, but some have no leader."""
+    replies = [statuses.get(node_id) for node_id in members_in(statuses)]
+    logs = [reply for reply in replies if isinstance(reply, LogStatus)]
+    all_answered = len(logs) == len(replies)
+    all_have_leader = all(_has_leader(status) for status in logs)
+    return all_answered and not all_have_leader
 
 
 async def find_newest(

@@ -23,6 +23,7 @@ from paxos.cli.status import (
     problems_in_details,
     status_as_json,
     survey,
+    wait_for_leader,
     with_node_ids,
 )
 from paxos.cli.status_load import load_as_json
@@ -44,6 +45,7 @@ def status(options: argparse.Namespace, out: Output) -> Answer:
         return watch(cluster, options, out)
     nodes = [options.node] if options.node else list(cluster.addresses)
     cluster, statuses = asyncio.run(survey(cluster, nodes, all_members=not options.node))
+    cluster, statuses = asyncio.run(wait_for_leader(cluster, statuses))
     members = members_in(statuses)
     details = asyncio.run(details_of(cluster, statuses))
     for node_id, status in statuses.items():
