@@ -146,6 +146,16 @@ def test_a_worker_rejects_a_request_of_another_version() -> None:
         campaign.answer(json.dumps(other))
 
 
+def test_a_later_worker_names_the_version_of_a_request_of_release_0_6_0(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """A worker need not run the request, but must decode it to report the mismatch."""
+    request = (Path(__file__).parent / "fixtures" / "campaign-request-4.json").read_text()
+    monkeypatch.setattr(campaign, "VERSION", campaign.VERSION + 1)
+    with pytest.raises(MisuseError, match="got version 4: install the same version"):
+        campaign.answer(request)
+
+
 def test_a_worker_gets_one_seed_of_a_log_at_a_time() -> None:
     options = campaign.make_options(3, 5, "all", "log", None)
     requests = map(json.loads, campaign._requests(options, range(5, 7)))
