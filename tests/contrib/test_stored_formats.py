@@ -17,7 +17,7 @@ from limits import parse, strategies
 from cli.test_objects import cluster, node, paxos
 from contrib.test_celery_backend import callbacks, finish, repair, take_requests
 from paxos.contrib import limits
-from paxos.contrib.celery import PaxosBackend, _messages
+from paxos.contrib.celery import PaxosBackend, _messages, _worker
 from paxos.contrib.celery._store import Binding
 from paxos.contrib.limits import PaxosStorage
 
@@ -26,6 +26,7 @@ __all__ = ["cluster", "node", "paxos"]
 pytestmark = pytest.mark.long
 
 FIXTURES = Path(__file__).parent / "fixtures"
+UPLOAD_KEY = "420f6de3de3741daa030720d905148c6"
 THREE = parse("3/day")
 ORDERS = Queue("orders", Exchange("shop", "topic"), "order.*")
 REPLIES = Queue("replies", Exchange("answers"), "mine", auto_delete=True)
@@ -71,6 +72,15 @@ def loaded_app(app, cluster, paxos, tmp_path):  # noqa: ARG001 - `cluster` clean
     dump.write_bytes(lzma.decompress((FIXTURES / "celery-3.jsonl.xz").read_bytes()))
     paxos("load", str(dump))
     return app
+
+
+@pytest.fixture
+def loaded_store(connection, paxos, tmp_path):
+    """A store with `celery-4`: two clock markers, and the first chunk of an upload."""
+    dump = tmp_path / "dump"
+    dump.write_bytes(lzma.decompress((FIXTURES / "celery-4.jsonl.xz").read_bytes()))
+    paxos("load", str(dump))
+    return connection.default_channel.store
 
 
 def lines_of(dump):
@@ -168,3 +178,27 @@ def test_the_control_binding_of_a_worker_shows_its_release(connection, suffix, i
     queue = f"celery@web.celery.pidbox{suffix}"
     store.bindings.set(f"celery.pidbox\n\n{queue}\n3d4c", Binding("", None, queue))
     assert store.has_older_workers() == is_older
+
+
+@pytest.mark.parametrize(
+    ("name", "outage", "is_corrected"),
+    [("corrected", 0, False), ("corrected", 3600, True), ("interrupted", 0, True)],
+)
+def test_a_stored_clock_marker_shows_whether_delays_need_correction(
+    loaded_store, monkeypatch, name, outage, is_corrected
+):
+    written_at = 1_800_000_000
+    monkeypatch.setattr(_worker, "time", SimpleNamespace(time=lambda: written_at + outage))
+    queue = loaded_store.queue(name)
+    queue.put(json.dumps({"headers": {"eta": "1970-01-01T00:00:00+00:00"}}), delay=7200)
+    list(_worker.correct_delays(loaded_store, name))
+    assert (queue.stats().delayed == 0) == is_corrected
+
+
+def test_a_stored_partial_upload_is_not_deleted_as_an_orphan(loaded_store):
+    loaded_store.delete_orphaned_bodies("celery#large")
+    assert list(loaded_store.large_bodies("celery#large").chunks) == [f"{UPLOAD_KEY}:0"]
+
+
+def test_a_stored_partial_upload_is_not_read_as_a_whole_body(loaded_store):
+    assert loaded_store.large_bodies("celery#large").get(UPLOAD_KEY) is None
