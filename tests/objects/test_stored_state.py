@@ -15,11 +15,12 @@ import msgspec
 import pytest
 
 from objects.test_job_machine import elapse, ready
+from paxos import durable
 from paxos.engine.identity import cluster_id_of
-from paxos.log.entries import Commands
+from paxos.log.entries import Commands, is_joiner
 from paxos.objects import ObjectCluster, join, with_objects
 from paxos.objects.machine import Objects
-from paxos.runtime import read_membership, restore
+from paxos.runtime import Address, read_membership, restore, serve_log
 from paxos.state_machine import CommandError, UnknownCommandError
 from paxos.state_machine.replica import Replica
 from paxos.state_machine.snapshots import decode_description, encode_description
@@ -229,3 +230,23 @@ async def test_a_restored_directory_starts_for_the_first_time(
     renamed = replace(one.cluster, name="shop-2")
     async with join(renamed, "A", data_dir=data_dir, timeout=60) as cluster:
         await check_objects(cluster, release)
+
+
+def test_a_joined_directory_is_not_taken_for_that_of_an_initial_member(tmp_path: Path) -> None:
+    unpack("joined-0.6.0.tar.xz", tmp_path)
+    assert is_joiner(durable.inspect(tmp_path / "shop-B").owner.incarnation)
+
+
+@pytest.mark.long
+@in_event_loop
+async def test_a_joined_directory_restarts_as_a_voting_member(one: LogLoopback) -> None:
+    """B joined A between two additions to the counter. Every quorum needs both nodes."""
+    unpack("joined-0.6.0.tar.xz", one.root)
+    members = read_membership(one.root / "shop-B").members
+    addresses = {node_id: Address.parse(members[node_id]) for node_id in "AB"}  # virtual ports
+    both = replace(one.cluster, addresses=addresses, joining=frozenset("B"))
+    async with (
+        serve_log(both, one.root / "shop-A", with_objects()),
+        join(both, "B", data_dir=one.root / "shop-B", timeout=60) as cluster,
+    ):
+        assert await cluster.counter("hits").add() == 3
