@@ -14,6 +14,7 @@ RELEASES = {
     "0.3.0": "ab4c155",
     "0.4.0": "24b2538",
     "0.5.0": "96e2caf2",
+    "0.6.0": "1df1e846",
 }
 """The commit of each release, oldest first."""
 
