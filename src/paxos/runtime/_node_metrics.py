@@ -9,6 +9,7 @@ from paxos.engine.stats import Stats
 from paxos.log.log_node import LogNode
 from paxos.messages import Identity
 from paxos.runtime._driver.loop import AsyncioWorld
+from paxos.runtime._member_wait import MEMBERS_NEEDED, MEMBERS_SAVED
 from paxos.runtime.tls import first_expiry
 
 if TYPE_CHECKING:  # an optional dependency
@@ -36,7 +37,7 @@ class MonitoredServer(Protocol):
 
 
 def metrics_of(server: MonitoredServer) -> dict[str, float]:
-    """Return a node's counters, load, round trips and certificate expiry."""
+    """Return a node's counters, load, round trips, certificate expiry and membership state."""
     metrics = dict(server.stats.figures())
     if server.world.tls is not None:
         metrics["certificate_end"] = float(first_expiry(server.world.tls))
@@ -45,4 +46,8 @@ def metrics_of(server: MonitoredServer) -> dict[str, float]:
     metrics["election_timeout"] = server.node.heartbeats.timeout
     for peer, seconds in server.round_trips.items():
         metrics[f"round_trip:{peer}"] = seconds
+    log = server.node.log
+    start, newest = log.configurations.steps[-1]
+    metrics[MEMBERS_SAVED] = float(log.slots.first >= start)  # slots leave memory once saved
+    metrics[MEMBERS_NEEDED] = len(newest.members) - newest.quorums.phase1 + 1
     return metrics
