@@ -83,6 +83,7 @@ from paxos.objects.lock_handle import HeldLock
 from paxos.objects.records import Claim, Contender, LockInfo, ObjectInfo, QueueStats
 from paxos.objects.serializers import Timeout
 from paxos.runtime._driver.forks import expects_unsafe_forks
+from paxos.runtime._net.message_network import MessageNetwork
 from paxos.runtime.cluster_file import Cluster
 from paxos.runtime.log_client import DEFAULT_TIMEOUT
 from paxos.state_machine.application import Call, TypedStateMachine
@@ -359,6 +360,7 @@ def connect(
     session_ttl: float | timedelta = locks.LEASE_DURATION,
     rng: random.Random | None = None,
     token: str | None = None,
+    network: MessageNetwork | None = None,
 ) -> ObjectCluster:
     """Connect to a cluster as a client, without running a node.
 
@@ -368,10 +370,10 @@ def connect(
         The open cluster. Use it in a `with` block, or call its `close` method when you are done.
     """
     if expects_unsafe_forks():  # start no thread until the first call, which a worker makes
-        unopened = async_cluster.unopened_client(cluster, timeout, session_ttl, rng, token)
+        unopened = async_cluster.unopened_client(cluster, timeout, session_ttl, rng, token, network)
         return ObjectCluster.opened_on_first_call(unopened)
     opening = async_cluster.connect(
-        cluster, timeout=timeout, session_ttl=session_ttl, rng=rng, token=token
+        cluster, timeout=timeout, session_ttl=session_ttl, rng=rng, token=token, network=network
     )
     # A context variable, such as Flask's current app, may refer to the client and keep it open.
     return Context().run(ObjectCluster.opened, opening)
@@ -386,6 +388,7 @@ def join(
     data_dir: Path | str | None = None,
     timeout: Timeout = None,
     session_ttl: float | timedelta = locks.LEASE_DURATION,
+    network: MessageNetwork | None = None,
 ) -> ObjectCluster:
     """Run a node on a background thread, and use the objects of its cluster.
 
@@ -403,6 +406,7 @@ def join(
             data_dir=data_dir,
             timeout=timeout,
             session_ttl=session_ttl,
+            network=network,
         )
     )
 

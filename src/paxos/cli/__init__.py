@@ -11,6 +11,8 @@ Exit codes: 0 on success; 1 on failure, with the reason on standard error; 2 for
 3 if the outcome is unknown. `lock` exits with the status of its command.
 """
 
+from __future__ import annotations
+
 import argparse
 import io
 import logging
@@ -20,6 +22,7 @@ import sys
 from collections.abc import Callable, Sequence
 from contextlib import redirect_stdout
 from importlib import import_module
+from typing import TYPE_CHECKING
 
 from paxos._redaction import MISPLACED_TOKEN, contains_token
 from paxos.cli.arguments import files_on_stdout, program
@@ -38,17 +41,26 @@ from paxos.cli.output import (
 from paxos.cli.terminal import PrintableFormatter
 from paxos.errors import PaxosError
 
+if TYPE_CHECKING:
+    from paxos.runtime import MessageNetwork
+
 __all__ = ["main"]
 
 
-def main(arguments: Sequence[str] | None = None) -> int:
-    """Run a command line, and return its exit code."""
+def main(arguments: Sequence[str] | None = None, *, network: MessageNetwork | None = None) -> int:
+    """Run a command line, and return its exit code.
+
+    Args:
+        arguments: The words after `paxos`. By default, those of this process.
+        network: The network on which the command reaches the cluster, instead of TCP.
+    """
     _prepare_standard_streams()
     words = sys.argv[1:] if arguments is None else list(arguments)
     if words[:1] == ["help"]:  # accept `paxos help` and `paxos help get`
         words = [*words[1:], "--help"]
     parser = program(words[0] if words else None)
     options = parser.parse_args(words)
+    options.message_network = network
     if options.command is None:
         parser.print_help(sys.stderr)
         parser.exit(MISUSED)

@@ -43,6 +43,7 @@ from paxos.runtime._data_dir.inspect import LogInspection, inspect_log
 from paxos.runtime._data_dir.recover import OtherMachineError
 from paxos.runtime._driver.disk_thread import InlineDisk
 from paxos.runtime._net.log_protocol import LogStatus
+from paxos.runtime._net.settings import on_network
 from paxos.runtime.event_loop import new_event_loop
 from paxos.runtime.protocol import text
 
@@ -52,7 +53,7 @@ DESCRIPTOR_DIRS = Path("/dev"), Path("/dev/fd"), Path("/proc/self/fd")
 
 def init(options: argparse.Namespace, out: Output) -> Answer:
     """Create the data directory of a node that has never run."""
-    cluster = read_cluster_file(options.cluster)
+    cluster = on_network(read_cluster_file(options.cluster), options.message_network)
     if cluster.is_log:
         if options.node not in cluster.addresses:
             raise MisuseError(
@@ -98,7 +99,7 @@ def run_node(options: argparse.Namespace, out: Output) -> Answer:
     begin_log(options.log_format)
     if options.log_format == "json" and not options.json:
         out = LoggedOutput(logging.INFO)
-    cluster = read_cluster_file(options.cluster)
+    cluster = on_network(read_cluster_file(options.cluster), options.message_network)
     node_id = options.node
     data_dir = options.data_dir
     if data_dir is None:

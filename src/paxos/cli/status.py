@@ -32,6 +32,7 @@ from paxos.runtime import (
 )
 from paxos.runtime._net.dial import CONNECT_TIMEOUT
 from paxos.runtime._net.log_protocol import LogStatus
+from paxos.runtime._net.settings import on_network
 from paxos.runtime.cluster_url import find_settings
 from paxos.runtime.errors import OtherNodeError
 from paxos.state_machine._typed.versions import parts_of
@@ -79,6 +80,11 @@ class Details:
 
 
 def cluster_of(options: argparse.Namespace) -> Cluster:
+    """Return the settings with which a command reaches its cluster."""
+    return on_network(_settings_of(options), options.message_network)
+
+
+def _settings_of(options: argparse.Namespace) -> Cluster:
     """Read the cluster's URL or file. Certificates on the command line take precedence."""
     given = {"authority": options.cacert, "certificate": options.cert, "key": options.private_key}
     if not any(given.values()):

@@ -36,6 +36,8 @@ from paxos.objects.ticking import Ticker, ticking
 from paxos.objects.watch import ChangePoller
 from paxos.runtime._driver.cleanup import run_to_completion
 from paxos.runtime._driver.forks import UWSGI_HOOKS, expects_unsafe_forks
+from paxos.runtime._net.message_network import MessageNetwork
+from paxos.runtime._net.settings import on_network
 from paxos.runtime.cluster_file import Cluster, read_cluster_file
 from paxos.runtime.cluster_url import find_cluster
 from paxos.runtime.log_client import DEFAULT_TIMEOUT, LogClient
@@ -421,6 +423,7 @@ async def connect(
     session_ttl: float | timedelta = LEASE_DURATION,
     rng: random.Random | None = None,
     token: str | None = None,
+    network: MessageNetwork | None = None,
 ) -> AsyncGenerator[ObjectCluster]:
     """Connect to a cluster as a client, without running a node.
 
@@ -437,11 +440,12 @@ async def connect(
         rng: The source of session IDs, lease IDs and retry delays. Set it only in tests.
         token: A token from `paxos tokens create`, for a cluster with access control. The default
             is `$PAXOS_TOKEN`, as for `paxos.runtime.find_cluster`.
+        network: Your own network, to use instead of TCP.
 
     Raises:
         MisuseError: The URL or the token is invalid, or the cluster file is missing or invalid.
     """
-    objects = unopened_client(cluster, timeout, session_ttl, rng, token)
+    objects = unopened_client(cluster, timeout, session_ttl, rng, token, network)
     with cancel_on_sigterm():
         async with objects.client, _closing(objects, cancel_holders=True):
             yield objects
@@ -453,10 +457,11 @@ def unopened_client(
     session_ttl: float | timedelta,
     rng: random.Random | None,
     token: str | None = None,
+    network: MessageNetwork | None = None,
 ) -> ObjectCluster:
     """Check the arguments of `connect`, and return a client that has not connected yet."""
     seconds = check_seconds(timeout)
-    settings = find_cluster(cluster, token=token)
+    settings = on_network(find_cluster(cluster, token=token), network)
     ttl = _checked_ttl(session_ttl)
     return ObjectCluster(settings, LogClient(settings, rng=rng), None, seconds, ttl)
 
@@ -471,6 +476,7 @@ async def join(
     data_dir: Path | str | None = None,
     timeout: Timeout = None,
     session_ttl: float | timedelta = LEASE_DURATION,
+    network: MessageNetwork | None = None,
 ) -> AsyncGenerator[ObjectCluster]:
     """Run a node in this process, and use the objects of its cluster.
 
@@ -490,6 +496,7 @@ async def join(
         timeout: How many seconds each call on an object may take. By default, calls wait without a
             limit for the first leader after this node starts, and may then take 10 seconds.
         session_ttl: As for `connect`.
+        network: Your own network, to use instead of TCP. Its name must be `node`.
 
     Raises:
         MisuseError: The cluster file is missing or invalid, or does not list `node`. Or this is
@@ -507,6 +514,7 @@ async def join(
         )
     timeout = check_seconds(timeout)
     settings = cluster if isinstance(cluster, Cluster) else read_cluster_file(Path(cluster))
+    settings = on_network(settings, network)
     cluster_file_dir = Path() if isinstance(cluster, Cluster) else Path(cluster).parent
     directory = (
         data_dir_of(settings, node, cluster_file_dir) if data_dir is None else Path(data_dir)

@@ -13,6 +13,7 @@ from paxos.engine.identity import NodeInfo
 from paxos.engine.rpc import LogStatus
 from paxos.log import Member
 from paxos.runtime import protocol
+from paxos.runtime._net.message_network import MessageNetwork
 from paxos.runtime.cluster_file import Address, Cluster, read_cluster_file, write_cluster_file
 from paxos.runtime.cluster_url import find_cluster
 from paxos.runtime.errors import (
@@ -82,6 +83,7 @@ __all__ = [
     "LogServer",
     "LogStatus",
     "Member",
+    "MessageNetwork",
     "NodeInfo",
     "NodeServer",
     "OverloadedError",

@@ -14,6 +14,7 @@ from paxos.runtime.typos import typo_in_address
 _HOST = re.compile(r"(?=.{1,253}$)[A-Za-z0-9_-]{1,63}(\.[A-Za-z0-9_-]{1,63})*\.?")
 _IPV6 = re.compile(r"[0-9A-Fa-f:.]{2,45}(%[A-Za-z0-9_.-]{1,32})?")
 _LIKE_IPV4 = re.compile(r"[0-9]+(\.[0-9]+)+\.?")
+_NODE_NAME = re.compile(r"@[A-Za-z0-9_.-]{1,64}")
 _PORT = re.compile(r"[0-9]{1,5}")
 
 log = logging.getLogger("paxos.runtime")
@@ -49,10 +50,13 @@ class Address:
         """Parse `host:port`. An IPv6 host must be in brackets.
 
         A host name may end with a dot, which stops the resolver from appending a search domain.
+        On a `MessageNetwork`, the address of node A is `@A`.
 
         Raises:
             MisuseError: The text is not a valid address.
         """
+        if _NODE_NAME.fullmatch(text):
+            return NodeName(text.removeprefix("@"))
         host, _, port = text.rpartition(":")
         host_pattern = _HOST
         if host.startswith("[") and host.endswith("]"):
@@ -73,6 +77,8 @@ class Address:
         error, because a running cluster may use them.
         """
         address = cls.parse(text)
+        if isinstance(address, NodeName):  # users never write these
+            raise _invalid_address(text)
         try:
             resolved = socket.inet_ntoa(socket.inet_aton(address.host))
         except OSError:
@@ -87,6 +93,21 @@ class Address:
                 resolved,
             )
         return address
+
+
+@dataclass(frozen=True, slots=True)
+class NodeName(Address):
+    """The address of a node on a `MessageNetwork`. `host` is its ID."""
+
+    port: int = 0
+
+    def __str__(self) -> str:
+        return f"@{self.host}"
+
+    @property
+    def ip(self) -> None:
+        """None, even if the ID looks like an IP address."""
+        return None
 
 
 def _invalid_address(text: str) -> MisuseError:

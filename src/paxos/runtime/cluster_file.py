@@ -36,7 +36,9 @@ from paxos.heartbeat import Timing
 from paxos.log.entries import MAX_MEMBERS, Configuration, Limits, Member
 from paxos.log.reads import Lease
 from paxos.quorum import Quorums
+from paxos.runtime._net.network import Network
 from paxos.runtime.address import Address as Address  # noqa: PLC0414 - also exported here
+from paxos.runtime.address import NodeName
 from paxos.runtime.errors import OtherNodeError
 from paxos.runtime.tls import CLIENT, TLS, TLSFiles, allow_plaintext, trust_tokens
 from paxos.runtime.tokens import Access
@@ -92,6 +94,11 @@ class HTTP:
 
     def at(self, listening: Address) -> Address:
         """Return the HTTP address of a node whose Paxos port is at `listening`."""
+        if isinstance(listening, NodeName):
+            raise MisuseError(
+                f"[http] adds port_offset to a node's port, but {listening.host} has none: remove "
+                f'[http], or set bind = "127.0.0.1:7000" under [nodes.{listening.host}]'
+            )
         port = listening.port + self.port_offset
         host = f"[{self.host}]" if ":" in self.host else self.host
         try:
@@ -152,6 +159,9 @@ class Cluster:
 
     :meta private:
     """
+
+    network: Network | None = field(default=None, compare=False, repr=False)
+    """What replaces TCP, if anything. The library sets it from a `network=` argument."""
 
     def __post_init__(self) -> None:
         if isinstance(self.value_bytes, DefaultBytes):
@@ -308,7 +318,7 @@ class _Section(Struct, forbid_unknown_fields=True, omit_defaults=True):
 
 
 class _Node(_Section):
-    address: str
+    address: str | None = None
     bind: str | None = None
     weight: Annotated[int, Meta(ge=1, le=1_000_000)] = 1
     joins: bool = False
@@ -438,8 +448,8 @@ def _file_of(cluster: Cluster) -> _File:
     for node_id, address in cluster.addresses.items():
         bind = cluster.binds.get(node_id)
         nodes[node_id] = _Node(
-            address=str(address),
-            bind=None if bind is None else str(bind),
+            address=_text_of(address),
+            bind=_text_of(bind),
             weight=weights.get(node_id, 1),  # a joining node is not in the quorums
             joins=node_id in cluster.joining,
         )
@@ -464,6 +474,12 @@ def _file_of(cluster: Cluster) -> _File:
         access = cluster.access
         file.access = _Access(str(access.authority), str(access.revoked), access.allow_plaintext)
     return file
+
+
+def _text_of(address: Address | None) -> str | None:
+    if address is None or isinstance(address, NodeName):
+        return None
+    return str(address)
 
 
 def _parse(data: bytes, directory: Path) -> Cluster:
@@ -546,7 +562,7 @@ def _cluster(file: _File, directory: Path) -> Cluster:
         try:
             node = convert(section, _Node)
             _check_node(node, file.mode)
-            address = Address.written(node.address)
+            address = NodeName(node_id) if node.address is None else Address.written(node.address)
             if address in addresses.values():
                 raise MisuseError(f"another node has the same address, {address}")
             if node.bind is not None:
@@ -559,6 +575,7 @@ def _cluster(file: _File, directory: Path) -> Cluster:
         addresses[node_id] = address
         if not node.joins:
             weights[node_id] = node.weight  # only initial members are in the quorums
+    _check_addresses(addresses, file.mode)
     _check_sections(file, weights)
     warn_of_unreachable(addresses)
     timing = Timing(file.timing.interval, file.timing.window, file.timing.backoff)
@@ -630,7 +647,7 @@ def _check_quoted(node_id: str, section: object) -> None:
     while isinstance(section, dict) and "address" not in section:
         table = cast("dict[str, object]", section)
         if not table:
-            return
+            break
         first_key = next(iter(table))
         parts.append(first_key)
         section = table[first_key]
@@ -645,6 +662,16 @@ def _check_node(node: _Node, mode: str) -> None:
     if mode != "log" and node.joins:
         raise MisuseError(
             'remove joins, or write mode = "log": a single-decision cluster has fixed members'
+        )
+
+
+def _check_addresses(addresses: Mapping[str, Address], mode: str) -> None:
+    """Only a log can run on a `MessageNetwork`, and then no node needs an address."""
+    missing = [node_id for node_id, address in addresses.items() if isinstance(address, NodeName)]
+    if missing and (mode != "log" or len(missing) < len(addresses)):
+        raise MisuseError(
+            f'in [nodes.{missing[0]}], `address` is missing: add address = "HOST:PORT". For a '
+            'MessageNetwork, write mode = "log", and omit the addresses of all nodes'
         )
 
 

@@ -38,6 +38,7 @@ from paxos.runtime import protocol
 from paxos.runtime._net import log_protocol as wire
 from paxos.runtime._net.client_driver import UNNUMBERED, ClientDriver
 from paxos.runtime._net.dial import CONNECT_TIMEOUT
+from paxos.runtime._net.message_network import MessageNetwork
 from paxos.runtime.cluster_file import Cluster
 from paxos.runtime.errors import (
     AccessDeniedError,
@@ -91,6 +92,7 @@ class LogClient(ClientDriver):
             its address, reads raise `UnreachableError`.
         tls: A client context that overrides `[tls]` in the cluster file.
         rng: The source of session numbers and retry jitter.
+        network: Your own network, to use instead of TCP.
     """
 
     rng: random.Random
@@ -241,7 +243,7 @@ class LogClient(ClientDriver):
 
         Args:
             members: The complete new membership. To move a member, pass it with its new address and
-                its existing incarnation.
+                its existing incarnation. On a `MessageNetwork`, the address of node D is `@D`.
             expected: If given, make the change only if these are the current members.
             phase1: The new size of a phase 1 quorum.
             phase2: The new size of a phase 2 quorum.
@@ -403,13 +405,14 @@ async def log_status(
     *,
     tls: ssl.SSLContext | None = None,
     timeout: float = CONNECT_TIMEOUT,
+    network: MessageNetwork | None = None,
 ) -> rpc.LogStatus:
     """Return the status of one log node.
 
     Raises:
         UnreachableError: The node did not answer within `timeout` seconds, or another node did.
     """
-    async with LogClient(cluster, node_id=node_id, pinned=True, tls=tls) as client:
+    async with LogClient(cluster, node_id=node_id, pinned=True, tls=tls, network=network) as client:
         return await client.status(timeout=timeout)
 
 

@@ -16,6 +16,7 @@ import random
 from collections import Counter
 from collections.abc import AsyncGenerator, Iterable
 from contextlib import AsyncExitStack
+from dataclasses import replace
 from datetime import timedelta
 from functools import partial
 from pathlib import Path
@@ -47,7 +48,7 @@ from paxos.runtime.cluster_file import (
 )
 from paxos.state_machine.application import TypedStateMachine
 from paxos.store import create_log_store
-from paxos.testing.virtual_network import HOST, Host, VirtualNetwork, on
+from paxos.testing.virtual_network import HOST, Host, NetworkInterface, VirtualNetwork, on
 from paxos.testing.virtual_threads import CALL_TIMEOUT, VirtualDiskThread, VirtualThread
 
 SEGMENT_BYTES: Final = 1 << 19
@@ -142,6 +143,10 @@ class AsyncLocalCluster(ObjectCluster):
         super().__init__(self._own_settings, connected.client)
         return self
 
+    def _settings_of(self, host: Host) -> Cluster:
+        """Return the settings of a node or client, which carry its access to the network."""
+        return replace(self._own_settings, network=NetworkInterface(self._network, host))
+
     def _create_store(self, node: str) -> None:
         """Give a node a new disk, with an empty log."""
         settings = self._own_settings
@@ -201,7 +206,7 @@ class AsyncLocalCluster(ObjectCluster):
         host = Host(node)
         self._hosts[node] = host
         node_context = running_node(
-            self._own_settings,
+            self._settings_of(host),
             node,
             Path("/", node),
             machine=self._machine,
@@ -356,7 +361,7 @@ class AsyncLocalCluster(ObjectCluster):
             async with AsyncExitStack() as stack:
                 with on(host):  # tasks that the caller's block starts must not inherit the host
                     client_context = connect(
-                        self._own_settings, session_ttl=session_ttl, rng=self._rng(name)
+                        self._settings_of(host), session_ttl=session_ttl, rng=self._rng(name)
                     )
                     objects = await stack.enter_async_context(client_context)
                 yield objects

@@ -19,6 +19,9 @@ from dataclasses import dataclass, field
 from typing import Any, Final, Self, cast
 
 from paxos.errors import MisuseError
+from paxos.runtime._net.dial import CONNECT_TIMEOUT
+from paxos.runtime._net.network import P
+from paxos.runtime.address import Address
 
 HOST: Final = "127.0.0.1"
 MAX_PORTS: Final = 64
@@ -160,7 +163,11 @@ class VirtualNetwork:
 
     async def dial(self, sock: socket.socket, port: int) -> None:
         """Wait until the listener at this port is reachable. Raises `OSError` if there is none."""
-        source = current_host()
+        await self.reach(current_host(), port)
+        self.dialed[sock] = port
+
+    async def reach(self, source: Host, port: int) -> Listener:
+        """Return the listener at this port, once the host can reach it. Raises `OSError`."""
         await asyncio.sleep(LATENCY)
         listener = self.listeners.get(port)
         while listener is not None and self.is_cut(source.name, listener.host.name):
@@ -168,7 +175,7 @@ class VirtualNetwork:
             listener = self.listeners.get(port)
         if listener is None or not source.is_up:
             raise ConnectionRefusedError(errno.ECONNREFUSED, os.strerror(errno.ECONNREFUSED))
-        self.dialed[sock] = port
+        return listener
 
     async def _dial_new_socket(self, port: int) -> socket.socket:
         sock = socket.socket()
@@ -188,11 +195,33 @@ class VirtualNetwork:
         if listener is None:
             sock.close()
             raise ConnectionResetError(errno.ECONNRESET, os.strerror(errno.ECONNRESET))
-        protocol = factory()
-        pipe = Pipe(self, protocol, current_host(), sock)
-        pipe.other = listener.accept(pipe)
-        protocol.connection_made(pipe)
-        return pipe, protocol
+        return listener.connect(factory, current_host(), sock)
+
+
+@dataclass(frozen=True)
+class NetworkInterface:
+    """One host's access to a virtual network, as the runtime's `Network`."""
+
+    network: VirtualNetwork
+    host: Host
+
+    def check(self, *, has_tls: bool) -> None:
+        """Accept all settings. Nothing leaves the process, so nothing is encrypted."""
+
+    async def connect(
+        self, make: Callable[[], P], address: Address, *, fail_fast: bool
+    ) -> tuple[asyncio.Transport, P]:
+        """Connect a protocol to the listener at this address. Raises `OSError`."""
+        async with asyncio.timeout(CONNECT_TIMEOUT):
+            listener = await self.network.reach(self.host, address.port)
+        return listener.connect(make, self.host)
+
+    async def listen(self, make: Callable[[], asyncio.BaseProtocol], address: Address) -> Listener:
+        """Accept connections at this address. Raises `OSError` if it is taken."""
+        with on(self.host):
+            listener = Listener(self.network, address.port, make)
+        await listener.start_serving()
+        return listener
 
 
 class Listener:
@@ -219,6 +248,16 @@ class Listener:
         if self._port in self._network.listeners:
             raise OSError(errno.EADDRINUSE, os.strerror(errno.EADDRINUSE))
         self._network.listeners[self._port] = self
+
+    def connect(
+        self, make: Callable[[], P], source: Host, sock: socket.socket | None = None
+    ) -> tuple[Pipe, P]:
+        """Connect a new protocol on another host to this listener."""
+        protocol = make()
+        pipe = Pipe(self._network, protocol, source, sock)
+        pipe.other = self.accept(pipe)
+        protocol.connection_made(pipe)
+        return pipe, protocol
 
     def accept(self, other: Pipe) -> Pipe:
         """Return this side of a new connection."""

@@ -64,7 +64,7 @@ async def ask(cluster: Cluster, node: Member, tls: ssl.SSLContext | None) -> Ans
     """
     try:
         async with asyncio.timeout(ANSWER_TIMEOUT):
-            reader, writer = await open_streams(Address.parse(node.address), tls)
+            reader, writer = await open_streams(Address.parse(node.address), tls, cluster.network)
             try:
                 answer = await _ask(cluster, reader, writer)
             finally:

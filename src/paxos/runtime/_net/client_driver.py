@@ -22,6 +22,8 @@ from paxos.heartbeat import NEVER
 from paxos.runtime import protocol
 from paxos.runtime._net import log_protocol as wire
 from paxos.runtime._net.dial import AddressRotation, connect, limit_reads, reason_of
+from paxos.runtime._net.message_network import MessageNetwork
+from paxos.runtime._net.settings import on_network
 from paxos.runtime.cluster_file import Address, Cluster
 from paxos.runtime.errors import (
     AccessDeniedError,
@@ -109,7 +111,9 @@ class ClientDriver:
         pinned: bool = False,
         tls: ssl.SSLContext | None = None,
         rng: random.Random | None = None,
+        network: MessageNetwork | None = None,
     ) -> None:
+        cluster = on_network(cluster, network, tls)
         self._cluster = cluster
         self._first_node = cluster.require(node_id) if node_id else None
         self._pinned = pinned
@@ -345,8 +349,10 @@ class ClientDriver:
         self._perform()
 
     async def _dial(self, address: Address) -> NodeConnection:
-        new_connection = partial(NodeConnection, self, has_tls=self._tls is not None)
-        _, connection = await connect(new_connection, address, self._tls, self._rotation)
+        network = self._cluster.network
+        needs_no_hint = self._tls is not None or network is not None
+        new_connection = partial(NodeConnection, self, has_tls=needs_no_hint)
+        _, connection = await connect(new_connection, address, self._tls, self._rotation, network)
         return connection
 
     async def _connect(self, target: str) -> None:

@@ -1,4 +1,4 @@
-"""Outgoing TCP connections, with support for multi-address hosts and hung DNS lookups.
+"""Outgoing connections. Those over TCP support multi-address hosts and hung DNS lookups.
 
 A `Relay` connects to the leader on behalf of a client that can reach only this node.
 """
@@ -15,6 +15,7 @@ import threading
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
+from functools import partial
 from typing import Any, TypeAlias, TypeVar, cast
 from weakref import WeakSet
 
@@ -22,6 +23,8 @@ from aiohappyeyeballs import start_connection  # pyright: ignore[reportUnknownVa
 
 from paxos._forks import call_in_children, fork_lock, keep_from_children
 from paxos.runtime import protocol
+from paxos.runtime._net.network import Network
+from paxos.runtime.address import NodeName
 from paxos.runtime.cluster_file import Address
 from paxos.runtime.tls import NOT_TLS, allows_plaintext, host_in_certificate, problem_of
 
@@ -100,11 +103,16 @@ async def connect(
     address: Address,
     tls: ssl.SSLContext | None,
     rotation: AddressRotation | None = None,
+    network: Network | None = None,
 ) -> tuple[asyncio.Transport, P]:
     """Connect a protocol. Raises `OSError`, also after `CONNECT_TIMEOUT`.
 
     While a cluster moves to TLS, a node that does not speak it yet is reached without.
+    Only clients have a `rotation`. `network` replaces TCP.
     """
+    if network is not None:
+        network.check(has_tls=tls is not None)
+        return await network.connect(make, address, fail_fast=rotation is not None)
     try:
         return await _connect(make, address, tls, rotation)
     except ssl.SSLError as error:
@@ -133,11 +141,13 @@ async def _connect(
 
 
 async def open_streams(
-    address: Address, tls: ssl.SSLContext | None
+    address: Address, tls: ssl.SSLContext | None, network: Network | None = None
 ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
     """Connect a pair of streams. Raises `OSError`, also after `CONNECT_TIMEOUT`."""
     reader = asyncio.StreamReader()
-    transport, stream = await connect(lambda: asyncio.StreamReaderProtocol(reader), address, tls)
+    transport, stream = await connect(
+        lambda: asyncio.StreamReaderProtocol(reader), address, tls, network=network
+    )
     writer = asyncio.StreamWriter(transport, stream, reader, asyncio.get_running_loop())
     return reader, writer
 
@@ -178,8 +188,10 @@ def abort(transport: asyncio.WriteTransport) -> None:
         transport.abort()
 
 
-def set_tcp_options(sock: socket.socket, **options: int) -> None:
+def set_tcp_options(sock: socket.socket | None, **options: int) -> None:
     """Set these TCP options, skipping any that the OS lacks or rejects."""
+    if sock is None:  # the connection is on another network
+        return
     for name, value in options.items():
         option = getattr(socket, name, LINUX_TCP_OPTIONS.get(name))
         if option is not None:
@@ -233,6 +245,8 @@ async def look_up(address: Address) -> Sequence[AddressInfo]:
     A DNS lookup may take half a minute to fail. asyncio runs lookups in a shared thread pool, and
     the process waits for that pool at exit. We use a daemon thread per name instead.
     """
+    if isinstance(address, NodeName):
+        raise OSError("only a MessageNetwork can reach a node without an address")
     if address.ip is not None:
         return socket.getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM)
     new_lookup = Future[Sequence[AddressInfo]]()
@@ -277,13 +291,18 @@ class Relay(asyncio.Protocol):
         return self._leader is not None
 
     async def reach(
-        self, leader: Address, tls: ssl.SSLContext | None, *, has_token: bool = False
+        self,
+        leader: Address,
+        tls: ssl.SSLContext | None,
+        network: Network | None = None,
+        *,
+        has_token: bool = False,
     ) -> None:
         """Connect to the leader. If that fails, close the client's connection.
 
         The requests of a client with a token never travel in plaintext.
         """
-        dial = _connect if has_token else connect
+        dial = _connect if has_token else partial(connect, network=network)
         try:
             await dial(lambda: self, leader, tls)
         except OSError:

@@ -11,6 +11,7 @@ from functools import partial
 from typing import Any
 
 from paxos._legacy.exports import old_exports
+from paxos.codec.decision import MalformedError
 from paxos.engine import decision_service, rpc
 from paxos.engine.access import Grant
 from paxos.engine.authentication import Authenticator, Credentials
@@ -23,6 +24,7 @@ from paxos.runtime._net.connection import Connection
 from paxos.runtime._net.dial import Relay, reason_of
 from paxos.runtime._net.hooks import Handshake, PeerHandshake, ServerHooks
 from paxos.runtime._net.listen import Refusals, advice_for, warn_if_open
+from paxos.runtime._net.network import SENDER, Listening
 from paxos.runtime._net.outbound import Peers
 from paxos.runtime._net.turns import Turns
 from paxos.runtime.cluster_file import Address, Cluster
@@ -61,7 +63,7 @@ class Connections:
         self._leader = leader
         policy = None if hooks.access is None else hooks.access.policy
         self._authenticator = Authenticator(cluster.name, name, policy)
-        self._listener: asyncio.Server | None = None
+        self._listener: Listening | None = None
         self._accept_loop = AcceptLoop(
             make_protocol=lambda: Connection(self),
             tls=tls.listening if tls else None,
@@ -199,6 +201,9 @@ class Connections:
         return self.hooks.peer_bytes
 
     def _credentials_of(self, transport: asyncio.Transport) -> Credentials:
+        sender = transport.get_extra_info(SENDER)
+        if sender is not None:
+            return Credentials(check_name=partial(_require_sender, sender))
         if self._tls is None or self._is_allowed_plaintext(transport):
             return Credentials()
         has_tls = transport.get_extra_info("ssl_object") is not None  # not if it is in-process
@@ -246,10 +251,18 @@ class Connections:
         relay = Relay(client, wire.encode(handshake))
         address = Address.parse(self._peers.address_of(leader))
         tls = self._tls.connecting if self._tls else None
-        task = asyncio.create_task(relay.reach(address, tls, has_token=grant is not None))
+        reaching = relay.reach(address, tls, self._cluster.network, has_token=grant is not None)
+        task = asyncio.create_task(reaching)
         self._relay_tasks.add(task)
         task.add_done_callback(self._relay_tasks.discard)
         return relay
+
+
+def _require_sender(sender: str, node_id: str) -> None:
+    if sender != node_id:
+        raise MalformedError(
+            f"its messages come from {sender!r:.99}: deliver those of {node_id} under that node ID"
+        )
 
 
 def _shut_down(transport: asyncio.Transport) -> None:

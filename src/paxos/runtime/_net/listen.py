@@ -21,6 +21,7 @@ from paxos._legacy.exports import old_exports
 from paxos.errors import MisuseError
 from paxos.runtime._net.descriptors import sockets_at
 from paxos.runtime._net.dial import look_up, set_tcp_options
+from paxos.runtime._net.network import Listening
 from paxos.runtime.cluster_file import Address, Cluster, warn_of_unreachable
 from paxos.runtime.errors import AddressTakenError
 from paxos.runtime.tls import TLS, expiry_warning, problem_of
@@ -158,13 +159,16 @@ async def listen(
     connected: Callable[[], asyncio.BaseProtocol],
     tls: ssl.SSLContext | None = None,
     start: Start = _start_serving,
-) -> asyncio.Server:
+) -> Listening:
     """Listen at this node's address.
 
     Raises `AddressTakenError`, or `MisuseError` for a bad bind.
     """
     bind = cluster.bind(node_id)
     try:
+        if cluster.network is not None:
+            cluster.network.check(has_tls=tls is not None)
+            return await cluster.network.listen(connected, cluster.addresses[node_id])
         return await listen_at(bind, connected, tls, start)
     except OSError as error:
         if error.errno == errno.EADDRINUSE:
@@ -246,6 +250,8 @@ def _enable_keepalive(listener: socket.socket) -> None:
 
 def warn_if_open(cluster: Cluster, node_id: str, tls: TLS | None) -> None:
     """Warn about unreachable addresses, expiring certificates and unauthenticated links."""
+    if cluster.network is not None:  # it vouches for its senders
+        return
     warn_of_unreachable(cluster.addresses)
     bind = cluster.bind(node_id)
     if tls is None and not bind.is_loopback:
@@ -274,14 +280,14 @@ def warn_if_open(cluster: Cluster, node_id: str, tls: TLS | None) -> None:
         )
 
 
-async def stop_listening(listener: asyncio.Server) -> None:
+async def stop_listening(listener: Listening) -> None:
     """Stop accepting connections.
 
     Closing a listener after it accepts a socket but before the socket has a transport would leak
     that socket. To avoid this, stop reading first, and close one event loop iteration later.
     """
     loop = asyncio.get_running_loop()
-    for sock in listener.sockets:
+    for sock in getattr(listener, "sockets", ()):  # only TCP has any
         loop.remove_reader(sock.fileno())
     try:
         await asyncio.sleep(0)  # connections accepted just now get their transport

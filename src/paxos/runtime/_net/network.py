@@ -1,0 +1,43 @@
+"""The seam between the runtime and a network other than TCP.
+
+The runtime reaches other nodes only through `dial.connect` and `listen.listen`. Both use TCP,
+unless `Cluster.network` is set. Everything above them sees asyncio transports either way.
+"""
+
+import asyncio
+from collections.abc import Callable
+from typing import Final, Protocol, TypeVar
+
+from paxos.runtime.address import Address
+
+P = TypeVar("P", bound=asyncio.BaseProtocol)
+
+SENDER: Final = "paxos_sender"
+"""The key of `get_extra_info` for the other side's name, if the network vouches for one."""
+
+
+class Listening(Protocol):
+    """Accepts connections until it is closed."""
+
+    def close(self) -> None:
+        """Stop accepting connections. Those that are open stay open."""
+
+
+class Network(Protocol):
+    """Opens and accepts ordered byte streams."""
+
+    def check(self, *, has_tls: bool) -> None:
+        """Raise `MisuseError` if a node or client in this process cannot use the network."""
+
+    async def connect(
+        self, make: Callable[[], P], address: Address, *, fail_fast: bool
+    ) -> tuple[asyncio.Transport, P]:
+        """Connect a protocol. Raises `OSError`, also after a timeout.
+
+        With `fail_fast`, the caller would rather try another node than wait for a silent one.
+        """
+        ...
+
+    async def listen(self, make: Callable[[], asyncio.BaseProtocol], address: Address) -> Listening:
+        """Give each connection to this address a protocol. Raises `OSError` or `MisuseError`."""
+        ...
