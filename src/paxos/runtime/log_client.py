@@ -35,6 +35,7 @@ from paxos.errors import FaultError, MisuseError
 from paxos.heartbeat import NEVER
 from paxos.log.entries import Member
 from paxos.runtime import protocol
+from paxos.runtime._member_wait import MemberWait
 from paxos.runtime._net import log_protocol as wire
 from paxos.runtime._net.client_driver import UNNUMBERED, ClientDriver
 from paxos.runtime._net.dial import CONNECT_TIMEOUT
@@ -231,12 +232,13 @@ class LogClient(ClientDriver):
         phase1: int = 0,
         phase2: int = 0,
         force: bool = False,
+        wait: bool = False,
         timeout: float = DEFAULT_TIMEOUT,
     ) -> None:
         """Change the membership, and return once the change is chosen.
 
-        Removed nodes are still needed for a while. Stop each one only after `LogServer.removed`
-        returns. `paxos node` exits by itself at that point.
+        Removed nodes are still needed for a while. Pass `wait=True`, or stop each one only after
+        `LogServer.removed` returns. `paxos node` exits by itself at that point.
 
         Majority quorums stay majorities. Other quorums need new sizes if the number of members
         changes.
@@ -249,13 +251,16 @@ class LogClient(ClientDriver):
             phase2: The new size of a phase 2 quorum.
             force: Make the change even if the members that the leader can reach would not form a
                 quorum. The cluster is then unavailable until enough of the others are running.
+            wait: Return only once the new members can do without the old ones.
             timeout: Seconds to keep trying.
 
         Raises:
             RefusedError: `expected` does not match, a new member is not running or has not caught
                 up, or the cluster would lose its quorum.
-            UnknownOutcomeError: The change may have been made, or may still be.
+            UnknownOutcomeError: The change may have been made, or may still be. With `wait`, it may
+                also be chosen but not yet safe. In both cases, the old nodes must keep running.
         """
+        members = tuple(members)
         new_members = _member_fields(members)
         old_members = _member_fields(expected)
         clock = asyncio.get_running_loop().time
@@ -275,6 +280,10 @@ class LogClient(ClientDriver):
                 raise
             forced = rpc.ForceMembers(UNNUMBERED, new_members, old_members, phase1, phase2)
             await self._request(forced, deadline - clock())
+        if wait:
+            pinned_client = partial(LogClient, pinned=True, tls=self._tls, rng=self.rng)
+            waiting = MemberWait(self, self._cluster, pinned_client, deadline - clock())
+            await waiting.until_safe(members)
 
     async def transfer_leadership(self, node_id: str, *, timeout: float = DEFAULT_TIMEOUT) -> None:
         """Ask the leader to transfer leadership to this member.
