@@ -7,15 +7,16 @@ import subprocess
 import sys
 from collections.abc import Generator
 from contextlib import contextmanager
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from cli.test_cli import Capture, told, told_error
-from paxos import MisuseError, Quorums
+from paxos import FaultError, MisuseError, Quorums
 from paxos.cli import main
 from paxos.cli.client import change_members, wanted_members
-from paxos.engine.rpc import Declined, Done, LogCall, LogReply
+from paxos.engine.rpc import AskForMembers, Declined, Done, LogCall, LogReply
 from paxos.log.entries import Member
 from paxos.runtime import (
     Address,
@@ -26,8 +27,8 @@ from paxos.runtime import (
 )
 from paxos.runtime._net.listen import free_addresses
 from paxos.runtime.protocol import ConnectionClosedError
-from runtime.event_loop import until, with_threads
-from runtime.log_loopback import log_loopback
+from runtime.event_loop import in_event_loop, until, with_threads
+from runtime.log_loopback import Ledger, log_loopback
 from runtime.test_log_client import cluster_at, node_that
 
 CLUSTER = Cluster(
@@ -98,20 +99,22 @@ def test_an_invisible_typo_in_a_node_id_is_pointed_out() -> None:
         wanted(remove=("C\r",))
 
 
-@with_threads
+@in_event_loop
 async def test_a_change_is_retried_if_its_reply_is_lost() -> None:
     """The next leader refuses it until the newcomer has caught up."""
     asked = 0
 
     def says(call: LogCall) -> LogReply:
         nonlocal asked
+        if not isinstance(call, AskForMembers):
+            return Declined(call.number, "an unknown query")
         asked += 1
         if asked == 1:
             raise ConnectionClosedError
-        return Done(call.number) if asked == 3 else Declined(call.number, "D has not caught up")
+        return Done(call.number) if asked >= 3 else Declined(call.number, "D has not caught up")
 
-    async with node_that(says, Address("h", 2)) as address:
-        members = await change_members(cluster_at(address), 300, add=["D=h:1"], remove=[])
+    async with node_that(says, Address("127.0.0.1", 2)) as address:
+        members = await change_members(cluster_at(address), 300, add=["D=127.0.0.1:1"], remove=[])
     assert [each.node_id for each in members] == ["D", "new 0"]
 
 
@@ -150,8 +153,6 @@ def test_init_explains_how_to_add_an_unlisted_node(tmp_path: Path, capsys: Captu
 
 
 def replace_joining(cluster: Cluster, joining: str) -> Cluster:
-    from dataclasses import replace
-
     return replace(cluster, joining=frozenset(joining))
 
 
@@ -193,8 +194,8 @@ def test_a_member_is_replaced_by_one_command_and_exits_cleanly(
         assert "D is not a member of shop yet" in newcomer.readline()
         assert main(["put", "tea", "hot", "--timeout", "300", *at]) == 0
         capsys.readouterr()
-        replace = ["members", "--add", "D", "--remove", "B", "--timeout", "300", "--json"]
-        assert main([*replace, *at]) == 0
+        swap = ["members", "--add", "D", "--remove", "B", "--timeout", "300", "--json"]
+        assert main([*swap, *at]) == 0
         assert [each["node"] for each in told(capsys)["members"]] == ["A", "C", "D"]
         assert main(["put", "tea", "cold", "--timeout", "300", *at]) == 0
         said, _ = removed.communicate()
@@ -226,3 +227,30 @@ async def test_adding_a_member_again_with_a_new_disk_requires_a_new_node_id() ->
     async with node_that(lambda _: None, Address("h", 2)) as address:
         with pytest.raises(MisuseError, match="a new disk needs a new node ID"):
             await change_members(cluster_at(address), 1, add=["new 0=h:2"], remove=[])
+
+
+@in_event_loop
+async def test_an_unforced_removal_returns_once_it_is_in_effect(tmp_path: Path) -> None:
+    with log_loopback(tmp_path, "AB") as log:
+        async with log.serving("AB") as servers:
+            await change_members(log.cluster, 60, add=[], remove=["B"])
+            assert servers["A"].node.log.voters == ("A",)
+
+
+@pytest.mark.parametrize("listed_as", ["D", "another node", "not listed"])
+@in_event_loop
+async def test_a_node_of_another_cluster_is_reported_with_both_ids(
+    tmp_path: Path, listed_as: str
+) -> None:
+    with log_loopback(tmp_path, "AB") as ours, log_loopback(tmp_path, "D") as theirs:
+        async with ours.serving("AB") as servers, theirs.serving("D") as others:
+            for log in ours, theirs:
+                async with log.client() as client:
+                    await client.call(Ledger.add.call("tea"))
+            foreign = theirs.cluster.addresses["D"]
+            listed = {"D": {"D": foreign}, "another node": {"E": foreign}}.get(listed_as, {})
+            cluster = replace(ours.cluster, addresses=ours.cluster.addresses | listed)
+            with pytest.raises(FaultError, match="the cluster IDs differ") as raised:
+                await change_members(cluster, 60, [] if listed else [f"D={foreign}"], remove=[])
+            assert servers["A"].cluster_id in str(raised.value)
+            assert others["D"].cluster_id in str(raised.value)

@@ -3,7 +3,7 @@
 import argparse
 import asyncio
 import os
-from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -20,9 +20,17 @@ from paxos.cli.output import (
     json_value,
     write_line,
 )
-from paxos.cli.status import cluster_of, find_newest, statuses_of, unreachable, with_node_ids
+from paxos.cli.status import (
+    NoStatus,
+    ask_each,
+    cluster_of,
+    find_newest,
+    statuses_of,
+    unreachable,
+    with_node_ids,
+)
 from paxos.cli.values import utf8, value_of
-from paxos.errors import FaultError, MisuseError
+from paxos.errors import FaultError, MisuseError, PaxosError
 from paxos.log.entries import Member
 from paxos.messages import ProposalID
 from paxos.runtime import (
@@ -37,6 +45,7 @@ from paxos.runtime import (
     log_status,
     protocol,
 )
+from paxos.runtime._member_wait import ChangePendingError
 from paxos.runtime._net.dial import CONNECT_TIMEOUT
 from paxos.runtime._net.log_protocol import LogStatus
 from paxos.runtime.cluster_file import warn_of_unreachable
@@ -62,6 +71,8 @@ def run_request(request: Coroutine[object, None, R]) -> R:
         return asyncio.run(request)
     except KeyboardInterrupt:
         raise InconclusiveError("interrupted: the request may still take effect") from None
+    except ChangePendingError as fault:
+        raise InconclusiveError(str(fault)) from fault
     except UnknownOutcomeError as fault:
         raise InconclusiveError(f"the outcome is unknown: {fault}") from fault
 
@@ -255,20 +266,23 @@ async def change_members(
 
     The request is retried while a new node is still catching up, and if a reply is lost.
     `wanted_members` describes `add`, `remove` and `move`. `phase1` and `phase2` are the new quorum
-    sizes, or 0 to leave them unchanged.
+    sizes, or 0 to leave them unchanged. Unless the change is forced, this returns only once the
+    new members can do without the old ones.
     """
     now = asyncio.get_running_loop().time
     deadline = now() + seconds
     status_timeout = min(CONNECT_TIMEOUT, seconds / 3)  # for nodes that may be down
-    newest = await _newest_status(cluster, status_timeout)
+    newest, cluster_ids = await _survey(cluster, status_timeout)
     current = tuple(Member(*fields) for fields in newest.members)
     current_ids = {member.node_id for member in current}
-    if add and await _have_joined(add, current, cluster, status_timeout):
+    is_repeated = bool(add) and await _have_joined(add, current, cluster, status_timeout)
+    if is_repeated:
         # An earlier attempt succeeded, but its reply was lost or its client gave up.
         add = ()
         remove = sorted(current_ids.intersection(remove))
     wanted = wanted_members(current, cluster, add, remove, move)
-    if wanted == current and not (phase1 or phase2):
+    must_wait = is_repeated and not force
+    if wanted == current and not (phase1 or phase2 or must_wait):
         if not (newest.leads or newest.leader):
             Output(stderr=True).print(
                 f"paxos: this list may be outdated, because it is from {newest.node_id}, which has "
@@ -276,6 +290,9 @@ async def change_members(
             )
         return current
     new_members = await _with_incarnations(cluster, wanted, current_ids, status_timeout)
+    added = [member for member in new_members if member.node_id not in current_ids]
+    running = [Address.parse(member.address) for member in added if member.incarnation]
+    _require_one_cluster(cluster_ids | await _cluster_ids(cluster, running, status_timeout))
     responsive_id = newest.node_id if newest.node_id in cluster.addresses else None
     async with LogClient(cluster, node_id=responsive_id) as log_client:
         request = partial(
@@ -285,8 +302,14 @@ async def change_members(
             phase1=phase1,
             phase2=phase2,
             force=force,
+            wait=not force,
         )
-        await _retry_change(request, deadline, adds_members=bool(add))
+        try:
+            await _retry_change(request, deadline, adds_members=bool(add))
+        except ChangePendingError:
+            raise
+        except UnknownOutcomeError as error:
+            raise UnknownOutcomeError(f"{error}. The old nodes must keep running") from error
     return new_members
 
 
@@ -300,6 +323,8 @@ async def _retry_change(
         asked_at = now()
         try:
             await request(timeout=max(deadline - now(), MIN_ATTEMPT_SECONDS))
+        except ChangePendingError:
+            raise
         except UnknownOutcomeError as error:
             unknown_outcome = error  # the request is idempotent
             if now() + RETRY_DELAY > deadline:
@@ -320,13 +345,47 @@ async def _retry_change(
         await asyncio.sleep(RETRY_DELAY)
 
 
-async def _newest_status(cluster: Cluster, seconds: float) -> LogStatus:
-    """Return the status of the most up-to-date node that replies."""
+async def _survey(cluster: Cluster, seconds: float) -> tuple[LogStatus, dict[str, str]]:
+    """Return the status of the most up-to-date node that replies, and the `_cluster_ids`."""
     statuses = await statuses_of(cluster, cluster.addresses, seconds)
     newest = await find_newest(cluster, statuses, seconds)
     if newest is None:
         raise UnreachableError("no node answers: " + "; ".join(map(str, statuses.values())))
-    return newest
+    answering = [
+        cluster.addresses[node_id]
+        for node_id, status in statuses.items()
+        if not isinstance(status, NoStatus) or status.is_replaced
+    ]
+    cluster_ids = await _cluster_ids(cluster, answering, seconds)
+    _require_one_cluster(cluster_ids)
+    return newest, cluster_ids
+
+
+async def _cluster_ids(
+    cluster: Cluster, addresses: Iterable[Address], seconds: float
+) -> dict[str, str]:
+    """Return the cluster ID at each of these addresses, where it is known."""
+    unnamed = replace(cluster, addresses={str(address): address for address in addresses})
+
+    async def ask(address: str) -> str:
+        with suppress(PaxosError):
+            async with LogClient(unnamed, node_id=address, pinned=True) as node:
+                info = await node.node_info(timeout=seconds)
+                return info.cluster_id
+        return ""
+
+    found = await ask_each(unnamed.addresses, ask)
+    return {address: cluster_id for address, cluster_id in found.items() if cluster_id}
+
+
+def _require_one_cluster(cluster_ids: Mapping[str, str]) -> None:
+    """Refuse to guess which cluster is meant: the longest log may be that of the other one."""
+    if len(set(cluster_ids.values())) > 1:
+        found = ", ".join(f"{address} has {each}" for address, each in cluster_ids.items())
+        raise FaultError(
+            f"the cluster IDs differ ({found}): stop the nodes that belong to another cluster, or "
+            "remove their addresses from your settings. Nothing was changed"
+        )
 
 
 async def _have_joined(
