@@ -9,16 +9,19 @@ from paxos.engine.rpc import AskForMembers
 from paxos.errors import MisuseError
 from paxos.log.entries import Configuration
 from paxos.runtime._net.access_control import AccessControl
+from paxos.runtime.address import NodeName
 from paxos.runtime.cluster_file import Address, Cluster, read_cluster_file
 
 log = logging.getLogger("paxos.runtime")
 
 
-def why_unfit(call: AskForMembers, current: Iterable[str], access: AccessControl | None) -> str:
+def why_unfit(
+    call: AskForMembers, current: Iterable[str], access: AccessControl | None, cluster: Cluster
+) -> str:
     """Return why one of the requested members is refused, or an empty string."""
     try:
-        for _, _, address in call.members:
-            Address.written(address)
+        for node_id, _, address in call.members:
+            _check_address(node_id, address, cluster)
     except MisuseError as error:
         return str(error)[:1000]
     if access is not None:
@@ -27,6 +30,18 @@ def why_unfit(call: AskForMembers, current: Iterable[str], access: AccessControl
         if lacking:  # as a member, it would lock out all clients with tokens
             return f"{lacking[0]} enforces no roles: add [access] to its cluster.toml"
     return ""
+
+
+def _check_address(node_id: str, address: str, cluster: Cluster) -> None:
+    """Raise `MisuseError` unless a member can have this address on the cluster's network."""
+    name = NodeName(node_id)
+    if not any(isinstance(known, NodeName) for known in cluster.addresses.values()):
+        Address.written(address)
+    elif address != str(name) or Address.parse(address) != name:
+        raise MisuseError(
+            f"on a MessageNetwork, the address of {node_id} must be {name}, not {address!r}: list "
+            f"it in the cluster file, and use `--add {node_id}` or `--move {node_id}`"
+        )
 
 
 def why_unsafe_to_grow(cluster: Cluster) -> str:

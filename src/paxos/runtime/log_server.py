@@ -56,7 +56,9 @@ from paxos.runtime._net import log_protocol as wire
 from paxos.runtime._net.access_control import AccessControl, trust_of
 from paxos.runtime._net.connection import Connection
 from paxos.runtime._net.hooks import ServerHooks
+from paxos.runtime._net.message_network import MessageNetwork
 from paxos.runtime._net.outbound import JITTER
+from paxos.runtime._net.settings import on_network
 from paxos.runtime._node_metrics import metrics_of
 from paxos.runtime._peer_queries import PeerQueries
 from paxos.runtime._startup import Startup
@@ -91,6 +93,7 @@ async def serve_log(
     disk: durable.Disk | None = None,
     worker: type[DiskThread] = DiskThread,
     clock: Callable[[], float] = time.time,
+    network: MessageNetwork | None = None,
 ) -> AsyncGenerator[LogServer[M_co]]:
     """Run a node of a replicated log for the duration of the block.
 
@@ -110,6 +113,7 @@ async def serve_log(
         disk: The disk that holds the directory. By default, the local file system.
         worker: The class that runs blocking work.
         clock: Returns the Unix time, from which a new cluster derives its first fencing token.
+        network: Your own network, to use instead of TCP. Its name must be the node's ID.
 
     Raises:
         StorageError: The data directory cannot be opened.
@@ -119,6 +123,7 @@ async def serve_log(
         SyncHungError: The disk still hangs when the block exits.
     """
     cluster.require_log()
+    cluster = on_network(cluster, network, tls)
     data_dir = Path(data_dir)
     may_bootstrap = node_id is not None
     startup = Startup(cluster, data_dir, tls, disk, worker)
@@ -539,7 +544,7 @@ class LogServer(Embedding[M_co]):
     def _why_invalid(self, call: rpc.AskForMembers) -> str:
         """Return why this membership change is refused, or an empty string."""
         voters = self.node.log.voters
-        problem = why_unfit(call, voters, self._access)
+        problem = why_unfit(call, voters, self._access, self.cluster)
         grows_from_one = self.leads and len(voters) == 1 and len(call.members) > 1
         if not problem and grows_from_one and self._may_bootstrap:
             return why_unsafe_to_grow(self.cluster)

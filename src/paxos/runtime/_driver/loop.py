@@ -114,8 +114,9 @@ class AsyncioWorld(World[D], Generic[D, E]):
         tls = tls or cluster.load_tls(node_id)
         if tls is not None:
             tls = tls.of_node(node_id, cluster.addresses[node_id].host)
+        connecting = tls.connecting if tls else None
         self.peers = Peers(
-            identity, cluster.addresses, hooks, tasks, jitter, tls.connecting if tls else None
+            identity, cluster.addresses, hooks, tasks, jitter, connecting, cluster.network
         )
         self._connections = Connections(cluster, node_id, hooks, self.peers, tls, self._leader)
         self.connection_limit = self._connections.admitted

@@ -30,6 +30,7 @@ from paxos.runtime._net import log_protocol as wire
 from paxos.runtime._net.dial import CONNECT_TIMEOUT, close, open_streams, reason_of, set_tcp_options
 from paxos.runtime._net.hooks import AnyEnvelope, ServerHooks
 from paxos.runtime._net.log_once import log_once
+from paxos.runtime._net.network import Network
 from paxos.runtime.cluster_file import Address
 
 MAX_NON_MEMBERS = 8
@@ -71,6 +72,7 @@ class Peers:
         tasks: asyncio.TaskGroup,
         jitter: Callable[[], float],
         tls: ssl.SSLContext | None,
+        network: Network | None = None,
     ) -> None:
         """Start with the addresses from the cluster file.
 
@@ -84,6 +86,7 @@ class Peers:
         self._tasks = tasks
         self._jitter = jitter
         self._tls = tls
+        self._network = network
         self._links: dict[str, Link] = {}
         self._running: dict[str, asyncio.Task[None]] = {}
         self._monitor = tasks.create_task(report_lost(identity.node_id, self._links))
@@ -258,7 +261,9 @@ class Peers:
         if node_id not in self._links:
             handshake = self._hooks.handshake_to(node_id)
             new_queue = self._hooks.new_send_queue
-            link = Link(node_id, addresses[0], handshake, self._jitter, new_queue, self._tls)
+            link = Link(
+                node_id, addresses[0], handshake, self._jitter, new_queue, self._tls, self._network
+            )
             link.report = self._hooks.on_link_event
             link.first_messages = partial(self._hooks.disk_report, node_id)
             link.refused = partial(self._hooks.refused, node_id)
@@ -288,6 +293,7 @@ class Link:
         jitter: Callable[[], float],
         new_queue: Callable[[float], SendQueue],
         tls: ssl.SSLContext | None = None,
+        network: Network | None = None,
     ) -> None:
         """Create a link, which `run` connects.
 
@@ -323,6 +329,7 @@ class Link:
 
         self._jitter = jitter
         self._tls = tls
+        self._network = network
         self._problem = "no answer yet"
         self._warn = log_once(log.warning)
 
@@ -393,7 +400,7 @@ class Link:
         delay = FIRST_RETRY
         while True:
             try:
-                reader, writer = await open_streams(self.address, self._tls)
+                reader, writer = await open_streams(self.address, self._tls, self._network)
             except OSError as error:
                 self._problem = reason_of(error)
                 log.debug("cannot reach %s", self)
