@@ -7,6 +7,7 @@ import random
 import secrets
 import shutil
 from contextlib import ExitStack, contextmanager
+from contextvars import ContextVar
 from dataclasses import dataclass, field, replace
 from functools import partial
 from itertools import count
@@ -16,6 +17,7 @@ from unittest.mock import patch
 from paxos import Quorums, Timing
 from paxos.engine.bootstrap import Bootstrapper
 from paxos.engine.budget import stopped_clock
+from paxos.engine.identity import new_origin
 from paxos.errors import MisuseError
 from paxos.log.events import EntryChosen
 from paxos.proof.rules.mutants import log_node_without
@@ -30,6 +32,8 @@ from paxos.testing.virtual_threads import VirtualDiskThread
 
 TIMEOUT = 20.0
 """Seconds of virtual time within which every action must complete."""
+
+WRITES_ORIGIN = ContextVar("WRITES_ORIGIN", default=True)
 
 
 class SmallCluster(Cluster):
@@ -51,6 +55,11 @@ def simulated(seed, breakage):
         (secrets, "randbits", rng.getrandbits),
         (random, "SystemRandom", lambda: rng),
         (log_server, "running_clock", lambda: stopped_clock),
+        (
+            log_server,
+            "new_origin",
+            lambda *args: new_origin(*args) if WRITES_ORIGIN.get() else None,
+        ),
         (os, "fsync", lambda _: None),  # processes are killed, but no host loses power
         (os, "fdatasync", lambda _: None),
         (gc, "collect", lambda: 0),
@@ -90,6 +99,8 @@ class Node:
     path: Path
     settings: Cluster | None = None
     process: Process | None = None
+    writes_origin: bool = True
+    """If false, the cluster's ID comes from its name, as in a cluster from before 0.4.0."""
 
     def __str__(self):
         return f"{self.name}={HOST}:{self.port}"
@@ -103,10 +114,23 @@ class Node:
         return self.process.server if self.is_running else None
 
 
-class Site:
-    """Starts and kills nodes, and checks that each cluster name stands for one log."""
+class LogsByName:
+    """Checks that each cluster name stands for one log."""
 
-    def __init__(self, root, rng, tasks):
+    def __init__(self):
+        self._chosen = {}
+
+    def record(self, node, slot, entry):
+        name = node.settings.name
+        chosen = self._chosen.setdefault((name, slot), entry)
+        assert chosen == entry, f"split brain: two entries in slot {slot} of {name}"
+
+
+class Site:
+    """Starts and kills nodes, and passes each entry that one of them learns to `logs`."""
+
+    def __init__(self, root, rng, tasks, logs):
+        self.logs = logs
         self.network = asyncio.get_running_loop().network
         self.network.rng = rng
         self.now = self.network.loop.time
@@ -116,8 +140,7 @@ class Site:
         self._tasks = tasks
         self._timing = Timing(0.1, 0.4, seed=rng.getrandbits(32))
         self._snapshot_entries = rng.choice([10, 25, 10_000])
-        self._chosen = {}
-        self._conflicts = []
+        self._violations = []
 
     def new_path(self):
         return next(self._paths)
@@ -142,16 +165,18 @@ class Site:
         node.settings = settings
         node.process = Process(Host(node.name))
         with on(node.process.host):
-            serving = self._serve(node.name, node.path, settings, node.process)
+            serving = self._serve(node, node.path, settings, node.process)
             node.process.task = self._tasks.create_task(serving)
 
-    async def _serve(self, name, path, settings, process):
+    async def _serve(self, node, path, settings, process):
         """Run a node as `paxos node` does: until it is stopped or removed."""
         options = {"worker": VirtualDiskThread, "jitter": self._rng.random, "clock": self.now}
+        name = node.name
+        WRITES_ORIGIN.set(node.writes_origin)
         try:
             async with serve_log(settings, path, KeyValues, node_id=name, **options) as server:
                 process.server = server
-                server.watch(partial(self._observe, settings.name, process))
+                server.watch(partial(self._observe, node, process))
                 removal = asyncio.create_task(self._stop_once_removed(process))
                 try:
                     await process.must_stop.wait()
@@ -165,14 +190,16 @@ class Site:
         process.was_removed = True
         process.must_stop.set()
 
-    def _observe(self, cluster_name, process, event):
+    def _observe(self, node, process, event):
         if isinstance(event, EntryChosen) and process.host.is_up:
-            entry = event.proposal.value
-            if self._chosen.setdefault((cluster_name, event.slot), entry) != entry:
-                self._conflicts.append(f"slot {event.slot} of {cluster_name}")
+            try:
+                self.logs.record(node, event.slot, event.proposal.value)
+            except AssertionError as violation:  # the server would only log it
+                self._violations.append(violation)
 
     def check(self):
-        assert not self._conflicts, f"split brain: two entries in {self._conflicts[0]}"
+        if self._violations:
+            raise self._violations[0]
 
     def kill(self, node):
         """End a process. The node continues with a copy of its files at this instant."""
@@ -193,12 +220,12 @@ class Site:
             node.process.must_stop.set()
             await asyncio.wait([node.process.task])
 
-    async def until(self, condition, what):
+    async def until(self, condition, what, interval=0.02):
         deadline = self.now() + TIMEOUT
         while not condition():
             self.check()
             assert self.now() < deadline, f"stuck: waiting until {what}"
-            await asyncio.sleep(0.02)
+            await asyncio.sleep(interval)
 
     def describe(self):
         """Return a line about each node that was started, and not killed."""

@@ -23,7 +23,7 @@ from pathlib import Path
 from random import Random
 from tempfile import TemporaryDirectory
 
-from operations.hosts import TIMEOUT, Site, simulated
+from operations.hosts import TIMEOUT, LogsByName, Site, simulated
 from paxos.cli.client import change_members
 from paxos.errors import FaultError, MisuseError
 from paxos.proof.rules.breakage import UNBROKEN
@@ -54,8 +54,8 @@ WEIGHTS = {
 class Operator:
     """Performs the actions. Each returns False if it does not apply to the site as it is."""
 
-    def __init__(self, site, rng, tasks):
-        self.site = site
+    def __init__(self, root, rng, tasks):
+        self.site = Site(root, rng, tasks, LogsByName())
         self.rng = rng
         self.history = []
         self.performed = Counter()
@@ -393,12 +393,12 @@ class Operator:
         return True
 
 
-async def _run(procedure, seed, root):
+async def _run(procedure, seed, root, new_operator):
     rng = Random(seed)
     try:
         async with asyncio.TaskGroup() as tasks:
-            site = Site(root, rng, tasks)
-            operator = Operator(site, rng, tasks)
+            operator = new_operator(root, rng, tasks)
+            site = operator.site
             try:
                 await procedure(operator)
             finally:
@@ -417,19 +417,20 @@ def run_sequence(seed, breakage=UNBROKEN):
     return run_procedure(Operator.run, seed, breakage)
 
 
-def run_procedure(procedure, seed=0, breakage=UNBROKEN):
+def run_procedure(procedure, seed=0, breakage=UNBROKEN, new_operator=Operator):
     """Call an async function with the operator of a new site."""
     with TemporaryDirectory() as root, simulated(seed, breakage):
-        return run_in_virtual_time(_run(procedure, seed, Path(root)))
+        return run_in_virtual_time(_run(procedure, seed, Path(root), new_operator))
 
 
-def main(first, end):
+def sweep(run, first, end):
+    """Call `run` with each seed, print the failures, and return whether there were any."""
     logging.disable()
     performed = Counter()
     failures = 0
     for seed in range(first, end):
         try:
-            performed += run_sequence(seed)
+            performed += run(seed)
         except Exception as error:  # noqa: BLE001 - a sweep reports all failures
             failures += 1
             print(f"FAILED {seed}:", *traceback.format_exception_only(error), flush=True)
@@ -438,4 +439,4 @@ def main(first, end):
 
 
 if __name__ == "__main__":
-    sys.exit(main(*map(int, sys.argv[1:])))
+    sys.exit(sweep(run_sequence, *map(int, sys.argv[1:])))
