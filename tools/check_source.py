@@ -34,6 +34,7 @@ LONG_MODULES: dict[str, str] = {
     "src/paxos/log/log_node.py": "one class, which adds leader election and reads to a log",
     "src/paxos/node.py": "single-decree Paxos, to be read in one sitting",
     "src/paxos/runtime/cluster_file.py": "the settings and their file, which mirror each other",
+    "src/paxos/runtime/log_server.py": "one class, which connects the parts of a running node",
 }
 """The modules that may be longer, each with the reason why it is not split."""
 

@@ -14,6 +14,7 @@ import pytest
 
 from paxos import Quorums, Timing
 from paxos.engine import rpc
+from paxos.engine._affiliation import Affiliation, marker_of
 from paxos.log.entries import Member
 from paxos.runtime import Cluster, LogClient, LogServer, RefusedError, create_store, serve_log
 from paxos.runtime._data_dir import recover
@@ -117,6 +118,12 @@ class Asker:
 
     def __init__(self, replies: list[rpc.LogReply]) -> None:
         self.reply = replies.append
+
+
+def affiliation_with(server: LogServer, node_id: str, incarnation: str) -> bytes:
+    """The frame with which a peer shows that it belongs to this server's cluster."""
+    members = ((server.identity.node_id, server.identity.incarnation),)
+    return wire.encode_part(marker_of(Affiliation(node_id, incarnation, members=members)))
 
 
 def leader_of(servers: dict[str, LogServer]) -> str | None:

@@ -70,7 +70,7 @@ async def running(link: Link) -> AsyncGenerator[asyncio.Task[None]]:
 
 def link_to(address: Address, *, probes: bool = False) -> Link:
     new_queue = partial(SendQueue, Timing(), probes=probes)
-    return Link("B", address, HANDSHAKE, lambda: 1.0, new_queue)
+    return Link("B", address, lambda: HANDSHAKE, lambda: 1.0, new_queue)
 
 
 def send_entries(link: Link, slot: int, size: int) -> None:

@@ -8,8 +8,10 @@ from dataclasses import replace
 import pytest
 
 from paxos.codec import MalformedError
+from paxos.codec.decision import MAX_NUMBER
 from paxos.codec.log import Encoder
 from paxos.engine import rpc
+from paxos.engine._affiliation import Affiliation, marker_of
 from paxos.log.messages import Learn
 from paxos.messages import Envelope, Identity
 from paxos.runtime import RefusedError, client, protocol, serve_log
@@ -33,9 +35,9 @@ def handshake(
     common: wire.SharedSettings = COMMON,
 ) -> bytes:
     """What a peer of A says first."""
-    return wire.encode(
-        wire.LogPeerHandshake("shop", node_id, incarnation, address, recipient, common, 1)
-    )
+    peer = wire.LogPeerHandshake("shop", node_id, incarnation, address, recipient, common, 1)
+    affiliation = Affiliation(node_id, incarnation, members=(("A", "of A"),))
+    return wire.encode(peer) + wire.encode_part(marker_of(affiliation))
 
 
 PEER = handshake(incarnation="founder")
@@ -61,6 +63,7 @@ BAD = {
     "a peer's frame of no kind": PEER + protocol.frame(b"\7"),
     "a broken envelope": PEER + protocol.frame(wire.ENVELOPE + b"\x90"),
     "a broken part": PEER + protocol.frame(wire.PIECE + b"\x90"),
+    "a broken affiliation": PEER + wire.encode_part(rpc.Piece(MAX_NUMBER, 3, b"\x90")),
     "a peer for another": PEER
     + protocol.frame(
         wire.ENVELOPE

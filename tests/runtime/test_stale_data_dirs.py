@@ -122,7 +122,7 @@ async def test_records_are_saved_although_no_further_report_arrives(
 
 @in_event_loop
 async def test_a_node_refused_by_its_leader_reports_no_leader(
-    log_of_three: LogLoopback,
+    log_of_three: LogLoopback, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Its vote does not count, and a health check must see that."""
     made = log_of_three
@@ -130,9 +130,9 @@ async def test_a_node_refused_by_its_leader_reports_no_leader(
     shutil.rmtree(made.data_dir("C"))
     create_store(made.cluster, "C", made.data_dir("C"), new_incarnation=lambda: "another disk")
     async with made.serving("AB") as servers, made.serve("C") as c:
-        await until(lambda: c._service._refused)  # the other one may not know the old disk
-        for _ in range(100):  # meanwhile, it may hear the leader's heartbeats
-            assert c.status().leader not in c._service._refused
+        await until(lambda: "C has lost its disk" in caplog.text)
+        for _ in range(100):  # meanwhile, the leader keeps dialing it
+            assert c.status().leader == ""
             await turns(10)
         assert {server.status().leader for server in servers.values()} <= {"A", "B"}
 

@@ -29,6 +29,7 @@ A release sends and understands each row from the one that introduced it.
 | `TRUST_PREFIX` | 0.6.0 | its CAs are not compared | `cli.status_trust` |
 | `ENFORCES_ROLES` | 0.5.0 | the cluster accepts no tokens | `engine.access` |
 | `ASK_FOR_REPORT` | 0.6.0 | a stopping node waits until its timeout | `engine.last_reports` |
+| an `Affiliation` | 0.7.0 | it is asked for its status | `engine._cluster_guard` |
 """
 
 import re
@@ -56,6 +57,9 @@ EXTENDED_POLL_PREFIX: Final = LONG_POLL_PREFIX + b"\xff" * 16
 # Refusals that the refused node acts on. A refusal has no field but its text.
 
 STALE_DIRECTORY_TEXT: Final = "is an older copy, and lacks what it promised since"
+
+OTHER_CLUSTER_PREFIX: Final = "two clusters have the same name: "
+"""Starts the refusal of a peer that belongs to another cluster."""
 
 
 def lost_disk(node_id: str) -> str:

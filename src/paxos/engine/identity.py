@@ -22,7 +22,7 @@ from paxos.codec.decision import UNREADABLE, MalformedError
 from paxos.codec.decoders import msgpack_decoder
 from paxos.engine.access import AccessStatus
 from paxos.engine.rpc import Answered, Ask, LogCall, LogReply, Offer
-from paxos.log.entries import Commands, Entry
+from paxos.log.entries import MAX_MEMBERS, Commands, Entry
 from paxos.log.events import Append
 from paxos.state_machine._typed.versions import BOOTSTRAP, knows, parts_of, version_of
 from paxos.state_machine.sessions import (
@@ -153,7 +153,12 @@ def cluster_id_of(replica: Replica[Any], name: str) -> str:
     """Return the ID of the cluster with this name, or "" if the replica does not know it yet."""
     if replica.origin is not None:
         return f"{replica.origin.cluster_id:016x}"
-    return "" if replica.is_blank else f"{_hash(name):016x}"
+    return "" if replica.is_blank else id_from_name(name)
+
+
+def id_from_name(name: str) -> str:
+    """Return the ID of a cluster whose log has no origin."""
+    return f"{_hash(name):016x}"
 
 
 def bootstrap_version(replica: Replica[Any]) -> int:
@@ -208,7 +213,14 @@ class Disputes:
     def refused(self, peer: str, reason: str, until: float) -> None:
         """Record that a peer has refused this node, and when that refusal expires."""
         if compatibility.is_lost_disk(reason, self._own):
-            self.until[peer] = until
+            self.record(peer, until)
+
+    def record(self, peer: str, until: float) -> None:
+        """Record that a peer knows another data directory of this node."""
+        self.until[peer] = until
+        if len(self.until) > MAX_MEMBERS:
+            first_to_expire = min(self.until, key=lambda name: self.until[name])
+            del self.until[first_to_expire]
 
     def reason(self, is_member: Callable[[str], bool], now: float) -> str:
         """Return why this node must not serve clients, or an empty string."""

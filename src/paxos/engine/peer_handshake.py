@@ -1,25 +1,40 @@
-"""Decides which peers a log's node accepts, and which of their messages. No I/O.
+"""Applies the table in `_peer_rules` to the connections of a log's node. No I/O.
 
-A peer sends its handshake, markers of what it supports, and a report about its disk. Messages and
-further reports follow. Every check raises `MalformedError` with the reason to refuse the peer.
+A peer sends its handshake, its affiliation, markers of what it supports, and a report about its
+disk. Messages and further reports follow. A refusal raises `MalformedError` with the reason.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Any, ClassVar, Protocol, TypeAlias
 
-from paxos.codec.compatibility import OlderPeers, lost_disk
+from paxos.codec.compatibility import OlderPeers
 from paxos.codec.decision import MalformedError
+from paxos.engine._affiliation import Affiliation, is_affiliation, marker_of
+from paxos.engine._cluster_guard import ClusterGuard
+from paxos.engine._peer_rules import (
+    LOST_DISK,
+    PEER_RULES,
+    Facts,
+    Pair,
+    Passes,
+    PeerRule,
+    Relation,
+    Source,
+    rule_for,
+)
 from paxos.engine.access import ENFORCES_ROLES, AccessPolicy
 from paxos.engine.events import PartReceived, PeerConnected, PeerLost, ServiceInput
+from paxos.engine.front_end import REFUSAL_LASTS
 from paxos.engine.handshakes import LogPeerHandshake, SharedSettings, require_own
-from paxos.engine.identity import KNOWS_ORIGINS
+from paxos.engine.identity import KNOWS_ORIGINS, Disputes
 from paxos.engine.last_reports import LastReports
 from paxos.engine.log_service import LogService
 from paxos.engine.rollback_detection import PeerDisks, is_report
 from paxos.engine.rpc import Part, Piece
 from paxos.engine.succession import Succession, conflicting_incarnation
+from paxos.errors import FaultError
 from paxos.log.messages import LogMessage
 from paxos.messages import Envelope
 from paxos.store.disk_tasks import SavePeerPositions
@@ -34,6 +49,13 @@ class IncarnationError(MalformedError):
     """The log knows another data directory under the peer's node ID."""
 
 
+class _UnknownClusterError(FaultError):
+    """Closes a connection without a refusal: see `Passes.NOTHING_YET`."""
+
+    def __init__(self, peer: LogPeerHandshake) -> None:
+        super().__init__(f"it is not known yet whether {peer.node_id} belongs to this cluster")
+
+
 class PeerWorld(Protocol):
     """The I/O that a `PeerGate` needs."""
 
@@ -42,7 +64,7 @@ class PeerWorld(Protocol):
         ...
 
     def ask_status(self, node_id: str, address: str) -> None:
-        """Try to get a peer's status, for `Succession.record`."""
+        """Try to get a peer's status, for `Succession` and `ClusterGuard`."""
 
     def report_disk(self) -> None:
         """Send `PeerGate.report_to` to each peer now."""
@@ -57,6 +79,8 @@ class PeerWorld(Protocol):
 class PeerGate:
     """Turns what peers send into inputs of a service, or refuses them."""
 
+    rules: ClassVar[tuple[PeerRule, ...]] = PEER_RULES
+
     def __init__(
         self,
         world: PeerWorld,
@@ -65,8 +89,16 @@ class PeerGate:
         disks: PeerDisks,
         older: OlderPeers,
         policy: AccessPolicy | None,
+        guard: ClusterGuard | None = None,
     ) -> None:
-        """The gate records what it learns about each peer in `disks`, `older` and `policy`."""
+        """The gate records what it learns about each peer in `disks`, `older` and `policy`.
+
+        A world that has only one cluster needs no `guard`, and need not call `screen`.
+        """
+        self._guard = guard
+        self._presumed: dict[str, Pair] = {}
+        """The peers that were accepted without evidence, which are checked until there is some."""
+
         self._world = world
         self._service = service
         self._store = store
@@ -77,6 +109,8 @@ class PeerGate:
         self.settings = SharedSettings.of(store.machine, store.window, service.replica.limits)
         self.succession = Succession()
         self.last_reports = LastReports()
+        self.foreign_disputes = Disputes(self._own.node_id)
+        """The nodes of other clusters that have dialed this one as their member."""
 
     # What this node sends.
 
@@ -94,9 +128,13 @@ class PeerGate:
 
     def markers(self) -> list[Part]:
         """Return the messages that follow a handshake, and show what this node supports."""
-        if self._policy is None:
-            return [KNOWS_ORIGINS]
-        return [KNOWS_ORIGINS, ENFORCES_ROLES]
+        markers: list[Part] = []
+        if self._guard is not None:  # it comes first, so that its absence shows an older release
+            markers.append(marker_of(self._guard.own))
+        markers.append(KNOWS_ORIGINS)
+        if self._policy is not None:
+            markers.append(ENFORCES_ROLES)
+        return markers
 
     def report_to(self, node_id: str) -> list[Piece]:
         """Return the messages that describe this node's disk to a peer."""
@@ -106,12 +144,28 @@ class PeerGate:
 
     # What it receives.
 
+    def screen(self, peer: LogPeerHandshake, first_message: PeerMessage | None) -> bool:
+        """Check which cluster a new connection comes from, before it has any effect.
+
+        Pass None after the handshake. If that returns False, call again with the first message.
+        """
+        if self._guard is None:
+            return True
+        pair = self._guard.identify(peer, first_message, self._world.now())
+        relation = self._guard.relation(pair)
+        if first_message is not None and pair.source is not Source.MARKER:
+            self._world.ask_status(peer.node_id, peer.address)
+        facts = self._facts(peer, pair, relation)
+        if first_message is None and rule_for(facts, self.rules).passes is Passes.NOTHING_YET:
+            return False
+        self._record_dispute(facts)
+        self._enforce(facts)
+        self._record_relation(facts)
+        return True
+
     def check(self, peer: LogPeerHandshake) -> None:
-        """Check a handshake that the `Authenticator` has accepted."""
-        self._check_node_id(peer)
-        self._check_recipient(peer)
-        self._check_incarnation(peer)
-        self._check_settings(peer)
+        """Check a handshake that the `Authenticator` and `screen` have accepted."""
+        self._enforce(self._current_facts(peer))
 
     def admit(self, peer: LogPeerHandshake) -> PeerConnected:
         """Check a handshake, and forget what the peer's last connection has announced."""
@@ -124,7 +178,7 @@ class PeerGate:
 
     def inputs(self, peer: LogPeerHandshake, messages: Iterable[PeerMessage]) -> list[ServiceInput]:
         """Check an admitted peer's messages, and return those that the service must get."""
-        predecessor = self._check_incarnation(peer)  # the members change while a connection lasts
+        predecessor = self._check_again(peer)
         inputs: list[ServiceInput] = []
         for message in messages:
             match message:
@@ -134,6 +188,8 @@ class PeerGate:
                         inputs.append(message)
                     elif reduced := self.succession.for_learning(message, predecessor):
                         inputs.append(reduced)
+                case Piece() if is_affiliation(message):
+                    self.screen(peer, message)  # its incarnation alone may have admitted it
                 case Piece() if is_report(message):
                     self._compare_disks(peer, message)
                 case _:
@@ -145,6 +201,7 @@ class PeerGate:
     def lost(self, node_id: str) -> PeerLost:
         """Handle the end of a peer's connection."""
         self.last_reports.forget(node_id)
+        self._presumed.pop(node_id, None)
         return PeerLost(node_id)
 
     def save_when_due(self) -> None:
@@ -155,38 +212,71 @@ class PeerGate:
         else:
             self._world.save_positions(task)
 
-    def _check_node_id(self, peer: LogPeerHandshake) -> None:
-        if peer.node_id == self._own.node_id:
-            raise MalformedError(f"the peer uses this node's own ID, {peer.node_id}")
-
-    def _check_recipient(self, peer: LogPeerHandshake) -> None:
-        if peer.recipient != self._own.node_id:
-            raise MalformedError(f"this is {self._own.node_id}, not {peer.recipient}")
-
-    def _check_incarnation(self, peer: LogPeerHandshake) -> str | None:
-        """Refuse a peer unless both nodes may be the current ones with their IDs.
-
-        Return the incarnation of the peer's predecessor if the log still has it as a member.
-        """
-        own_id = self._own.node_id
-        if self.succession.is_replaced:
-            raise MalformedError(f"this is an earlier {own_id}, which was removed: stop it")
+    def _facts(self, peer: LogPeerHandshake, pair: Pair, relation: Relation) -> Facts:
         log = self._service.node.log
-        known = conflicting_incarnation(log, peer.node_id, peer.incarnation)
-        if known is None or self.succession.is_successor(peer.node_id, peer.incarnation, log):
-            return known
-        self._world.ask_status(peer.node_id, peer.address)
-        if not log.is_member:
-            raise IncarnationError(f"{own_id} is catching up, and knows another {peer.node_id}")
-        raise IncarnationError(lost_disk(peer.node_id))
+        return Facts(
+            peer,
+            pair,
+            relation,
+            is_member=log.is_member,
+            is_replaced=self.succession.is_replaced,
+            predecessor=conflicting_incarnation(log, peer.node_id, peer.incarnation),
+            is_successor=self.succession.is_successor(peer.node_id, peer.incarnation, log),
+            differences=peer.common.differs_from(self.settings),
+        )
 
-    def _check_settings(self, peer: LogPeerHandshake) -> None:
-        differences = peer.common.differs_from(self.settings)
-        if differences:
-            raise MalformedError(
-                f"the settings of {peer.node_id} and {self._own.node_id} differ: {differences}. "
-                "Run the same program with the same limits on all nodes"
-            )
+    def _current_facts(self, peer: LogPeerHandshake) -> Facts:
+        """Return the facts about a peer that has passed `screen`."""
+        presumed = self._presumed.get(peer.node_id)
+        if presumed is not None and self._guard is not None:
+            pair = presumed._replace(own=self._guard.own)
+            return self._facts(peer, pair, self._guard.relation(pair))
+        own = Affiliation(self._own.node_id, self._own.incarnation)
+        pair = Pair(own, Affiliation(peer.node_id, peer.incarnation))
+        return self._facts(peer, pair, Relation.SAME)
+
+    def _enforce(self, facts: Facts) -> Passes:
+        """Return what may pass, or raise the error that closes the connection."""
+        peer = facts.handshake
+        rule = rule_for(facts, self.rules)
+        if rule.name == LOST_DISK:  # its status may show that it is a successor
+            self._world.ask_status(peer.node_id, peer.address)
+            raise IncarnationError(rule.reason(facts))
+        if rule.passes is Passes.NOTHING:
+            raise MalformedError(rule.reason(facts))
+        if rule.passes is Passes.NOTHING_YET:
+            raise _UnknownClusterError(peer)
+        return rule.passes
+
+    def _check_again(self, peer: LogPeerHandshake) -> str | None:
+        """Check the facts that change while a connection lasts.
+
+        Return the incarnation of the peer's predecessor if only its decisions may pass.
+        """
+        log = self._service.node.log
+        predecessor = conflicting_incarnation(log, peer.node_id, peer.incarnation)
+        is_in_doubt = self.succession.is_replaced or peer.node_id in self._presumed
+        if predecessor is None and not is_in_doubt:
+            return None
+        facts = self._current_facts(peer)
+        passes = self._enforce(facts)
+        self._record_relation(facts)
+        return predecessor if passes is Passes.DECISIONS else None
+
+    def _record_relation(self, facts: Facts) -> None:
+        if facts.relation is Relation.PRESUMED_SAME:
+            self._presumed[facts.peer_id] = facts.pair
+        else:
+            self._presumed.pop(facts.peer_id, None)
+
+    def _record_dispute(self, facts: Facts) -> None:
+        """Note a foreign peer that may have the cluster of this node's lost data directory."""
+        own, peer, _ = facts.pair
+        is_foreign = facts.relation is Relation.FOREIGN
+        is_for_this_node = facts.handshake.recipient == own.node_id
+        has_own_member = facts.predecessor is not None  # so the peer was never part of this cluster
+        if is_foreign and is_for_this_node and peer.knows_another(own) and not has_own_member:
+            self.foreign_disputes.record(facts.peer_id, self._world.now() + REFUSAL_LASTS)
 
     def _record_marker(self, node_id: str, part: Part) -> None:
         """If the part is a marker that follows a handshake, record what the peer supports."""
@@ -198,7 +288,10 @@ class PeerGate:
     def _compare_disks(self, peer: LogPeerHandshake, report: Piece) -> None:
         """Record a peer's report, unless it shows that the peer's data directory is stale."""
         self.disks.is_member = self._service.node.log.is_member
-        self.disks.receive(peer.node_id, peer.incarnation, report, self._store.synced)
+        try:
+            self.disks.receive(peer.node_id, peer.incarnation, report, self._store.synced)
+        except MalformedError as refusal:
+            self._enforce(self._current_facts(peer)._replace(staleness=str(refusal)))
         if self.last_reports.receive(peer.node_id, report):
             self._world.report_disk()
         self.save_when_due()

@@ -76,6 +76,10 @@ class LogPeers(PeerWorld):
         """Return the messages that describe this node's disk to a peer."""
         return [wire.part_body(piece) for piece in self.gate.report_to(node_id)]
 
+    def screen(self, peer: wire.LogPeerHandshake, first_frame: bytes | None) -> bool:
+        """Return whether a peer may be admitted now: see `PeerGate.screen`."""
+        return self.gate.screen(peer, None if first_frame is None else _decode(first_frame))
+
     def admit(self, peer: wire.LogPeerHandshake) -> None:
         """Accept a peer's handshake, or raise `MalformedError` with the reason to refuse it."""
         self.gate.check(peer)
@@ -84,15 +88,7 @@ class LogPeers(PeerWorld):
 
     def on_frames(self, peer: wire.LogPeerHandshake, bodies: Iterable[bytes]) -> None:
         """Pass a peer's messages to the service, or raise `MalformedError`."""
-        messages: list[PeerMessage] = []
-        for body in bodies:
-            kind = body[:1]
-            if kind == wire.ENVELOPE:
-                messages.append(decode_envelope(body[1:], envelope_type=CheckedEnvelope))
-            elif kind == wire.PIECE:
-                messages.append(wire.decode_part(body[1:]))
-            else:
-                raise MalformedError("unexpected frame: not an envelope or a snapshot part")
+        messages = [_decode(body) for body in bodies]
         inputs = self.gate.inputs(peer, messages)
         if inputs:
             self._world.feed(*inputs)
@@ -125,3 +121,12 @@ class LogPeers(PeerWorld):
     def _on_save_timer(self) -> None:
         self._save_timer = None
         self.gate.save_when_due()
+
+
+def _decode(body: bytes) -> PeerMessage:
+    kind = body[:1]
+    if kind == wire.ENVELOPE:
+        return decode_envelope(body[1:], envelope_type=CheckedEnvelope)
+    if kind == wire.PIECE:
+        return wire.decode_part(body[1:])
+    raise MalformedError("unexpected frame: not an envelope or a snapshot part")

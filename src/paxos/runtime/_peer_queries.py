@@ -1,4 +1,4 @@
-"""Asks peers for their status, for the decisions of `paxos.engine.succession`."""
+"""Asks peers for their status, which shows their cluster and how much of its log they know."""
 
 import asyncio
 from collections.abc import Callable
@@ -8,6 +8,7 @@ from random import Random
 
 from paxos.engine.succession import PeerStatus
 from paxos.errors import PaxosError
+from paxos.log.entries import MAX_MEMBERS
 from paxos.runtime.cluster_file import Address, Cluster
 from paxos.runtime.log_client import LogClient
 from paxos.runtime.tls import TLS
@@ -18,9 +19,12 @@ QUERY_TIMEOUT = 3.0
 QUERY_INTERVAL = 1.0
 """The minimum number of seconds between two queries to the same peer."""
 
+MAX_QUERIES = 2 * MAX_MEMBERS
+"""The maximum number of queries in progress."""
+
 
 class PeerQueries:
-    """The queries in progress: at most one per peer."""
+    """The queries in progress: at most one per node ID and address."""
 
     def __init__(
         self,
@@ -35,12 +39,12 @@ class PeerQueries:
         self._tasks = tasks
         self._jitter = jitter
         self._on_status = on_status
-        self._running: dict[str, asyncio.Task[None]] = {}
+        self._running: dict[tuple[str, str], asyncio.Task[None]] = {}
 
     def ask(self, node_id: str, address: str) -> None:
         """Start a query. It is not retried, because a refusal that matters happens again."""
-        if node_id not in self._running:
-            self._running[node_id] = self._tasks.create_task(self._query(node_id, address))
+        if (node_id, address) not in self._running and len(self._running) < MAX_QUERIES:
+            self._running[node_id, address] = self._tasks.create_task(self._query(node_id, address))
 
     def stop(self) -> None:
         """Cancel all queries."""
@@ -57,4 +61,4 @@ class PeerQueries:
                 status = await client.status(timeout=QUERY_TIMEOUT)
             self._on_status(PeerStatus(info.cluster_id, status, address))
         await asyncio.sleep(QUERY_INTERVAL)
-        del self._running[node_id]
+        del self._running[node_id, address]

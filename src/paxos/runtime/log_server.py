@@ -24,9 +24,13 @@ from msgspec.structs import astuple, replace
 
 from paxos import __version__, durable
 from paxos._legacy.names import compatible
-from paxos.codec.compatibility import OlderPeers, is_lost_disk
+from paxos.codec.compatibility import OTHER_CLUSTER_PREFIX, OlderPeers, is_lost_disk
 from paxos.codec.log import encode_unchecked
 from paxos.engine import rpc
+from paxos.engine._affiliation import Affiliation
+from paxos.engine._cluster_guard import ClusterGuard
+from paxos.engine._peer_rules import Pair, Relation, Source
+from paxos.engine.access import AccessPolicy
 from paxos.engine.client_gate import ClientGate, local_answer
 from paxos.engine.events import Called, LinkEvent, RefusedByNode, StepDown
 from paxos.engine.front_end import REFUSAL_LASTS
@@ -34,6 +38,7 @@ from paxos.engine.identity import Disputes, NodeInfo, cluster_id_of, new_origin
 from paxos.engine.link import SendQueue
 from paxos.engine.log_service import LogService
 from paxos.engine.peer_handshake import PeerGate, PeerWorld
+from paxos.engine.rollback_detection import PeerDisks
 from paxos.engine.rpc import LogStatus
 from paxos.engine.stats import NODE_METRICS, Stats
 from paxos.engine.succession import PeerStatus, is_predecessor
@@ -50,6 +55,7 @@ from paxos.runtime._driver.loop import AsyncioWorld, StoppedError, running
 from paxos.runtime._embedding import Embedding, M_co
 from paxos.runtime._http.health import serve_health
 from paxos.runtime._in_process import InProcessClient
+from paxos.runtime._joining import Joining
 from paxos.runtime._log_peers import LogPeers
 from paxos.runtime._member_checks import warn_of_ignored_settings, why_unfit, why_unsafe_to_grow
 from paxos.runtime._net import log_protocol as wire
@@ -211,13 +217,8 @@ class LogServer(Embedding[M_co]):
         if cluster.access is not None:
             self._access = AccessControl(cluster.access, owner.node_id, self._members)
         policy = None if self._access is None else self._access.policy
-
-        def new_gate(world: PeerWorld) -> PeerGate:
-            return PeerGate(
-                world, self._service, self._store, found.peer_disks, self._older, policy
-            )
-
-        self._log_peers = LogPeers(str(cluster.addresses[owner.node_id]), new_gate)
+        self._guard = ClusterGuard(self._service, found.binding)
+        self._log_peers = self._new_log_peers(found.peer_disks, policy)
         self._peer_gate = self._log_peers.gate
         self.world = AsyncioWorld(
             cluster, self.identity, self._service, self._hooks(found), disk, tasks, tls, jitter
@@ -225,8 +226,17 @@ class LogServer(Embedding[M_co]):
         self._client_gate = ClientGate(policy, self.world.connection_limit, self._describe)
         queries = PeerQueries(cluster, self.world.tls, tasks, jitter, self._on_peer_status)
         self._log_peers.start(self.world, queries)
+        self._joining = Joining(cluster, self._guard, found.binding_file, self.world, queries)
         if self._service.is_outdated:
             self.world.peers.disconnect_all()
+
+    def _new_log_peers(self, disks: PeerDisks, policy: AccessPolicy | None) -> LogPeers:
+        def new_gate(world: PeerWorld) -> PeerGate:
+            return PeerGate(
+                world, self._service, self._store, disks, self._older, policy, self._guard
+            )
+
+        return LogPeers(str(self.cluster.addresses[self.identity.node_id]), new_gate)
 
     def _recover_node(self, now: float) -> LogNode[bytes]:
         cluster = self.cluster
@@ -253,6 +263,7 @@ class LogServer(Embedding[M_co]):
             disk_report=self._log_peers.disk_report,
             decode_handshake=wire.decode_handshake,
             hint='this node runs in log mode: does your cluster.toml say mode = "log"?',
+            screen=self._log_peers.screen,
             admit=self._log_peers.admit,
             on_frames=self._log_peers.on_frames,
             on_call=self._on_call,
@@ -434,6 +445,16 @@ class LogServer(Embedding[M_co]):
         await self._log_peers.exchange_last_reports(self._service, self._store)
 
     def _on_peer_status(self, peer: PeerStatus) -> None:
+        affiliation = Affiliation.from_status(peer, self.cluster.name)
+        self._guard.record_status(affiliation, self.world.now())
+        self._joining.record(affiliation, peer.address)
+        relation = self._guard.relation(Pair(self._guard.own, affiliation, Source.STATUS))
+        if relation is Relation.FOREIGN:
+            self.world.peers.avoid(peer.status.node_id, peer.address)
+        elif relation is not Relation.UNKNOWN:
+            self._record_succession(peer)
+
+    def _record_succession(self, peer: PeerStatus) -> None:
         has_origin = self.replica.origin is not None
         self._peer_gate.succession.record(peer, self.node.log, self.cluster_id, has_origin)
         if is_predecessor(peer.status, self.node.log):
@@ -450,12 +471,12 @@ class LogServer(Embedding[M_co]):
                 )
 
     def _refused(self, node_id: str, reason: str) -> None:
-        own = self.identity
-        if is_lost_disk(reason, own.node_id):
+        if reason.startswith(OTHER_CLUSTER_PREFIX):  # it does not speak for the member with its ID
+            self._joining.start()  # this node may have been initialized after its cluster started
+            return
+        if is_lost_disk(reason, self.identity.node_id):
             self._log_peers.ask_status(node_id, self.world.peers.address_of(node_id))
-        is_newcomer = is_joiner(own.incarnation) or own.node_id in self.cluster.joining
-        if not is_newcomer:  # a lagging peer refuses a newcomer
-            self._disputes.refused(node_id, reason, self.world.now() + REFUSAL_LASTS)
+        self._disputes.refused(node_id, reason, self.world.now() + REFUSAL_LASTS)
         self.world.feed(RefusedByNode(node_id, reason))
         if self._service.is_outdated:
             self.world.peers.disconnect_all()
@@ -493,7 +514,8 @@ class LogServer(Embedding[M_co]):
         elif call.query.startswith(TRUST_PREFIX):
             trust = trust_of(client.transport, self._access, call.query)
             client.reply(local_answer(call, trust))
-        elif call.stale:
+        elif call.stale and (call.query.startswith(b"\0") or not self._joining.why_misplaced):
+            # A misplaced node answers only the library's own queries, as for `paxos status`.
             # Reply immediately, so that a client that does not read is detected early.
             self.world.feed(Called(client, call))
         else:
@@ -528,18 +550,28 @@ class LogServer(Embedding[M_co]):
 
     def _dispute(self) -> str:
         """Return why this node may belong to a second cluster, or an empty string."""
-        if not self._disputes.until:
-            return ""
-        return self._disputes.reason(self._is_admitted, self.world.now())
+        foreign_disputes = self._peer_gate.foreign_disputes
+        if not (self._disputes.until or foreign_disputes.until) or self._is_newcomer:
+            return self._joining.why_misplaced
+        now = self.world.now()
+        reason = self._disputes.reason(self._is_admitted, now)
+        return reason or foreign_disputes.reason(self._is_witness, now)
 
-    def _is_admitted(self, node_id: str) -> bool:
-        """Whether the peer is a member, and has connected with the expected incarnation.
+    @property
+    def _is_newcomer(self) -> bool:
+        """Whether a peer that knows another directory of this node may merely be lagging."""
+        own = self.identity
+        return is_joiner(own.incarnation) or own.node_id in self.cluster.joining
 
-        Any peer counts for a node that has bootstrapped alone, because it has asked nobody.
-        """
+    def _is_witness(self, node_id: str) -> bool:
+        """Whether the peer is a member, or this node has bootstrapped alone, and asked nobody."""
         voters = self.node.log.voters
         is_alone = len(voters) == 1 and not self.node.log.configurations.start
-        return (is_alone or node_id in voters) and self._service.is_connected(node_id)
+        return is_alone or node_id in voters
+
+    def _is_admitted(self, node_id: str) -> bool:
+        """Whether the peer is a witness, and has connected with the expected incarnation."""
+        return self._is_witness(node_id) and self._service.is_connected(node_id)
 
     def _why_invalid(self, call: rpc.AskForMembers) -> str:
         """Return why this membership change is refused, or an empty string."""
@@ -562,6 +594,7 @@ class LogServer(Embedding[M_co]):
             self._removed.set_result(None)
 
     def _finish(self) -> None:
+        self._joining.stop()
         self._log_peers.stop()
         self._service.give_up()
         self.world.feed()

@@ -6,6 +6,7 @@ The rules are described in the Markdown file of the same name.
 
 from collections.abc import Iterable
 
+from paxos.engine._peer_rules import LOST_DISK, PEER_RULES, PeerRule
 from paxos.engine.authentication import Authenticator
 from paxos.engine.client_gate import ClientGate
 from paxos.engine.connection_limit import ConnectedClient, ConnectionLimit, Need
@@ -15,6 +16,11 @@ from paxos.engine.identity import ClusterPin
 from paxos.engine.peer_handshake import PeerGate, PeerMessage
 from paxos.engine.rpc import LogCall
 from paxos.messages import Envelope
+
+
+def peer_rules_without(name: str) -> tuple[PeerRule, ...]:
+    """Return the table of a `PeerGate` without one row."""
+    return tuple(rule for rule in PEER_RULES if rule.name != name)
 
 
 class IgnoresClusterName(Authenticator):
@@ -27,29 +33,25 @@ class IgnoresClusterName(Authenticator):
 class IgnoresRecipient(PeerGate):
     """Accepts connections for any node."""
 
-    def _check_recipient(self, peer: LogPeerHandshake) -> None:
-        pass
+    rules = peer_rules_without("other-recipient")
 
 
 class AcceptsOwnID(PeerGate):
     """Accepts a peer with its own node ID."""
 
-    def _check_node_id(self, peer: LogPeerHandshake) -> None:
-        pass
+    rules = peer_rules_without("own-id")
 
 
 class IgnoresIncarnation(PeerGate):
     """Accepts a peer that has lost its disk."""
 
-    def _check_incarnation(self, peer: LogPeerHandshake) -> str | None:
-        return None
+    rules = peer_rules_without(LOST_DISK)
 
 
 class IgnoresSettings(PeerGate):
     """Accepts a peer with other settings."""
 
-    def _check_settings(self, peer: LogPeerHandshake) -> None:
-        pass
+    rules = peer_rules_without("other-settings")
 
 
 class TrustsEnvelopes(PeerGate):

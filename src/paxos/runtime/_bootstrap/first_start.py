@@ -24,6 +24,7 @@ from paxos._legacy.exports import old_exports
 from paxos.durable.disk import Directory, real_disk
 from paxos.durable.segments import SECRET_BYTES
 from paxos.engine import bootstrap
+from paxos.engine._cluster_guard import without_foreign
 from paxos.engine.bootstrap import Answer, Bootstrapper, BootstrapPlan, BootstrapRecord, Voter
 from paxos.errors import MisuseError, PaxosError
 from paxos.log.entries import Configurations, Member
@@ -48,6 +49,9 @@ RETRY_DELAY = 0.1
 
 WARN_AFTER = 1.0
 """Seconds that a node waits before it logs what it is waiting for."""
+
+MAX_LISTED_FILES = 5
+"""How many unexpected files an error names."""
 
 IGNORED = {"lost+found", "lock", durable.UNFINISHED_FILE}
 """Entries that an empty directory may contain on a new volume or after a crash."""
@@ -127,6 +131,18 @@ def _require_node(node_id: str, data_dir: Path, disk: durable.Disk | None) -> No
         raise MisuseError(f"{data_dir} belongs to node {owner.node_id}, not {node_id}")
 
 
+def _require_log_or_empty(data_dir: Path, disk: durable.Disk | None) -> None:
+    """Raise `LostError` for other files. They may show a wrong path, or the remains of a log."""
+    names = sorted(_names(data_dir, disk) - {BOOTSTRAP_DIR})
+    if names and durable.STATE_FILE not in names:
+        listing = ", ".join(names[:MAX_LISTED_FILES])
+        raise durable.LostError(
+            data_dir / durable.STATE_FILE,
+            f"no such file, but the directory has others, such as {listing}. If the node is new, "
+            "move them away",
+        )
+
+
 def _open(
     cluster: Cluster, node_id: str, data_dir: Path, disk: durable.Disk | None
 ) -> durable.Store | None:
@@ -151,8 +167,7 @@ def _open(
     if has_record:
         require_cluster(data_dir, owner, cluster)
     else:
-        if entries - {BOOTSTRAP_DIR}:
-            return None  # opening the log will report the error
+        _require_log_or_empty(data_dir, disk)
         if bootstrap_entries:  # a restore was interrupted before it wrote the record
             raise MisuseError(f"{data_dir} is incomplete: run `paxos restore` again")
         if cluster.joining:
@@ -304,6 +319,7 @@ async def bootstrap_log(
             await worker.run_blocking(join)
         else:
             await worker.run_blocking(partial(_require_node, node_id, data_dir, disk))
+            await worker.run_blocking(partial(_require_log_or_empty, data_dir, disk))
         return
     open_record = partial(_open, cluster, node_id, data_dir, disk)
     store = await worker.run_blocking(open_record, discard=_close)
@@ -447,7 +463,7 @@ async def discover_members(cluster: Cluster, node_id: str) -> dict[str, str]:
             _check_not_awaited(answer, cluster, node_id)
         elif not isinstance(answer, SilentError):
             raise answer  # an unexpected exception that `gather` has returned
-    return bootstrap.members_to_join(node_id, voters)
+    return bootstrap.members_to_join(node_id, without_foreign(voters))
 
 
 async def machine_of_peers(cluster: Cluster, node_id: str, tls: TLS | None) -> str:

@@ -7,12 +7,14 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from paxos.durable import Disk, FullError
+from paxos.engine._affiliation import Affiliation
 from paxos.engine.catch_up import catch_up
 from paxos.engine.identity import is_only_origin
 from paxos.engine.rollback_detection import PeerDisks
 from paxos.errors import MisuseError
 from paxos.log.entries import Commands
 from paxos.messages import Proposal
+from paxos.runtime._data_dir.binding import BindingFile
 from paxos.runtime._data_dir.create import open_node_log
 from paxos.runtime._data_dir.machine import machine_for
 from paxos.runtime.cluster_file import Cluster
@@ -45,6 +47,8 @@ class Recovered:
     archive: Archive
     replica: Replica[StateMachine]
     peer_disks: PeerDisks
+    binding_file: BindingFile
+    binding: Affiliation | None
 
 
 def recover(
@@ -70,6 +74,8 @@ def recover(
                 log.warning(warning)
         catch_up(replica, store, archive.stored_chunks(CHUNK_BYTES))
         owner = store.owner
+        binding_file = BindingFile(data_dir.absolute(), disk)
+        binding = binding_file.read(owner)
         # Rollback detection identifies each run of a node by a random number, and 0 is reserved.
         peer_disks = PeerDisks(store.note(), (owner.node_id, owner.incarnation))
         run_number = 1 + secrets.randbits(62)
@@ -81,7 +87,7 @@ def recover(
     except BaseException:
         store.close()
         raise
-    return Recovered(archive, replica, peer_disks)
+    return Recovered(archive, replica, peer_disks, binding_file, binding)
 
 
 def _check_machine(store: LogStore, data_dir: Path, machine: str) -> None:

@@ -74,6 +74,7 @@ class Connection(ConnectedClient, asyncio.Protocol):
         self._backlog: Iterator[bytes] = iter(())
         """Received frames that are held back until this client is unsaturated and has its turn."""
 
+        self._is_from_node = False
         self._is_log_client = False
         self._report_upload_at = NEVER
         """When the next `SIGN_OF_LIFE` is due, while a request is arriving."""
@@ -92,7 +93,7 @@ class Connection(ConnectedClient, asyncio.Protocol):
 
         self._relay: Relay | None = None
         self.peer: AnyPeerHandshake | None = None
-        """The remote handshake, if the other side is a node."""
+        """The remote handshake, if the other side is an admitted node."""
 
         self._on_frame: Callable[[bytes], None] = self._on_handshake
         """Handles the next frame. The handshake decides what replaces it."""
@@ -269,12 +270,24 @@ class Connection(ConnectedClient, asyncio.Protocol):
             raise MalformedError(f"{fault}; {hooks.hint}") from fault
         self._who = getattr(handshake, "node_id", "a client")
         self._frames.max_bytes = self._connections.admit(self, handshake)
-        self._cancel_timer()
         if isinstance(handshake, AnyPeerHandshake):
-            self.peer = handshake
-            self._on_frame = self._on_early_frame
+            self._start_peer(handshake)
         else:
+            self._cancel_timer()
             self._start_client(handshake)
+
+    def _start_peer(self, handshake: AnyPeerHandshake, first_frame: bytes | None = None) -> None:
+        """Admit a peer once its cluster is known. A foreign one must not displace a member."""
+        self._is_from_node = True
+        if not self._connections.hooks.screen(handshake, first_frame):
+            self._on_frame = partial(self._start_peer, handshake)
+            return
+        self._connections.admit_peer(self, handshake)
+        self._cancel_timer()
+        self.peer = handshake
+        self._on_frame = self._on_early_frame
+        if first_frame is not None:
+            self._on_early_frame(first_frame)
 
     def _start_client(self, handshake: AnyHandshake) -> None:
         """Find a place for a client, and decide who handles its requests."""
@@ -359,7 +372,7 @@ class Connection(ConnectedClient, asyncio.Protocol):
 
     def _may_continue(self, handled: int) -> bool:
         """Whether to handle another frame now. One from a peer, or possibly so, never waits."""
-        if self.peer is not None or self._on_frame == self._on_handshake:
+        if self._is_from_node or self._on_frame == self._on_handshake:
             return True
         if handled >= CALLS_PER_TURN and self._turns.is_contended:
             return False

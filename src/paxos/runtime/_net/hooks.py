@@ -79,6 +79,9 @@ class ServerHooks(Generic[D, E]):
     finish: Callable[[], None]
     """Called before the node stops, unless it has failed."""
 
+    screen: Callable[[Any, bytes | None], bool] = lambda _handshake, _first_frame: True
+    """Precedes `admit`. If it returns False, it is called again with the peer's first frame."""
+
     work: Callable[[DiskTask], object] = lambda _task: None
     """Performs a task for the service. Runs on the disk thread."""
 

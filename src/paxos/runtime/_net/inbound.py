@@ -193,12 +193,15 @@ class Connections:
                     connection, transport, is_plaintext=self._is_allowed_plaintext(transport)
                 )
             return self.hooks.call_bytes
+        return self.hooks.peer_bytes
+
+    def admit_peer(self, connection: Connection, handshake: PeerHandshake) -> None:
+        """Make this the connection of a peer that has passed `admit` and the `screen` hook."""
         self.hooks.admit(handshake)
         older = self._from_peer.get(handshake.node_id)
         self._from_peer[handshake.node_id] = connection
         if older is not None:
             older.abort()  # a new connection means that the old one is dead
-        return self.hooks.peer_bytes
 
     def _credentials_of(self, transport: asyncio.Transport) -> Credentials:
         sender = transport.get_extra_info(SENDER)

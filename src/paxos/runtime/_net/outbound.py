@@ -171,6 +171,11 @@ class Peers:
         if link is not None and str(link.address) == address and len(self._addresses[node_id]) > 1:
             link.try_next_address()
 
+    def wake_all(self) -> None:
+        """Let all links skip their retry delays."""
+        for link in self._links.values():
+            link.wake()
+
     def disconnect_all(self) -> None:
         """Close all links permanently, so that no peer receives anything from this node."""
         self._is_disconnected = True
@@ -259,7 +264,7 @@ class Peers:
             return
         addresses = self._addresses[node_id]
         if node_id not in self._links:
-            handshake = self._hooks.handshake_to(node_id)
+            handshake = partial(self._hooks.handshake_to, node_id)
             new_queue = self._hooks.new_send_queue
             link = Link(
                 node_id, addresses[0], handshake, self._jitter, new_queue, self._tls, self._network
@@ -289,7 +294,7 @@ class Link:
         self,
         peer: str,
         address: Address,
-        handshake: bytes,
+        handshake: Callable[[], bytes],
         jitter: Callable[[], float],
         new_queue: Callable[[float], SendQueue],
         tls: ssl.SSLContext | None = None,
@@ -411,9 +416,12 @@ class Link:
                 # The default explanation once this connection ends. `_listen` may know better.
                 self._problem = "the peer closed the connection; check its log for the reason"
                 started = self._loop.time()
+                used = self.address
                 await self._use(reader, writer)
                 if self._loop.time() - started > LAST_RETRY:
                     delay = FIRST_RETRY  # only a lasting connection resets the backoff
+                elif self.address == used:  # a node that is in no cluster yet may listen there
+                    self._addresses.rotate(-1)
             jitter_factor = 0.5 + self._jitter() / 2
             await self._back_off(delay * jitter_factor)
             # The delays of one pass over all addresses add up to at most `LAST_RETRY` seconds.
@@ -438,7 +446,7 @@ class Link:
         # This makes `drain` wait until the transport's buffer is completely empty.
         writer.transport.set_write_buffer_limits(high=0)
         first_frames = [protocol.frame(body) for body in self.first_messages()]
-        writer.write(b"".join([self._handshake, *first_frames]))
+        writer.write(b"".join([self._handshake(), *first_frames]))
         queue = self._new_queue(self._loop.time())
         self.queue = queue
         self._transport = writer.transport

@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from paxos import __version__
 from paxos.codec.compatibility import OlderPeers
+from paxos.engine._peer_rules import LOST_DISK
 from paxos.engine.access import AccessPolicy, Grant
 from paxos.engine.authentication import Authenticator, Credentials
 from paxos.engine.client_gate import ClientGate
@@ -19,6 +20,7 @@ from paxos.engine.peer_handshake import PeerGate, PeerWorld
 from paxos.engine.rollback_detection import PeerDisks
 from paxos.engine.rpc import Piece
 from paxos.heartbeat import NEVER
+from paxos.proof.rules.connections import peer_rules_without
 from paxos.proof.sim.log.cluster import CLUSTER_NAME, LogCluster
 from paxos.proof.sim.plan import rng_for
 from paxos.proof.sim.server import Server
@@ -42,12 +44,10 @@ class LenientGate(PeerGate):
     It leaves incarnations to the log, and saves the peers' positions after a refusal too.
     """
 
+    rules = peer_rules_without(LOST_DISK)
+
     def admit(self, peer: LogPeerHandshake) -> PeerConnected:
         return replace(super().admit(peer), incarnation="")
-
-    def _check_incarnation(self, peer: LogPeerHandshake) -> str | None:
-        del peer
-        return None
 
     def _compare_disks(self, peer: LogPeerHandshake, report: Piece) -> None:
         try:

@@ -1,0 +1,185 @@
+"""Gathers the affiliations that `_peer_rules` compares, and binds a joining node. No I/O.
+
+A joining node asks the nodes in its settings for their status. It saves what they know about their
+cluster as its *binding*, and only then accepts a peer.
+"""
+
+from collections.abc import Collection, Iterable
+from typing import Any, ClassVar, Final
+
+from paxos.engine._affiliation import Affiliation, decode_affiliation, is_affiliation
+from paxos.engine._peer_rules import (
+    RELATION_RULES,
+    Pair,
+    Relation,
+    RelationRule,
+    Source,
+    describe_cluster,
+    relation_of,
+)
+from paxos.engine.bootstrap import Voter
+from paxos.engine.handshakes import LogPeerHandshake
+from paxos.engine.identity import KNOWS_ORIGINS, cluster_id_of
+from paxos.engine.log_service import LogService
+from paxos.engine.rpc import Piece
+from paxos.heartbeat import NEVER
+from paxos.log.entries import MAX_MEMBERS, is_joiner
+from paxos.messages import NO_PROPOSAL
+
+STATUS_LIFETIME: Final = 5.0
+"""Seconds for which a status describes a peer. A peer that must wait dials again every second."""
+
+SURVEY_TIMEOUT: Final = 0.5
+"""Seconds after the first answer in which the other nodes can still outvote it."""
+
+
+class ClusterGuard:
+    """Knows the affiliation of this node, and finds out those of its peers."""
+
+    rules: ClassVar[tuple[RelationRule, ...]] = RELATION_RULES
+
+    def __init__(self, service: LogService[Any], binding: Affiliation | None) -> None:
+        self.binding = binding
+        """The binding that is on disk, if there is one."""
+
+        self.is_saving = False
+        """Whether a binding is on its way to the disk."""
+
+        self._service = service
+        self._statuses: dict[tuple[str, str], tuple[Affiliation, float]] = {}
+        """What each data directory has reported in its status, and when that expires."""
+
+    @property
+    def own(self) -> Affiliation:
+        """This node's affiliation."""
+        log = self._service.node.log
+        replica = self._service.replica
+        members = [(member.node_id, member.incarnation) for member in log.configurations.members]
+        own = Affiliation(
+            log.node_id,
+            log.identity.incarnation,
+            cluster_id_of(replica, log.identity.cluster),
+            is_id_chosen=replica.origin is not None,
+            members=tuple(members),
+        )
+        return own if self.binding is None else own.bound_to([self.binding])
+
+    @property
+    def is_founder(self) -> bool:
+        """Whether nothing shows that the data directory has joined its cluster."""
+        incarnation = self._service.node.log.identity.incarnation
+        return self.binding is None and not is_joiner(incarnation)
+
+    @property
+    def may_bind(self) -> bool:
+        """Whether this node is in no cluster yet, and would carry no promise into one."""
+        own = self.own
+        if own.is_bound or self.is_saving:
+            return False
+        return own.is_unbound_joiner or self._service.node.log.promised == NO_PROPOSAL
+
+    def relation(self, pair: Pair) -> Relation:
+        """Return whether a peer belongs to this node's cluster."""
+        return Relation.UNKNOWN if self.is_saving else relation_of(pair, self.rules)
+
+    def record_status(self, peer: Affiliation, now: float) -> None:
+        """Remember a peer's status, in case its release sends no affiliation."""
+        key = peer.node_id, peer.incarnation
+        self._statuses.pop(key, None)
+        self._statuses[key] = peer, now + STATUS_LIFETIME
+        if len(self._statuses) > 2 * MAX_MEMBERS:
+            del self._statuses[next(iter(self._statuses))]  # the oldest
+
+    def identify(self, peer: LogPeerHandshake, first_message: object, now: float) -> Pair:
+        """Return the affiliations on a new connection. `first_message` is None until it arrives."""
+        if isinstance(first_message, Piece) and is_affiliation(first_message):
+            return Pair(self.own, decode_affiliation(first_message.data), Source.MARKER)
+        unidentified = Affiliation(peer.node_id, peer.incarnation)
+        if first_message is None:
+            return Pair(self.own, unidentified, Source.HANDSHAKE)
+        key = peer.node_id, peer.incarnation
+        reported, expires_at = self._statuses.get(key, (unidentified, now))
+        if now < expires_at:
+            return Pair(self.own, reported, Source.STATUS)
+        source = Source.HANDSHAKE if first_message == KNOWS_ORIGINS else Source.OLD_HANDSHAKE
+        return Pair(self.own, unidentified, source)
+
+
+def largest_cluster(nodes: Iterable[Affiliation]) -> list[Affiliation]:
+    """Return the nodes of the cluster to which most bound ones belong, or none without one."""
+    bound = [node for node in nodes if node.is_bound]
+    for node in bound:
+        cluster = [other for other in bound if relation_of(Pair(node, other)) is Relation.SAME]
+        if 2 * len(cluster) > len(bound):
+            return cluster
+    return []
+
+
+def without_foreign(voters: list[Voter]) -> list[Voter]:
+    """Drop the answers to a new node that come from another cluster than most of them."""
+    nodes = [Affiliation(voter.node_id, "", members=voter.members) for voter in voters]
+    cluster = {node.node_id for node in largest_cluster(nodes)}
+    return [voter for voter in voters if voter.node_id in cluster] or voters
+
+
+class Survey:
+    """Finds out which cluster a node's settings name. Another may have taken over an address."""
+
+    def __init__(self, others: Collection[str], initial: Collection[str]) -> None:
+        """`others` has the other nodes in the settings, and `initial` the initial members."""
+        self._others = others
+        self._initial = initial
+        self._answers: dict[str, Affiliation] = {}
+        self._deadline = NEVER
+
+    def record(self, answer: Affiliation, now: float) -> None:
+        """Record the status of one of the other nodes, from its address in the settings."""
+        self._answers[answer.node_id] = answer
+        if answer.is_bound:
+            self._deadline = min(self._deadline, now + SURVEY_TIMEOUT)
+
+    def binding_for(self, own: Affiliation, now: float) -> Affiliation | None:
+        """Return the binding that an unbound node should save, or None if it must keep asking."""
+        cluster = largest_cluster(self._answers.values())
+        if not cluster or any(Pair(own, node).has_other_id() for node in cluster):
+            return None
+        has_majority = 2 * len(cluster) > len(self._others)
+        if own.is_unbound_joiner:
+            may_bind = has_majority or self._is_over(now)
+        else:  # it was initialized as an initial member, so its own cluster may be yet to start
+            may_bind = has_majority and not any(node.knows_another(own) for node in cluster)
+        if not may_bind:
+            return None
+        answered = tuple((node.node_id, node.incarnation) for node in cluster)
+        return Affiliation(own.node_id, own.incarnation, members=answered).bound_to(cluster)
+
+    def confirms(self, own: Affiliation) -> bool:
+        """Whether the settings name a node of this node's own cluster."""
+        return any(relation_of(Pair(own, node)) is Relation.SAME for node in self._answers.values())
+
+    def why_misplaced(self, own: Affiliation, now: float) -> str:
+        """Return why a founder that is set to join must serve no clients, or an empty string."""
+        if self.confirms(own) or not self._is_over(now):
+            return ""
+        for node in self._answers.values():
+            is_foreign = node.is_bound and relation_of(Pair(own, node)) is Relation.FOREIGN
+            if is_foreign and node.node_id in self._initial:
+                return (
+                    f"{own.node_id} serves no clients: its settings say that it joins "
+                    f"{node.node_id} in {describe_cluster(node)}, but its data directory has "
+                    f"founded {describe_cluster(own)}. To join, start it with an empty data "
+                    "directory. To keep its own cluster, correct its settings"
+                )
+        return ""
+
+    def describe(self) -> str:
+        """Say what each node has answered."""
+        parts: list[str] = []
+        for node_id in self._others:
+            answer = self._answers.get(node_id)
+            state = "does not answer" if answer is None else f"is in {describe_cluster(answer)}"
+            parts.append(f"{node_id} {state}")
+        return ", ".join(parts)
+
+    def _is_over(self, now: float) -> bool:
+        return len(self._answers) == len(self._others) or now >= self._deadline

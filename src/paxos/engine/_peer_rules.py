@@ -1,0 +1,291 @@
+"""Who may talk to whom: the table of rules for a connection between two log nodes. No I/O.
+
+**No vote, decision, snapshot or member list passes between two nodes unless they belong to the same
+cluster. A name is never evidence of that.**
+
+`RELATION_RULES` decides whether they do, and `PEER_RULES` what may pass. In both, the first row
+that applies decides. A connection carries messages in one direction, and its recipient judges it.
+
+| a node that is | has | and is judged by |
+|---|---|---|
+| bootstrapping | no log | no row: it dials no peer, and closes the connection of each |
+| blank, or restored | the incarnations that it bootstrapped with | `shared-directory` |
+| blank after `paxos init` | only the IDs of the initial members | `initialized-together` |
+| joining | nothing, until it has saved a binding | `own-unbound`, `peer-unbound` |
+| a member, or removed | the cluster ID | `same-id`, `other-id` |
+| in a cluster from before 0.4.0 | the incarnations of the members | `shared-directory` |
+| replaced under its node ID | an outdated incarnation | `replaced`, `successor`, `lost-disk` |
+| stale | fewer writes than it once reported | `stale` |
+| of an earlier release | no affiliation, only a status | `unidentified`, `older-unbound` |
+
+Before that, the `Authenticator` checks what applies to clients too: the name and the certificate.
+"""
+
+from collections.abc import Callable, Iterable
+from enum import Enum, auto
+from typing import Final, NamedTuple
+
+from paxos.codec.compatibility import OTHER_CLUSTER_PREFIX, lost_disk
+from paxos.engine._affiliation import Affiliation
+from paxos.engine.handshakes import LogPeerHandshake
+from paxos.log.entries import is_joiner
+
+# Do two nodes belong to the same cluster?
+
+
+class Relation(Enum):
+    """How the clusters of two nodes are related."""
+
+    SAME = auto()
+    PRESUMED_SAME = auto()
+    """There can be no evidence yet. These are the limits that `docs/guarantees.md` lists."""
+
+    UNKNOWN = auto()
+    """There will be evidence soon."""
+
+    FOREIGN = auto()
+
+
+class Source(Enum):
+    """Where a peer's affiliation comes from."""
+
+    MARKER = auto()
+    STATUS = auto()
+    """The peer runs a release before 0.7.0, and has answered a status request."""
+
+    HANDSHAKE = auto()
+    """Only its node ID and its incarnation are known so far."""
+
+    OLD_HANDSHAKE = auto()
+    """Likewise, and it runs a release before 0.4.0, which has no cluster IDs."""
+
+
+class Pair(NamedTuple):
+    """The affiliations of this node and a peer."""
+
+    own: Affiliation
+    peer: Affiliation
+    source: Source = Source.MARKER
+
+    def has_chosen_ids(self) -> bool:
+        """Whether both nodes know a random cluster ID."""
+        return self.own.is_id_chosen and self.peer.is_id_chosen
+
+    def has_other_id(self) -> bool:
+        """Whether the nodes know different cluster IDs, random or not."""
+        known = {self.own.cluster_id, self.peer.cluster_id} - {""}
+        return len(known) > 1
+
+    def is_initialized_together(self) -> bool:
+        """Whether one node is from `paxos init`, and each fits into the other's member list."""
+        if self.has_other_id():
+            return False
+        return _fits(self.own, self.peer) or _fits(self.peer, self.own)
+
+    def is_older_and_unbound(self) -> bool:
+        """Whether the peer is in no other cluster so far, but its release cannot bind it."""
+        is_unbound = not self.peer.is_bound and self.peer.cluster_id in ("", self.own.cluster_id)
+        return self.source is Source.STATUS and is_unbound
+
+
+def _fits(initial: Affiliation, other: Affiliation) -> bool:
+    is_expected = initial.expects(initial) and other.expects(initial)
+    return is_expected and (initial.expects(other) or is_joiner(other.incarnation))
+
+
+class RelationRule(NamedTuple):
+    """A row of `RELATION_RULES`."""
+
+    name: str
+    relation: Relation
+    applies: Callable[[Pair], bool]
+
+
+RELATION_RULES: Final[tuple[RelationRule, ...]] = (
+    # Any cluster may dial a reused address. A joining node goes by its settings instead.
+    RelationRule("own-unbound", Relation.UNKNOWN, lambda pair: pair.own.is_unbound_joiner),
+    RelationRule(
+        "other-id", Relation.FOREIGN, lambda pair: pair.has_chosen_ids() and pair.has_other_id()
+    ),
+    RelationRule("same-id", Relation.SAME, Pair.has_chosen_ids),
+    RelationRule(
+        "shared-directory",
+        Relation.SAME,
+        lambda pair: bool(pair.own.directories & pair.peer.directories),
+    ),
+    # While it waited, the leader could write a first entry that such a node cannot apply.
+    RelationRule(
+        "initialized-before-ids",
+        Relation.PRESUMED_SAME,
+        lambda pair: pair.source is Source.OLD_HANDSHAKE and pair.own.expects(pair.peer),
+    ),
+    RelationRule(
+        "unidentified",
+        Relation.UNKNOWN,
+        lambda pair: pair.source in (Source.HANDSHAKE, Source.OLD_HANDSHAKE),
+    ),
+    RelationRule("older-unbound", Relation.PRESUMED_SAME, Pair.is_older_and_unbound),
+    # Otherwise it could be added here, and then bind itself to another cluster.
+    RelationRule("peer-unbound", Relation.UNKNOWN, lambda pair: pair.peer.is_unbound_joiner),
+    RelationRule("initialized-together", Relation.PRESUMED_SAME, Pair.is_initialized_together),
+    RelationRule("nothing-shared", Relation.FOREIGN, lambda _: True),
+)
+
+
+def relation_of(pair: Pair, rules: Iterable[RelationRule] = RELATION_RULES) -> Relation:
+    """Look up a pair of nodes."""
+    return next(rule.relation for rule in rules if rule.applies(pair))
+
+
+# What may pass?
+
+
+class Passes(Enum):
+    """What a node takes from a peer."""
+
+    EVERYTHING = auto()
+    DECISIONS = auto()
+    """What is chosen, but no promises or votes: see `Succession.for_learning`."""
+
+    NOTHING_YET = auto()
+    """The connection is closed without a warning, and the peer dials again."""
+
+    NOTHING = auto()
+    """The connection is refused, and both nodes log the reason."""
+
+
+class Facts(NamedTuple):
+    """What a node knows about a peer's connection."""
+
+    handshake: LogPeerHandshake
+    pair: Pair
+    relation: Relation
+    is_member: bool = True
+    is_replaced: bool = False
+    """Whether this node was removed, and its ID now belongs to another data directory."""
+
+    predecessor: str | None = None
+    """The other incarnation under which the log knows the peer: see `conflicting_incarnation`."""
+
+    is_successor: bool = False
+    """Whether the peer has become a member in slots that this node has yet to learn."""
+
+    differences: str = ""
+    """The `SharedSettings` that differ."""
+
+    staleness: str = ""
+    """The refusal that rollback detection has derived from the peer's latest report."""
+
+    @property
+    def own_id(self) -> str:
+        """This node's ID."""
+        return self.pair.own.node_id
+
+    @property
+    def peer_id(self) -> str:
+        """The peer's node ID."""
+        return self.handshake.node_id
+
+
+def describe_cluster(node: Affiliation) -> str:
+    """Name a node's cluster for an operator."""
+    if not node.cluster_id:
+        return "a cluster with no ID yet"
+    if not node.is_id_chosen:
+        return f"a cluster with the name-derived ID {node.cluster_id}"
+    return f"cluster {node.cluster_id}"
+
+
+def _other_cluster(facts: Facts) -> str:
+    own, peer, _ = facts.pair
+    reason = (
+        f"{OTHER_CLUSTER_PREFIX}{peer.node_id} at {facts.handshake.address} belongs to "
+        f"{describe_cluster(peer)}, and {own.node_id} to {describe_cluster(own)}. Correct the "
+        "address, or stop the misplaced node. To move a node, remove it from its cluster, and let "
+        "it join with an empty data directory"
+    )
+    if own.knows_another(peer):  # releases before 0.7.0 act on this ending
+        return f"{reason}. If there should be only one cluster, {lost_disk(peer.node_id)}"
+    return reason
+
+
+def _other_settings(facts: Facts) -> str:
+    return (
+        f"the settings of {facts.peer_id} and {facts.own_id} differ: {facts.differences}. "
+        "Run the same program with the same limits on all nodes"
+    )
+
+
+def _other_directory(facts: Facts) -> str:
+    peer_id = facts.peer_id
+    if not facts.is_member:
+        return f"{facts.own_id} is catching up, and knows another {peer_id}"
+    if facts.predecessor:
+        return lost_disk(peer_id)
+    return (
+        f"{peer_id} is an initial member, but its data directory was created with joins = true. "
+        f"If it has never run, initialize it again without that. Otherwise, {lost_disk(peer_id)}"
+    )
+
+
+class PeerRule(NamedTuple):
+    """A row of `PEER_RULES`."""
+
+    name: str
+    passes: Passes
+    applies: Callable[[Facts], bool]
+    reason: Callable[[Facts], str] = lambda _: ""
+    """Returns what the operator is told."""
+
+
+LOST_DISK: Final = "lost-disk"
+
+PEER_RULES: Final[tuple[PeerRule, ...]] = (
+    PeerRule(
+        "own-id",
+        Passes.NOTHING,
+        lambda facts: facts.peer_id == facts.own_id,
+        lambda facts: f"the peer uses this node's own ID, {facts.peer_id}",
+    ),
+    PeerRule(
+        "other-recipient",
+        Passes.NOTHING,
+        lambda facts: facts.handshake.recipient != facts.own_id,
+        lambda facts: f"this is {facts.own_id}, not {facts.handshake.recipient}",
+    ),
+    PeerRule(
+        "replaced",
+        Passes.NOTHING,
+        lambda facts: facts.is_replaced,
+        lambda facts: f"this is an earlier {facts.own_id}, which was removed: stop it",
+    ),
+    PeerRule(
+        "other-settings", Passes.NOTHING, lambda facts: bool(facts.differences), _other_settings
+    ),
+    PeerRule(
+        "other-cluster",
+        Passes.NOTHING,
+        lambda facts: facts.relation is Relation.FOREIGN,
+        _other_cluster,
+    ),
+    PeerRule(
+        "unknown-cluster", Passes.NOTHING_YET, lambda facts: facts.relation is Relation.UNKNOWN
+    ),
+    PeerRule(
+        "stale", Passes.NOTHING, lambda facts: bool(facts.staleness), lambda facts: facts.staleness
+    ),
+    PeerRule(
+        "successor",
+        Passes.DECISIONS,
+        lambda facts: facts.predecessor is not None and facts.is_successor,
+    ),
+    PeerRule(
+        LOST_DISK, Passes.NOTHING, lambda facts: facts.predecessor is not None, _other_directory
+    ),
+    PeerRule("same-cluster", Passes.EVERYTHING, lambda _: True),
+)
+
+
+def rule_for(facts: Facts, rules: Iterable[PeerRule] = PEER_RULES) -> PeerRule:
+    """Look up a connection."""
+    return next(rule for rule in rules if rule.applies(facts))

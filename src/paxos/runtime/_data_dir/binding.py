@@ -1,0 +1,52 @@
+"""The file that binds a joining node to its cluster. Earlier releases ignore it."""
+
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from paxos.codec.decision import MalformedError
+from paxos.durable import Disk, Owner
+from paxos.durable.disk import Directory, real_disk
+from paxos.durable.note_file import encode_note, newest_note
+from paxos.engine._affiliation import Affiliation, decode_affiliation, encode_affiliation
+
+BINDING_FILE: Final = "joined-cluster"
+"""It has the checksummed format of a note, whose number is the version of the contents."""
+
+VERSION: Final = 1
+
+
+@dataclass(frozen=True, slots=True)
+class BindingFile:
+    """The binding in a data directory that the caller has locked. All calls block."""
+
+    data_dir: Path
+    disk: Disk | None
+
+    def read(self, owner: Owner) -> Affiliation | None:
+        """Return the binding, or None if it is missing, damaged, or left by another node.
+
+        Once a node has caught up, its log makes the binding redundant.
+        """
+        with Directory(self.disk or real_disk(), self.data_dir) as directory:
+            if not directory.holds(BINDING_FILE):
+                return None
+            version, data = newest_note(directory.open(BINDING_FILE))
+            directory.sync()  # the writer may have been killed after its rename
+        with suppress(MalformedError):
+            binding = decode_affiliation(data)
+            if version == VERSION and binding.incarnation == owner.incarnation:
+                return binding
+        return None
+
+    def write(self, binding: Affiliation) -> None:
+        """Save the binding atomically. Raises `StorageError`."""
+        unfinished = f"{BINDING_FILE}.new"
+        with Directory(self.disk or real_disk(), self.data_dir) as directory:
+            file = directory.create(unfinished)
+            file.write(0, encode_note(VERSION, encode_affiliation(binding)))
+            file.sync()
+            file.close()
+            directory.rename(unfinished, BINDING_FILE)
+            directory.sync()
