@@ -36,6 +36,10 @@ from runtime.log_loopback import Ledger, LogLoopback
 STOCK = "stock", "dict[str, int]"
 
 
+def time_left(timeout: float, answers: int) -> Any:
+    return pytest.approx(timeout - answers * LATENCY)
+
+
 # Your own state machine.
 
 
@@ -48,7 +52,8 @@ async def test_a_machine_that_was_just_added_is_activated_by_its_first_call(
     assert await local.call(Ledger.add.call("tea"), timeout=timeout) == 1
     assert await local.ask(Ledger.count.call("tea"), timeout=timeout) == 1
     names = ["add", "node_info", "activate", "add", "count"]
-    assert local.client.requests == [Request(name, expected) for name in names]
+    timeouts = [time_left(expected, answers) for answers in (0, 0, 1, 2, 0)]
+    assert local.client.requests == list(map(Request, names, timeouts))
 
 
 @without_nodes
@@ -78,7 +83,9 @@ async def test_a_command_activates_only_the_version_that_it_needs(
     await local.change(call)
     assert parts_of(local.log.machine.active_version) == (version, 1)
     command = Request(call.name, TIMEOUT, priority=priority)
-    assert local.client.requests == [command, Request("activate", TIMEOUT), command]
+    activation = Request("activate", time_left(TIMEOUT, 1))
+    repeated = command._replace(timeout=time_left(TIMEOUT, 2))
+    assert local.client.requests == [command, activation, repeated]
 
 
 @pytest.mark.parametrize(
@@ -94,7 +101,8 @@ async def test_a_query_activates_the_version_that_it_needs_and_then_asks_the_lea
     assert await local.read(call, stale=True) == []
     assert local.log.objects.active_version == version
     assert local.client.requests[0] == Request(call.name, TIMEOUT, stale=True)
-    assert local.client.requests[-1] == Request(call.name, TIMEOUT, stale=False)
+    *earlier, last = local.client.requests
+    assert last == Request(call.name, time_left(TIMEOUT, len(earlier)), stale=False)
 
 
 @without_nodes

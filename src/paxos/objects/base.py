@@ -8,6 +8,8 @@ from typing import Any, ClassVar, Final, TypeVar, cast, get_args
 
 from paxos._legacy.exports import old_exports
 from paxos.errors import FaultError, MisuseError
+from paxos.objects._deadlines import no_change
+from paxos.objects._names import Named, stored_text
 from paxos.objects.cached import cached_property
 from paxos.objects.client import ObjectClient, OlderNodeError
 from paxos.objects.combined import MARK
@@ -17,7 +19,7 @@ from paxos.objects.lock_handle import HeldLock
 from paxos.objects.machine import Objects
 from paxos.objects.reader import RETRY_DELAY, UNSUPPORTED, Entries, ObjectReader, Step, batches
 from paxos.objects.records import Watched
-from paxos.objects.serializers import Coder, Timeout, check_text, coder_for
+from paxos.objects.serializers import Coder, Timeout, check_seconds, coder_for
 from paxos.state_machine.application import Call
 
 R = TypeVar("R")
@@ -29,7 +31,7 @@ HEADER_BYTES: Final = 5
 log = logging.getLogger("paxos.objects")
 
 
-class SharedObject:
+class SharedObject(Named):
     """The base class of dicts, sets, counters and queues."""
 
     word: ClassVar[str]
@@ -40,7 +42,7 @@ class SharedObject:
 
     def __init__(self, cluster: ObjectClient, name: str) -> None:
         """Refer to the object with this name. Its first write creates it."""
-        self.name = check_text("a name", name)
+        self.name = name
         self._cluster = cluster
 
     def __repr__(self) -> str:
@@ -73,7 +75,7 @@ class SharedObject:
         Returns:
             Whether the object existed.
         """
-        call = Objects.delete.call(self.name, self.kind)
+        call = Objects.delete.call(self._name, self.kind)
         return await self._write(call, holding, removes=True)
 
     async def size(self, *, stale: bool = False) -> int:
@@ -82,7 +84,7 @@ class SharedObject:
         Args:
             stale: Allow a result that misses recent writes. This needs no quorum.
         """
-        return await self._cluster.read(Objects.size.call(self.name, self.kind), stale=stale)
+        return await self._cluster.read(Objects.size.call(self._name, self.kind), stale=stale)
 
     async def _write(
         self,
@@ -98,7 +100,7 @@ class SharedObject:
 
         With `keeps_ttl`, an ephemeral key stays ephemeral.
         """
-        places = [(self.name, key)]
+        places = [(self._name, key)]
         kept = places if keeps_ttl else ()
         return await self._cluster.overwrite(
             call, holding, places, removes=removes, sized_as=sized_as, kept=kept
@@ -119,7 +121,7 @@ class SharedObject:
         return canonical
 
     async def _set_ttl(self, key: bytes, ttl: object, holding: HeldLock | None) -> bool:
-        call = Objects.set_ttl.call(self.name, self.kind, key, lifetime_of(ttl).ttl)
+        call = Objects.set_ttl.call(self._name, self.kind, key, lifetime_of(ttl).ttl)
         return await self._write(call, holding, key)
 
     async def _ask_about(
@@ -130,13 +132,13 @@ class SharedObject:
         stale: bool = False,
     ) -> list[R]:
         """Return one result for each key, in several requests if the query answers only some."""
-        empty_call = query(self.name, self.kind, [])
+        empty_call = query(self._name, self.kind, [])
         room = self._room_in(empty_call)
         results: list[R] = []
         while len(results) < len(keys):
             start = len(results)
             batch = keys[start : start + Objects.page_items]
-            call = query(self.name, self.kind, first_that_fit(batch, room))
+            call = query(self._name, self.kind, first_that_fit(batch, room))
             page = await self._cluster.read(call, stale=stale)
             results += page
         return results
@@ -147,24 +149,24 @@ class SharedObject:
         return limit - len(MARK + call.payload)
 
     async def _time_left(self, key: bytes) -> float | None:
-        call = Objects.time_left.call(self.name, self.kind, key)
+        call = Objects.time_left.call(self._name, self.kind, key)
         milliseconds = await self._cluster.read(call)
         return None if milliseconds is None else milliseconds / 1000
 
     async def _get(self, key: bytes, *, stale: bool = False) -> bytes | None:
-        return await self._cluster.read(Objects.get.call(self.name, self.kind, key), stale=stale)
+        return await self._cluster.read(Objects.get.call(self._name, self.kind, key), stale=stale)
 
     def _reader(self, prefix: Prefix) -> ObjectReader:
         """Return a reader for keys with this prefix. Raises `MisuseError` if the types differ."""
         if prefix is None:
-            return ObjectReader(self.name, self.kind)
+            return ObjectReader(self._name, self.kind)
         key_kind = self._coders[0].kind
         if isinstance(prefix, str):
-            data = check_text("`prefix`", prefix).encode()
+            data = stored_text("`prefix`", prefix).encode()
             if key_kind == "str":
-                return ObjectReader(self.name, self.kind, data)
+                return ObjectReader(self._name, self.kind, data)
         elif isinstance(cast("object", prefix), bytes) and key_kind == "bytes":
-            return ObjectReader(self.name, self.kind, prefix)
+            return ObjectReader(self._name, self.kind, prefix)
         raise MisuseError(f"`prefix` and keys must both be str or both bytes: {prefix!r:.99}")
 
     async def _read(self, prefix: Prefix = None, *, stale: bool = False) -> Entries:
@@ -181,13 +183,15 @@ class SharedObject:
 
     async def _updates(self, prefix: Prefix = None, timeout: Timeout = None) -> AsyncGenerator[Any]:
         """Yield every entry, and then every change, in order. `_change` determines their type."""
-        arriving = timed(self._batches(prefix), timeout)
+        arriving = timed(self._batches(prefix, timeout), timeout)
         async with aclosing(arriving):
             async for batch in arriving:
                 for update in batch:
                     yield update
 
-    async def _batches(self, prefix: Prefix) -> AsyncGenerator[Iterable[Any]]:
+    async def _batches(
+        self, prefix: Prefix, timeout: Timeout = None
+    ) -> AsyncGenerator[Iterable[Any]]:
         """Yield nonempty batches of the updates that arrived together.
 
         A batch is decoded lazily, so a value that cannot be decoded fails only when it is reached.
@@ -195,9 +199,10 @@ class SharedObject:
         # The reader does no I/O. Each step is either I/O to perform, or a list of updates.
         steps = self._reader(prefix).watch()
         step = next(steps)
+        perform = self._perform_now if check_seconds(timeout) == 0 else self._perform
         while True:
             try:
-                result = await self._perform(step)
+                result = await perform(step)
             except FaultError as error:
                 log.warning("%r: watch failed, retrying: %s", self, error)
                 await asyncio.sleep(RETRY_DELAY)
@@ -209,6 +214,15 @@ class SharedObject:
     def _change(self, key: bytes, value: bytes | None) -> object:
         """Return what a watch reports for a key's new value, which is None after a removal."""
         return key, value
+
+    async def _perform_now(self, step: Step) -> object:
+        """Like `_perform`, but raise `TimeoutError` instead of waiting for a change."""
+        if not isinstance(step, Watched):
+            return await self._perform(step)
+        changes = await self._cluster.read(Objects.news.call([step]))
+        if not changes:
+            raise no_change(0)
+        return changes[0]
 
     async def _perform(self, step: Step, *, stale: bool = False) -> object:
         """Do the I/O for one step of an `ObjectReader`, and return its result."""

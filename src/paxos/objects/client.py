@@ -16,6 +16,10 @@ from paxos import runtime
 from paxos._legacy.exports import old_exports
 from paxos._legacy.names import compatible
 from paxos.errors import FaultError, MisuseError, PaxosError
+from paxos.heartbeat import NEVER
+from paxos.objects._deadlines import CONFIRM_TIMEOUT, now, shared_timeout, time_for_request
+from paxos.objects._names import stored_text
+from paxos.objects._waits import Waits
 from paxos.objects.combined import MARK, EmptyMachine
 from paxos.objects.contexts import timed
 from paxos.objects.ephemeral_keys import Overwrite, Place
@@ -73,14 +77,14 @@ class ObjectClient:
         """
         self._settings = settings
         self._session_ttl = session_ttl
-        self.timeout = DEFAULT_TIMEOUT if timeout is None else timeout
+        self.timeout = DEFAULT_TIMEOUT if timeout is None else timeout or CONFIRM_TIMEOUT
         self._attach(client, server)
         self._awaits_leader = server is not None and timeout is None
 
     def _attach(self, client: LogClient, server: runtime.LogServer | None) -> None:
         """Set all state that belongs to one process. A forked child calls this again.
 
-        So objects and watches must look up `client`, `locks` and `poller` here for each call.
+        So objects and watches must look up these attributes here for each call.
         """
         self.client = client
         self.server = server
@@ -96,6 +100,7 @@ class ObjectClient:
         self._older_node_until = 0.0
         self.locks = Locks(self, self._session_ttl)
         self.poller = ChangePoller(self._changes_of)
+        self.waits = Waits(self)
 
     async def call(self, call: Call[R], *, timeout: float | None = None) -> R:
         """Run a command of your own state machine, and return its result.
@@ -105,7 +110,7 @@ class ObjectClient:
         Args:
             call: The command and its arguments, such as `Inventory.reserve.call("bolt", 2)`.
             timeout: How many seconds to wait. The default is 10, counted only once there is a
-                first leader (see `join`).
+                first leader (see `join`). 0 means one try.
 
         Raises:
             CommandError: The state machine rejected the command.
@@ -116,20 +121,22 @@ class ObjectClient:
         if timeout is None:
             await self.call_timeout()  # only to wait for the first leader
             timeout = DEFAULT_TIMEOUT
+        timeout = timeout or CONFIRM_TIMEOUT
+        deadline = now() + timeout
         try:
             return await self.client.call(call, timeout=timeout)
         except UnknownCommandError as unknown:
             # If the log has no state machine yet, ours may have just been added to the nodes.
             # Activate its first version, and try again.
-            node_info = await self.client.node_info(timeout=timeout)
+            node_info = await self.client.node_info(timeout=time_for_request(deadline))
             if node_info.machine != EmptyMachine.machine_name:
                 raise
             try:
-                await self.client.activate_version(1, timeout=timeout)
+                await self.client.activate_version(1, timeout=time_for_request(deadline))
             except RefusedError as refused:
                 unknown.add_note(f"The state machine cannot be activated yet: {refused}")
                 raise unknown from None
-        return await self.client.call(call, timeout=timeout)
+        return await self.client.call(call, timeout=time_for_request(deadline))
 
     async def ask(self, call: Call[R], *, stale: bool = False, timeout: float | None = None) -> R:
         """Run a query of your own state machine, and return its result.
@@ -138,7 +145,7 @@ class ObjectClient:
             call: The query and its arguments, such as `Inventory.count.call("bolt")`.
             stale: Allow a result that misses recent writes. This needs no quorum.
             timeout: How many seconds to wait. The default is 10. Unless `stale` is set, the
-                timeout starts only once there is a first leader (see `join`).
+                timeout starts only once there is a first leader (see `join`). 0 means one try.
 
         Raises:
             CommandError: The state machine rejected the query.
@@ -148,7 +155,7 @@ class ObjectClient:
             timeout = DEFAULT_TIMEOUT
             if not stale:
                 await self.call_timeout()  # only to wait for the first leader
-        return await self.client.ask(call, stale=stale, timeout=timeout)
+        return await self.client.ask(call, stale=stale, timeout=timeout or CONFIRM_TIMEOUT)
 
     def watch(
         self, call: Call[R], *, timeout: float | timedelta | None = None
@@ -160,13 +167,15 @@ class ObjectClient:
         Args:
             call: The query and its arguments, such as `Inventory.count.call("bolt")`.
             timeout: Raise `TimeoutError` after this many seconds without a new result, even in an
-                outage. That ends the watch. By default, there is no limit.
+                outage. That ends the watch. By default, there is no limit. With 0, it yields only
+                what has already happened.
         """
-        return timed(watch_query(call, self._ask_when_changed), timeout)
 
-    async def _ask_when_changed(self, query: bytes, known: bytes | None) -> bytes | None:
-        """Long-poll through the current client, which a fork may replace during a watch."""
-        return await self.client.ask_when_changed(query, known)
+        async def poll(query: bytes, known: bytes | None) -> bytes | None:
+            ask = partial(self.client.ask_when_changed, query)  # a fork may replace the client
+            return await self.waits.poll_query(query, ask, known, timeout)
+
+        return timed(watch_query(call, poll), timeout)
 
     async def change(
         self,
@@ -191,13 +200,14 @@ class ObjectClient:
         priority = priority_of(call)
         if timeout is None:
             timeout = await self.call_timeout()
+        deadline = now() + timeout
         try:
             answer = await self.client.submit(payload, timeout, priority)
         except UnknownCommandError:
             # Activate the newest version of this command, but at least version 2, and resend it.
             command = getattr(Objects, call.name)
-            await self._activate_objects(max(command.newest, 2))
-            answer = await self.client.submit(payload, self.timeout, priority)
+            await self._activate_objects(max(command.newest, 2), deadline)
+            answer = await self.client.submit(payload, time_for_request(deadline), priority)
         if holding is not None:
             answer = guarded.decode(answer)  # the guard returns the encoded result of `call`
         return call.decode(answer)
@@ -225,13 +235,12 @@ class ObjectClient:
         if overwrite is None:  # no ephemeral key is affected
             return await self.change(call, holding, sized_as=sized_as)
         overwrite.keep(kept)
-        clock = asyncio.get_running_loop().time
         has_changed = False
         may_have_removed = False
         try:
             timeout = await self.call_timeout()
-            deadline = clock() + timeout
-            await lease.wait_for_turn(overwrite, deadline - clock())
+            deadline = now() + timeout
+            await lease.wait_for_turn(overwrite, deadline - now())
             try:
                 result = await self._send_overwrite(overwrite, call, holding, sized_as, deadline)
             except (asyncio.CancelledError, UnknownOutcomeError, RequestError):
@@ -259,7 +268,7 @@ class ObjectClient:
         guarded = _guarded(call, holding)
 
         def time_left() -> float:
-            return max(0.0, deadline - asyncio.get_running_loop().time())
+            return max(0.0, deadline - now())
 
         while overwrite.leases:
             leased = self.marked(Objects.while_leased.call(overwrite.leases, guarded.payload))
@@ -301,8 +310,9 @@ class ObjectClient:
 
         :meta private:
         """
+        deadline = await self._deadline_of_read(call, stale=stale)
         try:
-            return await self._read(call, stale=stale)
+            return await self._read_by(deadline, call, stale=stale)
         except (UnknownCommandError, MalformedCommandError, OlderNodeError):
             query = getattr(Objects, call.name)
             # Activating a later version cannot help a query that version 2 already knows.
@@ -310,20 +320,29 @@ class ObjectClient:
                 raise
         versions = range(3, Objects.version + 1)
         needed_version = min(each for each in versions if query.is_known(call.payload, each))
-        await self._activate_objects(needed_version)
-        return await self._read(call, stale=False)
+        await self._activate_objects(needed_version, deadline)
+        return await self._read_by(deadline, call, stale=False)
 
     async def _read(self, call: Call[R], *, stale: bool) -> R:
-        self.check_size(call)
+        """Like `read`, but activate nothing."""
+        deadline = await self._deadline_of_read(call, stale=stale)
+        return await self._read_by(deadline, call, stale=stale)
+
+    async def _deadline_of_read(self, call: Call[Any], *, stale: bool) -> float:
+        self.check_size(call)  # before any wait for a leader
+        timeout = shared_timeout(self.timeout) if stale else await self.call_timeout()
+        return now() + timeout
+
+    async def _read_by(self, deadline: float, call: Call[R], *, stale: bool) -> R:
         query = MARK + call.payload
         if stale and self.server is not None:
             outcome = self.server.replica.query(query)
             return call.decode(outcome.value())
-        timeout = self.timeout if stale else await self.call_timeout()
+        timeout = time_for_request(deadline)
         try:
             answer = await self.client.query(query, stale=stale, timeout=timeout)
         except UnknownCommandError:
-            await self._check_no_objects()
+            await self._check_no_objects(time_for_request(deadline))
             answer = Objects().query(call.payload)
         return call.decode(answer)
 
@@ -339,7 +358,7 @@ class ObjectClient:
         try:
             return await self.client.ask_when_changed(query, known, timeout=timeout)
         except UnknownCommandError:
-            await self._check_no_objects()
+            await self._check_no_objects(self.timeout)
         # No object exists yet, so an empty store gives the right result.
         result = Objects().query(call.payload)
         if result != known:
@@ -365,7 +384,6 @@ class ObjectClient:
         self, lock: str, ask: Callable[[Call[list[Claim]]], Awaitable[R]]
     ) -> R:
         """Ask for the first claim. Nodes of earlier releases can only return the whole line."""
-        now = asyncio.get_running_loop().time
         if now() >= self._older_node_until:
             try:
                 return await ask(Objects.first_in_line.call(lock))
@@ -408,7 +426,7 @@ class ObjectClient:
         if self._awaits_leader:
             async with self._leader_wait:
                 await self._wait_for_leader()
-        return self.timeout
+        return shared_timeout(self.timeout)
 
     async def _wait_for_leader(self) -> None:
         """Wait until this node has seen a leader, or another node answers a query."""
@@ -432,33 +450,38 @@ class ObjectClient:
         query = self.marked(Objects.line.call(""))
         await self.client.ask(query, timeout=timeout)
 
-    async def _check_no_objects(self) -> None:
+    async def _check_no_objects(self, timeout: float) -> None:
         """After an unknown query, raise `OlderNodeError` unless the node has no objects at all.
 
         A node without objects rejects all their queries. In that case, no object exists yet.
         """
         try:
-            await self._probe(self.timeout)
+            await self._probe(timeout)
         except UnknownCommandError:
             return
         raise OlderNodeError("the leader runs an older release of the library: upgrade all nodes")
 
-    async def _activate_objects(self, needed: int) -> None:
+    async def _activate_objects(self, needed: int, deadline: float = NEVER) -> None:
         """Activate only version `needed` of `Objects`, because old nodes may lack newer versions.
 
         This retries until the timeout, because nodes need a moment to connect after they start.
         Then it raises `RefusedError`, which names the nodes that are down or run older code.
         """
-        loop = asyncio.get_running_loop()
         version = version_of(objects=needed, own=1)
-        deadline = loop.time() + self.timeout
+        deadline = min(deadline, now() + self.timeout)
         while True:
+            sent_at = now()
             try:
-                await self.client.activate_version(version, timeout=self.timeout)
+                await self.client.activate_version(version, timeout=time_for_request(deadline))
             except RefusedError as error:  # an older leader prints the version as one long number
-                self.refusal = str(error).replace(str(version), version_text(version))
-                if loop.time() >= deadline:
-                    raise RefusedError(self.refusal) from error
+                refusal = str(error).replace(str(version), version_text(version))
+                self.refusal = refusal
+                # A last try that is cut short would hide the reason.
+                time_needed = RETRY_DELAY + 2 * (now() - sent_at)
+                await asyncio.sleep(min(RETRY_DELAY, deadline - now()))
+                if now() + time_needed >= deadline:
+                    await asyncio.sleep(deadline - now())
+                    raise RefusedError(refusal) from error
             except UnknownOutcomeError as error:  # the caller's own command had no effect
                 raise UnreachableError(
                     "nothing was done: the leader did not answer the request to activate "
@@ -467,7 +490,6 @@ class ObjectClient:
             else:
                 self.refusal = ""
                 return
-            await asyncio.sleep(RETRY_DELAY)
 
 
 def _warn_of_no_leader(server: runtime.LogServer) -> None:
@@ -485,7 +507,8 @@ def _guarded(call: Call[Any], holding: HeldLock | None) -> Call[Any]:
     if holding is None:
         return call
     try:
-        return Objects.guarded.call(holding.lock, holding.fencing_token, call.payload)
+        lock = stored_text("the name of a lock", holding.lock)
+        return Objects.guarded.call(lock, holding.fencing_token, call.payload)
     except AttributeError:
         raise MisuseError(
             "`holding` must be the handle from `async with cluster.lock(name) as held`, got "

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Mapping
 from datetime import timedelta
 from typing import Any, ClassVar, Generic, TypeVar, overload
@@ -12,7 +11,9 @@ from msgspec.msgpack import encode
 
 from paxos._legacy.names import compatible
 from paxos.errors import MisuseError
+from paxos.objects._deadlines import no_change, one_deadline, waiting_for_change
 from paxos.objects._machine.store import digest_of, fingerprint
+from paxos.objects._waits import Subject
 from paxos.objects.attempts import unknown_fields_of
 from paxos.objects.base import SharedObject, paced
 from paxos.objects.cached import cached_property
@@ -29,6 +30,7 @@ from paxos.objects.queues import Queue
 from paxos.objects.serializers import Coder, Timeout, check_integer, check_seconds
 from paxos.objects.sets import Set
 from paxos.objects.unknown_fields import UnknownFields, differs_only_in_defaults
+from paxos.runtime.errors import UnreachableError
 from paxos.state_machine.application import Call, UnknownCommandError
 
 __all__ = ["Changed", "Counter", "Dict", "Queue", "Set"]
@@ -55,6 +57,7 @@ class Dict(SharedObject, Generic[K, V]):
     async def get(self, key: K, default: None = None, *, stale: bool = False) -> V | None: ...
     @overload
     async def get(self, key: K, default: D, *, stale: bool = False) -> V | D: ...
+    @one_deadline
     async def get(self, key: K, default: D | None = None, *, stale: bool = False) -> V | D | None:
         """Return the value of a key.
 
@@ -73,7 +76,7 @@ class Dict(SharedObject, Generic[K, V]):
         value = decode_value(self.name, key, self._value, data)
         # A transaction remembers the fields that this code does not know, to write them back.
         if unknown_fields := unknown_fields_of(self._cluster):
-            unknown_fields.read(self.name, stored_key, self._value, data, value)
+            unknown_fields.read(self._name, stored_key, self._value, data, value)
         return value
 
     async def get_many(self, keys: Iterable[K], *, stale: bool = False) -> dict[K, V]:
@@ -103,9 +106,10 @@ class Dict(SharedObject, Generic[K, V]):
             if data is not None:
                 values[key] = decode_value(self.name, key, self._value, data)
                 if unknown_fields:
-                    unknown_fields.read(self.name, stored_key, self._value, data, values[key])
+                    unknown_fields.read(self._name, stored_key, self._value, data, values[key])
         return values
 
+    @one_deadline
     async def set(
         self,
         key: K,
@@ -139,8 +143,8 @@ class Dict(SharedObject, Generic[K, V]):
         data = self._value.encode(value)
         stored_key = await self._stored_key(key, to_store=True)
         if unknown_fields := unknown_fields_of(self._cluster):  # only in a transaction
-            data = unknown_fields.write(self.name, stored_key, self._value, data, value)
-        entry = (self.name, self.kind, stored_key, data)
+            data = unknown_fields.write(self._name, stored_key, self._value, data, value)
+        entry = (self._name, self.kind, stored_key, data)
         if lifetime.is_ephemeral:
             await self._cluster.locks.write_key(KeyWrite(*entry))
             return
@@ -152,6 +156,7 @@ class Dict(SharedObject, Generic[K, V]):
             call = Objects.put_for.call(*entry, lifetime.ttl)
         await self._write(call, holding, stored_key, keeps_ttl=lifetime.keeps_ttl, sized_as=put)
 
+    @one_deadline
     async def compare_and_set(
         self,
         key: K,
@@ -197,10 +202,10 @@ class Dict(SharedObject, Generic[K, V]):
                 current = old_data  # the write fails, but its options are still checked
             elif keep_unknown:
                 new_data = unknown_fields.swap(
-                    self.name, stored_key, self._value, current, new_data, new
+                    self._name, stored_key, self._value, current, new_data, new
                 )
             else:
-                unknown_fields.forget(self.name, stored_key)
+                unknown_fields.forget(self._name, stored_key)
             return await self._replace(stored_key, current, new_data, holding, lifetime)
 
         # The node compares bytes. If they differ but the values are equal, retry with its bytes.
@@ -214,8 +219,8 @@ class Dict(SharedObject, Generic[K, V]):
                 return False
             if keep_unknown and new_data is not None:
                 unknown_fields = UnknownFields()
-                unknown_fields.read(self.name, stored_key, self._value, expected, old)
-                written = unknown_fields.write(self.name, stored_key, self._value, new_data, new)
+                unknown_fields.read(self._name, stored_key, self._value, expected, old)
+                written = unknown_fields.write(self._name, stored_key, self._value, new_data, new)
                 unknown_fields.check()
         return True
 
@@ -239,6 +244,7 @@ class Dict(SharedObject, Generic[K, V]):
         limit: int,
         holding: HeldLock | None = None,
     ) -> int | None: ...
+    @one_deadline
     async def increment(
         self,
         key: K,
@@ -276,10 +282,13 @@ class Dict(SharedObject, Generic[K, V]):
             check_integer("limit", limit)
         lifetime = lifetime_of(ttl)
         stored_key = await self._stored_key(key, to_store=True)
-        call = Objects.increment.call(self.name, self.kind, stored_key, amount, lifetime.ttl, limit)
+        call = Objects.increment.call(
+            self._name, self.kind, stored_key, amount, lifetime.ttl, limit
+        )
         total = await self._write(call, holding, stored_key, keeps_ttl=True)
         return None if total is False else total  # False means that `limit` was exceeded
 
+    @one_deadline
     async def set_ttl(
         self, key: K, ttl: float | timedelta | None, *, holding: HeldLock | None = None
     ) -> bool:
@@ -295,6 +304,7 @@ class Dict(SharedObject, Generic[K, V]):
         stored_key = await self._stored_key(key)
         return await self._set_ttl(stored_key, ttl, holding)
 
+    @one_deadline
     async def ttl(self, key: K) -> float | None:
         """Return the seconds until a key expires, or None if it is permanent or missing.
 
@@ -331,22 +341,25 @@ class Dict(SharedObject, Generic[K, V]):
         None stands for a missing key.
         """
         if after is not None and lifetime.is_ephemeral:
-            write = KeyWrite(self.name, self.kind, stored_key, after, is_swap=True, expected=before)
+            write = KeyWrite(
+                self._name, self.kind, stored_key, after, is_swap=True, expected=before
+            )
             return await self._cluster.locks.write_key(write)
 
-        put = Objects.put.call(self.name, self.kind, stored_key, after or b"")  # for the size check
+        # This call is only for the size check.
+        put = Objects.put.call(self._name, self.kind, stored_key, after or b"")
         if after is not None and lifetime != PERMANENT:
             command = Objects.swap_keeping if lifetime.keeps_ttl else Objects.swap_for
             digest = fingerprint(before)
-            call = command.call(self.name, self.kind, stored_key, digest, after, lifetime.ttl)
+            call = command.call(self._name, self.kind, stored_key, digest, after, lifetime.ttl)
             return await self._write(
                 call, holding, stored_key, keeps_ttl=lifetime.keeps_ttl, sized_as=put
             )
 
-        call = Objects.replace.call(self.name, self.kind, stored_key, before, after)
+        call = Objects.replace.call(self._name, self.kind, stored_key, before, after)
         if before is not None and not self._cluster.fits(call, holding):
             # `swap` sends only a hash of the old value. It is the fallback, as older nodes lack it.
-            call = Objects.swap.call(self.name, self.kind, stored_key, digest_of(before), after)
+            call = Objects.swap.call(self._name, self.kind, stored_key, digest_of(before), after)
         # If the value stays the same, bypass `_write`, so that an ephemeral key stays maintained.
         if before == after:
             return await self._cluster.change(call, holding, sized_as=put)
@@ -358,6 +371,7 @@ class Dict(SharedObject, Generic[K, V]):
     ) -> V | None: ...
     @overload
     async def pop(self, key: K, default: D, *, holding: HeldLock | None = None) -> V | D: ...
+    @one_deadline
     async def pop(
         self, key: K, default: D | None = None, *, holding: HeldLock | None = None
     ) -> V | D | None:
@@ -378,7 +392,7 @@ class Dict(SharedObject, Generic[K, V]):
             if data:
                 decode_value(self.name, key, self._value, data)
 
-        call = Objects.remove.call(self.name, self.kind, stored_key)
+        call = Objects.remove.call(self._name, self.kind, stored_key)
         data = await self._write(call, holding, stored_key, removes=True)
         if data is None:
             return default
@@ -386,12 +400,12 @@ class Dict(SharedObject, Generic[K, V]):
             value = decode_value(self.name, key, self._value, data)
         except DecodeError:
             # Put the entry back, provided that the key is still missing (None).
-            restore = Objects.replace.call(self.name, self.kind, stored_key, None, data)
-            await self._cluster.change(restore, sized_as=call)
+            restore = Objects.replace.call(self._name, self.kind, stored_key, None, data)
+            await self._cluster.change(restore, sized_as=call, timeout=self._cluster.timeout)
             raise
         if unknown_fields := unknown_fields_of(self._cluster):  # only in a transaction
-            unknown_fields.read(self.name, stored_key, self._value, data, value)
-            unknown_fields.remove(self.name, stored_key)
+            unknown_fields.read(self._name, stored_key, self._value, data, value)
+            unknown_fields.remove(self._name, stored_key)
         return value
 
     async def copy(
@@ -445,7 +459,8 @@ class Dict(SharedObject, Generic[K, V]):
             prefix: Only keys that start with this, which must be `str` or `bytes`. The node
                 filters them, so no others are sent.
             timeout: Raise `TimeoutError` after this many seconds without a change, even in an
-                outage. That ends the watch. By default, there is no limit.
+                outage. That ends the watch. By default, there is no limit. With 0, it yields only
+                what has already happened.
             on_error: Skip changes that cannot be decoded, and call this with each `DecodeError`.
                 By default, the first one is raised, which ends the watch.
         """
@@ -456,39 +471,60 @@ class Dict(SharedObject, Generic[K, V]):
     ) -> dict[K, V | None]:
         """Wait until some keys differ from what you have seen, and return their new values.
 
-        Unlike `watch`, this reads no other keys, and may miss a value that is soon replaced.
+        Unlike `watch`, this does not copy the dict, and may miss a value that is soon replaced.
 
         Args:
             seen: The value that you know for each key. None stands for a missing key, also in the
                 result. The limit is 1,000 keys, with 200 kB of keys and 400 kB of values.
             timeout: Raise `TimeoutError` after this many seconds, even in an outage. By default,
-                there is no limit.
+                there is no limit. With 0, the keys are read once.
 
         Raises:
             FaultError: The cluster did not respond. You can call this again.
         """
         seen = dict(seen)  # another task may change it meanwhile
-        async with asyncio.timeout(check_seconds(timeout, is_strict=True)):
-            stored_keys = [await self._stored_key(key) for key in seen]
-            expected = [
-                None if value is None else self._value.encode(value, to_store=False)
-                for value in seen.values()
-            ]
-            call = Objects.get_many.call(self.name, self.kind, stored_keys)
-            known = encode(expected)
-            while True:
-                try:
-                    known = await self._cluster.read_when_changed(call, known) or known
-                except (OlderNodeError, UnknownCommandError):
-                    known = encode(await self._cluster.read(call))  # this activates the query
+        seconds = check_seconds(timeout, is_strict=True)
+        poller = self._cluster.poller
+        try:
+            async with waiting_for_change(seconds):
+                return await self._next_differences(seen, may_wait=seconds != 0)
+        except UnreachableError:
+            poller.check_open()  # closing the client ends its reads in the same way
+            raise
+
+    async def _next_differences(
+        self, seen: Mapping[K, V | None], *, may_wait: bool
+    ) -> dict[K, V | None]:
+        stored_keys = [await self._stored_key(key) for key in seen]
+        expected = [
+            None if value is None else self._value.encode(value, to_store=False)
+            for value in seen.values()
+        ]
+        call = Objects.get_many.call(self._name, self.kind, stored_keys)
+        known = encode(expected)
+        while True:
+            if may_wait:
+                known = await self._poll(call, known, stored_keys) or known
                 page = call.decode(known)
-                omitted_keys = stored_keys[len(page) :]  # a new value may have overfilled the page
-                found = page + await self._ask_about(Objects.get_many.call, omitted_keys)
-                changes = self._differences(seen, expected, found)
-                if changes:
-                    return changes
-                if omitted_keys:
-                    raise MisuseError("`seen` is too large for one request: use `watch` instead")
+            else:
+                page = await self._cluster.read(call)
+            omitted_keys = stored_keys[len(page) :]  # a new value may have overfilled the page
+            found = page + await self._ask_about(Objects.get_many.call, omitted_keys)
+            changes = self._differences(seen, expected, found)
+            if changes:
+                return changes
+            if omitted_keys:
+                raise MisuseError("`seen` is too large for one request: use `watch` instead")
+            if not may_wait:
+                raise no_change(0)
+
+    async def _poll(self, call: Call[Any], known: bytes, keys: list[bytes]) -> bytes | None:
+        # Without any key, follow the whole dict, so that closing the client still ends the wait.
+        subjects = (Subject(self._name, self.kind, key) for key in keys or (None,))
+        try:
+            return await self._cluster.waits.poll_keys(call, known, subjects)
+        except (OlderNodeError, UnknownCommandError):
+            return encode(await self._cluster.read(call))  # this activates the query
 
     def _differences(
         self, seen: Mapping[K, V | None], expected: list[bytes | None], found: list[bytes | None]

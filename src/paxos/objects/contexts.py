@@ -19,6 +19,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Generic, Never, ParamSpec, TypeVar
 
 from paxos.errors import MisuseError
+from paxos.objects._deadlines import waiting_for_change
 from paxos.objects.serializers import Timeout, check_seconds
 
 P = ParamSpec("P")
@@ -113,18 +114,15 @@ class ReusableContext(AsyncContextDecorator, AbstractAsyncContextManager[T]):
 
 
 async def timed(source: AsyncGenerator[T], timeout: Timeout) -> AsyncGenerator[T]:
-    """Yield from an endless generator. Raises `TimeoutError` if an item takes over `timeout`."""
+    """Yield from an endless generator. Raises `TimeoutError` if an item takes over `timeout`.
+
+    With a timeout of 0, the source must raise that error itself instead of waiting.
+    """
     seconds = check_seconds(timeout, is_strict=True)
     async with aclosing(source):
         while True:
-            limit = asyncio.timeout(seconds)
-            try:
-                async with limit:
-                    item = await anext(source)
-            except TimeoutError:
-                if not limit.expired():
-                    raise
-                raise TimeoutError(f"the watch saw no change within {seconds} seconds") from None
+            async with waiting_for_change(seconds):
+                item = await anext(source)
             yield item
 
 

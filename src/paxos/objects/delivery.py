@@ -14,11 +14,12 @@ from msgspec.msgpack import encode
 
 from paxos.errors import FaultError, MisuseError
 from paxos.heartbeat import NEVER
+from paxos.objects._deadlines import CONFIRM_TIMEOUT, now
 from paxos.objects._machine.batches import MAX_BATCH
 from paxos.objects._machine.store import LARGEST
+from paxos.objects._waits import Subject
 from paxos.objects.client import ObjectClient
 from paxos.objects.handles import ReceivedJob
-from paxos.objects.holds import CONFIRM_TIMEOUT
 from paxos.objects.lease_requests import BatchRequest
 from paxos.objects.lock_handle import LockLostError, UnavailableError
 from paxos.objects.locks import TakenItem, deadline_after, retrying, time_until
@@ -40,6 +41,9 @@ WAIT_IN_LINE: Final = 0.25
 
 Meanwhile it gets the next item directly, so that not every item makes all idle workers write.
 """
+
+WAIT_IN_ONLY_LINE: Final = 5.0
+"""The same for a receiver of one queue. It has a limit, because a claim needs lease renewals."""
 
 SKIP_GRACE: Final = 0.5
 """How many seconds past its timeout a worker keeps skipping items, to find one that may run."""
@@ -68,6 +72,7 @@ class Consumer(Generic[V]):
     kind: str
     coder: Coder[V]
     retry: Retry | None
+    given_name: str | None = None
 
     resume_at: float = field(default=-NEVER, init=False)
     """When to try again, after no item of the queue could be decoded."""
@@ -77,6 +82,11 @@ class Consumer(Generic[V]):
 
     _logged: set[int] = field(default_factory=set[int], init=False)
     """The hashes of the items that have been logged as undecodable."""
+
+    @property
+    def shown_name(self) -> str:
+        """The name as the program gave it, which may be an enum member."""
+        return self.name if self.given_name is None else self.given_name
 
     @property
     def source(self) -> Source:
@@ -91,14 +101,15 @@ class Consumer(Generic[V]):
     @asynccontextmanager
     async def take(self, timeout: float | None) -> AsyncGenerator[tuple[V, int]]:
         """Wait for an item, and hold it for the block, which also gets the attempt's number."""
-        deadline = deadline_after(timeout)
+        deadline = max(now(), deadline_after(timeout))
         if timeout is not None and timeout <= 0:
             await self._check_not_empty()
         while True:
             while await self.is_stuck(deadline):
-                if _now() >= deadline:
+                if now() >= deadline:
                     raise TimeoutError(f"the queue {self.name!r} has no item that can be decoded")
-                await asyncio.sleep(min(self.resume_at, deadline) - _now())
+                await asyncio.sleep(min(self.resume_at, deadline) - now())
+                deadline = max(deadline, now())  # a blocked event loop is not an outage
             with suppress(_SkipError):
                 async with self.cluster.locks.hold_item(self.source, time_until(deadline)) as taken:
                     delivery = self.decode(taken)
@@ -106,7 +117,7 @@ class Consumer(Generic[V]):
                         yield delivery
                         return
                     await self._skip(taken, deadline)
-            if _now() >= deadline + SKIP_GRACE:
+            if now() >= deadline + SKIP_GRACE:
                 raise TimeoutError(f"no item of the queue {self.name!r} could be started in time")
 
     async def try_receive(self, timeout: float | None, max_wait: float) -> ReceivedJob[V] | None:
@@ -126,7 +137,9 @@ class Consumer(Generic[V]):
         if delivery is None:
             raise _SkipError
         item, attempt = delivery
-        return ReceivedJob(self.cluster.locks, taken.hold, item, attempt, taken.hold.is_redelivery)
+        job = ReceivedJob(self.cluster.locks, taken.hold, item, attempt, taken.hold.is_redelivery)
+        job.queue = self.shown_name
+        return job
 
     def decode(self, taken: TakenItem) -> tuple[V, int] | None:
         """Return the item and its attempt's number, or None if the caller has to release it."""
@@ -150,6 +163,7 @@ class Consumer(Generic[V]):
 
     async def _skip(self, taken: TakenItem, deadline: float) -> None:
         """Raise `_SkipError`, or append a copy of the item if the nodes are too old to move it."""
+        taken.hold.leave_by = deadline + CONFIRM_TIMEOUT
         request = taken.hold.request
         if not request.goes_to_back:
             raise _SkipError
@@ -201,10 +215,10 @@ class Consumer(Generic[V]):
             if end is None:
                 _, newest = page.entries[0]
                 self._report_once(newest)
-            if _now() >= deadline + SKIP_GRACE:
+            if now() >= deadline + SKIP_GRACE:
                 return False  # the remaining pages may have a decodable item
             end = page.start
-        self.resume_at = _now() + UNREADABLE_DELAY
+        self.resume_at = now() + UNREADABLE_DELAY
         return True
 
     def _report_once(self, data: bytes) -> None:
@@ -283,13 +297,42 @@ class Receiver(Generic[V]):
 
     async def receive_many(self, limit: int) -> list[ReceivedJob[V]]:
         """Return at least one job."""
+        queues = tuple((queue.name, queue.kind) for queue in self._consumers)
+        turns = self._cluster.waits.receivers_of(queues)
+        has_turn = await self._wait_for_turn(turns)
+        try:
+            return await self._receive(limit)
+        finally:
+            if has_turn:
+                turns.release()
+
+    async def _wait_for_turn(self, turns: asyncio.Semaphore) -> bool:
+        """Return False at the deadline. The call then tries once without a turn."""
+        if not turns.locked():
+            return await turns.acquire()
+        try:
+            async with self._idling(self._deadline):
+                return await turns.acquire()
+        except TimeoutError:
+            return False
+
+    @asynccontextmanager
+    async def _idling(self, until: float) -> AsyncGenerator[None]:
+        """Limit a wait. If a blocked event loop ends it late, the cluster still gets its time."""
+        try:
+            async with self._locks.waiting_until(until):
+                yield
+        finally:
+            self._deadline = max(self._deadline, now())
+
+    async def _receive(self, limit: int) -> list[ReceivedJob[V]]:
         while True:
             ready = self._probably_ready() or await self._wait_until_ready()
             usable = [queue for queue in ready if not await queue.is_stuck(self._deadline)]
             jobs = await self._take(self._in_serving_order(usable), limit) if usable else []
             if jobs:
                 return jobs
-            if not ready or _now() >= self._deadline + SKIP_GRACE:
+            if not ready or now() >= self._deadline + SKIP_GRACE:
                 raise TimeoutError(f"no job arrived in time in {self._names()}")
 
     def _probably_ready(self) -> list[Consumer[V]]:
@@ -298,7 +341,7 @@ class Receiver(Generic[V]):
             return []
         if any(consumer.hint.has_undecodable for consumer in self._consumers):
             return []
-        return [consumer for consumer in self._consumers if _now() < consumer.hint.busy_until]
+        return [consumer for consumer in self._consumers if now() < consumer.hint.busy_until]
 
     def _in_serving_order(self, consumers: list[Consumer[V]]) -> list[Consumer[V]]:
         if self._is_ordered:
@@ -317,11 +360,11 @@ class Receiver(Generic[V]):
         """Take a batch. Fall back to a single claim, which can wait, and has no size limit."""
         asked = ready[:MAX_SOURCES]
         if len(self._consumers) <= MAX_SOURCES:  # the others may have items by now
-            active = [queue for queue in self._consumers if queue.resume_at <= _now()]
+            active = [queue for queue in self._consumers if queue.resume_at <= now()]
             asked = self._in_serving_order(active)
         for consumer in asked:
             consumer.hint.busy_until = -NEVER
-        if _now() < self._hints.try_batches_at:
+        if now() < self._hints.try_batches_at or _have_conflicting_types(asked):
             return await self._take_one(ready)
 
         batch = self._batch_for(asked, limit)
@@ -333,14 +376,15 @@ class Receiver(Generic[V]):
         remaining = [queue for queue in asked if queue.name in batch.ready]
         if not items:
             are_all_empty = not remaining and len(batch.sources) == len(asked)
-            may_wait = self._max_wait() > 0 and _now() < self._deadline
+            may_wait = self._max_wait() > 0 and now() < self._deadline
             if are_all_empty and not may_wait:
                 return []
             return await self._take_one(remaining or ready)
         for consumer in remaining:
-            consumer.hint.busy_until = _now() + BUSY_HINT_TTL
+            consumer.hint.busy_until = now() + BUSY_HINT_TTL
         jobs = self._jobs_of(items, asked)
         if not jobs:
+            items[-1].hold.leave_by = self._deadline + CONFIRM_TIMEOUT
             await self._locks.finish_release(items[-1].hold)
         return jobs
 
@@ -379,7 +423,7 @@ class Receiver(Generic[V]):
             except UnavailableError:
                 raise
             except TimeoutError:  # another worker was faster
-                if _now() >= self._deadline + SKIP_GRACE:
+                if now() >= self._deadline + SKIP_GRACE:
                     break
             else:
                 return [] if job is None else [job]
@@ -387,7 +431,7 @@ class Receiver(Generic[V]):
 
     def _max_wait(self) -> float:
         if len(self._consumers) == 1:
-            return NEVER
+            return WAIT_IN_ONLY_LINE
         return 0.0 if self._is_ordered else WAIT_IN_LINE
 
     async def _wait_until_ready(self) -> list[Consumer[V]]:
@@ -397,7 +441,7 @@ class Receiver(Generic[V]):
             active: list[Consumer[V]] = []
             wake_at = self._deadline
             for consumer in self._consumers:
-                if consumer.resume_at <= min(_now(), self._deadline):
+                if consumer.resume_at <= min(now(), self._deadline):
                     active.append(consumer)
                 else:
                     wake_at = min(wake_at, consumer.resume_at)
@@ -406,7 +450,7 @@ class Receiver(Generic[V]):
             ready_indexes = await _read_with_retries(
                 self._deadline, self._cluster, read, self._names()
             )
-            if ready_indexes or _now() >= self._deadline:
+            if ready_indexes or now() >= self._deadline:
                 break
             ready_indexes = await self._poll(call, wake_at)
             if ready_indexes:
@@ -415,10 +459,11 @@ class Receiver(Generic[V]):
 
     async def _poll(self, call: Call[list[int]], until: float) -> list[int]:
         """Wait until a queue has items. Return an empty list at `until`, or after a fault."""
+        subjects = [Subject(queue.name, queue.kind) for queue in self._consumers]
         try:
-            async with self._locks.waiting_until(until):
+            async with self._idling(until):
                 while True:
-                    result = await self._cluster.read_when_changed(call, NONE_READY)
+                    result = await self._cluster.waits.poll_keys(call, NONE_READY, subjects)
                     if result is not None:
                         return call.decode(result)
         except TimeoutError:
@@ -433,17 +478,26 @@ class Receiver(Generic[V]):
         return f"the {noun} {names:.200}"
 
 
+def _have_conflicting_types(consumers: Sequence[Consumer[V]]) -> bool:
+    """Whether one of these queues gets the dead letters of one with another type.
+
+    A batch could create that queue, and then fail on its type after it has taken other items.
+    """
+    return any(
+        other.name == queue.retry.dead_letters and other.kind != queue.kind
+        for queue in consumers
+        if queue.retry is not None
+        for other in consumers
+    )
+
+
 async def _read_with_retries(
     deadline: float, cluster: ObjectClient, read: Callable[[], Awaitable[R]], queues: str
 ) -> R:
     """Retry a read until it succeeds. Raises `UnavailableError` shortly after the deadline."""
-    limit = max(deadline, _now()) + CONFIRM_TIMEOUT
+    limit = deadline + CONFIRM_TIMEOUT
     try:
         async with cluster.locks.waiting_until(limit):
             return await retrying(read, queues)
     except TimeoutError:
         raise cluster.locks.unavailable(f"a job of {queues}") from None
-
-
-def _now() -> float:
-    return asyncio.get_running_loop().time()

@@ -15,8 +15,9 @@ from functools import partial
 from inspect import isawaitable
 from typing import Any, Final, TypeVar
 
-from paxos.errors import MisuseError, PaxosError
+from paxos.errors import MisuseError
 from paxos.heartbeat import NEVER
+from paxos.objects._deadlines import CONFIRM_TIMEOUT
 from paxos.objects.lease_client import LeaseClient
 from paxos.objects.lease_driver import RELEASE_TIMEOUT, CallSender, LeaseDriver
 from paxos.objects.lease_requests import BatchRequest, ClaimState, LockRequest
@@ -28,9 +29,6 @@ R = TypeVar("R")
 
 GRACE: Final = 2.0
 """The minimum seconds between a client giving up its locks and their expiry in the log."""
-
-CONFIRM_TIMEOUT: Final = 1.0
-"""How many seconds past its timeout a waiter waits for confirmation that the lock is busy."""
 
 LOCK: Final = "the lock"
 ITEM: Final = "the hold on an item of the queue"
@@ -75,6 +73,9 @@ class Hold:
 
     is_redelivery: bool = False
     """Whether the item was delivered before."""
+
+    leave_by: float = NEVER
+    """When to stop waiting for the release of an item that the user never got."""
 
     @property
     def is_lost(self) -> bool:
@@ -136,7 +137,8 @@ class Holds:
     ) -> Hold:
         """Wait for a lock or an item. `what` is its category: `LOCK`, `ITEM` or `JOB`.
 
-        `max_wait` shortens the wait for other holders, but not the wait for a slow cluster.
+        `max_wait` shortens the wait for other holders, but not the wait for a slow cluster. A
+        negative `timeout` says how much of `CONFIRM_TIMEOUT` the call has already used.
         """
         timeout = await self._reserve(what, timeout)
         request = make_request()
@@ -150,7 +152,8 @@ class Holds:
                 hold.held.check()
         except BaseException as error:
             self._waiting.pop(request, None)
-            await self._leave(request, what, wait=not isinstance(error, UnavailableError))
+            wait = not isinstance(error, UnavailableError)
+            await self._leave(request, what, wait=wait, until=request.give_up_at)
             raise
         return hold
 
@@ -161,16 +164,20 @@ class Holds:
             async with self._cancel_on_loss(hold):
                 yield
         finally:
-            await self._leave(hold.request, hold.what, wait=not hold.is_unreachable)
+            await self._leave(
+                hold.request, hold.what, wait=not hold.is_unreachable, until=hold.leave_by
+            )
         if hold.request.is_lost:  # the release did not find the claim
             raise self._report_loss(hold)
 
-    async def _leave(self, request: LockRequest, what: str, *, wait: bool) -> None:
+    async def _leave(
+        self, request: LockRequest, what: str, *, wait: bool, until: float = NEVER
+    ) -> None:
         """Give back a claim at once. With `wait`, wait briefly for the log to confirm that."""
         self._give_back(request, what)
         self.lease.step()
         if wait:
-            await self._wait_for_release(request, RELEASE_TIMEOUT)
+            await self._wait_for_release(request, RELEASE_TIMEOUT, until)
 
     async def _reserve(self, category: str, timeout: float | None) -> float | None:
         """Wait until this client is below its limit of claims. Return the remaining timeout.
@@ -194,7 +201,7 @@ class Holds:
         if self._is_closing:
             self._capacity[category].release()
             raise MisuseError(CLOSED)
-        return None if timeout is None else max(0.0, deadline - clock())
+        return None if timeout is None else deadline - clock()
 
     async def _wait_for_grant(
         self, request: LockRequest, timeout: float | None, description: str
@@ -203,15 +210,17 @@ class Holds:
         loop = asyncio.get_running_loop()
         decided: asyncio.Future[None] = loop.create_future()
         self._waiting[request] = decided
-        if timeout is not None:
-            request.deadline = min(request.deadline, loop.time() + timeout)
+        deadline = NEVER if timeout is None else loop.time() + timeout
+        request.deadline = min(request.deadline, deadline)
         self.lease.step()
-        if timeout:
+        if timeout is not None and timeout > 0:
             await asyncio.wait([decided], timeout=timeout)
+            deadline = max(deadline, loop.time())  # a blocked event loop is not an outage
             self.lease.step()
+        request.give_up_at = deadline + CONFIRM_TIMEOUT
         try:
             # `decided` completes when the request is granted, or the log confirms that it is busy.
-            async with asyncio.timeout(None if timeout is None else CONFIRM_TIMEOUT):
+            async with asyncio.timeout_at(None if deadline == NEVER else request.give_up_at):
                 await decided
         except TimeoutError:
             # `is_there` means that it was granted. In that case, only the optional call that
@@ -223,7 +232,9 @@ class Holds:
         if not request.is_there:
             raise TimeoutError(f"{description} was not granted in time")
 
-    async def _wait_for_release(self, request: LockRequest, timeout: float) -> None:
+    async def _wait_for_release(
+        self, request: LockRequest, timeout: float, until: float = NEVER
+    ) -> None:
         """Wait for the answer to a release or an acknowledgment, which continues in any case."""
         if self._is_release_over(request):
             return
@@ -231,7 +242,7 @@ class Holds:
         answered: asyncio.Future[None] = loop.create_future()
         self._ending[answered] = request
         # A timer, because `asyncio.wait` would take an extra iteration of the event loop.
-        timer = loop.call_later(timeout, _wake, answered)
+        timer = loop.call_later(min(timeout, until - loop.time()), _wake, answered)
         try:
             await answered
         finally:
@@ -361,7 +372,7 @@ class Holds:
 
     async def finish_release(self, hold: Hold) -> None:
         """Wait briefly for the answer to `begin_release`."""
-        await self._wait_for_release(hold.request, RELEASE_TIMEOUT)
+        await self._wait_for_release(hold.request, RELEASE_TIMEOUT, hold.leave_by)
         if hold.request.is_lost:
             self._report_loss(hold)
 
@@ -431,7 +442,7 @@ class Holds:
         if lost_jobs:
             log.warning("%d received jobs were lost: other workers may have them by now", lost_jobs)
 
-    def _fail_waiters(self, error: PaxosError, about: object) -> bool:
+    def _fail_waiters(self, error: Exception, about: object) -> bool:
         """Raise this error in the waiter for `about`, or all for None. Return if there was one."""
         has_waiter = False
         for request, granted in (*self._waiting.items(), *self._batches.items()):

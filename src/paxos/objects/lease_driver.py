@@ -78,7 +78,7 @@ class LeaseDriver:
         cluster: CallSender,
         holder: LeaseClient,
         on_step: Callable[[float], None],
-        on_error: Callable[[PaxosError, object], bool],
+        on_error: Callable[[Exception, object], bool],
     ) -> None:
         """Start without a lease.
 
@@ -97,7 +97,7 @@ class LeaseDriver:
         self._lease_client = holder
         self._on_step = on_step
         self._on_error = on_error
-        self._writes: dict[KeyWrite, asyncio.Future[PaxosError | None]] = {}
+        self._writes: dict[KeyWrite, asyncio.Future[Exception | None]] = {}
         """The writes whose callers wait. Each future gets the error, or None."""
 
         self._overwrites: dict[Overwrite, asyncio.Future[None]] = {}
@@ -134,7 +134,7 @@ class LeaseDriver:
             raise MisuseError(CLOSED)
         loop = asyncio.get_running_loop()
         write.deadline = loop.time() + timeout
-        outcome: asyncio.Future[PaxosError | None] = loop.create_future()
+        outcome: asyncio.Future[Exception | None] = loop.create_future()
         self._writes[write] = outcome
         self._lease_client.keys.write(write)
         try:
@@ -198,12 +198,12 @@ class LeaseDriver:
             "nothing was done: the cluster did not answer the calls that must precede this write"
         )
 
-    def _end_write(self, write: KeyWrite, error: PaxosError | None) -> None:
+    def _end_write(self, write: KeyWrite, error: Exception | None) -> None:
         ended = self._writes.get(write)
         if ended is not None and not ended.done():
             ended.set_result(error)
 
-    def _fail_unsent_writes(self, error: PaxosError) -> None:
+    def _fail_unsent_writes(self, error: Exception) -> None:
         for write in self._writes:
             if not write.is_in_flight and self._lease_client.keys.withdraw(write):
                 self._end_write(write, error)
@@ -294,6 +294,9 @@ class LeaseDriver:
             else:
                 order.refuse(_refusal_of(error), clock())
             self._report(order, error)
+        except Exception as error:  # noqa: BLE001 - the callers raise it
+            order.failed(clock())
+            self._report(order, error)
         else:
             self._last_fault = None
             order.answered(result, clock())
@@ -341,7 +344,7 @@ class LeaseDriver:
             self._polled = changed
         return None if self._polled is None else call.decode(self._polled)
 
-    def _report(self, order: PendingCall, error: PaxosError) -> None:
+    def _report(self, order: PendingCall, error: Exception) -> None:
         """Pass the error of a call to the callers that it concerns, or else log it.
 
         Waiters for locks and items keep waiting through a fault.

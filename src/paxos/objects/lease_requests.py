@@ -82,6 +82,9 @@ class LockRequest:
     has_waited: bool = False
     """Whether the claim was ever `QUEUED`."""
 
+    give_up_at: float = NEVER
+    """When the call that waits for the claim must end, even if the cluster does not answer."""
+
     @property
     def in_line(self) -> bool:
         """Whether the log has this claim under the current lease."""

@@ -10,6 +10,7 @@ import asyncio
 import logging
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
+from dataclasses import replace
 from functools import partial
 from inspect import signature
 from itertools import islice
@@ -20,11 +21,13 @@ from paxos._legacy.exports import old_exports
 from paxos._legacy.objects import OldLocksMethods
 from paxos.errors import FaultError, MisuseError
 from paxos.heartbeat import NEVER
+from paxos.objects._deadlines import CONFIRM_TIMEOUT, now
 from paxos.objects._machine.store import LARGEST
+from paxos.objects._names import stored_text
 from paxos.objects.contexts import ReusableContext
 from paxos.objects.ephemeral_keys import KeyWrite
 from paxos.objects.handles import AcquiredLock, OnLost
-from paxos.objects.holds import CALLING_THREAD, CONFIRM_TIMEOUT, ITEM, JOB, LOCK, Hold, Holds
+from paxos.objects.holds import CALLING_THREAD, ITEM, JOB, LOCK, Hold, Holds
 from paxos.objects.lease_client import claim_of
 from paxos.objects.lease_driver import RELEASE_TIMEOUT, CallSender
 from paxos.objects.lease_requests import BatchRequest, LockRequest
@@ -33,7 +36,7 @@ from paxos.objects.machine import Objects
 from paxos.objects.orders import RETRY_DELAY
 from paxos.objects.queue_hints import QueueHints
 from paxos.objects.records import PLAIN, READ, Retry, Source, Taken, Terms
-from paxos.objects.serializers import Timeout, check_seconds, check_text
+from paxos.objects.serializers import Timeout, check_seconds
 from paxos.objects.signals import is_crash, observe_shutdown
 
 if TYPE_CHECKING:
@@ -134,28 +137,33 @@ class Locks(Holds, OldItemMethods, OldLocksMethods):
         if note is None:
             server = self._owner.server
             note = "" if server is None else server.identity.node_id
-        check_text("the name of a lock", lock)
-        check_text("a note", note)
+        name = stored_text("the name of a lock", lock)
+        note = stored_text("a note", note)
         # `LARGEST` stands for the lease and the claim number, which are not known yet.
-        self._cluster.check_size(claim_of(lock, note, terms, LARGEST, LARGEST))
+        self._cluster.check_size(claim_of(name, note, terms, LARGEST, LARGEST))
         check_on_lost(on_lost)
         self._check_usable()
         timeout = check_seconds(timeout, is_strict=terms != PLAIN)
         is_semaphore = 1 < terms.limit < READ.limit  # a read lock's limit is nearly infinite
-        if timeout is None and not is_semaphore and self._is_in_block_of(lock):
+        if timeout is None and not is_semaphore and self._is_in_block_of(name):
             log.warning(
                 "the lock %r is not reentrant, and the caller already holds it: "
                 "remove the nested block",
                 lock,
             )
-        make_request = partial(self._lease_client.want, lock, note, terms)
-        return await self._acquire(make_request, timeout, LOCK, on_lost)
+        make_request = partial(self._lease_client.want, name, note, terms)
+        if timeout is not None:
+            timeout = max(0.0, timeout)
+        hold = await self._acquire(make_request, timeout, LOCK, on_lost)
+        if lock is not name:  # the handle shows the name as it was given
+            hold.held = replace(hold.held, lock=lock)
+        return hold
 
     def _is_in_block_of(self, lock: str) -> bool:
         """Whether the calling task or thread is inside a block that holds this lock."""
         caller = CALLING_THREAD.get() or asyncio.current_task()
         blocks = [hold for hold in self._holds.values() if hold.guard and hold.what == LOCK]
-        return caller in [hold.thread or hold.task for hold in blocks if hold.held.lock == lock]
+        return caller in [hold.thread or hold.task for hold in blocks if hold.request.lock == lock]
 
     @asynccontextmanager
     async def hold_item(self, source: Source, timeout: float | None) -> AsyncGenerator[TakenItem]:
@@ -179,6 +187,7 @@ class Locks(Holds, OldItemMethods, OldLocksMethods):
                 if is_shutdown is not None:
                     hold.request.is_refundable = self._is_closing or is_shutdown(error)
                 raise
+            hold.request.is_refundable = False  # the job has run, even if it was lost meanwhile
             await self.acknowledge(hold)
 
     async def _take_if_ready(self, source: Source, timeout: float | None) -> TakenItem | None:
@@ -224,7 +233,8 @@ class Locks(Holds, OldItemMethods, OldLocksMethods):
                     raise
             self._check_usable()
         except BaseException:
-            await self._leave(hold.request, JOB, wait=not hold.is_unreachable)
+            request = hold.request
+            await self._leave(request, JOB, wait=not hold.is_unreachable, until=request.give_up_at)
             raise
         return job
 
@@ -234,7 +244,7 @@ class Locks(Holds, OldItemMethods, OldLocksMethods):
         lease = hold.request.lease
         number = hold.request.number
         read = partial(self._read_item, hold, lease, number)
-        limit = None if deadline == NEVER else max(deadline, self._clock()) + CONFIRM_TIMEOUT
+        limit = None if deadline == NEVER else hold.request.give_up_at
         try:
             async with asyncio.timeout_at(limit):
                 # A claim keeps its item, so any node that has applied the grant may answer.
@@ -424,12 +434,12 @@ class Locks(Holds, OldItemMethods, OldLocksMethods):
 
 def deadline_after(timeout: float | None) -> float:
     """Return the event loop time at which a timeout expires."""
-    return NEVER if timeout is None else asyncio.get_running_loop().time() + max(0.0, timeout)
+    return NEVER if timeout is None else now() + timeout
 
 
 def time_until(deadline: float) -> float | None:
-    """Return the timeout that expires at this event loop time."""
-    return None if deadline == NEVER else max(0.0, deadline - asyncio.get_running_loop().time())
+    """Return the timeout that expires at this time. It may be negative, so no step extends it."""
+    return None if deadline == NEVER else deadline - now()
 
 
 async def retrying(call: Callable[[], Awaitable[R]], subject: str = "a taken item") -> R:

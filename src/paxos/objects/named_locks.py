@@ -8,22 +8,23 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from paxos._legacy.names import compatible
+from paxos.objects._names import Named
 from paxos.objects.contexts import timed
 from paxos.objects.handles import OnLost
 from paxos.objects.lock_handle import HeldLock
 from paxos.objects.machine import Objects
 from paxos.objects.records import READ, WRITE, Claim
-from paxos.objects.serializers import Timeout, check_text
+from paxos.objects.serializers import Timeout
 from paxos.runtime.log_client import answers
 
 if TYPE_CHECKING:
     from paxos.objects.client import ObjectClient
 
 
-class _NamedLock:
+class _NamedLock(Named):
     def __init__(self, cluster: ObjectClient, name: str) -> None:
         """Refer to the lock or election with this name."""
-        self.name = check_text("a name", name)
+        self.name = name
         self._cluster = cluster
 
 
@@ -78,7 +79,7 @@ class Election(_NamedLock):
 
     async def leader(self) -> str | None:
         """Return the note of the current leader, or None if there is no leader."""
-        line = await self._cluster.read_first_in_line(self.name)
+        line = await self._cluster.read_first_in_line(self._name)
         return line[0].note if line else None
 
     def watch(self, *, timeout: Timeout = None) -> AsyncGenerator[str | None]:
@@ -89,14 +90,19 @@ class Election(_NamedLock):
 
         Args:
             timeout: Raise `TimeoutError` after this many seconds without a new leader, even in an
-                outage. That ends the watch. By default, there is no limit.
+                outage. That ends the watch. By default, there is no limit. With 0, it yields only
+                what has already happened.
         """
-        return timed(self._leaders(), timeout)
+        return timed(self._leaders(timeout), timeout)
 
-    async def _leaders(self) -> AsyncGenerator[str | None]:
-        call = Objects.first_in_line.call(self.name)
+    async def _leaders(self, timeout: Timeout) -> AsyncGenerator[str | None]:
+        call = Objects.first_in_line.call(self._name)
         leader: Claim | None = Claim(0, 0, "", 0)  # differs from every real result
-        ask = partial(self._cluster.poll_first_in_line, self.name)
+        poll = partial(self._cluster.poll_first_in_line, self._name)
+
+        async def ask(known: bytes | None) -> bytes | None:
+            return await self._cluster.waits.poll_query(self._name, poll, known, timeout)
+
         async with aclosing(answers(ask, f"election {self.name!r}")) as lines:
             async for line in lines:
                 previous = leader

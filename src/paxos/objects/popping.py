@@ -11,6 +11,7 @@ from typing import Generic, TypeVar
 
 from paxos.errors import MisuseError, PaxosError
 from paxos.heartbeat import NEVER
+from paxos.objects._deadlines import now
 from paxos.objects._machine.store import digest_of
 from paxos.objects.decoding import decode_item
 from paxos.objects.delivery import Consumer
@@ -40,7 +41,9 @@ class Popper(Generic[V]):
                 return None
         queue = self._queue
         call = Objects.pop_first.call(queue.name, queue.kind)
-        popping = asyncio.create_task(self._cluster.change(call, holding))
+        timeout = await self._cluster.call_timeout()
+        deadline = now() + timeout
+        popping = asyncio.create_task(self._cluster.change(call, holding, timeout=timeout))
         try:
             data = await asyncio.shield(popping)
         except asyncio.CancelledError:
@@ -50,12 +53,12 @@ class Popper(Generic[V]):
         if data is None:
             return None
         try:
-            return decode_item(queue.name, queue.coder, data)
+            return decode_item(queue.shown_name, queue.coder, data)
         except MisuseError as error:
             self._is_draining = False
             queue.log_move(data, error)
             undoing = self._cluster.locks.in_background(self._undo(popping))
-            await asyncio.wait([undoing], timeout=self._cluster.timeout)
+            await asyncio.wait([undoing], timeout=deadline - now())
             raise
 
     async def _check_first_item(self, holding: HeldLock | None) -> bool:
@@ -71,7 +74,7 @@ class Popper(Generic[V]):
         if data is None:
             return False
         try:
-            decode_item(queue.name, queue.coder, data)
+            decode_item(queue.shown_name, queue.coder, data)
         except MisuseError as error:
             move = Objects.move_to_end.call(queue.name, queue.kind, digest_of(data))
             if await cluster.change(move, holding):

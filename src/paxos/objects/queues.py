@@ -9,7 +9,9 @@ from typing import Any, ClassVar, Generic, TypedDict, TypeVar, cast
 
 from paxos._legacy.names import compatible
 from paxos.errors import MisuseError
+from paxos.objects._deadlines import one_deadline
 from paxos.objects._machine.store import LARGEST
+from paxos.objects._names import stored_text
 from paxos.objects.attempts import unknown_fields_of
 from paxos.objects.base import SharedObject, paced
 from paxos.objects.cached import cached_property
@@ -23,7 +25,7 @@ from paxos.objects.lock_handle import HeldLock
 from paxos.objects.machine import Objects
 from paxos.objects.popping import Popper
 from paxos.objects.records import QueueStats, Retry
-from paxos.objects.serializers import Coder, Timeout, check_seconds, check_text, milliseconds
+from paxos.objects.serializers import Coder, Timeout, check_seconds, milliseconds
 
 __all__ = ["UNREADABLE_DELAY", "Queue", "QueueOptions", "receive_from"]
 
@@ -68,8 +70,10 @@ class Queue(SharedObject, Generic[V]):
                 `max_attempts`.
         """
         super().__init__(cluster, name)
+        if dead_letters is not None:
+            dead_letters = stored_text("`dead_letters`", dead_letters)
         if max_attempts is not None or dead_letters is not None:
-            if dead_letters is None or check_text("`dead_letters`", dead_letters) == name:
+            if dead_letters is None or dead_letters == self._name:
                 raise MisuseError("`max_attempts` requires `dead_letters`: name another queue")
             if type(max_attempts) is not int or not 0 < max_attempts <= LARGEST:
                 raise MisuseError(f"`max_attempts` must be a positive int: {max_attempts!r:.100}")
@@ -99,15 +103,16 @@ class Queue(SharedObject, Generic[V]):
         # If the item was read with fields that this code does not know, keep them.
         if unknown_fields := unknown_fields_of(self._cluster):
             data = unknown_fields.write(
-                self.name, key=None, coder=self._item, data=data, value=item
+                self._name, key=None, coder=self._item, data=data, value=item
             )
-        append_now = Objects.append.call(self.name, self.kind, data)
+        append_now = Objects.append.call(self._name, self.kind, data)
         command = append_now
         if delay_ms:
-            command = Objects.append_later.call(self.name, self.kind, data, delay_ms)
+            command = Objects.append_later.call(self._name, self.kind, data, delay_ms)
         # The size limit of an item is the same with and without a delay.
         await self._cluster.change(command, holding, sized_as=append_now)
 
+    @one_deadline
     async def pop(self, *, holding: HeldLock | None = None) -> V | None:
         """Remove and return the first item, or return None if the queue is empty.
 
@@ -188,7 +193,7 @@ class Queue(SharedObject, Generic[V]):
         return await receive_many_from(self._cluster, [self], limit, timeout)
 
     def _consumer(self, retry: Retry | None) -> Consumer[V]:
-        return Consumer(self._cluster, self.name, self.kind, self._item, retry)
+        return Consumer(self._cluster, self._name, self.kind, self._item, retry, self.name)
 
     async def copy(self, *, stale: bool = False, on_error: OnError = None) -> list[V]:
         """Return a snapshot of the ready items, in order. Delayed and taken items are omitted.
@@ -213,7 +218,7 @@ class Queue(SharedObject, Generic[V]):
         Args:
             stale: Allow a result that misses recent writes. This needs no quorum.
         """
-        return await self._cluster.read(Objects.stats.call(self.name, self.kind), stale=stale)
+        return await self._cluster.read(Objects.stats.call(self._name, self.kind), stale=stale)
 
     async def jobs(
         self, state: JobState | None = None, *, on_error: OnError = None
@@ -230,7 +235,7 @@ class Queue(SharedObject, Generic[V]):
         """
         jobs: list[JobInfo[V]] = []
         encoded_jobs: list[JobInfo[Any]] = await read_jobs(
-            self._cluster, self.name, self.kind, state
+            self._cluster, self._name, self.kind, state
         )
         async for job in paced(encoded_jobs):
             try:
@@ -252,7 +257,7 @@ class Queue(SharedObject, Generic[V]):
         """
         if isinstance(job, JobInfo) and job.id is None:
             return False
-        call = cancel_call(self.name, self.kind, job.id if isinstance(job, JobInfo) else job)
+        call = cancel_call(self._name, self.kind, job.id if isinstance(job, JobInfo) else job)
         return await self._cluster.change(call, holding)
 
     async def requeue_dead_letters(self, *, limit: int | None = None) -> int:
@@ -272,7 +277,7 @@ class Queue(SharedObject, Generic[V]):
             raise MisuseError(f"{self!r} was opened without `dead_letters`: pass that option")
         if limit is not None and (type(limit) is not int or limit < 0):
             raise MisuseError(f"`limit` must be a non-negative int, not {limit!r:.100}")
-        return await move_items(self._cluster, dead_letters, self.kind, self.name, limit)
+        return await move_items(self._cluster, dead_letters, self.kind, self._name, limit)
 
     async def delete_if_empty(self) -> bool:
         """Delete the queue atomically, unless it has a ready, delayed or taken item.
@@ -280,7 +285,7 @@ class Queue(SharedObject, Generic[V]):
         Returns:
             Whether it was empty or missing.
         """
-        return await self._cluster.change(Objects.delete_if_empty.call(self.name, self.kind))
+        return await self._cluster.change(Objects.delete_if_empty.call(self._name, self.kind))
 
     @cached_property
     def _popper(self) -> Popper[V]:

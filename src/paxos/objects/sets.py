@@ -7,6 +7,7 @@ from datetime import timedelta
 from typing import ClassVar, Generic, TypeVar
 
 from paxos._legacy.names import compatible
+from paxos.objects._deadlines import one_deadline
 from paxos.objects._machine.expiry import THERE
 from paxos.objects.base import SharedObject, paced
 from paxos.objects.cached import cached_property
@@ -29,6 +30,7 @@ class Set(SharedObject, Generic[V]):
 
     word: ClassVar[str] = "set"
 
+    @one_deadline
     async def add(
         self,
         item: V,
@@ -53,12 +55,13 @@ class Set(SharedObject, Generic[V]):
         key = await self._stored_key(item, to_store=True)
         # A set is stored as a dict whose values are all the placeholder `THERE`. Without a TTL,
         # adding is a compare-and-set from None, which means that the key is missing.
-        call = Objects.replace.call(self.name, self.kind, key, None, THERE)
+        call = Objects.replace.call(self._name, self.kind, key, None, THERE)
         if lifetime != PERMANENT:
             command = Objects.put_keeping if lifetime.keeps_ttl else Objects.put_for
-            call = command.call(self.name, self.kind, key, THERE, lifetime.ttl)
+            call = command.call(self._name, self.kind, key, THERE, lifetime.ttl)
         return await self._cluster.change(call, holding)
 
+    @one_deadline
     async def set_ttl(
         self, item: V, ttl: float | timedelta | None, *, holding: HeldLock | None = None
     ) -> bool:
@@ -71,6 +74,7 @@ class Set(SharedObject, Generic[V]):
         """
         return await self._set_ttl(await self._stored_key(item), ttl, holding)
 
+    @one_deadline
     async def ttl(self, item: V) -> float | None:
         """Return the seconds until an item expires, or None if it is permanent or missing.
 
@@ -78,6 +82,7 @@ class Set(SharedObject, Generic[V]):
         """
         return await self._time_left(await self._stored_key(item))
 
+    @one_deadline
     async def discard(self, item: V, *, holding: HeldLock | None = None) -> bool:
         """Remove an item, if it is present.
 
@@ -88,9 +93,10 @@ class Set(SharedObject, Generic[V]):
         Returns:
             Whether the item was present.
         """
-        call = Objects.remove.call(self.name, self.kind, await self._stored_key(item))
+        call = Objects.remove.call(self._name, self.kind, await self._stored_key(item))
         return await self._cluster.change(call, holding) is not None
 
+    @one_deadline
     async def contains(self, item: V, *, stale: bool = False) -> bool:
         """Return whether an item is in the set.
 
@@ -141,7 +147,8 @@ class Set(SharedObject, Generic[V]):
             prefix: Only items that start with this, which must be `str` or `bytes`. The node
                 filters them, so no others are sent.
             timeout: Raise `TimeoutError` after this many seconds without a change, even in an
-                outage. That ends the watch. By default, there is no limit.
+                outage. That ends the watch. By default, there is no limit. With 0, it yields only
+                what has already happened.
             on_error: Skip changes that cannot be decoded, and call this with each `DecodeError`.
                 By default, the first one is raised, which ends the watch.
         """

@@ -2,10 +2,12 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from itertools import chain
+from itertools import accumulate, chain
 from typing import Final, TypeAlias
 
-from paxos.errors import MisuseError, PaxosError
+from paxos.errors import MisuseError
+from paxos.heartbeat import NEVER
+from paxos.objects._query_polls import QueryPolls, fail
 from paxos.objects.records import RawChange, Watched
 
 MAX_BYTES: Final = 32_000
@@ -15,7 +17,15 @@ OVERHEAD_BYTES: Final = 16
 """The approximate size of one watched object in a poll, without its name, type and prefix."""
 
 MAX_POLLS: Final = 3
-"""How many polls may be in flight. Beyond that, a new poll is merged with the latest one."""
+"""How many small polls may be in flight. Beyond that, a new one is merged with the latest."""
+
+MERGE_INTERVAL: Final = 0.01
+"""The minimum seconds between merges, because a replaced poll stays on the node until it ends."""
+
+LARGE_BYTES: Final = MAX_BYTES // 4
+"""A poll of this size gets no more watchers, so that a busy one does not resend many idle ones."""
+
+CLOSED: Final = "the cluster was closed: watch inside its block"
 
 Changes: TypeAlias = list[RawChange] | None
 """The next changes of an object, or None if some have been dropped."""
@@ -32,9 +42,20 @@ class ChangePoller:
         self._pending: Group = {}
         self._polls: dict[asyncio.Task[None], Group] = {}
         self._is_scheduled = False
+        self._is_closed = False
+        self._merge_at = -NEVER
+        self._small_polls: dict[asyncio.Task[None], None] = {}
+        self.queries = QueryPolls()
+        """The polls that cannot be merged, because they do not ask for changes."""
+
+    def check_open(self) -> None:
+        """Raise `MisuseError` after `close`."""
+        if self._is_closed:
+            raise MisuseError(CLOSED)
 
     async def after(self, watched: Watched) -> Changes:
         """Wait for the next changes. Raises the error of a failed poll."""
+        self.check_open()
         waiter: asyncio.Future[Changes] = asyncio.get_running_loop().create_future()
         self._pending[waiter] = watched
         self._poll_soon()
@@ -42,13 +63,13 @@ class ChangePoller:
 
     async def close(self) -> None:
         """Stop polling, and raise `MisuseError` in all waiters."""
+        self._is_closed = True
         polls = dict(self._polls)
         for poll in polls:
             poll.cancel()
+        fail(chain(self._pending, *polls.values()), MisuseError(CLOSED))
+        await self.queries.close(MisuseError(CLOSED))
         await asyncio.gather(*polls, return_exceptions=True)
-        for waiter in chain(self._pending, *polls.values()):
-            if not waiter.done():
-                waiter.set_exception(MisuseError("the cluster was closed: watch inside its block"))
 
     def _poll_soon(self) -> None:
         """Schedule one poll for all watchers that arrive in this iteration of the event loop."""
@@ -58,35 +79,65 @@ class ChangePoller:
 
     def _poll_all(self) -> None:
         """Start polls for all pending watchers."""
+        loop = asyncio.get_running_loop()
+        small_polls = [poll for poll in self._small_polls if not poll.done()]
+        must_merge = len(small_polls) >= MAX_POLLS
+        if must_merge and loop.time() < self._merge_at:
+            loop.call_later(MERGE_INTERVAL, self._poll_all)
+            return
         self._is_scheduled = False
-        if len(self._polls) >= MAX_POLLS:
-            poll, group = self._polls.popitem()
-            poll.cancel()
-            self._pending = group | self._pending
-        for group in _split_by_size(self._pending):
-            poll = asyncio.create_task(self._poll(group))
-            self._polls[poll] = group
-            poll.add_done_callback(lambda ended: self._polls.pop(ended, None))
+        watchers = self._pending
         self._pending = {}
+        if must_merge:
+            self._merge_at = loop.time() + MERGE_INTERVAL
+            latest = small_polls[-1]
+            latest.cancel()
+            watchers = self._polls[latest] | watchers
+        try:
+            for group in _split_by_size(watchers):
+                self._start(group)
+        except Exception as error:  # noqa: BLE001 - the watchers raise it
+            fail(watchers, error)
+
+    def _start(self, group: Group) -> None:
+        poll = asyncio.create_task(self._poll(group))
+        self._polls[poll] = group
+        if not _is_large(group):
+            self._small_polls[poll] = None
+        poll.add_done_callback(self._forget)
+
+    def _forget(self, poll: asyncio.Task[None]) -> None:
+        del self._polls[poll]
+        self._small_polls.pop(poll, None)
 
     async def _poll(self, group: Group) -> None:
         """Poll for these watchers. Those without changes join the next poll."""
         try:
             changes_by_index = await self._fetch(list(group.values()))
-        except PaxosError as error:
-            for waiter in group:
-                if not waiter.done():
-                    waiter.set_exception(error)
+        except Exception as error:  # noqa: BLE001 - the watchers raise it
+            fail(group, error)
             return
+        idle: Group = {}
         for index, waiter in enumerate(group):
             if waiter.done():
                 continue  # it was cancelled
             if index in changes_by_index:
                 waiter.set_result(changes_by_index[index])
             else:
-                self._pending[waiter] = group[waiter]
-        if self._pending:
+                idle[waiter] = group[waiter]
+        if _is_large(idle):
+            self._start(idle)
+        elif idle:
+            self._pending |= idle
             self._poll_soon()
+
+
+def _size_of(watched: Watched) -> int:
+    return len(watched.name) + len(watched.kind) + len(watched.prefix) + OVERHEAD_BYTES
+
+
+def _is_large(group: Group) -> bool:
+    return any(size >= LARGE_BYTES for size in accumulate(map(_size_of, group.values())))
 
 
 def _split_by_size(watchers: Group) -> list[Group]:
@@ -100,5 +151,5 @@ def _split_by_size(watchers: Group) -> list[Group]:
             groups.append({})
             room = MAX_BYTES
         groups[-1][waiter] = watched
-        room -= len(watched.name) + len(watched.kind) + len(watched.prefix) + OVERHEAD_BYTES
+        room -= _size_of(watched)
     return groups

@@ -1,0 +1,158 @@
+"""How the tasks of one client wait for keys, queue items and query results.
+
+A few waiters get a long poll each, which transfers only what they ask for. The others sleep in the
+client. It follows the changes of their objects, and wakes only those whose keys are affected.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Generator, Hashable, Iterable
+from contextlib import ExitStack, contextmanager
+from functools import partial
+from itertools import chain
+from typing import Any, Final, NamedTuple, Protocol, TypeVar
+from weakref import WeakValueDictionary
+
+from msgspec.msgpack import encode
+
+from paxos.objects._deadlines import no_change
+from paxos.objects._query_polls import fail, wake
+from paxos.objects.machine import Objects
+from paxos.objects.records import Watched
+from paxos.objects.serializers import Timeout, check_seconds
+from paxos.objects.watch import ChangePoller
+from paxos.state_machine.application import Call
+
+R = TypeVar("R")
+
+MAX_OWN_POLLS: Final = 64
+"""While this many polls are in flight, further waiters for keys and items sleep in the client."""
+
+MAX_READS: Final = 128
+"""How many of those read at a time, so that other calls do not queue behind thousands."""
+
+MAX_RECEIVERS: Final = 64
+"""How many calls of `receive` compete for the same queues, because one item wakes them all."""
+
+NO_OBJECT: Final = "\0no object"
+"""A page of a missing object is the cheapest way to learn the number of the latest change."""
+
+
+class Subject(NamedTuple):
+    """A key on which the result of a query depends. None stands for all keys of the object."""
+
+    name: str
+    kind: str
+    key: bytes | None = None
+
+
+class _Client(Protocol):
+    poller: ChangePoller
+
+    async def read(self, call: Call[R]) -> R: ...
+    async def read_when_changed(self, call: Call[Any], known: bytes | None) -> bytes | None: ...
+
+
+class _Feed:
+    """The sleeping waiters of one object, and the task that follows its changes."""
+
+    def __init__(self, poller: ChangePoller, name: str, kind: str, number: int) -> None:
+        self.waiters: dict[bytes | None, dict[asyncio.Future[None], None]] = {}
+        self.task = asyncio.create_task(self._follow(poller, name, kind, number))
+
+    async def _follow(self, poller: ChangePoller, name: str, kind: str, number: int) -> None:
+        try:
+            while changes := await poller.after(Watched(name, kind, number, b"")):
+                number = changes[-1].number
+                keys = dict.fromkeys(change.key for change in changes)
+                if None in keys:  # the object was deleted
+                    break
+                for key in (None, *keys):
+                    wake(self.waiters.get(key, ()))
+        except Exception as error:  # noqa: BLE001 - the waiters raise it
+            fail(chain(*self.waiters.values()), error)
+        else:  # any key may have changed, so all read again, and start a new feed
+            wake(chain(*self.waiters.values()))
+
+
+class Waits:
+    """The waiters of one client."""
+
+    def __init__(self, cluster: _Client) -> None:
+        self._cluster = cluster
+        self._poller = cluster.poller
+        self._feeds: dict[tuple[str, str], _Feed] = {}
+        self._reads = asyncio.Semaphore(MAX_READS)
+        self._receivers = WeakValueDictionary[Hashable, asyncio.Semaphore]()
+
+    def receivers_of(self, queues: Hashable) -> asyncio.Semaphore:
+        """Return the semaphore at which the receivers of these queues take turns."""
+        return self._receivers.setdefault(queues, asyncio.Semaphore(MAX_RECEIVERS))
+
+    async def poll_query(
+        self,
+        key: Hashable,
+        ask: Callable[[bytes | None], Awaitable[bytes | None]],
+        known: bytes | None,
+        timeout: Timeout,
+    ) -> bytes | None:
+        """Long-poll with `ask`, once for all watchers of `key`. A timeout of 0 only reads."""
+        self._poller.check_open()
+        if known is not None and check_seconds(timeout) != 0:
+            return await self._poller.queries.result((key, known), partial(ask, known))
+        async with self._reads:
+            result = await ask(None)
+        if result == known:
+            raise no_change(0)
+        return result
+
+    async def poll_keys(
+        self, call: Call[Any], known: bytes, subjects: Iterable[Subject]
+    ) -> bytes | None:
+        """Return the encoded result of a query if it is not `known`. After None, call again."""
+        self._poller.check_open()
+        if len(self._poller.queries) < MAX_OWN_POLLS:
+            # It is not shared, because the result of an earlier poll may predate this call.
+            send = partial(self._cluster.read_when_changed, call, known)
+            return await self._poller.queries.result(object(), send)
+        changed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        with ExitStack() as stack:
+            stack.callback(changed.cancel)  # or asyncio would log an error that came too late
+            async with self._reads:
+                distinct = dict.fromkeys(subjects)
+                # Subscribe first, so that each change is either read or reported.
+                number = 0 if all(map(self._feed_of, distinct)) else await self._latest_change()
+                self._poller.check_open()
+                for subject in distinct:
+                    stack.enter_context(self._subscribed(changed, subject, number))
+                result = encode(await self._cluster.read(call))
+            if result != known:
+                return result
+            await changed
+        return None
+
+    async def _latest_change(self) -> int:
+        page = await self._cluster.read(Objects.page.call(NO_OBJECT, "", 0, 0))
+        return 0 if page is None else page.number
+
+    def _feed_of(self, subject: Subject) -> _Feed | None:
+        feed = self._feeds.get((subject.name, subject.kind))
+        return None if feed is None or feed.task.done() else feed
+
+    @contextmanager
+    def _subscribed(
+        self, waiter: asyncio.Future[None], subject: Subject, number: int
+    ) -> Generator[None]:
+        """Wake a waiter when its subject changes. A new feed starts after the change `number`."""
+        name, kind, key = subject
+        feed = self._feed_of(subject) or _Feed(self._poller, name, kind, number)
+        self._feeds[name, kind] = feed
+        feed.waiters.setdefault(key, {})[waiter] = None
+        try:
+            yield
+        finally:
+            del feed.waiters[key][waiter]
+            if not feed.waiters[key]:
+                del feed.waiters[key]
+            if not feed.waiters and self._feeds.get((name, kind)) is feed:
+                feed.task.cancel()
+                del self._feeds[name, kind]
