@@ -5,6 +5,8 @@ from collections.abc import Awaitable, Callable, Hashable, Iterable
 from dataclasses import dataclass, field
 from typing import Any, Final, TypeAlias
 
+from paxos.objects._turns import Turns
+
 MAX_IN_FLIGHT: Final = 768
 """Further polls wait for a turn. A node stops reading from a client with 1,024 pending requests."""
 
@@ -24,7 +26,7 @@ class QueryPolls:
 
     def __init__(self) -> None:
         self._polls: dict[Hashable, _Poll] = {}
-        self._turns = asyncio.Semaphore(MAX_IN_FLIGHT)
+        self._turns = Turns(MAX_IN_FLIGHT)
 
     def __len__(self) -> int:
         return len(self._polls)

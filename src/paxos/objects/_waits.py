@@ -16,6 +16,7 @@ from msgspec.msgpack import encode
 
 from paxos.objects._deadlines import no_change
 from paxos.objects._query_polls import fail, wake
+from paxos.objects._turns import Turns
 from paxos.objects.machine import Objects
 from paxos.objects.records import Watched
 from paxos.objects.serializers import Timeout, check_seconds
@@ -81,12 +82,12 @@ class Waits:
         self._cluster = cluster
         self._poller = cluster.poller
         self._feeds: dict[tuple[str, str], _Feed] = {}
-        self._reads = asyncio.Semaphore(MAX_READS)
-        self._receivers = WeakValueDictionary[Hashable, asyncio.Semaphore]()
+        self._reads = Turns(MAX_READS)
+        self._receivers = WeakValueDictionary[Hashable, Turns]()
 
-    def receivers_of(self, queues: Hashable) -> asyncio.Semaphore:
+    def receivers_of(self, queues: Hashable) -> Turns:
         """Return the semaphore at which the receivers of these queues take turns."""
-        return self._receivers.setdefault(queues, asyncio.Semaphore(MAX_RECEIVERS))
+        return self._receivers.setdefault(queues, Turns(MAX_RECEIVERS))
 
     async def poll_query(
         self,

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager, nullcontext, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Final, Generic, TypeVar
@@ -17,6 +17,7 @@ from paxos.heartbeat import NEVER
 from paxos.objects._deadlines import CONFIRM_TIMEOUT, now
 from paxos.objects._machine.batches import MAX_BATCH
 from paxos.objects._machine.store import LARGEST
+from paxos.objects._turns import Turns
 from paxos.objects._waits import Subject
 from paxos.objects.client import ObjectClient
 from paxos.objects.handles import ReceivedJob
@@ -306,15 +307,15 @@ class Receiver(Generic[V]):
             if has_turn:
                 turns.release()
 
-    async def _wait_for_turn(self, turns: asyncio.Semaphore) -> bool:
+    async def _wait_for_turn(self, turns: Turns) -> bool:
         """Return False at the deadline. The call then tries once without a turn."""
-        if not turns.locked():
-            return await turns.acquire()
+        limit = nullcontext() if turns.free else self._idling(self._deadline)
         try:
-            async with self._idling(self._deadline):
-                return await turns.acquire()
+            async with limit:
+                await turns.acquire()
         except TimeoutError:
             return False
+        return True
 
     @asynccontextmanager
     async def _idling(self, until: float) -> AsyncGenerator[None]:
