@@ -7,6 +7,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
+from paxos import durable
 from paxos._legacy.names import compatible
 from paxos.durable.disk import Directory, real_disk
 from paxos.engine.identity import SLOTS_A_SECOND
@@ -16,9 +17,11 @@ from paxos.runtime._bootstrap.first_start import (
     BOOTSTRAP_DIR,
     check_unused,
     forget_unjoined,
+    inspect_bootstrap,
     prepare,
 )
 from paxos.runtime._bootstrap.from_backup import BACKUP
+from paxos.runtime._bootstrap.protocol import decode_record
 from paxos.runtime._private_files import for_owner_only
 from paxos.runtime.cluster_file import Cluster
 from paxos.state_machine.snapshots import CHUNK_BYTES
@@ -80,13 +83,45 @@ def restore(
     return metadata
 
 
+def rename_restored(cluster: Cluster, node_id: str, data_dir: Path | str) -> None:
+    """Give another ID to the only member of a restored cluster, before its first start.
+
+    This call blocks. If it is interrupted, the node may ask you to repeat the restore.
+
+    Args:
+        cluster: The restored cluster, with the new ID as its only initial member.
+        node_id: The new ID.
+        data_dir: The directory that `restore` has prepared.
+
+    Raises:
+        MisuseError: The directory was not restored for a single member, or the node has run.
+        StorageError: The disk failed, or the node is running.
+    """
+    data_dir = Path(data_dir)
+    bootstrap_dir = data_dir / BOOTSTRAP_DIR
+    refusal = MisuseError(
+        f"cannot rename the node in {data_dir}: that works only for the single member of a "
+        "restored cluster, before its first start"
+    )
+    is_alone = cluster.initial_configuration.quorums.members == (node_id,)
+    if not is_alone or inspect_bootstrap(data_dir) is None:
+        raise refusal
+    with durable.open(bootstrap_dir, cluster=cluster.name) as store:
+        record = decode_record(store.state)
+        if not record.state or record.plan is not None or len(record.initial_members) != 1:
+            raise refusal
+        with Directory(real_disk(), bootstrap_dir) as directory:
+            directory.remove(durable.STATE_FILE)
+    prepare(cluster, node_id, data_dir, state=record.state, first_slot=record.first_slot)
+
+
 def _check_new_cluster(metadata: LogBackup, cluster: Cluster, node_id: str) -> None:
     cluster.require_log()
     if cluster.name == metadata.cluster:
         raise MisuseError(
-            f"a restored cluster cannot reuse the name {metadata.cluster}: write another name into "
-            f'cluster.toml, such as cluster = "{metadata.cluster}-2". Otherwise, clients and nodes '
-            "of the lost cluster would mistake it for theirs"
+            f"a restored cluster cannot reuse the name {metadata.cluster}: stop all old nodes, "
+            f'and write another name into cluster.toml, such as cluster = "{metadata.cluster}-2". '
+            "Otherwise, clients and nodes of the lost cluster would mistake it for theirs"
         )
     if cluster.require(node_id) in cluster.joining:
         raise MisuseError(
