@@ -56,7 +56,7 @@ async def test_backing_up_a_data_directory_needs_its_state_machine_class(
     own = shop.root / "own.py"
     own.write_text("from runtime.log_loopback import Ledger\n")
     assert main(["backup", file, "--data-dir", directory, "--with", f"{own}:Ledger"]) == 0
-    assert "Commands that only other nodes had are missing" in capsys.readouterr().out
+    assert "no acknowledged write is missing" in capsys.readouterr().out
 
 
 @pytest.mark.parametrize(
@@ -64,6 +64,7 @@ async def test_backing_up_a_data_directory_needs_its_state_machine_class(
     [
         (["--data-dir", ".", "--node", "A"], "a data directory belongs to a single node"),
         (["--with", "own.py:Own"], "a running node already has its state machine class"),
+        (["--salvage"], "name it with --data-dir"),
         (["--data-dir", "."], "is not the data directory of a log node"),
     ],
 )

@@ -18,6 +18,7 @@ import pytest
 from deploy.hosts import ADMIN, TIMEOUT, Hosts, Settings, poll
 from docs.manual import advice_in, blocks_of, commands_in
 from docs.pages import ROOT
+from paxos.durable.store import STATE_FILE
 from paxos.runtime import find_cluster
 from runtime.loopback import free_addresses
 
@@ -48,6 +49,8 @@ BACK_UP, CRONTAB = section("Create a backup")
 (PIPES,) = section("Pipes")
 RESTORE, START_RESTORED = section("Restore")
 (RECOVER,) = section("Recover from a data directory")
+(MERGE,) = section("Merge several directories")
+(SALVAGE,) = section("Salvage a damaged directory")
 ACCESS, CERTS = section("Set up a new cluster")
 CREATE_TOKEN, USE_TOKEN = section("Give a client a token")
 (REVOKE,) = section("Revoke a token")
@@ -235,6 +238,22 @@ def test_recover_from_a_data_directory_as_a_failed_backup_advises(hosts):
     hosts.run(RECOVER, "A")
     shutil.copy(hosts.path("A", "shop.backup"), hosts.path(ADMIN))
     restore(hosts)
+
+
+def test_merge_several_directories(stopped):
+    for node in "AB":
+        shutil.copytree(stopped.data_dir(node), stopped.path(ADMIN, f"shop-{node}"))
+    assert "no acknowledged write is missing" in stopped.attempt(MERGE).stdout
+    restore(stopped)
+
+
+def test_salvage_a_damaged_directory_as_a_failed_backup_advises(stopped):
+    directory = shutil.copytree(stopped.data_dir("A"), stopped.path(ADMIN, "shop-A"))
+    with (directory / STATE_FILE).open("r+b") as file:
+        file.write(bytes(512))
+    assert "--salvage" in stopped.refusal(RECOVER)
+    assert "the header is damaged" in stopped.attempt(SALVAGE).stdout
+    restore(stopped)
 
 
 # Access control.

@@ -85,6 +85,6 @@ async def test_without_a_quorum_a_data_directory_can_still_be_backed_up(
     log_of_three: LogLoopback, tmp_path: Path
 ) -> None:
     async with log_of_three.serve("A"):
-        with pytest.raises(UnreachableError, match="back up each remaining data directory"):
+        with pytest.raises(UnreachableError, match="for each remaining data directory"):
             await create_backup(log_of_three.cluster, tmp_path / "backup", timeout=0.5)
     assert not (tmp_path / "backup").exists()

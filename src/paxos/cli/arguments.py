@@ -438,8 +438,9 @@ def _add_backup_commands(commands: Subparsers) -> None:
     text = "the backup file, which is replaced if it exists; - is standard output"
     _add(backup, "FILE", text, type=file_to_write)
     _add(backup, "--node ID", "take the state from this node (default: any node)")
-    text = "read the state from a data directory instead; its node may be running or stopped"
-    _add(backup, "--data-dir DIR", text, type=file_name)
+    text = "read the data directory of a running or stopped node instead; repeat to merge several"
+    _add(backup, "--data-dir DIR", text, type=file_name, action="append")
+    _add_flag(backup, "--salvage", "with --data-dir: save what can be verified in spite of damage")
     text = "with --data-dir: the class of your state machine, such as shop.py:Inventory"
     _add(backup, "--with FILE.py:CLASS", text, dest="own")
     text = "how long to wait for the node's snapshot (default: 300)"

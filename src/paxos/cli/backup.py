@@ -13,7 +13,7 @@ from paxos.cli.output import OK, Answer, Output, name_of_file
 from paxos.cli.status import cluster_of, with_node_ids
 from paxos.errors import MisuseError
 from paxos.proof.rules.own_code import imported
-from paxos.runtime._backup.create import create_backup, create_backup_from_dir, machine_in
+from paxos.runtime._backup.create import create_backup, machine_in, rescue
 from paxos.runtime._backup.format import File, LogBackup, read_backup
 from paxos.runtime._bootstrap.restore import restore
 from paxos.runtime.cluster_file import read_cluster_file
@@ -23,28 +23,42 @@ from paxos.state_machine.replica import Make
 
 
 def backup(options: argparse.Namespace, out: Output) -> Answer:
-    """Back up a running cluster, or one node's data directory."""
+    """Back up a running cluster, or the data directories of its nodes."""
+    if options.data_dir:
+        return _back_up_directories(options, out)
+    if options.own is not None:  # the value of --with
+        raise MisuseError("a running node already has its state machine class: omit --with")
+    if options.salvage:
+        raise MisuseError("--salvage reads a damaged data directory: name it with --data-dir")
+    cluster = cluster_of(options)
+    if options.node:
+        cluster = with_node_ids(cluster)
     file = options.file
-    data_dir = options.data_dir
-    user_class = options.own  # the value of --with
-    if data_dir is None:
-        if user_class is not None:
-            raise MisuseError("a running node already has its state machine class: omit --with")
-        cluster = cluster_of(options)
-        if options.node:
-            cluster = with_node_ids(cluster)
-        info = asyncio.run(
-            create_backup(cluster, file, node_id=options.node, timeout=options.timeout)
-        )
-    else:
-        if options.node is not None:
-            raise MisuseError("a data directory belongs to a single node: omit --node")
-        machine = _machine_named(machine_in(data_dir), data_dir, user_class)
-        info = create_backup_from_dir(data_dir, file, machine)
+    info = asyncio.run(create_backup(cluster, file, node_id=options.node, timeout=options.timeout))
     out.print(f"Wrote {name_of_file(file)}: {_summary(info)}")
-    if data_dir is not None:
-        out.print(_warning(info))
     return OK, _as_json(info)
+
+
+def _back_up_directories(options: argparse.Namespace, out: Output) -> Answer:
+    if options.node is not None:
+        raise MisuseError("a data directory belongs to a single node: omit --node")
+    data_dirs: list[Path] = options.data_dir
+    name, data_dir = max((machine_in(path), path) for path in data_dirs)  # some may have no name
+    machine = _machine_named(name, data_dir, options.own)
+    result = rescue(data_dirs, options.file, machine, salvage=options.salvage)
+    info = result.backup
+    out.print(f"Wrote {name_of_file(options.file)}: {_summary(info)}")
+    for warning in result.warnings():
+        out.print(warning)
+    if result.has_quorum:
+        out.print("This is a quorum: no acknowledged write is missing, unless you gave an old copy")
+    if info.undecided:
+        out.print(_undecided(info))
+    return OK, _as_json(info) | {
+        "has_quorum": result.has_quorum,
+        "damage": result.damage,
+        "known_below": result.known_below,
+    }
 
 
 def restore_node(options: argparse.Namespace, out: Output) -> Answer:
@@ -55,6 +69,7 @@ def restore_node(options: argparse.Namespace, out: Output) -> Answer:
     cluster = read_cluster_file(options.cluster)
     info = restore(file, cluster, node_id, data_dir)
     out.print(f'Created data directory {data_dir} for node {node_id} of cluster "{cluster.name}"')
+    out.print(f'Stop all nodes of "{info.cluster}" first, or both clusters will accept writes')
     others = sorted(cluster.addresses.keys() - cluster.joining - {node_id})
     if others:
         out.print(f"Restore {', '.join(others)} from the same file, then start all nodes")
@@ -69,7 +84,7 @@ def show(file: File, out: Output) -> Answer:
     out.print(f"taken    {taken}, from node {info.node_id}")
     out.print(f"machine  {info.machine}, version {version_text(info.active_version)}")
     if info.undecided:
-        out.print(_warning(info))
+        out.print(f"{_undecided(info)}. Commands that only lost nodes had are missing")
     return OK, _as_json(info)
 
 
@@ -77,17 +92,9 @@ def _summary(info: LogBackup) -> str:
     return f'all slots below {info.chosen_below} of cluster "{info.cluster}", {info.size} bytes'
 
 
-def _warning(info: LogBackup) -> str:
-    """Warn that a backup of one data directory may lack entries, or include unchosen ones."""
-    text = (
-        f"This backup contains only the state of node {info.node_id}. Commands that only other "
-        "nodes had are missing, even if they were acknowledged. If other data directories "
-        "survive, back them up too, and restore the backup with the highest slot"
-    )
-    if info.undecided:
-        entries = f"last {info.undecided} entries" if info.undecided > 1 else "last entry"
-        text += f". It includes the {entries}, which may never have been chosen"
-    return text
+def _undecided(info: LogBackup) -> str:
+    entries = f"last {info.undecided} entries" if info.undecided > 1 else "last entry"
+    return f"It includes the {entries}, which may never have been chosen"
 
 
 def _as_json(info: LogBackup) -> dict[str, Any]:

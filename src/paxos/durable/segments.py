@@ -24,7 +24,7 @@ Invariant
 """
 
 import struct
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from hashlib import blake2b
 from pathlib import Path
@@ -124,6 +124,12 @@ def decode_header(path: Path, sector: bytes, owner: Owner, number: int, segment_
     return int(serial)
 
 
+def owner_in(header: bytes) -> Owner:
+    """Return the owner that a segment's header names. Its checksum must be good."""
+    *_, cluster, node_id, incarnation = _HEADER.unpack_from(header, _CHECKSUM.size)
+    return Owner(cluster.decode(), node_id.decode(), incarnation.decode())
+
+
 def sectors_for(length: int) -> int:
     """Return how many sectors a batch of `length` bytes takes: at least one."""
     return max(1, (length + PAYLOAD_BYTES - 1) // PAYLOAD_BYTES)
@@ -174,6 +180,16 @@ def read_batches(
             offset = end
         serial += 1
     return offset, serial
+
+
+def intact_batches(image: bytes, salt: int) -> Iterator[tuple[int, int, bytes]]:
+    """Yield the offset, serial and payload of each complete batch, even after a damaged one."""
+    found: dict[int, bytes] = {}
+    for offset in range(SECTOR_BYTES, len(image), SECTOR_BYTES):
+        _, serial, *_ = _SECTOR.unpack_from(image, offset)
+        read_batches(image, offset, serial, salt, found.__setitem__, until=serial + 1)
+        if found:
+            yield offset, serial, found.pop(offset)
 
 
 def piece_of(sectors: bytes, salt: int, offset: int, length: int) -> tuple[bytes, int | None]:

@@ -9,7 +9,7 @@ snapshot is atomic.
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from hashlib import blake2b
 from typing import NamedTuple
@@ -68,6 +68,12 @@ def _offset_of(block: int) -> int:
 
 def _salt(header: bytes, block: int) -> int:
     return crc32(block.to_bytes(8, "big"), crc32(header))
+
+
+def unchecked_blocks(read_at: Callable[[int, int], bytes], size: int) -> Iterator[bytes]:
+    """Yield the stream of a file, ignoring its header and checksums. Verify its digest instead."""
+    for block, start in enumerate(range(0, size, BLOCK_BYTES)):
+        yield read_at(_offset_of(block) + _CHECKSUM.size, min(BLOCK_BYTES, size - start))
 
 
 class SnapshotWriter:

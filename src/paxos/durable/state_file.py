@@ -299,3 +299,24 @@ def recover(first: SlotReading, second: SlotReading) -> Recovery:
     )
     row = next(row for row in TABLE if row.when(evidence))
     return Recovery(row, newest, torn=row.sound and evidence.later > 0)
+
+
+def salvage(slots: bytes, slot_bytes: int) -> tuple[bytes, bool] | None:
+    """Return the newest state whose own sectors are good, and whether no later one was saved.
+
+    A node must never start from this state. It is only for rescuing data.
+    """
+    slots = slots.ljust(2 * slot_bytes, b"\0")
+    images = (slots[:slot_bytes], slots[slot_bytes : 2 * slot_bytes])
+    found: list[tuple[int, int, bytes]] = []
+    for slot, image in enumerate(images):
+        state, _ = decode_slot(image)
+        sectors = max(1, (len(state) + _PAYLOAD_BYTES - 1) // _PAYLOAD_BYTES)
+        used = read_slot(image[: sectors * SECTOR_BYTES], slot)
+        if used.is_whole:
+            found.append((max(used.serials), slot, state))
+    if not found:
+        return None
+    serial, slot, state = max(found)
+    other = read_slot(images[1 - slot], 1 - slot)
+    return state, any(other_serial < serial for other_serial in other.serials)

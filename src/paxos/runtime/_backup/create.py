@@ -1,26 +1,28 @@
-"""Creating a backup from a running cluster or from the data directory of one node."""
+"""Creating a backup from a running cluster or from the data directories of its nodes."""
 
 from __future__ import annotations
 
 import asyncio
+import errno
+import logging
 import os
 import secrets
 import ssl
 import time
-from collections.abc import Generator, Iterator
-from contextlib import ExitStack, contextmanager
+from collections.abc import Generator, Iterator, Sequence
+from contextlib import AsyncExitStack, ExitStack, contextmanager
+from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Final, TypeVar
 
 from paxos._legacy.names import compatible
+from paxos.durable.disk import Directory, real_disk
 from paxos.durable.errors import CorruptError, StorageError
 from paxos.durable.segment_files import Manifest, is_of_a_log
-from paxos.durable.store import STATE_FILE, inspect
-from paxos.engine.catch_up import catch_up
+from paxos.durable.store import STATE_FILE
 from paxos.engine.rpc import SnapshotPart
 from paxos.errors import FaultError, MisuseError
-from paxos.log.slots import LogState
-from paxos.messages import NOTHING_ACCEPTED
 from paxos.runtime._backup.format import (
     BackupError,
     File,
@@ -30,8 +32,10 @@ from paxos.runtime._backup.format import (
     write_backup,
     write_stream,
 )
+from paxos.runtime._backup.merge import merge, require_one_cluster
 from paxos.runtime._backup.scratch import scratch_dir
-from paxos.runtime._data_dir.machine import machine_for
+from paxos.runtime._backup.survivor import Survivor, newest_state
+from paxos.runtime._data_dir.machine import machine_for_entries
 from paxos.runtime._private_files import for_owner_only
 from paxos.runtime.cluster_file import Cluster
 from paxos.runtime.errors import UnreachableError
@@ -39,10 +43,9 @@ from paxos.runtime.log_client import DEFAULT_TIMEOUT, LogClient
 from paxos.state_machine.application import StateMachine, UnknownCommandError, name_of
 from paxos.state_machine.replica import Make, Replica
 from paxos.state_machine.sessions import DEFAULT_LIMITS, SessionLimits
-from paxos.state_machine.snapshots import APPLIED_BELOW, CHUNK_BYTES, Digest, decode_description
-from paxos.store import LogStore, open_log_store
+from paxos.state_machine.snapshots import APPLIED_BELOW, Digest, decode_description
+from paxos.store import open_log_store
 from paxos.store.anchor import decode_anchor
-from paxos.store.archive import Archive
 
 SNAPSHOT_TIMEOUT: Final = 300.0
 """The default timeout for a node to take a snapshot, in seconds."""
@@ -51,6 +54,14 @@ MAX_COPIES: Final = 10
 """The maximum number of attempts to get a consistent copy of a data directory."""
 
 PIECE_BYTES: Final = 64 << 10
+
+MAX_DAMAGE_SHOWN: Final = 10
+
+SALVAGE_ADVICE: Final = (
+    "If no intact copy is left, add --salvage (or salvage=True) to save what can be verified"
+)
+
+log = logging.getLogger("paxos.runtime")
 
 M = TypeVar("M", bound=StateMachine)
 
@@ -67,6 +78,7 @@ async def create_backup(
     node_id: str | None = None,
     tls: ssl.SSLContext | None = None,
     timeout: float = SNAPSHOT_TIMEOUT,
+    client: LogClient | None = None,
 ) -> LogBackup:
     """Back up a running cluster without interrupting it.
 
@@ -78,6 +90,7 @@ async def create_backup(
         node_id: The node that takes the snapshot. By default, any node.
         tls: A client context that overrides `[tls]` in the cluster file.
         timeout: Seconds that the node may take to create the snapshot.
+        client: An open client to use, such as one from `LogServer.client`, which needs no socket.
 
     Returns:
         The backup's metadata.
@@ -90,7 +103,9 @@ async def create_backup(
     """
     if not cluster.is_log:
         raise MisuseError("this is a single-decision cluster: only a log has backups")
-    async with LogClient(cluster, tls=tls) as client:
+    async with AsyncExitStack() as stack:
+        if client is None:
+            client = await stack.enter_async_context(LogClient(cluster, tls=tls))
         try:
             # This read is linearizable, so the slots below cover all acknowledged commands.
             applied_below = await client.ask(APPLIED_BELOW, timeout=min(timeout, DEFAULT_TIMEOUT))
@@ -101,8 +116,8 @@ async def create_backup(
             ) from error
         except UnreachableError as error:
             raise UnreachableError(
-                f"{error}. Start the missing nodes. If too many disks are lost, back up each "
-                "remaining data directory: `paxos backup --data-dir DIR FILE`"
+                f"{error}. Start the missing nodes. If too many disks are lost, run `paxos backup "
+                "--data-dir DIR FILE`, with one --data-dir for each remaining data directory"
             ) from error
         if node_id is None:
             return await _fetch(client, cluster, file, applied_below, timeout)
@@ -171,8 +186,11 @@ def machine_in(data_dir: Path) -> str:
 
     Raises `MisuseError` if the directory does not belong to a log node.
     """
-    state = inspect(data_dir).state
-    if state is None or not is_of_a_log(state):
+    state = b""
+    if (data_dir / STATE_FILE).is_file():
+        with Directory(real_disk(), data_dir) as directory:
+            state, _ = newest_state(directory)
+    if not is_of_a_log(state):
         raise MisuseError(f"{data_dir} is not the data directory of a log node: check the path")
     manifest = Manifest.decode(data_dir, state)
     return decode_anchor(data_dir, manifest.label).machine
@@ -180,7 +198,12 @@ def machine_in(data_dir: Path) -> str:
 
 @compatible
 def create_backup_from_dir(
-    data_dir: Path | str, file: File, make: Make[M], *, sessions: SessionLimits = DEFAULT_LIMITS
+    data_dir: Path | str | Sequence[Path | str],
+    file: File,
+    make: Make[M],
+    *,
+    sessions: SessionLimits = DEFAULT_LIMITS,
+    salvage: bool = False,
 ) -> LogBackup:
     """Back up a node's data directory, whether or not the node is running. This call blocks.
 
@@ -189,71 +212,141 @@ def create_backup_from_dir(
 
     The backup includes the last entries that the node voted for, even if they are not known to be
     chosen, because omitting them could lose acknowledged commands. `LogBackup.undecided` counts
-    them. Commands that only other nodes accepted are missing.
+    them. Commands that only other nodes accepted are missing. With several directories or with
+    `salvage`, what may be missing is logged as a warning.
 
     Args:
-        data_dir: The node's data directory.
+        data_dir: The node's data directory, or a list of directories of one cluster to merge.
         file: A path or an open binary stream.
         make: Creates the state machine, as in `serve_log`.
         sessions: The session limits, used if the directory has no snapshot that records them.
+        salvage: Save the newest state that can be verified, even if a directory is damaged. Stop
+            the nodes first, because their directories are then read without a copy.
 
     Returns:
         The backup's metadata.
 
     Raises:
         BackupError: The directory is damaged, or the file cannot be written.
-        MisuseError: `data_dir` is not a data directory of this state machine, or `file` is a
-            terminal or an existing file that is not a backup.
+        MisuseError: `data_dir` is not a data directory of this state machine, the directories
+            belong to different clusters, or `file` is a terminal or an existing file that is not
+            a backup.
     """
-    with _copied(Path(data_dir), regular_path(file)) as store:
-        make = machine_for(store, Path(data_dir), make)
-        limits = _limits_of(store) or sessions
-        replica = Replica(make, limits=limits, window=store.window)
+    paths = [data_dir] if isinstance(data_dir, str | os.PathLike) else data_dir
+    result = rescue([Path(path) for path in paths], file, make, sessions=sessions, salvage=salvage)
+    if salvage or len(paths) > 1:
+        for warning in result.warnings():
+            log.warning("%s", warning)
+    return result.backup
+
+
+@dataclass(frozen=True)
+class Rescue:
+    """A backup of data directories, and what it may lack."""
+
+    backup: LogBackup
+    has_quorum: bool
+    damage: list[str]
+    known_below: int
+    """The directories show that the log had reached this slot."""
+
+    def warnings(self) -> list[str]:
+        """Describe the damage, and what may be missing."""
+        lines = self.damage[:MAX_DAMAGE_SHOWN]
+        if len(self.damage) > len(lines):
+            lines.append(f"{len(self.damage) - len(lines)} more places are damaged")
+        if self.has_quorum:
+            return lines
+        saved_below = self.backup.chosen_below
+        if saved_below < self.known_below:
+            lines.append(f"Slots {saved_below} to {self.known_below - 1} could not be recovered")
+        lines.append(
+            "Acknowledged writes may be missing, because this is not a quorum of intact data "
+            "directories. Commands that only other nodes had are missing. If other directories "
+            "survive, merge them all into one backup: repeat --data-dir"
+        )
+        return lines
+
+
+def rescue(
+    data_dirs: Sequence[Path],
+    file: File,
+    make: Make[M],
+    *,
+    sessions: SessionLimits = DEFAULT_LIMITS,
+    salvage: bool = False,
+) -> Rescue:
+    """Like `create_backup_from_dir`, but also return what the backup may lack."""
+    if not data_dirs:
+        raise MisuseError("there is nothing to back up: pass at least one data directory")
+    with ExitStack() as stack:
+        survivors = [stack.enter_context(_read(path, file, salvage=salvage)) for path in data_dirs]
+        furthest = max(survivors, key=lambda survivor: survivor.end)
+        anchor = furthest.anchor
+        make = machine_for_entries(anchor.machine, furthest.entries(), furthest.path, make)
+        limits = _limits_of(survivors) or sessions
+        new_replica = partial(Replica[M], make, limits=limits, window=anchor.window)
+        replica = new_replica()
         machine_name = name_of(replica.machine)
-        if store.machine not in {machine_name, ""}:  # empty if the node has never run
-            raise MisuseError(
-                f"{data_dir} holds the state of {store.machine}, not of {machine_name}"
+        for survivor in survivors:
+            stored = survivor.anchor.machine
+            if stored not in {machine_name, ""}:  # empty if the node has never run
+                raise MisuseError(
+                    f"{survivor.path} holds the state of {stored}, not of {machine_name}"
+                )
+        require_one_cluster(survivors, new_replica)
+        merged = merge(survivors, replica)
+        damage = [line for survivor in survivors for line in survivor.damage]
+        if damage and not replica.applied_below:
+            raise BackupError(
+                "no backup was written, because neither a snapshot nor the start of the log is "
+                f"intact: {damage[0]}. Add another data directory, or use an earlier backup"
             )
-        catch_up(replica, store, Archive(store).stored_chunks(CHUNK_BYTES))
-        undecided = _apply_votes(replica, store.state)
         metadata = LogBackup(
-            cluster=store.owner.cluster,
-            node_id=store.owner.node_id,
+            cluster=furthest.owner.cluster,
+            node_id=furthest.owner.node_id,
             machine=machine_name,
             taken_at=int(time.time()),
             chosen_below=replica.applied_below,
-            undecided=undecided,
+            undecided=merged.undecided,
             active_version=replica.machine.active_version,
             limits=replica.limits,
         )
-        return write_backup(file, metadata, replica.machine.snapshot())
+        backup = write_backup(file, metadata, replica.machine.snapshot())
+    return Rescue(backup, merged.has_quorum, damage, furthest.end)
 
 
-def _limits_of(store: LogStore) -> SessionLimits | None:
-    snapshot = store.snapshot
-    return None if snapshot is None else decode_description(snapshot.description).limits
-
-
-def _apply_votes(replica: Replica[M], state: LogState[bytes]) -> int:
-    """Apply the accepted entries after the last known chosen one, and return their number."""
-    known_below = replica.applied_below
-    while True:
-        vote = state.vote(replica.applied_below)
-        if vote is NOTHING_ACCEPTED:
-            return replica.applied_below - known_below
-        replica.apply(replica.applied_below, vote.value)
+def _limits_of(survivors: Sequence[Survivor]) -> SessionLimits | None:
+    for survivor in survivors:
+        if survivor.anchor.snapshot is not None:
+            return decode_description(survivor.anchor.snapshot.description).limits
+    return None
 
 
 @contextmanager
-def _copied(data_dir: Path, backup_path: Path | None) -> Generator[LogStore]:
-    """Open a copy of a data directory, next to `backup_path` or else in the temporary directory.
+def _read(data_dir: Path, file: File, *, salvage: bool) -> Generator[Survivor]:
+    """Read a data directory. Without `salvage`, a node must be able to start from its copy."""
+    if not (data_dir / STATE_FILE).is_file():
+        raise MisuseError(f"{data_dir} is not the data directory of a node: check the path")
+    with ExitStack() as stack:
+        path = data_dir if salvage else stack.enter_context(_copied(data_dir, regular_path(file)))
+        directory = stack.enter_context(Directory(real_disk(), path))
+        survivor = Survivor(directory, data_dir)
+        if survivor.damage and not salvage:
+            raise BackupError(
+                f"no backup was written, because {survivor.damage[0]}. {SALVAGE_ADVICE}"
+            )
+        yield survivor
+
+
+@contextmanager
+def _copied(data_dir: Path, backup_path: Path | None) -> Generator[Path]:
+    """Yield a sound copy of a directory, next to `backup_path` or else in the temporary directory.
 
     A running node may replace its snapshot during the copy. In that case, copy again.
     """
     from tempfile import gettempdir  # noqa: PLC0415 - it is slow to import
 
-    if not (data_dir / STATE_FILE).is_file():
-        raise MisuseError(f"{data_dir} is not the data directory of a node: check the path")
     for attempt in range(1, MAX_COPIES + 1):
         with ExitStack() as stack:
             try:
@@ -266,16 +359,22 @@ def _copied(data_dir: Path, backup_path: Path | None) -> Generator[LogStore]:
                 ) from error
             try:
                 _copy(data_dir, scratch)
-                store = open_log_store(scratch)
+                open_log_store(scratch).close()
             except (StorageError, FileNotFoundError) as error:
                 if attempt < MAX_COPIES and isinstance(error, (CorruptError, FileNotFoundError)):
                     continue
                 # Name the user's directory in the message, because the copy will be gone.
                 reason = str(error).replace(str(scratch), str(data_dir))
+                reason = reason.replace(CorruptError.advice, SALVAGE_ADVICE)
                 raise BackupError(f"no backup was written, because {reason}") from error
-            with store:
-                yield store
-                return
+            except OSError as error:
+                if error.errno != errno.EIO:
+                    raise
+                raise BackupError(
+                    f"cannot copy {data_dir}: {error.strerror}. {SALVAGE_ADVICE}"
+                ) from error
+            yield scratch
+            return
 
 
 def _copy(data_dir: Path, target_dir: Path) -> None:

@@ -1,6 +1,6 @@
 """Chooses the state machine for an existing log."""
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import TypeVar
@@ -22,14 +22,21 @@ M = TypeVar("M", bound=StateMachine)
 
 
 def machine_for(store: LogStore, data_dir: Path, make: Make[M]) -> Make[M]:
-    """Adapt a machine factory to this log. Raises `MisuseError` if that would lose commands.
+    """Adapt a machine factory to this log. Raises `MisuseError` if that would lose commands."""
+    return machine_for_entries(store.machine, _entries(store), data_dir, make)
+
+
+def machine_for_entries(
+    name: str, entries: Iterable[Entry[bytes]], data_dir: Path, make: Make[M]
+) -> Make[M]:
+    """Like `machine_for`, given the name of the log's machine, and its entries.
 
     A node without a machine of its own runs the built-in `KeyValues` for a log of that name. But a
     user's class can have the same name, and the next snapshot would discard its state.
     """
-    adapted_make = adapted(make, store.machine)
-    is_substituted = adapted_make is not make and store.machine == KeyValues.__name__
-    if is_substituted and _has_foreign_command(store):
+    adapted_make = adapted(make, name)
+    is_substituted = adapted_make is not make and name == KeyValues.__name__
+    if is_substituted and _has_foreign_command(entries):
         raise MisuseError(
             f"{data_dir} holds the state of KeyValues, with commands that the store of "
             "`paxos node` does not know: start the node with your own class of that name"
@@ -37,10 +44,10 @@ def machine_for(store: LogStore, data_dir: Path, make: Make[M]) -> Make[M]:
     return adapted_make
 
 
-def _has_foreign_command(store: LogStore) -> bool:
+def _has_foreign_command(entries: Iterable[Entry[bytes]]) -> bool:
     """Whether the log has a command that neither the objects nor the built-in store know."""
     machine = KeyValues()
-    for entry in _entries(store):
+    for entry in entries:
         for command in _client_commands(entry):
             if command.startswith(OBJECTS_MARK):
                 continue
