@@ -39,12 +39,13 @@ class Read(Immutable):
 
     `ReadReady` reports the result. Once all slots below it are applied, the state contains
     everything that was acknowledged before this input.
+
+    Never reuse a number on a node, even after a restart: a late reply to the earlier read would
+    confirm a stale state. Count from a random number, such as `secrets.randbits(62)`.
     """
 
     number: int
-    """The ID of this read. Never reuse one on a node, even after a restart, because a reply to the
-    earlier read may still arrive. Start from a random number.
-    """
+    """The ID of this read."""
 
 
 class Transfer(Immutable):

@@ -32,7 +32,7 @@ from typing import Self, cast
 from msgspec.structs import replace
 
 from paxos._legacy.exports import old_exports
-from paxos.errors import MisuseError
+from paxos.errors import FaultError, MisuseError
 from paxos.log.entries import C, Change, Configuration, Configurations, Entry, Limits
 from paxos.log.events import EntriesWanted, EntryChosen, LogEvent, LogStep, MembersChanged, Removed
 from paxos.log.log_view import LogView
@@ -50,7 +50,7 @@ from paxos.log.messages import (
     SavedBelow,
 )
 from paxos.log.proposer import LogProposer, ProposerStep
-from paxos.log.slots import LogState, Slots, then, vote_of
+from paxos.log.slots import LogState, Slots, StoredLogState, then, vote_of
 from paxos.messages import (
     NOTHING_ACCEPTED,
     NOTHING_CHOSEN,
@@ -95,6 +95,8 @@ class Log(LogView[C]):
         # right members.
         slots = Slots(limits, blank, configurations, chosen_below=start, first=start)
         log = cls(slots, LogProposer())
+        if isinstance(state, StoredLogState) and state.window != limits.window:
+            log = replace(log, wrong_window=state.window)
         slots = log._with_configurations(configurations).slots
         nodes: list[Node[Entry[C]]] = []
         for slot, vote in enumerate(votes, start):
@@ -244,6 +246,7 @@ class Log(LogView[C]):
 
     def change_members(self, configuration: Configuration) -> LogStep[Self, C]:
         """Propose a membership change, as soon as the previous one is in effect."""
+        self._check_window(configuration, MisuseError)
         return self._apply_proposer_step(self.proposer.change_members(self.slots, configuration))
 
     def name_disks(self) -> LogStep[Self, C]:
@@ -490,8 +493,19 @@ class Log(LogView[C]):
 
     # Membership changes (PMS 3).
 
+    def _check_window(self, configuration: Configuration, error: type[Exception]) -> None:
+        """Refuse a change of voters that would take effect in another slot after a restart."""
+        has_same_voters = configuration.quorums == self.configurations.newest.quorums
+        if self.wrong_window is not None and not has_same_voters:
+            raise error(
+                f"the members cannot change, because the store of {self.node_id} has "
+                f"window={self.wrong_window}, but its Limits has window="
+                f"{self.slots.limits.window}: use one window for all stores and nodes"
+            )
+
     def _having_changed(self, slot: int, change: Change) -> tuple[Self, MembersChanged]:
         """Schedule the new membership to take effect `window` slots after `slot`."""
+        self._check_window(change.configuration, FaultError)  # which stops the machine
         window = self.slots.limits.window
         configurations = self.configurations.having_chosen(slot, change, window)
         start, _ = configurations.steps[-1]

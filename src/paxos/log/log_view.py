@@ -29,6 +29,11 @@ class LogView(Immutable, Generic[C]):
     voted. None while it is a member, and again once enough members have done so.
     """
 
+    wrong_window: int | None = None
+    """The window of this node's store, if it differs from `Limits.window`. The voters must then
+    stay the same, because a restart would move their change to another slot.
+    """
+
     @property
     def identity(self) -> Identity:
         """This node's identity."""

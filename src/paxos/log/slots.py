@@ -19,7 +19,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Generic, Self, TypeAlias
 
-from msgspec.structs import replace
+from msgspec.structs import astuple, replace
 
 from paxos.immutable import Immutable
 from paxos.log.entries import NO_CONFIGURATIONS, C, Configurations, Entry, Limits, Member
@@ -97,7 +97,8 @@ class LogState(Immutable, Generic[C]):
     """The state that must be on disk before this node sends its next promise, vote or Prepare.
 
     Slots below `first` are chosen and already on disk, in the log or in a snapshot. They are no
-    longer in memory.
+    longer in memory. So a state must never replace the previous one on disk, or their commands are
+    lost. Append `records_since`, as `LogStore.save` does.
     """
 
     ballot: int = 0
@@ -136,6 +137,26 @@ class LogState(Immutable, Generic[C]):
         else:
             padded = blanks[:-index] + self.votes + blanks
         return padded[:count]
+
+
+class StoredLogState(LogState[C]):
+    """A state that a store has recovered. It equals the `LogState` that was saved."""
+
+    window: int = 0
+    """The window with which the store schedules membership changes at each restart."""
+
+    def __eq__(self, other: object) -> bool:
+        return self._saved() == other
+
+    def __ne__(self, other: object) -> bool:
+        return self._saved() != other
+
+    def __hash__(self) -> int:
+        return hash(self._saved())
+
+    def _saved(self) -> LogState[C]:
+        *fields, _window = astuple(self)
+        return LogState(*fields)
 
 
 class Slots(Immutable, Generic[C]):

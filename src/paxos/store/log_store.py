@@ -26,7 +26,7 @@ from paxos.durable.snapshot_files import SnapshotReader, SnapshotWriter
 from paxos.durable.write_ahead_log import SEGMENT_BYTES, WriteAheadLog
 from paxos.errors import FaultError, MisuseError
 from paxos.immutable import Immutable
-from paxos.log.entries import NO_CONFIGURATIONS, Configurations, Entry
+from paxos.log.entries import NO_CONFIGURATIONS, Configurations, Entry, Limits
 from paxos.log.slots import ChosenRecord, LogState, PromiseRecord, Record, VoteRecord, records_since
 from paxos.messages import Proposal
 from paxos.store.anchor import Anchor, encode_anchor
@@ -34,6 +34,8 @@ from paxos.store.snapshot_info import SnapshotInfo, max_log_bytes
 
 _UNDESCRIBED = SnapshotInfo(0, NO_CONFIGURATIONS, 1 << 62, b"")
 """Placeholder for our own snapshot, until all its chunks are written."""
+
+_DEFAULT_WINDOW = Limits[bytes]().window
 
 MANIFEST_BYTES = 128 << 10
 """The manifest's size in bytes. It fits the largest possible membership twice: once for the log,
@@ -290,8 +292,9 @@ class LogStore:
         Raises:
             FullError: The disk is full, and the state is at most partly saved. The store remains
                 usable, and `close` can use a reserve to shut down cleanly.
+            MisuseError: The state has dropped slots that this store never received.
         """
-        records = records_since(self.state, state)
+        records = self._new_records(state)
         if records:
             self._append(records, from_reserve=False)
             snapshot = self._anchor.snapshot
@@ -385,8 +388,8 @@ class LogStore:
         If the snapshot is ahead of the log, the log's earlier entries are discarded.
 
         Raises:
-            SnapshotRefusedError: It is incomplete or does not match its `info`, or too many
-                membership changes are pending to fit in the manifest. Take another one later.
+            SnapshotRefusedError: It is incomplete, lists no members, or does not match its `info`.
+                Or too many membership changes are pending to fit in the manifest: retry later.
             FullError: The disk is full.
             MisuseError: The current snapshot is newer.
         """
@@ -454,7 +457,7 @@ class LogStore:
             if not self._log.is_usable:
                 return
             state = self.state if state is None else state
-            records = list(records_since(self.state, state))
+            records = list(self._new_records(state))
             chosen_below = max(self._chosen_below, state.chosen_below)
             has_mark = any(isinstance(record, ChosenRecord) for record in records)
             if chosen_below > self._marked_below and not has_mark:
@@ -470,6 +473,15 @@ class LogStore:
 
     def __exit__(self, *exception: object) -> None:
         self.close()
+
+    def _new_records(self, state: LogState[bytes]) -> tuple[Record[bytes], ...]:
+        """Return what a state adds. Refuse a gap, after which the store could not be opened."""
+        if state.first > self._index.end:
+            raise MisuseError(
+                f"this state starts at slot {state.first}, but the store lacks slot "
+                f"{self._index.end}: save every `persist`, and save a snapshot before `Installed`"
+            )
+        return records_since(self.state, state)
 
     def _append(self, records: tuple[Record[bytes], ...], *, from_reserve: bool) -> None:
         """Append records in as few batches as possible: one, unless they are very large."""
@@ -539,6 +551,12 @@ class LogStore:
             raise SnapshotRefusedError(
                 f"the {info.size} bytes of the snapshot do not match its announced digest"
             )
+        has_members = any(start <= info.chosen_below for start, _ in info.configurations.steps)
+        if self._anchor.configurations.steps and not has_members:
+            raise SnapshotRefusedError(
+                f"the snapshot lists no members for slot {info.chosen_below}, so the node could "
+                "not restart: pass the initial members to Replica as `configurations`"
+            )
         if self.snapshot is not None and info.chosen_below < self.snapshot.chosen_below:
             raise MisuseError(
                 f"this snapshot covers the slots below {info.chosen_below}, but the current one "
@@ -564,7 +582,7 @@ def create_log_store(
     owner: Owner,
     configurations: Configurations,
     *,
-    window: int,
+    window: int = _DEFAULT_WINDOW,
     secret: bytes,
     segment_bytes: int = SEGMENT_BYTES,
     manifest_bytes: int = MANIFEST_BYTES,
@@ -576,7 +594,8 @@ def create_log_store(
         data_dir: Where to create it. The parent directory must exist.
         owner: The node that the store belongs to.
         configurations: The membership from slot 0 on.
-        window: How many slots later a membership change takes effect. It can never change.
+        window: The `Limits.window` of all nodes. It can never change. A node whose `Limits` has
+            another one refuses membership changes.
         secret: 16 random bytes, unique to this store. Keep them from clients.
         segment_bytes: The size of a segment. It must exceed the largest entry, as the default does.
         manifest_bytes: The size of the manifest, which limits members and pending changes.

@@ -37,7 +37,7 @@ from paxos.codec.log import (
 from paxos.durable import CorruptError, Disk, write_ahead_log
 from paxos.durable.segments import place_of
 from paxos.log.entries import Change, Configurations, Entry
-from paxos.log.slots import LogState
+from paxos.log.slots import StoredLogState
 from paxos.messages import NO_PROPOSAL, NOTHING_ACCEPTED, NothingAccepted, Proposal
 from paxos.store.anchor import Anchor, decode_anchor
 from paxos.store.log_store import Found, LogStore, SlotIndex
@@ -113,13 +113,14 @@ def recovered(records: Records, anchor: Anchor, read: Read) -> Found:
         if vote is not NOTHING_ACCEPTED:
             promised = max(promised, vote.id)  # accepting also promises
 
-    state = LogState(
+    state = StoredLogState(
         ballot=records.ballot,
         promised=promised,
         first=chosen_below,
         votes=tuple(votes),
         chosen_below=chosen_below,
         configurations=_configurations(records, index, anchor, chosen_below, read),
+        window=anchor.window,
     )
     return Found(state, anchor, index)
 
