@@ -10,7 +10,7 @@ from dataclasses import replace
 from typing import Any, ClassVar
 
 from paxos import Envelope, Identity, Request
-from paxos.codec import encode_envelope
+from paxos.codec import encode_envelope, encode_log_envelope
 from testing.plain_transport import PlainTransport
 
 BROKEN: list[tuple[type[PlainTransport], str, str]] = []
@@ -44,6 +44,13 @@ class CarriesNoMoreThanADatagram(PlainTransport):
     def send(self, envelope: Envelope[Any], /) -> None:
         if len(encode_envelope(envelope)) < 1400:
             super().send(envelope)
+
+
+@fails("test_what_arrives_is_what_was_sent", "send raised MisuseError.* not those of a log")
+class CarriesOnlyALog(PlainTransport):
+    def send(self, envelope: Envelope[Any], /) -> None:
+        encode_log_envelope(envelope)
+        super().send(envelope)
 
 
 @fails("test_every_node_reaches_every_other", "never received it")

@@ -50,7 +50,7 @@ def test_each_broken_transport_fails_its_conformance_test(
     kind: type[PlainTransport], test: str, says: str
 ) -> None:
     # Use a short timeout only where the test is expected to time out.
-    timeout = 1.0 if says.endswith(("never received it", "did not finish")) else 30.0
+    timeout = 1.0 if says.endswith(("never received it", "did not finish", "a log")) else 30.0
     suite = type(f"Of{kind.__name__}", (OfPlainTransport,), {"kind": kind, "time_limit": timeout})()
     with warnings.catch_warnings():
         warnings.simplefilter("ignore", ResourceWarning)  # some leave their sockets open

@@ -1,4 +1,4 @@
-"""The conformance suite for a transport, which carries envelopes between nodes.
+"""The conformance suite for a transport, which carries the envelopes of a single decision.
 
 Its contract:
 
@@ -81,7 +81,9 @@ def messages(value_bytes: int) -> list[Message[bytes]]:
 
 
 class TransportSuite(TransportBench):
-    """Conformance tests for a transport. Subclass it, and implement `start`.
+    """Conformance tests for the transport of a single decision. Subclass it, and implement `start`.
+
+    It sends the messages of `codec.encode_envelope`, which a transport for a log cannot encode.
 
     The tests use real TCP sockets on loopback. For any other medium, also override `addresses`,
     `deaf`, `say` and `overhear`. Set `value_bytes` and `most_bytes_waiting` to your limits.

@@ -170,6 +170,9 @@ class TestedNetwork:
 
     numbers: count[int] = field(default_factory=count)
 
+    _refusal: Exception | None = None
+    """The latest `misuse` error that `send` has raised."""
+
     @asynccontextmanager
     async def node(
         self,
@@ -212,8 +215,8 @@ class TestedNetwork:
         """Send an envelope that must not arrive."""
         try:
             sender.endpoint.send(envelope)
-        except self.bench.misuse:
-            pass
+        except self.bench.misuse as error:
+            self._refusal = error
         except Exception as error:
             names = " or ".join(cls.__name__ for cls in self.bench.misuse)
             raise ContractError(f"send raised {error!r}, not {names}") from error
@@ -224,6 +227,7 @@ class TestedNetwork:
         """Send an envelope repeatedly until it arrives."""
         envelope = envelope or self.new_envelope(sender, recipient.node_id)
         send_count = 0
+        self._refusal = None
         try:
             async with asyncio.timeout(get_hook(self.bench, "time_limit")):
                 while envelope not in recipient.heard:
@@ -232,10 +236,18 @@ class TestedNetwork:
                     await self._wait_for_delivery(recipient)
                     self.judge()  # check everything that has arrived so far
         except TimeoutError as error:
+            self._raise_refusal(envelope)
             raise ContractError(
                 f"{sender.node_id} sent this envelope {send_count} times, but {recipient.node_id} "
                 f"never received it: {envelope}"
             ) from error
+
+    def _raise_refusal(self, envelope: AnyEnvelope) -> None:
+        if self._refusal is not None:
+            raise ContractError(
+                f"send raised {self._refusal!r} for a valid envelope. This suite sends the "
+                f"messages of a single decision, not those of a log: {envelope}"
+            ) from self._refusal
 
     async def _wait_for_delivery(self, recipient: TestedNode) -> None:
         before = len(recipient.heard)
