@@ -9,7 +9,7 @@ To build a service, start with `paxos.objects`, or with `paxos.state_machine` an
 from paxos._legacy.core import keep_old_members
 from paxos._legacy.paths import keep_old_paths
 from paxos.errors import ConflictError, FaultError, MisuseError, PaxosError
-from paxos.heartbeat import HeartbeatNode, Heartbeats
+from paxos.heartbeat import HeartbeatNode, Heartbeats, Reaction
 from paxos.machine import Machine, Propose, Ready, Snapshot, Step, Tick
 from paxos.messages import (
     FORMAT_VERSION,
@@ -91,6 +91,7 @@ __all__ = [
     "Propose",
     "Proposer",
     "Quorums",
+    "Reaction",
     "Ready",
     "Request",
     "Snapshot",

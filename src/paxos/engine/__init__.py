@@ -1,7 +1,9 @@
 """The sans-I/O server and client that run a state machine on a replicated log.
 
-`LogService` is a node and `Caller` is a client. Use them to run a cluster on your own network and
-storage; `paxos.runtime` drives them with asyncio, TCP and files.
+`LogService` is a node and `Caller` is a client. `paxos.runtime` and the simulator drive them. The
+public names are not enough to run a `LogService` yourself: its disk tasks, handshakes and bootstrap
+are private. For your own network, use `paxos.runtime.MessageNetwork`. For your own event loop and
+storage, use `paxos.log.LogMachine`.
 """
 
 from typing import TYPE_CHECKING
@@ -21,14 +23,17 @@ from paxos.engine.rpc import (
     LogStatus,
     NotLeader,
     Overloaded,
+    SnapshotPart,
     Submit,
     Unclear,
 )
 
 if TYPE_CHECKING:
+    from paxos.engine.decision_service import ChosenOutcome, Happened, Status
     from paxos.engine.log_service import LogService
-else:  # clients do not need it
-    __getattr__ = lazy_exports(__name__, "log_service")
+    from paxos.engine.stats import Stats
+else:  # clients do not need these
+    __getattr__ = lazy_exports(__name__, "stats", "decision_service", "log_service")
 
 __all__ = [
     "Answered",
@@ -40,8 +45,10 @@ __all__ = [
     "Called",
     "Caller",
     "CallerReady",
+    "ChosenOutcome",
     "Declined",
     "Done",
+    "Happened",
     "JobDone",
     "LogService",
     "LogStatus",
@@ -54,6 +61,9 @@ __all__ = [
     "PendingOperation",
     "Priority",
     "Problem",
+    "SnapshotPart",
+    "Stats",
+    "Status",
     "Stop",
     "Submit",
     "Unclear",

@@ -34,6 +34,7 @@ from paxos.log.events import (
     Installed,
     LogEvent,
     LogInput,
+    LogStep,
     MembersChanged,
     Read,
     ReadFailed,
@@ -41,16 +42,27 @@ from paxos.log.events import (
     Removed,
     Transfer,
 )
+from paxos.log.log import Log
 from paxos.log.log_node import LogMachine, LogNode
 from paxos.log.messages import Decisions, LogMessage
+from paxos.log.proposer import LogProposer, ProposerStep
 from paxos.log.reads import Lease
-from paxos.log.slots import LogState, records_since
+from paxos.log.slots import (
+    ChosenRecord,
+    LogState,
+    PromiseRecord,
+    Record,
+    Slots,
+    VoteRecord,
+    records_since,
+)
 
 __all__ = [
     "Append",
     "Change",
     "ChangeMembers",
     "ChangeRefused",
+    "ChosenRecord",
     "Commands",
     "CommandsRefused",
     "Configuration",
@@ -62,19 +74,27 @@ __all__ = [
     "Installed",
     "Lease",
     "Limits",
+    "Log",
     "LogEvent",
     "LogInput",
     "LogMachine",
     "LogMessage",
     "LogNode",
+    "LogProposer",
     "LogState",
+    "LogStep",
     "Member",
     "MembersChanged",
     "NoOp",
+    "PromiseRecord",
+    "ProposerStep",
     "Read",
     "ReadFailed",
     "ReadReady",
+    "Record",
     "Removed",
+    "Slots",
     "Transfer",
+    "VoteRecord",
     "records_since",
 ]

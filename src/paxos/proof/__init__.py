@@ -6,6 +6,7 @@ from paxos._lazy import lazy_exports
 
 if TYPE_CHECKING:
     from paxos.proof.scenario.cluster import ClusterModel, Kind
+    from paxos.proof.sim.disk_state import DiskState
     from paxos.proof.sim.player import Player, play
     from paxos.proof.sim.simulated_disk import SimulatedDisk
     from paxos.proof.verify import (
@@ -22,14 +23,16 @@ if TYPE_CHECKING:
         Plan,
         Register,
         Result,
+        Specification,
         check_history,
         explore,
         read_history,
         separate_roles,
         specification,
     )
-    from paxos.proof.verify.explore import explore_log
+    from paxos.proof.verify.explore import LogResult, explore_log
     from paxos.proof.verify.log_bounds import LogBounds
+    from paxos.proof.verify.verdicts import Violation
 else:
     __getattr__ = lazy_exports(
         __name__,
@@ -45,6 +48,7 @@ __all__ = [
     "Bounds",
     "ClusterModel",
     "Counterexample",
+    "DiskState",
     "Hint",
     "History",
     "HistoryError",
@@ -52,6 +56,7 @@ __all__ = [
     "Kind",
     "Linearizability",
     "LogBounds",
+    "LogResult",
     "Missing",
     "Model",
     "Operation",
@@ -60,6 +65,8 @@ __all__ = [
     "Register",
     "Result",
     "SimulatedDisk",
+    "Specification",
+    "Violation",
     "check_history",
     "explore",
     "explore_log",

@@ -24,17 +24,28 @@ from paxos.state_machine.application import S as S
 from paxos.state_machine.sessions import (
     ActivateVersion,
     ClientRequest,
+    CloseSession,
     OpenSession,
+    Origin,
+    Outcome,
     RequestError,
     SessionClient,
     SessionExpiredError,
+    SessionID,
     SessionLimits,
+    Verdict,
     encode_request,
 )
 
 if TYPE_CHECKING:
-    from paxos.state_machine.replica import OutdatedError, Replica
-    from paxos.state_machine.snapshots import SnapshotError
+    from paxos.state_machine.replica import OutdatedError, Replica, Restored
+    from paxos.state_machine.snapshots import (
+        Description,
+        SnapshotError,
+        SnapshotStream,
+        decode_description,
+        encode_description,
+    )
 else:  # clients do not need these
     __getattr__ = lazy_exports(__name__, "snapshots", "replica")
 
@@ -45,24 +56,34 @@ __all__ = [
     "ActivateVersion",
     "Call",
     "ClientRequest",
+    "CloseSession",
     "CommandError",
+    "Description",
     "MachineError",
     "MachineMethod",
     "MalformedCommandError",
     "OpenSession",
     "Operation",
+    "Origin",
+    "Outcome",
     "OutdatedError",
     "Replica",
     "RequestError",
+    "Restored",
     "SessionClient",
     "SessionExpiredError",
+    "SessionID",
     "SessionLimits",
     "Since",
     "SnapshotError",
+    "SnapshotStream",
     "StateMachine",
     "TypedStateMachine",
     "UnknownCommandError",
+    "Verdict",
     "command",
+    "decode_description",
+    "encode_description",
     "encode_request",
     "name_of",
     "query",

@@ -6,6 +6,7 @@ from paxos._lazy import lazy_exports
 from paxos.store.snapshot_info import SnapshotInfo
 
 if TYPE_CHECKING:
+    from paxos.durable.snapshot_files import SnapshotReader
     from paxos.store.log_store import (
         MANIFEST_BYTES,
         IncomingSnapshot,
@@ -22,6 +23,7 @@ __all__ = [
     "IncomingSnapshot",
     "LogStore",
     "SnapshotInfo",
+    "SnapshotReader",
     "SnapshotRefusedError",
     "create_log_store",
     "open_log_store",
