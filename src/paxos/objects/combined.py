@@ -16,6 +16,7 @@ from paxos._legacy.names import get_hook
 from paxos.engine.long_poll import Topic, Topics
 from paxos.errors import MisuseError
 from paxos.objects.machine import Objects
+from paxos.state_machine._heap_checks import CHECKS_HEAPS
 from paxos.state_machine._typed.undo import Changes
 from paxos.state_machine._typed.versions import (
     OBJECTS_MARK,
@@ -33,9 +34,6 @@ from paxos.state_machine.application import (
 from paxos.state_machine.key_values import KeyValues
 
 MARK: Final = OBJECTS_MARK
-
-_WITHOUT_HEAP_CHECKS: Final = range(1, 5)
-"""The objects versions of the releases in which `heapq` could leave an invalid value."""
 
 
 class MachineWithObjects(StateMachine, Topics):
@@ -102,8 +100,8 @@ class MachineWithObjects(StateMachine, Topics):
         self.has_objects = objects_version > 0
         self.has_own = added_of(version) == added_of(self.version)
         changes: Changes | None = getattr(self.own, Changes.KEY, None)
-        if changes is not None:  # all nodes start to check at the same slot
-            changes.journal.checks_heaps = objects_version not in _WITHOUT_HEAP_CHECKS
+        if changes is not None and self.has_objects:  # all nodes start to check at the same slot
+            changes.journal.checks_heaps = objects_version >= CHECKS_HEAPS
 
     @property
     def _active(self) -> TypedStateMachine:

@@ -17,6 +17,7 @@ import msgspec
 from paxos._legacy.names import get_hook
 from paxos.codec.decision import MAX_VALUE_BYTES, UNREADABLE
 from paxos.errors import FaultError
+from paxos.state_machine._heap_checks import DISPUTED, DisputedCommandError, is_disputed
 from paxos.state_machine._typed.versions import (
     BOOTSTRAP,
     OBJECTS_MARK,
@@ -262,6 +263,7 @@ class Executor(Generic[M]):
         """
         causes = causes_of(error, before=being_handled())
         reach = max(map(reach_of, causes))
+        disputed = is_disputed(self.machine, self.sessions.origin)
         self._undo(causes)
         if reach in {Reach.DEEP, Reach.SHORT} and not is_retry:
             return with_deeper_stack(partial(self._run, command, is_retry=True))
@@ -270,7 +272,7 @@ class Executor(Generic[M]):
         may_be_signal = not all(isinstance(cause, Exception) for cause in causes)
         if may_be_signal and not is_retry and not self._recurs(command, error):
             self._fail(error)
-        self._report_error(error)
+        self._report_error(error, disputed=disputed)
         # Exception messages differ between Python releases, so the result has only the name.
         name = ENDLESS if type(error) is RecursionError else type(error).__name__
         raise CommandError(f"the state machine failed with {name}") from error
@@ -305,11 +307,15 @@ class Executor(Generic[M]):
                 version = self.machine.active_version
                 self.savepoint = Savepoint(self._make, version, self.stream())
 
-    def _report_error(self, error: BaseException) -> None:
+    def _report_error(self, error: BaseException, *, disputed: bool) -> None:
         where = line_of(error)
         mistake = (type(error).__name__, where, *notes_of(error)[-1:])
         text = f"{words(error)} ({where})" if where else words(error)
-        self._report_once(self._where, mistake, text)
+        if disputed:
+            text = f"{text}. {DISPUTED}"
+            self._report_once(self._where, ("disputed", *mistake), text, DisputedCommandError)
+        else:
+            self._report_once(self._where, mistake, text)
 
     def _report_slow(self, where: str, kind: str, call: bytes, seconds: float) -> None:
         name = repr(call[:40])
@@ -333,9 +339,13 @@ class Executor(Generic[M]):
         kind: type[MachineError] = MachineError,
     ) -> None:
         """Add an error to `mistakes`, unless it was reported before."""
-        if mistake not in self._reported:
-            self._reported.add(mistake)
-            self.mistakes.append(kind(f"{where}: {text}"))
+        if mistake in self._reported:
+            return
+        self._reported.add(mistake)
+        mistakes = self.mistakes
+        if len(mistakes) == MAX_MISTAKES and isinstance(mistakes[0], DisputedCommandError):
+            del mistakes[1]  # a long replay must not push out the warning of lost data
+        mistakes.append(kind(f"{where}: {text}"))
 
     def _activate(self, request: ActivateVersion) -> Outcome:
         if not knows(self.machine.version, request.version):

@@ -116,6 +116,7 @@ class HeapGuard:
         for large in self._large:
             large.suspect_appended()
         if self._has_rejected or any(saved.find_error() for saved in self._saved.values()):
+            self._journal.has_restored_heap = True
             for saved in reversed(self._saved.values()):  # inner lists first
                 saved.restore()
 

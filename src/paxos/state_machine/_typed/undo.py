@@ -91,6 +91,9 @@ class Journal:
         self.checks_heaps = True
         """False while the log may have nodes that accept invalid values from `heapq`."""
 
+        self.has_restored_heap = False
+        """Whether that check has changed the effect of a command. `is_disputed` resets it."""
+
     def encode(self, codec: VersionedCodec[Any], value: object, version: int) -> bytes:
         """Encode a value that may contain dicts of the state, with their keys in order."""
         data = codec.encode(value, version)

@@ -1,0 +1,102 @@
+"""Recovers the state that a release without heap checks had: see `state_machine._heap_checks`."""
+
+import logging
+from collections.abc import Collection
+from functools import partial
+from typing import TypeVar
+
+from paxos.durable import FullError
+from paxos.engine.catch_up import catch_up
+from paxos.log.entries import NO_OP, Commands
+from paxos.messages import Proposal, ProposalID
+from paxos.state_machine._heap_checks import (
+    CHECKS_HEAPS,
+    DisputedCommandError,
+    objects_version_of,
+    without_heap_checks,
+)
+from paxos.state_machine.application import MachineError, StateMachine
+from paxos.state_machine.replica import Make, Replica
+from paxos.state_machine.snapshots import (
+    CHUNK_BYTES,
+    Description,
+    SnapshotError,
+    encode_description,
+)
+from paxos.store.archive import Archive
+from paxos.store.log_store import LogStore
+
+M = TypeVar("M", bound=StateMachine)
+
+log = logging.getLogger("paxos.runtime")
+
+
+def repair_or_warn(
+    replica: Replica[M], store: LogStore, make: Make[M], node_ids: Collection[str]
+) -> None:
+    """Handle the disputed commands of a replica that has just replayed its store."""
+    if _disputes_of(replica) and len(node_ids) == 1 and _ran_once_alone(store):
+        try:
+            _repair(replica, store, make)
+        except (MachineError, SnapshotError, FullError) as error:
+            log.warning("%s cannot recover its earlier state: %s", store.owner.node_id, error)
+    warn_of_disputes(replica, store.owner.node_id)
+
+
+def warn_of_disputes(replica: Replica[M], node_id: str) -> None:
+    """Log the replayed commands that an earlier release may have applied with another effect."""
+    for dispute in _disputes_of(replica):
+        replica.mistakes.remove(dispute)
+        log.error("%s may have lost acknowledged commands: %s", node_id, dispute)
+
+
+def checked_snapshot(replica: Replica[M]) -> tuple[Description, list[bytes]]:
+    """Take a snapshot. Raises `SnapshotError` if a heap still contains an invalid value."""
+    try:
+        stream = replica.snapshot()
+        chunks = list(stream)
+        replica.restored(stream.description, chunks)
+    except (MachineError, SnapshotError) as error:
+        raise SnapshotError(
+            f"a heap still contains an invalid value ({error}). Widen its annotation, as in "
+            "`int | float`"
+        ) from error
+    return stream.description, chunks
+
+
+def _disputes_of(replica: Replica[M]) -> list[DisputedCommandError]:
+    return [error for error in replica.mistakes if isinstance(error, DisputedCommandError)]
+
+
+def _ran_once_alone(store: LogStore) -> bool:
+    """Whether only the process that created this log has applied it. A restart ends a ballot."""
+    node_id = store.owner.node_id
+    configurations = store.state.configurations
+    voters = [(start, members.quorums.members) for start, members in configurations.steps]
+    return voters == [(0, (node_id,))] and store.state.promised == ProposalID(1, node_id)
+
+
+def _repair(replica: Replica[M], store: LogStore, make: Make[M]) -> None:
+    """If an older release created the log, replace it with a snapshot of that release's state."""
+    make_unchecked = partial(without_heap_checks, make)
+    earlier = Replica(make_unchecked, limits=replica.limits, window=store.window)
+    catch_up(earlier, store, Archive(store).stored_chunks(CHUNK_BYTES))
+    for vote in store.state.votes:  # those of the only member are chosen
+        if not isinstance(vote, Proposal) or not isinstance(vote.value, Commands):
+            return
+        earlier.apply(earlier.applied_below, vote.value)
+    if not 0 < objects_version_of(earlier.machine, earlier.origin) < CHECKS_HEAPS:
+        return
+    # A snapshot that is ahead of the log discards it, so no later member replays the entries.
+    earlier.apply(earlier.applied_below, NO_OP)
+    description, chunks = checked_snapshot(earlier)
+    restored = replica.restored(description, chunks)
+    store.save_snapshot(
+        description.chosen_below,
+        description.configurations,
+        chunks,
+        description=encode_description(description),
+    )
+    replica.install(restored)
+    replica.mistakes.clear()
+    log.warning("%s has kept commands that left invalid values in a heap", store.owner.node_id)

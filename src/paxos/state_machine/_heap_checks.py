@@ -1,0 +1,63 @@
+"""The one check whose start a log may not record: since 0.6.0, an invalid heap fails a command.
+
+With shared objects, the check starts at their version 5. But 0.6.0 also checks while a log has no
+objects, and an entry does not say which release first applied it. Such entries keep failing, as
+they do on a member that runs 0.6.0, and are reported as `DisputedCommandError`.
+"""
+
+from collections.abc import Callable
+from typing import Final, TypeVar
+
+from paxos.state_machine._typed.undo import Changes, Journal
+from paxos.state_machine._typed.versions import parts_of
+from paxos.state_machine.application import MachineError, StateMachine
+from paxos.state_machine.sessions import Origin
+
+M = TypeVar("M", bound=StateMachine)
+
+CHECKS_HEAPS: Final = 5
+"""The version of shared objects of the first release that checks heaps."""
+
+DISPUTED: Final = (
+    "Releases before 0.6.0 kept the invalid value that this command leaves in a heap. If one of "
+    "them applied it, this node lacks its effects, and differs from members that have them. To "
+    "get them back, run `paxos backup --data-dir DIR --no-heap-checks` before the log is trimmed: "
+    'see "Invalid values in heaps" in the upgrade guide'
+)
+
+
+class DisputedCommandError(MachineError):
+    """A command has failed, but an earlier release may have applied it with another effect."""
+
+
+def objects_version_of(machine: StateMachine, origin: Origin | None) -> int:
+    """Return the newest version of shared objects that the log has recorded, or 0."""
+    active, _ = parts_of(machine.active_version)
+    return active if origin is None else max(active, origin.objects)
+
+
+def is_disputed(machine: StateMachine, origin: Origin | None) -> bool:
+    """Whether the command that has just failed may have had another effect. Ask only once."""
+    journal = _journal_of(machine)
+    if journal is None or not journal.has_restored_heap:
+        return False
+    journal.has_restored_heap = False
+    return objects_version_of(machine, origin) < CHECKS_HEAPS
+
+
+def without_heap_checks(make: Callable[[], M]) -> M:
+    """Create a machine that checks heaps only once its log activates `CHECKS_HEAPS`."""
+    machine = make()
+    journal = _journal_of(machine)
+    if journal is not None:
+        journal.checks_heaps = False
+    return machine
+
+
+def _journal_of(machine: StateMachine) -> Journal | None:
+    """Return the journal of the user's typed machine, which `with_objects` keeps in `own`."""
+    for candidate in (machine, getattr(machine, "own", None)):
+        changes = getattr(candidate, Changes.KEY, None)
+        if isinstance(changes, Changes):
+            return changes.journal
+    return None
