@@ -1,0 +1,46 @@
+"""Runs `player.py` with earlier releases."""
+
+import json
+import os
+import sys
+from contextlib import ExitStack
+from functools import cache
+from subprocess import PIPE, Popen
+
+import pytest
+
+from paxos.runtime._net.listen import free_addresses
+from releases import RELEASES, ROOT, extract_source
+
+
+@pytest.fixture(scope="module")
+def in_release(tmp_path_factory):
+    """Return a function that calls a function of `player.py` in a process of a release."""
+
+    @cache
+    def process_of(release):
+        source = extract_source(RELEASES[release], tmp_path_factory.mktemp("release"))
+        environment = os.environ | {"PYTHONPATH": f"{source}{os.pathsep}{ROOT / 'tests'}"}
+        command = [sys.executable, "-m", "replay.player"]
+        process = Popen(command, env=environment, stdin=PIPE, stdout=PIPE, text=True)
+        processes.enter_context(process)
+        assert ask(process, ["location"]).startswith(str(source))
+        return process
+
+    with ExitStack() as processes:
+        yield lambda release, *call: ask(process_of(release), call)
+
+
+def ask(process, call):
+    process.stdin.write(json.dumps(call) + "\n")
+    process.stdin.flush()
+    return json.loads(process.stdout.readline())
+
+
+@pytest.fixture
+def cluster_file(tmp_path):
+    """The file of a cluster whose only node is A."""
+    (address,) = free_addresses(1)
+    path = tmp_path / "cluster.toml"
+    path.write_text(f'cluster = "shop"\nmode = "log"\n[nodes.A]\naddress = "{address}"\n')
+    return str(path)

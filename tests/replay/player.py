@@ -1,0 +1,62 @@
+"""Applies logs with whichever release is on the import path."""
+
+import json
+import sys
+from pathlib import Path
+
+import paxos
+from paxos import blocking
+from paxos.codec import MalformedError
+from paxos.log import Commands
+from paxos.state_machine import CommandError, MachineError
+from paxos.state_machine.replica import Replica
+from replay.machines import MACHINES, Schedule, Sloppy
+
+
+def effect_of(replica, entry):
+    """Apply an entry. Return its results, the log's digest, and all bytes of a snapshot."""
+    outcomes = replica.apply(replica.applied_below, Commands(tuple(entry)))
+    try:
+        snapshot = b"".join(replica.snapshot()).hex()
+    except MachineError:
+        snapshot = None
+    return {
+        "results": [f"{outcome.verdict.name} {outcome.answer!r}" for outcome in outcomes],
+        "digest": replica.digest.hex(),
+        "snapshot": snapshot,
+    }
+
+
+def apply(machine, log):
+    replica = Replica(MACHINES[machine])
+    return [effect_of(replica, map(bytes.fromhex, entry)) for entry in log]
+
+
+def serve(cluster_file, machine, calls):
+    """Run a real node, and return the results of these calls. None writes to an object."""
+    cls = {"Schedule": Schedule, "Sloppy": Sloppy}[machine]
+    with blocking.join(Path(cluster_file), "A", machine=cls, timeout=60) as cluster:
+        return [result_of(cluster, cls, call) for call in calls]
+
+
+def result_of(cluster, cls, call):
+    if call is None:
+        return cluster.counter("runs").add()
+    name, *arguments = call
+    method = getattr(cls, name)
+    send = cluster.ask if method.kind == "query" else cluster.call
+    try:
+        return send(method.call(*arguments))
+    except (CommandError, MalformedError) as error:
+        return str(error)
+
+
+def location():
+    return paxos.__file__
+
+
+if __name__ == "__main__":
+    for line in sys.stdin:
+        function, *values = json.loads(line)
+        sys.stdout.write(json.dumps(globals()[function](*values)) + "\n")
+        sys.stdout.flush()
