@@ -42,6 +42,7 @@ SOURCE = Path(paxos.__file__).parent
 CONSTANTS = {
     # A node finds out that it is stale by searching a refusal for this sentence.
     "engine.rollback_detection.ACCUSATION": "is an older copy, and lacks what it promised since",
+    "codec.compatibility.OTHER_CLUSTER_PREFIX": "two clusters have the same name: ",
     # Queries that the library answers itself.
     "state_machine.snapshots.STATE_DIGESTS": b"\0digests of the whole state",
     "state_machine.snapshots.APPLIED_BELOW": b"\0applied below",

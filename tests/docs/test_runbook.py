@@ -24,6 +24,7 @@ SPEAKING = (
     "codec/compatibility engine/bootstrap engine/catch_up engine/identity engine/requests "
     "engine/disk_procedures engine/snapshot_taking engine/handshakes "
     "engine/authentication engine/client_gate engine/peer_handshake runtime/_log_peers "
+    "engine/_peer_rules engine/_cluster_guard runtime/_joining "
     "engine/rollback_detection state_machine/_typed/lint"
 )
 """The modules whose errors end in a node's log, or end the node. Others may warn, too."""

@@ -38,7 +38,7 @@ class Relation(Enum):
 
     SAME = auto()
     PRESUMED_SAME = auto()
-    """There can be no evidence yet. These are the limits that `docs/guarantees.md` lists."""
+    """There can be no evidence yet. See the limits in `docs/cluster-identity.md`."""
 
     UNKNOWN = auto()
     """There will be evidence soon."""

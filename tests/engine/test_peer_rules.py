@@ -1,0 +1,181 @@
+"""Every cell of the table that decides who may talk to whom, and the survey of a joining node."""
+
+from itertools import permutations, product
+
+import pytest
+
+from paxos.engine._affiliation import Affiliation
+from paxos.engine._cluster_guard import SURVEY_TIMEOUT, Survey, without_foreign
+from paxos.engine._peer_rules import (
+    PEER_RULES,
+    Facts,
+    Pair,
+    Passes,
+    Relation,
+    Source,
+    relation_of,
+    rule_for,
+)
+from paxos.engine.bootstrap import Voter
+from paxos.engine.handshakes import LogPeerHandshake, SharedSettings
+from paxos.state_machine.sessions import DEFAULT_LIMITS
+
+SETTINGS = SharedSettings.of("Ledger", 64, DEFAULT_LIMITS)
+LETTERS = {
+    Relation.SAME: "S",
+    Relation.PRESUMED_SAME: "p",
+    Relation.UNKNOWN: "?",
+    Relation.FOREIGN: "x",
+}
+
+
+def node(state, node_id, cluster, has_chosen_id=True):
+    """The affiliation of a node. Both clusters have the members A, B and C."""
+    cluster_id = f"ID of {cluster}" if has_chosen_id else "from the name"
+    incarnation = f"{node_id} of {cluster}"
+    recorded = tuple((name, f"{name} of {cluster}") for name in "ABC")
+    others = tuple(member for member in recorded if member[0] != node_id)
+    joiner = Affiliation(node_id, f"{incarnation}-joined", members=(("C", ""),))
+    removed = Affiliation(node_id, incarnation, cluster_id, has_chosen_id, others)
+    return {
+        "initialized": Affiliation(node_id, incarnation, members=(("A", ""), ("B", ""), ("C", ""))),
+        "blank": Affiliation(node_id, incarnation, members=recorded),  # bootstrapped or restored
+        "joining": joiner,
+        "bound": joiner.bound_to([removed]),
+        "member": Affiliation(node_id, incarnation, cluster_id, has_chosen_id, recorded),
+        "removed": removed,
+    }[state]
+
+
+STATES = "initialized", "blank", "joining", "bound", "member", "removed"
+
+# The rows are this node's states, and the columns those of its peer, in the same order.
+# A joining node is in no cluster yet.
+EXPECTED = {
+    ("ours", Source.MARKER): ["pS?SSS", "SS?SSS", "??????", "SS?SSS", "SS?SSS", "SS?SSS"],
+    ("ours", Source.STATUS): ["pSpSSS", "SSpSSS", "??????", "SSpSSS", "SSpSSS", "SSpSSS"],
+    ("ours", Source.HANDSHAKE): ["??????", "SS??SS", "??????", "SS??SS", "SS??SS", "SS??SS"],
+    ("ours", Source.OLD_HANDSHAKE): ["pp??pp", "SS??SS", "??????", "SS??SS", "SS??SS", "SS??SS"],
+    ("theirs", Source.MARKER): ["px?xxx", "xx?xxx", "??????", "xx?xxx", "xx?xxx", "xx?xxx"],
+    ("theirs", Source.STATUS): ["pxpxxx", "pxpxxx", "??????", "pxpxxx", "pxpxxx", "pxpxxx"],
+    ("theirs", Source.HANDSHAKE): ["??????"] * 6,
+    ("theirs", Source.OLD_HANDSHAKE): ["pp??pp", *["??????"] * 5],
+}
+
+
+@pytest.mark.parametrize("has_chosen_id", [True, False])
+@pytest.mark.parametrize(("cluster", "source"), [*product(["ours", "theirs"], Source)])
+def test_each_pair_of_nodes_has_the_expected_relation(cluster, source, has_chosen_id):
+    def cell(own_state, peer_state):
+        peer = node(peer_state, "B", cluster, has_chosen_id)
+        if source in (Source.HANDSHAKE, Source.OLD_HANDSHAKE):
+            peer = Affiliation(peer.node_id, peer.incarnation)
+        own = node(own_state, "A", "ours", has_chosen_id)
+        return LETTERS[relation_of(Pair(own, peer, source))]
+
+    table = ["".join(cell(own, peer) for peer in STATES) for own in STATES]
+    assert table == EXPECTED[cluster, source]
+
+
+def test_chosen_ids_outweigh_the_members():
+    own = node("member", "A", "ours")
+    split_off = Affiliation("B", "B of ours", "ID of theirs", True, own.members)
+    after_all_were_replaced = Affiliation("D", "d", own.cluster_id, True, (("D", "d"),))
+    assert relation_of(Pair(own, split_off)) is Relation.FOREIGN
+    assert relation_of(Pair(own, after_all_were_replaced)) is Relation.SAME
+
+
+def facts_of(relation, peer_id="B", recipient="A", **fields):
+    handshake = LogPeerHandshake("shop", peer_id, "b", "b:1", recipient, SETTINGS, 1)
+    pair = Pair(node("member", "A", "ours"), node("member", peer_id, "theirs"))
+    return Facts(handshake, pair, relation, **fields)
+
+
+def all_facts():
+    values = {
+        "relation": Relation,
+        "peer_id": "BA",
+        "recipient": "AC",
+        "is_member": (True, False),
+        "is_replaced": (False, True),
+        "predecessor": (None, "", "old"),
+        "is_successor": (False, True),
+        "differences": ("", "window"),
+        "staleness": ("", "stale"),
+    }
+    return [facts_of(**dict(zip(values, cell, strict=True))) for cell in product(*values.values())]
+
+
+def test_only_a_sound_peer_of_the_same_cluster_gets_through():
+    for facts in all_facts():
+        is_addressed = (facts.peer_id, facts.handshake.recipient) == ("B", "A")
+        is_sound = not (facts.is_replaced or facts.differences or facts.staleness)
+        is_ours = facts.relation in (Relation.SAME, Relation.PRESUMED_SAME)
+        allowed = {Passes.NOTHING, Passes.NOTHING_YET}
+        if is_addressed and is_sound and is_ours:
+            if facts.predecessor is None:
+                allowed = {Passes.EVERYTHING}
+            elif facts.is_successor:
+                allowed = {Passes.DECISIONS}
+        assert rule_for(facts).passes in allowed, facts
+
+
+def test_each_refusal_has_a_reason():
+    for facts in all_facts():
+        rule = rule_for(facts)
+        assert bool(rule.reason(facts)) == (rule.passes is Passes.NOTHING), facts
+
+
+def test_each_row_decides_some_cell():
+    assert {rule_for(facts) for facts in all_facts()} == set(PEER_RULES)
+
+
+def test_a_foreign_node_is_told_both_ids_and_never_that_it_is_stale():
+    facts = facts_of(Relation.FOREIGN, staleness="stale")
+    reason = rule_for(facts).reason(facts)
+    assert "B at b:1 belongs to cluster ID of theirs, and A to cluster ID of ours" in reason
+
+
+def survey_with(*answers):
+    survey = Survey("ABC", initial="AB")
+    for node_id, cluster in answers:
+        survey.record(node("member", node_id, cluster), now=0.0)
+    return survey
+
+
+JOINING = node("joining", "D", "none")
+
+
+def test_one_foreign_node_is_outvoted_whenever_it_answers():
+    for answers in permutations([("A", "theirs"), ("B", "ours"), ("C", "ours")]):
+        bindings = [survey_with(*answers[:count]).binding_for(JOINING, 0.0) for count in (1, 2, 3)]
+        assert {binding.cluster_id for binding in bindings if binding} == {"ID of ours"}
+
+
+def test_a_single_answer_is_enough_after_the_timeout():
+    binding = survey_with(("A", "ours")).binding_for(JOINING, SURVEY_TIMEOUT)
+    assert binding.cluster_id == "ID of ours"
+
+
+def test_a_tie_binds_to_neither_cluster():
+    assert survey_with(("A", "ours"), ("B", "theirs")).binding_for(JOINING, 1000.0) is None
+
+
+@pytest.mark.parametrize(
+    ("answers", "is_misplaced"),
+    [
+        ([], False),
+        ([("A", "theirs")], True),
+        ([("C", "theirs")], False),  # not an initial member
+        ([("A", "theirs"), ("C", "ours")], False),
+    ],
+)
+def test_a_founder_is_misplaced_only_if_its_settings_name_only_strangers(answers, is_misplaced):
+    reason = survey_with(*answers).why_misplaced(node("member", "D", "ours"), SURVEY_TIMEOUT)
+    assert bool(reason) == is_misplaced
+
+
+def test_a_new_log_does_not_start_with_the_members_of_a_foreign_node():
+    ours = [Voter(name, node("member", name, "ours").members) for name in "BC"]
+    theirs = Voter("A", node("member", "A", "theirs").members, chosen_below=1000)
+    assert without_foreign([theirs, *ours]) == ours
