@@ -17,6 +17,7 @@ from paxos.messages import Proposal
 from paxos.runtime._data_dir.binding import BindingFile
 from paxos.runtime._data_dir.create import open_node_log
 from paxos.runtime._data_dir.machine import machine_for
+from paxos.runtime._data_dir.unchecked_heaps import repair_or_warn
 from paxos.runtime.cluster_file import Cluster
 from paxos.state_machine._typed.lint import warnings_of
 from paxos.state_machine.application import StateMachine, TypedStateMachine, name_of
@@ -73,6 +74,7 @@ def recover(
             for warning in warnings_of(type(replica.machine)):
                 log.warning(warning)
         catch_up(replica, store, archive.stored_chunks(CHUNK_BYTES))
+        repair_or_warn(replica, store, make, cluster.addresses)
         owner = store.owner
         binding_file = BindingFile(data_dir.absolute(), disk)
         binding = binding_file.read(owner)
