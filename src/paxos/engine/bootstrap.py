@@ -317,8 +317,8 @@ class Bootstrapper:
             raise MisuseError(
                 f"{record.node_id} abandoned the bootstrap that {voter.node_id} completed. If "
                 f"`paxos status` shows entries on {voter.node_id}, save them with `paxos backup`, "
-                "and create a new cluster with `paxos restore`. If not, remove the data "
-                f"directory of {voter.node_id}, and restart both nodes"
+                "stop all nodes, and create a new cluster with `paxos restore`. If not, remove the "
+                f"data directory of {voter.node_id}, and restart both nodes"
             )
 
 
@@ -352,7 +352,8 @@ def why_too_late(node_id: str, other: str, known: str | None) -> str:
     if not known:
         return (
             f"{other} was created with `paxos init`, so it does not know the data directory of "
-            f"{node_id}. Create this node in the same way: paxos init --node {node_id}"
+            f"{node_id}. If {node_id} has run before, replace it. Otherwise, create it in the same "
+            f"way: paxos init --node {node_id}"
         )
     return (
         f"{node_id} was already bootstrapped with another data directory (reported by {other}). "
@@ -376,7 +377,8 @@ def _restored_for_others(record: BootstrapRecord, file: Configuration) -> str:
     return (
         f"{record.node_id} was restored for the members {_listing(record.initial_members)}, but "
         f"its settings list {_listing(file.quorums.members)}. Start it with the cluster file that "
-        "was used to restore it, or restore the backup again, into empty directories on all members"
+        "was used to restore it, or stop all nodes and restore the backup again, into empty "
+        "directories on all members"
     )
 
 

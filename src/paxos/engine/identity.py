@@ -144,8 +144,8 @@ class ClusterPin:
         return (
             f"cluster ID mismatch: {address} belongs to cluster {self.node.cluster_id}, but "
             f"this client was using {self.cluster_id}. A new cluster was bootstrapped as "
-            f"{self._name}, without the earlier data and locks. Restore the data "
-            "directories or a backup, or restart this client to use the new cluster"
+            f"{self._name}, without the earlier data and locks. Stop all its nodes, and restore "
+            "the data directories or a backup. Or restart this client to use the new cluster"
         )
 
 
@@ -228,8 +228,8 @@ class Disputes:
             if now < until and is_member(peer):
                 return (
                     f"{peer} knows another data directory of {self._own}, so this is a second "
-                    f"cluster without the data of the first. Restore the data directories, or "
-                    f"back up that of {peer} and restore the backup"
+                    "cluster without the data of the first. Stop all nodes. Restore the data "
+                    f"directories, or back up that of {peer} and restore the backup"
                 )
         return ""
 

@@ -158,7 +158,8 @@ def require_cluster(data_dir: Path, owner: durable.Owner | None, cluster: Cluste
         raise durable.ForeignError(
             data_dir,
             f"it belongs to cluster {owner.cluster!r}, not to {cluster.name!r}. Correct the "
-            f"cluster name or the path. To join {cluster.name!r}, use an empty data directory",
+            f"cluster name or the path. To join {cluster.name!r}, use an empty data directory, "
+            "with joins = true",
         )
 
 
