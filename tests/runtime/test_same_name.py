@@ -23,7 +23,6 @@ from paxos.state_machine.key_values import KeyValues
 from releases import RELEASES, extract_source
 from runtime.event_loop import in_event_loop, in_real_time, until
 from runtime.loopback import free_addresses
-from runtime.test_log_processes import keys_of
 
 
 @pytest.fixture
@@ -122,9 +121,8 @@ async def test_a_foreign_node_of_an_earlier_release_is_refused(addresses, tmp_pa
         await change_members(first, 25, add=["D"], remove=[])
         await put(first, "with the vote of D")
     async with (
-        serve_log(settings(addresses, "B"), tmp_path / "B", KeyValues, node_id="B") as b,
-        process(settings(addresses, "B", "D"), "D", tmp_path, "0.6.0"),
+        serve_log(settings(addresses, "A"), tmp_path / "new", KeyValues, node_id="A") as new,
+        process(first, "D", tmp_path, "0.6.0"),
     ):
-        await until(lambda: "B refuses D: two clusters have the same name" in caplog.text)
-        await put(b.cluster, "ours")
-        assert await keys_of(b.cluster, "B") == ({"ours"}, 1)
+        await until(lambda: "A refuses D: two clusters have the same name" in caplog.text)
+        assert new.node.log.voters == ("A",)
