@@ -8,6 +8,8 @@ Run as `python tools/check_source.py DIRECTORY ...`. It prints each problem as
 - No two modules in `src` define a class with the same exported name, except in `paxos.blocking`.
 - No modules in `src` import each other, even indirectly, in a function or under `TYPE_CHECKING`.
   `ALLOWED_BACK_IMPORTS` lists the exceptions.
+- A new module of the library has an underscore in its path, unless the API reference lists it, and
+  no new member relies on `:meta private:`. `exposed.toml` lists the old ones.
 - A comment that silences a tool (`type: ignore`, `pragma: no cover`, `noqa`, ...) is followed by
   its reason, on the same line.
 - The library builds decoders only through `paxos.codec.decoders`. An application, which cannot use
@@ -22,6 +24,7 @@ import json
 import re
 import sys
 import tokenize
+import tomllib
 from collections.abc import Container, Iterable, Iterator
 from graphlib import CycleError, TopologicalSorter
 from pathlib import Path
@@ -52,6 +55,7 @@ IMPORT = re.compile(r"^ *(?:from ([\w.]+) )?import (\([^)]*\)|.*)", re.MULTILINE
 DOCSTRING_OR_COMMENT = re.compile(r'"""(?s:.*?)"""|#.*')
 
 PUBLIC_API = Path(__file__).parents[1] / "tests/docs/public-api.json"
+EXPOSED = Path(__file__).with_name("exposed.toml")
 
 SILENCER = re.compile(
     r"#\s*(?:type:\s*ignore|pyright:\s*ignore|noqa|pragma:\s*no\s+\w+)"
@@ -183,6 +187,21 @@ def shared_names(paths: Iterable[Path]) -> Iterator[str]:
                 first.setdefault(node.name, path)
 
 
+def exposed_internals(paths: Iterable[Path]) -> Iterator[str]:
+    """Yield a complaint for each new module or member that only looks public."""
+    documented = json.loads(PUBLIC_API.read_bytes())
+    exposed = tomllib.loads(EXPOSED.read_text(encoding="utf-8"))
+    for path in paths:
+        module = module_name(path)
+        package, _, name = module.rpartition(".")
+        is_listed = module in documented or name in exposed["modules"].get(package, ())
+        if "._" not in module and not is_listed:
+            yield f"{path}:1: the module looks public: start its name with an underscore"
+        hidden_members = path.read_text(encoding="utf-8").count(":meta private:")
+        if hidden_members > exposed["hidden-members"].get(module, 0):
+            yield f"{path}:1: a new `:meta private:`: start the member's name with an underscore"
+
+
 def module_name(path: Path) -> str:
     """Return the dotted name of a file below a `src` directory."""
     parts = path.with_suffix("").parts
@@ -222,7 +241,9 @@ def main(directories: list[str]) -> int:
     """Check every Python file in these directories, and return the exit status."""
     files = [path for directory in directories for path in sorted(Path(directory).rglob("*.py"))]
     found = [complaint for path in files for complaint in complaints(path)]
-    found += shared_names(path for path in files if path.parts[:2] == ("src", "paxos"))
+    library = [path for path in files if path.parts[:2] == ("src", "paxos")]
+    found += shared_names(library)
+    found += exposed_internals(library)
     found += import_cycles(path for path in files if "src" in path.parts)
     for complaint in found:
         print(complaint)
