@@ -19,7 +19,7 @@ def lines(code: str) -> list[str]:
 def test_the_page_shows_the_whole_program() -> None:
     program = (ROOT / "examples" / "udp.py").read_text()
     above = ast.parse(program).body[0].end_lineno  # its docstring says how to run it
-    page = (ROOT / "docs" / "your-own-network.md").read_text()
+    page = (ROOT / "docs" / "your-own-loop.md").read_text()
     _, _, section = page.partition("\n## The program\n")
     section, _, _ = section.partition("\n## ")
     shown = "".join(re.findall(r"^```python\n(.*?)^```$", section, re.DOTALL | re.MULTILINE))

@@ -71,13 +71,14 @@ class Address:
     def written(cls, text: str) -> Address:
         """Parse user input like `parse`, but also reject invalid IPv4 hosts such as 10.0.0.256.
 
-        `parse` must accept those, because earlier versions may have written them to the log.
+        It also rejects `@A`, which is no TCP address.
+        `parse` must accept such hosts, because earlier versions may have written them to the log.
 
         The resolver reads 010 as octal, and 10.1.2 as 10.1.0.2. Such hosts get a warning, not an
         error, because a running cluster may use them.
         """
         address = cls.parse(text)
-        if isinstance(address, NodeName):  # users never write these
+        if isinstance(address, NodeName):
             raise _invalid_address(text)
         try:
             resolved = socket.inet_ntoa(socket.inet_aton(address.host))

@@ -25,6 +25,7 @@ from typing import TYPE_CHECKING
 from paxos._lazy import lazy_exports
 
 if TYPE_CHECKING:
+    from paxos.testing._network_check import check_network
     from paxos.testing.contract import ContractError
     from paxos.testing.local_cluster import AsyncLocalCluster, LocalCluster
     from paxos.testing.log_suite import LogUnderTest, WriteAheadLogSuite
@@ -43,6 +44,7 @@ __all__ = [
     "TransportSuite",
     "VirtualLoop",
     "WriteAheadLogSuite",
+    "check_network",
     "run_in_virtual_time",
 ]
 
@@ -55,7 +57,14 @@ _SUITES = (
     "TransportSuite",
 )
 _load_export = lazy_exports(
-    __name__, "contract", "virtual_loop", "local_cluster", "store", "log_suite", "transport"
+    __name__,
+    "contract",
+    "virtual_loop",
+    "local_cluster",
+    "_network_check",
+    "store",
+    "log_suite",
+    "transport",
 )
 
 
