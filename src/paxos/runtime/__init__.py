@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from paxos.runtime._backup.create import create_backup, create_backup_from_dir
     from paxos.runtime._backup.format import BackupError, LogBackup, read_backup
     from paxos.runtime._bootstrap.membership import StoredMembership, read_membership
-    from paxos.runtime._bootstrap.restore import restore
+    from paxos.runtime._bootstrap.restore import rename_restored, restore
     from paxos.runtime._data_dir.create import create_store, inspect_store
     from paxos.runtime.decision import client
     from paxos.runtime.decision.client import decide, status, watch
@@ -111,6 +111,7 @@ __all__ = [
     "read_backup",
     "read_cluster_file",
     "read_membership",
+    "rename_restored",
     "restore",
     "serve",
     "serve_log",

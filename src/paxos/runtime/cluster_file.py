@@ -700,7 +700,7 @@ def _check_log(file: _File, weights: Mapping[str, int]) -> None:
     if not weights:
         raise MisuseError(
             "at least one node must not have joins = true. If all initial members were replaced, "
-            "remove joins from a current member: `paxos members` lists them"
+            "list all current members, and remove joins from one: `paxos members` lists them"
         )
     if len(weights) > MAX_MEMBERS:
         raise MisuseError(f"a log has at most {MAX_MEMBERS} members: 3 or 5 are usual")
