@@ -101,15 +101,19 @@ async def test_a_new_member_gets_a_snapshot_of_20_mb_in_messages_of_1200_bytes(t
     rng = Random(SEED)
     values = {key: rng.randbytes(256 << 10) for key in range(80)}
     limits = "[limits]\nsnapshot_entries = 50\n"
-    async with joined(settings_in(tmp_path, more=limits), broker.network) as nodes:
+    async with joined(settings_in(tmp_path, more=limits), new_broker().network) as nodes:
         for key, value in values.items():
             await nodes["A"].dict[int, bytes]("values").set(key, value)
         stored_below = nodes["A"].server.status().chosen_below + 1
         while any(node.server._store.first_kept <= stored_below for node in nodes.values()):
             await nodes["A"].dict[int, bytes]("filler").set(0, rng.randbytes(100_000))
+    async with joined(settings_in(tmp_path, more=limits), broker.network) as nodes:
+        values[0] = rng.randbytes(256 << 10)
+        async with connect(tmp_path / "cluster.toml", network=broker.network("client")) as client:
+            await client.dict[int, bytes]("values").set(0, values[0])
         settings = settings_in(tmp_path, "ABCD", f"joins = true\n{limits}")
         async with joined(settings, broker.network, "D") as new:
-            await change_members(broker.settings(settings, "operator"), 60, add=["D"])
+            await change_members(broker.settings(settings, "operator"), 60, add=["D"], remove=[])
             await new["D"].server.read_barrier()
             assert new["D"].server._store.first_kept > stored_below
             async with new["D"].server.client(pinned=True) as local:
