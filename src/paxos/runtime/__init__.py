@@ -38,13 +38,8 @@ if TYPE_CHECKING:
     from paxos.runtime._backup.create import create_backup, create_backup_from_dir
     from paxos.runtime._backup.format import BackupError, LogBackup, read_backup
     from paxos.runtime._bootstrap.membership import StoredMembership, read_membership
-<<<<<<< ours
     from paxos.runtime._bootstrap.restore import rename_restored, restore
-    from paxos.runtime._data_dir.create import create_store, inspect_store
-=======
-    from paxos.runtime._bootstrap.restore import restore
     from paxos.runtime._data_dir.create import Inspection, create_store, inspect_store
->>>>>>> theirs
     from paxos.runtime.decision import client
     from paxos.runtime.decision.client import decide, status, watch
     from paxos.runtime.decision.server import NodeServer, StoppedError, serve
