@@ -83,8 +83,8 @@ def test_a_dump_omits_ephemeral_keys_and_saves_running_jobs_as_ready(cluster, pa
         paxos("dump", str(tmp_path / "dump"))
     cluster.dict[str, int]("alive").pop("worker")
     assert [*map(json.loads, (tmp_path / "dump").read_text().splitlines())] == [
-        {"name": "jobs", "type": "queue[str]", "value": "running"},
         {"name": "alive", "type": "dict[str, int]"},
+        {"name": "jobs", "type": "queue[str]", "value": "running"},
         {"name": "jobs", "type": "queue[str]", "value": "next"},
     ]
 
@@ -111,7 +111,7 @@ def test_a_dump_can_go_through_a_pipe(cluster, capsys, monkeypatch):
     jobs.put("second")
     assert main(["objects", "dump", "-"]) == 0
     text = capsys.readouterr().out
-    assert text == WHOLE.read_text()
+    assert text == WHOLE.with_name("dump-3.jsonl").read_text()
     cluster.counter("hits").delete()
     jobs.delete()
     monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(text.encode())))
@@ -121,19 +121,30 @@ def test_a_dump_can_go_through_a_pipe(cluster, capsys, monkeypatch):
 
 
 @pytest.mark.parametrize("text", [b"", b"\n", b" \t\r\n\n"])
-def test_the_blank_output_of_a_failed_dump_is_refused(text):
-    with pytest.raises(MisuseError, match="is empty"):
-        dump._read_lines(io.BytesIO(text), "dump")
+def test_the_blank_output_of_a_failed_dump_is_refused(text, paxos, monkeypatch):
+    reader, writer = os.pipe()
+    os.write(writer, text)
+    os.close(writer)
+    with os.fdopen(reader) as pipe:
+        monkeypatch.setattr(sys, "stdin", pipe)
+        assert "is empty" in paxos("load", "-", code=1)
+
+
+def test_the_dump_of_an_empty_cluster_loads(cluster, paxos, tmp_path, monkeypatch):
+    assert reload(cluster, paxos, tmp_path / "dump")["objects"] == 0
+    with (tmp_path / "dump").open() as redirected:
+        monkeypatch.setattr(sys, "stdin", redirected)
+        assert paxos("load", "-")["objects"] == 0
 
 
 def dump_of(names):
     lines = [dump.Line(name, "queue[int]", value=number) for number, name in enumerate(names)]
-    return list(dump._encode_lines(dump._order_for_marks(lines)))
+    return list(dump._encode_lines(lines))
 
 
 @pytest.mark.parametrize("names", ["", "a", "abc", "aab", "abbbcc"])
 def test_a_script_finds_exactly_one_entry_in_each_line(names):
-    entries = sorted(map(json.loads, dump_of(names)), key=lambda entry: entry["name"])
+    entries = list(map(json.loads, dump_of(names)))
     assert entries == [
         {"name": name, "type": "queue[int]", "value": number} for number, name in enumerate(names)
     ]
@@ -142,16 +153,18 @@ def test_a_script_finds_exactly_one_entry_in_each_line(names):
 @pytest.mark.parametrize("names", ["a", "abc", "abbc"])
 def test_a_dump_that_is_cut_at_any_byte_is_refused(names):
     whole = b"".join(dump_of(names)).rstrip()
-    for length in range(len(whole)):
-        for part in (whole[:length], whole + b"\n" + whole[: length or 1]):
+    for length in range(1, len(whole)):
+        for part in (whole[:length], whole + b"\n" + whole[:length]):
             with pytest.raises(MisuseError, match="Nothing was loaded"):
                 dump._read_lines(io.BytesIO(part), "dump")
 
 
-@pytest.mark.parametrize("names", ["aabc", "abbc", "abcc", "aabbcc"])
-def test_any_objects_can_be_removed_from_a_dump(names):
+@pytest.mark.parametrize("names", ["abc", "aabc", "abbc", "abcc", "aabbcc"])
+def test_any_objects_can_be_removed_from_a_dump_as_advised(names):
     for kept in ("a", "b", "c", "ab", "ac", "bc"):
         texts = [text for text in dump_of(names) if json.loads(text)["name"] in kept]
+        if "c" not in kept:
+            texts = [text.replace(b"\t", b"") for text in texts]
         assert len(dump._read_lines(texts, "dump")) == len(texts)
 
 
@@ -251,7 +264,9 @@ def test_nothing_is_loaded_if_one_of_the_objects_exists(cluster, paxos, tmp_path
     (tmp_path / "dump").write_text(
         f'{json.dumps(STOCK)}\n\n{{"name": "hits", "type": "counter", "value": 5}}'
     )
-    assert "'hits' exists" in paxos("load", str(tmp_path / "dump"), code=1)
+    error = paxos("load", str(tmp_path / "dump"), code=1)
+    assert "'hits' exists" in error
+    assert r"tr -d '\t'" in error
     assert [info.name for info in cluster.list_objects()] == ["hits"]
 
 

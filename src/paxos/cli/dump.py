@@ -5,7 +5,7 @@
 import argparse
 import os
 import shutil
-from collections import Counter
+import stat
 from collections.abc import Iterable, Iterator
 from contextlib import nullcontext, suppress
 from pathlib import Path
@@ -67,6 +67,9 @@ The marks are whitespace, because scripts expect an entry in each line, and earl
 unknown fields. They precede the brace, so that a line that is cut before its mark is invalid.
 """
 
+REMOVE_MARKS: Final = r"filter the dump through `tr -d '\t'`"
+"""The advice for an edited dump. Without its last object, it is the same as a truncated one."""
+
 
 class Write(NamedTuple):
     """The command that loads a line, and the plain write whose size counts against the limit."""
@@ -86,7 +89,7 @@ def dump(options: argparse.Namespace, out: Output) -> Answer:
             return lines
 
     lines = run_request(read())  # first, so that an outage does not leave a partial file
-    encoded_lines = _encode_lines(_order_for_marks(lines))
+    encoded_lines = _encode_lines(lines)
     if _is_replaceable(options.file):
         _replace_file(options.file.resolve(), encoded_lines)
     else:
@@ -102,6 +105,11 @@ def load(options: argparse.Namespace, out: Output) -> Answer:
     """Create the objects of a dump. Nothing is written if it is invalid, or if one exists."""
     with _opened(options.file, "rb") as file:
         lines = _read_lines(file, name_of_file(options.file))
+        if not lines and not _is_regular(file):
+            raise MisuseError(
+                f"{name_of_file(options.file)} is empty, so the command that wrote it may have "
+                "failed. Nothing was loaded. If a cluster can have no objects, dump it to a file"
+            )
 
     async def write() -> int:
         async with connect(read_log_cluster(options), timeout=options.timeout) as cluster:
@@ -110,7 +118,8 @@ def load(options: argparse.Namespace, out: Output) -> Answer:
                 if info.name in names:
                     raise MisuseError(
                         f"the object {info.name!r} exists, so nothing was loaded: delete it with "
-                        "`paxos objects delete`, or remove its lines from the dump"
+                        "`paxos objects delete`, or remove its lines from the dump and "
+                        f"{REMOVE_MARKS}"
                     )
             try:
                 await _send(cluster, writes)
@@ -130,20 +139,6 @@ def _opened(file: Path | IO[bytes], mode: str) -> IO[bytes] | nullcontext[IO[byt
 
 
 # Dumping.
-
-
-def _order_for_marks(lines: list[Line]) -> list[Line]:
-    """Begin and end with the same object, if one has several lines. Each object keeps its order.
-
-    Removing an object then removes both marks or neither, and so does not look like truncation.
-    """
-    counts = Counter(line.name for line in lines)
-    for name, count in counts.items():
-        if count > 1:
-            *first, last = [line for line in lines if line.name == name]
-            others = [line for line in lines if line.name != name]
-            return [*first, *others, last]
-    return lines
 
 
 def _encode_lines(lines: list[Line]) -> Iterator[bytes]:
@@ -230,6 +225,14 @@ def _as_field(name: str, data: bytes) -> dict[str, Any]:
 # Loading.
 
 
+def _is_regular(file: IO[bytes]) -> bool:
+    """Whether this is a file on disk, which `dump` writes either completely or not at all."""
+    try:
+        return stat.S_ISREG(os.fstat(file.fileno()).st_mode)
+    except OSError:  # a stream without a descriptor
+        return False
+
+
 def _read_lines(texts: Iterable[bytes], file: str) -> dict[int, Line]:
     """Return the entries by line number. Raises `MisuseError` unless the dump is complete.
 
@@ -245,15 +248,11 @@ def _read_lines(texts: Iterable[bytes], file: str) -> dict[int, Line]:
                 lines[line_number] = decoder.decode(text)
         except (OverflowError, *UNREADABLE) as error:
             raise _invalid_line(file, line_number, error) from error
-    remedy = "Nothing was loaded. Run `paxos objects dump` again, and check its exit code"
-    if not lines:
-        raise MisuseError(
-            f"{file} is empty: the dump failed, or its cluster had no objects. {remedy}"
-        )
     if unfinished_dumps > 0:
         raise MisuseError(
-            f"{file} is incomplete: its last line is missing. {remedy}. If you removed or rewrote "
-            r"that line on purpose, filter the dump through `tr -d '\t'`"
+            f"{file} is incomplete: its last line is missing. Nothing was loaded. Run "
+            "`paxos objects dump` again, and check its exit code. If you removed or rewrote that "
+            f"line on purpose, {REMOVE_MARKS}"
         )
     return lines
 
