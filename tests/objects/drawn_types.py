@@ -243,8 +243,8 @@ def plain_scalar(value):
 
 def is_same(expected, found):
     """Whether two values have the same classes and contents. No record's `==` is used."""
-    if isinstance(expected, Grade | Level) and type(found) is type(expected.value):
-        return expected == found  # the documented conversion, in a union with that type
+    if type(expected) is not type(found) and are_interchangeable(expected, found):
+        return expected == found  # the documented conversion between the members of a union
     if type(found) is not (list if isinstance(expected, AnyOrder) else type(expected)):
         return False
     if attributes(expected) is not None:
@@ -256,6 +256,12 @@ def is_same(expected, found):
     if isinstance(expected, list | tuple | deque):
         return len(expected) == len(found) and all(map(is_same, expected, found))
     return repr(expected) == repr(found) if isinstance(expected, float) else expected == found
+
+
+def are_interchangeable(one, other):
+    families = [int | float | Decimal, str, set | frozenset, tuple]
+    is_related = any(isinstance(one, family) and isinstance(other, family) for family in families)
+    return is_related and not hasattr(one, "_fields")
 
 
 def have_same_items(expected, found):

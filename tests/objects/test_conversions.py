@@ -1,13 +1,14 @@
 """Harmless conversions are accepted, and similar ones that change the meaning are refused."""
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, make_dataclass
+from decimal import Decimal
 from enum import IntEnum, StrEnum
-from typing import NamedTuple
+from typing import Literal, NamedTuple
 from uuid import UUID
 
 import attrs
 import pytest
-from pydantic import BaseModel
+from pydantic import BaseModel, create_model
 
 from paxos import MisuseError
 from paxos.objects.serializers import Coder
@@ -95,3 +96,38 @@ def test_the_items_of_a_set_may_sort_differently_once_they_are_parsed():
 def test_a_change_that_equality_misses_is_refused(annotation, value):
     with pytest.raises(MisuseError, match="would be read back"):
         stored(annotation, value)
+
+
+@pytest.mark.parametrize(
+    ("union", "value"),
+    [
+        (int | Decimal, Decimal(2)),
+        (float | Decimal, Decimal("1.50")),
+        (set[int] | frozenset[int], frozenset({1})),
+    ],
+)
+def test_a_member_of_a_union_may_come_back_as_an_equal_one(union, value):
+    model = create_model("Line", field=union)
+    assert stored(model, model(field=value)).field == value
+
+
+def test_a_decimal_may_not_come_back_as_the_nearest_float_of_its_union():
+    model = create_model("Line", price=float | Decimal)
+    with pytest.raises(MisuseError, match="would be read back as float"):
+        stored(model, model(price=Decimal("0.1")))
+
+
+def test_a_literal_of_a_string_enum_is_stored_in_a_model():
+    model = create_model("Line", size=Literal[Size.SMALL])
+    assert stored(model, model(size=Size.SMALL)).size is Size.SMALL
+
+
+@attrs.define
+class SelfReferring:
+    number: int = attrs.Factory(id, takes_self=True)
+
+
+@pytest.mark.parametrize("cls", [SelfReferring, make_dataclass("Early", [("field", "Undefined")])])
+def test_a_class_that_msgspec_cannot_inspect_is_refused_with_the_reason(cls):
+    with pytest.raises(MisuseError, match=r"objects cannot hold .*(takes_self|Undefined)"):
+        Coder(cls)

@@ -40,7 +40,7 @@ class Counter(SharedObject):
         Raises:
             CommandError: The new value would not fit into 64 bits.
         """
-        self._number.encode(amount)  # check the type
+        amount = self._number.decode(self._number.encode(amount))  # check and convert it
         call = Objects.add.call(self.name, self.kind, amount)
         if ttl is not None:
             call = Objects.add_for.call(self.name, self.kind, amount, lifetime_of(ttl).ttl)

@@ -6,7 +6,8 @@ from dataclasses import fields, is_dataclass
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import MAX_EMAX, MAX_PREC, MIN_EMIN, Context, Decimal
 from enum import Enum
-from functools import lru_cache
+from functools import cached_property, lru_cache
+from inspect import isroutine
 from typing import Any, Final, TypeAlias
 from uuid import UUID
 
@@ -68,11 +69,48 @@ def _have_same_keys(one: Iterable[object], other: Iterable[object]) -> bool:
 
 
 def are_equal(one: object, other: object) -> bool:
-    """Like `==`, but a signaling NaN does not raise."""
+    """Like `==`, but False where that raises, as for a signaling NaN or a NumPy array."""
     try:
-        return one == other
-    except ArithmeticError:
+        return bool(one == other)
+    except Exception:  # noqa: BLE001 - each library raises its own
         return False
+
+
+def has_equality(one: object, other: object) -> bool:
+    """Whether `==` compares the contents of two instances of a class, and gives a single answer."""
+    if type(one).__eq__ is object.__eq__:
+        return isinstance(one, Enum | type) or isroutine(one)  # their identity is their value
+    try:
+        bool(one == other)
+    except Exception:  # noqa: BLE001 - each library raises its own
+        return False
+    return True
+
+
+def is_same_number(one: object, other: object) -> bool:
+    """Whether two numbers are equal or have the same digits: NaN, or 0.1 for a Decimal."""
+    if are_equal(one, other):
+        return True
+    if isinstance(one, bool) or isinstance(other, bool):
+        return False
+    digits = _digits_of(one)
+    other_digits = _digits_of(other)
+    return are_equal(digits, other_digits) or digits.compare_total(other_digits) == 0
+
+
+def _digits_of(number: Any) -> Decimal:
+    return Decimal(float.__repr__(number) if isinstance(number, float) else number)
+
+
+def public_attributes(value: object) -> Fields:
+    """Return what an instance stores in its `__dict__` and its slots, apart from caches."""
+    state: Any = object.__getstate__(value)
+    in_dict, in_slots = state if state.__class__ is tuple else (state, None)
+    attributes: Fields = {**(in_dict or {}), **(in_slots or {})}
+    for name in list(attributes):
+        if name.startswith("_") or isinstance(getattr(type(value), name, None), cached_property):
+            del attributes[name]
+    return attributes
 
 
 def fields_of(value: Any) -> Fields | None:

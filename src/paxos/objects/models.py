@@ -5,6 +5,7 @@ Pydantic itself serializes and validates the fields. It is imported only once th
 
 import re
 import sys
+from collections import deque
 from contextlib import suppress
 from functools import lru_cache, partial
 from typing import Any, Final
@@ -12,6 +13,7 @@ from typing import Any, Final
 from msgspec import UNSET, inspect, msgpack
 
 from paxos.codec.decoders import type_info
+from paxos.objects._builtin_types import as_base_class, as_builtin_number
 
 _OLDEST_PYDANTIC: Final = (2, 11)
 
@@ -51,6 +53,32 @@ def excludes(value: Any, name: object) -> bool:
         return False
     field = value.__class__.model_fields.get(name)
     return any(getattr(field, option, None) for option in ("exclude", "exclude_if"))
+
+
+def loses_excluded_field(model: Any, name: object) -> bool:
+    """Whether a model omits this field when it is serialized, although it is not the default."""
+    if not excludes(model, name):
+        return False
+    field = model.__class__.model_fields[name]
+    value = model.__dict__[name]
+    if not field.exclude and not field.exclude_if(value):
+        return False
+    default = field.get_default(call_default_factory=True, validated_data=model.__dict__)
+    return (value == default) is not True
+
+
+@lru_cache(maxsize=1024)
+def has_serializers(cls: Any) -> bool:
+    """Whether a model, or any type in it, replaces the standard serialization."""
+    schemas: list[Any] = [cls.__pydantic_core_schema__]
+    for schema in schemas:  # grows during the loop
+        if schema.__class__ is dict:
+            if "serialization" in schema:
+                return True
+            schemas.extend(schema.values())
+        elif schema.__class__ in (list, tuple):
+            schemas.extend(schema)
+    return False
 
 
 def without_parameters(cls: type) -> type:
@@ -94,22 +122,33 @@ def _check_loaded(model: Any) -> None:
             raise TypeError(f"the row has not loaded {missing}: call `session.refresh` first")
 
 
+def to_encodable(value: Any) -> Any:
+    """Convert a model, a deque, or an instance of a scalar's subclass. This is an `enc_hook`."""
+    cls: type = value.__class__
+    if is_model_class(cls):
+        return dump_model(value)
+    if issubclass(cls, deque):
+        return list(value)
+    check_pydantic_version(value.__class__)
+    return as_base_class(value)
+
+
 def dump_model(model: Any) -> Any:
-    """Convert a model to values that msgspec can encode. This is an `enc_hook`."""
-    cls = model.__class__
-    if not is_model_class(cls):
-        check_pydantic_version(cls)
-        raise TypeError(f"Encoding objects of type {cls.__name__} is unsupported")
+    """Convert a model to values that msgspec can encode."""
     _check_loaded(model)
     try:
-        try:
-            fields = model.model_dump(round_trip=True, by_alias=False, warnings=False)
-        except TypeError:  # a subclass overrides the method without these options
-            serialize = cls.__pydantic_serializer__.to_python
-            fields = serialize(model, round_trip=True, by_alias=False, warnings=False)
-        return _encodable(fields)
+        return _encodable(serialize(model))
     except ValueError as error:
         raise TypeError(error) from error
+
+
+def serialize(model: Any) -> Any:
+    """Return the output of a model's serializers, in which secrets are not masked yet."""
+    try:
+        return model.model_dump(round_trip=True, by_alias=False, warnings=False)
+    except TypeError:  # a subclass overrides the method without these options
+        to_python = model.__class__.__pydantic_serializer__.to_python
+        return to_python(model, round_trip=True, by_alias=False, warnings=False)
 
 
 def load_model(cls: Any, data: object) -> object:
@@ -158,16 +197,26 @@ def _adapter(cls: Any) -> Any:
     return sys.modules["pydantic"].TypeAdapter(cls)
 
 
-encode_any: Final = msgpack.Encoder(enc_hook=dump_model).encode
+encode_any: Final = msgpack.Encoder(enc_hook=to_encodable).encode
 """Encodes a value that may contain models."""
 
 
-def encode_part(value: object) -> bytes:
-    """Like `encode_any`, also for what can be stored only within a model, such as a URL."""
+def _part_to_encodable(value: object) -> Any:
     try:
-        return encode_any(value)
+        return to_encodable(value)
     except TypeError:
-        return encode_any(_encodable(value))
+        return _encodable(value)
+
+
+encode_part: Final = msgpack.Encoder(enc_hook=_part_to_encodable).encode
+"""Like `encode_any`, also for what can be stored only within a model, such as a URL."""
+
+
+def encode_in_model(value: object) -> bytes | None:
+    """Encode a value as a model would, which stores a subclass of `datetime` as text."""
+    with suppress(TypeError, ValueError, ImportError):
+        return msgpack.encode(_encodable(value))
+    return None
 
 
 def _encodable(value: Any) -> Any:
@@ -185,6 +234,8 @@ def _encodable(value: Any) -> Any:
         return frozenset(map(_encodable, value))
     if isinstance(known, list | tuple):
         return tuple(map(_encodable, value))
+    if hasattr(value, "dtype") and (number := as_builtin_number(value)) is not value:
+        return number  # Pydantic does not know the scalars of NumPy
     return _json_form(value)
 
 
@@ -196,8 +247,10 @@ def _json_form(value: Any) -> Any:
         return to_jsonable_python(value)
     except ValueError:
         # Pydantic 2.11 needs a schema for some classes, such as deques and IP addresses.
-        with suppress(PydanticUserError):
+        with suppress(PydanticUserError, ValueError):
             return _adapter(value.__class__).dump_python(value, mode="json")
+        with suppress(TypeError):  # such as a subclass of `bytes` that is not valid UTF-8
+            return _encodable(to_encodable(value))
         raise
 
 
@@ -251,5 +304,5 @@ def _record_type(cls: Any) -> inspect.DataclassType:
 def _type_of(annotation: Any) -> inspect.Type:
     try:
         return type_info(annotation)
-    except (TypeError, NameError):
+    except (TypeError, NameError, NotImplementedError):
         return _BY_VALUE

@@ -23,7 +23,17 @@ from msgspec.structs import astuple, replace
 
 from paxos.codec.decoders import msgpack_decoder
 from paxos.objects import models
-from paxos.objects.equality import Fields, are_equal, fields_of, is_exact_copy, stored_name
+from paxos.objects._builtin_types import as_builtin_number, dtype_kind
+from paxos.objects.equality import (
+    Fields,
+    are_equal,
+    fields_of,
+    has_equality,
+    is_exact_copy,
+    is_same_number,
+    public_attributes,
+    stored_name,
+)
 from paxos.objects.places import MEMBER, PLAIN, Place
 
 Parts: TypeAlias = Iterable[tuple[Any, Any, Any]]
@@ -33,6 +43,8 @@ _NUMBERS: Final[tuple[type, ...]] = (int, float, Decimal)
 _STORED_AS_TEXT: Final = frozenset({UUID, Decimal, datetime, date, time, timedelta})
 _SEQUENCES: Final[tuple[type, ...]] = (list, tuple, deque)
 _COLLECTIONS: Final[tuple[type, ...]] = (*_SEQUENCES, set, frozenset)
+_ERASED_DTYPES: Final = frozenset("mMV")
+"""NumPy's durations, dates and records, which `tolist` can turn into integers and tuples."""
 
 _TYPE_REMEDY: Final = "Convert the value first, or declare its exact type"
 _CONTENT_REMEDY: Final = (
@@ -82,12 +94,19 @@ def check_round_trip(given: object, decoded: object, *, converts: bool = True) -
 
 def _check(places: list[Place], *, converts: bool) -> None:
     seen = set[tuple[int, int]]()  # a validator may link a record back to its parent
+    owners: dict[int, Place] = {}  # for each model with opaque parts, one of them
     for place in places:  # grows during the loop
         if type(place.given) is not type(place.decoded):
             places += _to_compare(place, _converted_parts(place, converts=converts))
         elif (pair := (id(place.given), id(place.decoded))) not in seen:
             seen.add(pair)
-            places += _to_compare(place, _parts(place))
+            if _is_opaque(place):
+                owners[id(_enclosing_model(place))] = place
+                places += _to_compare(place, _opaque_parts(place))
+            else:
+                places += _to_compare(place, _parts(place))
+    for place in owners.values():
+        _check_serialized_alike(place)
 
 
 def _to_compare(parent: Place, parts: Parts) -> list[Place]:
@@ -111,6 +130,13 @@ def _converted_parts(place: Place, *, converts: bool) -> Parts:
         return ()  # the most frequent conversion
     if decoded.__class__ not in PLAIN and _is_other_type(given, decoded):
         raise AlteredError(place, _TYPE_REMEDY)
+    return _unwrapped_parts(place, converts=converts)
+
+
+def _unwrapped_parts(place: Place, *, converts: bool) -> Parts:
+    """Like `_parts`, where one side may be a wrapper or a model, and the other its stored form."""
+    given = place.given
+    decoded = place.decoded
     try:
         plain = replace(place, given=_unwrap(given), decoded=_unwrap(decoded))
         if plain.given is not given or plain.decoded is not decoded:
@@ -122,7 +148,9 @@ def _converted_parts(place: Place, *, converts: bool) -> Parts:
             return _parts(place)
     except AlteredError:
         if not _restores_model(given, decoded):
-            raise
+            if not _is_custom_form(given, decoded):
+                raise
+            return _serialized_parts(place)
     return ()
 
 
@@ -142,9 +170,58 @@ def _parts(place: Place) -> Parts:
         return _fields(place, given_fields, decoded_fields)
     if _is_array(given) and _is_array(decoded):
         return _array_fields(place)
+    if issubclass(given_class, _SEQUENCES) and hasattr(decoded, "tolist"):  # parsed into an array
+        return [("tolist()", given, decoded.tolist())]
     if not _is_scalar_preserved(given, decoded):
         raise AlteredError(place, _CONTENT_REMEDY)
     return ()
+
+
+def _is_opaque(place: Place) -> bool:
+    """Whether two instances of a class have neither known parts nor a usable `==`."""
+    if isinstance(place.given, (*_NUMBERS, *_COLLECTIONS, memoryview, Iterator)):
+        return False
+    if fields_of(place.given) is not None:
+        return False
+    return hasattr(place.given, "tolist") or not has_equality(place.given, place.decoded)
+
+
+def _opaque_parts(place: Place) -> Parts:
+    """Pair what two opaque values expose, in case their serializer drops some of it."""
+    given = place.given
+    decoded = place.decoded
+    if hasattr(given, "equals") and hasattr(given, "index"):  # pandas
+        if not given.equals(decoded):
+            raise AlteredError(place, _CONTENT_REMEDY)
+        return ()
+    if hasattr(given, "tolist"):
+        changed_kinds = {dtype_kind(given)} ^ {dtype_kind(decoded)}
+        is_reshaped = getattr(given, "shape", None) != getattr(decoded, "shape", None)
+        if is_reshaped or changed_kinds & _ERASED_DTYPES:
+            raise AlteredError(place, _CONTENT_REMEDY)
+        return [("tolist()", given.tolist(), decoded.tolist())]
+    if _is_in_excluded_field(place):  # no serializer vouches for its private state
+        raise AlteredError(place, _EXCLUDED_REMEDY)
+    return _fields(place, public_attributes(given), public_attributes(decoded))
+
+
+def _enclosing_model(opaque: Place) -> Place:
+    """Return the place of the model that serializes an opaque value."""
+    place = opaque.parent
+    while place is not None:
+        if models.is_model_class(place.given.__class__):
+            return place
+        place = place.parent
+    raise AlteredError(opaque, _CONTENT_REMEDY)
+
+
+def _check_serialized_alike(opaque: Place) -> None:
+    """Check that the model around an opaque value is serialized as it was before."""
+    model = _enclosing_model(opaque)
+    try:
+        check_round_trip(models.dump_model(model.given), models.dump_model(model.decoded))
+    except AlteredError:
+        raise AlteredError(opaque, _CONTENT_REMEDY) from None
 
 
 def _fields(place: Place, given: Fields, decoded: Fields) -> Parts:
@@ -152,13 +229,24 @@ def _fields(place: Place, given: Fields, decoded: Fields) -> Parts:
     record: object = place.given
     if isinstance(record, Struct) and place.decoded.__class__ is dict:
         # The dict has the encoded names, and lacks the defaults that the struct omits.
-        stored = msgpack.decode(models.encode_any(record))
-        renamed = zip(record.__struct_encode_fields__, astuple(record), strict=True)
+        stored = msgpack.decode(models.encode_part(record))
+        renamed = _encoded_fields(record).items()
         given = stored | {name: value for name, value in renamed if name in stored}
+    elif isinstance(place.decoded, Struct) and issubclass(type(record), dict):
+        decoded = decoded | _encoded_fields(place.decoded)
     elif type(record) is type(place.decoded):
         for name in _derived_fields(type(record)):
             given.pop(name, None)
     return [(name, value, decoded.get(name, UNSET)) for name, value in given.items()]
+
+
+def _encoded_fields(struct: Struct) -> Fields:
+    """Return the fields and the tag of a struct by the names under which they are stored."""
+    encoded: Fields = dict(zip(struct.__struct_encode_fields__, astuple(struct), strict=True))
+    config = struct.__struct_config__
+    if config.tag is not None:
+        encoded[config.tag_field] = config.tag
+    return encoded
 
 
 def _derived_fields(cls: Any) -> list[str]:
@@ -177,7 +265,7 @@ def _is_array(value: object) -> bool:
 
 def _array_fields(place: Place) -> Parts:
     """Pair the fields of an `array_like` struct with the items of a sequence."""
-    stored = msgpack.decode(models.encode_any(place.given))  # it may omit defaults
+    stored = msgpack.decode(models.encode_part(place.given))  # it may omit defaults
     decoded = _as_array(place.decoded)
     if len(stored) > len(decoded):
         raise AlteredError(place, _TYPE_REMEDY)
@@ -240,6 +328,10 @@ def _pair_unordered(place: Place) -> list[tuple[Any, Any]]:
     # Some were converted. A wrong pair can only cause a refusal, because each pair is compared.
     encodings = [models.encode_part(item) for item in given]
     decoded = {models.encode_part(item): item for item in place.decoded}
+    if set(encodings) != decoded.keys():
+        in_model = [models.encode_in_model(item) or b"" for item in given]
+        if set(in_model) == decoded.keys():
+            encodings = in_model
     if len(set(encodings)) != len(decoded):
         raise AlteredError(place, _CONTENT_REMEDY)
     partners = dict(zip(sorted(set(encodings)), sorted(decoded), strict=True))
@@ -247,29 +339,30 @@ def _pair_unordered(place: Place) -> list[tuple[Any, Any]]:
 
 
 def _is_scalar_preserved(given: Any, decoded: Any) -> bool:
+    if isinstance(decoded, _NUMBERS):
+        given = as_builtin_number(given)  # NumPy rounds an integer to compare it with a float
     if are_equal(given, decoded):
         return True
     if isinstance(given, datetime) and isinstance(decoded, datetime):
         are_aware = given.tzinfo is not None and decoded.tzinfo is not None
         return are_aware and not given - decoded  # `==` fails in the repeated DST hour
     if isinstance(given, _NUMBERS) and isinstance(decoded, _NUMBERS):
-        return _is_same_number(given, decoded)
-    if isinstance(decoded, str) and fields_of(given) is None and decoded == _as_text(given):
+        return is_same_number(given, decoded)
+    if isinstance(decoded, str) and fields_of(given) is None and _is_text_of(given, decoded):
         return True
     return isinstance(given, str | bytes | int | float | date) and _parses_as(given, decoded)
 
 
-def _is_same_number(given: object, decoded: object) -> bool:
-    """Whether two numbers that are not equal have the same digits: NaN, or 0.1 for a Decimal."""
-    if isinstance(given, bool) or isinstance(decoded, bool):
+def _is_text_of(value: object, text: str) -> bool:
+    if models.is_secret(value):
         return False
-    return Decimal(str(given)).compare_total(Decimal(str(decoded))) == 0
+    return text == _as_text(value) or models.encode_any(text) == models.encode_in_model(value)
 
 
 def _as_text(value: object) -> object:
     """Return the text that stands for a UUID, a URL or the like, or else `UNSET`."""
     try:
-        return UNSET if models.is_secret(value) else msgpack.decode(models.encode_part(value))
+        return msgpack.decode(models.encode_part(value))
     except (TypeError, ValueError, ImportError):
         return UNSET
 
@@ -278,14 +371,14 @@ def _parses_as(given: object, decoded: object) -> bool:
     """Whether the class of `decoded` parses `given` to that value, without a field's validators."""
     parsed = _parse(type(decoded), given)
     if isinstance(parsed, float | Decimal):
-        return are_equal(parsed, decoded) or _is_same_number(parsed, decoded)
+        return is_same_number(parsed, decoded)
     return parsed is not UNSET and are_equal(parsed, decoded)
 
 
 def _parse(cls: Any, plain: object) -> object:
     try:
-        return msgpack_decoder(cls).decode(msgpack.encode(plain))
-    except (TypeError, ValueError):
+        return msgpack_decoder(cls).decode(models.encode_any(plain))
+    except (TypeError, ValueError, NotImplementedError):
         return models.parse(cls, plain)
 
 
@@ -304,8 +397,8 @@ def _loses_declared_class(place: Place) -> bool:
     """Whether the given class is declared for this place, so that a reader relies on it."""
     if not place.is_in_record():
         return False  # msgspec has decoded it, and rejects the unions that are ambiguous
-    if isinstance(place.given, Enum) and type(place.decoded) in type(place.given).__mro__:
-        return False  # as in `KnownModel | str`: a member of a `StrEnum` is that string
+    if _is_interchangeable(place.given, place.decoded):
+        return False
     declared = [cls for cls in place.declared_classes() if cls not in (NoneType, Any)]
     if isinstance(place.given, Enum) and all(cls is type(place.given) for cls in declared):
         return False  # Pydantic's `use_enum_values` does not apply to defaults
@@ -313,6 +406,18 @@ def _loses_declared_class(place: Place) -> bool:
         return True  # even if it became a subclass, as a date does in `datetime | date`
     lost = [cls for cls in type(place.given).__mro__ if cls not in type(place.decoded).__mro__]
     return any(cls in declared for cls in lost)
+
+
+def _is_interchangeable(given: object, decoded: object) -> bool:
+    """Whether two members of a union mean the same, like `Decimal(2)` and 2."""
+    if isinstance(given, Enum):
+        if type(decoded) in type(given).__mro__:
+            return True  # as in `KnownModel | str`: a member of a `StrEnum` is that string
+        if isinstance(decoded, Enum):
+            return False
+    elif _is_record_or_enum(given) or issubclass(type(given), OrderedDict):
+        return False  # `==` ignores the names or the order that would be lost
+    return are_equal(given, decoded)
 
 
 def _is_record_or_enum(value: object) -> bool:
@@ -356,6 +461,45 @@ def _restores_model(given: object, decoded: object) -> bool:
     except (AlteredError, TypeError, ValueError):
         return False
     return True
+
+
+def _is_custom_form(given: Any, decoded: object) -> bool:
+    """Whether a model with its own serializers is read back without its class, as under `Any`."""
+    if not models.is_model_class(given.__class__) or models.is_model_class(type(decoded)):
+        return False
+    return not _is_record_or_enum(decoded) and models.has_serializers(given.__class__)
+
+
+def _serialized_parts(place: Place) -> Parts:
+    """Pair the output of a model's serializers with what is read back."""
+    _check_excluded_fields(place)
+    serialized = models.serialize(place.given)
+    if serialized.__class__ is dict:
+        return _parts(replace(place, given=serialized))
+    return [("model_dump()", serialized, place.decoded)]
+
+
+def _check_excluded_fields(root: Place) -> None:
+    """Raise `AlteredError` if any model within the given value loses an excluded field."""
+    places = [root]
+    seen = set[int]()
+    for place in places:  # grows during the loop
+        value = place.given
+        if id(value) in seen:
+            continue
+        seen.add(id(value))
+        for step, part in _contents(value).items():
+            child = Place(part, UNSET, place, step)
+            if models.loses_excluded_field(value, step):
+                raise AlteredError(child, _EXCLUDED_REMEDY)
+            places.append(child)
+
+
+def _contents(value: Any) -> Fields:
+    cls: type = value.__class__
+    if issubclass(cls, _COLLECTIONS):
+        return dict(enumerate(value))
+    return fields_of(value) or {}
 
 
 def _is_in_excluded_field(place: Place) -> bool:

@@ -16,6 +16,7 @@ from msgspec import inspect
 from paxos.codec.decision import UNREADABLE
 from paxos.codec.decoders import msgpack_decoder, type_info
 from paxos.errors import MisuseError
+from paxos.objects._coercion import coerce
 from paxos.objects.cached import cached_property
 from paxos.objects.equality import are_equal, canonical, fields_of, is_exact_copy, stored_name
 from paxos.objects.models import (
@@ -25,6 +26,7 @@ from paxos.objects.models import (
     is_model_class,
     is_model_type,
     load_model,
+    to_encodable,
 )
 from paxos.objects.round_trip import AlteredError, check_round_trip
 from paxos.state_machine._typed.annotations import origin_of
@@ -54,7 +56,7 @@ _EXACT: Final = (
 _CONSTANT_FACTORIES: Final = (msgspec.NODEFAULT, list, dict, set)
 """The default factories of fields that get an equal default each time."""
 
-_encode_in_order = msgspec.msgpack.Encoder(order="deterministic", enc_hook=dump_model).encode
+_encode_in_order = msgspec.msgpack.Encoder(order="deterministic", enc_hook=to_encodable).encode
 
 
 class Coder(Generic[T]):
@@ -72,7 +74,7 @@ class Coder(Generic[T]):
             self._decoder: msgspec.msgpack.Decoder[T] = msgpack_decoder(
                 annotation, dec_hook=load_model
             )
-        except (TypeError, ValueError, RecursionError) as error:
+        except (TypeError, ValueError, NameError, NotImplementedError, RecursionError) as error:
             raise MisuseError(f"objects cannot hold {shown(annotation)}: {error}") from error
         self.is_exact = all(isinstance(inner, _EXACT) for inner in self._types)
         """Whether equal values always have equal bytes."""
@@ -107,17 +109,38 @@ class Coder(Generic[T]):
             raise MisuseError(f"expected {self.kind}, got {got} ({error})") from error
 
     def _encode_checked(self, value: T, *, to_store: bool, is_key: bool) -> bytes:
+        try:
+            return self._encode_as_given(value, to_store=to_store, is_key=is_key)
+        except (TypeError, OverflowError, msgspec.ValidationError):
+            pass
+        except AlteredError:
+            if not self._renames_fields:
+                raise
+        return self._encode_coerced(value, to_store=to_store, is_key=is_key)
+
+    def _encode_as_given(self, value: T, *, to_store: bool, is_key: bool) -> bytes:
         # The round trip checks the type, and normalizes the value: 1 may become 1.0.
         given = _encode(value)
         decoded = self._decoder.decode(given)
-        if not to_store:
+        if not to_store and not self._renames_fields:
             return _encode(decoded)
         if self._has_reliable_equality:
             if are_equal(value, decoded):
                 return _encode(decoded)
         elif not is_key and is_exact_copy(value, decoded):
             return given
+        return self._normalize(value, given, decoded, is_key=is_key)
 
+    def _encode_coerced(self, value: T, *, to_store: bool, is_key: bool) -> bytes:
+        """Encode a value that msgspec cannot convert by itself. This is much slower."""
+        given = _encode(coerce(value, self.info))
+        decoded = self._decoder.decode(given)
+        if not to_store:
+            return _encode(decoded)
+        return self._normalize(value, given, decoded, is_key=is_key)
+
+    def _normalize(self, value: T, given: bytes, decoded: T, *, is_key: bool) -> bytes:
+        """Return the bytes to store. Raises `AlteredError` if they do not stand for `value`."""
         normalized = _encode(decoded)
         if normalized != given:  # check what a reader gets, in which a secret may now be masked
             decoded = self._decoder.decode(normalized)
@@ -182,6 +205,12 @@ class Coder(Generic[T]):
     def _has_reliable_equality(self) -> bool:
         """Whether `==`, which is much faster than `check_round_trip`, notices every change."""
         return all(map(_compares_everything, self._types))
+
+    @cached_property
+    def _renames_fields(self) -> bool:
+        """Whether decoding may ignore a key of a dict that is the name of an attribute."""
+        declared = (field for record in self._records for field in record.fields)
+        return any(field.name != field.encode_name for field in declared)
 
     @cached_property
     def _has_any(self) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Hashable, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import chain, repeat
@@ -12,7 +13,7 @@ from msgspec import UNSET, inspect
 from paxos.codec.decoders import type_info
 from paxos.objects.cached import cached_property
 from paxos.objects.equality import Fields, fields_of
-from paxos.objects.models import as_record, encode_part
+from paxos.objects.models import as_record, dump_model, encode_part, is_model_class
 from paxos.state_machine._typed import encoded
 from paxos.state_machine._typed.encoded import Record, Slot
 
@@ -97,9 +98,11 @@ def infer_type(value: object) -> inspect.Type:
     cls = type(value)
     if issubclass(cls, dict):  # msgspec does not know subclasses such as `defaultdict`
         return type_info(dict)
+    if issubclass(cls, deque):
+        return type_info(list)
     try:
         return type_info(cls)
-    except (NameError, TypeError):  # msgspec encodes a dataclass whatever its annotations are
+    except (NameError, TypeError, NotImplementedError):  # msgspec can encode it nevertheless
         return type_info(dict)
 
 
@@ -131,9 +134,19 @@ def _parse_record(node: ValueNode, record: Record) -> None:
         if slot in slots:
             node.children[slot] = parse(declared.type, slots.pop(slot), field_value)
         elif field_value is not UNSET:  # a default, which was omitted or is newer than the data
-            node.children[slot] = parse(declared.type, encode_part(field_value))
+            data = _encode_field(node.value, declared.name, field_value)
+            node.children[slot] = parse(declared.type, data)
             node.omitted.append(slot)
     node.unknown = slots
+
+
+def _encode_field(record: object, name: str, value: object) -> bytes:
+    try:
+        return encode_part(value)
+    except ValueError:  # such as an array, which only the serializer of its field can convert
+        if not is_model_class(type(record)):
+            raise
+        return encode_part(dump_model(record).get(name))
 
 
 def _field_values(record: Any) -> Fields:
@@ -154,7 +167,7 @@ def _parse_dict(node: ValueNode, declared: inspect.DictType) -> None:
 
 def _parse_items(node: ValueNode, types: Iterator[inspect.Type]) -> None:
     values: Sequence[object] = ()
-    if isinstance(node.value, list | tuple):  # the order of a set differs from that of its data
+    if isinstance(node.value, list | tuple | deque):  # a set's order differs from that of its data
         values = cast("Sequence[object]", node.value)
     for index, data in enumerate(encoded.items_of(node.data)):
         value = values[index] if index < len(values) else None
