@@ -201,8 +201,9 @@ def attributes(value):
         return dict(
             zip(value.__struct_encode_fields__, msgspec.structs.astuple(value), strict=True)
         )
-    is_record = isinstance(value, pydantic.BaseModel) or dataclasses.is_dataclass(value)
-    return vars(value) if is_record else None
+    if dataclasses.is_dataclass(value):
+        return {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
+    return vars(value) if isinstance(value, pydantic.BaseModel) else None
 
 
 def plain(value):
