@@ -21,6 +21,7 @@ from paxos.heartbeat import NEVER
 from paxos.objects._machine.leases import BOUNDED, LONGEST_TICK
 from paxos.objects._machine.local_clock import LocalClock
 from paxos.objects._machine.timers import LEASE, PRECISE, RESOLUTION, Wait, waited_for
+from paxos.objects._queue_metrics import longest_queues
 from paxos.objects.combined import MARK, MachineWithObjects
 from paxos.objects.machine import Objects
 from paxos.state_machine._typed.versions import version_of
@@ -236,6 +237,7 @@ class _Clock(LocalClock):
         self._sampled_at = -NEVER
         self._is_stopped = False
         self._machine.objects.local_clock = self
+        server._count_queues = lambda: longest_queues(lambda: self._machine.objects)  # pyright: ignore[reportPrivateUsage] - not for applications
         self._poll_in(TICK / 2)
 
     def stop(self) -> None:

@@ -24,7 +24,9 @@ from prometheus_client.registry import Collector
 from paxos.engine.rpc import Declined, NotLeader, Overloaded, Unclear
 from paxos.engine.stats import Durations
 from paxos.runtime._driver.disk_thread import off_the_loop
+from paxos.runtime._embedding import Embedding
 from paxos.runtime._node_metrics import MonitoredServer
+from paxos.runtime._queue_lengths import QueueLengths
 from paxos.runtime.tls import first_expiry
 from paxos.state_machine._typed.versions import version_text
 
@@ -46,6 +48,7 @@ class Metrics(Collector):
     def __init__(self, server: MonitoredServer, data_dir: Path) -> None:
         self._server = server
         self._disk = _DiskSize(data_dir)
+        self._queues = QueueLengths({}, omitted=0)
         self._registry = CollectorRegistry()
         self._registry.register(self)
         ProcessCollector(registry=self._registry)
@@ -53,6 +56,8 @@ class Metrics(Collector):
     async def page(self) -> tuple[str, bytes]:
         """Return the content type and body of `/metrics`."""
         await self._disk.refresh()
+        if isinstance(self._server, Embedding):
+            self._queues = await self._server._count_queues()  # pyright: ignore[reportPrivateUsage] - not for applications
         return CONTENT_TYPE_LATEST, generate_latest(self._registry)
 
     @staticmethod
@@ -75,6 +80,7 @@ class Metrics(Collector):
         yield from self._leadership()
         yield from self._progress()
         yield from self._load()
+        yield from self._queue_lengths()
         yield from self._durations()
         yield from self._resources()
         yield from self._server.application_metrics()
@@ -148,6 +154,18 @@ class Metrics(Collector):
         for peer, seconds in server.round_trips.items():
             round_trips.add_metric((peer,), seconds)
         yield round_trips
+
+    def _queue_lengths(self) -> Iterator[Metric]:
+        jobs = GaugeMetricFamily(
+            "paxos_queue_jobs", "The jobs in a shared queue.", labels=("queue", "state")
+        )
+        for queue, counts in self._queues.jobs.items():
+            for state, count in counts.items():
+                jobs.add_metric((queue, state), count)
+        yield jobs
+        yield _gauge(
+            "paxos_queues_omitted", "Queues that paxos_queue_jobs leaves out.", self._queues.omitted
+        )
 
     def _durations(self) -> Iterator[Metric]:
         stats = self._server.stats
