@@ -1,5 +1,6 @@
 """The application that the workers of test_celery_workers.py run."""
 
+import ctypes
 import json
 import os
 import time
@@ -7,10 +8,8 @@ from pathlib import Path
 
 from celery import Celery
 
-import paxos.contrib.celery  # noqa: F401 - registers paxos://
 
-
-def make_app(url):
+def make_app(url):  # noqa: C901 - a flat list of tasks
     app = Celery("shop", broker=url, backend=url, set_as_current=False)
     app.conf.update(task_acks_late=True, result_backend_always_retry=True)
     app.conf.update(json.loads(os.environ.get("SETTINGS", "{}")))
@@ -25,6 +24,11 @@ def make_app(url):
         with Path("runs").open("a") as runs:
             runs.write(f"{label}\n")
         return 1 + (sum(value) if isinstance(value, list) else value)
+
+    @app.task(name="hold_gil", shared=False)
+    def hold_gil(seconds):
+        traced(0, "hold_gil")
+        ctypes.PyDLL(None).sleep(seconds)
 
     @app.task(name="total", shared=False)
     def total(numbers):

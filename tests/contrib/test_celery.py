@@ -342,8 +342,8 @@ def test_a_task_with_a_countdown_waits_in_the_cluster(paxos_cluster, app):
 @pytest.mark.long
 def test_an_oversized_task_is_refused_at_the_sender(paxos_cluster, app):
     app.send_task("fits", ["x" * 190_000])
-    with pytest.raises(MisuseError, match=r"'celery' takes 26\d{4} bytes .* limit is 262144"):
-        app.send_task("too large", ["x" * 200_000])
+    with pytest.raises(MisuseError, match=r"'celery' takes 167\d{5} bytes .* limit is 16777216"):
+        app.send_task("too large", ["x" * 2**24])
     assert paxos_cluster.queue[str]("celery:queue:celery").size() == 1
 
 
@@ -360,6 +360,7 @@ def test_a_result_expires_after_the_configured_time(paxos_cluster, app, expires,
 
 @pytest.mark.long
 def test_an_oversized_exception_still_fails_its_task(app):
+    app.conf.broker_transport_options["max_bytes"] = 500_000
     app.backend.mark_as_failure("id", ValueError("x" * 300_000), traceback="x" * 300_000)
     with pytest.raises(MisuseError, match=r"this result takes 60\d{4} bytes"):
         app.AsyncResult("id").get(timeout=WAIT)

@@ -4,13 +4,14 @@ from itertools import product
 
 import pytest
 from celery import Celery, chord, exceptions, group
+from celery.app.backends import BACKEND_ALIASES
 from celery.app.task import Context
 from kombu import Queue
 
 from contrib.test_celery import WAIT, app
 from contrib.test_celery_broker import connect_older_worker
 from paxos import FaultError, MisuseError, blocking
-from paxos.contrib.celery import PaxosBackend, _options, _store, _worker
+from paxos.contrib.celery import PaxosBackend, _options, _values, _worker
 from paxos.contrib.celery._chord_state import ChordState
 from paxos.contrib.celery._values import LargeValues
 
@@ -173,7 +174,7 @@ def test_a_crash_at_any_step_leaves_no_large_body(paxos_cluster, app, monkeypatc
     with pytest.raises(blocking.ClosedError, match="crashed"):
         send_and_receive()
     take_requests(app)
-    paxos_cluster.advance(_store._UPLOAD_TTL + 10)
+    paxos_cluster.advance(_values.UPLOAD_TTL + 10)
     maintain_queue(app)
     assert not leftovers(paxos_cluster)
 
@@ -212,7 +213,7 @@ def test_maintenance_keeps_a_body_that_arrives_while_it_runs(app, monkeypatch):
 
 def test_a_sender_that_stalls_until_its_body_is_gone_sends_again(paxos_cluster, app, monkeypatch):
     def stall():
-        paxos_cluster.advance(_store._UPLOAD_TTL + 10)
+        paxos_cluster.advance(_values.UPLOAD_TTL + 10)
         maintain_queue(app)
 
     interleave(monkeypatch, blocking.Queue, "put", stall)
@@ -254,6 +255,44 @@ def test_a_failed_part_fails_the_callback(paxos_cluster, app):
     finish(app, second, 2)
     assert str(result.result) == f"Dependency {first.id} raised KeyError('tea')"
     assert not leftovers(paxos_cluster)
+
+
+@pytest.mark.filterwarnings("ignore:task_allow_error_cb_on_chord_header")
+@pytest.mark.parametrize("depth", [1, 2])
+def test_a_failure_in_a_nested_chord_calls_each_errback_once(paxos_cluster, app, depth):
+    workflow = chord([app.signature("failing"), *parts(app, 1)], app.signature("inner"), app=app)
+    for _ in range(depth):
+        header = group([*parts(app, 1), workflow], app=app)
+        workflow = chord(header, app.signature("callback"), app=app)
+    workflow.link_error(app.signature("everywhere"))
+    workflow.body.link_error(app.signature("outermost"))
+    result = workflow.delay()
+    for request in take_requests(app):
+        if request.task == "failing":
+            app.backend.mark_as_failure(request.id, KeyError("tea"), request=request)
+        else:
+            finish(app, request, 1)
+    for _ in range(depth):
+        repair(app)
+    assert sorted(request.task for request in take_requests(app)) == ["everywhere", "outermost"]
+    assert result.state == "FAILURE"
+    assert not leftovers(paxos_cluster)
+
+
+def test_mget_serves_callers_that_expect_a_dict_or_a_list(app):
+    backend = app.backend
+    backend.mark_as_done("id", 7)
+    found = backend.mget([backend.get_key_for_task(name) for name in ("id", "missing")])
+    assert found == {key: backend.get(key) for key in found}
+    assert [backend.decode_result(item)["result"] for item in found] == [7]
+
+
+def test_the_entry_point_yields_to_a_registered_class(app, monkeypatch):
+    class Own(PaxosBackend):
+        pass
+
+    monkeypatch.setitem(BACKEND_ALIASES, "paxos", Own)
+    assert type(app.backend) is Own
 
 
 def test_a_part_that_fails_during_get_raises_its_own_error(app):

@@ -3,6 +3,7 @@
 import json
 import os
 import re
+import shutil
 import subprocess
 import sys
 import time
@@ -160,12 +161,97 @@ def test_a_task_is_retried(healthy):
 
 
 def test_an_oversized_result_fails_its_task(healthy):
-    with pytest.raises(MisuseError, match=r"this result takes 300\d{3} bytes"):
-        healthy.task("text", 300_000).delay().get(TIMEOUT)
+    with pytest.raises(MisuseError, match=r"this result takes 16777\d{3} bytes"):
+        healthy.task("text", 2**24).delay().get(TIMEOUT)
+
+
+def test_an_oversized_result_sends_no_later_step(healthy):
+    later = healthy.task("add", 1, 2).set(immutable=True, queue="unread")
+    result = (healthy.task("text", 2**24) | later).delay()
+    assert isinstance(result.parent.get(TIMEOUT, propagate=False), MisuseError)
+    assert healthy.cluster.queue[str]("celery:queue:unread").size() == 0
+
+
+def test_a_chain_passes_on_a_result_just_below_the_limit(healthy):
+    size = 2**24 - 10_000
+    result = (healthy.task("text", size) | healthy.task("add", "y")).delay()
+    assert len(result.get(TIMEOUT)) == size + 1
+
+
+@pytest.mark.parametrize("is_late", [True, False])
+@pytest.mark.parametrize("pool", ["solo", "threads"])
+def test_a_task_that_holds_the_gil_beyond_the_lease_runs_once(tmp_path, running, pool, is_late):
+    deployment = Deployment(tmp_path, running, "A")
+    settings = {"broker_transport_options": {"session_ttl": 2}, "task_acks_late": is_late}
+    deployment.environment["SETTINGS"] = json.dumps(settings)
+    deployment.start_nodes("A")
+    deployment.connect()
+    deployment.start_workers(pool)
+    deployment.task("hold_gil", 5).delay().get(TIMEOUT)
+    if is_late:
+        deployment.wait_for(f"{pool}@test", "held the GIL for longer than `session_ttl`")
+    queue = deployment.cluster.queue[str]("celery:queue:celery")
+    wait_until(lambda: (stats := queue.stats()).ready + stats.in_progress == 0)
+    assert (tmp_path / "runs").read_text() == "hold_gil\n"
+
+
+def test_a_program_with_another_broker_does_not_import_the_library():
+    code = """if True:
+        import sys, celery.bin.celery
+        celery.Celery(broker="memory://", backend="cache+memory://").send_task("task")
+        assert "_paxos_celery.command" in sys.modules
+        assert "paxos" not in sys.modules
+    """
+    subprocess.run([sys.executable, "-c", code], check=True)
+
+
+@pytest.mark.parametrize(
+    ("setting", "call", "output"),
+    [
+        ("broker", "send_task('add', (1, 2), task_id='id')", "id"),
+        ("backend", "AsyncResult('none').state", "PENDING"),
+    ],
+)
+def test_the_url_is_enough_for_either_role(healthy, setting, call, output):
+    code = f"import celery; print(celery.Celery({setting}={healthy.shop.url!r}).{call})"
+    assert healthy.run("python", "-c", code).strip() == output
+
+
+def test_a_worker_with_another_broker_prepares_for_the_backend(healthy):
+    code = f"""if True:
+        import celery.bin.celery
+        app = celery.Celery(broker="memory://", backend={healthy.shop.url!r})
+        print(app.Worker(pool="solo", redirect_stdouts=False).consumer.steps)
+    """
+    assert "Maintenance" in healthy.run("python", "-c", code)
+
+
+def test_the_backend_follows_a_cluster_that_is_created_again(tmp_path, running):
+    deployment = Deployment(tmp_path, running, "A")
+    deployment.start_nodes("A")
+    deployment.connect()
+    backend = deployment.app.backend
+    calls = [
+        lambda: backend.mark_as_done("id", 7),
+        lambda: backend.mget(["key"]),
+        lambda: list(backend.get_many(["missing"], interval=0, max_iterations=1)),
+        lambda: backend.set_chord_size("group", 1),
+        lambda: list(backend._maintain()),
+    ]
+    for call in calls:
+        backend.set("key", b"old")
+        deployment.shop.kill(deployment.nodes["A"])
+        for directory in filter(Path.is_dir, tmp_path.iterdir()):
+            shutil.rmtree(directory)
+        deployment.start_nodes("A")
+        with blocking.connect(deployment.shop.url, timeout=TIMEOUT) as client:
+            client.list_objects()  # a write during the outage could have an unknown outcome
+        call()
+        assert backend.get("key") is None
 
 
 def test_all_workers_answer_a_ping(healthy):
-    command = ["celery", "-A", "celery_tasks", "inspect", "ping", f"--timeout={TIMEOUT}"]
+    command = ["celery", "--broker", healthy.shop.url, "inspect", "ping", f"--timeout={TIMEOUT}"]
     output = healthy.run(*command, "--destination=prefork@test,threads@test")
     assert "2 nodes online" in output
 

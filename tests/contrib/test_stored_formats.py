@@ -1,6 +1,6 @@
 """What the backends keep in a cluster, where workers of different releases share it.
 
-Each fixture is a dump of the objects that a release wrote: 0.5.0 for number 1, otherwise 0.6.0.
+Each fixture is a dump that a release wrote: 0.5.0 for number 1, 0.6.0 for 2 to 4, and 0.7.0 for 5.
 """
 
 import json
@@ -202,3 +202,29 @@ def test_a_stored_partial_upload_is_not_deleted_as_an_orphan(loaded_store):
 
 def test_a_stored_partial_upload_is_not_read_as_a_whole_body(loaded_store):
     assert loaded_store.large_bodies("celery#large").get(UPLOAD_KEY) is None
+
+
+@pytest.fixture
+def app_with_parts(app, cluster, paxos, tmp_path):  # noqa: ARG001 - `cluster` cleans up
+    """An application with `celery-5`: a result and headers in parts, and a failed nested chord."""
+    dump = tmp_path / "dump"
+    dump.write_bytes(lzma.decompress((FIXTURES / "celery-5.jsonl.xz").read_bytes()))
+    paxos("load", str(dump))
+    app.backend._store.delete_orphans()
+    app.backend._store.large_results.delete_orphans()
+    return app
+
+
+def test_a_stored_result_in_parts_is_found(app_with_parts):
+    assert app_with_parts.AsyncResult("large").result == "x" * 300_000
+
+
+def test_a_stored_message_with_large_headers_is_delivered(app_with_parts):
+    (request,) = take_requests(app_with_parts)
+    assert (request.args, request.stamp) == ([1], "x" * 300_000)
+
+
+def test_a_stored_nested_chord_does_not_call_its_errback_again(app_with_parts):
+    repair(app_with_parts)
+    assert app_with_parts.AsyncResult("outer").state == "FAILURE"
+    assert [request.task for request in take_requests(app_with_parts)] == ["stamped"]

@@ -1,8 +1,7 @@
 """A broker and a result backend for Celery. The broker is a transport, so kombu can use it too.
 
-Importing this module registers the scheme `paxos://` for both:
+Celery finds the scheme `paxos://` through entry points. Importing this module registers it too.
 
-    import paxos.contrib.celery
     url = "paxos://10.0.0.1:7000,10.0.0.2:7000/shop"
     app = Celery(broker=url, backend=url)
 """
@@ -28,6 +27,7 @@ from paxos.contrib.celery._backend import PaxosBackend
 from paxos.contrib.celery._broker import PaxosTransport
 from paxos.contrib.celery._options import checked_url
 from paxos.contrib.celery._store import Binding as Binding
+from paxos.contrib.celery._tasks import prepare_child, track_completion
 from paxos.contrib.celery._worker import note_late_acknowledgment, prepare_worker
 
 __all__ = ["PaxosBackend", "PaxosTransport"]
@@ -45,7 +45,9 @@ def _url_for_report(url: Any, mask: str = "**") -> Any:
 TRANSPORT_ALIASES["paxos"] = f"{__name__}:PaxosTransport"
 BACKEND_ALIASES["paxos"] = f"{__name__}:PaxosBackend"
 signals.worker_init.connect(prepare_worker)
+signals.worker_process_init.connect(prepare_child)
 signals.task_received.connect(note_late_acknowledgment)
+signals.task_received.connect(track_completion)
 
 if version_info < (5, 7):  # its reports fail on a URL of several hosts, and offer no hook
     reports.maybe_sanitize_url = _url_for_report  # pyright: ignore[reportAttributeAccessIssue] - older Celery

@@ -10,6 +10,7 @@ import logging
 import math
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator
+from contextlib import suppress
 from functools import partial
 from typing import Any, TypeAlias, TypeVar, cast
 
@@ -17,15 +18,18 @@ from celery import Celery, exceptions, states
 from celery.app.defaults import DEFAULTS
 from celery.backends.base import KeyValueStoreBackend
 from celery.utils.time import get_exponential_backoff_interval
+from kombu.exceptions import EncodeError
 from kombu.utils.encoding import bytes_to_str
 from kombu.utils.functional import retry_over_time
 from vine import promise
 
 from paxos import FaultError, MisuseError
-from paxos.contrib.celery._chords import Chords
+from paxos.contrib.celery._chords import CALLED_ERRBACKS, Chords
+from paxos.contrib.celery._client import FATAL_ERRORS
 from paxos.contrib.celery._options import (
     BACKEND_OPTIONS,
     checked_url,
+    max_bytes,
     require_tls,
     seconds_of,
     warn_of_unused,
@@ -40,6 +44,16 @@ _Meta: TypeAlias = dict[str, Any]
 """A task's state, with its result."""
 
 log = logging.getLogger("paxos.contrib.celery")
+
+
+class _FoundKey(str):
+    """A key that `mget` has found. Airflow expects a list from it, and so decodes the keys."""
+
+    __slots__ = ("data",)
+    data: bytes
+
+    def __reduce__(self) -> tuple[type[str], tuple[str]]:
+        return str, (str(self),)
 
 
 class PaxosBackend(KeyValueStoreBackend):
@@ -71,8 +85,10 @@ class PaxosBackend(KeyValueStoreBackend):
         self._failure_ttl = seconds_of("result_failure_expires", conf.get("result_failure_expires"))
         self._retry_policy = transport_options.get("retry_policy")
         self.thread_safe = True  # so all threads share one backend
-        self._store = CeleryStore(self.url, transport_options)
-        self._chords = Chords(self, self._store, transport_options)
+        self._max_bytes = max_bytes({**(conf.broker_transport_options or {}), **transport_options})
+        self._open_store = partial(CeleryStore, self.url, transport_options)
+        self._store = self._open_store()
+        self._chords = Chords(self, transport_options)
         self._last_unfinished: dict[str, bytes] = {}
         """The latest state that this process has stored, unless it was a final one."""
 
@@ -88,23 +104,50 @@ class PaxosBackend(KeyValueStoreBackend):
 
     def get(self, key: str) -> bytes | None:
         """Return an encoded result, or None."""
-        return self._with_retry_policy(lambda: self._store.results.get(key))
+        key = _plain(key)
+        return self._with_retry_policy(lambda: self._load(key, self._store.results.get(key)))
 
     def mget(self, keys: list[str]) -> dict[str, bytes]:
         """Return the encoded results, omitting missing keys."""
-        return self._with_retry_policy(partial(self._store.results.get_many, keys))
+        keys = list(map(_plain, keys))
+        stored = self._with_retry_policy(lambda: self._store.results.get_many(keys))
+        results: dict[str, bytes] = {}
+        for key, value in stored.items():
+            data = self._with_retry_policy(partial(self._load, key, value))
+            if data is not None:
+                found = _FoundKey(key)
+                found.data = data
+                results[found] = data
+        return results
+
+    def decode(self, payload: Any) -> Any:
+        """Decode a result. A key from `mget` stands for its value."""
+        return super().decode(payload.data if isinstance(payload, _FoundKey) else payload)
 
     def set(self, key: str, value: str | bytes) -> None:
         """Store an encoded result."""
         data = _as_bytes(value)
-        check_size("this result", len(data))
-        self._with_retry_policy(
-            partial(self._store.results.set, key, data, ttl=self.expires or None)
-        )
+        check_size("this result", len(data), self._max_bytes)
+        self._with_retry_policy(partial(self._set, _plain(key), data, self.expires or None))
+
+    def _set(self, key: str, data: bytes, ttl: float | None) -> None:
+        store = self._store
+        with store.large_results.storing(store.results, key, data, ttl) as stored:
+            store.results.set(key, stored, ttl=ttl)
 
     def delete(self, key: str) -> None:
         """Remove a result."""
-        self._with_retry_policy(lambda: self._store.results.pop(key))
+        stored = self._with_retry_policy(lambda: self._store.results.pop(_plain(key)))
+        self._store.large_results.discard(stored)
+
+    def _load(self, key: str, stored: bytes | None) -> bytes | None:
+        return self._store.large_results.load(self._store.results, key, stored)
+
+    def _check_result(self, result: Any, traceback: str | None = None) -> None:
+        """Raise `MisuseError` if a result is too large, whatever metadata is stored with it."""
+        with suppress(EncodeError):  # Celery reports this when it stores the result
+            data = _as_bytes(self.encode([self.prepare_value(result), traceback]))
+            check_size("this result", len(data), self._max_bytes)
 
     def store_result(
         self,
@@ -137,28 +180,52 @@ class PaxosBackend(KeyValueStoreBackend):
             return super()._store_result(task_id, result, state, traceback, request)
         meta = self._get_result_meta(result, state, traceback, request)
         meta["task_id"] = bytes_to_str(task_id)
-        data = _as_bytes(self.encode(meta))
-        if len(data) > MAX_BYTES and meta["children"]:  # as after sending a large chord
-            log.warning("the result of %s is too large, so its `children` are omitted", task_id)
-            data = _as_bytes(self.encode(meta | {"children": []}))
-        check_size("this result", len(data))
+        if CALLED_ERRBACKS.get():
+            meta[CALLED_ERRBACKS.name] = list(CALLED_ERRBACKS.get())
+        data = self._encode_meta(meta)
+        if len(data) > self._max_bytes:
+            self._check_result(result, traceback)
         ttl = self.expires
         if state == states.FAILURE and self._failure_ttl is not None:
             ttl = self._failure_ttl
         key = self._key_of(task_id)
-        self._with_retry_policy(partial(self._set_unless_successful, key, data, ttl or None))
-        self._last_unfinished = {} if state in states.READY_STATES else {key: data}
+        stored = self._with_retry_policy(partial(self._set_state, key, data, ttl or None))
+        self._last_unfinished = {} if state in states.READY_STATES else {key: stored}
         return result
 
-    def _set_unless_successful(self, key: str, data: bytes, ttl: float | None) -> None:
-        """Replace a task's state. A second run of the task must not overwrite its success."""
+    def _encode_meta(self, meta: _Meta) -> bytes:
+        data = _as_bytes(self.encode(meta))
+        if len(data) > MAX_BYTES and meta["children"]:  # as after sending a large chord
+            shorter = _as_bytes(self.encode(meta | {"children": []}))
+            if len(shorter) <= MAX_BYTES:  # every release can read this
+                log.warning(
+                    "the result of %s is too large, so its `children` are omitted", meta["task_id"]
+                )
+                return shorter
+        return data
+
+    def _set_state(self, key: str, data: bytes, ttl: float | None) -> bytes:
+        """Store a task's state, and return the value for its key."""
+        store = self._store
+        with store.large_results.storing(store.results, key, data, ttl) as stored:
+            unused = self._set_unless_successful(key, stored, ttl)
+        store.large_results.discard(unused)
+        return stored
+
+    def _set_unless_successful(self, key: str, stored: bytes, ttl: float | None) -> bytes | None:
+        """Replace a task's state, and return the value that the key does not keep.
+
+        A second run of the task must not overwrite its success.
+        """
         results = self._store.results
         current = self._last_unfinished.get(key)
-        while not results.compare_and_set(key, current, data, ttl=ttl):
+        while not results.compare_and_set(key, current, stored, ttl=ttl):
             current = results.get(key)
-            meta: Any = current and self.decode(current)
+            data = self._load(key, current)
+            meta: Any = data and self.decode(data)
             if meta and meta["status"] == states.SUCCESS:
-                return
+                return stored
+        return current
 
     def _key_of(self, task_id: str) -> str:
         return str(self.get_key_for_task(task_id))
@@ -216,10 +283,12 @@ class PaxosBackend(KeyValueStoreBackend):
                 yield task_id, cached
             else:
                 id_of[self._key_of(task_id)] = task_id
-        watcher = ResultWatcher(self._store.results, id_of)
+        watcher = ResultWatcher(lambda: self._store.results, id_of)
         has_own_get = type(self).get is not PaxosBackend.get  # a subclass may transform results
         for key, stored in self._changes(watcher, timeout, interval, on_interval, max_iterations):
-            data = self.get(key) if has_own_get else stored
+            data = (
+                self.get(key) if has_own_get else self._retrying(partial(self._load, key, stored))
+            )
             if not data:
                 continue
             meta: Any = self.decode_result(data)
@@ -261,7 +330,7 @@ class PaxosBackend(KeyValueStoreBackend):
 
     def apply_chord(self, header_result_args: Any, body: Any, **options: Any) -> None:
         """Prepare for the tasks of a chord."""
-        if self._while_sending(self._store.has_older_workers):
+        if self._while_sending(self._chords.must_poll):
             super().apply_chord(header_result_args, body, **options)
             return
         group_id, results = header_result_args
@@ -269,11 +338,11 @@ class PaxosBackend(KeyValueStoreBackend):
 
     def set_chord_size(self, group_id: str, chord_size: int) -> None:
         """Record the number of tasks. Celery calls this before it sends the last one."""
-        self._while_sending(partial(self._chords.state_of(group_id).set_size, chord_size))
+        self._while_sending(lambda: self._chords.state_of(group_id).set_size(chord_size))
 
     def add_to_chord(self, chord_id: str, result: Any) -> None:
         """Make a running chord wait for one more task."""
-        if not self._retrying(partial(self._chords.state_of(chord_id).add_task, result.id)):
+        if not self._retrying(lambda: self._chords.state_of(chord_id).add_task(result.id)):
             log.warning("the chord %s is not open, so it does not wait for %s", chord_id, result.id)
 
     def on_chord_part_return(self, request: Any, state: str, result: Any, **_: Any) -> None:
@@ -288,14 +357,33 @@ class PaxosBackend(KeyValueStoreBackend):
         """
         return self._chords.repair()
 
+    def _maintain(self) -> Iterator[None]:
+        """Do one round of a worker's maintenance, in steps."""
+        self._reconnecting(lambda: self._store.large_results.delete_orphans())  # noqa: PLW0108 - the store may change
+        yield
+        yield from self.repair_chords()
+
     # Retries.
 
     def exception_safe_to_retry(self, exc: Exception) -> bool:
         """Whether `result_backend_always_retry` applies. Every write here is idempotent."""
         return isinstance(exc, FaultError)
 
+    def _reconnecting(self, call: Callable[[], T]) -> T:
+        """Make a call, and repeat it with a new client if the old one cannot continue."""
+        store = self._store
+        try:
+            return call()
+        except FATAL_ERRORS as error:
+            store.client.retire(error)
+            if self._store is store:
+                log.warning("the result backend connects again: %s", error)
+                self._store = self._open_store()  # the old client ends with its last reference
+        return call()
+
     def _with_retry_policy(self, call: Callable[[], T]) -> T:
         """Make a call, and retry it according to the `retry_policy` option."""
+        call = partial(self._reconnecting, call)
         if self._retry_policy is None:
             return call()
         result: Any = retry_over_time(call, FaultError, **self.retry_policy | self._retry_policy)
@@ -306,7 +394,7 @@ class PaxosBackend(KeyValueStoreBackend):
         if self.app.current_worker_task is not None:
             return self._retrying(call)
         try:
-            return call()
+            return self._reconnecting(call)
         except FaultError as error:
             raise exceptions.OperationalError(str(error)) from error
 
@@ -331,6 +419,10 @@ class PaxosBackend(KeyValueStoreBackend):
                 full_jitter=True,
             )
             time.sleep(max(0.0, min(milliseconds / 1000, deadline - time.monotonic())))
+
+
+def _plain(key: str) -> str:
+    return str(key) if isinstance(key, _FoundKey) else key
 
 
 def _as_bytes(value: str | bytes) -> bytes:

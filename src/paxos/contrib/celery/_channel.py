@@ -12,19 +12,28 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from kombu.transport import virtual
 from kombu.transport.base import to_rabbitmq_queue_arguments
 from kombu.utils import json
 
-from paxos import FaultError, PaxosError, blocking
+from paxos import FaultError, MisuseError, PaxosError, blocking
 from paxos.contrib.celery import _messages as messages
+from paxos.contrib.celery._finished import MessageID, finished_messages
 from paxos.contrib.celery._messages import Payload
-from paxos.contrib.celery._options import queue_order
+from paxos.contrib.celery._options import max_bytes, queue_order
 from paxos.contrib.celery._receiver import Receiver
 from paxos.contrib.celery._store import CONTROL, Binding, CeleryStore
-from paxos.contrib.celery._values import MAX_BYTES, LargeValues, check_size
+from paxos.contrib.celery._values import MAX_BYTES, check_size
+
+_LEASE_ADVICE: Final = (
+    "Unless the cluster was unreachable, a task may have held the GIL for longer than "
+    "`session_ttl`: use the prefork pool, or raise that option"
+)
+
+_REPORT_PERIOD: Final = 10.0
+"""The minimum seconds between two warnings about lost messages."""
 
 log = logging.getLogger("paxos.contrib.celery")
 
@@ -38,6 +47,7 @@ class _Consumer(NamedTuple):
 @dataclass
 class _Delivery:
     job: blocking.ReceivedJob[str]
+    message: MessageID | None
     large_body: str | None
     may_repeat: bool
     """Whether the consumer tolerates a redelivery, and so need not wait for its acknowledgment."""
@@ -62,6 +72,8 @@ class Channel(virtual.Channel):
         self._consumer_by_tag: dict[str, _Consumer] = {}
         """Kombu's own table has one callback per queue, for all channels of a connection."""
 
+        self._max_bytes = max_bytes(connection.client.transport_options)
+        self._next_report = 0.0
         self._message_ttls: dict[str, float] = {}
         self._last_background_ack: blocking.ReceivedJob[str] | None = None
         self._receiver: Receiver | None = None
@@ -153,21 +165,35 @@ class Channel(virtual.Channel):
 
     def _put(self, queue: str, message: Payload, **_: Any) -> None:
         text = json.dumps(message)
-        is_large = len(text) > MAX_BYTES and self._may_be_large(message)
-        name = self.store.level_for(queue, self._get_message_priority(message), is_large=is_large)
+        is_large = len(text) > MAX_BYTES
+        size = messages.size_of(message, text)
+        is_exempt = (is_large or size > self._max_bytes) and self._grows_with_workflow(message)
+        if not is_exempt:
+            check_size(f"this message for the queue {queue!r}", size, self._max_bytes)
+            if is_large and self.store.has_older_workers():
+                raise MisuseError(
+                    f"this message for the queue {queue!r} takes {len(text)} bytes when encoded, "
+                    f"but the limit is {MAX_BYTES} while a worker of release 0.5.0 is connected"
+                )
+        priority = self._get_message_priority(message)
+        name = self.store.level_for(queue, priority, is_large=is_large and is_exempt)
+        if is_large:
+            self._put_in_parts(queue, name, message)
+        else:
+            self.store.queue(name).put(text, delay=messages.delay_of(message))
 
-        def enqueue(item: str) -> None:
-            check_size(f"this message for the queue {queue!r}", len(item))
+    def _put_in_parts(self, queue: str, name: str, message: Payload) -> None:
+        content = message["body"]
+        envelope = message | {"body": None}
+        if len(json.dumps(envelope)) > MAX_BYTES:
+            content = message
+            envelope = messages.summary_of(message)
+        with self.store.uploading(queue, name, json.dumps(content).encode()) as key:
+            item = json.dumps(envelope | {messages.LARGE_BODY: key})
             self.store.queue(name).put(item, delay=messages.delay_of(message))
 
-        if is_large:
-            with self.store.uploading(name, json.dumps(message["body"]).encode()) as key:
-                enqueue(json.dumps(message | {"body": None, messages.LARGE_BODY: key}))
-        else:
-            enqueue(text)
-
-    def _may_be_large(self, message: Payload) -> bool:
-        """Whether a message grows with a workflow, so that its sender cannot keep it small."""
+    def _grows_with_workflow(self, message: Payload) -> bool:
+        """Whether a message carries later steps or a chord's results, and so has no size limit."""
         if not messages.is_task(message):
             return False
         if messages.IS_CALLBACK.get():
@@ -267,7 +293,10 @@ class Channel(virtual.Channel):
         return max_age > ttl and messages.age_of(messages.peek(job.item)) > ttl
 
     def deliver(self, queue: str, job: blocking.ReceivedJob[str]) -> bool:
-        """Pass a job to the latest consumer of its queue. Return False if it was not a message."""
+        """Pass a job to the latest consumer of its queue. Return False if it was dropped."""
+        if job.is_lost:
+            self._report_loss()
+            return False
         by_queue = {consumer.queue: consumer for consumer in self._consumer_by_tag.values()}
         consumer = by_queue[queue]
         message = self._accept(job, consumer.no_ack)
@@ -280,6 +309,9 @@ class Channel(virtual.Channel):
         """Decode a job, and acknowledge it or keep it under a new delivery tag."""
         try:
             payload = self._load(job)
+            properties = payload["properties"]
+            sender_tag = properties.get("delivery_tag")
+            properties["delivery_tag"] = self._next_delivery_tag()
             message = self.Message(payload, channel=self)
         except PaxosError:  # a large body could not be read
             job.release()
@@ -289,42 +321,74 @@ class Channel(virtual.Channel):
             job.ack()
             return None
         may_repeat = no_ack and messages.is_transient(payload)
-        delivery = _Delivery(job, payload.get(messages.LARGE_BODY), may_repeat)
+        identity = (job.queue, str(sender_tag)) if sender_tag else None
+        delivery = _Delivery(job, identity, payload.get(messages.LARGE_BODY), may_repeat)
+        if job.redelivered and identity is not None and identity in finished_messages:
+            log.warning(
+                "the task %s returned after this worker lost its lease, but is not run again. %s",
+                properties.get("correlation_id"),
+                _LEASE_ADVICE,
+            )
+            self._acknowledge(delivery)
+            return None
         if no_ack:
             self._acknowledge(delivery)
         else:
-            tag = payload["properties"]["delivery_tag"]
+            tag = properties["delivery_tag"]
             self._unacknowledged[tag] = delivery
             self.qos.append(message, tag)
         return message
 
     def _load(self, job: blocking.ReceivedJob[str]) -> Payload:
         payload: Payload = json.loads(job.item)
-        properties = payload["properties"]
-        properties["delivery_tag"] = self._next_delivery_tag()
-        if job.redelivered:
-            properties.setdefault("delivery_info", {})["redelivered"] = True
-            payload.setdefault("headers", {})["redelivered"] = True
         if messages.LARGE_BODY in payload:
-            body = self._bodies_of(job).get(payload[messages.LARGE_BODY])
-            payload["body"] = json.loads(body)
+            bodies = self.store.large_bodies(self._source_of(job))
+            content = json.loads(bodies.get(payload[messages.LARGE_BODY]))
+            payload |= content if messages.LARGE_MESSAGE in payload else {"body": content}
+        if job.redelivered:
+            payload["properties"].setdefault("delivery_info", {})["redelivered"] = True
+            payload.setdefault("headers", {})["redelivered"] = True
         return payload
 
-    def _bodies_of(self, job: blocking.ReceivedJob[str]) -> LargeValues:
-        return self.store.large_bodies(job.queue.removeprefix(self.store.queue_prefix))
+    def _source_of(self, job: blocking.ReceivedJob[str]) -> str:
+        return job.queue.removeprefix(self.store.queue_prefix)
 
     def check_session(self) -> None:
         """Raise `LockLostError` if the cluster has taken back the unacknowledged messages.
 
         Celery then reconnects, and drops the tasks that it has not started.
         """
+        acknowledged = self._last_background_ack
+        if acknowledged is not None and acknowledged.is_lost:
+            self._last_background_ack = None
+            self._report_loss()
         deliveries = list(self._unacknowledged.values())
         if deliveries and deliveries[0].job.is_lost:
+            self._report_loss()
             raise blocking.LockLostError(
                 "the session with the cluster has expired, so its messages will be delivered again"
             )
 
+    def _report_loss(self) -> None:
+        if time.monotonic() >= self._next_report:
+            self._next_report = time.monotonic() + _REPORT_PERIOD
+            log.warning(
+                "this worker lost its lease, and the messages that it held. %s", _LEASE_ADVICE
+            )
+
     # Acknowledging.
+
+    def message_id(self, delivery_tag: str) -> MessageID | None:
+        """Return what all deliveries of an unacknowledged message have in common."""
+        delivery = self._unacknowledged.get(delivery_tag)
+        return None if delivery is None else delivery.message
+
+    def acknowledge_now(self, delivery_tag: str) -> None:
+        """Remove a message from its queue, in any thread. `basic_ack` must still follow."""
+        delivery = self._unacknowledged.get(delivery_tag)
+        if delivery is not None:
+            with suppress(PaxosError):  # `basic_ack` raises it
+                delivery.job.ack()
 
     def allow_background_ack(self, delivery_tag: str) -> None:
         """Let `basic_ack` of this message return before the cluster has confirmed it."""
@@ -355,6 +419,8 @@ class Channel(virtual.Channel):
             else:
                 self._acknowledge(delivery)
         finally:
+            if delivery.job.is_lost:
+                self._report_loss()
             self.qos.ack(tag)
             self._wake_receiver()
 
@@ -363,7 +429,7 @@ class Channel(virtual.Channel):
         if delivery.large_body is not None:
             job.ack()
             with suppress(FaultError):  # a worker will delete it as an orphan
-                self._bodies_of(job).delete(delivery.large_body)
+                self.store.delete_body(self._source_of(job), delivery.large_body)
         elif delivery.may_repeat:
             self._last_background_ack = job
             receiver = self._receiver
@@ -380,6 +446,7 @@ class Channel(virtual.Channel):
             self.basic_cancel(tag)
         super().close()
         self.basic_recover(requeue=True)
-        if self._last_background_ack is not None:
+        acknowledged = self._last_background_ack
+        if acknowledged is not None:
             with suppress(FaultError):  # the message will be delivered again
-                self._last_background_ack.ack()
+                acknowledged.ack()

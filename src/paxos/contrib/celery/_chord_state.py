@@ -24,6 +24,7 @@ class ChordState:
     def __init__(self, store: CeleryStore, group_id: str) -> None:
         self.id = group_id
         self._cluster = store.cluster
+        self._large_results = store.large_results
         self._name = f"{store.prefix}:chord:{group_id}"
         self._sizes = chord_sizes(store)
         self._alive = self._cluster.dict[str, bool](f"{store.prefix}:live-chords")
@@ -81,15 +82,21 @@ class ChordState:
         def add(transaction: blocking.Transaction) -> int:
             size = self._size_in(transaction)
             if size != _CLOSED:
-                transaction.dict[str, bytes](self.parts.name).compare_and_set(key, None, outcome)
+                transaction.dict[str, bytes](self.parts.name).compare_and_set(key, None, stored)
                 transaction.dict[str, bool](self._alive.name).set(self.id, True, ttl=ttl)
             return size
 
-        size = self._cluster.transact(add)
+        with self._large_results.storing(self.parts, key, outcome) as stored:
+            size = self._cluster.transact(add)
         if size in (_UNSIZED, _CLOSED):
             return False
         count = self.parts.size()
         return count >= size and count >= size + self._added.size()
+
+    def load(self, parts: dict[str, bytes]) -> list[bytes]:
+        """Return the outcomes in a copy of `parts`. Some may be missing if the chord has ended."""
+        outcomes = [self._large_results.load(self.parts, *part) for part in parts.items()]
+        return [outcome for outcome in outcomes if outcome is not None]
 
     def _size_in(self, transaction: blocking.Transaction) -> int:
         return transaction.dict[str, int](self._sizes.name).get(self.id, _CLOSED)

@@ -9,6 +9,8 @@ from __future__ import annotations
 import logging
 import math
 from collections.abc import Iterable, Iterator
+from contextvars import ContextVar
+from hashlib import sha256
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from celery import states
@@ -17,6 +19,7 @@ from celery.exceptions import ChordError
 from celery.result import ResultSet
 from kombu.exceptions import EncodeError, OperationalError
 from kombu.utils.encoding import ensure_bytes
+from kombu.utils.functional import maybe_list
 
 from paxos import FaultError, MisuseError
 from paxos.contrib.celery._chord_state import ChordState, chord_sizes
@@ -30,6 +33,9 @@ _TIME_TO_START: Final = 30 * _DAY
 
 _Header: TypeAlias = list["str | _Header"]
 """The task IDs of a chord, with a list for each nested group."""
+
+CALLED_ERRBACKS: Final = ContextVar[tuple[str, ...]]("called_errbacks", default=())
+"""The digests of a nested chord's errbacks while it fails. Its result stores them by this name."""
 
 log = logging.getLogger("paxos.contrib.celery")
 
@@ -58,10 +64,9 @@ class _Part(NamedTuple):
 class Chords:
     """The chords of one backend."""
 
-    def __init__(self, backend: Any, store: CeleryStore, options: Options) -> None:
+    def __init__(self, backend: Any, options: Options) -> None:
         self._backend = backend
         self._app = backend.app
-        self._store = store
         self._is_ordered = options.get("result_chord_ordered", True)
         ttl = seconds_of("result_chord_expires", self._app.conf.get("result_chord_expires"))
         if ttl is None and backend.expires:
@@ -71,6 +76,15 @@ class Chords:
 
         self._counts: dict[str, int] = {}
         """How many parts each chord had at the previous `repair`."""
+
+    @property
+    def _store(self) -> CeleryStore:
+        store: CeleryStore = self._backend._store  # it is replaced after a fatal error
+        return store
+
+    def must_poll(self) -> bool:
+        """Whether some worker would not count the tasks of a chord."""
+        return self._store.has_older_workers()
 
     def state_of(self, group_id: str) -> ChordState:
         """Return the stored state of a chord."""
@@ -102,8 +116,11 @@ class Chords:
         def add(state: str, result: Any) -> bool:
             encoded = self._backend.encode_result(result, state)
             part = _Part(request.id, request.group_index, state, encoded)
+            data = self._encode(part)
+            if len(data) > self._backend._max_bytes:
+                self._backend._check_result(encoded)
             # A header can contain one frozen signature twice, so the ID alone is not enough.
-            return chord.add_part(f"{part.task_id}:{part.position}", self._encode(part), self._ttl)
+            return chord.add_part(f"{part.task_id}:{part.position}", data, self._ttl)
 
         try:
             is_last = add(state, result)
@@ -166,25 +183,54 @@ class Chords:
                 _send(callback, self._results_of(plan.header, parts))
             except ChordError as error:
                 log.exception("the chord %s failed", chord.id)
-                self._backend.chord_error_from_stack(callback, error)
+                self._fail(callback, error, parts)
             chord.remove(held)
+
+    def _fail(self, callback: Any, error: ChordError, parts: list[_Part]) -> None:
+        """Fail a callback. Celery copies its errbacks to nested chords, which may have run them."""
+        errbacks: Any = maybe_list(callback.options.get("link_error")) or []
+        called = self._errbacks_called_by(parts) if errbacks else set()
+        if called:
+            callback = callback.clone()
+            callback.options["link_error"] = [
+                each for each in errbacks if _digest(each) not in called
+            ]
+        is_nested = bool(callback.options.get("chord"))
+        token = CALLED_ERRBACKS.set(tuple(map(_digest, errbacks)) if is_nested else ())
+        try:
+            self._backend.chord_error_from_stack(callback, error)
+        finally:
+            CALLED_ERRBACKS.reset(token)
+
+    def _errbacks_called_by(self, parts: list[_Part]) -> set[str]:
+        failed = [part.task_id for part in parts if part.state == states.FAILURE]
+        called: set[str] = set()
+        for data in self._backend.mget(list(map(self._backend.get_key_for_task, failed))).values():
+            called.update(self._backend.decode(data).get(CALLED_ERRBACKS.name, ()))
+        return called
 
     def _all_parts(self, chord: ChordState, plan: _Plan) -> list[_Part] | None:
         """Return the outcomes of all tasks, or None if the chord is incomplete or has ended."""
-        parts = [_Part(*self._backend.decode(data)) for data in chord.parts.copy().values()]
-        if chord.is_complete_with(len(parts)):
-            return parts
-        if not plan.has_earlier_results:
-            parts += self._stored_parts(plan.header, parts)
-        return parts if chord.is_complete_with(len(parts)) else None
+        counted = chord.parts.copy()
+        uncounted: list[_Part] = []
+        if not chord.is_complete_with(len(counted)):
+            if not plan.has_earlier_results:
+                task_ids = [key.rpartition(":")[0] for key in counted]
+                uncounted = self._stored_parts(plan.header, task_ids)
+            if not chord.is_complete_with(len(counted) + len(uncounted)):
+                return None
+        outcomes = chord.load(counted)  # only now, because they may be large
+        if len(outcomes) < len(counted):
+            return None
+        return [_Part(*self._backend.decode(data)) for data in outcomes] + uncounted
 
-    def _stored_parts(self, header: _Header, counted: list[_Part]) -> list[_Part]:
+    def _stored_parts(self, header: _Header, counted: list[str]) -> list[_Part]:
         """Return the outcomes of the tasks that have a final result, but were not counted."""
-        counted_ids = {part.task_id for part in counted}
+        counted_ids = set(map(str, counted))
         missing = {
             self._backend.get_key_for_task(task_id): (task_id, position)
             for position, task_id in enumerate(_task_ids(header))
-            if task_id not in counted_ids
+            if str(task_id) not in counted_ids
         }
         parts: list[_Part] = []
         for key, data in self._backend.mget(list(missing)).items():
@@ -203,7 +249,7 @@ class Chords:
                 raise ChordError(f"Dependency {part.task_id} raised {error!r}") from error
         if all(isinstance(entry, str) for entry in header):
             return [part.result for part in parts]
-        parts += self._stored_parts(header, parts)
+        parts += self._stored_parts(header, [part.task_id for part in parts])
         try:
             return _nested(header, {part.task_id: part.result for part in parts})
         except KeyError as error:
@@ -243,6 +289,11 @@ def _send(callback: Any, results: list[Any]) -> None:
         raise ChordError(f"Callback error: {error!r}") from error
     finally:
         IS_CALLBACK.reset(token)
+
+
+def _digest(errback: Any) -> str:
+    call = errback["task"], list(errback["args"]), errback["kwargs"]
+    return sha256(repr(call).encode()).hexdigest()
 
 
 def _header_of(results: Iterable[Any]) -> _Header:

@@ -13,12 +13,13 @@ from typing import Any, Final
 from weakref import WeakSet, WeakValueDictionary
 
 from paxos import FaultError, blocking
+from paxos.contrib.celery._finished import finished_messages
 from paxos.contrib.celery._options import Options, seconds_of
 
-_FATAL_ERRORS: Final = blocking.ClusterMismatchError, blocking.SessionExpiredError
+FATAL_ERRORS: Final = blocking.ClusterMismatchError, blocking.SessionExpiredError
 """The errors after which only a new client can continue."""
 
-CONNECTION_ERRORS: Final = (FaultError, *_FATAL_ERRORS)
+CONNECTION_ERRORS: Final = (FaultError, *FATAL_ERRORS)
 """The errors after which Celery should connect again."""
 
 _OUTAGE_TTL: Final = 5.0
@@ -90,13 +91,19 @@ class SharedClient:
             self.is_usable = False
         self.cluster.close()
 
+    def retire(self, error: Exception) -> None:
+        """Have `acquire_client` replace this client after a fatal error."""
+        self.is_usable = False
+        if isinstance(error, blocking.ClusterMismatchError):
+            finished_messages.clear()  # a restored backup may have them, but not their results
+
     @contextmanager
     def observing(self) -> Generator[None]:
         """Learn from the calls in this block whether the cluster responds."""
         try:
             yield
-        except _FATAL_ERRORS:
-            self.is_usable = False
+        except FATAL_ERRORS as error:
+            self.retire(error)
             raise
         except (blocking.UnreachableError, blocking.UnknownOutcomeError) as error:
             self._failure = str(error)
@@ -156,7 +163,7 @@ class SharedClient:
     def _attempt(self, call: Callable[[], object]) -> bool:
         """Make a call. Return False if it failed, but may succeed later."""
         try:
-            with suppress(blocking.ClosedError, *_FATAL_ERRORS), self.observing():
+            with suppress(blocking.ClosedError, *FATAL_ERRORS), self.observing():
                 call()
         except FaultError:
             return False

@@ -15,6 +15,9 @@ SENT_AT: Final = "sent-at"
 LARGE_BODY: Final = "large-body"
 """The key that says where the body is, if it is stored separately."""
 
+LARGE_MESSAGE: Final = "large-message"
+"""The key of a format version, if the headers and properties are stored with the large body."""
+
 IS_CALLBACK: Final = ContextVar("is_callback", default=False)
 """Set while a chord's callback is sent, whose arguments grow with the chord."""
 
@@ -33,6 +36,27 @@ def peek(item: str) -> Payload:
         return dict(json.loads(item))
     except _MALFORMED:
         return {}
+
+
+def size_of(payload: Payload, text: str) -> int:
+    """Return the size of a message whose JSON is `text`, without the overhead of base64."""
+    if payload["properties"].get("body_encoding") == "base64":
+        return len(text) - len(payload["body"]) // 4
+    return len(text)
+
+
+def summary_of(payload: Payload) -> Payload:
+    """Return what the broker itself needs of a message whose headers are too large."""
+    return payload | {
+        "headers": _only(payload["headers"], "task", "id", "eta"),
+        "properties": _only(payload["properties"], "body_encoding", "delivery_mode"),
+        "body": None,
+        LARGE_MESSAGE: 1,
+    }
+
+
+def _only(fields: dict[str, Any], *names: str) -> dict[str, Any]:
+    return {name: fields[name] for name in names if name in fields}
 
 
 def is_task(payload: Payload) -> bool:

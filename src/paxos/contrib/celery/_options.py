@@ -2,6 +2,7 @@
 
 import logging
 from collections.abc import Collection, Iterable, Mapping
+from contextlib import suppress
 from datetime import timedelta
 from functools import cache
 from typing import Any, Final, TypeAlias
@@ -13,7 +14,14 @@ log = logging.getLogger("paxos.contrib.celery")
 
 Options: TypeAlias = Mapping[str, Any]
 
-_SHARED: Final = {"cluster", "global_keyprefix", "key_prefix", "session_ttl", "timeout"}
+_SHARED: Final = {
+    "cluster",
+    "global_keyprefix",
+    "key_prefix",
+    "max_bytes",
+    "session_ttl",
+    "timeout",
+}
 _READ_BY_KOMBU: Final = {
     "body_encoding",
     "callback",
@@ -27,6 +35,8 @@ _READ_BY_KOMBU: Final = {
 }
 BROKER_OPTIONS: Final = _SHARED | _READ_BY_KOMBU | {"priority_steps", "queue_order_strategy"}
 BACKEND_OPTIONS: Final = _SHARED | {"result_chord_ordered", "retry_policy"}
+
+_DEFAULT_MAX_BYTES: Final = 16 * 1024 * 1024
 
 _ADVICE: Final = {
     ("visibility", "unacked", "ack_emulation"): "a dead worker's tasks return after `session_ttl`",
@@ -90,6 +100,15 @@ def seconds_of(setting: str, value: Any) -> float | None:
         return float(value)
     except (TypeError, ValueError):
         raise MisuseError(f"`{setting}` must be a number of seconds, not {value!r:.100}") from None
+
+
+def max_bytes(options: Options) -> int:
+    """Return the size limit of a message or a result."""
+    value = options.get("max_bytes", _DEFAULT_MAX_BYTES)
+    with suppress(OverflowError, TypeError, ValueError):
+        if int(value) > 0:
+            return int(value)
+    raise MisuseError(f"`max_bytes` must be a positive number of bytes, not {value!r:.100}")
 
 
 def priority_steps(options: Options) -> list[int]:

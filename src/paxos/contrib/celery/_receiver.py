@@ -151,6 +151,8 @@ class Receiver(threading.Thread):
     def _hand_over(self, jobs: list[blocking.ReceivedJob[str]]) -> None:
         with self._changed:
             self._undelivered += jobs
+            if jobs and not self._is_stopped:
+                self._channel.check_session()  # or else a task could return as it is finishing
             self._schedule_delivery()
         if self._is_stopped:
             self.stop()  # it was stopped while it waited, so return these jobs too
@@ -181,7 +183,7 @@ class Receiver(threading.Thread):
             self._is_delivering = True
             self._schedule_delivery()
         try:
-            return not job.is_lost and self._channel.deliver(self._name_of[job.queue], job)
+            return self._channel.deliver(self._name_of[job.queue], job)
         finally:
             self._is_delivering = False
             self.wake()

@@ -1,26 +1,29 @@
 """The broker's objects in a cluster.
 
 One of kombu's queues is stored as several: one for each level of priority, one for each subscriber
-to its broadcasts, and one for large messages, which a worker of 0.5.0 would discard if it saw them.
+to its broadcasts, and one for large workflows, which a worker of 0.5.0 would discard.
 """
 
 import os
 import time
+from collections import defaultdict
 from collections.abc import Generator, Iterable
 from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Final, NamedTuple
 from uuid import uuid4
 
-from paxos import FaultError, blocking
+from paxos import blocking
 from paxos.contrib.celery._client import acquire_client
-from paxos.contrib.celery._messages import is_transient, peek
+from paxos.contrib.celery._messages import LARGE_BODY, is_transient, peek
 from paxos.contrib.celery._options import Options, priority_steps
-from paxos.contrib.celery._values import LargeValues
+from paxos.contrib.celery._results import LargeResults
+from paxos.contrib.celery._values import LargeValues, Uploads
 
 CONTROL: Final = ".pidbox"
 """The suffix of the exchanges and queues for remote control."""
 
+_EVENTS: Final = "celeryev."
 _SUBSCRIBER: Final = "#subscriber-"
 _PRIORITY: Final = "#priority-"
 _LARGE: Final = "#large"
@@ -28,8 +31,8 @@ _LARGE: Final = "#large"
 _WORKER_CHECK_PERIOD: Final = 1.0
 """Seconds for which the result of `has_older_workers` is cached."""
 
-_UPLOAD_TTL: Final = 600.0
-"""Seconds in which a sender must store a large body and its message."""
+_MAX_LISTED: Final = 10_000
+"""The length of the longest queue that is searched for references to large bodies."""
 
 
 class Binding(NamedTuple):
@@ -56,10 +59,11 @@ class CeleryStore:
         self.queue_prefix = f"{self.prefix}:queue:"
         # Celery itself adds the global prefix to the keys of results.
         self.results = self.cluster.dict[str, bytes](f"{key_prefix}:results")
+        self.large_results = LargeResults(self.cluster, key_prefix)
         self.bindings = self.cluster.dict[str, Binding](f"{self.prefix}:bindings")
         self._temporary = self.cluster.set[str](f"{self.prefix}:temporary-queues")
-        self._uploads = self.cluster.dict[str, bool](f"{self.prefix}:uploads")
-        """The keys of the large bodies whose messages may not be queued yet."""
+        self._uploads = Uploads(self.cluster, f"{self.prefix}:uploads")
+        """The owner of each large body is a stored queue, and its queue if that is temporary."""
 
         self.declared_temporary: set[str] = set()
         """The queues that this connection has declared as `auto_delete` or `exclusive`."""
@@ -101,20 +105,50 @@ class CeleryStore:
         return LargeValues(self.cluster.dict[str, bytes](f"{self.prefix}:bodies:{name}"))
 
     @contextmanager
-    def uploading(self, name: str, body: bytes) -> Generator[str]:
-        """Store a large body, and yield its key. The block must queue the message."""
-        key = uuid4().hex
-        self._uploads.set(key, True, ttl=_UPLOAD_TTL)
-        self.large_bodies(name).set(key, body)
-        yield key
-        if self._uploads.pop(key) is None:  # the body may have been deleted as an orphan
-            raise FaultError(f"a large message took over {_UPLOAD_TTL:g} seconds: send it again")
+    def uploading(self, queue: str, name: str, body: bytes) -> Generator[str]:
+        """Store a large body, and yield its key. The block must add the message to `name`."""
+        is_temporary = _is_private(queue) or queue in self._temporary
+        with self._uploads.uploading((name, queue if is_temporary else "")) as key:
+            self.large_bodies(name).set(key, body)
+            yield key
+
+    def delete_body(self, name: str, key: str) -> None:
+        """Delete a large body whose message is gone."""
+        self.large_bodies(name).delete(key)
+        self._uploads.forget(key)
+
+    def delete_orphans(self) -> None:
+        """Delete the large bodies whose messages are gone, or will never be read."""
+        keys_by_owner: dict[tuple[str, str], set[str]] = defaultdict(set)
+        for key, owner in self._uploads.ended().items():
+            keys_by_owner[owner].add(key)
+        for (name, temporary_queue), keys in keys_by_owner.items():
+            if temporary_queue:  # if its reader left during the upload, the message has revived it
+                self._temporary.add(temporary_queue)
+                self._delete_abandoned_queues()
+            items = self._all_items(name)
+            if items is not None:
+                for key in keys - {peek(item).get(LARGE_BODY) for item in items}:
+                    self.delete_body(name, key)
+
+    def _all_items(self, name: str) -> set[str] | None:
+        """Return the items of a stored queue at one moment, or None if it is too busy or too long.
+
+        `jobs` is not a snapshot. But an item that it lists twice existed at the count in between.
+        """
+        if self._count(name) > _MAX_LISTED:
+            return None
+        before = {job.item for job in self.queue(name).jobs()}
+        count = self._count(name)
+        items = before & {job.item for job in self.queue(name).jobs()}
+        return items if len(items) == count else None
+
+    def _count(self, name: str) -> int:
+        stats = self.queue(name).stats()
+        return stats.ready + stats.delayed + stats.in_progress
 
     def delete_orphaned_bodies(self, name: str) -> None:
-        """Delete the bodies that crashed senders and workers have left, if the queue is empty.
-
-        While it has messages, nothing proves that a body is unused: `jobs` is not a snapshot.
-        """
+        """Delete all bodies of an empty queue. Those of release 0.6.0 have no recorded owner."""
         chunks = self.large_bodies(name).chunks
         if not chunks.size() or self._may_need_bodies(name):
             return
@@ -124,17 +158,16 @@ class CeleryStore:
                 chunks.pop(key)
 
     def _may_need_bodies(self, name: str) -> bool:
-        if self._uploads.size():  # first, because an upload ends after its message is queued
+        if self._uploads.running.size():  # first: an upload ends after its message is queued
             return True
-        stats = self.queue(name).stats()
-        return stats.ready + stats.delayed + stats.in_progress > 0
+        return self._count(name) > 0
 
     def delete_queue(self, name: str) -> None:
         """Delete a stored queue, and all its messages."""
         bodies = self.large_bodies(name).chunks
         has_bodies = bodies.size() > 0
         self.queue(name).delete()
-        if has_bodies:
+        if has_bodies or _is_private(name):
             bodies.delete()
 
     # Bindings.
@@ -230,6 +263,8 @@ class CeleryStore:
                     queue.cancel(job)
             with suppress(blocking.RefusedError):  # a node runs an earlier release
                 if all(queue.delete_if_empty() for queue in queues):
+                    if name.startswith(_EVENTS):  # no task's body can be on its way
+                        self.large_bodies(name).chunks.delete()
                     self._temporary.discard(name)
 
 

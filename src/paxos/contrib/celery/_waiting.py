@@ -2,7 +2,7 @@
 
 import math
 import time
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from itertools import islice
 from typing import Final
 
@@ -24,7 +24,9 @@ _SHORT_WAIT: Final = 1.0
 class ResultWatcher:
     """Follows the stored states of some tasks."""
 
-    def __init__(self, results: blocking.Dict[str, bytes], keys: Iterable[str]) -> None:
+    def __init__(
+        self, results: Callable[[], blocking.Dict[str, bytes]], keys: Iterable[str]
+    ) -> None:
         self.pending: dict[str, bytes | None] = dict.fromkeys(keys)
         """The latest value of each key. The caller removes the keys that it is done with."""
 
@@ -51,15 +53,15 @@ class ResultWatcher:
         window: dict[str, bytes | None] = {}
         size = 0
         for key, value in islice(self.pending.items(), _WINDOW_KEYS):
-            window[key] = value
             size += len(key) + len(value or b"")
-            if size > _WINDOW_BYTES:
+            if window and size > _WINDOW_BYTES:
                 break
+            window[key] = value
         return window
 
     def _scan(self) -> dict[str, bytes | None]:
         self._needs_answer = False
-        found = self._results.get_many(self.pending)
+        found = self._results().get_many(self.pending)
         pause = max(_SCAN_PERIOD, len(self.pending) / _SCAN_KEYS_PER_SECOND)
         self._next_scan = time.monotonic() + pause
         return {key: value for key, value in found.items() if value != self.pending[key]}
@@ -67,7 +69,7 @@ class ResultWatcher:
     def _poll(self, window: dict[str, bytes | None], seconds: float) -> dict[str, bytes | None]:
         try:
             timeout = None if seconds == math.inf else seconds
-            return self._results.wait_for_change(window, timeout=timeout)
+            return self._results().wait_for_change(window, timeout=timeout)
         except FaultError:  # some are timeouts too
             raise
         except TimeoutError:

@@ -16,17 +16,22 @@ from typing import Any, Final
 
 from celery import bootsteps
 
-from paxos import FaultError, blocking
+from paxos import blocking
 from paxos.contrib.celery._backend import PaxosBackend
 from paxos.contrib.celery._channel import Channel
+from paxos.contrib.celery._client import CONNECTION_ERRORS
 from paxos.contrib.celery._messages import ETA_LEAD, delay_of, peek
 from paxos.contrib.celery._store import CeleryStore
+from paxos.contrib.celery._tasks import check_results_of
 
 _PERIOD: Final = 3.0
 """Seconds between two rounds of maintenance."""
 
 _REST_FACTOR: Final = 20
 """After checking a chord, a worker rests this many times as long, which bounds the load."""
+
+_ORPHAN_REST_FACTOR: Final = 100
+"""The same for a search for orphaned bodies, which may list whole queues."""
 
 _MAX_LAG: Final = ETA_LEAD / 3
 """By how many seconds the log's clock may fall behind before delays are corrected."""
@@ -42,6 +47,8 @@ def prepare_worker(sender: Any, **_: Any) -> None:
 
     Mingle.compatible_transports.add("paxos")  # a new worker asks the others what is revoked
     sender.app.steps["consumer"].add(Maintenance)
+    for task in sender.app.tasks.values():
+        check_results_of(task)
 
 
 def note_late_acknowledgment(request: Any, **_: Any) -> None:
@@ -61,6 +68,7 @@ class Maintenance(bootsteps.StartStopStep):
         self._stopped = threading.Event()
         self._threads: list[threading.Thread] = []
         self._reported: set[str] = set()
+        self._next_orphan_search = 0.0
 
     def start(self, parent: Any) -> None:
         """Start the threads."""
@@ -71,7 +79,7 @@ class Maintenance(bootsteps.StartStopStep):
                 consumer.channel.min_batch = parent.initial_prefetch_count // 2
             self._repeat(partial(self._check_queues, consumer), rest_factor=0)
         if isinstance(parent.app.backend, PaxosBackend):
-            self._repeat(parent.app.backend.repair_chords, _REST_FACTOR)
+            self._repeat(parent.app.backend._maintain, _REST_FACTOR)
 
     def stop(self, parent: Any) -> None:
         """Let the threads finish their current step."""
@@ -96,6 +104,10 @@ class Maintenance(bootsteps.StartStopStep):
                 yield from correct_delays(store, name)
                 store.delete_orphaned_bodies(name)
                 yield
+        start = time.monotonic()
+        if start >= self._next_orphan_search:
+            store.delete_orphans()
+            self._next_orphan_search = start + _ORPHAN_REST_FACTOR * (time.monotonic() - start)
 
     def _report_unprefixed_tasks(self, store: CeleryStore, name: str) -> None:
         unprefixed = store.queue(name).name.removeprefix(store.global_prefix)
@@ -123,7 +135,7 @@ def _run_rounds(
                 start = time.monotonic()
         except blocking.ClosedError:
             return
-        except FaultError as error:  # the receiver reports outages
+        except CONNECTION_ERRORS as error:  # the receiver reports outages
             log.debug("maintenance failed, retrying: %s", error)
         except Exception:
             log.exception("maintenance failed, retrying")
