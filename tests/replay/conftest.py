@@ -38,9 +38,12 @@ def ask(process, call):
 
 
 @pytest.fixture
-def cluster_file(tmp_path):
-    """The file of a cluster whose only node is A."""
-    (address,) = free_addresses(1)
+def cluster_file(tmp_path, request):
+    """The file of a cluster. Its only node is A, unless the parameter names others."""
+    node_ids = getattr(request, "param", "A")
+    text = 'cluster = "shop"\nmode = "log"\n'
+    for node_id, address in zip(node_ids, free_addresses(len(node_ids)), strict=True):
+        text += f'[nodes.{node_id}]\naddress = "{address}"\n'
     path = tmp_path / "cluster.toml"
-    path.write_text(f'cluster = "shop"\nmode = "log"\n[nodes.A]\naddress = "{address}"\n')
+    path.write_text(text)
     return str(path)

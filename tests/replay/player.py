@@ -2,12 +2,15 @@
 
 import json
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from threading import Barrier
 
 import paxos
 from paxos import blocking
 from paxos.codec import MalformedError
 from paxos.log import Commands
+from paxos.runtime import read_cluster_file
 from paxos.state_machine import CommandError, MachineError
 from paxos.state_machine.replica import Replica
 from replay.machines import MACHINES, Schedule, Sloppy
@@ -33,10 +36,21 @@ def apply(machine, log):
 
 
 def serve(cluster_file, machine, calls):
-    """Run a real node, and return the results of these calls. None writes to an object."""
+    """Run real nodes, and return the results of these calls. None writes to an object."""
     cls = {"Schedule": Schedule, "Sloppy": Sloppy}[machine]
-    with blocking.join(Path(cluster_file), "A", machine=cls, timeout=60) as cluster:
-        return [result_of(cluster, cls, call) for call in calls]
+    path = Path(cluster_file)
+    node_ids = read_cluster_file(path).addresses
+    all_done = Barrier(len(node_ids), timeout=60)
+
+    def run(node_id):
+        with blocking.join(path, node_id, machine=cls, timeout=60) as cluster:
+            results = [result_of(cluster, cls, call) for call in calls if node_id == "A"]
+            all_done.wait()
+        return results
+
+    with ThreadPoolExecutor(len(node_ids)) as threads:
+        results, *_ = threads.map(run, node_ids)
+    return results
 
 
 def result_of(cluster, cls, call):

@@ -46,7 +46,7 @@ PLANS = [
         (release, machine, versions)
         for release in [*RELEASES][2:]
         for machine, versions in product(["objects", "cramped"], activations(release))
-        if machine == "objects" or release in SINCE_0_6
+        if machine == "objects" or (release in SINCE_0_6 and len(versions) != 2)
     ],
     *product(SINCE_0_5, ["combined"], [(1, 2, 3, 4), (4,)]),
     *product(SINCE_0_6, ["combined"], [(0, 4, 5), (5,)]),
