@@ -18,6 +18,7 @@ from paxos.objects import (
     connect,
     watch,
 )
+from paxos.objects._turns import Turns
 from paxos.runtime._net import connection
 from paxos.state_machine import TypedStateMachine, command, query
 from paxos.testing import AsyncLocalCluster
@@ -153,6 +154,17 @@ async def test_idle_waiters_delay_no_call_and_miss_no_change(kind):
         assert not any(waiter.done() for waiter in waiters)
         await asyncio.gather(*waiters, *[satisfy(local, name) for name in names])
         assert not local.waits._feeds
+
+
+@pytest.mark.parametrize("is_granted", [False, True])
+@in_virtual_time
+async def test_a_canceled_waiter_passes_its_turn_on(is_granted):
+    turns = Turns(0)
+    first, second = await idle(turns.acquire() for _ in range(2))
+    for action in [turns.release, first.cancel] if is_granted else [first.cancel, turns.release]:
+        action()
+    await asyncio.wait_for(second, 1)
+    assert turns.free == 0
 
 
 @pytest.mark.usefixtures("small_limits")

@@ -29,7 +29,7 @@ MAX_OWN_POLLS: Final = 64
 """While this many polls are in flight, further waiters for keys and items sleep in the client."""
 
 MAX_READS: Final = 128
-"""How many of those read at a time, so that other calls do not queue behind thousands."""
+"""How many waiters read at a time, so that other calls do not queue behind thousands."""
 
 MAX_RECEIVERS: Final = 64
 """How many calls of `receive` compete for the same queues, because one item wakes them all."""
@@ -89,6 +89,11 @@ class Waits:
         """Return the semaphore at which the receivers of these queues take turns."""
         return self._receivers.setdefault(queues, Turns(MAX_RECEIVERS))
 
+    async def in_turn(self, read: Callable[..., Awaitable[R]], argument: object) -> R:
+        """Run a read with which a wait starts."""
+        async with self._reads:
+            return await read(argument)
+
     async def poll_query(
         self,
         key: Hashable,
@@ -100,8 +105,7 @@ class Waits:
         self._poller.check_open()
         if known is not None and check_seconds(timeout) != 0:
             return await self._poller.queries.result((key, known), partial(ask, known))
-        async with self._reads:
-            result = await ask(None)
+        result = await self.in_turn(ask, None)
         if result == known:
             raise no_change(0)
         return result

@@ -202,7 +202,10 @@ class SharedObject(Named):
         perform = self._perform_now if check_seconds(timeout) == 0 else self._perform
         while True:
             try:
-                result = await perform(step)
+                if isinstance(step, Call):
+                    result = await self._cluster.waits.in_turn(perform, step)
+                else:
+                    result = await perform(step)
             except FaultError as error:
                 log.warning("%r: watch failed, retrying: %s", self, error)
                 await asyncio.sleep(RETRY_DELAY)

@@ -447,7 +447,7 @@ class Receiver(Generic[V]):
                 else:
                     wake_at = min(wake_at, consumer.resume_at)
             call = Objects.ready_queues.call([(queue.name, queue.kind) for queue in active])
-            read = partial(self._cluster.read, call)
+            read = partial(self._cluster.waits.in_turn, self._cluster.read, call)
             ready_indexes = await _read_with_retries(
                 self._deadline, self._cluster, read, self._names()
             )

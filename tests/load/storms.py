@@ -1,0 +1,111 @@
+"""Run the load on real nodes in virtual time, while nodes crash and links are cut.
+
+Usage, from `tests`: python -m load.storms FIRST_SEED COUNT [--messages] [--stop]
+"""
+
+import argparse
+import asyncio
+import logging
+import random
+import sys
+import traceback
+from collections import Counter
+from unittest.mock import patch
+
+from load.keys import EphemeralKeys, Transfers, Watches
+from load.locks import Contention, OwnLock
+from load.queues import Jobs, OwnQueues, Pops
+from load.run import Load
+from paxos.objects import _waits, locks
+from paxos.testing import AsyncLocalCluster, run_in_virtual_time
+from runtime.event_loop import other_tasks
+from runtime.faulty_network import Faults, FaultyCluster
+
+ACTIVITIES = [Jobs, Contention, EphemeralKeys, OwnLock, Jobs, OwnQueues, Pops, Watches, Transfers]
+
+
+async def cause_outage(local, load, rng):
+    """Crash or cut off the leader, other nodes or clients, for less or more than a lease."""
+    leader = await local.leader()
+    nodes = rng.choice([[leader], [rng.choice(local.nodes)], local.nodes])
+    seconds = rng.choice([0.3, 0.9, 2.5, 5, 12]) * rng.uniform(0.8, 1.2)
+    kind = rng.choice(["crash", "nodes", "clients", "clients"])
+    if kind == "crash":
+        await local.crash(*nodes)
+    else:
+        clients = rng.sample(list(load.clients), min(2, len(load.clients)))
+        for name in nodes if kind == "nodes" else clients:
+            local.cut(name)
+    await asyncio.sleep(seconds)
+    local.heal()
+    if kind == "crash":
+        await local.start(*nodes)
+
+
+async def disturb(local, load, rng):
+    outages = rng.choice([0, 1, 3])
+    await asyncio.sleep(rng.uniform(0.5, 2) if outages else 6)
+    for _ in range(outages):
+        await load.until_busy()
+        load.begin_outage()
+        await cause_outage(local, load, rng)
+        await asyncio.sleep(rng.choice([0.005, 0.5, 2]) * rng.random())
+    return outages
+
+
+async def storm(seed, rng, on_messages):
+    unhandled = []
+    asyncio.get_running_loop().set_exception_handler(lambda _, context: unhandled.append(context))
+    kinds = dict.fromkeys([ACTIVITIES[seed % len(ACTIVITIES)], rng.choice(ACTIVITIES)])
+    if on_messages:
+        cluster = FaultyCluster(seed=seed)
+    else:  # one node is much cheaper, and shows a client most of the same faults
+        cluster = AsyncLocalCluster(seed=seed, nodes=rng.choice(["A", "A", "ABC"]))
+    async with cluster as local:
+        load = Load(local.connect, seed, kinds)
+        if on_messages:
+            load.begin_outage()
+        async with load.running():
+            outages = await disturb(local, load, rng)
+            if on_messages:
+                local.broker.faults = Faults()
+            if outages or on_messages:
+                load.end_outage()
+    assert not unhandled, unhandled
+    assert not other_tasks(), other_tasks()
+    return load.steps
+
+
+def run_seed(seed, *, on_messages=False):
+    """Run one storm, and return how many steps of each activity were completed."""
+    rng = random.Random(f"storm {seed}")
+    # With low limits, a few tasks behave as thousands would, and a leaked claim shows.
+    waits = {"MAX_OWN_POLLS": rng.choice([0, 64]), "MAX_RECEIVERS": rng.choice([1, 64])}
+    with patch.multiple(locks, MAX_LOCKS=4, MAX_JOBS=16), patch.multiple(_waits, **waits):
+        return run_in_virtual_time(storm(seed, rng, on_messages))
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("first", type=int)
+    parser.add_argument("count", type=int)
+    parser.add_argument("--messages", action="store_true", help="use a faulty MessageNetwork")
+    parser.add_argument("--stop", action="store_true", help="stop at the first failure")
+    arguments = parser.parse_args()
+    logging.disable(logging.WARNING)
+    steps = Counter()
+    failed = []
+    for seed in range(arguments.first, arguments.first + arguments.count):
+        try:
+            steps += run_seed(seed, on_messages=arguments.messages)
+        except Exception:  # noqa: BLE001 - the other seeds still run
+            sys.stdout.write(f"Seed {seed} failed:\n{traceback.format_exc()}")
+            failed.append(seed)
+            if arguments.stop:
+                break
+    sys.stdout.write(f"Completed steps: {dict(steps)}\nFailed seeds: {failed}\n")
+    sys.exit(1 if failed else 0)
+
+
+if __name__ == "__main__":
+    main()
