@@ -441,6 +441,7 @@ def _add_backup_commands(commands: Subparsers) -> None:
     text = "read the data directory of a running or stopped node instead; repeat to merge several"
     _add(backup, "--data-dir DIR", text, type=file_name, action="append")
     _add_flag(backup, "--salvage", "with --data-dir: save what can be verified in spite of damage")
+    _add_flag(backup, "--no-heap-checks", "with --data-dir: replay heapq calls as 0.5.0 did")
     text = "with --data-dir: the class of your state machine, such as shop.py:Inventory"
     _add(backup, "--with FILE.py:CLASS", text, dest="own")
     text = "how long to wait for the node's snapshot (default: 300)"
