@@ -3,6 +3,7 @@
 import shutil
 import tarfile
 from contextlib import closing
+from dataclasses import replace
 from itertools import combinations
 from pathlib import Path
 
@@ -11,7 +12,7 @@ import pytest
 from etcd_cluster import PAXOS_ETCD, RealCluster, run
 from etcd_operator import needs_etcdctl, run_patiently
 from paxos import MisuseError
-from paxos.runtime import create_store
+from paxos.runtime import create_store, rename_restored
 from paxos_etcd.cli import main, parser
 from paxos_etcd.flags import read_flags
 from paxos_etcd.saved_cluster import save_cluster
@@ -154,3 +155,33 @@ def test_a_blank_directory_with_the_wrong_token_says_to_delete_it(new_cluster):
     status, output = run(*PAXOS_ETCD, *flags, f"--listen-client-urls={running['A'].url}")
     assert status == 2
     assert "delete A.etcd" in output
+
+
+def restore_without_a_name():
+    url = "--initial-advertise-peer-urls=http://127.0.0.1:7"
+    assert main(["snapshot", "restore", "snapshot.db", "--data-dir=A.etcd", url]) == 0
+
+
+@pytest.mark.parametrize(("flags", "port"), [([], 7), ([initial_cluster("A")], ord("A"))])
+def test_a_node_that_was_restored_without_a_name_takes_that_of_its_first_start(flags, port):
+    restore_without_a_name()
+    named = cluster_with("--name=A", *flags)
+    assert {name: address.port for name, address in named.addresses.items()} == {"A": port}
+    assert cluster_with() == named
+    with pytest.raises(MisuseError, match="belongs to A, not B"):
+        cluster_with("--name=B")
+
+
+def test_members_that_were_each_restored_alone_are_told_to_restore_again():
+    restore_without_a_name()
+    with pytest.raises(MisuseError, match=r"Stop all nodes, and restore .* --initial-cluster"):
+        cluster_with("--name=A", initial_cluster("ABC"))
+
+
+def test_one_of_several_restored_members_cannot_be_renamed_into_a_cluster_of_one():
+    alone = cluster_with("--name=D")
+    restore(initial_cluster("ABC"))
+    before = cluster_with()
+    with pytest.raises(MisuseError, match="only for the single member"):
+        rename_restored(replace(alone, name=before.name), "D", "A.etcd")
+    assert cluster_with() == before

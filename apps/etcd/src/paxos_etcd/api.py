@@ -213,15 +213,15 @@ def _maintenance_methods(service: Maintenance) -> list[Method]:
             messages.Empty,
             service.defragment,
         ),
-        Method(
+    ]
+    always_available = [
+        Method(  # it makes its own checks, whose errors etcdctl does not retry
             f"{maintenance}/Snapshot",
             "maintenance/snapshot",
             messages.Empty,
             service.snapshot,
             stream,
         ),
-    ]
-    always_available = [
         Method(f"{maintenance}/Status", "maintenance/status", messages.Empty, service.status),
         Method(f"{auth}/Authenticate", "auth/authenticate", messages.Empty, service.authenticate),
         Method(f"{auth}/AuthStatus", "auth/status", messages.Empty, service.auth_status),

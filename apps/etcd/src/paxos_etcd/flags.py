@@ -76,7 +76,7 @@ REFUSED = {
     "discovery-token": ((), _STATIC),
     "force-new-cluster": (
         ("false",),
-        "use `paxos backup --data-dir` and `paxos-etcd snapshot restore`",
+        "stop all old nodes, then use `paxos backup --data-dir` and `paxos-etcd snapshot restore`",
     ),
     "proxy": (("off",), "every node is a member"),
 }

@@ -8,6 +8,7 @@ from urllib.parse import quote
 from google.protobuf.message import DecodeError
 
 from paxos_etcd import errors
+from paxos_etcd._deadline import begin_call
 from paxos_etcd.api import Api, Method
 from paxos_etcd.errors import Code, EtcdError, as_etcd_error, unimplemented
 from paxos_etcd.exchange import Exchange
@@ -40,6 +41,7 @@ class GrpcCall:
         """Run the call, and send its status."""
         exchange = self._exchange
         trailers = [(b"grpc-status", b"0")]
+        begin_call(exchange.headers.get(b"grpc-timeout", b""))
         try:
             if exchange.refusal:
                 raise EtcdError(exchange.refusal, Code.RESOURCE_EXHAUSTED)

@@ -3,6 +3,7 @@
 import asyncio
 import hashlib
 import tempfile
+from contextlib import suppress
 from pathlib import Path
 from typing import IO, Any, NoReturn
 
@@ -102,7 +103,17 @@ class Maintenance:
         if self._snapshots.locked():
             raise EtcdError(errors.TOO_MANY_REQUESTS)
         async with self._snapshots:
-            with await self._backup() as file:
+            try:
+                await self._require_current_data()
+                file = await self._backup()
+            except (EtcdError, PaxosError, OSError) as error:
+                # etcdctl has no deadline for a snapshot, and would retry UNAVAILABLE forever.
+                raise EtcdError(
+                    f"cannot take a snapshot: {error}. Use another member, or run `paxos backup "
+                    f"--data-dir {self._data_dir} FILE` on this host",
+                    Code.FAILED_PRECONDITION,
+                ) from error
+            with file:
                 remaining = file.tell()
                 file.seek(0)
                 digest = hashlib.sha256()
@@ -112,26 +123,36 @@ class Maintenance:
                     await send(messages.SnapshotResponse(remaining_bytes=remaining, blob=blob))
         await send(messages.SnapshotResponse(blob=digest.digest()))
 
+    async def _require_current_data(self) -> None:
+        """A snapshot has every acknowledged write, which only a quorum can confirm."""
+        node = self._node
+        if not node.has_vote:
+            raise EtcdError(errors.NOT_FOR_LEARNER)
+        try:
+            await node.linearize()
+        except EtcdError as error:
+            raise EtcdError("this member reaches no quorum") from error
+        await node.require_data()
+
     async def _backup(self) -> IO[bytes]:
         """Return a temporary file with a padded backup, positioned at its end."""
-        node = self._node
-        file: IO[bytes] | None = None
+        server = self._node.server
+        file = await asyncio.to_thread(tempfile.TemporaryFile, "w+b", dir=self._data_dir)
         try:
-            file = await asyncio.to_thread(tempfile.TemporaryFile, "w+b", dir=self._data_dir)
-            cluster = node.server.cluster
-            await create_backup(cluster, file, node_id=node.node_id, tls=node.peer_tls)
+            # Behind a port mapping, a node may not reach its own advertised address.
+            async with server.client(pinned=True) as client:
+                await create_backup(server.cluster, file, client=client)
             # etcdctl expects whole sectors before the hash. The byte 0x80 marks the start of the
             # padding, so that `paxos restore` can strip it.
             file.write(b"\x80")
             rest_of_sector = -file.tell() % SECTOR_BYTES
             file.write(bytes(rest_of_sector))
-            return file
-        except BaseException as error:
-            if file is not None:
+            file.flush()
+        except BaseException:
+            with suppress(OSError):  # on a full disk, closing repeats the failed write
                 file.close()
-            if isinstance(error, PaxosError | OSError):
-                raise EtcdError(f"cannot take a snapshot: {error}", Code.UNAVAILABLE) from error
             raise
+        return file
 
     async def authenticate(self, _: Any) -> NoReturn:
         """Reply as etcd does when authentication is off. Clients then continue without it."""

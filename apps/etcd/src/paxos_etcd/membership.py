@@ -12,9 +12,17 @@ from dataclasses import replace
 from pathlib import Path
 
 from paxos import MisuseError, Quorums, Timing
-from paxos.runtime import Address, Cluster, LogBackup, StoredMembership, TLSFiles, read_membership
+from paxos.runtime import (
+    Address,
+    Cluster,
+    LogBackup,
+    StoredMembership,
+    TLSFiles,
+    read_membership,
+    rename_restored,
+)
 from paxos_etcd.flags import Flag, Flags
-from paxos_etcd.saved_cluster import load_cluster
+from paxos_etcd.saved_cluster import load_cluster, save_cluster
 from paxos_etcd.urls import Url, is_wildcard, parse_urls
 
 DEFAULT_PEER_URL = "http://localhost:2380"
@@ -33,18 +41,18 @@ def cluster_from_flags(flags: Flags, name: str, data_dir: Path) -> tuple[Cluster
         peers = _initial_peers(flags, node_id)
         is_joining = _is_joining(flags, peers)
     else:
+        if name and name != stored.node_id:
+            stored = _take_name(flags, name, stored, data_dir)
         node_id = stored.node_id
         cluster_name = stored.cluster
-        if name and name != node_id:
-            raise MisuseError(f"{data_dir} belongs to {node_id}: pass that as --name")
         token = flags.get("initial-cluster-token")
         if token is not None and not is_named_after(cluster_name, _cluster_name(flags)):
             log.warning(
                 "ignoring %s: %s belongs to cluster %s", token.source, data_dir, cluster_name
             )
         saved = load_cluster(data_dir)
-        if saved is not None and saved.name != cluster_name:  # left from before a restore
-            saved = None
+        if saved is not None and (saved.name != cluster_name or node_id not in saved.addresses):
+            saved = None  # left from before a restore, or by an interrupted `_take_name`
         peers = _stored_peers(flags, stored, saved, data_dir)
         is_joining = saved is not None and node_id in saved.joining and len(peers) > 1
     cluster = replace(
@@ -54,6 +62,45 @@ def cluster_from_flags(flags: Flags, name: str, data_dir: Path) -> tuple[Cluster
         tls=_tls_for(flags, peers),
     )
     return cluster, node_id
+
+
+def _take_name(
+    flags: Flags, name: str, stored: StoredMembership, data_dir: Path
+) -> StoredMembership:
+    """Name a single node that was restored without `--name`. Refuse any other directory."""
+    is_unnamed = [*stored.members] == ["default"] and RESTORED_NAME.fullmatch(stored.cluster)
+    if is_unnamed and _listed_peers(flags, name):
+        # Under the name `default`, each of the listed hosts would be a writable cluster of one.
+        raise MisuseError(
+            f"{data_dir} was restored as a cluster of one, but --initial-cluster lists other "
+            "members. Stop all nodes, and restore the snapshot again on each, into an empty "
+            "directory, with --name and --initial-cluster"
+        )
+    if not is_unnamed or stored.has_log:
+        raise MisuseError(
+            f"{data_dir} belongs to {stored.node_id}, not {name}: check --data-dir. Change --name "
+            f"only if no other host has a data directory of {stored.node_id}"
+        )
+    saved = load_cluster(data_dir)
+    cluster = replace(new_cluster(flags, name), name=stored.cluster)
+    has_url = "initial-cluster" in flags or "initial-advertise-peer-urls" in flags
+    if saved is not None and not has_url:
+        (address,) = saved.addresses.values()
+        cluster = replace(cluster, addresses={name: address}, tls=saved.tls)
+    save_cluster(cluster, data_dir)
+    rename_restored(cluster, name, data_dir)
+    return replace(stored, node_id=name, members={name: ""})
+
+
+def peers_to_join(flags: Flags, node_id: str) -> dict[str, Address]:
+    """Return the other listed members if the flags say that this node joins them."""
+    state = flags.get("initial-cluster-state")
+    return _listed_peers(flags, node_id) if state and state.value == "existing" else {}
+
+
+def _listed_peers(flags: Flags, node_id: str) -> dict[str, Address]:
+    listed = _parse_members(flags["initial-cluster"]) if "initial-cluster" in flags else {}
+    return {name: url.address for name, url in listed.items() if name != node_id}
 
 
 def new_cluster(flags: Flags, node_id: str) -> Cluster:

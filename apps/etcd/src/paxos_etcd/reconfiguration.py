@@ -17,8 +17,9 @@ from msgspec import structs
 from paxos import MisuseError, PaxosError
 from paxos.runtime import Address, Member, RefusedError, log_status
 from paxos_etcd import errors
+from paxos_etcd._deadline import reply_deadline
 from paxos_etcd.commands import Register, Registration, Stage, encode
-from paxos_etcd.errors import EtcdError
+from paxos_etcd.errors import Code, EtcdError
 from paxos_etcd.node import TICK, StoreNode
 from paxos_etcd.roster import Roster, as_voter
 from paxos_etcd.schema import messages
@@ -30,6 +31,11 @@ PROBE_TIMEOUT = 2.0
 
 MAX_ADDRESS_LENGTH = 255
 REGISTER_ATTEMPTS = 3
+
+KEEP_RUNNING = (
+    "the membership change timed out, and may still take effect. The old nodes must keep running "
+    "until a removed one exits by itself. Start any that are down"
+)
 
 log = logging.getLogger("paxos_etcd")
 
@@ -179,13 +185,22 @@ class Reconfiguration:
             await node.until(lambda: node.store.registrations != command.expected)
 
     async def _set_voters(self, roster: Roster, voters: list[Member], refusal: str) -> None:
+        """Return once these voters can do without the old ones."""
+        node = self._node
+
+        def is_chosen() -> bool:
+            return _addresses(node.roster.voters) == _addresses(voters)
+
         try:
-            await self._node.sessions.change_members(voters, expected=roster.voters)
+            async with asyncio.timeout_at(reply_deadline()):
+                await node.sessions.change_members(voters, expected=roster.voters)
         except RefusedError as error:
             raise _refusal(refusal, str(error)) from error
-        except PaxosError as error:
+        except (TimeoutError, PaxosError) as error:
+            if isinstance(error, TimeoutError) or is_chosen():
+                raise EtcdError(KEEP_RUNNING, Code.UNKNOWN) from error  # a code without retries
             raise EtcdError(errors.TIMED_OUT) from error
-        await self._node.until(lambda: _addresses(self._node.roster.voters) == _addresses(voters))
+        await node.until(is_chosen)
 
     async def _require_running(self, voter: Member, refusal: str = errors.UNHEALTHY) -> None:
         node = self._node

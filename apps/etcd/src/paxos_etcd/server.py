@@ -8,7 +8,7 @@ from pathlib import Path
 from paxos.runtime import TLS, Address, Cluster, serve_log
 from paxos_etcd.admission import follow_membership
 from paxos_etcd.api import Api
-from paxos_etcd.first_start import HOW_TO_ADD, consult_peers
+from paxos_etcd.first_start import HOW_TO_ADD, JoinCheck, consult_peers
 from paxos_etcd.leases import LeaseClock
 from paxos_etcd.limits import Limits
 from paxos_etcd.machine import Store
@@ -51,6 +51,9 @@ class Settings:
     is_from_flags: bool = False
     """Whether etcd's flags describe the cluster, so that the node maintains its cluster file."""
 
+    joins: tuple[tuple[str, Address], ...] = ()
+    """The members that the settings tell the node to join, whatever its data directory says."""
+
 
 async def serve(settings: Settings) -> None:
     """Run a node until it is removed from the cluster."""
@@ -71,6 +74,8 @@ async def serve(settings: Settings) -> None:
         node_id=node_id,
         tls=peer_tls,
     ) as server:
+        join_check = JoinCheck(server, dict(settings.joins), connecting)
+        await join_check.check()
         client_urls = ",".join(settings.urls)
         node = StoreNode(server, lease_clock, client_urls, limits, connecting)
         maintenance = Maintenance(node, data_dir, settings.peer_scheme)
@@ -82,6 +87,7 @@ async def serve(settings: Settings) -> None:
         client_port = Port(routes.serve_client, node.pacer, max_connections, limits.max_streams)
         # If `node.run` fails, the node stops: a leader without it would never expire a lease.
         work = [_removed(node, maintenance), node.run(), client_port.serve(settings.endpoints)]
+        work.append(join_check.repeat())
         if settings.is_from_flags:
             work.append(keep_cluster_saved(server, cluster, data_dir, connecting))
         if settings.monitoring:

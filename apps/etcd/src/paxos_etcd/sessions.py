@@ -5,6 +5,7 @@ import ssl
 from collections.abc import Sequence
 from contextlib import AsyncExitStack
 from dataclasses import replace
+from functools import partial
 
 from paxos import PaxosError
 from paxos.runtime import (
@@ -111,15 +112,16 @@ class Sessions:
             raise EtcdError(reason, Code.FAILED_PRECONDITION) from error
 
     async def change_members(self, voters: Sequence[Member], expected: Sequence[Member]) -> None:
-        """Change the voters. Raises the errors of `LogClient.change_members`."""
+        """Change the voters, and wait until it is safe. See `LogClient.change_members`."""
         refusal_delay = 2 * self._server.cluster.timing.window
         timeout = REQUEST_TIMEOUT + refusal_delay
         async with self._server.client() as client:
+            change = partial(client.change_members, voters, expected=expected, wait=True)
             try:
-                await client.change_members(voters, expected=expected, timeout=timeout)
+                await change(timeout=timeout)
             except UnknownOutcomeError as unknown:  # the request is idempotent
                 try:
-                    await client.change_members(voters, expected=expected, timeout=timeout)
+                    await change(timeout=timeout)
                 except PaxosError as error:  # the first attempt may still succeed
                     raise unknown from error
 

@@ -13,7 +13,13 @@ from paxos.runtime import Address, Cluster, read_cluster_file
 from paxos_etcd.flags import CLUSTER_FLAGS, SHARED, Flag, Flags, check_supported
 from paxos_etcd.kv import MAX_TOTAL_OPERATIONS
 from paxos_etcd.limits import OFF_AT_ZERO, Limits
-from paxos_etcd.membership import cluster_from_flags, is_on, peer_tls_files, whole_number
+from paxos_etcd.membership import (
+    cluster_from_flags,
+    is_on,
+    peer_tls_files,
+    peers_to_join,
+    whole_number,
+)
 from paxos_etcd.ports import Endpoint
 from paxos_etcd.saved_cluster import CLUSTER_FILE
 from paxos_etcd.server import Settings
@@ -57,12 +63,15 @@ def settings_from(options: argparse.Namespace, flags: Flags) -> Settings:
         name = options.node or flags.get("name", Flag("", source="")).value
         data_dir = _check_data_dir(data_dir or Path(f"{name or 'default'}.etcd"))
         cluster, node_id = cluster_from_flags(flags, name, data_dir)
+        joins = {} if node_id in cluster.joining else peers_to_join(flags, node_id)
         peer_scheme = "https" if cluster.tls else "http"
     else:
         cluster_file = options.cluster or _default_cluster_file(listen_urls[0].address)
         cluster = read_cluster_file(cluster_file)
         node_id = _node_in(cluster, options.node)
         data_dir = _check_data_dir(data_dir or cluster_file.parent / f"{cluster.name}-{node_id}")
+        initial = cluster.quorums.members if node_id in cluster.joining else ()
+        joins = {member: cluster.addresses[member] for member in initial}
         peer_scheme = "paxos"
     if cluster.access is not None:
         log.warning("[access] protects only the peer port: every etcd client has all rights")
@@ -81,6 +90,7 @@ def settings_from(options: argparse.Namespace, flags: Flags) -> Settings:
         peer_tls=peer_tls,
         peer_scheme=peer_scheme,
         is_from_flags=is_from_flags,
+        joins=tuple(joins.items()),
     )
 
 
@@ -138,7 +148,7 @@ def _check_data_dir(data_dir: Path) -> Path:
     if (data_dir / "member").is_dir():
         raise MisuseError(
             f"{data_dir} is a data directory of etcd, whose format differs: start with a new "
-            "--data-dir, and copy the data with `paxos-etcd import`"
+            "--data-dir, stop all writers of etcd, and copy the data with `paxos-etcd import`"
         )
     return data_dir
 

@@ -57,7 +57,8 @@ def restore_snapshot(options: argparse.Namespace) -> str:
     save_cluster(cluster, data_dir)
     return (
         f"Restored {node_id} of cluster {cluster.name} into {data_dir}. The cluster starts once "
-        f"these members are restored and running: {', '.join(cluster.addresses)}"
+        f"these members are restored and running: {', '.join(cluster.addresses)}. Stop all old "
+        "nodes first, or both clusters will accept writes"
     )
 
 
