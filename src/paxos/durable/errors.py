@@ -40,7 +40,8 @@ class CorruptError(StorageError):
     advice = (
         "This node may have forgotten what it promised: keep the file, and replace the node. Never"
         " start a node from a copy of its data directory: an old one lacks promises, and one that"
-        " was made while its node ran may be incomplete"
+        " was made while its node ran may be incomplete. If this is the last copy of a log, rescue"
+        " its data with `paxos backup --salvage --data-dir DIR FILE`"
     )
 
     def __init__(self, path: Path, offset: int, what: str) -> None:
