@@ -48,6 +48,7 @@ from paxos.runtime import (
 from paxos.runtime._member_wait import ChangePendingError
 from paxos.runtime._net.dial import CONNECT_TIMEOUT
 from paxos.runtime._net.log_protocol import LogStatus
+from paxos.runtime.address import NodeName
 from paxos.runtime.cluster_file import warn_of_unreachable
 from paxos.runtime.errors import OtherNodeError
 from paxos.runtime.protocol import text
@@ -473,6 +474,8 @@ def _parse_member(argument: str, cluster: Cluster) -> tuple[str, str]:
     node_id, _, address = argument.partition("=")
     if not node_id or ":" in node_id:
         raise MisuseError(f"{argument!r} does not begin with a node ID: write ID or ID=HOST:PORT")
+    if address == str(NodeName(node_id)):  # on a MessageNetwork
+        return node_id, address
     if address:
         return node_id, str(Address.written(address))
     if node_id not in cluster.addresses:

@@ -36,6 +36,8 @@ from paxos.runtime._backup.merge import merge, require_one_cluster
 from paxos.runtime._backup.scratch import scratch_dir
 from paxos.runtime._backup.survivor import Survivor, newest_state
 from paxos.runtime._data_dir.machine import machine_for_entries
+from paxos.runtime._net.message_network import MessageNetwork
+from paxos.runtime._net.settings import on_network
 from paxos.runtime._private_files import for_owner_only
 from paxos.runtime.cluster_file import Cluster
 from paxos.runtime.errors import UnreachableError
@@ -78,6 +80,7 @@ async def create_backup(
     node_id: str | None = None,
     tls: ssl.SSLContext | None = None,
     timeout: float = SNAPSHOT_TIMEOUT,
+    network: MessageNetwork | None = None,
     client: LogClient | None = None,
 ) -> LogBackup:
     """Back up a running cluster without interrupting it.
@@ -90,6 +93,7 @@ async def create_backup(
         node_id: The node that takes the snapshot. By default, any node.
         tls: A client context that overrides `[tls]` in the cluster file.
         timeout: Seconds that the node may take to create the snapshot.
+        network: Your own network, to use instead of TCP.
         client: An open client to use, such as one from `LogServer.client`, which needs no socket.
 
     Returns:
@@ -103,6 +107,7 @@ async def create_backup(
     """
     if not cluster.is_log:
         raise MisuseError("this is a single-decision cluster: only a log has backups")
+    cluster = on_network(cluster, network, tls)
     async with AsyncExitStack() as stack:
         if client is None:
             client = await stack.enter_async_context(LogClient(cluster, tls=tls))
