@@ -504,6 +504,7 @@ def _add_learning_commands(commands: Subparsers) -> None:
     _add_number(
         lab, "--port", minimum=1, text="the port to listen on (default: 8023, or a free one)"
     )
+    _add_flag(lab, "--find", "search for a failure first, and open the shortest run that has it")
     _add_flag(lab, "--no-browser", "only print the address")
     text = "export the lab as a static website (uses npm and pip)"
     _add(lab, "--site DIR", text, type=directory_to_write)
