@@ -27,8 +27,9 @@ def hang_after_removal(server: LogServer, disk: SlowDisk, members: list[Member])
     def on_event(event: object) -> None:
         if isinstance(event, MembersChanged) and len(event.configuration.members) == len(members):
             disk.hang()
+            unwatch()  # recording the incarnations is a change, too
 
-    server.watch(on_event)
+    unwatch = server.watch(on_event)
 
 
 @pytest.mark.parametrize("removes_leader", [False, True])

@@ -1,0 +1,55 @@
+"""No message advises a step that can start a second cluster, without the condition for it."""
+
+import ast
+import re
+
+import pytest
+
+from docs.pages import ROOT
+
+SAFEGUARDS = {
+    r"(paxos|snapshot) restore|restore (the|a) (backup|snapshot)|restore.*a backup": r"stop all",
+    r"paxos init --node|use init|initialize it": r"has never run|has run before",
+    r"(an empty|a new) (data directory|--data-dir)": r"joins = true|settings|let it join|stop all",
+    r"remove joins (= true )?from": r"initial member|list all current members",
+    r"(as|change) --name": r"no other host",
+}
+"""Each risky step, and what a message that mentions it must also say."""
+
+HARMLESS = (
+    "is incomplete: run `paxos restore` again",  # these continue a restore, which has warned
+    "on all initial members, with the same file",
+    "is a backup of",
+    "start it without a backup",
+    "snapshot restore --help",
+)
+
+PACKAGES = "cli", "codec", "durable", "engine", "runtime", "store"
+
+
+def messages_in(path):
+    """Yield the string literals of a module, except docstrings."""
+    skipped = set()
+    for node in ast.walk(ast.parse(path.read_text())):
+        if isinstance(node, ast.Expr):
+            skipped.add(node.value)
+        elif isinstance(node, ast.JoinedStr):
+            skipped.update(node.values)
+            yield ast.unparse(node)
+        elif isinstance(node, ast.Constant) and node not in skipped:
+            yield str(node.value)
+
+
+@pytest.fixture(scope="module")
+def messages():
+    roots = [ROOT / "apps/etcd/src", *(ROOT / "src/paxos" / name for name in PACKAGES)]
+    found = [text for root in roots for path in root.rglob("*.py") for text in messages_in(path)]
+    return [text.lower() for text in found if not any(part in text for part in HARMLESS)]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("step", SAFEGUARDS)
+def test_advice_that_can_start_a_cluster_names_its_safeguard(messages, step):
+    advising = [text for text in messages if re.search(step, text)]
+    assert advising
+    assert [text for text in advising if not re.search(SAFEGUARDS[step], text)] == []
