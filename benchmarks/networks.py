@@ -1,10 +1,12 @@
-"""Compare a cluster on the ZeroMQ network of `examples/zeromq.py` with one on TCP.
+"""Compare a cluster on ZeroMQ with one on TCP.
 
     python benchmarks/networks.py
 
 Three processes run `join`, and this one calls `Dict.set` from 16 tasks. The networks take turns, so
 the ratio is the result. Each run ends by killing the leader. Then a follower is frozen under load,
 and the growth of the other nodes' memory is measured. The exit status is 1 if a goal is missed.
+
+ZeroMQ runs in two ways: with the receiving thread of `examples/zeromq.py`, and on the event loop.
 """
 
 import argparse
@@ -16,18 +18,21 @@ import subprocess
 import sys
 import tempfile
 import time
-from contextlib import AsyncExitStack, asynccontextmanager, nullcontext
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, nullcontext
 from pathlib import Path
 from statistics import median
 
 import psutil
+import zmq
 
 from paxos import Quorums
 from paxos.objects import connect, join
-from paxos.runtime import Cluster, write_cluster_file
+from paxos.runtime import Cluster, MessageNetwork, write_cluster_file
 from paxos.runtime._net.listen import free_addresses
 
 EXAMPLE = Path(__file__).parent.parent / "examples" / "zeromq.py"
+ON_THREAD = "ZeroMQ with a thread"
+ON_LOOP = "ZeroMQ on the loop"
 WRITERS = 16
 MIN_RATIO = 0.7
 MAX_FAILOVER_SECONDS = 1.0
@@ -37,7 +42,39 @@ MAX_GROWTH_MIB = 32
 def open_network(kind, name):
     if kind == "TCP":
         return nullcontext()
-    return runpy.run_path(str(EXAMPLE))["open_network"](name)
+    example = runpy.run_path(str(EXAMPLE))
+    if kind == ON_THREAD:
+        return example["open_network"](name)
+    return zeromq_on_loop(name, example["URLS"])
+
+
+@contextmanager
+def zeromq_on_loop(name, urls):
+    context = zmq.Context()
+    context.setsockopt(zmq.IMMEDIATE, 1)
+    inbox = context.socket(zmq.PULL)
+    inbox.bind(urls[name])
+    outboxes = {recipient: context.socket(zmq.PUSH) for recipient in urls}
+    for recipient, outbox in outboxes.items():
+        outbox.connect(urls[recipient])
+
+    def send(recipient, data):
+        outboxes[recipient].send(name.encode() + b" " + data, zmq.NOBLOCK)
+
+    def receive():
+        while inbox.get(zmq.EVENTS):
+            sender, _, data = inbox.recv().partition(b" ")
+            network.deliver(sender.decode(), data)
+
+    network = MessageNetwork(name, send)
+    loop = asyncio.get_running_loop()
+    loop.add_reader(inbox.fileno(), receive)
+    receive()  # the descriptor signals only changes
+    try:
+        yield network
+    finally:
+        loop.remove_reader(inbox.fileno())
+        context.destroy(linger=0)
 
 
 async def run_node(kind, file, name):
@@ -95,7 +132,7 @@ async def rate_and_failover(kind, seconds):
 
 async def growth_while_frozen(seconds):
     """Return the largest growth of a sender's resident memory, in MiB."""
-    async with running("ZeroMQ") as (cluster, nodes):
+    async with running(ON_THREAD) as (cluster, nodes):
         await write(cluster, seconds / 3, value_bytes=1000)  # so that the nodes' caches are full
         status = await cluster.client.status()
         frozen = nodes.pop(min(nodes.keys() - {status.leader}))
@@ -109,22 +146,27 @@ async def growth_while_frozen(seconds):
 
 
 async def main(options):
-    rates = {"TCP": [], "ZeroMQ": []}
-    failovers = {"TCP": [], "ZeroMQ": []}
+    rates = {"TCP": [], ON_THREAD: [], ON_LOOP: []}
+    failovers = {"TCP": [], ON_THREAD: [], ON_LOOP: []}
     for kind in [*rates] * options.rounds:
         rate, failover = await rate_and_failover(kind, options.seconds)
         rates[kind].append(rate)
         failovers[kind].append(failover)
-        sys.stdout.write(f"{kind:6} {rate:7.0f} writes/s, failover in {failover:.3f} s\n")
-    ratio = median(rates["ZeroMQ"]) / median(rates["TCP"])
-    failover = max(failovers["ZeroMQ"])
-    growth = await growth_while_frozen(options.frozen)
-    sys.stdout.write(
-        f"ZeroMQ / TCP: {ratio:.3f} (goal: at least {MIN_RATIO})\n"
-        f"Slowest failover on ZeroMQ: {failover:.3f} s (goal: at most {MAX_FAILOVER_SECONDS})\n"
-        f"Growth in {options.frozen} s: {growth:.1f} MiB (goal: at most {MAX_GROWTH_MIB})\n"
-    )
-    return ratio >= MIN_RATIO and failover <= MAX_FAILOVER_SECONDS and growth <= MAX_GROWTH_MIB
+        sys.stdout.write(f"{kind:20} {rate:7.0f} writes/s, failover in {failover:.3f} s\n")
+    goals = []
+    for kind in ON_THREAD, ON_LOOP:
+        ratio = median(rates[kind]) / median(rates["TCP"])
+        failover = max(failovers[kind])
+        goals += [ratio >= MIN_RATIO, failover <= MAX_FAILOVER_SECONDS]
+        sys.stdout.write(
+            f"{kind}: {ratio:.3f} of TCP's rate (goal: {MIN_RATIO}), "
+            f"slowest failover {failover:.3f} s (goal: {MAX_FAILOVER_SECONDS})\n"
+        )
+    if options.frozen:
+        growth = await growth_while_frozen(options.frozen)
+        goals.append(growth <= MAX_GROWTH_MIB)
+        sys.stdout.write(f"Growth while frozen: {growth:.1f} MiB (goal: {MAX_GROWTH_MIB})\n")
+    return all(goals)
 
 
 if __name__ == "__main__":

@@ -100,13 +100,14 @@ async def test_a_new_member_gets_a_snapshot_of_20_mb_in_messages_of_1200_bytes(t
     broker = new_broker(drop=loss, max_message_bytes=1200)
     rng = Random(SEED)
     values = {key: rng.randbytes(256 << 10) for key in range(80)}
-    limits = "[limits]\nsnapshot_entries = 50\n"
+    limits = "[limits]\nsnapshot_entries = 100\n"
     async with joined(settings_in(tmp_path, more=limits), new_broker().network) as nodes:
         for key, value in values.items():
             await nodes["A"].dict[int, bytes]("values").set(key, value)
         stored_below = nodes["A"].server.status().chosen_below + 1
+        filler = nodes["A"].dict[int, bytes]("filler")
         while any(node.server._store.first_kept <= stored_below for node in nodes.values()):
-            await nodes["A"].dict[int, bytes]("filler").set(0, rng.randbytes(100_000))
+            await filler.set(0, values[0])  # until only snapshots have the values
     async with joined(settings_in(tmp_path, more=limits), broker.network) as nodes:
         values[0] = rng.randbytes(256 << 10)
         async with connect(tmp_path / "cluster.toml", network=broker.network("client")) as client:

@@ -37,10 +37,20 @@ class Mailbox(Generic[T]):
         if len(self._items) >= MAX_QUEUED_PACKETS:
             return
         self._items.append(item)
-        if not self._is_scheduled:
-            self._is_scheduled = True
+        if self._is_scheduled:
+            return
+        self._is_scheduled = True
+        if self._is_on_loop():  # waking it would cost three system calls
+            self._loop.call_soon(self._drain, context=self._context)
+        else:
             with suppress(RuntimeError):  # the loop has closed
                 self._loop.call_soon_threadsafe(self._drain, context=self._context)
+
+    def _is_on_loop(self) -> bool:
+        try:
+            return asyncio.get_running_loop() is self._loop
+        except RuntimeError:
+            return False
 
     def _drain(self) -> None:
         self._is_scheduled = False  # first, so that an item that comes now schedules another call
