@@ -16,6 +16,7 @@ from paxos import runtime
 from paxos._legacy.names import compatible
 from paxos.errors import MisuseError
 from paxos.objects._machine.store import LARGEST
+from paxos.objects._names import stored_text
 from paxos.objects.attempts import Attempt
 from paxos.objects.base import SharedObject
 from paxos.objects.cached import cached_property
@@ -382,7 +383,8 @@ class ObjectCluster(ObjectClient):
         Returns:
             A claim for each contender, with its `note`. The list is empty if the lock is free.
         """
-        return await self.read(Objects.line.call(lock))
+        name = stored_text("the name of a lock", lock)
+        return await self.read(Objects.line.call(name))
 
     async def force_release(self, claim: Claim) -> bool:
         """Take a lock away from its holder, or send a waiter to the back of the queue.

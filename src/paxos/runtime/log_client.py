@@ -68,6 +68,9 @@ __all__ = [
 DEFAULT_TIMEOUT = defaults.DEFAULT_TIMEOUT
 SILENCE_TIMEOUTS = defaults.SILENCE_TIMEOUTS
 
+ONE_TRY_TIMEOUT = 1.0
+"""Seconds that a call with a timeout of 0 waits for its answer."""
+
 POLL_INTERVAL = 0.1
 """Seconds between polls if the node does not support long polls."""
 
@@ -141,7 +144,7 @@ class LogClient(ClientDriver):
         """
         self._cluster.require_value(command)
         priority = Priority.URGENT if urgent else Priority.NORMAL
-        return await self.submit(command, timeout, priority)
+        return await self.submit(command, _allowing_one_try(timeout), priority)
 
     async def submit(
         self, command: bytes, timeout: float, priority: Priority = Priority.NORMAL
@@ -173,6 +176,7 @@ class LogClient(ClientDriver):
             UnreachableError: No node answered in time.
         """
         self._cluster.require_value(query)
+        timeout = _allowing_one_try(timeout)
         if not self._pin.node.library_version:
             timeout = await self._check_library_version(query, timeout)
         reply = await self._read(rpc.Ask(UNNUMBERED, query, stale=bool(stale)), timeout)
@@ -305,7 +309,7 @@ class LogClient(ClientDriver):
 
     async def status(self, *, timeout: float = DEFAULT_TIMEOUT) -> rpc.LogStatus:
         """Return the status of the node to which this client is connected."""
-        reply = await self._read(rpc.AskLogStatus(UNNUMBERED), timeout)
+        reply = await self._read(rpc.AskLogStatus(UNNUMBERED), _allowing_one_try(timeout))
         return protocol.expected(rpc.LogStatus, reply)
 
     async def node_info(self, *, timeout: float = DEFAULT_TIMEOUT) -> NodeInfo:
@@ -423,6 +427,10 @@ async def log_status(
     """
     async with LogClient(cluster, node_id=node_id, pinned=True, tls=tls, network=network) as client:
         return await client.status(timeout=timeout)
+
+
+def _allowing_one_try(timeout: float) -> float:
+    return ONE_TRY_TIMEOUT if timeout == 0 else timeout
 
 
 def _check_call(kind: str, call: object) -> None:
