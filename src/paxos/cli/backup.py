@@ -30,6 +30,8 @@ def backup(options: argparse.Namespace, out: Output) -> Answer:
         raise MisuseError("a running node already has its state machine class: omit --with")
     if options.salvage:
         raise MisuseError("--salvage reads a damaged data directory: name it with --data-dir")
+    if options.no_heap_checks:
+        raise MisuseError("--no-heap-checks replays a data directory: name it with --data-dir")
     cluster = cluster_of(options)
     if options.node:
         cluster = with_node_ids(cluster)
@@ -45,7 +47,13 @@ def _back_up_directories(options: argparse.Namespace, out: Output) -> Answer:
     data_dirs: list[Path] = options.data_dir
     name, data_dir = max((machine_in(path), path) for path in data_dirs)  # some may have no name
     machine = _machine_named(name, data_dir, options.own)
-    result = rescue(data_dirs, options.file, machine, salvage=options.salvage)
+    result = rescue(
+        data_dirs,
+        options.file,
+        machine,
+        salvage=options.salvage,
+        check_heaps=not options.no_heap_checks,
+    )
     info = result.backup
     out.print(f"Wrote {name_of_file(options.file)}: {_summary(info)}")
     for warning in result.warnings():

@@ -36,16 +36,18 @@ from paxos.runtime._backup.merge import merge, require_one_cluster
 from paxos.runtime._backup.scratch import scratch_dir
 from paxos.runtime._backup.survivor import Survivor, newest_state
 from paxos.runtime._data_dir.machine import machine_for_entries
+from paxos.runtime._data_dir.unchecked_heaps import checked_snapshot, warn_of_disputes
 from paxos.runtime._net.message_network import MessageNetwork
 from paxos.runtime._net.settings import on_network
 from paxos.runtime._private_files import for_owner_only
 from paxos.runtime.cluster_file import Cluster
 from paxos.runtime.errors import UnreachableError
 from paxos.runtime.log_client import DEFAULT_TIMEOUT, LogClient
+from paxos.state_machine._heap_checks import CHECKS_HEAPS, without_heap_checks
 from paxos.state_machine.application import StateMachine, UnknownCommandError, name_of
 from paxos.state_machine.replica import Make, Replica
 from paxos.state_machine.sessions import DEFAULT_LIMITS, SessionLimits
-from paxos.state_machine.snapshots import APPLIED_BELOW, Digest, decode_description
+from paxos.state_machine.snapshots import APPLIED_BELOW, Digest, SnapshotError, decode_description
 from paxos.store import open_log_store
 from paxos.store.anchor import decode_anchor
 
@@ -209,6 +211,7 @@ def create_backup_from_dir(
     *,
     sessions: SessionLimits = DEFAULT_LIMITS,
     salvage: bool = False,
+    check_heaps: bool = True,
 ) -> LogBackup:
     """Back up a node's data directory, whether or not the node is running. This call blocks.
 
@@ -227,6 +230,8 @@ def create_backup_from_dir(
         sessions: The session limits, used if the directory has no snapshot that records them.
         salvage: Save the newest state that can be verified, even if a directory is damaged. Stop
             the nodes first, because their directories are then read without a copy.
+        check_heaps: False replays the log like releases before 0.6.0, in which `heapq` could push
+            an invalid value. The upgrade guide says when you need that.
 
     Returns:
         The backup's metadata.
@@ -238,7 +243,14 @@ def create_backup_from_dir(
             a backup.
     """
     paths = [data_dir] if isinstance(data_dir, str | os.PathLike) else data_dir
-    result = rescue([Path(path) for path in paths], file, make, sessions=sessions, salvage=salvage)
+    result = rescue(
+        [Path(path) for path in paths],
+        file,
+        make,
+        sessions=sessions,
+        salvage=salvage,
+        check_heaps=check_heaps,
+    )
     if salvage or len(paths) > 1:
         for warning in result.warnings():
             log.warning("%s", warning)
@@ -280,6 +292,7 @@ def rescue(
     *,
     sessions: SessionLimits = DEFAULT_LIMITS,
     salvage: bool = False,
+    check_heaps: bool = True,
 ) -> Rescue:
     """Like `create_backup_from_dir`, but also return what the backup may lack."""
     if not data_dirs:
@@ -289,6 +302,8 @@ def rescue(
         furthest = max(survivors, key=lambda survivor: survivor.end)
         anchor = furthest.anchor
         make = machine_for_entries(anchor.machine, furthest.entries(), furthest.path, make)
+        if not check_heaps:
+            make = partial(without_heap_checks, make)
         limits = _limits_of(survivors) or sessions
         new_replica = partial(Replica[M], make, limits=limits, window=anchor.window)
         replica = new_replica()
@@ -300,7 +315,10 @@ def rescue(
                     f"{survivor.path} holds the state of {stored}, not of {machine_name}"
                 )
         require_one_cluster(survivors, new_replica)
-        merged = merge(survivors, replica)
+        merged = merge(survivors, replica, from_start=not check_heaps)
+        warn_of_disputes(replica, furthest.owner.node_id)
+        if not check_heaps:
+            _require_earlier_state(replica)
         damage = [line for survivor in survivors for line in survivor.damage]
         if damage and not replica.applied_below:
             raise BackupError(
@@ -319,6 +337,16 @@ def rescue(
         )
         backup = write_backup(file, metadata, replica.machine.snapshot())
     return Rescue(backup, merged.has_quorum, damage, furthest.end)
+
+
+def _require_earlier_state(replica: Replica[M]) -> None:
+    """Refuse the result of a replay without heap checks if it never existed, or cannot be used."""
+    if replica.origin is not None and replica.origin.objects >= CHECKS_HEAPS:
+        raise MisuseError("this cluster has always checked heaps: omit --no-heap-checks")
+    try:
+        checked_snapshot(replica)
+    except SnapshotError as error:
+        raise BackupError(f"no backup was written, because {error}") from error
 
 
 def _limits_of(survivors: Sequence[Survivor]) -> SessionLimits | None:

@@ -28,9 +28,17 @@ class Merged(NamedTuple):
     """Whether it has every acknowledged command, because a quorum has kept all its votes."""
 
 
-def merge(survivors: Sequence[Survivor], replica: Replica[Any]) -> Merged:
-    """Apply the newest snapshot and the entries after it to a new replica."""
-    _load_snapshot(max(survivors, key=lambda survivor: survivor.start), replica)
+def merge(
+    survivors: Sequence[Survivor], replica: Replica[Any], *, from_start: bool = False
+) -> Merged:
+    """Apply the newest snapshot and the entries after it to a new replica.
+
+    With `from_start`, skip the snapshot if a log still has all its entries.
+    """
+    newest = max(survivors, key=lambda survivor: survivor.start)
+    covered = range(newest.start)
+    if not (from_start and all(_chosen_entry(survivors, slot) is not None for slot in covered)):
+        _load_snapshot(newest, replica)
     for survivor in survivors:
         # No entry lists the initial members, and a joining node has them only from its settings.
         knows_initial = not (survivor.anchor.snapshot or is_joiner(survivor.owner.incarnation))
