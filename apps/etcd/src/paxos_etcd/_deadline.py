@@ -9,7 +9,7 @@ UNITS = {b"H": 3600.0, b"M": 60.0, b"S": 1.0, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9
 USABLE_SHARE = 0.9
 """The rest of the client's time is left for the reply to reach it."""
 
-_timeout = ContextVar("timeout", default=(0.0, b""))
+_timeout = ContextVar[tuple[float, bytes]]("timeout", default=(0.0, b""))
 
 
 def begin_call(grpc_timeout: bytes) -> None:
