@@ -32,7 +32,7 @@ from paxos.runtime import (
 from paxos.runtime._net.message_network import endpoint_of
 from paxos.runtime._net.message_transport import MAX_QUEUED_PACKETS, Mailbox
 from paxos.runtime._net.network import SENDER
-from runtime.event_loop import in_event_loop, until
+from runtime.event_loop import connection, in_event_loop, until
 from runtime.faulty_network import Faults, FaultyBroker, FaultyCluster
 from runtime.log_loopback import Ledger
 
@@ -153,11 +153,11 @@ async def test_an_idle_client_keeps_its_connection_and_a_vanished_one_loses_it(t
         await nodes["A"].counter("n").add()
         connections = nodes["A"].server.world._connections._open
         await client.status()
-        (connection,) = [it for it in connections if it.transport.get_extra_info(SENDER)]
+        (idle,) = [it for it in connections if it.transport.get_extra_info(SENDER)]
         await asyncio.sleep(2 * SILENCE_TIMEOUT)
-        assert connection.is_open
+        assert idle.is_open
         broker.faults = Faults(drop=1)
-        await until(lambda: connection not in connections, SILENCE_TIMEOUT + 1)
+        await until(lambda: idle not in connections, SILENCE_TIMEOUT + 1)
 
 
 @pytest.mark.long
@@ -214,6 +214,31 @@ async def test_a_member_cannot_get_an_address_that_the_network_does_not_reach(tm
         for address in "127.0.0.1:1", "@B", "":
             with pytest.raises(RefusedError, match="must be @A"):
                 await nodes["A"].client.change_members([Member("A", "", address)])
+
+
+@in_event_loop
+async def test_a_cluster_moves_from_tcp_with_its_data(tmp_path):
+    nodes_on_tcp = '[nodes.A]\naddress = "127.0.0.1:1"\n[nodes.B]\naddress = "127.0.0.1:2"'
+    settings = settings_in(tmp_path, "", nodes_on_tcp)
+    async with joined(settings, lambda _: None, "AB") as nodes:
+        await nodes["A"].counter("n").add()
+    broker = new_broker()
+    async with joined(settings, broker.network, "AB") as nodes:
+        assert await nodes["B"].counter("n").add() == 2
+        operator = broker.settings(settings, "operator")
+        members = await change_members(operator, 10, add=[], remove=[], move=["A", "B"])
+        assert [member.address for member in members] == ["@A", "@B"]
+
+
+@in_event_loop
+async def test_health_checks_are_served_at_an_offset_from_bind(tmp_path):
+    settings = settings_in(tmp_path, "A", 'bind = "127.0.0.1:1"\n[http]')
+    async with (
+        joined(settings, new_broker().network, "A"),
+        connection("127.0.0.1", 1001) as (reader, writer),
+    ):
+        writer.write(b"GET /metrics HTTP/1.1\r\nHost: a\r\n\r\n")
+        assert b" 200 " in await reader.readline()
 
 
 @in_event_loop

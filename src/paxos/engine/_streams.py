@@ -227,6 +227,6 @@ class HalfOpenConnections:
         return Packet(PacketKind.ACCEPT, new_id, request.source)
 
     def confirm(self, sender: str, packet: Packet, now: float) -> bool:
-        """Return whether this packet takes up a recent offer. Each offer is valid only once."""
+        """Return whether this packet accepts a recent offer. Each offer is valid only once."""
         deadline = self._deadlines.pop((sender, packet.source, packet.destination), now)
         return now < deadline
