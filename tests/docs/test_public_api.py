@@ -105,4 +105,4 @@ def test_a_frame_is_decoded_as_in_release_0_3():
 
 def test_old_options_work():
     options = program().parse_args(["backup", "file", "--folder", "a", "--authority", "ca.pem"])
-    assert (options.data_dir, options.cacert) == (Path("a"), Path("ca.pem"))
+    assert (options.data_dir, options.cacert) == ([Path("a")], Path("ca.pem"))
