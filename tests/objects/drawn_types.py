@@ -262,7 +262,7 @@ def is_same(expected, found):
 def are_interchangeable(one, other):
     families = [int | float | Decimal, str, set | frozenset, tuple]
     is_related = any(isinstance(one, family) and isinstance(other, family) for family in families)
-    return is_related and not hasattr(one, "_fields")
+    return is_related and not (hasattr(one, "_fields") and hasattr(other, "_fields"))
 
 
 def have_same_items(expected, found):

@@ -1,6 +1,7 @@
 """Harmless conversions are accepted, and similar ones that change the meaning are refused."""
 
 from dataclasses import dataclass, field, make_dataclass
+from datetime import datetime
 from decimal import Decimal
 from enum import IntEnum, StrEnum
 from typing import Literal, NamedTuple
@@ -103,12 +104,19 @@ def test_a_change_that_equality_misses_is_refused(annotation, value):
     [
         (int | Decimal, Decimal(2)),
         (float | Decimal, Decimal("1.50")),
+        (tuple[int, ...] | Point, Point(1, 2)),
         (set[int] | frozenset[int], frozenset({1})),
     ],
 )
 def test_a_member_of_a_union_may_come_back_as_an_equal_one(union, value):
     model = create_model("Line", field=union)
     assert stored(model, model(field=value)).field == value
+
+
+@pytest.mark.parametrize(("declared", "value"), [(str, bytearray(b"a")), (datetime, Decimal(1))])
+def test_a_field_is_parsed_as_pydantic_parses_it(declared, value):
+    model = create_model("Line", field=declared)
+    assert stored(model, {"field": value}) == model(field=value)
 
 
 def test_a_decimal_may_not_come_back_as_the_nearest_float_of_its_union():

@@ -40,6 +40,7 @@ Parts: TypeAlias = Iterable[tuple[Any, Any, Any]]
 """For each part of a container: the step to it, its given value, and its decoded value."""
 
 _NUMBERS: Final[tuple[type, ...]] = (int, float, Decimal)
+_PARSABLE: Final[tuple[type, ...]] = (str, bytes, bytearray, date, *_NUMBERS)
 _STORED_AS_TEXT: Final = frozenset({UUID, Decimal, datetime, date, time, timedelta})
 _SEQUENCES: Final[tuple[type, ...]] = (list, tuple, deque)
 _COLLECTIONS: Final[tuple[type, ...]] = (*_SEQUENCES, set, frozenset)
@@ -350,7 +351,7 @@ def _is_scalar_preserved(given: Any, decoded: Any) -> bool:
         return is_same_number(given, decoded)
     if isinstance(decoded, str) and fields_of(given) is None and _is_text_of(given, decoded):
         return True
-    return isinstance(given, str | bytes | int | float | date) and _parses_as(given, decoded)
+    return isinstance(given, _PARSABLE) and _parses_as(given, decoded)
 
 
 def _is_text_of(value: object, text: str) -> bool:
@@ -410,13 +411,12 @@ def _loses_declared_class(place: Place) -> bool:
 
 def _is_interchangeable(given: object, decoded: object) -> bool:
     """Whether two members of a union mean the same, like `Decimal(2)` and 2."""
-    if isinstance(given, Enum):
-        if type(decoded) in type(given).__mro__:
-            return True  # as in `KnownModel | str`: a member of a `StrEnum` is that string
-        if isinstance(decoded, Enum):
+    if isinstance(given, Enum) and type(decoded) in type(given).__mro__:
+        return True  # as in `KnownModel | str`: a member of a `StrEnum` is that string
+    if _is_record_or_enum(given):
+        has_builtin_equality = isinstance(given, Enum) or issubclass(type(given), tuple)
+        if not has_builtin_equality or _is_record_or_enum(decoded):
             return False
-    elif _is_record_or_enum(given) or issubclass(type(given), OrderedDict):
-        return False  # `==` ignores the names or the order that would be lost
     return are_equal(given, decoded)
 
 
