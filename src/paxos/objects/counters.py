@@ -41,9 +41,9 @@ class Counter(SharedObject):
             CommandError: The new value would not fit into 64 bits.
         """
         amount = self._number.decode(self._number.encode(amount))  # check and convert it
-        call = Objects.add.call(self.name, self.kind, amount)
+        call = Objects.add.call(self._name, self.kind, amount)
         if ttl is not None:
-            call = Objects.add_for.call(self.name, self.kind, amount, lifetime_of(ttl).ttl)
+            call = Objects.add_for.call(self._name, self.kind, amount, lifetime_of(ttl).ttl)
         return await self._cluster.change(call, holding)
 
     async def set_ttl(
@@ -80,7 +80,8 @@ class Counter(SharedObject):
 
         Args:
             timeout: Raise `TimeoutError` after this many seconds without a change, even in an
-                outage. That ends the watch. By default, there is no limit.
+                outage. That ends the watch. By default, there is no limit. With 0, it yields only
+                what has already happened.
         """
         return self._updates(None, timeout)
 
