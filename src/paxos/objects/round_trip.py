@@ -498,7 +498,7 @@ def _check_excluded_fields(root: Place) -> None:
 def _contents(value: Any) -> Fields:
     cls: type = value.__class__
     if issubclass(cls, _COLLECTIONS):
-        return dict(enumerate(value))
+        return dict(enumerate[Any](value))
     return fields_of(value) or {}
 
 
