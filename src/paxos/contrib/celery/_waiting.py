@@ -45,7 +45,7 @@ class ResultWatcher:
         if is_scan_due or (self._needs_answer and until - now < _SHORT_WAIT):
             changes = self._scan()
         else:
-            changes = self._poll(window, max(0.0, until - now))
+            changes = self._poll(window, until - now)
         self.pending.update(changes)
         return changes
 
@@ -68,10 +68,12 @@ class ResultWatcher:
 
     def _poll(self, window: dict[str, bytes | None], seconds: float) -> dict[str, bytes | None]:
         try:
-            timeout = None if seconds == math.inf else seconds
-            return self._results().wait_for_change(window, timeout=timeout)
+            if seconds > 0:  # with no time left, a slow answer would count as an outage
+                timeout = None if seconds == math.inf else seconds
+                return self._results().wait_for_change(window, timeout=timeout)
         except FaultError:  # some are timeouts too
             raise
         except TimeoutError:
-            self._needs_answer = True
-            return {}
+            pass
+        self._needs_answer = True
+        return {}
