@@ -44,7 +44,7 @@ from paxos.codec.decoders import msgpack_decoder, type_info
 from paxos.errors import MisuseError
 from paxos.state_machine._typed.chunking import encode_lazily
 from paxos.state_machine._typed.heaps import HeapGuard, uses_heapq
-from paxos.state_machine._typed.joining import decode_parts, join_parts
+from paxos.state_machine._typed.joining import Strings, decode_parts, join_parts
 from paxos.state_machine._typed.lint import check_class_attributes
 from paxos.state_machine._typed.schemas import arguments_of, attributes_of, decoder_of
 from paxos.state_machine._typed.shapes import Shape
@@ -514,11 +514,12 @@ class TypedStateMachine(StateMachine):
     def restore(self, chunks: Iterable[bytes]) -> None:
         """Load the attributes from a snapshot. Missing attributes keep their initial values."""
         values: dict[str, Any] = {}
-        for shape, parts in self._parts(chunks):
-            values[shape.name] = decode_parts(shape, parts)
         changes = _changes_of(self)
+        strings: Strings = {}
+        for shape, parts in self._parts(chunks):
+            values[shape.name] = shape.hold(decode_parts(shape, parts, strings), changes.journal)
         for name, value in values.items():
-            setattr(self, name, self._attributes[name].hold(value, changes.journal))
+            setattr(self, name, value)
         changes.accept(vars(self))
 
     def has_converted(self, chunks: Iterable[bytes]) -> bool:

@@ -8,7 +8,7 @@ A *slot* here is not a log slot, but the place of a field in an encoded record: 
 
 from collections.abc import Iterator
 from itertools import groupby
-from typing import Any
+from typing import Any, TypeAlias
 
 from msgspec import inspect
 
@@ -18,14 +18,18 @@ from paxos.state_machine._typed import encoded
 from paxos.state_machine._typed.encoded import Record, Slot
 from paxos.state_machine._typed.shapes import CollectionShape, RecordShape, Shape
 
+Strings: TypeAlias = dict[str | bytes, str | bytes]
+"""One copy of each string in the tuple keys that a restore has decoded so far."""
 
-def decode_parts(shape: Shape, parts: list[bytes]) -> Any:
+
+def decode_parts(shape: Shape, parts: list[bytes], strings: Strings) -> Any:
     """Return the value that these parts encode.
 
     Where the type allows it, this decodes one part at a time, so that other threads can run.
+    It removes them from the list as it goes, so that the state is not in memory twice.
     """
     if isinstance(shape, CollectionShape):
-        value = _decode_dict(shape, parts) if shape.is_dict else _decode_list(shape, parts)
+        value = _decode_dict(shape, parts, strings) if shape.is_dict else _decode_list(shape, parts)
         shape.check_length(value)
         return value
     if len(parts) == 1:
@@ -33,7 +37,7 @@ def decode_parts(shape: Shape, parts: list[bytes]) -> Any:
     declared = type_info(shape.codec.annotation)
     actual_type = encoded.type_of(parts[0], declared)  # all parts have the same type
     if isinstance(shape, RecordShape) and isinstance(actual_type, Record) and shape.may_be_split:
-        return _decode_struct(shape, actual_type, parts)
+        return _decode_struct(shape, actual_type, parts, strings)
     return shape.codec.decode(join_parts(declared, parts))
 
 
@@ -68,31 +72,56 @@ def join_parts(declared: inspect.Type | None, parts: list[bytes]) -> bytes:
 
 def _decode_list(shape: CollectionShape, parts: list[bytes]) -> list[Any]:
     items: list[Any] = []
-    for part in parts:
+    for part in _drain(parts):
         items.extend(shape.codec.decode(part))
     return items
 
 
-def _decode_dict(shape: CollectionShape, parts: list[bytes]) -> dict[Any, Any]:
+def _decode_dict(shape: CollectionShape, parts: list[bytes], strings: Strings) -> dict[Any, Any]:
     entries: dict[Any, Any] = {}
     for run in _runs(parts):
         if len(run) == 1:
-            entries.update(shape.codec.decode(run[0]))
+            entries.update(_share_strings(shape, shape.codec.decode(run[0]), strings))
         elif shape.inside is None:
             whole = join_parts(type_info(shape.codec.annotation), run)
             entries.update(shape.codec.decode(whole))
         else:
-            pairs = [encoded.entries_of(part)[0] for part in run]
-            encoded_key, _ = pairs[0]
+            encoded_key, _ = encoded.entries_of(run[0])[0]
             key = shape.decode_key(encoded_key)
-            pieces = [value for _, value in pairs]
-            entries[key] = decode_parts(shape.inside, pieces)
+            pieces = [encoded.entries_of(part)[0][1] for part in _drain(run)]
+            entries[key] = decode_parts(shape.inside, pieces, strings)
     return entries
+
+
+def _share_strings(
+    shape: CollectionShape, part: dict[Any, Any], strings: Strings
+) -> dict[Any, Any]:
+    """Deduplicate the strings in tuple keys. An index would otherwise double in a restore."""
+
+    def shared(item: Any) -> Any:
+        kind = item.__class__
+        if kind is tuple:
+            return tuple(map(shared, item))
+        return strings.setdefault(item, item) if kind in {str, bytes} else item
+
+    inside = shape.inside
+    if isinstance(inside, CollectionShape) and inside.is_dict:
+        part = {key: _share_strings(inside, value, strings) for key, value in part.items()}
+    if not isinstance(next(iter(part), None), tuple):
+        return part
+    return {shared(key): value for key, value in part.items()}
+
+
+def _drain(parts: list[bytes]) -> Iterator[bytes]:
+    """Remove and yield each part in order."""
+    parts.reverse()
+    while parts:
+        yield parts.pop()
 
 
 def _runs(parts: list[bytes]) -> Iterator[list[bytes]]:
     """Group the parts of a dict. Those of one large value each have only its key."""
-    for key, run in groupby(parts, _only_key):
+    for key, run in groupby(_drain(parts), _only_key):
         if key is None:
             yield from ([part] for part in run)
         else:
@@ -105,7 +134,7 @@ def _only_key(part: bytes) -> bytes | None:
     return None
 
 
-def _decode_struct(shape: RecordShape, record: Record, parts: list[bytes]) -> Any:
+def _decode_struct(shape: RecordShape, record: Record, parts: list[bytes], strings: Strings) -> Any:
     """Decode a struct with its dicts and lists left empty, and then fill them."""
     encoded_fields, split_fields = _take_apart(record, parts)
     fields = encoded.fields_by_slot(record)
@@ -115,8 +144,8 @@ def _decode_struct(shape: RecordShape, record: Record, parts: list[bytes]) -> An
         if field is None:  # the code that wrote the snapshot had a field that this code lacks
             encoded_fields[slot] = join_parts(declared=None, parts=pieces)
         elif isinstance(shape.fields[field.name], CollectionShape):
-            collections[field.name] = decode_parts(shape.fields[field.name], pieces)
-            is_map = encoded.is_map(pieces[0])
+            collections[field.name] = decode_parts(shape.fields[field.name], pieces, strings)
+            is_map = encoded.is_map(encoded_fields[slot])
             encoded_fields[slot] = encoded.map_of([]) if is_map else encoded.array_of([])
         else:
             encoded_fields[slot] = join_parts(field.type, pieces)
@@ -135,14 +164,15 @@ def _take_apart(
     all other fields are repeated. Both results are keyed by slot: a field's encoded name or index.
     """
     values_by_slot: dict[Slot, list[bytes]] = {}
-    for part in parts:
+    part_count = len(parts)
+    for part in _drain(parts):
         for slot, data in encoded.slots_of(part).items():
             values_by_slot.setdefault(slot, []).append(data)
     encoded_fields: dict[Slot, bytes] = {}
     split_fields: dict[Slot, list[bytes]] = {}
     for slot, values in values_by_slot.items():
         encoded_fields[slot] = values[0]
-        is_repeated = values.count(values[0]) == len(parts)
+        is_repeated = values.count(values[0]) == part_count
         if not is_repeated:
             split_fields[slot] = values
     if not split_fields:
