@@ -147,6 +147,10 @@ class Declined(Wire, tag="declined", frozen=True):
     reason: Reason
 
 
+CLUSTER_FULL_PREFIX = "the cluster is full: "
+"""Starts the `reason` if there is no memory for a command. Clients match it byte for byte."""
+
+
 class Denied(Declined, tag="denied", frozen=True):
     """Reply: like `Declined`, because of the client's token. Earlier releases have no tokens."""
 

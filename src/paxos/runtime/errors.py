@@ -24,6 +24,13 @@ class AccessDeniedError(RefusedError):
     """The client's token lacks the role for this request, or was revoked. Nothing was done."""
 
 
+class ClusterFullError(RefusedError):
+    """The shared objects have reached their memory limit. The write had no effect.
+
+    Reads, deletes, locks and taking jobs still work. Writes resume once there is room.
+    """
+
+
 class ClusterMismatchError(RefusedError):
     """The cluster was replaced by another one with the same name. The request had no effect.
 

@@ -1,0 +1,83 @@
+"""Running totals of the memory that keys and queue items take.
+
+They are local to a node, and no command reads them, so they never affect the replicated state.
+The overheads are those of 64-bit CPython: `benchmarks/full_cluster.py` checks them.
+"""
+
+from collections.abc import Iterable, Mapping
+from typing import Final
+
+from paxos.objects.records import LockLease, Stored, Taken
+from paxos.state_machine._typed.undo import Journal
+
+ENTRY_BYTES: Final = 150
+"""The headers of a key and its value, and their place in a dict."""
+
+TAKEN_BYTES: Final = 500
+"""The record of a taken item, and its claim."""
+
+LARGE_BYTES: Final = 64 << 10
+"""Smaller objects are never listed among the largest, so that listing need not visit them."""
+
+
+class Sizes:
+    """The bytes of each object's entries and delayed items, and of all taken items."""
+
+    def __init__(self, journal: Journal) -> None:
+        self.total = 0
+        self.by_name: dict[str, int] = {}
+        self.large: dict[str, None] = {}
+        """The objects that have reached `LARGE_BYTES` since they were last empty."""
+
+        self._journal = journal
+
+    def count(self, objects: Mapping[str, Stored], leases: Iterable[LockLease]) -> None:
+        """Add a whole state, which was loaded from a snapshot."""
+        for name, stored in objects.items():
+            entries = stored.entries
+            contents = sum(map(len, entries)) + sum(map(len, entries.values()))
+            self._add(name, contents + ENTRY_BYTES * len(entries))
+            for key, (item, _) in stored.delayed.items():
+                self.replace(name, key, None, item)
+        for lease in leases:
+            for taken in lease.taken.values():
+                self.take(taken)
+
+    def replace(self, name: str, key: bytes, old: bytes | None, new: bytes | None) -> None:
+        """Record the change of an entry or a delayed item. None means that the key is missing."""
+        growth = 0
+        if old is not None:
+            growth -= ENTRY_BYTES + len(key) + len(old)
+        if new is not None:
+            growth += ENTRY_BYTES + len(key) + len(new)
+        if growth:
+            self._change(name, growth)
+
+    def delete(self, name: str) -> None:
+        """Record that an object was deleted."""
+        self._change(name, -self.by_name.get(name, 0))
+
+    def take(self, taken: Taken) -> None:
+        """Record that a lease holds an item."""
+        self._change(None, TAKEN_BYTES + len(taken.item))
+
+    def release(self, taken: Taken) -> None:
+        """Record that a lease no longer holds an item."""
+        self._change(None, -TAKEN_BYTES - len(taken.item))
+
+    def _change(self, name: str | None, growth: int) -> None:
+        if self._journal.is_open:
+            self._journal.undo.append((Sizes._add, self, name, -growth))
+        self._add(name, growth)
+
+    def _add(self, name: str | None, growth: int) -> None:
+        self.total += growth
+        if name is None:
+            return
+        size = self.by_name.get(name, 0) + growth
+        self.by_name[name] = size
+        if size >= LARGE_BYTES:
+            self.large[name] = None
+        elif not size:
+            del self.by_name[name]
+            self.large.pop(name, None)

@@ -1,0 +1,84 @@
+"""How much memory this process may use, and how much it does use."""
+
+import mmap
+import os
+import sys
+from collections.abc import Iterator
+from contextlib import suppress
+from enum import IntEnum
+from pathlib import Path, PurePosixPath
+from typing import Final, NamedTuple
+
+ROOT: Final = Path("/")
+
+UNUSED_ADDRESSES: Final = 256 << 20
+"""About how much address space the libraries and the allocator reserve without using it."""
+
+
+class Measure(IntEnum):
+    """What a limit counts, as a column of `/proc/self/statm`."""
+
+    RESIDENT = 1
+    DATA = 5
+
+
+class MemoryLimit(NamedTuple):
+    """A bound on the memory of this process."""
+
+    size: int
+    """In bytes, or 0 if it is unknown."""
+
+    measure: Measure = Measure.RESIDENT
+
+    def used(self) -> int:
+        """Return the bytes that count toward this limit. Only Linux reports more than 0."""
+        pages = _read(ROOT / "proc/self/statm").split()
+        return int(pages[self.measure]) * mmap.PAGESIZE if pages else 0
+
+
+def memory_limit() -> MemoryLimit:
+    """Return the tightest of the cgroup's limits, the resource limits, and the host's memory."""
+    return min([*cgroup_limits(ROOT), *_system_limits()], default=MemoryLimit(0))
+
+
+def cgroup_limits(root: Path) -> Iterator[MemoryLimit]:
+    """Yield the limits of this process's cgroup and of its ancestors, in cgroups v1 and v2."""
+    for line in _read(root / "proc/self/cgroup").splitlines():
+        _, controllers, path = line.split(":", 2)
+        if not controllers:
+            names = ["memory.max", "memory.high"]
+        elif "memory" in controllers.split(","):
+            names = ["memory.limit_in_bytes"]
+        else:
+            continue
+        # A container may see its own group at the top, although the path is that of the host.
+        group = PurePosixPath(path.lstrip("/"))
+        for directory in (group, *group.parents):
+            for name in names:
+                text = _read(root / "sys/fs/cgroup" / controllers / directory / name)
+                if text.isdecimal():
+                    yield MemoryLimit(int(text))
+
+
+def _system_limits() -> Iterator[MemoryLimit]:
+    if sys.platform == "win32":
+        return
+    import resource  # noqa: PLC0415 - Windows lacks it
+
+    with suppress(ValueError, OSError):
+        pages = os.sysconf("SC_PHYS_PAGES")
+        if pages > 0:
+            yield MemoryLimit(pages * mmap.PAGESIZE)
+    data, _ = resource.getrlimit(resource.RLIMIT_DATA)
+    if data > 0:  # "unlimited" is negative or huge
+        yield MemoryLimit(data, Measure.DATA)
+    addresses, _ = resource.getrlimit(resource.RLIMIT_AS)
+    if addresses > 0:
+        yield MemoryLimit(max(addresses - UNUSED_ADDRESSES, addresses // 2), Measure.DATA)
+
+
+def _read(path: Path) -> str:
+    try:
+        return os.fsdecode(path.read_bytes()).strip()
+    except OSError:
+        return ""
