@@ -24,11 +24,15 @@ from paxos.proof.rules.mutants import log_node_without
 from paxos.runtime import Address, Cluster, LogServer, log_server, serve_log
 from paxos.runtime._bootstrap import first_start, from_backup
 from paxos.runtime._data_dir import create, recover
+from paxos.runtime._net import message_network
+from paxos.runtime._net.settings import on_network
+from paxos.runtime.address import NodeName
 from paxos.state_machine.key_values import KeyValues
 from paxos.store import create_log_store
 from paxos.store.archive import Archive
 from paxos.testing.virtual_network import HOST, Host, on
 from paxos.testing.virtual_threads import VirtualDiskThread
+from runtime.faulty_network import FaultyBroker
 
 TIMEOUT = 20.0
 """Seconds of virtual time within which every action must complete."""
@@ -54,6 +58,7 @@ def simulated(seed, breakage):
         (secrets, "token_hex", lambda size: rng.randbytes(size).hex()),
         (secrets, "randbits", rng.getrandbits),
         (random, "SystemRandom", lambda: rng),
+        (message_network, "SystemRandom", lambda: rng),
         (log_server, "running_clock", lambda: stopped_clock),
         (
             log_server,
@@ -149,6 +154,16 @@ class Site:
         self.nodes.append(Node(name, port, self.new_path()))
         return self.nodes[-1]
 
+    def address_of(self, node):
+        return f"{HOST}:{node.port}"
+
+    def argument_for(self, node):
+        """Return how `paxos members` names a node."""
+        return f"{node.name}={self.address_of(node)}"
+
+    def _on_host(self, settings, _host):
+        return settings
+
     def settings(self, cluster_name, nodes, joining=()):
         addresses = {node.name: Address(HOST, node.port) for node in nodes}
         return SmallCluster(
@@ -165,7 +180,8 @@ class Site:
         node.settings = settings
         node.process = Process(Host(node.name))
         with on(node.process.host):
-            serving = self._serve(node, node.path, settings, node.process)
+            own_settings = self._on_host(settings, node.process.host)
+            serving = self._serve(node, node.path, own_settings, node.process)
             node.process.task = self._tasks.create_task(serving)
 
     async def _serve(self, node, path, settings, process):
@@ -241,3 +257,21 @@ class Site:
             elif node.process is not None and node.process.refusal:
                 lines.append(f"{node} refused: {node.process.refusal}")
         return lines
+
+
+class MessageSite(Site):
+    """A site on a faulty `MessageNetwork`, where a node's ID is its address."""
+
+    def __init__(self, root, rng, tasks, logs):
+        super().__init__(root, rng, tasks, logs)
+        self._broker = FaultyBroker(rng)
+        self._operator_network = self._broker.network("operator")
+
+    def address_of(self, node):
+        return str(NodeName(node.name))
+
+    def _on_host(self, settings, host):
+        return self._broker.settings(settings, host.name, host)
+
+    def settings(self, cluster_name, nodes, joining=()):
+        return on_network(super().settings(cluster_name, nodes, joining), self._operator_network)

@@ -9,6 +9,7 @@ The checks:
 - Only a node that was removed stops by itself.
 
 To run the seeds from 0 to 1999: `cd tests && python -m operations.sequences 0 2000`.
+Append `--message-network` to run them on a faulty `MessageNetwork`.
 """
 
 import asyncio
@@ -18,12 +19,13 @@ import sys
 import traceback
 from collections import Counter
 from contextlib import asynccontextmanager, suppress
+from functools import partial
 from itertools import count
 from pathlib import Path
 from random import Random
 from tempfile import TemporaryDirectory
 
-from operations.hosts import TIMEOUT, LogsByName, Site, simulated
+from operations.hosts import TIMEOUT, LogsByName, MessageSite, Site, simulated
 from paxos.cli.client import change_members
 from paxos.errors import FaultError, MisuseError
 from paxos.proof.rules.breakage import UNBROKEN
@@ -54,8 +56,8 @@ WEIGHTS = {
 class Operator:
     """Performs the actions. Each returns False if it does not apply to the site as it is."""
 
-    def __init__(self, root, rng, tasks):
-        self.site = Site(root, rng, tasks, LogsByName())
+    def __init__(self, root, rng, tasks, new_site=Site):
+        self.site = new_site(root, rng, tasks, LogsByName())
         self.rng = rng
         self.history = []
         self.performed = Counter()
@@ -110,7 +112,7 @@ class Operator:
 
     def start(self, node, settings):
         for other in self.site.nodes:
-            if other.port == node.port:
+            if self.site.address_of(other) == self.site.address_of(node):
                 self.site.kill(other)
         self.note(f"  start {node} with {list(settings.addresses)}, {set(settings.joining)} join")
         self.site.start(node, settings)
@@ -233,7 +235,7 @@ class Operator:
 
     def _is_in_effect(self, wanted):
         """Whether all running members of the new set know that it alone decides."""
-        expected = sorted(map(str, wanted))
+        expected = sorted(map(self.site.argument_for, wanted))
         informed = 0
         for node in wanted:
             if node.server is not None and node.server.node.log.is_listed:
@@ -249,7 +251,7 @@ class Operator:
         known = self.rng.choice([self.members, [self.rng.choice(self._running())]])
         self.start(node, self.site.settings(self.cluster_name, [*known, node], [node.name]))
         await self.site.until(lambda: node.server, f"{node} serves")
-        await self._change([*self.members, node], add=[str(node)])
+        await self._change([*self.members, node], add=[self.site.argument_for(node)])
 
     async def leave(self, node):
         await self._change([it for it in self.members if it is not node], remove=[node.name])
@@ -307,11 +309,13 @@ class Operator:
         return await self.join(node)
 
     async def move(self):
+        if isinstance(self.site, MessageSite):
+            return False
         node = self.rng.choice(self.members)
         await self._end(node)
         node.port = self._free_port()
         self.start(node, self.settings())
-        await self._change(self.members, move=[str(node)])
+        return await self._change(self.members, move=[self.site.argument_for(node)])
 
     # Other actions.
 
@@ -367,8 +371,9 @@ class Operator:
         await self._start_load()
 
     def _startable(self, nodes):
-        taken = [node.port for node in self._running()]
-        return [node for node in nodes if node.port not in taken and not node.is_running]
+        address_of = self.site.address_of
+        taken = [address_of(node) for node in self._running()]
+        return [node for node in nodes if address_of(node) not in taken and not node.is_running]
 
     async def start_removed(self):
         """Start a removed node, perhaps as a cluster of one, and send it a write."""
@@ -417,6 +422,11 @@ def run_sequence(seed, breakage=UNBROKEN):
     return run_procedure(Operator.run, seed, breakage)
 
 
+def run_on_message_network(seed):
+    """Like `run_sequence`, on a network that drops, duplicates, reorders and replays messages."""
+    return run_procedure(Operator.run, seed, new_operator=partial(Operator, new_site=MessageSite))
+
+
 def run_procedure(procedure, seed=0, breakage=UNBROKEN, new_operator=Operator):
     """Call an async function with the operator of a new site."""
     with TemporaryDirectory() as root, simulated(seed, breakage):
@@ -439,4 +449,5 @@ def sweep(run, first, end):
 
 
 if __name__ == "__main__":
-    sys.exit(sweep(run_sequence, *map(int, sys.argv[1:])))
+    run = run_on_message_network if sys.argv[3:] == ["--message-network"] else run_sequence
+    sys.exit(sweep(run, *map(int, sys.argv[1:3])))
