@@ -5,7 +5,7 @@ from itertools import permutations, product
 import pytest
 
 from paxos.engine._affiliation import Affiliation
-from paxos.engine._cluster_guard import SURVEY_TIMEOUT, Survey, without_foreign
+from paxos.engine._cluster_guard import STATUS_LIFETIME, SURVEY_TIMEOUT, Survey, without_foreign
 from paxos.engine._peer_rules import (
     PEER_RULES,
     Facts,
@@ -158,7 +158,35 @@ def test_a_single_answer_is_enough_after_the_timeout():
 
 
 def test_a_tie_binds_to_neither_cluster():
-    assert survey_with(("A", "ours"), ("B", "theirs")).binding_for(JOINING, 1000.0) is None
+    assert survey_with(("A", "ours"), ("B", "theirs")).binding_for(JOINING, SURVEY_TIMEOUT) is None
+
+
+def test_a_tie_ends_once_the_foreign_node_has_stopped():
+    survey = survey_with(("A", "ours"), ("B", "theirs"))
+    survey.record(node("member", "A", "ours"), STATUS_LIFETIME)
+    assert survey.binding_for(JOINING, STATUS_LIFETIME).cluster_id == "ID of ours"
+
+
+def initialized(node_id, members):
+    return Affiliation(node_id, node_id.lower(), members=tuple((name, "") for name in members))
+
+
+@pytest.mark.parametrize(("members", "binds"), [("ABCD", True), ("ABD", False), ("D", False)])
+def test_an_initialized_node_binds_only_to_a_cluster_whose_members_it_lists(members, binds):
+    survey = survey_with(("A", "ours"), ("B", "ours"))
+    assert bool(survey.binding_for(initialized("D", members), 0.0)) == binds
+
+
+def test_nodes_that_were_initialized_with_different_members_are_foreign():
+    for own, peer in permutations([initialized("A", "ABC"), initialized("B", "ABD")]):
+        assert relation_of(Pair(own, peer)) is Relation.FOREIGN
+
+
+def test_a_bound_node_no_longer_expects_the_members_in_its_first_settings():
+    joining = Affiliation("D", "d-joined", members=(("E", ""), ("F", "")))
+    bound = joining.bound_to([node("member", "A", "ours")])
+    for own, peer in permutations([bound, initialized("E", "EF")]):
+        assert relation_of(Pair(own, peer)) is Relation.FOREIGN
 
 
 @pytest.mark.parametrize(

@@ -54,6 +54,16 @@ class Affiliation(Struct, frozen=True):
         return {*self.recorded, (self.node_id, self.incarnation)}
 
     @property
+    def member_ids(self) -> set[str]:
+        """The node IDs of the members."""
+        return {node_id for node_id, _ in self.members}
+
+    @property
+    def is_member(self) -> bool:
+        """Whether the node lists its own data directory as a member."""
+        return (self.node_id, self.incarnation) in self.members or self.expects(self)
+
+    @property
     def is_bound(self) -> bool:
         """Whether the node can tell its cluster from another one."""
         return self.is_id_chosen or bool(self.recorded)
@@ -79,9 +89,9 @@ class Affiliation(Struct, frozen=True):
     def bound_to(self, peers: Iterable["Affiliation"]) -> Self:
         """Add what these nodes know. They must belong to this node's cluster."""
         id_source: Affiliation = self
-        members = set(self.members)
+        members = self.recorded  # the others may be a guess, from settings for another cluster
         for peer in peers:
-            members |= peer.recorded
+            members.update(peer.members)
             if peer.is_id_chosen and not id_source.is_id_chosen:
                 id_source = peer
         return type(self)(

@@ -122,6 +122,11 @@ def without_foreign(voters: list[Voter]) -> list[Voter]:
     return [voter for voter in voters if voter.node_id in cluster] or voters
 
 
+def _could_add(node: Affiliation, own: Affiliation) -> bool:
+    """Whether a directory was initialized with the members of that node's cluster, and itself."""
+    return node.member_ids <= own.member_ids and not node.knows_another(own)
+
+
 class Survey:
     """Finds out which cluster a node's settings name. Another may have taken over an address."""
 
@@ -130,24 +135,28 @@ class Survey:
         self._others = others
         self._initial = initial
         self._answers: dict[str, Affiliation] = {}
+        self._expiry: dict[str, float] = {}
         self._deadline = NEVER
 
     def record(self, answer: Affiliation, now: float) -> None:
         """Record the status of one of the other nodes, from its address in the settings."""
         self._answers[answer.node_id] = answer
+        self._expiry[answer.node_id] = now + STATUS_LIFETIME
         if answer.is_bound:
             self._deadline = min(self._deadline, now + SURVEY_TIMEOUT)
 
     def binding_for(self, own: Affiliation, now: float) -> Affiliation | None:
         """Return the binding that an unbound node should save, or None if it must keep asking."""
-        cluster = largest_cluster(self._answers.values())
+        # Stopping a foreign node must end a tie.
+        recent = [node for node in self._answers.values() if now < self._expiry[node.node_id]]
+        cluster = largest_cluster(recent)
         if not cluster or any(Pair(own, node).has_other_id() for node in cluster):
             return None
         has_majority = 2 * len(cluster) > len(self._others)
         if own.is_unbound_joiner:
             may_bind = has_majority or self._is_over(now)
         else:  # it was initialized as an initial member, so its own cluster may be yet to start
-            may_bind = has_majority and not any(node.knows_another(own) for node in cluster)
+            may_bind = has_majority and all(_could_add(node, own) for node in cluster)
         if not may_bind:
             return None
         answered = tuple((node.node_id, node.incarnation) for node in cluster)

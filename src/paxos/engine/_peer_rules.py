@@ -80,12 +80,22 @@ class Pair(NamedTuple):
         """Whether one node is from `paxos init`, and each fits into the other's member list."""
         if self.has_other_id():
             return False
+        if _has_other_founders(self.own, self.peer) or _has_other_founders(self.peer, self.own):
+            return False
         return _fits(self.own, self.peer) or _fits(self.peer, self.own)
 
     def is_older_and_unbound(self) -> bool:
         """Whether the peer is in no other cluster so far, but its release cannot bind it."""
         is_unbound = not self.peer.is_bound and self.peer.cluster_id in ("", self.own.cluster_id)
         return self.source is Source.STATUS and is_unbound
+
+
+def _has_other_founders(blank: Affiliation, other: Affiliation) -> bool:
+    """Whether a node still has its initial members, and the other node has one that it lacks."""
+    if blank.cluster_id or not (blank.is_member and other.is_member):
+        return False
+    # A member that was added later has a recorded incarnation.
+    return any(other.incarnations_of(name) == {""} for name in other.member_ids - blank.member_ids)
 
 
 def _fits(initial: Affiliation, other: Affiliation) -> bool:

@@ -171,6 +171,7 @@ class PeerGate:
         """Check a handshake, and forget what the peer's last connection has announced."""
         self.check(peer)
         self._older.connected(peer.node_id)
+        self.foreign_disputes.until.pop(peer.node_id, None)  # that was only a namesake
         self.last_reports.forget(peer.node_id)
         if self._policy is not None:
             self._policy.peer_connected(peer.node_id)
@@ -230,7 +231,10 @@ class PeerGate:
         presumed = self._presumed.get(peer.node_id)
         if presumed is not None and self._guard is not None:
             pair = presumed._replace(own=self._guard.own)
-            return self._facts(peer, pair, self._guard.relation(pair))
+            relation = self._guard.relation(pair)
+            if relation is Relation.FOREIGN:  # the peer may know more by now, so let it dial again
+                relation = Relation.UNKNOWN
+            return self._facts(peer, pair, relation)
         own = Affiliation(self._own.node_id, self._own.incarnation)
         pair = Pair(own, Affiliation(peer.node_id, peer.incarnation))
         return self._facts(peer, pair, Relation.SAME)
@@ -274,8 +278,12 @@ class PeerGate:
         own, peer, _ = facts.pair
         is_foreign = facts.relation is Relation.FOREIGN
         is_for_this_node = facts.handshake.recipient == own.node_id
-        has_own_member = facts.predecessor is not None  # so the peer was never part of this cluster
-        if is_foreign and is_for_this_node and peer.knows_another(own) and not has_own_member:
+        claims_this_node = is_for_this_node and peer.is_member and peer.knows_another(own)
+        # Once this node has met a member, another node with that ID is only a namesake.
+        has_met = facts.predecessor is not None or self._service.is_connected(peer.node_id)
+        may_be_member = own.expects(peer) and not has_met
+        is_alone = len(own.members) == 1
+        if is_foreign and claims_this_node and (may_be_member or is_alone):
             self.foreign_disputes.record(facts.peer_id, self._world.now() + REFUSAL_LASTS)
 
     def _record_marker(self, node_id: str, part: Part) -> None:

@@ -7,6 +7,7 @@ from typing import Any
 
 from paxos.engine._affiliation import Affiliation
 from paxos.engine._cluster_guard import ClusterGuard, Survey
+from paxos.engine.events import StepDown
 from paxos.runtime._data_dir.binding import BindingFile
 from paxos.runtime._driver.loop import AsyncioWorld
 from paxos.runtime._net.log_once import log_once
@@ -89,6 +90,7 @@ class Joining:
             self.why_misplaced = self._survey.why_misplaced(self._guard.own, self._world.now())
             if self.why_misplaced:
                 self._warn(self.why_misplaced)
+                self._world.feed(StepDown())  # the other members of its cluster can still serve
 
     def _bind(self) -> None:
         own = self._guard.own
@@ -110,4 +112,4 @@ class Joining:
             return
         self._guard.binding = binding
         self._guard.is_saving = False
-        self._world.peers.wake_all()
+        self._world.peers.redial_all()

@@ -171,10 +171,11 @@ class Peers:
         if link is not None and str(link.address) == address and len(self._addresses[node_id]) > 1:
             link.try_next_address()
 
-    def wake_all(self) -> None:
-        """Let all links skip their retry delays."""
-        for link in self._links.values():
-            link.wake()
+    def redial_all(self) -> None:
+        """Replace all links now, so that each peer judges a new handshake."""
+        for node_id in tuple(self._links):
+            self._unlink(node_id)
+            self._link(node_id)
 
     def disconnect_all(self) -> None:
         """Close all links permanently, so that no peer receives anything from this node."""
