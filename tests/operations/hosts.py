@@ -15,9 +15,11 @@ from pathlib import Path
 from unittest.mock import patch
 
 from paxos import Quorums, Timing
+from paxos.engine._cluster_guard import ClusterGuard
 from paxos.engine.bootstrap import Bootstrapper
 from paxos.engine.budget import stopped_clock
 from paxos.engine.identity import new_origin
+from paxos.engine.peer_handshake import PeerGate
 from paxos.errors import MisuseError
 from paxos.log.events import EntryChosen
 from paxos.proof.rules.mutants import log_node_without
@@ -74,6 +76,8 @@ def simulated(seed, breakage):
         (from_backup, "create_log_store", small_store),
         (first_start, "MANIFEST_BYTES", 4096),
         (recover, "Archive", partial(Archive, kept=2)),
+        (log_server, "PeerGate", breakage.part(PeerGate)),
+        (log_server, "ClusterGuard", breakage.part(ClusterGuard)),
         (first_start, "Bootstrapper", breakage.part(Bootstrapper)),
         (LogServer, "_recover_node", lambda *args: log_node_without(breakage, recover_node(*args))),
     ]
@@ -104,6 +108,13 @@ class Node:
     path: Path
     settings: Cluster | None = None
     process: Process | None = None
+    incarnation: str = ""
+    admitted: set = field(default_factory=set)
+    """The incarnations of all peers whose connections it has accepted."""
+
+    stops_once_removed: bool = True
+    """`paxos node` does, but an application that embeds a node need not."""
+
     writes_origin: bool = True
     """If false, the cluster's ID comes from its name, as in a cluster from before 0.4.0."""
 
@@ -136,6 +147,7 @@ class Site:
 
     def __init__(self, root, rng, tasks, logs):
         self.logs = logs
+        self.on_serving = lambda: None
         self.network = asyncio.get_running_loop().network
         self.network.rng = rng
         self.now = self.network.loop.time
@@ -192,8 +204,11 @@ class Site:
         try:
             async with serve_log(settings, path, KeyValues, node_id=name, **options) as server:
                 process.server = server
+                node.incarnation = server.identity.incarnation
+                self._observe_admissions(node, server._peer_gate)
+                self.on_serving()
                 server.watch(partial(self._observe, node, process))
-                removal = asyncio.create_task(self._stop_once_removed(process))
+                removal = asyncio.create_task(self._stop_once_removed(node, process))
                 try:
                     await process.must_stop.wait()
                 finally:
@@ -201,17 +216,34 @@ class Site:
         except MisuseError as error:
             process.refusal = str(error)
 
-    async def _stop_once_removed(self, process):
+    async def _stop_once_removed(self, node, process):
         await process.server.removed()
         process.was_removed = True
-        process.must_stop.set()
+        if node.stops_once_removed:
+            process.must_stop.set()
+
+    def _observe_admissions(self, node, gate):
+        admit = gate.admit
+
+        def observed(peer):
+            connected = admit(peer)
+            node.admitted.add(peer.incarnation)
+            if gate.succession.is_replaced:
+                self.report(AssertionError(f"{node} takes the messages of its successor"))
+            return connected
+
+        gate.admit = observed
 
     def _observe(self, node, process, event):
         if isinstance(event, EntryChosen) and process.host.is_up:
             try:
                 self.logs.record(node, event.slot, event.proposal.value)
             except AssertionError as violation:  # the server would only log it
-                self._violations.append(violation)
+                self.report(violation)
+
+    def report(self, error):
+        """Let the next `check` raise this error, unless another came first."""
+        self._violations.append(error)
 
     def check(self):
         if self._violations:

@@ -8,6 +8,9 @@ are still around. The checks:
 - A cluster with a healthy quorum keeps committing, and each healthy member keeps up.
 - A correct membership change succeeds, and none adds a directory of another cluster.
 - A node that is set to join one cluster does not serve clients from a cluster that it founded.
+- No node accepts the connection of a foreign one.
+
+`ambiguity.py` has the exceptions.
 
 To run the seeds from 0 to 1999: `cd tests && python -m operations.mistakes 0 2000`.
 """
@@ -16,8 +19,9 @@ import asyncio
 import sys
 from collections import Counter
 from dataclasses import replace
-from itertools import count
+from itertools import permutations
 
+from operations.ambiguity import AmbiguousError, may_have_lost_its_disk, may_mistake
 from operations.deployments import Deployment, Logs
 from operations.hosts import TIMEOUT, Site
 from operations.sequences import run_procedure, sweep
@@ -32,6 +36,8 @@ CLUSTER_NAME = "site"
 NAMES = "ABCDE"
 PORTS = range(1, 10)
 MAX_MEMBERS = 4
+UNIX_TIME = 1_800_000_000
+ENDED_EARLY = "ended as ambiguous"
 
 ORIGINS = {"bootstrap": 5, "init": 2, "restore": 2, "old": 1}
 """How a cluster is created. An old one has no ID of its own."""
@@ -57,6 +63,7 @@ class CarelessOperator:
     def __init__(self, root, rng, tasks):
         self.site = Site(root, rng, tasks, Logs())
         self.cluster_of = self.site.logs.cluster_of
+        self.site.on_serving = self._report_ambiguity
         self.rng = rng
         self.history = []
         self.performed = Counter()
@@ -65,7 +72,6 @@ class CarelessOperator:
         self._misconfigured = set()
         """The nodes whose latest start was with the settings of another cluster."""
 
-        self._keys = map(str, count())
         self._backup = None
 
     def note(self, text):
@@ -73,7 +79,7 @@ class CarelessOperator:
 
     async def run(self):
         for _ in range(2):
-            await self.found(self._new_founders())
+            await self.found()
         await self.check()
         while self.performed.total() < ACTIONS_PER_SEQUENCE:
             action = self._draw(WEIGHTS)
@@ -89,6 +95,7 @@ class CarelessOperator:
             self._start_members(cluster, cluster.members)
             await self.check_available(cluster)
             self._switch_off(cluster.members)
+        self.site.logs.check_admissions()
 
     # Random choices.
 
@@ -151,6 +158,9 @@ class CarelessOperator:
         listed = " ".join(f"{name}:{it.port}" for name, it in settings.addresses.items())
         joins = ", joining" if node.name in settings.joining else ""
         self.note(f"  start {self._label(node)} with {listed}{joins}")
+        if node in self.cluster_of:
+            addresses = {(name, it.port) for name, it in settings.addresses.items()}
+            self.cluster_of[node].addresses |= addresses
         self.site.start(node, settings)
 
     def _label(self, node):
@@ -190,8 +200,7 @@ class CarelessOperator:
 
     async def _write(self, cluster, node):
         """Send a write to this node only, and return whether it was acknowledged."""
-        key = f"{cluster}/{next(self._keys)}"
-        cluster.submitted.add(key)
+        key = self.site.logs.new_key(cluster)
         async with LogClient(node.settings, node_id=node.name, pinned=True) as client:
             try:
                 await client.call(KeyValues.put.call(key, ""), timeout=0.5)
@@ -215,6 +224,12 @@ class CarelessOperator:
                 if node.process is not None:
                     assert not node.process.was_removed, f"{node} stopped, but was not removed"
 
+    def _report_ambiguity(self):
+        serving = [(node, cluster) for node, cluster in self.cluster_of.items() if node.server]
+        for (node, cluster), (stranger, other) in permutations(serving, 2):
+            if cluster is not other and may_mistake(node, cluster, stranger, other):
+                raise AmbiguousError
+
     async def _attempts(self, what):
         """Yield until the caller has succeeded, and fail if that takes too long."""
         deadline = self.site.now() + TIMEOUT
@@ -228,7 +243,7 @@ class CarelessOperator:
         healthy = self._healthy(cluster)
         async for _ in self._attempts(f"{cluster} commits"):
             self._switch_off(self._witnesses_against(cluster))
-            leaders = [node for node in healthy if node.server and node.server.leads]
+            leaders = [node for node in cluster.members if node.server and node.server.leads]
             if leaders and await self._write(cluster, self.rng.choice(leaders)):
                 break
         for node in healthy:
@@ -237,24 +252,20 @@ class CarelessOperator:
                     break
 
     def _witnesses_against(self, cluster):
-        """Return the nodes for whose sake a cluster of one refuses clients, by design.
-
-        If another cluster expects its ID at its address, it looks exactly like a member that has
-        lost its disk, and has bootstrapped again.
-        """
-        node, *others = cluster.members
-        if others or cluster.founders != [node] or node.server is None:
-            return []
-        if "second cluster" not in node.server.not_ready_reason():
-            return []
-        return [other for other in self._foreign_to(cluster) if _expects(other, node)]
+        """Return the nodes for whose sake a member refuses clients. Few members may do so."""
+        witnesses = []
+        for node in self._healthy(cluster):
+            if node.server and "second cluster" in node.server.not_ready_reason():
+                assert may_have_lost_its_disk(node, cluster), f"silenced: {self._label(node)}"
+                witnesses += [it for it in self._foreign_to(cluster) if _expects(it, node)]
+        return witnesses
 
     # New clusters.
 
-    async def found(self, founders):
-        origin = self._draw(ORIGINS)
+    async def create(self, founders, origin):
+        """Prepare the directories of a new cluster, and start its nodes."""
         ports = {node: node.port for node in founders}
-        cluster = Deployment(f"{origin}-{len(self.clusters)}", founders, ports)
+        cluster = Deployment(f"{origin}-{len(self.clusters)}", origin, founders, ports)
         self.note(f"found {cluster}")
         for node in founders:
             self.cluster_of[node] = cluster
@@ -266,6 +277,11 @@ class CarelessOperator:
         self.clusters.append(cluster)
         self.in_use.append(cluster)
         self._start_members(cluster, founders)
+        return cluster
+
+    async def found(self):
+        founders = self._new_founders()
+        cluster = await self.create(founders, self._draw(ORIGINS))
         if self.rng.random() < 0.3:  # one host was not wiped, which the operator notices later
             await self.swap_directory(cluster)
             self._start_members(cluster, founders)
@@ -283,13 +299,13 @@ class CarelessOperator:
         if self._backup is None:
             self._backup = await self._back_up_other_name()
         file, keys = self._backup
-        restore(file, self.settings(cluster), node.name, node.path, clock=self.site.now)
+        restore(file, self.settings(cluster), node.name, node.path, clock=lambda: UNIX_TIME)
         cluster.submitted |= keys
         cluster.acknowledged |= keys
 
     async def _back_up_other_name(self):
         node = self.site.new_node("Z", PORTS.stop)
-        source = Deployment("source", [node], {node: node.port})
+        source = Deployment("source", "bootstrap", [node], {node: node.port})
         self.cluster_of[node] = source
         self.start(node, self.site.settings("source", [node]))
         await self.check_available(source)
@@ -302,7 +318,7 @@ class CarelessOperator:
         """Give up a cluster, perhaps without stopping all of it, and reuse its hosts."""
         self.in_use.remove(cluster)
         self._switch_off(self.rng.choice([cluster.members, self._some_of(cluster.members)]))
-        await self.found(self._new_founders())
+        await self.found()
 
     # Membership changes.
 
@@ -335,7 +351,8 @@ class CarelessOperator:
         namesakes = [it for it in self.site.nodes if it.name == node.name]
         self._switch_off([it for it in namesakes if self.cluster_of.get(it, cluster) is cluster])
         self.cluster_of[node] = cluster
-        self.start(node, self._settings_of(self._healthy(cluster), node))
+        only_healthy = self._settings_of(self._healthy(cluster), node)
+        self.start(node, self.rng.choice([self.settings(cluster, node), only_healthy]))
         await self.site.until(lambda: node.server, f"{node} serves")
         await self._change(cluster, add=[str(node)])
         cluster.ports[node] = node.port
@@ -459,7 +476,10 @@ def _expects(node, peer):
 
 def run_sequence(seed, breakage=UNBROKEN):
     """Run one sequence, and return how often it performed each action."""
-    return run_procedure(CarelessOperator.run, seed, breakage, CarelessOperator)
+    try:
+        return run_procedure(CarelessOperator.run, seed, breakage, CarelessOperator)
+    except AmbiguousError:
+        return Counter([ENDED_EARLY])
 
 
 if __name__ == "__main__":

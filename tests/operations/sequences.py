@@ -381,6 +381,7 @@ class Operator:
         if not nodes:
             return False
         node = self.rng.choice(nodes)
+        node.stops_once_removed = self.rng.random() < 0.5
         alone = self.site.settings(self.cluster_name, [node])
         self.start(node, self.rng.choice([node.settings or alone, alone]))
         async with LogClient(alone) as client:

@@ -4,7 +4,7 @@ from collections import Counter
 
 import pytest
 
-from operations.sequences import WEIGHTS, run_sequence
+from operations.sequences import WEIGHTS, run_on_message_network, run_sequence
 from paxos.proof.rules.mutants import LOG_MUTANTS
 
 pytestmark = pytest.mark.long
@@ -16,6 +16,11 @@ def run_all(seeds, *breakage):
 
 def test_sequences_of_all_actions_violate_nothing():
     assert run_all(range(40)).keys() == WEIGHTS.keys()
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_sequences_on_a_faulty_message_network_violate_nothing(seed):
+    assert run_on_message_network(seed)
 
 
 @pytest.mark.parametrize(

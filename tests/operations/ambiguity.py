@@ -1,0 +1,33 @@
+"""The situations that a node cannot tell from correct ones: see `docs/cluster-identity.md`."""
+
+
+class AmbiguousError(Exception):
+    """Two clusters may mix from here on, so the sequence ends."""
+
+
+def may_have_lost_its_disk(node, cluster):
+    """Whether a member cannot rule out that it replaces one of a cluster that calls it.
+
+    That is so if it has founded its cluster alone, or has yet to meet a member after `paxos init`.
+    """
+    if cluster.founders == cluster.members == [node]:
+        return True
+    met = dict(node.server.node.log.slots.blank.incarnations)
+    others = [other for other in cluster.members if other is not node]
+    return cluster.origin == "init" and any(other.name not in met for other in others)
+
+
+def may_mistake(node, cluster, stranger, other):
+    """Whether a blank node from `paxos init` meets a cluster that could be its own."""
+    if cluster.origin != "init" or node not in cluster.founders or node.server.cluster_id:
+        return False
+    dials = (stranger.name, stranger.port) in cluster.addresses
+    is_dialed = (node.name, node.port) in other.addresses
+    if not (dials or is_dialed):
+        return False
+    founders = {founder.name for founder in cluster.founders}
+    members = {name: incarnation for name, incarnation, _ in stranger.server.status().members}
+    if node.name not in members:  # as if it had been initialized in order to be added there
+        return members.keys() <= founders
+    awaited = {name for name, incarnation in members.items() if not incarnation}
+    return other.origin == "init" and node.name in awaited and awaited <= founders
