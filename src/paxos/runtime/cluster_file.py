@@ -163,6 +163,9 @@ class Cluster:
     network: Network | None = field(default=None, compare=False, repr=False)
     """What replaces TCP, if anything. The library sets it from a `network=` argument."""
 
+    object_bytes: int | None = None
+    """The memory that shared objects may take. 0 means no limit, and None a share of the node's."""
+
     def __post_init__(self) -> None:
         if isinstance(self.value_bytes, DefaultBytes):
             default = DefaultBytes.LOG if self.is_log else DefaultBytes.DECISION
@@ -344,6 +347,7 @@ class _Limits(_Section):
     value_bytes: Annotated[int, Meta(ge=0, le=LARGEST_VALUE_BYTES)] = DEFAULT_VALUE_BYTES
     snapshot_entries: Annotated[int, Meta(ge=1)] = DEFAULT_SNAPSHOT_ENTRIES
     connections: Annotated[int, Meta(ge=1)] = DEFAULT_CONNECTIONS
+    object_bytes: Annotated[int, Meta(ge=0)] | None = None
 
 
 class _TLS(_Section):
@@ -461,7 +465,12 @@ def _file_of(cluster: Cluster) -> _File:
         quorums=_Quorums(cluster.quorums.phase1, cluster.quorums.phase2),
         timing=_Timing(timing.interval, timing.window, timing.backoff),
         # If `value_bytes` is a default, `older_value_bytes` keeps it out of the file.
-        limits=_Limits(cluster.older_value_bytes, cluster.snapshot_entries, cluster.connections),
+        limits=_Limits(
+            cluster.older_value_bytes,
+            cluster.snapshot_entries,
+            cluster.connections,
+            cluster.object_bytes,
+        ),
     )
     if cluster.lease is not None:
         file.lease = _ReadLease(cluster.lease.duration, cluster.lease.drift)
@@ -591,6 +600,7 @@ def _cluster(file: _File, directory: Path) -> Cluster:
         joining=frozenset(addresses.keys() - weights.keys()),
         snapshot_entries=file.limits.snapshot_entries,
         connections=file.limits.connections,
+        object_bytes=file.limits.object_bytes,
         tls=_tls(file.tls, directory),
         http=_http(file.http, (addresses | binds).values()),
         access=_access(file.access, directory),

@@ -17,6 +17,7 @@ from paxos.codec.log_limits import MAX_ENTRY_BYTES
 from paxos.engine import defaults, rpc
 from paxos.engine.client import Caller, PendingOperation, Priority, Problem
 from paxos.engine.identity import ClusterPin
+from paxos.engine.rpc import CLUSTER_FULL_PREFIX
 from paxos.errors import FaultError, MisuseError
 from paxos.heartbeat import NEVER
 from paxos.runtime import protocol
@@ -27,6 +28,7 @@ from paxos.runtime._net.settings import on_network
 from paxos.runtime.cluster_file import Address, Cluster
 from paxos.runtime.errors import (
     AccessDeniedError,
+    ClusterFullError,
     ClusterMismatchError,
     OverloadedError,
     RefusedError,
@@ -398,6 +400,8 @@ def _error_of(operation: PendingOperation) -> Exception:
     """Return the error for an operation that has ended without a reply."""
     if operation.problem is Problem.UNREACHABLE:
         return UnreachableError(operation.reason, detail=operation.detail)
+    if operation.problem is Problem.REFUSED and operation.reason.startswith(CLUSTER_FULL_PREFIX):
+        return ClusterFullError(operation.reason)
     return ERRORS[operation.problem](operation.reason)
 
 
