@@ -130,7 +130,7 @@ def _most_credible(peers: list[Peer], listed: Mapping[str, Address]) -> Peer | N
 
 
 class JoinCheck:
-    """Stops a node that is set to join one cluster, but whose directory has founded another."""
+    """Stops a node that is set to join one cluster, but whose directory bootstrapped another."""
 
     def __init__(
         self, server: LogServer, listed: Mapping[str, Address], tls: ssl.SSLContext | None
@@ -154,7 +154,7 @@ class JoinCheck:
             if other_id and not self._is_settled and 2 * count > len(self._listed):
                 raise MisuseError(
                     f"cluster ID mismatch: {self._server.identity.node_id} is set to join cluster "
-                    f"{other_id}, but its data directory has founded cluster {own_id}. To join, "
+                    f"{other_id}, but its data directory bootstrapped cluster {own_id}. To join, "
                     "keep these settings, and use an empty data directory. If it is a separate "
                     "cluster with its own clients, list only its own members"
                 )
