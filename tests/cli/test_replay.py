@@ -200,7 +200,6 @@ def test_a_file_that_is_not_a_scenario_is_refused(
     assert complaint in capsys.readouterr().err
 
 
-@pytest.mark.parametrize("option", ["--svg", "--mermaid"])
-def test_a_diagram_of_a_log_is_refused(option, tmp_path, capsys):
-    assert main(["replay", "log-a-full-disk", option, str(tmp_path / "diagram")]) == 1
+def test_a_mermaid_diagram_of_a_log_is_refused(tmp_path, capsys):
+    assert main(["replay", "log-a-full-disk", "--mermaid", str(tmp_path / "diagram")]) == 1
     assert "diagrams show one decision, not a log" in capsys.readouterr().err

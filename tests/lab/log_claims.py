@@ -4,8 +4,12 @@ from __future__ import annotations
 
 import re
 from collections import Counter
+from itertools import combinations
+
+from msgspec.structs import astuple
 
 from lab.claims import CLAIMS, B, Check, Facts, N, V, commanded, hears_a_leader, names, saves
+from paxos.engine import rpc
 from paxos.log import messages as log
 from paxos.log.events import EntryChosen, MembersChanged
 from paxos.messages import LeadershipAcquired, LeadershipLost, Nack
@@ -27,6 +31,7 @@ TOLD = {
     r"put (\S+) (.+)": r"\1 = \2",
     r"append (\S+) (.+) in \S+ (\d+) \d+": r"add \2 to \1 (no. \3)",
     r"append (\S+) (.+)": r"add \2 to \1",
+    r"members (\w):1 (\w):1 (\w):1": r"members \1 \2 \3",
     r"open \d+": "open a session",
     r"get (\S+)": r"what is \1",
 }
@@ -132,7 +137,8 @@ def is_asked(f: Facts, node: str, what: str) -> bool:
     return any(
         each.node_id == node
         and is_short_for(
-            what.removeprefix("write "), as_written(" ".join(words_of_call(each.call)))
+            what.removeprefix("write ").removeprefix("switch to "),
+            as_written(" ".join(words_of_call(each.call))),
         )
         for each in asked
     )
@@ -145,8 +151,35 @@ def holds(entry: object, what: str) -> bool:
     return is_told or not hasattr(entry, "commands")
 
 
+def proposes(f: Facts, node: str, said: str, slot: str) -> bool:
+    accepts = f.sent(node, log.AcceptIn)
+    return any(it.slot == int(slot) and is_entry(said, it.proposal.value) for it in accepts)
+
+
+def was_chosen(f: Facts, slot: str, said: str) -> bool:
+    groups = (it for size in (2, 3) for it in combinations(f.node_ids, size))
+    return any(voted(f, ", ".join(group), slot, said) for group in groups)
+
+
+def recovers(f: Facts, node: str, ballot: str, deeds: str) -> bool:
+    """Whether a new leader proposes exactly these entries."""
+    said = re.findall(r"proposes (.+?) again in slot (\d+)", deeds)
+    said += [("a no-op", slot) for slot in re.findall(r"fills slot (\d+) with a no-op", deeds)]
+    return (
+        has(f, node, LeadershipAcquired, id=ballot)
+        and {int(slot) for _, slot in said} == {it.slot for it in f.sent(node, log.AcceptIn)}
+        and all(proposes(f, node, *each) for each in said)
+    )
+
+
+def has_sent(f: Facts, node: str, kind: type, end: str) -> bool:
+    return any(astuple(message)[0] == int(end) for message in f.sent(node, kind))
+
+
 S = r"(\d+)"
 """A slot."""
+
+SNAPSHOT_MESSAGES = {"offers its": rpc.Offer, "asks for the": rpc.Want, "sends its": rpc.Piece}
 
 LOG_CLAIMS: dict[str, Check] = {
     f"{N} asks, for every slot from {S} on: may I begin ballot {B}?": lambda f, n, s, b: has(
@@ -166,6 +199,31 @@ LOG_CLAIMS: dict[str, Check] = {
         )
     ),
     f"{N} leads with ballot {B}.": lambda f, n, b: has(f, n, LeadershipAcquired, id=b),
+    f"{N} leads with ballot {B}. It {V}.": recovers,
+    f"{N} says yes to ballot {B}, but only from slot {S} on.": lambda f, n, b, s: (
+        has(f, n, log.PromiseFrom, slot=s, id=b) and f.heard(n)[0].message.slot < int(s)
+    ),
+    f"{N} confirms that it has promised nothing above {B}.": lambda f, n, b: has(
+        f, n, log.Confirmed, id=b
+    ),
+    f"{N} does not confirm ballot {B}: it has promised {B}.": lambda f, n, b, c: (
+        not f.sent(n, log.Confirmed) and str(f.sent(n, log.PromiseFrom, f.before)[-1].id) == c != b
+    ),
+    f"{N} (offers its|asks for the|sends its) snapshot of all slots below {S}.": (
+        lambda f, n, verb, s: has_sent(f, n, SNAPSHOT_MESSAGES[verb], s)
+    ),
+    f"{V} have voted. Slot {S} is chosen twice: first {V}, and now {V}!": lambda f, who, s, v, w: (
+        v != w and was_chosen(f, s, v) and voted(f, who, s, w)
+    ),
+    f"{N} proposes {V} in slot {S}, although {V} is chosen there!": lambda f, n, v, s, w: (
+        v != w and proposes(f, n, v, s) and was_chosen(f, s, w)
+    ),
+    f"{N} applies one request twice. Its data is now: {V}.": lambda f, n, _: has(
+        f, n, Broke, invariant="exactly-once"
+    ),
+    f"{N} answers: {V}. Violated: {V}.": lambda f, n, what, why: (
+        what in [answer_in(h.reply) for h in replies(f)] and has(f, n, Broke, sentence=why)
+    ),
     f"{N} no longer leads: {V}.": lambda f, n, why: has(f, n, LeadershipLost, reason=why),
     f"{N} asks for votes for slot {S}: {V}.": lambda f, n, s, v: any(
         accept.slot == int(s) and is_entry(v, accept.proposal.value)
@@ -202,8 +260,12 @@ LOG_CLAIMS: dict[str, Check] = {
     f"{N} says no to ballot {B}: it has promised {B}.": lambda f, n, b, c: has(
         f, n, Nack, id=b, promised=c
     ),
-    f"{N} answers its client(?:: {V})?.": lambda f, n, what: (
-        answers(f, n) and (what is None or what in [answer_in(h.reply) for h in replies(f)])
+    f"{N} answers its client: {V}.": lambda f, n, what: (
+        answers(f, n)
+        and (
+            {"nothing": "None", "done": "None"}.get(what, what)
+            in [answer_in(h.reply) for h in replies(f)]
+        )
     ),
     f"{N} tells its client: {V}.": lambda f, n, what: answers(f, n),
     f"A client asks {N}: {V}. Another client has just asked for the same, so one slot is enough.": (

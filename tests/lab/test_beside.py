@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from lab.claims import facts_of, is_true
+from lab.log_claims import is_true_of_a_log
 from lab.reader import LOG, Reader
 from paxos.lab._html.diagram import parting
 from paxos.lab._text.captions import text_of_broken
@@ -62,11 +63,12 @@ def test_the_correct_run_has_no_violation_and_accurate_captions(name: str) -> No
     right = run.with_all_rules()
     assert right.last == run.last
     assert "agreement" not in right.broken
+    is_so = is_true_of_a_log if run.is_log else is_true
     told = [beat.caption.text for beat in right.beats]
     facts = facts_of("\n".join(right.steps_until(right.last)), right)
     false = [
         (at, said)
         for at, (said, its) in enumerate(zip(told, facts, strict=True))
-        if at and not (said.startswith(IMPOSSIBLE) and not its.now) and not is_true(said, its)
+        if at and not (said.startswith(IMPOSSIBLE) and not its.now) and not is_so(said, its)
     ]
     assert false == []

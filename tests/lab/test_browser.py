@@ -3,6 +3,8 @@
 The pictures in the documentation are made here. To regenerate them, name their directory:
 
     PICTURES=docs .venv/bin/pytest -m long tests/lab/test_browser.py
+
+`SHOTS=DIRECTORY` keeps a screenshot of each step of the stories about a log.
 """
 
 from __future__ import annotations
@@ -22,8 +24,9 @@ from pathlib import Path
 import pytest
 from axe_playwright_python.sync_playwright import Axe
 from PIL import Image
-from playwright.sync_api import Browser, BrowserContext, Page, expect, sync_playwright
+from playwright.sync_api import Browser, BrowserContext, Locator, Page, expect, sync_playwright
 
+from lab.log_course import IDEAS
 from paxos.lab._text.lessons import COURSE, LESSONS
 from paxos.lab.server import LabServer
 from paxos.proof.scenario.transcript import shipped
@@ -336,9 +339,10 @@ def test_a_screenshot_of_two_runs_is_saved(page: Page, tmp_path: Path) -> None:
 
 LAYOUT_PROBLEMS = """() => {
   const problems = [], box = (element) => element.getBoundingClientRect();
-  const labels = [...document.querySelectorAll(".space-time text")].map((e) => [e, box(e)]);
+  const texts = document.querySelectorAll(".space-time text, .bubble");
+  const labels = [...texts].filter((e) => e.textContent).map((e) => [e, box(e)]);
   labels.forEach(([one, a], i) => {
-    const frame = box(one.ownerSVGElement);
+    const frame = box(one.ownerSVGElement ?? one);
     if (a.left < frame.left - 1 || a.right > frame.right + 1) problems.push(one.textContent);
     for (const [other, b] of labels.slice(i + 1)) {
       const wide = Math.min(a.right, b.right) - Math.max(a.left, b.left);
@@ -375,6 +379,74 @@ def test_no_story_or_lesson_has_overlapping_labels_or_clipped_controls(
             page.wait_for_selector(".post", state="attached")
             problems[f"{link}, taken over"] = page.evaluate(LAYOUT_PROBLEMS)
     assert {link: found for link, found in problems.items() if found} == {}
+
+
+LAPTOP = {"width": 1400, "height": 900}
+
+
+def click_and_wait(page: Page, control: Locator) -> None:
+    """Click a control that extends the run, and skip to the end of what it causes."""
+    before = page.url
+    control.click()
+    expect(page).not_to_have_url(before)
+    page.keyboard.press("End")
+    expect(page.locator("output")).to_have_text(re.compile(r"^(\d+) / \1$"))
+
+
+def control_for(page: Page, line: str) -> Locator:
+    """Return the visible control that performs a line of a solution."""
+    match line.split():
+        case ["play"]:
+            return page.get_by_role("button", name="Let time pass")
+        case ["ask", node, "put", key, value]:
+            expect(page.get_by_label(f"Write at {node}")).to_have_value(f"{key} = {value}")
+            return page.locator(f"[data-key=node-{node}] form button")
+        case _:
+            return page.locator(f':is(button, .cable)[data-do="act {line}"]')
+
+
+def solve_by_clicking(page: Page, number: int) -> None:
+    page.set_viewport_size(LAPTOP)
+    page.get_by_role("button", name="Lessons", exact=True).click()
+    page.get_by_role("button", name=LESSONS[number].title).click()
+    expect(page.locator(".task")).to_have_text(LESSONS[number].task)
+    for line in LESSONS[number].solution:
+        expect(page.locator("[data-solved]")).to_have_count(0)
+        click_and_wait(page, control_for(page, line))
+    expect(page.locator("[data-solved]")).to_be_visible()
+    assert page.evaluate(LAYOUT_PROBLEMS) == []
+    keep_screenshot(page, f"lesson-{number + 1}-solved")
+    page.get_by_role("button", name="See the same steps with the rule").click()
+    expect(page.locator(".beside")).to_contain_text("Below:")
+    keep_screenshot(page, f"lesson-{number + 1}-with-the-rule")
+    assert page.evaluate(LAYOUT_PROBLEMS) == []
+
+
+def keep_screenshot(page: Page, name: str) -> None:
+    if "SHOTS" in os.environ:
+        page.screenshot(path=Path(os.environ["SHOTS"], f"{name}.png"))
+
+
+@pytest.mark.parametrize("number", IDEAS)
+def test_a_lesson_about_a_log_is_solved_by_clicking(page: Page, number: int) -> None:
+    solve_by_clicking(page, number)
+
+
+@pytest.mark.parametrize("name", [LESSONS[number].story for number in IDEAS])
+def test_no_step_of_a_story_about_a_log_covers_a_label(page: Page, name: str) -> None:
+    page.set_viewport_size(LAPTOP)
+    page.emulate_media(reduced_motion="no-preference")
+    seek = "(ms) => document.getAnimations().forEach((a) => { a.pause(); a.currentTime = ms; })"
+    show(page, name)
+    last = int(page.get_by_label("Step", exact=True).get_attribute("max"))
+    for step in range(last + 1):
+        expect(page.locator("output")).to_have_text(f"{step} / {last}")
+        page.evaluate(seek, 500)
+        assert page.evaluate(LAYOUT_PROBLEMS) == [], f"while the messages of step {step} travel"
+        page.evaluate("document.getAnimations().forEach((a) => a.finish())")
+        assert page.evaluate(LAYOUT_PROBLEMS) == [], step
+        keep_screenshot(page, f"{name}-{step:02}")
+        page.keyboard.press("PageDown")
 
 
 def test_the_layout_check_notices_overlaps_and_clipping(page: Page) -> None:
@@ -486,6 +558,12 @@ def test_the_web_site_runs_python_in_the_browser(browser: Browser, tmp_path: Pat
         page.get_by_role("button", name="Find a failure").click()
         expect(page.locator(".hint")).to_contain_text("Found, in")
         write_a_log(page)
+        page.emulate_media(reduced_motion="reduce")
+        for number in IDEAS:
+            solve_by_clicking(page, number)
+        page.evaluate("location.hash = 'without-adopts-in-every-slot'")
+        page.get_by_role("button", name="Find a failure").click()
+        expect(page.locator(".hint")).to_contain_text("Found, in")
         context.close()
         site.shutdown()
         thread.join()

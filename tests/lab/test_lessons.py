@@ -68,6 +68,14 @@ def test_a_lost_promise_is_marked_at_the_node_that_forgets_it() -> None:
     assert troubles == [("C", "forgets its promise")]
 
 
+def test_the_lesson_of_the_lost_promise_blames_no_other_node() -> None:
+    assert "unsaved" not in solved(6).html
+
+
+def test_the_table_keeps_all_four_ballots_of_the_fourth_lesson() -> None:
+    assert re.findall(r"<th>(\d\.\w)</th>", solved(3).html) == ["1.A", "1.C", "2.B", "2.C"]
+
+
 def test_a_hint_is_shown_on_request() -> None:
     reader = Reader().do("lesson 10")
     assert LESSONS[10].hint not in reader.hint

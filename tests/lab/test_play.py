@@ -19,7 +19,7 @@ from paxos.lab._model.recording import Recording
 from paxos.lab._text.lessons import LESSONS
 from paxos.lab.play import answer, played
 from paxos.lab.site import first_answers, write_site
-from paxos.lab.state import pack
+from paxos.lab.state import PageState, pack
 from paxos.proof.scenario.transcript import shipped
 from variants import first_quick
 
@@ -142,7 +142,7 @@ def test_identical_messages_are_shown_once_with_a_count() -> None:
 
 
 def test_a_click_shows_its_first_step_and_then_plays_the_others() -> None:
-    reader = Reader().do("lesson 6").do("act propose A tea")
+    reader = Reader().do("without disk-before-promise").do("act propose A tea")
     assert reader.place == (1, 2)
     assert reader.state["plays"]
     assert reader.headline == "A wants tea. So it asks: may I begin ballot 1.A?"
@@ -289,7 +289,7 @@ def test_a_client_write_reaches_every_node() -> None:
     reader.do("play")
     while reader.state.get("plays"):
         reader.do("on")
-    assert reader.html.count("tea = very hot</p>") == 2  # A has the field of its client there
+    assert reader.html.count("tea = very hot</p>") == 3
 
 
 def test_a_log_message_can_be_dropped_at_an_earlier_step() -> None:
@@ -323,7 +323,7 @@ def test_a_retry_is_applied_twice_without_a_sequence_number_and_once_with_it() -
     reader = Reader().do("start log-one-tea-is-paid-twice").do("go", "9999")
     assert "data: bill = teatea" in reader.html
     reader.click("Next story").do("go", "9999")
-    assert "data: bill = tea<" in reader.html
+    assert "leads with 2.C \u00b7 bill = tea<" in reader.html
 
 
 def test_setup_commands_are_applied_before_the_first_step() -> None:
@@ -440,6 +440,6 @@ def test_no_retry_is_offered_without_a_reachable_quorum() -> None:
 def test_a_slot_keeps_its_color_after_its_votes_are_discarded() -> None:
     run = played(f"{LOG}ask A put tea hot\nrun 0.1\nask A put milk cold\n")
     cells = run.beats[-1].nodes["A"].cells
-    card = join(log_card(run, run.last, run.beats[-1].nodes["A"], "A"))
+    card = join(log_card(run, PageState(at=run.last), run.beats[-1].nodes["A"], "A"))
     assert [cell.slot for cell in cells] == [1]
     assert 'class="b0 known" title="slot 0: tea = hot, chosen in 1.A"' in str(card)

@@ -118,8 +118,8 @@ def test_a_rule_is_asked_about_and_removed(rule: object) -> None:
     assert 'class="wrong"' not in reader.html
     assert rule.rule in unescape(reader.html)
     reader.do("open rules").do(f"rule {rule.id}").click("Play without this rule")
-    assert reader.headline.startswith("Without this rule, ")
-    assert "Click Propose" in reader.hint
+    assert ("write something" if rule.is_of_a_log else "Click Propose") in reader.hint
+    assert reader.do("go 0").headline.startswith("Without this rule, ")
 
 
 def test_each_role_has_wrong_answers() -> None:

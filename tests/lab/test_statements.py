@@ -188,7 +188,7 @@ def test_a_log_has_buttons_for_reads_members_and_snapshots() -> None:
 
     reader = Reader().do("start log")
     assert "snapshot up to slot 7" in after("Write until a snapshot")
-    assert "B answers its client" in after("Read key tea at B")
+    assert "A answers its client: 7." in after("Read")
     assert "Remove node D" in after("Add node D")
     assert "Add node D" in after("Remove node D")
 

@@ -52,6 +52,9 @@ def test_a_scenario_fails_without_its_rule_and_passes_with_it(rule: Rule) -> Non
         case "nothing":  # but nodes say something that they do not say with the rule
             assert broken == set()
             assert real is None
+        case _ if rule.is_of_a_log:  # the lab's tests check the harm, and the number of steps
+            assert broken
+            assert not spared
         case wrong:
             assert broken & {wrong, "agreement"}
             assert not spared & {wrong, "agreement"}

@@ -275,8 +275,8 @@ def test_heartbeats_are_drawn_without_their_rounds() -> None:
 @pytest.mark.long
 def test_every_shipped_scenario_can_be_drawn() -> None:
     for name, text in shipped().items():
-        if name.startswith("log-"):
-            continue  # a diagram shows one decision
+        if "\ncluster log " in text:
+            continue  # the lab draws a log
         played = play(text)
         picture = picture_of(played, name)
         arrivals = [each.envelope for each in played.happenings if isinstance(each, Arrived)]

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 
 from msgspec import to_builtins
 
+from paxos.cli._log_diagram import write_log_diagram
 from paxos.cli.explore_bounds import (
     Search,
     bounding_log_rule,
@@ -86,18 +87,17 @@ def explore(options: argparse.Namespace, out: Output) -> Answer:
         results = _run_searches(searches, plan, out)
     exploration = Exploration(results, progress_line.seconds, rule)
     exploration.show(out)
-    # `played` is the counterexample as a scenario, if there is one.
+    if exploration.scenario is not None and options.save is not None:
+        write_text(options.save, exploration.scenario, out)
+        file = name_of_file(options.save)
+        out.print(f"replay it: {lab_command(file, options.own, 'replay')}")
+        out.print(f"see it in the browser: {lab_command(file, options.own)}")
     if exploration.played is not None:
-        if options.save is not None:
-            write_text(options.save, exploration.played.text, out)
-            command = lab_command(name_of_file(options.save), options.own)
-            out.print(f"see it in the browser: {command}")
         write_diagrams(
             options, out, exploration.played.cluster, exploration.happenings, exploration.title
         )
-    elif exploration.scenario is not None and options.save is not None:
-        write_text(options.save, exploration.scenario, out)
-        out.print(f"replay it: {lab_command(name_of_file(options.save), options.own, 'replay')}")
+    elif exploration.scenario is not None:
+        write_log_diagram(options, out, exploration.scenario, exploration.title)
     code, error = exploration.conclude()
     return code, exploration.as_json() | error
 

@@ -41,7 +41,7 @@ CLUSTER_OPTIONS = ("kind", "nodes", "acceptors", "proposers", "values")
 OUTPUT_OPTIONS = ("save", "svg", "mermaid")
 DECISION_OPTIONS = (
     *("values", "phase1", "phase2", "spec", "timeouts", "slow_disks"),
-    *("svg", "mermaid"),
+    "mermaid",
 )
 NOT_WITH_SPEC = "cannot be used with --spec, which has one proposer per ballot and no timers"
 
@@ -59,6 +59,7 @@ STANDARD = (
     "--kind heartbeat --nodes 2 --ballots 1",
     "--kind log --acceptors 1 --taught none --page 1",
     "--kind log --acceptors 1 --taught none --window 1",
+    "--kind log --acceptors 1 --taught none --slots 1 --crashes 1",
     "--kind log --acceptors 1",
     "--kind log --acceptors 3 --slots 1 --taught A+P",
     "--kind log --nodes 1 --slots 2 --window 1 --ballots 1 --change A+B",

@@ -12,11 +12,11 @@ from pathlib import Path
 from paxos.cli.output import OK, Answer, Output
 from paxos.cli.replay import find_scenario
 from paxos.errors import MisuseError
-from paxos.lab.play import played
+from paxos.lab.play import Page, new_cluster, played
 from paxos.lab.server import LabServer
 from paxos.lab.site import write_site
-from paxos.lab.state import FRESH, pack, unpack
-from paxos.proof.rules.own_code import with_own_code
+from paxos.lab.state import pack, unpack
+from paxos.proof.rules.own_code import adopt, with_own_code
 
 PORT = 8023
 """The default port. A fixed port keeps links to the lab valid."""
@@ -37,12 +37,18 @@ def lab(options: argparse.Namespace, out: Output) -> Answer:
     elif options.scenario is not None:
         step, scenario_text = _find(options.scenario)
     if options.own is not None:
-        # `--with` was given. Without a scenario, apply it to a new cluster.
-        scenario_text = with_own_code(scenario_text or FRESH, options.own)
+        if scenario_text is None:
+            scenario_text = new_cluster(adopt(options.own))
+        else:
+            scenario_text = with_own_code(scenario_text, options.own)
     if scenario_text is not None:
         run = played(scenario_text)
+        if options.scenario is None:
+            step = str(run.last)  # a new log opens after its election
         # The link holds the step at which to open, and the whole scenario, compressed.
         fragment = f"#{step}.{pack(run.text_until(run.last))}"
+    if options.find:
+        fragment = _link_to_failure(fragment, out)
     with _listen(options.port) as server:
         address = f"{server.origin}/{fragment}"
         out.print(f"The lab is open: {address}\nPress Ctrl-C to close it.")
@@ -51,6 +57,20 @@ def lab(options: argparse.Namespace, out: Output) -> Answer:
         with suppress(KeyboardInterrupt):
             server.serve_forever()
     return OK, {"address": address}
+
+
+def _link_to_failure(link: str, out: Output) -> str:
+    """Click "Find a failure" on the page of a link, and return the link of the result."""
+    page = Page()
+    page.click("link", link)
+    out.print("Searching for a failure ...")
+    page.click("seek", "")
+    while page.seeks:
+        page.click("seek", "")
+    if page.is_trouble:
+        raise MisuseError(page.note)
+    out.print(page.note)
+    return page.link
 
 
 def _find(scenario: str) -> tuple[str, str]:

@@ -8,6 +8,7 @@ from typing import Any
 from msgspec.structs import asdict
 
 from paxos.cli import output
+from paxos.cli._log_diagram import write_log_diagram
 from paxos.cli.arguments import name_in
 from paxos.cli.output import FAILED, OK, Answer, Output, plural, print_transcript
 from paxos.errors import FaultError, MisuseError
@@ -21,6 +22,7 @@ from paxos.proof.scenario.transcript import (
     parse,
     shipped,
 )
+from paxos.proof.sim.log.cluster import LogCluster
 from paxos.proof.sim.player import MAX_LISTED, Player, play
 from paxos.proof.verify.log_scenario import LogReplay, is_log_scenario
 
@@ -39,14 +41,15 @@ def replay(options: argparse.Namespace, out: Output) -> Answer:
         raise MisuseError(f"{options.scenario} cannot be changed: --rewrite needs your own file")
     played: Player | LogReplay
     if is_log_scenario(text):
-        if options.svg is not None or options.mermaid is not None:
-            raise MisuseError("an explored log has no diagram: omit --svg and --mermaid")
         played = LogReplay(text)
     else:
         try:
             played = play(text)
         except LineError as error:
             return _show_until(error, text, out)
+    if isinstance(played, LogReplay) or isinstance(played.cluster, LogCluster):
+        write_log_diagram(options, out, text, _about(text))
+    else:
         output.write_diagrams(options, out, played.cluster, played.happenings, _about(text))
     if options.rewrite and path is not None:
         output.write_text(path, played.text, out)
@@ -84,8 +87,7 @@ def _compare(
         if f"BROKEN {broken.invariant}: {broken.sentence}" not in file_lines
     ]
     print_transcript(diff or played.text, out)
-    if isinstance(played, Player):
-        out.print(f"\nsee it in the browser: {lab_command(options.scenario, options.own)}")
+    out.print(f"\nsee it in the browser: {lab_command(options.scenario, options.own)}")
     steps = _steps(played.commands)
     answer: dict[str, Any] = {
         "scenario": options.scenario,

@@ -16,16 +16,18 @@ from paxos.codec.decoders import json_decoder
 from paxos.errors import MisuseError
 from paxos.lab._html import page
 from paxos.lab._html.dialogs import ORDER
+from paxos.lab._model.log_search import LogFailureSearch
 from paxos.lab._model.quiz import ELSEWHERE, possible_answers, text_without
 from paxos.lab._model.recording import PREPARATION, OwnCodeError, Recording
 from paxos.lab._model.search import FailureSearch
-from paxos.lab._text.captions import text_of_broken
 from paxos.lab._text.lessons import COURSE, LESSONS
 from paxos.lab._text.stories import EXERCISE, is_story, parts
 from paxos.lab.state import FRESH, PageState, pack, unpack
+from paxos.log.log import Log
+from paxos.log.proposer import LogProposer
+from paxos.proof.rules.mutants import LOG_MUTANTS
 from paxos.proof.rules.table import rule_of
 from paxos.proof.scenario.syntax import text_of_value
-from paxos.proof.scenario.trace import Broke
 from paxos.proof.scenario.transcript import numbered, shipped
 
 SNAPSHOT_EVERY = 8
@@ -97,8 +99,7 @@ class Page(PageState):
         """Open a story, a lesson or a new cluster by its link name. By default, start over."""
         if not name:
             # Keep running the user's own classes, if any. The option `breaks` names them.
-            own_code = self.recording.own_code
-            self._begin(f"{FRESH.strip()} breaks={own_code}" if own_code else FRESH)
+            self._begin(new_cluster(self.recording.own_code))
             return
         kind, _, argument = name.partition("-")
         if name == "log":
@@ -236,19 +237,15 @@ class Page(PageState):
 
     def do_seek(self, *_: str) -> None:
         """Run one slice of the search for a failure. The page polls until the search finishes."""
-        at = self.at
         search = _search_at(self.run, self.at)
         search.go_on()
         self.seeks = not search.is_over
         self.note = search.description
-        failure = search.failure
-        if failure is not None:
-            before = self.recording.text_until(at) if at else failure.opening
-            self._begin("\n".join(map(str, [before, *failure.commands])))
-            violation = text_of_broken(Broke(*failure.violation))
-            self.note = f"Found, in {self.at - at} steps. {violation} Watch."
+        if search.is_over and search.scenario:
+            self._begin(search.scenario)
+            self.note = f"Found, in {self.at - search.start} steps. {search.violation} Watch."
             self.plays = self.at > 0
-            self.at = at
+            self.at = search.start
 
     # Changing the run.
 
@@ -278,7 +275,8 @@ class Page(PageState):
     def do_snapshot(self, leader: str, _: str) -> None:
         """Write entries until the next snapshot is due. Nodes take one every few slots."""
         run = self.recording
-        if not run.is_log or leader not in run.cluster.node_ids or run.cluster.snapshot > 20:
+        has_snapshots = run.is_log and not run.is_explored
+        if not has_snapshots or leader not in run.cluster.node_ids or run.cluster.snapshot > 20:
             raise MisuseError("this run takes no early snapshots: start a new log")
         below = run.beats[self.at].nodes[leader].below
         every = run.cluster.snapshot
@@ -363,7 +361,8 @@ class Page(PageState):
             self._begin(FRESH)
             self._perform("propose A tea")
         if self.quiz:
-            is_supported = not (self.recording.has_time or self.recording.cluster.breaks)
+            run = self.recording
+            is_supported = not (run.has_time or run.is_log or run.cluster.breaks)
             self.note = QUIZ_IS_ON if is_supported else ELSEWHERE
             if self.is_home:
                 self.note += " Click a drink to begin."
@@ -509,9 +508,10 @@ def _recording_of(packed: str, newer: Recording | None = None) -> Recording:
 
 
 @lru_cache(maxsize=2)
-def _search_at(packed: str, at: int) -> FailureSearch:
+def _search_at(packed: str, at: int) -> FailureSearch | LogFailureSearch:
     """Return the search that started at this run and beat, or start one."""
-    return FailureSearch(_recording_of(packed), at)
+    run = _recording_of(packed)
+    return LogFailureSearch(run) if run.is_log else FailureSearch(run, at)
 
 
 def _place(word: str, at: int = 0) -> int:
@@ -519,6 +519,16 @@ def _place(word: str, at: int = 0) -> int:
     if not re.fullmatch(r"[+-]?\d{1,9}", word):
         raise MisuseError(f"{word!r} is not a step")
     return at + int(word) if word[0] in "+-" else int(word)
+
+
+def new_cluster(own_code: str) -> str:
+    """Return a cluster that runs the user's classes, if any: a log, if they are a log's."""
+    if not own_code:
+        return FRESH
+    option = f"breaks={own_code}"
+    if own_code in LOG_MUTANTS and any(map(LOG_MUTANTS[own_code].has_own, (Log, LogProposer))):
+        return _new_log(options=option)
+    return f"{FRESH.strip()} {option}"
 
 
 def _new_log(members: str = "ABC", options: str = "") -> str:

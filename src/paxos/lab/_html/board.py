@@ -11,10 +11,12 @@ from paxos.lab._model.recording import Recording
 from paxos.lab._model.tally import missing, up_to
 from paxos.lab._model.view import LogView, SlotView
 from paxos.lab._text.log_words import message_text
+from paxos.lab._text.stories import is_story
 from paxos.lab.state import PageState
 from paxos.messages import ProposalID
 from paxos.node import Phase
 from paxos.proof.scenario.diagram.picture import COLORS
+from paxos.proof.sim.log.commands import words_of_call
 
 LETTER = 25
 """The height of a message in an inbox (pixels)."""
@@ -107,7 +109,8 @@ def _letter(run: Recording, state: PageState, copies: list[Letter], kind: str) -
         title="Drop this message",
         aria_label=f"Drop this message from {sender} to {recipient}",
     )
-    return el("li", deliver, drop, cls=css, data_key=key, data_from=sender, data_sent=letter.sent)
+    actions = [deliver] if run.is_explored else [deliver, drop]  # the explorer only delays
+    return el("li", actions, cls=css, data_key=key, data_from=sender, data_sent=letter.sent)
 
 
 def card(run: Recording, state: PageState, name: str) -> Html:
@@ -119,13 +122,42 @@ def card(run: Recording, state: PageState, name: str) -> Html:
     label = f"{verb} {name}"
     power_button = button(verb, action, cls="power", data_next=".play", aria_label=label)
     if run.is_log:
-        facts = log_card(run, at, view, name)
+        facts = log_card(run, state, view, name)
         knows_decision = False
     else:
         facts = [_memory(run, state, name), _ballot(run, at, name)]
         knows_decision = bool(view.knows)
     css = classes("card", knows=knows_decision, down=not view.is_up)
-    return el("div", el("h2", name), facts, power_button, cls=css)
+    controls: Child = power_button
+    if run.is_explored:  # its bounds decide what can happen: see `panels`
+        controls = None
+    elif run.is_log and view.is_up:
+        controls = el("span", _read_button(run, at, name), " ", power_button)
+    return el("div", el("h2", name), facts, controls, cls=css)
+
+
+def _read_button(run: Recording, at: int, name: str) -> Html:
+    """Return a button that reads the key that was written last."""
+    key = "tea"
+    for exchange in reversed(run.exchanges.values()):
+        verb, *arguments = words_of_call(exchange.question.call)
+        if exchange.asked <= at and verb in ("put", "append"):
+            key = arguments[0]
+            break
+    label = f"Read {key} at {name}"
+    return button("Read", f"act ask {name} get {key}", cls="power", title=label, aria_label=label)
+
+
+def last_arrival(run: Recording, state: PageState) -> Html | None:
+    """Quote the message that caused this step. In a log's picture, it would cover the labels."""
+    acting = run.beats[state.at].marks
+    for letter in run.letters:
+        sender, recipient = letter.ends
+        if state.at in letter.arrived and recipient in acting and not letter.is_own:
+            text = message_text(letter.message, paper=state.paper)
+            css = f"bubble {color(run, letter.ballot)}"
+            return el("li", el("b", f"{sender}\u2192{recipient} "), text, cls=css)
+    return None
 
 
 def _memory(run: Recording, state: PageState, name: str) -> Html:
@@ -203,33 +235,44 @@ def slots_at(run: Recording, at: int) -> range:
     return range(end - MAX_SLOTS, end)
 
 
-def log_card(run: Recording, at: int, view: LogView, name: str) -> list[Child]:
+def log_card(run: Recording, state: PageState, view: LogView, name: str) -> list[Child]:
     """Return the log of a node, a box for each slot, and a field for its client."""
+    at = state.at
     cells: dict[int, SlotView] = {}
     # A node's `below` is the first slot that it has not learned. It may have discarded the slots
     # before that one, so their values come from the global tally.
-    for _, value, slot in up_to(at, run.tally.chosen):
-        if slot < view.below and (name, slot) in run.learned:
-            cells[slot] = SlotView(slot, value, run.learned[name, slot], is_known=True)
+    for ballot, value, slot in up_to(at, run.tally.proposed):
+        if view.snapshot_below <= slot < view.below and run.learned.get((name, slot)) == ballot:
+            cells[slot] = SlotView(slot, value, ballot, is_known=True)
     for cell in view.cells:
-        cells[cell.slot] = cell
+        if cell.slot >= view.snapshot_below:
+            cells[cell.slot] = cell
     # Each slot before this one has been learned by some node.
     known_below = max(node.below for node in run.beats[at].nodes.values())
     boxes = [_box(run, view, slot, cells.get(slot), known_below) for slot in slots_at(run, at)]
 
-    snapshot = ""
+    detail = ""
     if view.snapshot_below:
-        snapshot = f" \u00b7 snapshot up to slot {view.snapshot_below - 1}"
-    status = el("p", _leadership(view), snapshot, cls="stance")
-    return [status, el("ol", boxes, cls="log"), _log_footer(run, at, view, name)]
+        detail = f" \u00b7 snapshot up to slot {view.snapshot_below - 1}"
+    elif view.leads and view.holds:  # a leader's footer has no room for its data
+        detail = f" \u00b7 {view.holds}"
+    role = _leadership(view)
+    if view.is_up and not view.leads and name in getattr(run.cluster, "proposers", ()):
+        role = "a proposer without a vote"
+    status = el("p", role, detail, cls="stance")
+    return [status, el("ol", boxes, cls="log"), _log_footer(run, state, view, name)]
 
 
-def _log_footer(run: Recording, at: int, view: LogView, name: str) -> Html:
+def _log_footer(run: Recording, state: PageState, view: LogView, name: str) -> Html:
     """Return a field for a write if the node leads, or else its data."""
+    if run.is_explored:
+        return el("p", cls="wish")
     if view.is_up and view.leads:
-        proposed = up_to(at, run.tally.proposed)
+        proposed = up_to(state.at, run.tally.proposed)
         is_hot = bool(proposed) and proposed[-1].value == "tea = hot"
         suggestion = "tea = cold" if is_hot else "tea = hot"
+        if is_story(state.name):
+            suggestion = ""  # it would look like the node's data
         submit = el("button", "Write")
         return _form(suggestion, f"Write at {name}", submit, f"act ask {name} put KEY")
     data = f"data: {view.holds or 'none'}" if view.is_up else ""
@@ -251,7 +294,7 @@ def _box(run: Recording, view: LogView, slot: int, cell: SlotView | None, top: i
         said = f"slot {slot}: {cell.value}, {'chosen' if cell.is_known else 'a vote'} in {cell.id}"
         return el("li", abbreviated(cell.value), cls=css, title=said)
     if slot < view.below:
-        return el("li", "in snap\u00adshot", cls="kept", title=f"slot {slot} came in a snapshot")
+        return el("li", "in snap\u00adshot", cls="kept", title=f"slot {slot} is in a snapshot")
     if slot < top:
         return el("li", "missing", cls="hole", title=f"others know slot {slot}")
     return el("li", slot, cls="free", title=f"slot {slot} is empty")

@@ -6,23 +6,27 @@ from paxos.lab._html.markup import Child, Html, button, el
 from paxos.lab._model.recording import Recording
 from paxos.lab._model.tally import up_to
 from paxos.lab._text.glossary import in_paper_terms
-from paxos.lab._text.log_words import message_text
+from paxos.lab._text.log_words import message_text, say_call, say_reply
 from paxos.lab.state import PageState
 from paxos.log.messages import ChosenBelow
 from paxos.proof.scenario.diagram.chart import ballot_of
 from paxos.proof.scenario.diagram.picture import (
+    CLIENTS,
     Milestone,
     Picture,
     PictureArrow,
     PictureMark,
     shortened,
 )
+from paxos.proof.scenario.diagram.svg import STEP_WIDTH
 
 MIN_STEPS = 7
 """A shorter run leaves room for this many steps."""
 
 MAX_STEPS = 60
 """How many steps are drawn in full. Earlier ones are compressed."""
+
+MIN_FIGURE_WIDTH = 960
 
 MAX_OLD_STEPS = 100
 """How many of the compressed steps are sampled for marks."""
@@ -37,6 +41,7 @@ KINDS = {
     "halts": "crash",
     "restarts": "restart",
     "breaks": "trouble",
+    "reuses": "trouble",
     "forgets": "trouble",
 }
 """The kind of a mark, by the first word of its label."""
@@ -49,14 +54,44 @@ def picture_of(
     steps = max(MIN_STEPS, run.last if run.last <= MAX_STEPS else max(at, MAX_STEPS))
     first = max(1, steps - MAX_STEPS + 1)
     picture = Picture(run.visible_nodes, run.tally.places, steps, width, row, font, at, first)
-    picture.non_voters = () if run.is_log else run.cluster.proposers
+    picture.non_voters = getattr(run.cluster, "proposers", ())
     picture.arrows += _without_overlaps(_arrows(run, at, first, paper=paper))
     picture.milestones += _decisions(run, at, first)
     for name in picture.node_ids:
         picture.outages += _outages(run, at, name)
         picture.marks += _marks(run, at, first, name, paper=paper)
     picture.marks += _silent_marks(picture)
+    if run.is_log:
+        _add_clients(picture, run)
     return picture
+
+
+def figure_of(run: Recording, title: str) -> str:
+    """Return a whole run as an SVG file, with the captions of the steps that it draws in full."""
+    width = max(MIN_FIGURE_WIDTH, STEP_WIDTH * min(run.last, MAX_STEPS))
+    picture = picture_of(run, run.last, width, row=92, font=14)
+    steps = range(picture.first, run.last + 1)
+    captions = [f"{step}. {run.beats[step].caption.text}" for step in steps]
+    return picture.document(title, captions, description=" ".join(captions))
+
+
+def _add_clients(picture: Picture, run: Recording) -> None:
+    """Add a line for the clients, with an arrow and a label for each request and each answer."""
+    picture.has_clients = True
+    labels: dict[int, list[str]] = {}
+    for number, (question, asked, answered, reply) in enumerate(run.exchanges.values()):
+        node = question.node_id
+        trips = [(asked, CLIENTS, node, say_call(question.call))]
+        if answered is not None:
+            trips.append((answered, node, CLIENTS, f"“{say_reply(question.call, reply)}”"))
+        for step, sender, recipient, label in trips:
+            if picture.first <= step <= picture.current and node in picture.node_ids:
+                key = f"client-{number}-{sender}"
+                arrow = PictureArrow(key, sender, recipient, step, step, "arrived", None, label)
+                picture.arrows.append(arrow)
+                labels.setdefault(step, []).append(label)
+    for step, texts in labels.items():
+        picture.marks.append(PictureMark(CLIENTS, step, " ".join(dict.fromkeys(texts)), "client"))
 
 
 def _without_overlaps(arrows: Iterable[PictureArrow]) -> list[PictureArrow]:
@@ -157,15 +192,17 @@ def _decisions(run: Recording, at: int, first: int) -> Iterator[Milestone]:
     values: dict[int, list[str]] = {}
     for (_, value, slot), step in run.tally.chosen.items():
         earlier = values.setdefault(slot, [])
-        if value not in earlier and step <= at and (step >= first - 1 or not run.is_log):
+        if value not in earlier and step <= at and (step >= first or not run.is_log):
             what = f"slot {slot}" if run.is_log else shortened(value, 7, 1)
             is_bad = bool(earlier)
-            text = f"{what} is chosen, too!" if is_bad else f"{what} is chosen"
+            again = " twice!" if run.is_log else ", too!"
+            text = f"{what} is chosen{again}" if is_bad else f"{what} is chosen"
             yield Milestone(step, text, what, is_bad)
         earlier.append(value)
 
 
 ROOM = 290
+LOG_ROOM = 270
 """The combined height of the node rows of both pictures (pixels)."""
 
 MIN_ROW = 40
@@ -191,7 +228,8 @@ def side_by_side(run: Recording, state: PageState, width: int) -> Html:
     # With `own_code`, the run uses the reader's classes instead of lacking a rule.
     reference = "our code" if run.own_code else "the rule"
     row_count = 2 * len(run.visible_nodes)
-    row_height = max(MIN_ROW, min(MAX_ROW, ROOM // row_count))
+    room = LOG_ROOM if run.is_log else ROOM
+    row_height = max(MIN_ROW, min(MAX_ROW, room // row_count))
     above = picture_of(run, at, width, row_height, FONT, paper=state.paper)
     below = picture_of(correct, at, width, row_height, FONT, paper=state.paper)
     below.arrows = [arrow._replace(action="") for arrow in below.arrows]  # not clickable
@@ -216,9 +254,14 @@ def _comparison(run: Recording, right: Recording, at: int, parts_at: int | None)
         return "Both runs are the same in all steps: this run does not depend on the rule."
     if at < parts_at:
         return ["So far, both are the same. ", button(f"Go to step {parts_at}", f"go {parts_at}")]
-    if at == parts_at:
+    if at == parts_at and not run.is_log:
         return "Here the runs diverge."
     go_on = button("Continue with all rules", "restore")
+    if run.is_log:
+        slots = _slots_to_compare(run, at)
+        above = [el("b", "Above: "), _log_outcome(run, at, slots)]
+        below = [el("b", "Below: "), _log_outcome(right, at, slots)]
+        return above, el("br"), below, " ", go_on
     return f"Chosen above: {_chosen(run, at)}. Chosen below: {_chosen(right, at)}. ", go_on
 
 
@@ -226,3 +269,33 @@ def _chosen(run: Recording, at: int) -> str:
     """List the distinct values that are chosen up to this beat."""
     values = dict.fromkeys(candidate.value for candidate in up_to(at, run.tally.chosen))
     return " and ".join(values) or "nothing"
+
+
+def _slots_to_compare(run: Recording, at: int) -> list[int]:
+    """Return the last two slots that were reused, or else the last two that are chosen."""
+    reused = {it.slot for it in up_to(at, run.tally.proposed) if run.tally.rivals_of(it)}
+    return sorted(reused or {it.slot for it in up_to(at, run.tally.chosen)})[-2:]
+
+
+def _log_outcome(run: Recording, at: int, slots: list[int]) -> str:
+    """Say what these slots hold, what the newest proposer has, and the last client's answer."""
+    chosen = up_to(at, run.tally.chosen)
+    facts: list[str] = []
+    for slot in slots:
+        values = dict.fromkeys(it.value for it in chosen if it.slot == slot)
+        facts.append(f"Slot {slot}: {' and '.join(values) or 'open'}.")
+    for it in up_to(at, run.tally.proposed):
+        if it.slot in slots and it not in chosen and run.tally.rivals_of(it):
+            facts.append(f"{it.id.node_id} proposes {it.value} there, too.")  # noqa: PERF401 - clearer as a loop
+    name, view = max(run.beats[at].nodes.items(), key=lambda node: node[1].ballot)
+    if not view.leads:
+        facts.append(f"{name} does not lead.")
+    elif view.holds:
+        facts.append(f"{name} has {view.holds}.")
+    exchanges = [exchange for exchange in run.exchanges.values() if exchange.asked <= at]
+    for question, _, answered, reply in exchanges[-1:]:
+        answer = "no answer so far"
+        if answered is not None and answered <= at:
+            answer = f"“{say_reply(question.call, reply)}”"
+        facts.append(f"“{say_call(question.call)}” gets {answer}.")
+    return " ".join(facts)

@@ -5,6 +5,7 @@ from itertools import pairwise
 from typing import NamedTuple
 
 from paxos.lab._html.markup import Child, Html, button, buttons, classes, el, join
+from paxos.lab._model.log_search import can_search_log
 from paxos.lab._model.quiz import ELSEWHERE, SILENCE, is_said_without, possible_answers, reason
 from paxos.lab._model.recording import Recording
 from paxos.lab._text.glossary import in_paper_terms
@@ -71,7 +72,8 @@ def guide(run: Recording, state: PageState) -> Html:
     text = join([headline_element, hint_element])
     if state.paper:  # translate the text, but not the markup, into the Paxos paper's terms
         text = Html(_BETWEEN_TAGS.sub(lambda found: in_paper_terms(found[0]), text))
-    is_violation = any(violated_at == state.at for violated_at, _ in run.broken.values())
+    violated = [invariant for invariant, (at, _) in run.broken.items() if at == state.at]
+    is_violation = not all(map(run.is_premise, violated))
     is_bad = narration.is_stuck or is_violation
     return el(
         "section",
@@ -151,6 +153,11 @@ def _after_a_story(run: Recording, state: PageState) -> Child:
     if state.at < run.last or state.lecture:
         return None
     name = dict(pairwise(FIRST)).get(state.name)
+    for index, lesson in enumerate(LESSONS):
+        if lesson.story == state.name:
+            watch = button("Watch it fail without the rule", f"start break-{lesson.rule}")
+            following = name and button("Next story", f"start {name}")
+            return [el("br"), watch, button("Break it yourself", f"lesson {index}"), following]
     more = name and button(f"Next story: {titles()[name]}", f"start {name}")
     return ["The story ends here. ", more]
 
@@ -178,7 +185,7 @@ def _removed(run: Recording, state: PageState) -> Html | None:
         return None
     reference = "our code" if run.own_code else "the rule"
     text = "One run only" if state.beside else f"Compare with {reference}"
-    can_seek = not (run.has_time or state.lecture or state.lesson >= 0)
+    can_seek = can_search(run) and not state.lecture and state.lesson < 0
     actions = [
         button(text, "beside") if run.last else None,
         button("Find a failure", "seek") if can_seek else None,
@@ -187,6 +194,11 @@ def _removed(run: Recording, state: PageState) -> Html | None:
         return el("p", f"All nodes run your {run.own_code}. ", actions, cls="removed")
     struck_out = el("s", rule_of(run.cluster.breaks).rule)
     return el("p", "Removed: ", struck_out, " ", actions, cls="removed")
+
+
+def can_search(run: Recording) -> bool:
+    """Whether the page offers to find a failure."""
+    return can_search_log(run) if run.is_log else not run.has_time
 
 
 def is_secret(run: Recording, state: PageState) -> bool:
@@ -240,6 +252,8 @@ def _failure(run: Recording, state: PageState) -> Child:
     """Say why an attempt at a lesson has failed, and offer another one."""
     chosen = [candidate.value for candidate, at in run.tally.chosen.items() if at > state.home]
     why = f"{chosen[0].capitalize()} was chosen" if chosen else "The nodes know the decision"
+    if run.is_log:
+        why = "The nodes have moved on"
     again = button("Try this lesson again", f"lesson {state.lesson}")
     return [f"{why}, so this attempt failed. ", LESSONS[state.lesson].hint, " ", again]
 
@@ -251,7 +265,10 @@ def _success(state: PageState) -> Child:
     solved = el("b", "\u2713 Solved! ", data_solved=state.lesson)
     badge = el("b", "That is one solution. ") if state.is_shown else solved
     moral = LESSONS[state.lesson].moral or rule_of(state.rule).rule
-    return [badge, moral, " ", button(text, do, data_home=True, cls="primary")]
+    compare = None
+    if LESSONS[state.lesson].story and not state.beside:
+        compare = button("See the same steps with the rule", "beside")
+    return [badge, moral, " ", compare, button(text, do, data_home=True, cls="primary")]
 
 
 def _question(run: Recording, command: Deliver, guess: int) -> tuple[str, Child]:

@@ -197,9 +197,10 @@ def _board(run: Recording, state: PageState, width: int) -> Html:
         inbox = None if is_watching else board.inbox(run, state, name, waiting, room, wanted)
         card = board.card(run, state, name)
         nodes.append(el("li", inbox, card, cls="node", data_key=f"node-{name}"))
+    bubble = board.last_arrival(run, state) if run.is_log else None
     picture = Html(_picture(run, state, width).inline())
     css = classes("board", f"row-{_row(run)}", compact=_row(run) < 90)
-    return el("main", el("ol", nodes, cls="nodes"), picture, cls=css, data_key="board")
+    return el("main", el("ol", nodes, bubble, cls="nodes"), picture, cls=css, data_key="board")
 
 
 def _quiz(state: PageState) -> Html:

@@ -10,9 +10,10 @@ from itertools import combinations
 from math import cos, pi, sin
 
 from paxos.lab._html.board import abbreviated, color, slots_at
-from paxos.lab._html.header import is_secret
+from paxos.lab._html.header import can_search, is_secret
 from paxos.lab._html.markup import Child, Html, button, buttons, classes, el
 from paxos.lab._model.ballot_status import may_vote
+from paxos.lab._model.explored import ExploredPlayer
 from paxos.lab._model.recording import Recording
 from paxos.lab._model.tally import Candidate, up_to
 from paxos.lab._text.stories import is_story
@@ -44,11 +45,9 @@ LOG_INVARIANT_LABELS = {
 }
 
 MARKS = {"voted": "voted", "may": "may still vote", "never": "promised higher, or lost its disk"}
-MAX_BALLOTS = 3
+MAX_BALLOTS = 4
 MAX_STEPS = 4
 MAX_TOOLTIP = 200
-MAX_READ_BUTTONS = 3
-
 MAX_SNAPSHOT_INTERVAL = 20
 """With more entries between snapshots, the page does not offer to write until the next one."""
 
@@ -63,10 +62,11 @@ def below(run: Recording, state: PageState) -> Html:
     is_first = len(run.tally.ballots) < 2 and not run.tally.chosen and state.lesson < 1
     parts: list[Child] = [_slots(run, at) if run.is_log else _votes(run, at)]
     if not state.lecture and not (is_first and run.text_until(0) == FRESH):
-        links = ring(run.visible_nodes, run.beats[at].cut, is_live=True)
+        links = ring(run.visible_nodes, run.beats[at].cut, is_live=not run.is_explored)
+        advice = None if run.is_explored else el("small", "click to cut")
         parts += [
             _script(run, at, is_secret=is_secret(run, state)),
-            el("section", el("h3", "Links ", el("small", "click to cut")), links, cls="cables"),
+            el("section", el("h3", "Links ", advice), links, cls="cables"),
             _invariants(run, at),
         ]
     tools = _log_tools(run, at) if run.is_log and not is_story(state.name) else None
@@ -134,12 +134,18 @@ def _slots(run: Recording, at: int) -> Html:
         candidates = [candidate for candidate in shown if candidate.id == ballot]
         rows.append(_slot_row(run, at, ballot, candidates))
 
-    chosen = {candidate.slot: candidate.value for candidate in up_to(at, run.tally.chosen)}
-    chosen_cells = [el("td", abbreviated(chosen.get(slot, "")), cls="won") for slot in slots]
+    chosen_cells = [_chosen_cell(run, at, slot) for slot in slots]
     rows.append(el("tr", el("th", "chosen"), chosen_cells))
     heading = el("h3", "The log ", el("small", "who voted where: no node sees this"))
     legend = "In a node's log, an outlined slot is a vote, and a filled one is known to be chosen."
     return el("section", heading, el("table", rows), el("p", legend, cls="legend"), cls="slots")
+
+
+def _chosen_cell(run: Recording, at: int, slot: int) -> Html:
+    """Return the entry that is chosen in a slot. If a rule is removed, there may be two."""
+    values = dict.fromkeys(it.value for it in up_to(at, run.tally.chosen) if it.slot == slot)
+    css = "conflict" if len(values) > 1 else "won"
+    return el("td", " and ".join(map(abbreviated, values)), cls=css)
 
 
 def _slot_row(run: Recording, at: int, ballot: ProposalID, candidates: list[Candidate]) -> Html:
@@ -151,7 +157,7 @@ def _slot_row(run: Recording, at: int, ballot: ProposalID, candidates: list[Cand
         in_slot = [candidate for candidate in candidates if candidate.slot == slot]
         dots: list[Html] = []
         for candidate in in_slot:
-            members = run.tally.quorums_at(slot).members
+            members = run.tally.quorums_of(candidate).members
             dots += _dots(members, run.tally.voters_of(candidate, at), possible_voters)
         title = ", ".join(candidate.value for candidate in in_slot)
         css = color(run, ballot) if in_slot else ""
@@ -197,6 +203,8 @@ def _script(run: Recording, at: int, *, is_secret: bool) -> Html:
         button("Code", "open code", title="See the code behind this step"),
     ]
     example = "ask A get tea" if run.is_log else "crash A"
+    if run.is_explored:
+        example = "A begins a ballot"
     field = el("input", name="line", placeholder=f"Type a command: {example}", aria_label="Command")
     form = el("form", field, data_do="type", data_key=f"command-{run.last}")
     return el("section", el("h3", "Steps ", actions), el("ol", lines), form, cls="script")
@@ -279,26 +287,31 @@ def _invariants(run: Recording, at: int) -> Html:
     """Return the list of invariants. A violated one links to the step that violated it."""
     labels = LOG_INVARIANT_LABELS if run.is_log else INVARIANT_LABELS
     rows = {name: el("li", f"✓ {text}") for name, text in labels.items()}
+    if run.is_explored:  # such a run checks only the invariant that it violates
+        labels = labels | {"agreement": labels["one-value-a-slot"]}
+        rows = {}
     for name, (step, sentence) in run.broken.items():
         if step <= at:
             text = labels.get(name, name.replace("-", " ").capitalize())
             rows[name] = el("li", button(f"✕ {text}", f"go {step}", title=sentence), cls="broken")
-    seek = button("Find a failure", "seek", title="Try everything that can follow from here")
-    heading = el("h3", "Invariants ", None if run.has_time or run.cluster.breaks else seek)
+    seek = button("Find a failure", "seek", title="Try every order of events")
+    heading = el("h3", "Invariants ", seek if can_search(run) and not run.cluster.breaks else None)
     return el("section", heading, el("ul", rows.values()), cls="laws")
 
 
 def _log_tools(run: Recording, at: int) -> Html:
-    """Return buttons for a read, a membership change and a snapshot."""
+    """Return buttons for a membership change and a snapshot, or for the explorer's choices."""
+    if isinstance(run.player, ExploredPlayer):
+        lines = run.player.choices if at == run.last else []
+        return el("p", [button(line, f"act {line}") for line in lines], cls="tools")
     nodes = run.beats[at].nodes
     leaders = [name for name, view in nodes.items() if view.is_up and view.leads]
     leader = max(leaders, key=lambda name: nodes[name].ballot, default="")
     next_slot = max(view.below for view in nodes.values())  # the first that no node has learned
     # A membership change takes effect one window after its slot.
     members = run.tally.quorums_at(next_slot + run.cluster.window).members
-    readers = [name for name in members[:MAX_READ_BUTTONS] if nodes[name].is_up]
     # Map each button's label to its action. "ask A ..." sends a client request to node A.
-    tools = {f"Read key tea at {name}": f"act ask {name} get tea" for name in readers}
+    tools: dict[str, str] = {}
     if leader:
         spares = [name for name in nodes if name not in members]
         if spares:

@@ -16,14 +16,16 @@ from operator import attrgetter
 from typing import Any, NamedTuple
 
 from paxos.errors import MisuseError
+from paxos.lab._model.clients import Exchange
+from paxos.lab._model.explored import ExploredPlayer
 from paxos.lab._model.letter import Letter
 from paxos.lab._model.tally import VoteCount
-from paxos.lab._model.view import view_of, view_of_log_node
+from paxos.lab._model.view import view_of, view_of_explored_node, view_of_log_node
 from paxos.lab._text.captions import Caption, StepFacts, caption, caption_of_links, text_of_broken
 from paxos.lab._text.log_captions import log_caption
 from paxos.lab._text.log_words import says
 from paxos.log.events import EntryChosen
-from paxos.log.messages import Confirm, Confirmed
+from paxos.log.messages import Confirm
 from paxos.messages import Envelope, Heartbeat, HeartbeatAnswer, LeaderChanged, ProposalID
 from paxos.proof.rules.own_code import text_of_error
 from paxos.proof.rules.table import RULES
@@ -31,6 +33,7 @@ from paxos.proof.scenario import commands
 from paxos.proof.scenario.cluster import Kind
 from paxos.proof.scenario.commands import Link
 from paxos.proof.scenario.header import parse_opening
+from paxos.proof.scenario.invariants import DURABLE_FIRST
 from paxos.proof.scenario.syntax import text_of_envelope
 from paxos.proof.scenario.trace import (
     Arrived,
@@ -49,6 +52,7 @@ from paxos.proof.sim.log.cluster import LogCluster
 from paxos.proof.sim.log.commands import Arrive
 from paxos.proof.sim.player import PlayedStep, Player
 from paxos.proof.sim.server import NeverSentError
+from paxos.proof.verify.log_scenario import is_log_scenario
 
 
 @dataclass(eq=False, slots=True)
@@ -103,6 +107,8 @@ class Recording:
         self.unanswered: dict[Question[Any], bool] = {}
         """The pending client requests, and whether each was lost in a crash of its node."""
 
+        self.exchanges: dict[Question[Any], Exchange] = {}
+        """All client requests, oldest first."""
         self.learned: dict[tuple[str, int], ProposalID] = {}
         """The ballot in which each node learned each slot, except for slots from a snapshot."""
 
@@ -131,12 +137,18 @@ class Recording:
         self._begins_part = False
         """Whether the next line starts a new part, even without a comment."""
 
-        cluster = parse_opening(opening)
-        self.is_log = isinstance(cluster, LogCluster)
-        self.cluster: Any = cluster
-        self.tally = VoteCount(cluster.real_quorums)
-        self.player = Player(cluster, self._listen)
-        self.beats = [Beat(Caption(""), self._node_views(), cut=frozenset(), story=story, steps=1)]
+        self.is_explored = is_log_scenario(opening)
+        self.player: Player | ExploredPlayer
+        if self.is_explored:
+            self.player = ExploredPlayer(opening, self._listen)
+        else:
+            self.player = Player(parse_opening(opening), self._listen)
+        self.cluster: Any = self.player.cluster
+        self.is_log = self.is_explored or isinstance(self.cluster, LogCluster)
+        self.tally = VoteCount(self.cluster.real_quorums)
+        self.beats = [
+            Beat(Caption(""), self._node_views({}), cut=frozenset(), story=story, steps=1)
+        ]
         self._track_messages(self.player.happenings, at=0)
 
     @property
@@ -154,7 +166,11 @@ class Recording:
     @property
     def has_time(self) -> bool:
         """Whether its nodes have timers."""
-        return self.is_log or self.cluster.kind is not Kind.NODE
+        return not self.is_explored and self.cluster.kind is not Kind.NODE
+
+    def is_premise(self, invariant: str) -> bool:
+        """Whether all nodes violate an invariant all the time, so that no step is to blame."""
+        return invariant == DURABLE_FIRST.id and self.cluster.breaks == "promise-survives"
 
     @property
     def own_code(self) -> str:
@@ -206,7 +222,7 @@ class Recording:
             envelope
             for envelope in player.undelivered
             if envelope.sender.node_id == envelope.recipient
-            and player.servers[envelope.recipient].is_up
+            and self.beats[-1].nodes[envelope.recipient].is_up
         ]:
             self.perform(str(player.delivery_of(own[0])))
 
@@ -258,6 +274,8 @@ class Recording:
 
     def line_of(self, letter: Letter, at: int) -> str:
         """Return the command that delivers a message at the end of this beat."""
+        if isinstance(self.player, ExploredPlayer):
+            return self.player.delivery_of(letter.envelope)
         if not self.is_log:
             return f"deliver {text_of_envelope(letter.envelope)}"
         kind = type(letter.message).__name__  # `arrive` counts messages of one kind from the newest
@@ -339,12 +357,15 @@ class Recording:
     def _add_step(self, line: str, happenings: Sequence[TraceEvent]) -> None:
         """Count the votes of a node's step, and add it with its caption."""
         before = self.beats[-1].nodes
-        nodes = self._node_views()
+        nodes = self._node_views(before)
         sent = _left(happenings)
         # Assume that the step gets a new beat. If it does not, `merge_into` corrects that below.
         choice = self.tally.count(happenings, self._disks_to_count(nodes), at=self.last + 1)
         violations = [event for event in happenings if isinstance(event, Broke)]
+        violations = [event for event in violations if not self.is_premise(event.invariant)]
         new_violation = next((v for v in violations if v.invariant not in self.broken), None)
+        if self.is_explored and violations:  # its last step must show why the run ends
+            new_violation = violations[0]
         is_repeat = any(envelope in self._newest for envelope in sent)
         facts = StepFacts(self, happenings, before, nodes, choice, new_violation, is_repeat)
 
@@ -367,6 +388,10 @@ class Recording:
             beat.marks[marked_node] = summary.mark
             first_word, _, _ = summary.mark.partition(" ")
             self.words.setdefault(first_word, self.last)
+        if self.is_log and choice and self.tally.rivals_of(choice.candidate):
+            # The checker misses this if the nodes count the votes of the wrong members.
+            invariant = "agreement" if self.is_explored else "one-value-a-slot"
+            self.broken.setdefault(invariant, (self.last, summary.text))
         self.tally.merge_into(self.last)
         self.tally.is_known |= any(view.knows for view in nodes.values())
         for happening in happenings:
@@ -399,6 +424,10 @@ class Recording:
                 }
                 if isinstance(happening, Heard):
                     self.unanswered[question] = False  # pending, and not lost
+                    self.exchanges[question] = Exchange(question, self.last)
+                else:
+                    asked = self.exchanges[question].asked
+                    self.exchanges[question] = Exchange(question, asked, self.last, happening.reply)
             case Crashed(node_id):
                 self.has_leader[node_id] = False
                 # The node's pending requests are lost.
@@ -406,9 +435,13 @@ class Recording:
             case _:
                 pass
 
-    def _node_views(self) -> dict[str, Any]:
-        look = view_of_log_node if self.is_log else view_of
-        return {name: look(server) for name, server in self.player.servers.items()}
+    def _node_views(self, before: Mapping[str, Any]) -> dict[str, Any]:
+        if isinstance(self.player, ExploredPlayer):
+            return {name: view_of_explored_node(node) for name, node in self.player.nodes.items()}
+        servers = self.player.servers.items()
+        if self.is_log:
+            return {name: view_of_log_node(server, before.get(name)) for name, server in servers}
+        return {name: view_of(server) for name, server in servers}
 
     def _max_merged_rank(self, happenings: Sequence[TraceEvent]) -> int:
         """Return the highest rank at which this step is merged into the previous beat.
@@ -437,7 +470,7 @@ class Recording:
             text = f"{earlier_losses + 1} messages are lost."
         # While time passes, messages to a crashed node are lost repeatedly.
         is_cut = (sender, recipient) in self.player.cut
-        is_expected = is_cut or not self.player.servers[recipient].is_up
+        is_expected = is_cut or not self.beats[-1].nodes[recipient].is_up
         shares_beat = earlier_losses > 0 or (self.has_time and is_expected)
         summary = Caption(text, rank=2)  # worth its own beat, unless it is merged here
         beat = self._add(line, summary, max_merged_rank=summary.rank if shares_beat else 0)
@@ -483,7 +516,9 @@ class Recording:
             return True
         new = _left(happenings) - self._newest.keys()
         is_answered = any(isinstance(e, Replied) for e in happenings)
-        return is_answered or not all(isinstance(e.message, CHATTER) for e in new)
+        arrivals = [e.envelope.message for e in happenings if isinstance(e, Arrived)]
+        refuses_read = any(isinstance(it, Confirm) for it in arrivals) and not _left(happenings)
+        return is_answered or refuses_read or not all(isinstance(e.message, CHATTER) for e in new)
 
     def _track_messages(self, happenings: Iterable[TraceEvent], at: int) -> None:
         """Record when each message is sent, delivered or lost."""
@@ -524,7 +559,7 @@ _sent = attrgetter("sent")
 CHECKPOINT_INTERVAL = 100
 """The minimum number of steps between checkpoints. Long runs use more."""
 
-CHATTER = (Heartbeat, HeartbeatAnswer, Confirm, Confirmed)
+CHATTER = (Heartbeat, HeartbeatAnswer)
 """Messages that are too frequent to show."""
 
 RECURRING = (commands.Deliver, Arrive, commands.TickNode, commands.Timer, commands.At)

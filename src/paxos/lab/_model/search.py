@@ -9,10 +9,12 @@ from typing import Any
 
 from paxos.errors import MisuseError
 from paxos.lab._model.recording import DRINKS, Recording
+from paxos.lab._text.captions import text_of_broken
 from paxos.proof.rules.rule import FoundBy
 from paxos.proof.rules.table import rule_of
 from paxos.proof.scenario import commands
-from paxos.proof.verify import Bounds, Counterexample, bounds_of
+from paxos.proof.scenario.trace import Broke
+from paxos.proof.verify import Bounds, bounds_of
 from paxos.proof.verify.counterexample import counterexample
 from paxos.proof.verify.decision_model import DecisionModel
 from paxos.proof.verify.explore import invariant_of
@@ -54,7 +56,13 @@ class FailureSearch:
         # `parts` is a generator that pauses after every `look_after` states.
         self._search = Search(table, look_after=STATES_PER_REQUEST)
         self._parts = self._search.parts()
+        self._before = run.text_until(at)
         self.is_over = False
+        self.start = at
+        """The beat after which the steps that were found begin."""
+        self.scenario = ""
+        self.violation = ""
+        """The shortest run that fails, and a sentence about it, if one was found."""
 
     @property
     def description(self) -> str:
@@ -71,11 +79,11 @@ class FailureSearch:
     def go_on(self) -> None:
         """Run one slice of the search."""
         self.is_over = next(self._parts, self) is self or self._search.progress.states > MAX_STATES
-
-    @property
-    def failure(self) -> Counterexample | None:
-        """The shortest run that fails, if one was found."""
-        return self._search.broken and counterexample(self._search, self._search.broken)
+        if self._search.broken is not None:
+            failure = counterexample(self._search, self._search.broken)
+            before = self._before if self.start else failure.opening
+            self.scenario = "\n".join(map(str, [before, *failure.commands]))
+            self.violation = text_of_broken(Broke(*failure.violation))
 
 
 def _bounds(run: Recording, steps: list[Any]) -> tuple[Bounds, str | None]:

@@ -17,9 +17,13 @@ from paxos.messages import NOTHING_ACCEPTED, Accept, Accepted, Identity, Prepare
 from paxos.proof.scenario.cluster import FIRST_INCARNATION
 from paxos.proof.scenario.diagram.chart import ballot_of
 from paxos.proof.scenario.trace import Left
+from paxos.proof.verify import log_bounds
 from paxos.quorum import Quorums
 
 T = TypeVar("T")
+
+FIRST_DISKS = (FIRST_INCARNATION, log_bounds.FIRST_INCARNATION)
+"""What the simulator and the explorer call a node's original disk."""
 
 
 class Candidate(NamedTuple):
@@ -73,6 +77,7 @@ class VoteCount:
         self.is_known = False
         """Whether a node has learned that something is chosen."""
 
+        self._quorums: dict[Candidate, Quorums] = {}
         self._values: dict[tuple[int, ProposalID], str] = {}
         """The proposed value, by slot and ballot."""
 
@@ -86,9 +91,21 @@ class VoteCount:
         """Return the quorums that decide in a slot."""
         return self.configurations[max(first for first in self.configurations if first <= slot)]
 
+    def quorums_of(self, candidate: Candidate) -> Quorums:
+        """Return the quorums of a candidate's slot, as they were when it was chosen.
+
+        They can change afterward only if a rule is removed.
+        """
+        return self._quorums.get(candidate) or self.quorums_at(candidate.slot)
+
+    def rivals_of(self, candidate: Candidate) -> list[Candidate]:
+        """Return the other values that a lower ballot has chosen in a candidate's slot."""
+        in_slot = [other for other in self.chosen if other.slot == candidate.slot]
+        return [it for it in in_slot if it.id < candidate.id and it.value != candidate.value]
+
     def voters_of(self, candidate: Candidate, at: int) -> list[str]:
         """Return the members that had voted for a candidate by the end of this beat, sorted."""
-        members = sorted(self.quorums_at(candidate.slot).members)
+        members = sorted(self.quorums_of(candidate).members)
         return [name for name in members if self.votes.get(Vote(candidate, name), at + 1) <= at]
 
     def count(self, events: Iterable[Any], disks: Mapping[str, Any], at: int) -> Choice | None:
@@ -126,7 +143,7 @@ class VoteCount:
         if proposed is not None:
             self.proposed.setdefault(proposed, at)
             self._values[proposed.slot, proposed.id] = proposed.value
-        if sender.incarnation != FIRST_INCARNATION:  # it has lost its disk, so it is no member
+        if sender.incarnation not in FIRST_DISKS:  # it has lost its disk, so it is no member
             return []
         match message:
             case Accepted(proposal):
@@ -146,6 +163,7 @@ class VoteCount:
             return None
         earlier = tuple(other.value for other in self.chosen if other.slot == candidate.slot)
         self.chosen[candidate] = at
+        self._quorums[candidate] = self.quorums_at(candidate.slot)
         return Choice(*vote, voters, earlier)
 
     def merge_into(self, at: int) -> None:

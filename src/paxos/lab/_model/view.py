@@ -4,6 +4,8 @@ from collections.abc import Iterable
 from typing import Any, NamedTuple
 
 from paxos.lab._text.log_words import say_entry, unpadded
+from paxos.log.log import Log
+from paxos.log.slots import LogState
 from paxos.messages import (
     NO_PROPOSAL,
     NO_VALUE,
@@ -16,6 +18,8 @@ from paxos.node import DurableState, Phase
 from paxos.proof.scenario.cluster import FIRST_INCARNATION, plain_node
 from paxos.proof.sim.log.nodes import service_of, store_of
 from paxos.proof.sim.server import Server
+from paxos.proof.verify.log_model import log_of
+from paxos.proof.verify.model import Down, Local
 
 
 class View(NamedTuple):
@@ -126,29 +130,42 @@ class LogView(NamedTuple):
         return self.below > 0
 
 
-def view_of_log_node(server: Server) -> LogView:
-    """Return the view of a log node."""
-    disk = server.acknowledged  # the latest state that is known to be durable
+def view_of_log_node(server: Server, before: LogView | None) -> LogView:
+    """Return the view of a log node. `before` is its previous view, if any."""
     service = service_of(server)
     if service is None:  # the node is down
-        votes_by_slot = enumerate(disk.votes, start=disk.first)
-        cells = _cells(votes_by_slot, disk.chosen_below)
-        return LogView(disk.promised, cells, below=disk.chosen_below)
-    log = service.node.log
-    # For each slot, the chosen proposal if the node knows it, or else its own vote.
-    proposals = [_if_any(node.learner.chosen) or node.acceptor.accepted for node in log.slots.nodes]
+        view = _view_of_disk(server.acknowledged)
+        if before is None or view.promised == NO_PROPOSAL:  # its disk is new
+            return view
+        # Its store is closed, so show the snapshot that it had.
+        end = before.snapshot_below
+        return view._replace(snapshot_below=end, below=max(view.below, end))
     snapshot = store_of(server).archive.store.snapshot
     stored_items = sorted(service.replica.machine.values.items())
-    return LogView(
-        promised=log.promised,
-        cells=_cells(enumerate(proposals, start=log.slots.first), log.chosen_below),
-        below=log.chosen_below,
-        is_up=True,
+    return _view_of_log(service.node.log)._replace(
         is_saving=server.is_saving,
         leads=service.node.heartbeats.leads,
-        ballot=log.ballot,
         holds=", ".join(f"{key} = {unpadded(str(value))}" for key, value in stored_items),
         snapshot_below=snapshot.chosen_below if snapshot else 0,
+    )
+
+
+def view_of_explored_node(node: Local) -> LogView:
+    """Return the view of a log node in the explorer."""
+    return _view_of_disk(node.durable) if isinstance(node, Down) else _view_of_log(log_of(node))
+
+
+def _view_of_disk(disk: LogState[Any]) -> LogView:
+    cells = _cells(enumerate(disk.votes, start=disk.first), disk.chosen_below)
+    return LogView(disk.promised, cells, below=disk.chosen_below)
+
+
+def _view_of_log(log: Log[Any]) -> LogView:
+    # For each slot, the chosen proposal if the node knows it, or else its own vote.
+    proposals = [_if_any(node.learner.chosen) or node.acceptor.accepted for node in log.slots.nodes]
+    cells = _cells(enumerate(proposals, start=log.slots.first), log.chosen_below)
+    return LogView(
+        log.promised, cells, log.chosen_below, is_up=True, leads=log.leads, ballot=log.ballot
     )
 
 

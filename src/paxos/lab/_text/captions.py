@@ -180,7 +180,8 @@ def text_of_broken(broke: Broke, *, is_log: bool = False) -> str:
     """Describe a violation. If its details quote raw bytes, state the invariant instead."""
     if is_log:
         is_readable = not re.search(r"\bb['\"]", broke.sentence)
-        return f"Violated: {f'{broke.sentence}.' if is_readable else ALWAYS[broke.invariant]}"
+        general = None if is_readable else ALWAYS.get(broke.invariant)
+        return f"Violated: {general or f'{broke.sentence}.'}"
     if broke.invariant == NO_CONFLICT.id:
         return f"{broke.sentence.split()[0]} halts: {TWO_VALUES}."
     if broke.invariant == DURABLE_FIRST.id:

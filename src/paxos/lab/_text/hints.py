@@ -13,7 +13,7 @@ from paxos.lab._model.ballot_status import (
     why_lost_by,
 )
 from paxos.lab._model.recording import Recording
-from paxos.lab._model.tally import enough, missing, proposal_in
+from paxos.lab._model.tally import enough, missing, proposal_in, up_to
 from paxos.lab._text.captions import names
 from paxos.lab._text.log_words import say_call
 from paxos.messages import NOTHING_ACCEPTED, Accept, Nack
@@ -66,7 +66,7 @@ def new_word(run: Recording, at: int) -> str:
     if at == 0:
         return ""
     if run.is_log:
-        return _promised_before(run, at)
+        return _same_members_again(run, at) or _promised_before(run, at)
     surprise_explainers = (
         _second_promise,
         _old_ballot,
@@ -92,6 +92,21 @@ def _explanations(run: Recording) -> dict[str, str]:
         first = next(iter(run.tally.ballots))
         words["asks"] += f" {first} is attempt {first.number}, started by {first.node_id}."
     return words
+
+
+def _same_members_again(run: Recording, at: int) -> str:
+    """Explain a membership change that no client has asked for, and that repeats the last one."""
+    changes = [it for it in up_to(at, run.tally.proposed) if it.value.startswith("members ")]
+    if len(changes) < 2 or any(it.asked == at for it in run.exchanges.values()):
+        return ""
+    earlier, change = changes[-2:]
+    is_repeat = change.value == earlier.value and change.slot > earlier.slot
+    if not is_repeat or run.tally.proposed[change] != at:
+        return ""
+    return (
+        f"Slot {change.slot} has the same members as slot {earlier.slot}. It adds the ID of each"
+        " disk, so that a member that loses its disk cannot vote again."
+    )
 
 
 def _promised_before(run: Recording, at: int) -> str:
@@ -189,7 +204,7 @@ def what_to_try(run: Recording, at: int) -> Child:
     if run.cluster.breaks and (has_violation or not run.own_code):
         return _without_a_rule(run)
     # The remaining hints follow a ballot that the reader drives: no timers, and the library's code.
-    if run.has_time or run.own_code or not run.tally.ballots:
+    if run.has_time or run.is_log or run.own_code or not run.tally.ballots:
         return None
     running_views = [view for view in run.beats[at].nodes.values() if view.is_up]
     all_know_decision = all(view.knows for view in running_views)
@@ -214,6 +229,8 @@ def what_to_try(run: Recording, at: int) -> Child:
 
 def after_a_loss(run: Recording) -> Child:
     """Return advice if the last step's ballot is waiting for replies that cannot arrive."""
+    if run.is_log:
+        return None if run.is_explored else _suggest_retry(run)
     if run.has_time or not run.tally.ballots:
         return None
     found = needs_of(run, run.last, current(run))
@@ -314,7 +331,7 @@ def _without_a_rule(run: Recording) -> Child:
     """Guide the reader from a removed rule to a violation, and then to the comparison."""
     what = "our code" if run.own_code else "the rule"
     again = button(f"See the same steps with {what}", "beside")
-    if run.own_code:
+    if run.own_code or run.is_explored:
         return again
     if rule_of(run.cluster.breaks).breaks == "agreement" and "agreement" not in run.broken:
         if run.broken:
@@ -327,22 +344,32 @@ def _without_a_rule(run: Recording) -> Child:
     return [done, again] if run.broken else None
 
 
+def _leader_of(run: Recording) -> str | None:
+    return next((name for name, view in run.beats[-1].nodes.items() if view.leads), None)
+
+
+def _suggest_retry(run: Recording) -> Child:
+    """Offer to repeat a request whose node crashed before it answered."""
+    lost_requests = [question for question, is_lost in run.unanswered.items() if is_lost]
+    leader = _leader_of(run)
+    if not lost_requests or leader is None:
+        return None
+    call = lost_requests[-1].call
+    request_words = " ".join(words_of_call(call))
+    retry_button = button(f"Let it ask {leader}", f"act ask {leader} {request_words}")
+    client = f"The client of \u201c{say_call(call)}\u201d"
+    return [f"{client} still has no answer, so it asks again. ", retry_button]
+
+
 def _suggest_log_step(run: Recording) -> Child:
     """Guide the reader from the first entry to a leader crash and a client retry."""
-    # A request is lost if its node crashed before it answered.
-    lost_requests = [question for question, is_lost in run.unanswered.items() if is_lost]
+    if run.is_explored:
+        return "Click a message to deliver it, or choose a step below the picture."
+    about_a_retry = _suggest_retry(run) or _written_twice(run)
+    if about_a_retry:
+        return about_a_retry
     nodes = run.beats[-1].nodes
-    leaders = [name for name, view in nodes.items() if view.is_up and view.leads]
-    leader = leaders[0] if leaders else None
-    if lost_requests and leader:
-        call = lost_requests[-1].call
-        request_words = " ".join(words_of_call(call))
-        retry_button = button(f"Let it ask {leader}", f"act ask {leader} {request_words}")
-        client = f"The client of \u201c{say_call(call)}\u201d"
-        return [f"{client} still has no answer, so it asks again. ", retry_button]
-    duplicate_explanation = _written_twice(run)
-    if duplicate_explanation:
-        return duplicate_explanation
+    leader = _leader_of(run)
 
     up_nodes = {name for name, view in nodes.items() if view.is_up}
     down_nodes = sorted({*run.visible_nodes} - up_nodes)

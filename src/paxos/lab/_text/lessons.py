@@ -8,6 +8,8 @@ import msgspec
 
 from paxos.codec.decoders import decode_toml
 from paxos.lab._model.recording import Recording
+from paxos.lab._text.log_words import say_reply
+from paxos.proof.sim.log.commands import words_of_call
 
 
 class Exercise(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -37,6 +39,15 @@ class Exercise(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     refutes: tuple[str, ...] = ()
     """The misconceptions that it addresses, by their IDs in `paxos.proof.rules.table.BELIEFS`."""
+
+    story: str = ""
+    """The story that shows the removed rule at work, and leads to this lesson."""
+
+    @property
+    def rule(self) -> str:
+        """The ID of the rule that it removes, or an empty string."""
+        _, _, rest = self.start.partition(" breaks=")
+        return rest.partition("\n")[0]
 
 
 class Course(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -99,13 +110,58 @@ def _b_votes(run: Recording) -> bool:
     return any("B" in run.tally.voters_of(c, run.last) for c in run.tally.chosen)
 
 
-def _c_decides_both(run: Recording) -> bool:
-    return {c.slot for c in run.tally.chosen if c.id.node_id == "C"} >= {0, 1}
+def _entries(run: Recording, slot: int) -> set[str]:
+    return {c.value for c in run.tally.chosen if c.slot == slot}
+
+
+def _fills_hole(run: Recording) -> bool:
+    return _entries(run, 0) == {"a no-op"} and _entries(run, 1) == {"milk = cold"}
+
+
+def _a_learns(run: Recording) -> bool:
+    return bool(_node(run, "A").is_up and _node(run, "A").knows)
+
+
+def _c_proposes_in_slot_1(run: Recording) -> bool:
+    return any(c.slot == 1 and c.id.node_id == "C" for c in run.tally.proposed)
+
+
+def _c_decides_only_slot_0(run: Recording) -> bool:
+    has_decided = any(c.id.node_id == "C" for c in run.tally.chosen)
+    return has_decided and not _c_proposes_in_slot_1(run)
+
+
+def _new_member_leads(run: Recording) -> bool:
+    start = max(run.tally.configurations)
+    return any(_node(run, name).leads for name in run.tally.quorums_at(start).members)
+
+
+def _reads_old_value(run: Recording) -> bool:
+    """Whether a read returned a value of a key after a newer one was acknowledged."""
+    writes: dict[str, list[tuple[int, str]]] = {}
+    for question, asked, answered, reply in run.exchanges.values():
+        if answered is None:
+            continue
+        answer = say_reply(question.call, reply)
+        match words_of_call(question.call):
+            case ["put", key, value] if answer == "done":
+                writes.setdefault(key, []).append((answered, value))
+            case ["get", key]:
+                values = ["nothing", *(it for at, it in sorted(writes.get(key, [])) if at < asked)]
+                if answer in values and answer != values[-1]:
+                    return True
+            case _:
+                pass
+    return False
+
+
+def _all_are_answered(run: Recording) -> bool:
+    return not run.unanswered
 
 
 CONDITIONS: dict[str, Callable[[Recording], object]] = {
     "a value is chosen": lambda run: run.tally.chosen,
-    **{f"{value} is chosen": _is_chosen(value) for value in ("tea", "coffee", "a no-op")},
+    **{f"{value} is chosen": _is_chosen(value) for value in ("tea", "coffee", "tea = hot")},
     "two values are chosen": lambda run: "agreement" in run.broken,
     "a ballot has two values": lambda run: "one-value-an-id" in run.broken,
     "all nodes learn": _all_learn,
@@ -116,11 +172,19 @@ CONDITIONS: dict[str, Callable[[Recording], object]] = {
     "a ballot waits for B": _waits_for_b,
     "A and B outbid each other": _is_duel,
     "B votes for the chosen value": _b_votes,
-    "slot 0 is chosen": lambda run: any(c.slot == 0 for c in run.tally.chosen),
     "two slots are chosen": lambda run: len({c.slot for c in run.tally.chosen}) >= 2,
-    "A learns slot 0": lambda run: _node(run, "A").is_up and _node(run, "A").below > 0,
-    "C learns slot 1": lambda run: _node(run, "C").below > 1,
-    "C decides two slots": _c_decides_both,
-    "B leads": lambda run: _node(run, "B").leads,
+    "a hole is filled": _fills_hole,
+    "A learns another entry": lambda run: _a_learns(run) and "tea = hot" not in _entries(run, 0),
+    "C decides only slot 0": _c_decides_only_slot_0,
+    "C proposes in slot 1": _c_proposes_in_slot_1,
+    "a new member leads": _new_member_leads,
+    "a slot is chosen twice": lambda run: any(map(run.tally.rivals_of, run.tally.chosen)),
+    "a chosen slot is reused": lambda run: any(map(run.tally.rivals_of, run.tally.proposed)),
+    "a read returns an old value": _reads_old_value,
+    "a request is applied twice": lambda run: "exactly-once" in run.broken,
+    "all clients have answers": _all_are_answered,
+    "A no longer leads": lambda run: not _node(run, "A").leads,
+    "a follower learns slot 0": lambda run: _node(run, "B").knows or _node(run, "C").knows,
+    "B learns slot 1": lambda run: _node(run, "B").below > 1,
 }
 """What a lesson can ask for. Each function returns a true value if the run has reached it."""

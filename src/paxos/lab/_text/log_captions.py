@@ -3,7 +3,10 @@
 from typing import Any
 
 from paxos.engine import rpc as calls
+from paxos.lab._model.explored import READ
+from paxos.lab._model.tally import Candidate, Choice, proposal_in
 from paxos.lab._text.captions import (
+    DETAIL,
     Caption,
     StepFacts,
     caption_of_fault,
@@ -11,22 +14,32 @@ from paxos.lab._text.captions import (
     names,
     text_of_broken,
 )
-from paxos.lab._text.log_words import say_call, say_entry, say_request
+from paxos.lab._text.log_words import say_call, say_entry, say_reply, say_request, says
 from paxos.log import messages as log
+from paxos.log.entries import NO_OP
 from paxos.log.events import EntryChosen, MembersChanged
 from paxos.messages import LeadershipAcquired, LeadershipLost, Nack
-from paxos.proof.scenario.trace import Crashed, Replied, Restarted, StayedDown
-from paxos.proof.sim.log.commands import Applied, CallNode, TookOn
-from paxos.proof.sim.log.key_value import decode_answer
-from paxos.state_machine.sessions import Verdict
+from paxos.proof.scenario.trace import (
+    Arrived,
+    Broke,
+    Crashed,
+    Heard,
+    Replied,
+    Restarted,
+    StayedDown,
+)
+from paxos.proof.sim.log.commands import Applied, TookOn
 
 PRECEDENCE: tuple[type[Any], ...] = (
     *(StayedDown, Restarted, Crashed, TookOn),
     *(LeadershipLost, LeadershipAcquired, MembersChanged, EntryChosen, Replied),
     *(log.PrepareFrom, log.PromiseFrom, log.AcceptIn, log.AcceptedIn, Nack),
-    *(log.ReadFrom, log.Learn, log.Decisions),
+    *(log.ReadFrom, log.Confirmed, log.Learn, log.Decisions),
+    *(calls.Offer, calls.Want, calls.Piece),
 )
 """The events and messages that a caption can be about, most important first."""
+
+MAX_NAMED_SLOTS = 2
 
 NOTABLE = 2
 """The `Caption.rank` of a step that is worth its own beat."""
@@ -37,13 +50,11 @@ DECISIVE = 3
 
 def log_caption(facts: StepFacts) -> Caption:
     """Describe the most important thing that happens in a step of a log."""
-    if (choice := facts.chosen) is not None:
-        _, value, slot = choice.candidate
-        outcome = "was chosen before, and keeps its entry" if choice.earlier else "is chosen"
-        text = f"{have(choice.voters)} voted. Slot {slot} {outcome}: {value}."
-        return Caption(text, DECISIVE, mark=f"votes for slot {slot}")
+    choice = facts.chosen
+    if choice is not None and (facts.broke is None or _other_entries(choice)):
+        return _chosen(choice)
     if facts.broke is not None:  # the step violates an invariant
-        return Caption(text_of_broken(facts.broke, is_log=True), DECISIVE, mark="breaks a rule")
+        return _violation(facts, facts.broke)
     for kind in PRECEDENCE:
         happening = facts.first(kind)  # the step's first event or message of this type
         if happening is None:
@@ -51,9 +62,77 @@ def log_caption(facts: StepFacts) -> Caption:
         caption = _event_caption(facts, happening) or _message_caption(facts, happening)
         if caption is not None:
             return caption
-    if isinstance(facts.command, CallNode):  # a client's request
-        return _request_caption(facts, facts.command.call)
-    return caption_of_fault(facts)
+    if heard := facts.first(Heard):  # a client's request
+        return _request_caption(facts, heard.question.call)
+    return _silent_arrival(facts) or caption_of_fault(facts)
+
+
+def _other_entries(choice: Choice) -> list[str]:
+    return [value for value in choice.earlier if value != choice.candidate.value]
+
+
+def _chosen(choice: Choice) -> Caption:
+    _, value, slot = choice.candidate
+    outcome = f"is chosen: {value}."
+    if others := _other_entries(choice):
+        outcome = f"is chosen twice: first {others[0]}, and now {value}!"
+    elif choice.earlier:
+        outcome = f"was chosen before, and keeps its entry: {value}."
+    text = f"{have(choice.voters)} voted. Slot {slot} {outcome}"
+    return Caption(text, DECISIVE, mark=f"votes for slot {slot}")
+
+
+def _proposals(facts: StepFacts) -> list[Candidate]:
+    """Return what the node proposes in this step, by slot."""
+    proposed = {proposal_in(envelope.message) for envelope in facts.left}
+    return sorted(filter(None, proposed), key=lambda candidate: candidate.slot)
+
+
+def _violation(facts: StepFacts, broke: Broke) -> Caption:
+    """Describe a violation by its harm, where the step shows one."""
+    node = facts.node_id
+    for candidate in _proposals(facts):
+        for rival in facts.run.tally.rivals_of(candidate):
+            action = f"{node} proposes {candidate.value} in slot {candidate.slot}"
+            text = f"{action}, although {rival.value} is chosen there!"
+            return Caption(text, DECISIVE, mark=f"reuses slot {candidate.slot}")
+    text = text_of_broken(broke, is_log=True)
+    replied = facts.first(Replied)
+    if broke.invariant == "exactly-once" and facts.first(Applied):
+        text = f"{node} applies one request twice. Its data is now: {facts.after[node].holds}."
+    elif broke.invariant == "reads-are-fresh" and replied:
+        text = f"{node} answers: {say_reply(replied.question.call, replied.reply)}. {text}"
+    return Caption(text, DECISIVE, mark="breaks a rule")
+
+
+def _recovery(facts: StepFacts) -> str:
+    """Say what a new leader does about the slots that it has found open."""
+    deeds = [
+        f"fills slot {slot} with a no-op"
+        if value == say_entry(NO_OP)
+        else f"proposes {value} again in slot {slot}"
+        for _, value, slot in _proposals(facts)
+    ]
+    if len(deeds) > MAX_NAMED_SLOTS:
+        return f" It proposes again in {len(deeds)} open slots."
+    return f" It {', and '.join(deeds)}." if deeds else ""
+
+
+def _silent_arrival(facts: StepFacts) -> Caption | None:
+    """Describe a message that gets no reply, if that matters."""
+    node = facts.node_id
+    arrived = facts.first(Arrived)
+    if arrived is None or arrived.envelope.sender.node_id == node:
+        return None
+    message = arrived.envelope.message
+    promised = facts.after[node].promised
+    if isinstance(message, log.Confirm) and promised > message.id:
+        text = f"{node} does not confirm ballot {message.id}: it has promised {promised}."
+        return Caption(text, NOTABLE, mark="refuses")
+    if facts.run.has_time:
+        return None
+    sender = arrived.envelope.sender.node_id
+    return Caption(f"{node} receives from {sender}: “{says(message)}”", DETAIL)
 
 
 def _event_caption(facts: StepFacts, event: Any) -> Caption | None:  # noqa: C901, PLR0912 - a match
@@ -81,7 +160,9 @@ def _event_caption(facts: StepFacts, event: Any) -> Caption | None:  # noqa: C90
         case LeadershipLost(_, reason):
             return Caption(f"{node} no longer leads: {reason}.", DECISIVE, mark="resigns")
         case LeadershipAcquired(id):
-            return Caption(f"{node} leads with ballot {id}.", DECISIVE, mark="leads")
+            return Caption(
+                f"{node} leads with ballot {id}.{_recovery(facts)}", DECISIVE, mark="leads"
+            )
         case MembersChanged(slot=slot, configuration=configuration):
             members = names([member.node_id for member in configuration.members])
             return Caption(
@@ -92,10 +173,9 @@ def _event_caption(facts: StepFacts, event: Any) -> Caption | None:  # noqa: C90
         case EntryChosen(slot, proposal):
             text = f"Now {node} knows slot {slot}: {say_entry(proposal.value)}"
             return Caption(text + _after_applying(facts), NOTABLE, mark="knows")
-        case Replied(reply=calls.Answered(outcome=outcome)):
-            answer = decode_answer(outcome.answer) if outcome.verdict is Verdict.ANSWERED else None
-            suffix = "" if answer is None else f": {answer}"
-            return Caption(f"{node} answers its client{suffix}.", NOTABLE, mark="answers")
+        case Replied(question, calls.Answered() | str() as reply):
+            text = f"{node} answers its client: {say_reply(question.call, reply)}."
+            return Caption(text, NOTABLE, mark="answers")
         case Replied(reply=calls.NotLeader(_, leader)):
             hint = f"ask {leader}" if leader else "nobody leads"
             return Caption(f"{node} tells its client: {hint}.", NOTABLE, mark="answers")
@@ -118,19 +198,17 @@ def _message_caption(facts: StepFacts, message: Any) -> Caption | None:
     match message:
         # If the node leads already, its `PrepareFrom` gets no caption.
         case log.PrepareFrom(id, slot) if not facts.before[node].leads:
-            subject = node if facts.run.has_leader.get(node) else f"{node} sees no leader. So it"
+            is_leaderless = facts.run.has_time and not facts.run.has_leader.get(node)
+            subject = f"{node} sees no leader. So it" if is_leaderless else node
             text = f"{subject} asks, for every slot from {slot} on: may I begin ballot {id}?"
             return Caption(text, NOTABLE, mark="asks")
-        case log.PromiseFrom(id, first_slot, _, _, accepted):
-            votes = [f"{say_entry(vote.value)} in slot {slot}" for slot, vote in accepted]
-            report = f", and reports its votes: {names(votes)}" if votes else ""
-            text = f"{node} says yes to ballot {id}, for every slot from {first_slot} on{report}."
-            return Caption(text, NOTABLE, mark="promises")
+        case log.PromiseFrom():
+            return _promises(facts, facts.first(log.PromiseFrom))
         case log.AcceptIn(slot, proposal):
             asks_for_votes = f"{node} asks for votes for slot {slot}"
             mark = f"proposes slot {slot}"
-            if isinstance(facts.command, CallNode):
-                request = say_request(facts.command.call)
+            if heard := facts.first(Heard):
+                request = say_request(heard.question.call)
                 return Caption(
                     f"A client asks {node}: {request} So {asks_for_votes}.", NOTABLE, mark=mark
                 )
@@ -145,6 +223,24 @@ def _message_caption(facts: StepFacts, message: Any) -> Caption | None:
             )
         case log.ReadFrom():
             return _allows_read(facts, message)
+        case log.Confirmed(id):
+            text = f"{node} confirms that it has promised nothing above {id}."
+            return Caption(text, NOTABLE, mark="confirms")
+        case _:
+            return _catch_up_caption(node, message)
+
+
+def _catch_up_caption(node: str, message: Any) -> Caption | None:
+    match message:
+        case calls.Offer(end):
+            text = f"{node} offers its snapshot of all slots below {end}."
+            return Caption(text, NOTABLE, mark="offers snapshot")
+        case calls.Want(end):
+            text = f"{node} asks for the snapshot of all slots below {end}."
+            return Caption(text, NOTABLE, mark="wants it")
+        case calls.Piece(end) if end:
+            text = f"{node} sends its snapshot of all slots below {end}."
+            return Caption(text, NOTABLE, mark="sends snapshot")
         case log.Learn(slot):
             text = f"{node} does not know slot {slot}, and asks for it."
             return Caption(text, NOTABLE, mark=f"lacks slot {slot}")
@@ -154,6 +250,19 @@ def _message_caption(facts: StepFacts, message: Any) -> Caption | None:
             )
         case _:
             return None
+
+
+def _promises(facts: StepFacts, promise: log.PromiseFrom[Any]) -> Caption:
+    """Describe the slots that a promise covers, and the votes that it reports."""
+    arrived = facts.first(Arrived)
+    request = arrived.envelope.message if arrived else None
+    scope = f"for every slot from {promise.slot} on"
+    if isinstance(request, log.PrepareFrom) and request.slot < promise.slot:
+        scope = f"but only from slot {promise.slot} on"
+    votes = [f"{say_entry(vote.value)} in slot {slot}" for slot, vote in promise.accepted]
+    report = f", and reports its votes: {names(votes)}" if votes else ""
+    text = f"{facts.node_id} says yes to ballot {promise.id}, {scope}{report}."
+    return Caption(text, NOTABLE, mark="promises")
 
 
 def _allows_read(facts: StepFacts, message: log.ReadFrom) -> Caption:
@@ -179,14 +288,14 @@ def _after_applying(facts: StepFacts) -> str:
     """Finish the sentence about a learned slot with what the node did next."""
     replied = facts.first(Replied)
     applied = facts.first(Applied)
-    answers = replied is not None and isinstance(replied.reply, calls.Answered)
+    answers = replied is not None and isinstance(replied.reply, calls.Answered | str)
     if applied is not None and applied.outcomes and all(o.repeated for o in applied.outcomes):
         so = "and only answers" if answers else "so nothing changes"
         return f". {facts.node_id} has done this before, {so}."
     return ", and answers its client." if answers else "."
 
 
-def _request_caption(facts: StepFacts, request: calls.LogCall) -> Caption:
+def _request_caption(facts: StepFacts, request: calls.LogCall | str) -> Caption:
     """Describe a client's request, and why it does not get a slot now."""
     node = facts.node_id
     view = facts.after[facts.node_id]
@@ -196,7 +305,7 @@ def _request_caption(facts: StepFacts, request: calls.LogCall) -> Caption:
     explanation = ""
     if replied is not None and isinstance(replied.reply, calls.Declined):
         explanation = f" {node} declines: {replied.reply.reason}."
-    elif request in _pending(facts):
+    elif request in _pending(facts) and not isinstance(request, str):
         explanation = " Another client has just asked for the same, so one slot is enough."
     elif facts.first(log.AskToRead):
         leader = facts.left[0].recipient  # `left` has the envelopes that the node sent
@@ -205,6 +314,8 @@ def _request_caption(facts: StepFacts, request: calls.LogCall) -> Caption:
         explanation = f" {node} first makes sure that it still leads."
     elif view.leads and open_slot_count >= facts.run.cluster.window:
         explanation = f" It waits: {open_slot_count} slots are open, and the pipeline is full."
+    elif view.leads and isinstance(request, str) and request != READ:
+        explanation = " It waits for a slot."
     return Caption(
         f"A client asks {node}: {say_request(request)}{explanation}", NOTABLE, mark="is asked"
     )

@@ -22,7 +22,9 @@ from paxos.messages import (
     Request,
 )
 from paxos.proof.sim.log.commands import words_of_call, words_of_request
+from paxos.proof.sim.log.key_value import decode_answer
 from paxos.proof.sim.log.narrator import text_of_entry
+from paxos.state_machine.sessions import Verdict
 
 LONGEST = 30
 """The maximum length of an entry in a caption."""
@@ -67,6 +69,8 @@ def say(words: Sequence[str]) -> str:
         if session != "()":
             number = f" (no. {sequence})"
     verb, *rest = map(unpadded, words)
+    if verb == "members":
+        rest = [member.partition(":")[0] for member in rest]  # without their disks
     if verb in ("object", "look"):
         text = OBJECT_CALLS.get(rest[0], rest[0].replace("_", " "))
     else:
@@ -74,15 +78,36 @@ def say(words: Sequence[str]) -> str:
     return text + number
 
 
-def say_call(call: calls.LogCall) -> str:
-    """Describe a client's call."""
-    return say(words_of_call(call))
+def say_call(call: calls.LogCall | str) -> str:
+    """Describe a client's call. In the explorer's runs, it is text already."""
+    return call if isinstance(call, str) else say(words_of_call(call))
 
 
-def say_request(call: calls.LogCall) -> str:
-    """Describe a client's call as a request that ends a sentence."""
+def say_reply(call: calls.LogCall | str, reply: calls.LogReply | str) -> str:
+    """Describe the reply to a call in a word or two."""
+    if isinstance(call, str) or isinstance(reply, str):
+        return str(reply)
     verb = words_of_call(call)[0]
-    wish = {"put": "write ", "cas": "write "}.get(verb, "") + _cut(say_call(call))
+    match reply:
+        case calls.Answered(_, outcome) if outcome.verdict is not Verdict.ANSWERED:
+            return outcome.verdict.name.lower().replace("_", " ")
+        case calls.Answered(_, outcome) if verb in ("get", "cas"):
+            answer = decode_answer(outcome.answer)
+            return "nothing" if answer is None else unpadded(str(answer))
+        case calls.Answered():
+            return "done"
+        case calls.NotLeader(_, leader):
+            return f"ask {leader}" if leader else "nobody leads"
+        case _:
+            return type(reply).__name__.lower()
+
+
+def say_request(call: calls.LogCall | str) -> str:
+    """Describe a client's call as a request that ends a sentence."""
+    verb = "" if isinstance(call, str) else words_of_call(call)[0]
+    wish = {"put": "write ", "cas": "write ", "members": "switch to "}.get(verb, "") + _cut(
+        say_call(call)
+    )
     return wish if wish.endswith("?") else f"{wish}."
 
 
@@ -98,7 +123,9 @@ def _cut(text: str) -> str:
     return text if len(text) <= LONGEST else f"{text[: LONGEST - 1].rstrip('.')}\u2026"
 
 
-def _say_encoded(data: bytes) -> str:
+def _say_encoded(data: bytes | str) -> str:
+    if isinstance(data, str):  # a command of the explorer
+        return data
     try:
         return say(words_of_request(data))
     except MalformedError:
@@ -134,6 +161,8 @@ def says(message: Any) -> str:  # noqa: C901, PLR0912 - one case for each messag
             slot, vote = votes[0]
             more = f" and {len(votes) - 1} more" if len(votes) > 1 else ""
             return f"Yes. Slot {slot}: {say_entry(vote.value)}{more}."
+        case log.PromiseFrom(slot=slot) if slot:
+            return f"Yes, from slot {slot} on: no votes."
         case log.PromiseFrom():
             return "Yes. I have no votes there."
         case log.AcceptIn(slot, proposal):
@@ -156,17 +185,17 @@ def says(message: Any) -> str:  # noqa: C901, PLR0912 - one case for each messag
         case log.ReadFrom(_, slot):  # the reader must know every slot below this one
             return f"Answer if you know slot {slot - 1}." if slot else "You may answer at once."
         case log.Confirm(id):
-            return f"Is {id} still the highest ballot that you know?"
+            return f"Is {id} still the highest?"
         case log.Confirmed(id):
             return f"Yes, {id} is still the highest."
         case calls.Offer(slot):
-            return f"I have the state below slot {slot}."
-        case calls.Want(slot):
-            return f"Send me the state below slot {slot}."
+            return f"I have a snapshot up to slot {slot - 1}."
+        case calls.Want():
+            return "Send me the snapshot."
         case calls.Piece(0):  # not part of a snapshot: rollback detection reports a position
             return "I have saved more."
         case calls.Piece(slot):
-            return f"Here is a part of the state below slot {slot}."
+            return f"Snapshot up to slot {slot - 1}."
         case _:
             return str(message)
 

@@ -19,8 +19,11 @@ FIRST: tuple[str, ...] = (
     "10-one-node-comes-to-lead",
     "log-two-writes-and-a-read",
     "log-a-hole-is-filled",
+    "log-a-read-while-leaders-change",
     "log-one-tea-is-paid-twice",
     "log-a-numbered-order-is-paid-once",
+    "log-a-member-is-replaced",
+    "log-a-snapshot-while-the-log-grows",
 )
 """The introductory stories, in order."""
 
@@ -62,7 +65,7 @@ def headline_of(run: Recording, at: int) -> str:
     if at:
         return run.beats[at].caption.text
     story = run.beats[0].story or ""
-    if run.cluster.breaks and not run.own_code and not is_simulated(run):
+    if run.cluster.breaks and not (run.own_code or run.is_explored or is_simulated(run)):
         outcome = WITHOUT_A_RULE[rule_of(run.cluster.breaks).breaks]
         if story.startswith(DROPPED):
             return f"Without this rule, {outcome}. Watch how." if outcome else "Watch what happens."

@@ -40,9 +40,11 @@ function fly(svg, arrow, path, end) {
   const [pill, label] = [add(packet, "rect"), add(packet, "text")];
   packet.classList.add("packet", ...[...arrow.classList].filter((name) => /^(b\d|lost)$/.test(name)));
   packet.ariaHidden = "true";
-  label.textContent = arrow.dataset.label;
-  const width = Math.max(30, label.getComputedTextLength() + 24);
-  Object.entries({ x: -width / 2, y: -15, width, height: 30, rx: 15 }).forEach((pair) => pill.setAttribute(...pair));
+  const isDot = svg.closest(".log-page") !== null; // a log's picture is too dense for text, so `.bubble` has it
+  label.textContent = isDot ? "" : arrow.dataset.label;
+  const height = isDot && !svg.matches(".ring") ? 12 : 30;
+  const width = isDot ? height : Math.max(height, label.getComputedTextLength() + 24);
+  Object.entries({ x: -width / 2, y: -height / 2, width, height, rx: 15 }).forEach((pair) => pill.setAttribute(...pair));
   packet.style.offsetPath = `path("${path}")`;
   packet.style.setProperty("--end", end);
   packet.addEventListener("animationend", ({ target }) => target === packet && packet.remove());

@@ -26,7 +26,7 @@ from paxos.proof.sim.player import Broken
 from paxos.proof.verify.counterexample import LogCounterexample, text_of_action
 from paxos.proof.verify.log_bounds import NOBODY, LogBounds, LogRules, parse_nodes
 from paxos.proof.verify.log_node_model import model_of
-from paxos.proof.verify.model import Action
+from paxos.proof.verify.model import Action, Local
 from paxos.proof.verify.table import StepResult, Table
 from paxos.proof.verify.verdicts import DECIDES, NO_ERROR, Violation
 
@@ -45,32 +45,59 @@ class LogReplay:
         self._opening = next(line for block in blocks for line in block.commands)
         self._table = numbered(self._opening, _table_of)
         self._state = numbered(self._opening, lambda _: self._table.start())
-        self._hung = set[str]()
+        self.hung = frozenset[str]()
+        """The nodes whose next persist does not complete at once."""
         self.commands: list[Action] = []
         self.broken: list[Broken] = []
         self.text = render(rewrite(blocks, self._play))
         """The scenario with the output of each step: new messages, and violations."""
 
-    def _play(self, line: Line) -> list[str]:
-        table = self._table
-        if line == self._opening:
-            return [f"{', '.join(table.encoding.node_ids)} are up"]
-        verb, _, node_id = line.text.partition(" ")
-        if verb == "hang" and node_id in table.encoding.node_ids:
-            self._hung.add(node_id)
+    def __copy__(self) -> "LogReplay":
+        """Return an independent replay. The table is only a cache, so it is shared."""
+        copied = object.__new__(LogReplay)
+        vars(copied).update(vars(self), commands=self.commands.copy(), broken=self.broken.copy())
+        return copied
+
+    @property
+    def bounds(self) -> LogBounds:
+        """The bounds in the first line."""
+        bounds: LogBounds = self._table.model.bounds
+        return bounds
+
+    @property
+    def nodes(self) -> dict[str, Local]:
+        """The state of each node."""
+        encoding = self._table.encoding
+        return {name: encoding.local(self._state, at) for at, name in enumerate(encoding.node_ids)}
+
+    @property
+    def possible_steps(self) -> dict[str, Action]:
+        """The steps that can follow, by their lines."""
+        return _possible_steps(self._table, self._state)
+
+    def perform(self, line: str) -> list[str]:
+        """Play one more line, and return its output."""
+        verb, _, node_id = line.partition(" ")
+        if verb == "hang" and node_id in self.bounds.node_ids:
+            self.hung |= {node_id}
             return []
-        possible = _possible_steps(table, self._state)
-        if line.text not in possible:
+        possible = self.possible_steps
+        if line not in possible:
             listed = "\n  ".join(possible)
-            raise MisuseError(f"{line.text!r} cannot happen now. These steps can:\n  {listed}")
-        return self._perform(possible[line.text])
+            raise MisuseError(f"{line!r} cannot happen now. These steps can:\n  {listed}")
+        return self._perform(possible[line])
+
+    def _play(self, line: Line) -> list[str]:
+        if line == self._opening:
+            return [f"{', '.join(self.bounds.node_ids)} are up"]
+        return self.perform(line.text)
 
     def _perform(self, action: Action) -> list[str]:
         table = self._table
         node_id = table.model.node_of(action)
         before = self._state
-        self._state, result = table.apply(before, action, at_once=node_id not in self._hung)
-        self._hung.discard(node_id)
+        self._state, result = table.apply(before, action, at_once=node_id not in self.hung)
+        self.hung -= {node_id}
         output = sorted(map(text_of_action, table.encoding.sent(result.sent & ~before)))
         if violation := _violation(table, before, result, self._state):
             self.broken.append(Broken(*violation, step=len(self.commands)))

@@ -27,10 +27,18 @@ HEAD = 30
 FOOT = 30
 """The height in pixels of the phase labels above the nodes, and of the milestones below them."""
 
+CLIENTS = "all clients"
+"""The name of the line below the nodes, which the clients of a log share. It is not a node ID."""
+
+_CLIENT_ROW = 38
+_CLIENT_LINE = 9
+_CLIENT_NAME_WIDTH = 44
+"""The height of that row, the position of the line in it, and the room for its name (pixels)."""
+
 PHASES = {"Prepare": 1, "Promise": 1, "Accept": 2, "Accepted": 2}
 FAULTS = ("crash", "restart", "trouble")
 
-IMPORTANT = (*FAULTS, "vote")
+IMPORTANT = (*FAULTS, "vote", "client")
 GLYPHS = {"knows": "M-4 0l3 3 5-6", "crash": "M-3-3l6 6m0-6l-6 6", "restart": "M-4 2l4-5 4 5"}
 DISK = "M14-5a5 2.2 0 0 0 10 0a5 2.2 0 0 0-10 0v9a5 2.2 0 0 0 10 0v-9"
 LEGEND = (
@@ -136,11 +144,13 @@ class Picture:
     milestones: list[Milestone] = field(default_factory=list[Milestone])
 
     outages: list[Outage] = field(default_factory=list[Outage])
+    has_clients: bool = False
 
     @property
     def height(self) -> int:
         """The height in pixels."""
-        return HEAD + len(self.node_ids) * self.row + FOOT
+        clients = _CLIENT_ROW if self.has_clients else 0
+        return HEAD + len(self.node_ids) * self.row + clients + FOOT
 
     def inline(self) -> str:
         """Return an `svg` element for a page that links to `picture.css`."""
@@ -183,6 +193,8 @@ class _Drawing:
         """The radius of the circle around a node's name."""
 
         self.left = 2 * self.badge + 10
+        if picture.has_clients:
+            self.left = max(self.left, _CLIENT_NAME_WIDTH + 6)
         room = picture.width - self.left - 1.5 * picture.font
         self.compressed = room / 5 if picture.first > 1 else 0
         self.pitch = (room - self.compressed) / max(1, picture.steps - picture.first + 1)
@@ -191,6 +203,7 @@ class _Drawing:
         self.is_dense = self.pitch < picture.font
         self.radius = max(4, min(picture.font * 0.62, self.pitch * 0.45))
         self.y = {name: HEAD + (i + 0.5) * picture.row for i, name in enumerate(picture.node_ids)}
+        self.y[CLIENTS] = HEAD + len(picture.node_ids) * picture.row + _CLIENT_LINE
 
     def x(self, step: float) -> float:
         edge = self.picture.first - 0.5
@@ -221,7 +234,13 @@ class _Drawing:
     def _lanes(self) -> Iterator[str]:
         """Draw each node's name and line. The line is dotted while the node is down."""
         picture = self.picture
-        for name, y in self.y.items():
+        if picture.has_clients:
+            y = self.y[CLIENTS]
+            line = f'<path d="M{_CLIENT_NAME_WIDTH} {y:g}H{picture.width}"/>'
+            text = _text("clients", _CLIENT_NAME_WIDTH / 2 - 1, y + 4, size=12)
+            yield self._group("clients", "clients", _NO_STEP, line + text)
+        for name in picture.node_ids:
+            y = self.y[name]
             x = self.badge + 2  # `badge` is the radius of the circle around the name
             label = shortened(name, 2 * self.badge, picture.font)
             line = f'<path class="life" d="M{x} {y:g}H{picture.width}"/>'
@@ -350,7 +369,12 @@ class _Drawing:
         control_x = (start_x + end_x) / 2
         control_y = (start_y + end_y) / 2
         crosses_a_lane = rows_spanned > 1.5  # another node lies between the two
-        if crosses_a_lane and arrow.fate == "arrived":
+        if CLIENTS in (arrow.sender, arrow.recipient):
+            # A request bends left and its answer right, since both may be in one step.
+            control_x += math.copysign(
+                min(self.pitch / 3, _MAX_BEND * rows_spanned), end_y - start_y
+            )
+        elif crosses_a_lane and arrow.fate == "arrived":
             # Bend around the dots of other nodes, by at most a third of a step's width.
             control_x += min(self.pitch / 3, _MAX_BEND)
 
@@ -379,6 +403,8 @@ class _Drawing:
         markup = _tooltip(f"{arrow.sender} \u2192 {arrow.recipient}: {arrow.label} ({arrow.fate})")
         markup += f'<path class="shaft" d="{shaft}"/><path class="tip" d="{tip}"/>'
         color = self._color(ballot_of(arrow.message))
+        if CLIENTS in (arrow.sender, arrow.recipient):
+            color = "client"
         density = " dense" if self.is_dense else ""
         return self._group(
             key=f"{arrow.fate}-{arrow.key}",

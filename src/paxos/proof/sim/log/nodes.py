@@ -31,6 +31,7 @@ from paxos.engine.rollback_detection import PeerDisks, encode_position
 from paxos.engine.thrifty import Thrifty
 from paxos.immutable import Immutable
 from paxos.log.entries import Configurations, Entry, Limits
+from paxos.log.log import Log
 from paxos.log.log_node import LogNode
 from paxos.log.proposer import LogProposer
 from paxos.log.slots import LogState
@@ -386,6 +387,9 @@ class LogMemory:
             self.identity, store.state, limits=limits, timing=cluster.timing, now=now,
             lease=cluster.terms,
         )  # fmt: skip
+        if breakage.has_own(Log):  # a user's class may override `recover`
+            log = breakage.part(Log[bytes]).recover(self.identity, store.state, limits)
+            node = replace(node, log=log)
         if not cluster.serial_changes:
             breakage = _with_pipelined_changes(breakage)
         # Unless the cluster is adaptive, timeouts and admission ignore the measured delays.
