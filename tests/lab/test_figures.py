@@ -30,7 +30,7 @@ FIGURES = {
         "If a crash erases a promise, two values are chosen",
         7,
     ),
-    "your-own-network": ("06-a-late-accept-changes-nothing", "A late message changes nothing", 6),
+    "your-own-loop": ("06-a-late-accept-changes-nothing", "A late message changes nothing", 6),
     "a-log": ("log-a-hole-is-filled", "A new leader fills a hole in the log", 21),
 }
 """For each page: the scenario and the title of its figure, and its lesson."""
