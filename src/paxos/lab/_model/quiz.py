@@ -26,6 +26,7 @@ from paxos.proof.rules.mutants import MUTANTS
 from paxos.proof.rules.table import CHAPTERS, rule_of
 from paxos.proof.scenario.commands import Deliver, parse
 from paxos.proof.scenario.diagram.chart import ballot_of
+from paxos.proof.sim.player import Player
 
 ROLE_RULES = [rule.id for _, rules in CHAPTERS[:3] for rule in rules if rule.classes]
 """The rules of acceptors, proposers and learners."""
@@ -42,7 +43,9 @@ def possible_answers(run: Recording, line: str) -> dict[str, str]:
     The right answer maps to an empty string. The result is empty if there is nothing to guess.
     """
     command = parse(line)
-    if not isinstance(command, Deliver) or run.has_time or run.cluster.breaks:
+    if not isinstance(command, Deliver) or not isinstance(run.player, Player):
+        return {}
+    if run.has_time or run.cluster.breaks:
         return {}
     envelope = command.envelope
     process = run.player.servers[envelope.recipient].process

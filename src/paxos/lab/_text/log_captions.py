@@ -173,7 +173,8 @@ def _event_caption(facts: StepFacts, event: Any) -> Caption | None:  # noqa: C90
         case EntryChosen(slot, proposal):
             text = f"Now {node} knows slot {slot}: {say_entry(proposal.value)}"
             return Caption(text + _after_applying(facts), NOTABLE, mark="knows")
-        case Replied(question, calls.Answered() | str() as reply):
+        case Replied(reply=calls.Answered() | str() as reply):
+            question = facts.first(Replied).question
             text = f"{node} answers its client: {say_reply(question.call, reply)}."
             return Caption(text, NOTABLE, mark="answers")
         case Replied(reply=calls.NotLeader(_, leader)):
