@@ -36,11 +36,11 @@ INVARIANT_LABELS = {
 
 LOG_INVARIANT_LABELS = {
     "one-value-a-slot": "One entry per slot",
-    "one-value-an-id": "One entry per slot and ballot",
+    "one-value-an-id": "Only safe entries are proposed",
     "promise-kept": "Promises are kept",
     "in-order": "No slot is skipped",
     "same-state": "Equal logs, equal data",
-    "nothing-lost": "Acknowledged writes survive",
+    "nothing-lost": "Disks keep what was saved",
     "reads-are-fresh": "Reads are fresh",
 }
 
