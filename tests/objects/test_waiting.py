@@ -257,6 +257,22 @@ async def test_one_deadline_covers_all_requests_of_a_call(name, latency):
 
 
 @in_virtual_time
+async def test_closing_a_client_does_not_extend_the_deadline_of_a_batch():
+    async with one_node() as local, local.connect("worker") as worker:
+        jobs = worker.queue[int]("jobs")
+        await asyncio.gather(jobs.put(1), jobs.put(2))
+        await jobs.receive()  # the next call starts with a batch
+        local.cut("worker")
+        started = local.now
+        (receiving,) = await idle([jobs.receive(timeout=0)])
+        closing = asyncio.create_task(worker.close())
+        with pytest.raises(MisuseError):
+            await receiving
+        assert local.now - started < 1.01
+        await closing
+
+
+@in_virtual_time
 async def test_a_receiver_that_lost_a_race_stops_renewing_its_lease():
     async with one_node() as local:
         jobs = local.queue[int]("jobs")

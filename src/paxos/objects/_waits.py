@@ -89,10 +89,10 @@ class Waits:
         """Return the semaphore at which the receivers of these queues take turns."""
         return self._receivers.setdefault(queues, Turns(MAX_RECEIVERS))
 
-    async def in_turn(self, read: Callable[..., Awaitable[R]], argument: object) -> R:
+    async def in_turn(self, read: Callable[[], Awaitable[R]]) -> R:
         """Run a read with which a wait starts."""
         async with self._reads:
-            return await read(argument)
+            return await read()
 
     async def poll_query(
         self,
@@ -105,7 +105,7 @@ class Waits:
         self._poller.check_open()
         if known is not None and check_seconds(timeout) != 0:
             return await self._poller.queries.result((key, known), partial(ask, known))
-        result = await self.in_turn(ask, None)
+        result = await self.in_turn(partial(ask, None))
         if result == known:
             raise no_change(0)
         return result

@@ -4,6 +4,7 @@ import asyncio
 import logging
 from collections.abc import AsyncGenerator, Callable, Iterable
 from contextlib import aclosing
+from functools import partial
 from typing import Any, ClassVar, Final, TypeVar, cast, get_args
 
 from paxos._legacy.exports import old_exports
@@ -203,7 +204,7 @@ class SharedObject(Named):
         while True:
             try:
                 if isinstance(step, Call):
-                    result = await self._cluster.waits.in_turn(perform, step)
+                    result = await self._cluster.waits.in_turn(partial(perform, step))
                 else:
                     result = await perform(step)
             except FaultError as error:

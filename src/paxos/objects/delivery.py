@@ -447,16 +447,19 @@ class Receiver(Generic[V]):
                 else:
                     wake_at = min(wake_at, consumer.resume_at)
             call = Objects.ready_queues.call([(queue.name, queue.kind) for queue in active])
-            read = partial(self._cluster.waits.in_turn, self._cluster.read, call)
-            ready_indexes = await _read_with_retries(
-                self._deadline, self._cluster, read, self._names()
-            )
+            ready_indexes = await self._read(call)
             if ready_indexes or now() >= self._deadline:
                 break
             ready_indexes = await self._poll(call, wake_at)
             if ready_indexes:
                 break
         return [active[index] for index in ready_indexes]
+
+    async def _read(self, call: Call[list[int]]) -> list[int]:
+        async def read() -> list[int]:
+            return await self._cluster.waits.in_turn(partial(self._cluster.read, call))
+
+        return await _read_with_retries(self._deadline, self._cluster, read, self._names())
 
     async def _poll(self, call: Call[list[int]], until: float) -> list[int]:
         """Wait until a queue has items. Return an empty list at `until`, or after a fault."""

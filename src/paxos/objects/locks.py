@@ -283,14 +283,15 @@ class Locks(Holds, OldItemMethods, OldLocksMethods):
             await capacity.acquire()  # returns at once
             reserved += 1
         batch.limit = reserved
+        give_up_at = deadline_after(timeout) + CONFIRM_TIMEOUT
         try:
-            await self._wait_for_batch(batch, timeout, description)
+            await self._wait_for_batch(batch, give_up_at, description)
             reserved -= len(batch.granted)
         except BaseException as error:
             refunded = self._lease_client.cancel(batch)
             self.lease.step()
             if refunded and not isinstance(error, UnavailableError):
-                await self._wait_for_release(refunded[0], RELEASE_TIMEOUT)
+                await self._wait_for_release(refunded[0], RELEASE_TIMEOUT, give_up_at)
             raise
         finally:
             for _ in range(reserved):
@@ -308,11 +309,8 @@ class Locks(Holds, OldItemMethods, OldLocksMethods):
             items.append(TakenItem(taken.item, attempt, hold))
         return items
 
-    async def _wait_for_batch(
-        self, batch: BatchRequest, timeout: float | None, description: str
-    ) -> None:
+    async def _wait_for_batch(self, batch: BatchRequest, deadline: float, description: str) -> None:
         answered: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        deadline = deadline_after(timeout) + CONFIRM_TIMEOUT
         self._batches[batch] = answered
         self._lease_client.take_many(batch)
         try:
