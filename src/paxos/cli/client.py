@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, S
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
+from itertools import combinations
 from typing import TypeVar
 
 from paxos.cli.key_values import KeyValues, all_keys
@@ -30,6 +31,9 @@ from paxos.cli.status import (
     with_node_ids,
 )
 from paxos.cli.values import utf8, value_of
+from paxos.engine._affiliation import Affiliation
+from paxos.engine._peer_rules import Pair, Relation, relation_of
+from paxos.engine.succession import PeerStatus
 from paxos.errors import FaultError, MisuseError, PaxosError
 from paxos.log.entries import Member
 from paxos.messages import ProposalID
@@ -273,7 +277,7 @@ async def change_members(
     now = asyncio.get_running_loop().time
     deadline = now() + seconds
     status_timeout = min(CONNECT_TIMEOUT, seconds / 3)  # for nodes that may be down
-    newest, cluster_ids = await _survey(cluster, status_timeout)
+    newest, affiliations = await _survey(cluster, status_timeout)
     current = tuple(Member(*fields) for fields in newest.members)
     current_ids = {member.node_id for member in current}
     is_repeated = bool(add) and await _have_joined(add, current, cluster, status_timeout)
@@ -293,7 +297,7 @@ async def change_members(
     new_members = await _with_incarnations(cluster, wanted, current_ids, status_timeout)
     added = [member for member in new_members if member.node_id not in current_ids]
     running = [Address.parse(member.address) for member in added if member.incarnation]
-    _require_one_cluster(cluster_ids | await _cluster_ids(cluster, running, status_timeout))
+    _require_one_cluster(affiliations | await _affiliations(cluster, running, status_timeout))
     responsive_id = newest.node_id if newest.node_id in cluster.addresses else None
     async with LogClient(cluster, node_id=responsive_id) as log_client:
         request = partial(
@@ -346,8 +350,8 @@ async def _retry_change(
         await asyncio.sleep(RETRY_DELAY)
 
 
-async def _survey(cluster: Cluster, seconds: float) -> tuple[LogStatus, dict[str, str]]:
-    """Return the status of the most up-to-date node that replies, and the `_cluster_ids`."""
+async def _survey(cluster: Cluster, seconds: float) -> tuple[LogStatus, dict[str, Affiliation]]:
+    """Return the status of the most up-to-date node that replies, and the `_affiliations`."""
     statuses = await statuses_of(cluster, cluster.addresses, seconds)
     newest = await find_newest(cluster, statuses, seconds)
     if newest is None:
@@ -357,36 +361,44 @@ async def _survey(cluster: Cluster, seconds: float) -> tuple[LogStatus, dict[str
         for node_id, status in statuses.items()
         if not isinstance(status, NoStatus) or status.is_replaced
     ]
-    cluster_ids = await _cluster_ids(cluster, answering, seconds)
-    _require_one_cluster(cluster_ids)
-    return newest, cluster_ids
+    affiliations = await _affiliations(cluster, answering, seconds)
+    _require_one_cluster(affiliations)
+    return newest, affiliations
 
 
-async def _cluster_ids(
+async def _affiliations(
     cluster: Cluster, addresses: Iterable[Address], seconds: float
-) -> dict[str, str]:
-    """Return the cluster ID at each of these addresses, where it is known."""
+) -> dict[str, Affiliation]:
+    """Return what the node at each of these addresses knows about its cluster, if it answers."""
     unnamed = replace(cluster, addresses={str(address): address for address in addresses})
 
-    async def ask(address: str) -> str:
+    async def ask(address: str) -> Affiliation | None:
         with suppress(PaxosError):
             async with LogClient(unnamed, node_id=address, pinned=True) as node:
                 info = await node.node_info(timeout=seconds)
-                return info.cluster_id
-        return ""
+                status = await node.status(timeout=seconds)
+                return Affiliation.from_status(PeerStatus(info.cluster_id, status), cluster.name)
+        return None
 
     found = await ask_each(unnamed.addresses, ask)
-    return {address: cluster_id for address, cluster_id in found.items() if cluster_id}
+    return {address: node for address, node in found.items() if node is not None}
 
 
-def _require_one_cluster(cluster_ids: Mapping[str, str]) -> None:
+def _require_one_cluster(nodes: Mapping[str, Affiliation]) -> None:
     """Refuse to guess which cluster is meant: the longest log may be that of the other one."""
-    if len(set(cluster_ids.values())) > 1:
-        found = ", ".join(f"{address} has {each}" for address, each in cluster_ids.items())
-        raise FaultError(
-            f"the cluster IDs differ ({found}): stop the nodes that belong to another cluster, or "
-            "remove their addresses from your settings. Nothing was changed"
-        )
+    remedy = (
+        "stop the nodes that belong to another cluster, or remove their addresses from your "
+        "settings. Nothing was changed"
+    )
+    ids = {address: node.cluster_id for address, node in nodes.items() if node.cluster_id}
+    if len(set(ids.values())) > 1:
+        found = ", ".join(f"{address} has {each}" for address, each in ids.items())
+        raise FaultError(f"the cluster IDs differ ({found}): {remedy}")
+    # Restored clusters derive their IDs from the name, and a new cluster has none yet.
+    bound = [address for address, node in nodes.items() if node.is_bound]
+    for one, other in combinations(bound, 2):
+        if relation_of(Pair(nodes[one], nodes[other])) is Relation.FOREIGN:
+            raise FaultError(f"{one} and {other} have no member in common: {remedy}")
 
 
 async def _have_joined(
