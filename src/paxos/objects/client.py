@@ -15,10 +15,12 @@ from msgspec.msgpack import encode
 from paxos import runtime
 from paxos._legacy.exports import old_exports
 from paxos._legacy.names import compatible
+from paxos.engine.operations import Priority
 from paxos.errors import FaultError, MisuseError, PaxosError
 from paxos.heartbeat import NEVER
 from paxos.objects._deadlines import CONFIRM_TIMEOUT, now, shared_timeout, time_for_request
 from paxos.objects._names import stored_text
+from paxos.objects._reserve import submit_to_reserve
 from paxos.objects._waits import Waits
 from paxos.objects.combined import MARK, EmptyMachine
 from paxos.objects.contexts import timed
@@ -30,7 +32,7 @@ from paxos.objects.machine import Objects
 from paxos.objects.records import Claim, RawChange, Watched
 from paxos.objects.watch import ChangePoller
 from paxos.runtime.cluster_file import LARGEST_COMMAND_BYTES, Cluster
-from paxos.runtime.errors import RefusedError, UnreachableError
+from paxos.runtime.errors import ClusterFullError, RefusedError, UnreachableError
 from paxos.runtime.log_client import DEFAULT_TIMEOUT, LogClient, UnknownOutcomeError, watch_query
 from paxos.state_machine._typed.versions import version_of, version_text
 from paxos.state_machine.application import Call, MalformedCommandError, UnknownCommandError
@@ -77,6 +79,7 @@ class ObjectClient:
         """
         self._settings = settings
         self._session_ttl = session_ttl
+        self._uses_reserve = False
         self.timeout = DEFAULT_TIMEOUT if timeout is None else timeout or CONFIRM_TIMEOUT
         self._attach(client, server)
         self._awaits_leader = server is not None and timeout is None
@@ -177,6 +180,14 @@ class ObjectClient:
 
         return timed(watch_query(call, poll), timeout)
 
+    def use_reserve(self) -> None:
+        """Let this client write to a full cluster, as a worker must to finish its jobs.
+
+        Its writes may then exceed the memory limit by a sixteenth. Beyond that, they wait for
+        room, regardless of their timeout, and never raise `ClusterFullError`.
+        """
+        self._uses_reserve = True
+
     async def change(
         self,
         call: Call[R],
@@ -202,15 +213,25 @@ class ObjectClient:
             timeout = await self.call_timeout()
         deadline = now() + timeout
         try:
-            answer = await self.client.submit(payload, timeout, priority)
+            answer = await self._submit(payload, timeout, priority)
         except UnknownCommandError:
             # Activate the newest version of this command, but at least version 2, and resend it.
             command = getattr(Objects, call.name)
             await self._activate_objects(max(command.newest, 2), deadline)
-            answer = await self.client.submit(payload, time_for_request(deadline), priority)
+            answer = await self._submit(payload, time_for_request(deadline), priority)
         if holding is not None:
             answer = guarded.decode(answer)  # the guard returns the encoded result of `call`
         return call.decode(answer)
+
+    async def _submit(
+        self, command: bytes, timeout: float, priority: Priority = Priority.NORMAL
+    ) -> bytes:
+        try:
+            return await self.client.submit(command, timeout, priority)
+        except ClusterFullError:
+            if not self._uses_reserve:
+                raise
+        return await submit_to_reserve(self.client, command, self.timeout)
 
     async def overwrite(
         self,
@@ -273,7 +294,7 @@ class ObjectClient:
         while overwrite.leases:
             leased = self.marked(Objects.while_leased.call(overwrite.leases, guarded.payload))
             try:
-                answer = leased.decode(await self.client.submit(leased.payload, time_left()))
+                answer = leased.decode(await self._submit(leased.payload, time_left()))
             except UnknownCommandError:  # before version 5, every write makes a key permanent
                 break
             if isinstance(answer, bytes):
