@@ -1,1 +1,4 @@
-"""The base classes of `paxos.objects.machine.Objects`. Each adds one feature to `store`."""
+"""The state of `paxos.objects.machine.Objects`, and its methods by subject.
+
+These modules do not import future annotations, because evaluating strings slows the import.
+"""

@@ -1,6 +1,6 @@
 """Moves queue items in batches of bounded size: to a worker, and back when its lease ends."""
 
-from collections import deque  # no future annotations: evaluating strings slows the import
+from collections import deque
 from itertools import islice
 from typing import ClassVar, Final
 

@@ -1,6 +1,6 @@
 """Keys with a time to live (TTL). Durations are in milliseconds."""
 
-from typing import Final  # no future annotations: evaluating strings slows the import
+from typing import Final
 
 from msgspec.msgpack import decode, encode
 

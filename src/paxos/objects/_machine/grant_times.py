@@ -3,7 +3,7 @@
 Tokens only increase. So it is enough that each tick records the latest one.
 """
 
-from bisect import bisect_left  # no future annotations: evaluating strings slows the import
+from bisect import bisect_left
 from itertools import pairwise
 from typing import Annotated, Final
 

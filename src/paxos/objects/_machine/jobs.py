@@ -4,7 +4,7 @@ An item is in exactly one place: ready in `Stored.entries`, waiting for a timer 
 or taken in `LockLease.taken`. Its attempt count moves with it.
 """
 
-from typing import Final  # no future annotations: evaluating strings slows the import
+from typing import Final
 
 from msgspec.structs import replace
 

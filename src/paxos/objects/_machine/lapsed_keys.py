@@ -8,7 +8,7 @@ A write that keeps a TTL also keeps a key ephemeral. The owner may not know the 
 *rewritten* key, so the log remembers that too, and restores it instead of the owner's.
 """
 
-from typing import Annotated, ClassVar, Final  # no future annotations: strings slow the import
+from typing import Annotated, ClassVar, Final
 
 from paxos.objects._machine.store import digest_of
 from paxos.objects._machine.timers import KEY, LEASE, Timer, TimerStore

@@ -1,6 +1,6 @@
 """Leases and everything that depends on them: locks, taken queue items and ephemeral keys."""
 
-from bisect import bisect, bisect_left  # no future annotations: evaluating strings slows the import
+from bisect import bisect, bisect_left
 from collections.abc import Iterator
 from itertools import islice
 from operator import attrgetter

@@ -1,6 +1,5 @@
 """Records which process holds each lock. This is for operators, and never affects locking."""
 
-# No future annotations: evaluating strings slows the import.
 from paxos.objects._machine.leases import QUEUE, LeaseStore
 from paxos.objects._machine.store import query_since, size_of
 from paxos.objects.records import Contender, LockInfo, QueuedClaim

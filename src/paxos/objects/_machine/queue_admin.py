@@ -1,6 +1,6 @@
 """Listing, cancelling and moving the items of queues, and removing queues that were never used."""
 
-from collections.abc import Iterator  # no future annotations: evaluating strings slows the import
+from collections.abc import Iterator
 from itertools import islice
 from typing import Annotated, Final, NamedTuple
 

@@ -4,7 +4,7 @@ An item's position cannot identify it: one that returns to the front takes over 
 a queue that is created again starts at 0.
 """
 
-from typing import Annotated, Final  # no future annotations: evaluating strings slows the import
+from typing import Annotated, Final
 
 from msgspec import Struct
 

@@ -1,6 +1,6 @@
 """The base layer: named key-value objects, and the change history for watchers."""
 
-from collections.abc import Callable, Iterable  # no future annotations: they slow the import
+from collections.abc import Callable, Iterable
 from hashlib import blake2b
 from itertools import islice
 from typing import (

@@ -8,7 +8,7 @@ Version 4 protected only the last retries of suspects. If one failed while its w
 back the attempt that it had lost in the crash, and so exceeded `max_attempts`.
 """
 
-from typing import Annotated, Final, NamedTuple, TypeVar  # no future annotations: they are slow
+from typing import Annotated, Final, NamedTuple, TypeVar
 
 from msgspec.structs import replace
 

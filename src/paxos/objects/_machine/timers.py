@@ -6,7 +6,7 @@ that command was applied. From version 4 on, that tick also says how long the ti
 for it, and that time counts.
 """
 
-from bisect import bisect_left, insort  # no future annotations: strings slow the import
+from bisect import bisect_left, insort
 from collections.abc import Iterator
 from itertools import islice
 from typing import Annotated, Final, TypeAlias

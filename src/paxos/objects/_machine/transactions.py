@@ -1,6 +1,6 @@
 """Optimistic transactions: one command validates what a client has read, and applies its writes."""
 
-from typing import TypeAlias  # no future annotations: evaluating strings slows the import
+from typing import TypeAlias
 
 from paxos.objects._machine.store import ObjectStore, fingerprint, query_since
 from paxos.state_machine.application import CommandError, command, validates_first
