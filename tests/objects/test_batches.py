@@ -15,7 +15,7 @@ from objects.test_job_machine import JOBS, TWICE, elapse, ready, with_jobs
 from paxos.objects import MisuseError, QueueStats
 from paxos.objects._machine import batches
 from paxos.objects._machine.queue_admin import checksum_of
-from paxos.objects._machine.redelivery import QueueMarks
+from paxos.objects._machine.state import QueueMarks
 from paxos.objects.machine import Objects
 from paxos.objects.records import Retry, Source
 from paxos.testing import LocalCluster

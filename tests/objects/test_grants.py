@@ -8,7 +8,7 @@ import pytest
 
 from objects.test_scale import counting, newest
 from paxos.objects._machine import grant_times
-from paxos.objects._machine.store import LARGEST
+from paxos.objects._machine.state import LARGEST
 from paxos.objects.machine import Objects
 from paxos.objects.records import Claim
 from paxos.state_machine import CommandError

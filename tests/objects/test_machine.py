@@ -7,7 +7,7 @@ import random
 import pytest
 
 from objects.test_scale import newest
-from paxos.objects._machine.store import ITEM_BYTES, LARGEST
+from paxos.objects._machine.state import ITEM_BYTES, LARGEST
 from paxos.objects.machine import Objects
 from paxos.objects.reader import applied
 from paxos.objects.records import RawChange, Watched

@@ -11,7 +11,7 @@ import pytest
 from objects.test_job_machine import FOREVER, JOBS, elapse, fail, with_jobs
 from paxos.objects._machine import queue_admin, store, views
 from paxos.objects._machine.queue_admin import HeldItem, WaitingItem, checksum_of
-from paxos.objects._machine.store import ITEM_BYTES
+from paxos.objects._machine.state import ITEM_BYTES
 from paxos.objects.machine import Objects
 from paxos.objects.records import Contender, LockInfo, ObjectInfo, Page, Retry
 

@@ -11,7 +11,7 @@ from msgspec.msgpack import encode
 
 from objects.test_scale import newest
 from paxos.objects import reader
-from paxos.objects._machine.store import size_of
+from paxos.objects._machine.state import size_of
 from paxos.objects.machine import Objects
 from paxos.objects.reader import (
     MAX_TRIES,

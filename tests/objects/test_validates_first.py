@@ -16,7 +16,7 @@ from msgspec.structs import astuple
 from objects.commands import random_calls
 from paxos.objects._machine import grant_times, suspects
 from paxos.objects._machine.lapsed_keys import KEEPS_REWRITTEN
-from paxos.objects._machine.store import LARGEST, digest_of
+from paxos.objects._machine.state import LARGEST, digest_of
 from paxos.objects.machine import Objects
 from paxos.objects.records import Retry, Source, Watched
 from paxos.state_machine import CommandError, MachineError

@@ -8,7 +8,7 @@ from msgspec.msgpack import encode
 from objects.commands import LEASES, random_calls
 from objects.test_validates_first import crashing_workers, distorted
 from paxos.log import Commands
-from paxos.objects._machine.store import digest_of
+from paxos.objects._machine.state import digest_of
 from paxos.objects.combined import MARK
 from paxos.objects.machine import Objects
 from paxos.objects.records import Retry

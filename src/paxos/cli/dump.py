@@ -22,7 +22,7 @@ from paxos.codec.decoders import json_decoder, msgpack_decoder
 from paxos.errors import MisuseError, PaxosError
 from paxos.objects import ObjectCluster, connect
 from paxos.objects._machine.expiry import THERE, TRANSIENT
-from paxos.objects._machine.store import LARGEST, ONLY
+from paxos.objects._machine.state import LARGEST, ONLY
 from paxos.objects.base import first_that_fit
 from paxos.objects.job_list import read_jobs
 from paxos.objects.machine import Objects

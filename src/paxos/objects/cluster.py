@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from paxos import runtime
 from paxos._legacy.names import compatible
 from paxos.errors import MisuseError
-from paxos.objects._machine.store import LARGEST
+from paxos.objects._machine.state import LARGEST
 from paxos.objects._names import stored_text
 from paxos.objects.attempts import Attempt
 from paxos.objects.base import SharedObject

@@ -6,7 +6,7 @@ from collections.abc import AsyncGenerator
 from datetime import timedelta
 from typing import ClassVar
 
-from paxos.objects._machine.store import ONLY
+from paxos.objects._machine.state import ONLY
 from paxos.objects.base import SharedObject
 from paxos.objects.lifetimes import lifetime_of
 from paxos.objects.lock_handle import HeldLock

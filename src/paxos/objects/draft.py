@@ -11,7 +11,7 @@ from msgspec.msgpack import decode
 
 from paxos._legacy.exports import old_exports
 from paxos.errors import MisuseError
-from paxos.objects._machine.store import ONLY, fingerprint
+from paxos.objects._machine.state import ONLY, fingerprint
 from paxos.objects._machine.transactions import Reads
 from paxos.objects.machine import Objects
 from paxos.state_machine.application import Call

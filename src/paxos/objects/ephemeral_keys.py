@@ -16,7 +16,7 @@ from typing import Any, Final, TypeAlias
 
 from paxos._legacy.exports import old_exports
 from paxos.heartbeat import NEVER
-from paxos.objects._machine.store import fingerprint
+from paxos.objects._machine.state import fingerprint
 from paxos.objects.machine import Objects
 from paxos.objects.orders import RETRY_DELAY, PendingCall, Refusal
 from paxos.state_machine.application import Call

@@ -2,10 +2,10 @@
 
 from collections import deque
 from itertools import islice
-from typing import ClassVar, Final
+from typing import Final
 
 from paxos.objects._machine.leases import line_of
-from paxos.objects._machine.store import LARGEST
+from paxos.objects._machine.state import LARGEST
 from paxos.objects._machine.suspects import SuspectStore
 from paxos.objects.records import Batch, Source, Taken
 from paxos.state_machine.application import CommandError, command, validates_first
@@ -19,9 +19,6 @@ MAX_BATCH_BYTES: Final = 1 << 16
 
 class BatchStore(SuspectStore):
     """Adds `take_many`, and spreads the return of a lease's items over several ticks."""
-
-    max_returned: ClassVar[int] = 200
-    """How many items of ending leases one command returns. Later ticks return the rest."""
 
     @validates_first(since=5)
     @command(since=5)

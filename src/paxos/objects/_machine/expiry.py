@@ -5,8 +5,8 @@ from typing import Final
 from msgspec.msgpack import decode, encode
 
 from paxos.objects._machine.lapsed_keys import LapsedKeyStore
-from paxos.objects._machine.store import LARGEST, ONLY, fingerprint, query_since
-from paxos.objects._machine.timers import KEY, PRECISE, Timer
+from paxos.objects._machine.state import LARGEST, ONLY, PRECISE, Timer, fingerprint, query_since
+from paxos.objects._machine.timers import KEY
 from paxos.objects.records import Stored
 from paxos.state_machine.application import CommandError, command, validates_first
 

@@ -5,11 +5,10 @@ Tokens only increase. So it is enough that each tick records the latest one.
 
 from bisect import bisect_left
 from itertools import pairwise
-from typing import Annotated, Final
+from typing import Final
 
-from paxos.objects._machine.store import query_since
-from paxos.objects._machine.timers import Timer, TimerStore
-from paxos.state_machine.application import Since
+from paxos.objects._machine.state import Timer, query_since
+from paxos.objects._machine.timers import TimerStore
 
 PRECISION: Final = 32
 """Old records are thinned out, until the gap between two is up to their age divided by this."""
@@ -20,9 +19,6 @@ MAX_RECORDS: Final = 2000
 
 class GrantTimeStore(TimerStore):
     """Adds the time for which each lock and item has been held."""
-
-    grant_times: Annotated[list[tuple[int, int]], Since(4)]
-    """Tokens, each with the log time by which it and all earlier ones had been granted."""
 
     @query_since(4)
     def held_for(self, tokens: list[int]) -> list[int]:

@@ -9,8 +9,8 @@ from typing import Final
 from msgspec.structs import replace
 
 from paxos.objects._machine.leases import item_key
-from paxos.objects._machine.store import LARGEST, query_since
-from paxos.objects._machine.timers import Timer, TimerStore
+from paxos.objects._machine.state import LARGEST, Timer, query_since
+from paxos.objects._machine.timers import TimerStore
 from paxos.objects.records import QueueStats, Retry, Stored, Taken
 from paxos.state_machine.application import CommandError, command, validates_first
 

@@ -8,12 +8,12 @@ A write that keeps a TTL also keeps a key ephemeral. The owner may not know the 
 *rewritten* key, so the log remembers that too, and restores it instead of the owner's.
 """
 
-from typing import Annotated, ClassVar, Final
+from typing import Final
 
-from paxos.objects._machine.store import digest_of
-from paxos.objects._machine.timers import KEY, LEASE, Timer, TimerStore
+from paxos.objects._machine.state import Timer, digest_of
+from paxos.objects._machine.timers import KEY, LEASE, TimerStore
 from paxos.objects.records import Stored
-from paxos.state_machine.application import Since, command
+from paxos.state_machine.application import command
 
 KEEPS_REWRITTEN: Final = 1 << 62
 """A flag in a lease ID: the lease's client maintains rewritten keys.
@@ -25,26 +25,6 @@ Unlike a new command, a bit also works for a lease that is opened before version
 
 class LapsedKeyStore(TimerStore):
     """Adds a bounded record of lapsed keys."""
-
-    max_lapsed: ClassVar[int] = 10_000
-    """How many lapsed keys and expired leases are remembered. Most owners never return."""
-
-    max_lapsed_bytes: ClassVar[int] = 8 << 20
-    """The size limit of `lapsed_values`. A key whose value is dropped is not restored."""
-
-    lapsed_keys: Annotated[dict[bytes, int], Since(4)]
-    """The last lease of each lapsed key, by `_lapsed_id`, oldest first."""
-
-    expired_leases: Annotated[dict[int, None], Since(4)]
-    """The expired leases whose lapsed keys are all remembered, oldest first."""
-
-    rewritten: Annotated[dict[str, dict[bytes, None]], Since(5)]
-    """The rewritten keys that exist, by object."""
-
-    lapsed_values: Annotated[dict[bytes, bytes], Since(5)]
-    """The last value of each rewritten key in `lapsed_keys`, oldest first."""
-
-    lapsed_bytes: Annotated[int, Since(5)] = 0
 
     @command(since=5)
     def while_leased(self, leases: list[int], call: bytes) -> bytes | int:

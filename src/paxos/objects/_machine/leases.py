@@ -4,19 +4,18 @@ from bisect import bisect, bisect_left
 from collections.abc import Iterator
 from itertools import islice
 from operator import attrgetter
-from typing import Annotated, ClassVar, Final
+from typing import Final
 
 from msgspec.structs import replace
 
-from paxos.objects._machine.store import LARGEST, ObjectStore, size_of
+from paxos.objects._machine.state import BOUNDED, LARGEST, size_of
+from paxos.objects._machine.store import ObjectStore
 from paxos.objects.records import Claim, LockLease, QueuedClaim, Stored, Taken
-from paxos.state_machine.application import CommandError, Since, command, query, validates_first
+from paxos.state_machine.application import CommandError, command, query, validates_first
 
 LONGEST_TICK: Final = 2000
 """The maximum length of a tick in milliseconds, so a paused node cannot expire all leases."""
 
-BOUNDED: Final = 3
-"""The version that introduced timers, and bounded the work that one command may do."""
 
 QUEUE: Final = "\0queue "
 """The prefix of the pseudo-lock on which clients wait for the items of a queue."""
@@ -31,28 +30,6 @@ class LeaseStore(ObjectStore):
     The log has its own clock, which only `tick` advances. So all nodes expire a lease at the same
     position in the log.
     """
-
-    max_removed: ClassVar[int] = 500
-    """How many keys of ended leases one command removes. Later ticks remove the rest."""
-
-    locks: dict[str, list[QueuedClaim]]
-    """The claims on each lock, in order of arrival: first its holders, and then its waiters."""
-
-    leases: dict[int, LockLease]
-    now: int = 0
-    """The log time in milliseconds."""
-
-    token: int = 0
-    """The latest fencing token."""
-
-    owned: Annotated[dict[int, dict[str, dict[bytes, None]]], Since(BOUNDED)]
-    """The ephemeral keys of each lease, by object."""
-
-    ended: Annotated[dict[int, None], Since(BOUNDED)]
-    """The leases that have ended but still own keys."""
-
-    ending: Annotated[dict[int, None], Since(5)]
-    """The leases that remain only until their items are back in their queues."""
 
     # Queues.
 
@@ -282,13 +259,6 @@ class LeaseStore(ObjectStore):
         return self._taken_by(lease).get(number)
 
     # Helpers.
-
-    def _is_live(self, lease: int) -> bool:
-        return lease in self.leases and lease not in self.ending
-
-    def _taken_by(self, lease: int) -> dict[int, Taken]:
-        """Return the queue items of a lease by claim number. An ended lease has none."""
-        return self.leases[lease].taken if lease in self.leases else {}
 
     def _is_next_in_line(self, lease: int) -> bool:
         """Whether a claim of this lease is the first waiter of a lock or queue."""

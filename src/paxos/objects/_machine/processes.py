@@ -1,7 +1,7 @@
 """Records which process holds each lock. This is for operators, and never affects locking."""
 
 from paxos.objects._machine.leases import QUEUE, LeaseStore
-from paxos.objects._machine.store import query_since, size_of
+from paxos.objects._machine.state import query_since, size_of
 from paxos.objects.records import Contender, LockInfo, QueuedClaim
 from paxos.state_machine.application import command
 

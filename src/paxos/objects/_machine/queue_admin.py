@@ -2,15 +2,15 @@
 
 from collections.abc import Iterator
 from itertools import islice
-from typing import Annotated, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from paxos.objects._machine.grant_times import GrantTimeStore
 from paxos.objects._machine.jobs import DELAYED
 from paxos.objects._machine.leases import QUEUE, item_key, line_of
 from paxos.objects._machine.redelivery import RedeliveryStore
-from paxos.objects._machine.store import digest_of, query_since, size_of
+from paxos.objects._machine.state import digest_of, query_since, size_of
 from paxos.objects.records import Stored
-from paxos.state_machine.application import Since, command, validates_first
+from paxos.state_machine.application import command, validates_first
 
 CHECKSUM_BYTES: Final = 4
 
@@ -57,9 +57,6 @@ class QueueAdminStore(RedeliveryStore, GrantTimeStore):
 
     A cancelled item leaves a gap in the numbers of its queue. `Stored.first` is never in a gap.
     """
-
-    gaps: Annotated[dict[str, dict[int, int]], Since(4)]
-    """The gaps of each queue. The first and the last number of each gap map to each other."""
 
     @validates_first(since=5)
     @command(since=2)

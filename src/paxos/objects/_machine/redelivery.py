@@ -4,38 +4,19 @@ An item's position cannot identify it: one that returns to the front takes over 
 a queue that is created again starts at 0.
 """
 
-from typing import Annotated, Final
-
-from msgspec import Struct
+from typing import Final
 
 from paxos.objects._machine.jobs import JobStore
+from paxos.objects._machine.state import QueueMarks
 from paxos.objects.records import Stored, Taken
-from paxos.state_machine.application import Since, command, validates_first
+from paxos.state_machine.application import command, validates_first
 
 RETURNED_OFFSET: Final = 10**17
 """The unique number of a returned item is this plus the token of its previous delivery."""
 
 
-class QueueMarks(Struct, forbid_unknown_fields=True):
-    """The returned items of one queue, each with the token of its previous delivery."""
-
-    offset: int = 0
-    """The unique number of an item that has never been delivered is this plus its position."""
-
-    ready: dict[int, int] = {}
-    """The tokens by position."""
-
-    positions: dict[int, int] = {}
-    """The inverse of `ready`."""
-
-    delayed: dict[int, int] = {}
-    """The tokens by the number of the delayed item."""
-
-
 class RedeliveryStore(JobStore):
     """Adds the marks. They move with their items, so they need no commands of their own."""
-
-    marks: Annotated[dict[str, QueueMarks], Since(5)]
 
     @validates_first(since=5)
     @command

@@ -1,37 +1,22 @@
 """The base layer: named key-value objects, and the change history for watchers."""
 
-from collections.abc import Callable, Iterable
-from hashlib import blake2b
+from collections.abc import Iterable
 from itertools import islice
-from typing import (
-    TYPE_CHECKING,
-    Annotated,
-    ClassVar,
-    Concatenate,
-    Final,
-    ParamSpec,
-    Self,
-    TypeVar,
-    cast,
-)
+from typing import TYPE_CHECKING, Annotated, Final, cast
 
 from msgspec.msgpack import decode, encode
 
-from paxos.engine.long_poll import Touched
 from paxos.objects._machine.change_index import ChangeIndex
-from paxos.objects._machine.local_clock import LocalClock
-from paxos.objects._machine.takers import Takers
-from paxos.objects._machine.views import Views
-from paxos.objects.records import ObjectInfo, Page, RawChange, Stored, Watched
-from paxos.state_machine import application
-from paxos.state_machine.application import (
-    CommandError,
-    Since,
-    TypedStateMachine,
-    command,
-    query,
-    validates_first,
+from paxos.objects._machine.state import (
+    LARGEST,
+    ONLY,
+    ObjectState,
+    fingerprint,
+    query_since,
+    size_of,
 )
+from paxos.objects.records import ObjectInfo, Page, RawChange, Stored, Watched
+from paxos.state_machine.application import CommandError, Since, command, query, validates_first
 
 if TYPE_CHECKING:
     from paxos.state_machine._typed.containers import StateDict
@@ -45,82 +30,20 @@ TRIM_DIVISOR: Final = 64
 VIEW_CHANGES: Final = 16_384
 """How many changes pass between two sweeps for idle views."""
 
-ITEM_BYTES: Final = 64
-"""The approximate size of an item without its key and value."""
 
 MAX_SEARCHED: Final = 256
 """How many unrelated changes may pile up before a watcher gets a progress notification."""
 
-LARGEST: Final = (1 << 63) - 1
-
-ONLY: Final = b""
-"""The key under which a counter stores its value."""
 
 HEADER_BYTES: Final = {0xC4: 2, 0xC5: 3, 0xC6: 5, 0xD9: 2, 0xDA: 3, 0xDB: 5}
 """The msgpack header length of `bytes` and `str`, by first byte. A short `str` has 1."""
 
-K = TypeVar("K")
-S = TypeVar("S")
-P = ParamSpec("P")
-T = TypeVar("T")
 Entry = tuple[bytes, bytes]
 Prefix = Annotated[bytes, Since(3)]
 
 
-def query_since(
-    version: int,
-) -> Callable[[Callable[Concatenate[S, P], T]], application.MachineMethod[S, P, T]]:
-    """Declare a query that is refused until this version is active, so that all nodes agree."""
-
-    def declare(function: Callable[Concatenate[S, P], T]) -> application.MachineMethod[S, P, T]:
-        return application.MachineMethod(function, "query", version)
-
-    return declare
-
-
-class ObjectStore(TypedStateMachine):
+class ObjectStore(ObjectState):
     """Dicts, sets and counters, by name. An object is created by its first write."""
-
-    # These are not in `vars`, so they are not replicated.
-    __slots__ = ("_index", "_takers", "_touched", "_views", "local_clock")
-    if TYPE_CHECKING:
-        _index: ChangeIndex
-        _takers: Takers
-        _touched: Touched
-        """The names and leases whose waiting queries may have a new result."""
-
-        _views: Views
-        local_clock: LocalClock
-
-    _is_inspected_late: ClassVar[bool] = True
-
-    max_changes: ClassVar[int] = 4096
-    """How many changes are kept. A watcher that falls further behind rereads the object."""
-
-    max_change_bytes: ClassVar[int] = 1 << 20
-    page_bytes: ClassVar[int] = 500_000
-    """The maximum size of one result. Only a single larger item exceeds it."""
-
-    page_items: ClassVar[int] = 1000
-    """The maximum number of entries in one page of a view."""
-
-    objects: dict[str, Stored]
-    changes: dict[int, RawChange]
-    """The latest changes of all objects, by number."""
-
-    change_bytes: int = 0
-    last: int = 0
-    """The number of the latest change."""
-
-    def __new__(cls) -> Self:
-        """Add the state that is local to this node."""
-        store = super().__new__(cls)
-        store._index = ChangeIndex()
-        store._takers = Takers()
-        store._touched = Touched()
-        store._views = Views()
-        store.local_clock = LocalClock()
-        return store
 
     # Dicts and sets.
 
@@ -363,28 +286,6 @@ class ObjectStore(TypedStateMachine):
         page = self._page(_sized_if_matching(entry, prefix) for entry in scanned)
         return len(page), [entry for entry in page if entry is not None]
 
-    def _names_before(self, end: int | None, named: dict[K, T]) -> tuple[int, Iterable[K]]:
-        """Clamp the cursor `end`, and return it with the page of names before it, in reverse."""
-        skipped = 0 if end is None else max(len(named) - end, 0)
-        names = islice(reversed(named), skipped, skipped + self.page_items)
-        return len(named) - skipped, names
-
-    def _page(self, items: Iterable[tuple[int, T]]) -> list[T]:
-        """Take as many (size, item) pairs as fit into one result, but at least one."""
-        page: list[T] = []
-        room = self.page_bytes
-        for size, item in items:
-            room -= size
-            if page and room < 0:
-                break
-            page.append(item)
-        return page
-
-    @property
-    def _dropped(self) -> int:
-        """The number of the latest change that has been dropped from the history."""
-        return self.last - len(self.changes)
-
     def _current_index(self) -> ChangeIndex:
         """Return the index, after adding the changes since the last call."""
         index = self._valid_index()
@@ -402,23 +303,6 @@ class ObjectStore(TypedStateMachine):
 
     def _changes_after(self, number: int) -> list[RawChange]:
         return [self.changes[later] for later in range(number + 1, self.last + 1)]
-
-    def _lookup(self, name: str, kind: str) -> Stored | None:
-        """Return an object, or None. Raises `CommandError` if it has a different type."""
-        found = self.objects.get(name)
-        if found is not None and found.kind != kind:
-            raise _wrong_type(name, found, kind)
-        return found
-
-    def _get_or_create(self, name: str, kind: str) -> Stored:
-        found = self.objects.get(name)
-        if found is None:
-            # Changes of an earlier object of this name may have been dropped by now.
-            found = Stored(kind, dropped=self._dropped)
-            self.objects[name] = found
-        elif found.kind != kind:
-            raise _wrong_type(name, found, kind)
-        return found
 
     def _set(self, stored: Stored, name: str, key: bytes, value: bytes | None) -> None:
         """Set or remove a key, and record the change for watchers."""
@@ -478,31 +362,12 @@ class ObjectStore(TypedStateMachine):
                 stored.dropped = number
 
 
-def digest_of(value: bytes) -> bytes:
-    """Return the hash by which commands compare large values."""
-    return blake2b(value, digest_size=16).digest()
-
-
-def fingerprint(value: bytes | None) -> bytes | None:
-    """Return the hash of a value, or None for a missing key."""
-    return None if value is None else digest_of(value)
-
-
 def has_prefix(key: bytes | None, prefix: bytes) -> bool:
     """Whether an encoded `str` or `bytes` starts with these bytes. A key of None always matches."""
     if not prefix or not key:
         return True
     header_bytes = HEADER_BYTES.get(key[0], 1)
     return key.startswith(prefix, header_bytes)
-
-
-def size_of(name: str, key: bytes | None, value: bytes | None) -> int:
-    """Return the approximate size of an entry or a change, in bytes."""
-    return ITEM_BYTES + len(name) + len(key or b"") + len(value or b"")
-
-
-def _wrong_type(name: str, found: Stored, kind: str) -> CommandError:
-    return CommandError(f"{name!r} is a {found.kind}, not a {kind}")
 
 
 def _sized_if_matching(entry: Entry, prefix: bytes) -> tuple[int, Entry | None]:

@@ -8,16 +8,15 @@ Version 4 protected only the last retries of suspects. If one failed while its w
 back the attempt that it had lost in the crash, and so exceeded `max_attempts`.
 """
 
-from typing import Annotated, Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple, TypeVar
 
 from msgspec.structs import replace
 
 from paxos.objects._machine.grant_times import GrantTimeStore
 from paxos.objects._machine.jobs import DELAYED, JobStore, is_spent
-from paxos.objects._machine.store import digest_of
-from paxos.objects._machine.timers import Timer
+from paxos.objects._machine.state import RunningSuspect, digest_of
 from paxos.objects.records import Retry, Taken
-from paxos.state_machine.application import Since, command, validates_first
+from paxos.state_machine.application import command, validates_first
 
 T = TypeVar("T")
 
@@ -40,27 +39,8 @@ class Suspect(NamedTuple):
     """Whether another job may have been to blame. False once it has got that attempt back."""
 
 
-class RunningSuspect(NamedTuple):
-    """The attempt of a suspect."""
-
-    is_last: bool
-    had_neighbors: bool
-
-
 class SuspectStore(JobStore, GrantTimeStore):
     """Adds the isolation of jobs that were running when their worker died."""
-
-    suspects: Annotated[dict[tuple[bytes, bool], int], Since(4)]
-    """How many waiting items match each `Suspect`, oldest first."""
-
-    running_suspects: Annotated[dict[int, dict[int, RunningSuspect]], Since(4)]
-    """The running suspects, by lease and claim number."""
-
-    last_retries: Annotated[dict[int, dict[int, None]], Since(5)]
-    """The claim numbers of the running last retries, by lease."""
-
-    successors: Annotated[dict[int, dict[int, Timer]], Since(5)]
-    """The timer of the latest job that each claim has postponed. It fires when the claim ends."""
 
     @validates_first(since=5)
     @command(since=3)

@@ -9,21 +9,12 @@ for it, and that time counts.
 from bisect import bisect_left, insort
 from collections.abc import Iterator
 from itertools import islice
-from typing import Annotated, Final, TypeAlias
+from typing import Final
 
-from paxos.objects._machine.leases import BOUNDED, LONGEST_TICK, LeaseStore
-from paxos.objects._machine.store import LARGEST
+from paxos.objects._machine.leases import LONGEST_TICK, LeaseStore
+from paxos.objects._machine.state import BOUNDED, LARGEST, PRECISE, Timer, Wait
 from paxos.objects.records import Stored
-from paxos.state_machine.application import Since, command, validates_first
-
-Timer: TypeAlias = tuple[str, str, bytes]
-"""The ID of a timer: its kind, which identifies the owning layer, then a name and a key."""
-
-Wait: TypeAlias = tuple[int, int]
-"""A timer's number, and at least how many milliseconds ago it and all earlier ones were set."""
-
-PRECISE: Final = 4
-"""The version from which timers fire on time, and are freed with their object."""
+from paxos.state_machine.application import command, validates_first
 
 RESOLUTION: Final = 20
 """The width of one bucket of the index, in milliseconds."""
@@ -43,33 +34,6 @@ class TimerStore(LeaseStore):
 
     To use timers, a subclass calls `_set_timer` and `_cancel_timer`, and extends `_fire`.
     """
-
-    starting: Annotated[dict[Timer, tuple[int, int]], Since(BOUNDED)]
-    """The number and the delay of each timer whose countdown has not started, oldest first."""
-
-    deadlines: Annotated[dict[Timer, int], Since(BOUNDED)]
-    """The deadline of each running timer, in log time."""
-
-    buckets: Annotated[dict[int, dict[Timer, None]], Since(BOUNDED)]
-    """The timers in `deadlines`, by the log time at which they fire."""
-
-    schedule: Annotated[list[int], Since(BOUNDED)]
-    """The keys of `buckets`, in order."""
-
-    timers_set: Annotated[int, Since(BOUNDED)] = 0
-    """The number of the latest timer."""
-
-    last_tick: Annotated[tuple[int, int, int] | None, Since(BOUNDED)] = None
-    """The arguments of the latest `elapse`, so that a ticker can recognize its own tick."""
-
-    last_waits: Annotated[tuple[Wait, ...], Since(PRECISE)] = ()
-    """The `waits` of that tick. The ticks of two nodes may differ only in them."""
-
-    timers_of: Annotated[dict[str, dict[tuple[str, bytes], int]], Since(PRECISE)]
-    """The numbers of each object's timers by their kind and key, oldest first."""
-
-    deleted: Annotated[dict[str, int], Since(PRECISE)]
-    """The deleted objects that may still have timers, and `timers_set` at their deletion."""
 
     @command
     def tick(  # pyright: ignore[reportIncompatibleVariableOverride] - `self` is a subclass
@@ -164,9 +128,6 @@ class TimerStore(LeaseStore):
             if fires_at > self.now:
                 return
             yield from self.buckets[fires_at]
-
-    def _has_timer(self, timer: Timer) -> bool:
-        return timer in self.starting or timer in self.deadlines
 
     def _set_timer(self, timer: Timer, delay: int) -> None:
         """Set or reset a timer to fire after at least `delay` milliseconds."""

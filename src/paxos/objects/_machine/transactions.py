@@ -2,7 +2,8 @@
 
 from typing import TypeAlias
 
-from paxos.objects._machine.store import ObjectStore, fingerprint, query_since
+from paxos.objects._machine.state import fingerprint, query_since
+from paxos.objects._machine.store import ObjectStore
 from paxos.state_machine.application import CommandError, command, validates_first
 
 Reads: TypeAlias = dict[str, tuple[str, dict[bytes, bytes | None]]]

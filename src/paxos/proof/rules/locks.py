@@ -8,8 +8,9 @@ from typing import Any
 
 from paxos.heartbeat import NEVER
 from paxos.objects._machine.leases import LeaseStore
+from paxos.objects._machine.state import Wait
 from paxos.objects._machine.store import ObjectStore
-from paxos.objects._machine.timers import TimerStore, Wait
+from paxos.objects._machine.timers import TimerStore
 from paxos.objects._machine.transactions import Reads, TransactionStore
 from paxos.objects.ephemeral_keys import Ephemeral, EphemeralKeys
 from paxos.objects.lease_client import LeaseClient

@@ -5,7 +5,7 @@ from typing import Any
 
 from msgspec import msgpack
 
-from paxos.objects._machine.store import fingerprint
+from paxos.objects._machine.state import fingerprint
 from paxos.objects.machine import Objects
 from paxos.proof.sim.log.activity import Activity, entries_of
 from paxos.proof.sim.log.applied import AppliedCall

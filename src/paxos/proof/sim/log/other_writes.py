@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from paxos.objects._machine.store import digest_of
+from paxos.objects._machine.state import digest_of
 from paxos.objects.machine import Objects
 from paxos.proof.sim.log.activity import Activity
 from paxos.proof.sim.log.clients import operation_of

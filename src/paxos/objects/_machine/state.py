@@ -1,0 +1,304 @@
+"""The replicated state of all objects, and what its subjects share."""
+
+from collections.abc import Callable, Iterable
+from hashlib import blake2b
+from itertools import islice
+from typing import (
+    TYPE_CHECKING,
+    Annotated,
+    ClassVar,
+    Concatenate,
+    Final,
+    NamedTuple,
+    ParamSpec,
+    Self,
+    TypeAlias,
+    TypeVar,
+)
+
+from msgspec import Struct
+
+from paxos.engine.long_poll import Touched
+from paxos.objects._machine.change_index import ChangeIndex
+from paxos.objects._machine.local_clock import LocalClock
+from paxos.objects._machine.takers import Takers
+from paxos.objects._machine.views import Views
+from paxos.objects.records import LockLease, QueuedClaim, RawChange, Stored, Taken
+from paxos.state_machine import application
+from paxos.state_machine.application import CommandError, Since, TypedStateMachine
+
+BOUNDED: Final = 3
+"""The version that introduced timers, and bounded the work that one command may do."""
+
+PRECISE: Final = 4
+"""The version from which timers fire on time, and are freed with their object."""
+
+ITEM_BYTES: Final = 64
+"""The approximate size of an item without its key and value."""
+
+LARGEST: Final = (1 << 63) - 1
+
+ONLY: Final = b""
+"""The key under which a counter stores its value."""
+
+Timer: TypeAlias = tuple[str, str, bytes]
+"""The ID of a timer: its kind, which identifies the owning layer, then a name and a key."""
+
+Wait: TypeAlias = tuple[int, int]
+"""A timer's number, and at least how many milliseconds ago it and all earlier ones were set."""
+
+K = TypeVar("K")
+S = TypeVar("S")
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+class RunningSuspect(NamedTuple):
+    """The attempt of a suspect."""
+
+    is_last: bool
+    had_neighbors: bool
+
+
+class QueueMarks(Struct, forbid_unknown_fields=True):
+    """The returned items of one queue, each with the token of its previous delivery."""
+
+    offset: int = 0
+    """The unique number of an item that has never been delivered is this plus its position."""
+
+    ready: dict[int, int] = {}
+    """The tokens by position."""
+
+    positions: dict[int, int] = {}
+    """The inverse of `ready`."""
+
+    delayed: dict[int, int] = {}
+    """The tokens by the number of the delayed item."""
+
+
+def query_since(
+    version: int,
+) -> Callable[[Callable[Concatenate[S, P], T]], application.MachineMethod[S, P, T]]:
+    """Declare a query that is refused until this version is active, so that all nodes agree."""
+
+    def declare(function: Callable[Concatenate[S, P], T]) -> application.MachineMethod[S, P, T]:
+        return application.MachineMethod(function, "query", version)
+
+    return declare
+
+
+class ObjectState(TypedStateMachine):
+    """All fields. Their order is the layout of a snapshot, so a new field goes last."""
+
+    # These are not in `vars`, so they are not replicated.
+    __slots__ = ("_index", "_takers", "_touched", "_views", "local_clock")
+    if TYPE_CHECKING:
+        _index: ChangeIndex
+        _takers: Takers
+        _touched: Touched
+        """The names and leases whose waiting queries may have a new result."""
+
+        _views: Views
+        local_clock: LocalClock
+
+    _is_inspected_late: ClassVar[bool] = True
+    max_changes: ClassVar[int] = 4096
+    """How many changes are kept. A watcher that falls further behind rereads the object."""
+
+    max_change_bytes: ClassVar[int] = 1 << 20
+    page_bytes: ClassVar[int] = 500_000
+    """The maximum size of one result. Only a single larger item exceeds it."""
+
+    page_items: ClassVar[int] = 1000
+    """The maximum number of entries in one page of a view."""
+
+    max_removed: ClassVar[int] = 500
+    """How many keys of ended leases one command removes. Later ticks remove the rest."""
+
+    max_lapsed: ClassVar[int] = 10_000
+    """How many lapsed keys and expired leases are remembered. Most owners never return."""
+
+    max_lapsed_bytes: ClassVar[int] = 8 << 20
+    """The size limit of `lapsed_values`. A key whose value is dropped is not restored."""
+
+    max_returned: ClassVar[int] = 200
+    """How many items of ending leases one command returns. Later ticks return the rest."""
+
+    # Keys and their history.
+
+    objects: dict[str, Stored]
+    changes: dict[int, RawChange]
+    """The latest changes of all objects, by number."""
+
+    change_bytes: int = 0
+    last: int = 0
+    """The number of the latest change."""
+
+    # Leases and locks.
+
+    locks: dict[str, list[QueuedClaim]]
+    """The claims on each lock, in order of arrival: first its holders, and then its waiters."""
+
+    leases: dict[int, LockLease]
+    now: int = 0
+    """The log time in milliseconds."""
+
+    token: int = 0
+    """The latest fencing token."""
+
+    owned: Annotated[dict[int, dict[str, dict[bytes, None]]], Since(BOUNDED)]
+    """The ephemeral keys of each lease, by object."""
+
+    ended: Annotated[dict[int, None], Since(BOUNDED)]
+    """The leases that have ended but still own keys."""
+
+    ending: Annotated[dict[int, None], Since(5)]
+    """The leases that remain only until their items are back in their queues."""
+
+    # Timers.
+
+    starting: Annotated[dict[Timer, tuple[int, int]], Since(BOUNDED)]
+    """The number and the delay of each timer whose countdown has not started, oldest first."""
+
+    deadlines: Annotated[dict[Timer, int], Since(BOUNDED)]
+    """The deadline of each running timer, in log time."""
+
+    buckets: Annotated[dict[int, dict[Timer, None]], Since(BOUNDED)]
+    """The timers in `deadlines`, by the log time at which they fire."""
+
+    schedule: Annotated[list[int], Since(BOUNDED)]
+    """The keys of `buckets`, in order."""
+
+    timers_set: Annotated[int, Since(BOUNDED)] = 0
+    """The number of the latest timer."""
+
+    last_tick: Annotated[tuple[int, int, int] | None, Since(BOUNDED)] = None
+    """The arguments of the latest `elapse`, so that a ticker can recognize its own tick."""
+
+    last_waits: Annotated[tuple[Wait, ...], Since(PRECISE)] = ()
+    """The `waits` of that tick. The ticks of two nodes may differ only in them."""
+
+    timers_of: Annotated[dict[str, dict[tuple[str, bytes], int]], Since(PRECISE)]
+    """The numbers of each object's timers by their kind and key, oldest first."""
+
+    deleted: Annotated[dict[str, int], Since(PRECISE)]
+    """The deleted objects that may still have timers, and `timers_set` at their deletion."""
+
+    # Lapsed ephemeral keys.
+
+    lapsed_keys: Annotated[dict[bytes, int], Since(4)]
+    """The last lease of each lapsed key, by `_lapsed_id`, oldest first."""
+
+    expired_leases: Annotated[dict[int, None], Since(4)]
+    """The expired leases whose lapsed keys are all remembered, oldest first."""
+
+    rewritten: Annotated[dict[str, dict[bytes, None]], Since(5)]
+    """The rewritten keys that exist, by object."""
+
+    lapsed_values: Annotated[dict[bytes, bytes], Since(5)]
+    """The last value of each rewritten key in `lapsed_keys`, oldest first."""
+
+    lapsed_bytes: Annotated[int, Since(5)] = 0
+
+    # Grant times.
+
+    grant_times: Annotated[list[tuple[int, int]], Since(4)]
+    """Tokens, each with the log time by which it and all earlier ones had been granted."""
+
+    # Suspects.
+
+    suspects: Annotated[dict[tuple[bytes, bool], int], Since(4)]
+    """How many waiting items match each `Suspect`, oldest first."""
+
+    running_suspects: Annotated[dict[int, dict[int, RunningSuspect]], Since(4)]
+    """The running suspects, by lease and claim number."""
+
+    last_retries: Annotated[dict[int, dict[int, None]], Since(5)]
+    """The claim numbers of the running last retries, by lease."""
+
+    successors: Annotated[dict[int, dict[int, Timer]], Since(5)]
+    """The timer of the latest job that each claim has postponed. It fires when the claim ends."""
+
+    # Queues.
+
+    marks: Annotated[dict[str, QueueMarks], Since(5)]
+    gaps: Annotated[dict[str, dict[int, int]], Since(4)]
+    """The gaps of each queue. The first and the last number of each gap map to each other."""
+
+    def __new__(cls) -> Self:
+        """Add the state that is local to this node."""
+        store = super().__new__(cls)
+        store._index = ChangeIndex()
+        store._takers = Takers()
+        store._touched = Touched()
+        store._views = Views()
+        store.local_clock = LocalClock()
+        return store
+
+    def _lookup(self, name: str, kind: str) -> Stored | None:
+        """Return an object, or None. Raises `CommandError` if it has a different type."""
+        found = self.objects.get(name)
+        if found is not None and found.kind != kind:
+            raise _wrong_type(name, found, kind)
+        return found
+
+    def _get_or_create(self, name: str, kind: str) -> Stored:
+        found = self.objects.get(name)
+        if found is None:
+            # Changes of an earlier object of this name may have been dropped by now.
+            found = Stored(kind, dropped=self._dropped)
+            self.objects[name] = found
+        elif found.kind != kind:
+            raise _wrong_type(name, found, kind)
+        return found
+
+    @property
+    def _dropped(self) -> int:
+        """The number of the latest change that has been dropped from the history."""
+        return self.last - len(self.changes)
+
+    def _is_live(self, lease: int) -> bool:
+        return lease in self.leases and lease not in self.ending
+
+    def _taken_by(self, lease: int) -> dict[int, Taken]:
+        """Return the queue items of a lease by claim number. An ended lease has none."""
+        return self.leases[lease].taken if lease in self.leases else {}
+
+    def _has_timer(self, timer: Timer) -> bool:
+        return timer in self.starting or timer in self.deadlines
+
+    def _names_before(self, end: int | None, named: dict[K, T]) -> tuple[int, Iterable[K]]:
+        """Clamp the cursor `end`, and return it with the page of names before it, in reverse."""
+        skipped = 0 if end is None else max(len(named) - end, 0)
+        names = islice(reversed(named), skipped, skipped + self.page_items)
+        return len(named) - skipped, names
+
+    def _page(self, items: Iterable[tuple[int, T]]) -> list[T]:
+        """Take as many (size, item) pairs as fit into one result, but at least one."""
+        page: list[T] = []
+        room = self.page_bytes
+        for size, item in items:
+            room -= size
+            if page and room < 0:
+                break
+            page.append(item)
+        return page
+
+
+def digest_of(value: bytes) -> bytes:
+    """Return the hash by which commands compare large values."""
+    return blake2b(value, digest_size=16).digest()
+
+
+def fingerprint(value: bytes | None) -> bytes | None:
+    """Return the hash of a value, or None for a missing key."""
+    return None if value is None else digest_of(value)
+
+
+def size_of(name: str, key: bytes | None, value: bytes | None) -> int:
+    """Return the approximate size of an entry or a change, in bytes."""
+    return ITEM_BYTES + len(name) + len(key or b"") + len(value or b"")
+
+
+def _wrong_type(name: str, found: Stored, kind: str) -> CommandError:
+    return CommandError(f"{name!r} is a {found.kind}, not a {kind}")
