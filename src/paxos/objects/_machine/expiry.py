@@ -157,7 +157,7 @@ class ExpiryStore(LapsedKeyStore):
             self._displace(name, key)
         super()._set(stored, name, key, value)
 
-    def _fire(self, timers: list[Timer]) -> None:
+    def _expire_keys(self, timers: list[Timer]) -> None:
         for kind, name, key in timers:
             stored = self.objects.get(name) if kind == KEY else None
             if stored is not None and key in stored.entries:
@@ -165,4 +165,3 @@ class ExpiryStore(LapsedKeyStore):
                     self._delete(stored, name)
                 else:
                     self._set(stored, name, key, None)
-        super()._fire(timers)

@@ -7,7 +7,7 @@ from bisect import bisect_left
 from itertools import pairwise
 from typing import Final
 
-from paxos.objects._machine.state import Timer, query_since
+from paxos.objects._machine.state import query_since
 from paxos.objects._machine.timers import TimerStore
 
 PRECISION: Final = 32
@@ -35,8 +35,8 @@ class GrantTimeStore(TimerStore):
         place = bisect_left(self.grant_times, (token,))
         return self.grant_times[place][1] if place < len(self.grant_times) else None
 
-    def _fire(self, timers: list[Timer]) -> None:
-        super()._fire(timers)
+    def _record_grant_time(self) -> None:
+        """Record the latest token. Tokens only increase, so once per tick is enough."""
         if self.active_version >= 4 and self._granted_at(self.token) is None:
             self.grant_times.append((self.token, self.now))
             if len(self.grant_times) > MAX_RECORDS:

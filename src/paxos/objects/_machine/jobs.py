@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from paxos.objects._machine.leases import item_key
 from paxos.objects._machine.state import LARGEST, Timer, query_since
-from paxos.objects._machine.timers import TimerStore
+from paxos.objects._machine.timers import LEASE, TimerStore
 from paxos.objects.records import QueueStats, Retry, Stored, Taken
 from paxos.state_machine.application import CommandError, command, validates_first
 
@@ -158,7 +158,17 @@ class JobStore(TimerStore):
         self.append(name, queue.kind, item)
 
     def _fire(self, timers: list[Timer]) -> None:
-        super()._fire(timers)
+        """Handle the timers that are due. Each tick calls this, even with no timers."""
+        self._expire_keys(timers)
+        expired = [int(name) for kind, name, _ in timers if kind == LEASE]
+        if self.active_version >= 4:
+            for lease in expired:
+                self._record_expiry(lease)  # so that its client can restore its ephemeral keys
+        self._end(*expired)
+        self._record_grant_time()
+        self._end_delays(timers)
+
+    def _end_delays(self, timers: list[Timer]) -> None:
         for kind, name, key in timers:
             queue = self.objects.get(name) if kind == DELAYED else None
             if queue is not None and key in queue.delayed:

@@ -10,8 +10,8 @@ A write that keeps a TTL also keeps a key ephemeral. The owner may not know the 
 
 from typing import Final
 
-from paxos.objects._machine.state import Timer, digest_of
-from paxos.objects._machine.timers import KEY, LEASE, TimerStore
+from paxos.objects._machine.state import digest_of
+from paxos.objects._machine.timers import KEY, TimerStore
 from paxos.objects.records import Stored
 from paxos.state_machine.application import command
 
@@ -97,14 +97,8 @@ class LapsedKeyStore(TimerStore):
     def _remembers(self, lease: int) -> bool:
         return lease in self.leases or lease in self.expired_leases
 
-    def _fire(self, timers: list[Timer]) -> None:
-        if self.active_version >= 4:
-            for kind, name, _ in timers:
-                if kind == LEASE:
-                    self._note_expiry(int(name))
-        super()._fire(timers)
-
-    def _note_expiry(self, lease: int) -> None:
+    def _record_expiry(self, lease: int) -> None:
+        """Remember that a lease has expired, so that its client can restore its keys."""
         has_keys_of_version_2 = bool(self.leases[lease].objects)  # those are not indexed
         if lease not in self.owned or has_keys_of_version_2:
             return

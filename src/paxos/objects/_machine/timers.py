@@ -202,11 +202,6 @@ class TimerStore(LeaseStore):
         waited = self.local_clock.since_set(number)
         return max(0, delay - waited // RESOLUTION * RESOLUTION)  # a new timer has its full delay
 
-    def _fire(self, timers: list[Timer]) -> None:
-        """Handle expired timers, earliest first. Each layer handles only its own kind."""
-        expired = [int(name) for kind, name, _ in timers if kind == LEASE]
-        self._end(*expired)
-
     def _prolong(self, lease: int) -> None:
         super()._prolong(lease)
         if self.active_version >= BOUNDED:
