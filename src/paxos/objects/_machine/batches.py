@@ -5,8 +5,9 @@ from itertools import islice
 from typing import Final
 
 from paxos.objects._machine.leases import line_of
-from paxos.objects._machine.state import LARGEST
+from paxos.objects._machine.state import BOUNDED, LARGEST
 from paxos.objects._machine.suspects import SuspectStore
+from paxos.objects._machine.timers import timer_of
 from paxos.objects.records import Batch, Source, Taken
 from paxos.state_machine.application import CommandError, command, validates_first
 
@@ -80,10 +81,34 @@ class BatchStore(SuspectStore):
         return self._taken_by(lease).get(number)
 
     def _end(self, *leases: int) -> None:
-        """End leases once their items are back. Each tick calls this, even with no leases."""
-        if self.active_version < 5:
-            super()._end(*leases)
-            return
+        """End leases: release their locks, return their items, and remove their ephemeral keys.
+
+        The work is bounded. Each tick calls this, even with no leases, and so does the rest.
+        """
+        if self.active_version >= 5:
+            leases = self._drain(leases)
+        for lease in leases:
+            if self.active_version >= 4:
+                self._suspect_jobs_of(lease)  # one of them may have killed the worker
+            self._cancel_timer(timer_of(lease))
+        if self.active_version >= BOUNDED:  # all at once, so that none of them is granted a lock
+            self._drop({lease: [*self.leases[lease].claims] for lease in leases})
+        unindexed_keys = self._keys_of_version_2(leases)
+        for lease in leases:
+            # Earlier versions drop the claims here, one lease at a time.
+            self._drop({lease: [*self.leases[lease].claims]})
+            lease_record = self.leases.pop(lease)
+            for name in lease_record.objects:
+                for key in unindexed_keys.get((name, lease), ()):
+                    if key in self.objects[name].leased:
+                        self._set(self.objects[name], name, key, None)
+            self._touched.add(lease)
+            if lease in self.owned:  # `_remove_keys` removes its indexed keys in batches
+                self.ended[lease] = None
+        self._remove_keys(self.max_removed)
+
+    def _drain(self, leases: tuple[int, ...]) -> tuple[int, ...]:
+        """Return the leases that can end now, within `max_returned` items. Others stay `ending`."""
         finished = [lease for lease in leases if not self.leases[lease].taken]
         for lease in finished:
             self.ending.pop(lease, None)
@@ -97,7 +122,7 @@ class BatchStore(SuspectStore):
             room -= item_count
             del self.ending[lease]
             finished.append(lease)
-        super()._end(*finished)
+        return tuple(finished)
 
     def _begin_ending(self, leases: tuple[int, ...]) -> None:
         """Drop the claims that have no item, and mark the leases that have items as `ending`."""

@@ -276,24 +276,6 @@ class LeaseStore(ObjectStore):
         """Restart the countdown of a lease at the next tick."""
         self.leases[lease].ends = None
 
-    def _end(self, *leases: int) -> None:
-        """End leases, with all claims and keys that depend on them."""
-        if self.active_version >= BOUNDED:  # all at once, so that none of them is granted a lock
-            self._drop({lease: [*self.leases[lease].claims] for lease in leases})
-        unindexed_keys = self._keys_of_version_2(leases)
-        for lease in leases:
-            # Earlier versions drop the claims here, one lease at a time.
-            self._drop({lease: [*self.leases[lease].claims]})
-            lease_record = self.leases.pop(lease)
-            for name in lease_record.objects:
-                for key in unindexed_keys.get((name, lease), ()):
-                    if key in self.objects[name].leased:
-                        self._set(self.objects[name], name, key, None)
-            self._touched.add(lease)
-            if lease in self.owned:  # `_remove_keys` removes its indexed keys in batches
-                self.ended[lease] = None
-        self._remove_keys(self.max_removed)
-
     def _keys_of_version_2(self, leases: tuple[int, ...]) -> dict[tuple[str, int], list[bytes]]:
         """Return the ephemeral keys that `owned` does not index, by object and lease."""
         names: dict[str, None] = {}

@@ -110,15 +110,12 @@ class SuspectStore(JobStore, GrantTimeStore):
         if not self.suspects[suspect]:
             del self.suspects[suspect]
 
-    def _end(self, *leases: int) -> None:
-        if self.active_version >= 4:
-            for lease in leases:
-                self.running_suspects.pop(lease, None)  # none of them is cleared
-                items = self.leases[lease].taken.values()
-                running = [taken for taken in items if taken.retry is not None]
-                for taken in running:
-                    self._suspect(taken, had_neighbors=len(running) > 1)
-        super()._end(*leases)
+    def _suspect_jobs_of(self, lease: int) -> None:
+        self.running_suspects.pop(lease, None)  # none of them is cleared
+        items = self.leases[lease].taken.values()
+        running = [taken for taken in items if taken.retry is not None]
+        for taken in running:
+            self._suspect(taken, had_neighbors=len(running) > 1)
 
     def _suspect(self, taken: Taken, *, had_neighbors: bool) -> None:
         """Remember a running item, if it has a last attempt to come."""

@@ -96,7 +96,7 @@ class TimerStore(LeaseStore):
     def _set_timers_of_old_leases(self) -> None:
         """Give a timer to each lease that was last renewed under version 2."""
         for number, lease in self.leases.items():
-            timer = _timer_of(number)
+            timer = timer_of(number)
             if timer not in self.starting:
                 time_left = lease.ends - self.now if lease.ends else lease.length
                 self._set_timer(timer, time_left)
@@ -205,15 +205,10 @@ class TimerStore(LeaseStore):
     def _prolong(self, lease: int) -> None:
         super()._prolong(lease)
         if self.active_version >= BOUNDED:
-            self._set_timer(_timer_of(lease), self.leases[lease].length)
-
-    def _end(self, *leases: int) -> None:
-        for lease in leases:
-            self._cancel_timer(_timer_of(lease))
-        super()._end(*leases)
+            self._set_timer(timer_of(lease), self.leases[lease].length)
 
 
-def _timer_of(lease: int) -> Timer:
+def timer_of(lease: int) -> Timer:
     return LEASE, str(lease), b""
 
 
