@@ -113,20 +113,6 @@ class JobStore(TimerStore):
         if taken is not None and taken.retry is not None:
             items[number] = replace(taken, attempts=taken.attempts - 1, retry=None)
 
-    def _drop(self, claims: dict[int, list[int]]) -> None:
-        failed: list[Taken] = []
-        for lease, numbers in claims.items():
-            items = self.leases[lease].taken
-            for number in numbers:
-                taken = items.get(number)
-                if taken is not None and taken.retry is not None:
-                    del items[number]
-                    failed.append(taken)
-        super()._drop(claims)  # first, so that none of these claims is given an item
-        for taken in failed:
-            if taken.queue is not None and taken.retry is not None:
-                self._fail(taken, taken.queue, taken.retry)
-
     def _fail(self, taken: Taken, name: str, retry: Retry) -> None:
         """Dead-letter an item, or schedule its next attempt.
 

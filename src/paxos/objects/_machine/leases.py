@@ -327,28 +327,6 @@ class LeaseStore(ObjectStore):
                 del objects[name]
         super()._disown(stored, name, key)
 
-    def _drop(self, claims: dict[int, list[int]]) -> None:
-        """Drop these claims, listed by lease, and pass what they held to the next waiters."""
-        affected_locks: dict[str, None] = {}  # an ordered set
-        taken_items: list[Taken] = []
-        for lease, numbers in claims.items():
-            for number in dict.fromkeys(numbers):  # without duplicates
-                affected_locks[self._dequeue(lease, number)] = None
-                taken = self.leases[lease].taken.pop(number, None)
-                if taken is not None:
-                    taken_items.append(taken)
-        # Put back the most recently taken item first, which keeps their order in the queue.
-        for taken in sorted(taken_items, key=_TOKEN, reverse=True):
-            self._put_back(taken)
-        for lock in affected_locks:
-            if lock not in self.locks:
-                continue
-            if self.locks[lock]:
-                self._grant(lock)
-            else:
-                self._touched.add(lock)
-                del self.locks[lock]
-
     def _dequeue(self, lease: int, number: int) -> str:
         """Remove a claim from its lease and from its wait queue. Return the name of the lock."""
         found = self.leases[lease]

@@ -6,10 +6,10 @@ from typing import Final, NamedTuple
 
 from paxos.objects._machine.grant_times import GrantTimeStore
 from paxos.objects._machine.jobs import DELAYED
-from paxos.objects._machine.leases import QUEUE, item_key, line_of
+from paxos.objects._machine.leases import _TOKEN, QUEUE, item_key, line_of
 from paxos.objects._machine.redelivery import RedeliveryStore
 from paxos.objects._machine.state import digest_of, query_since, size_of
-from paxos.objects.records import Stored
+from paxos.objects.records import Stored, Taken
 from paxos.state_machine.application import command, validates_first
 
 CHECKSUM_BYTES: Final = 4
@@ -260,13 +260,39 @@ class QueueAdminStore(RedeliveryStore, GrantTimeStore):
         super()._delete(stored, name)
 
     def _drop(self, claims: dict[int, list[int]]) -> None:
-        locks: list[str] = []
+        """Drop these claims, listed by lease, and pass what they held to the next waiters."""
+        affected_locks: dict[str, None] = {}  # an ordered set
+        items: list[Taken] = []
         for lease, numbers in claims.items():
-            locks += [self.leases[lease].claims[number] for number in numbers]
-        super()._drop(claims)
-        for lock in locks:
+            for number in numbers:
+                if self.active_version < 5:
+                    self._restore_attempt(lease, number)
+                affected_locks[self._dequeue(lease, number)] = None
+                taken = self.leases[lease].taken.pop(number, None)
+                if taken is not None:
+                    items.append(taken)
+
+        # An item that was not attempted returns to the front. Going backward keeps their order.
+        for taken in sorted(items, key=_TOKEN, reverse=True):
+            if taken.retry is None:
+                self._put_back(taken)
+        for lock in affected_locks:
+            self._pass_on(lock)
+        # An attempted item is retried after its backoff, or dead-lettered.
+        for taken in items:
+            if taken.queue is not None and taken.retry is not None:
+                self._fail(taken, taken.queue, taken.retry)
+        for lock in affected_locks:
             if lock.startswith(QUEUE):
                 self._delete_if_unused(lock.removeprefix(QUEUE))
+
+    def _pass_on(self, lock: str) -> None:
+        """Grant a lock to its next waiters, or forget it if no claim is left."""
+        if self.locks.get(lock):
+            self._grant(lock)
+        elif lock in self.locks:
+            self._touched.add(lock)
+            del self.locks[lock]
 
     def _delete_if_unused(self, name: str) -> None:
         """Delete a queue that never had an item, unless a client is waiting for one."""

@@ -136,17 +136,10 @@ class SuspectStore(JobStore, GrantTimeStore):
             self._remember_suspect(taken, had_neighbors=running.had_neighbors)
         super()._refund_attempt(lease, number)
 
-    def _drop(self, claims: dict[int, list[int]]) -> None:
-        for lease, numbers in claims.items():
-            running = self.running_suspects.get(lease, {})
-            for number in numbers:
-                if running.get(number) == RunningSuspect(is_last=True, had_neighbors=True):
-                    self._restore_attempt(lease, number)
-        super()._drop(claims)
-
     def _restore_attempt(self, lease: int, number: int) -> None:
         """Give a failing suspect its lost attempt back, as only version 4 does."""
-        if self.active_version >= 5:
+        running = self.running_suspects.get(lease, {}).get(number)
+        if running != RunningSuspect(is_last=True, had_neighbors=True):
             return
         items = self._taken_by(lease)
         taken = items.get(number)
