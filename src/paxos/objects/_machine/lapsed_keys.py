@@ -144,10 +144,6 @@ class LapsedKeyStore(TimerStore):
             self.rewritten[name].pop(key, None)
         super()._disown(stored, name, key)
 
-    def _delete(self, stored: Stored, name: str) -> None:
-        self.rewritten.pop(name, None)
-        super()._delete(stored, name)
-
 
 def _lapsed_id(name: str, key: bytes) -> bytes:
     """Return a short ID for a key of an object. The key itself may be large."""

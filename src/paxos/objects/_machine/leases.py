@@ -309,16 +309,6 @@ class LeaseStore(ObjectStore):
         """Remove a key of an ended lease."""
         self._set(self.objects[name], name, key, None)
 
-    def _delete(self, stored: Stored, name: str) -> None:
-        super()._delete(stored, name)
-        if stored.end or line_of(name) in self.locks:
-            self._forget_queue(name)
-        # Both include every owner of a key of this object. Visit the shorter one.
-        owners = stored.leased.values() if len(stored.leased) < len(self.owned) else self.owned
-        for lease in owners:
-            if lease in self.owned:
-                self.owned[lease].pop(name, None)
-
     def _disown(self, stored: Stored, name: str, key: bytes) -> None:
         objects = self.owned.get(stored.leased[key], {})
         if key in objects.get(name, ()):

@@ -256,8 +256,23 @@ class QueueAdminStore(RedeliveryStore, GrantTimeStore):
                 del self.gaps[name]
 
     def _delete(self, stored: Stored, name: str) -> None:
+        """Delete an object with its keys, or its ready and delayed items, and notify watchers."""
         self.gaps.pop(name, None)
-        super()._delete(stored, name)
+        self.marks.pop(name, None)
+        self.rewritten.pop(name, None)
+        self._record_change(name, None, None)
+        self._current_index().record_deletion(name, stored.dropped)
+        del self.objects[name]
+        if stored.end or line_of(name) in self.locks:
+            self._forget_queue(name)
+        # Both include every owner of a key of this object. Visit the shorter one.
+        owners = stored.leased.values() if len(stored.leased) < len(self.owned) else self.owned
+        for lease in owners:
+            if lease in self.owned:
+                self.owned[lease].pop(name, None)
+        if name in self.timers_of:
+            self.deleted[name] = self.timers_set
+            self._free_timers_of(name, self.max_removed)  # later ticks free the rest
 
     def _drop(self, claims: dict[int, list[int]]) -> None:
         """Drop these claims, listed by lease, and pass what they held to the next waiters."""

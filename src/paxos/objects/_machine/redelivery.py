@@ -96,7 +96,3 @@ class RedeliveryStore(JobStore):
         if token is not None:
             self._mark(name, queue.end, token)
         super()._end_delay(queue, name, key)
-
-    def _delete(self, stored: Stored, name: str) -> None:
-        self.marks.pop(name, None)
-        super()._delete(stored, name)

@@ -314,11 +314,6 @@ class ObjectStore(ObjectState):
             stored.entries[key] = value
         stored.changed = self._record_change(name, key, value)
 
-    def _delete(self, stored: Stored, name: str) -> None:
-        self._record_change(name, None, None)
-        self._current_index().record_deletion(name, stored.dropped)
-        del self.objects[name]
-
     def _disown(self, stored: Stored, name: str, key: bytes) -> None:
         """Make an ephemeral key permanent."""
         del stored.leased[key]

@@ -13,7 +13,6 @@ from typing import Final
 
 from paxos.objects._machine.leases import LONGEST_TICK, LeaseStore
 from paxos.objects._machine.state import BOUNDED, LARGEST, PRECISE, Timer, Wait
-from paxos.objects.records import Stored
 from paxos.state_machine.application import command, validates_first
 
 RESOLUTION: Final = 20
@@ -166,12 +165,6 @@ class TimerStore(LeaseStore):
         if not bucket:
             del self.buckets[fires_at]
             del self.schedule[bisect_left(self.schedule, fires_at)]
-
-    def _delete(self, stored: Stored, name: str) -> None:
-        super()._delete(stored, name)
-        if name in self.timers_of:
-            self.deleted[name] = self.timers_set
-            self._free_timers_of(name, self.max_removed)
 
     def _free_timers(self) -> None:
         """Cancel up to `max_removed` timers of deleted objects."""
