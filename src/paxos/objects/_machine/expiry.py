@@ -72,7 +72,7 @@ class ExpiryStore(LapsedKeyStore):
             self._set(stored, name, key, value)
         elif value != THERE:
             lease = stored.leased.get(key)
-            super()._set(stored, name, key, value)
+            self._write(stored, name, key, value)
             if lease is not None:
                 self._keep_owner(stored, name, key, lease)
         if ttl and not self._has_timer((KEY, name, key)):
@@ -148,6 +148,7 @@ class ExpiryStore(LapsedKeyStore):
         return lifetimes
 
     def _set(self, stored: Stored, name: str, key: bytes, value: bytes | None) -> None:
+        """Set or remove a key, clear its TTL and lease, and record the change for watchers."""
         is_new = key not in stored.entries
         timer = KEY, name, key
         has_ttl = timer in self.starting or timer in self.deadlines
@@ -155,7 +156,7 @@ class ExpiryStore(LapsedKeyStore):
             self._cancel_timer(timer)
         if is_new and self.lapsed_keys:
             self._displace(name, key)
-        super()._set(stored, name, key, value)
+        self._write(stored, name, key, value)
 
     def _expire_keys(self, timers: list[Timer]) -> None:
         for kind, name, key in timers:

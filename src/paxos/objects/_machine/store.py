@@ -304,8 +304,8 @@ class ObjectStore(ObjectState):
     def _changes_after(self, number: int) -> list[RawChange]:
         return [self.changes[later] for later in range(number + 1, self.last + 1)]
 
-    def _set(self, stored: Stored, name: str, key: bytes, value: bytes | None) -> None:
-        """Set or remove a key, and record the change for watchers."""
+    def _write(self, stored: Stored, name: str, key: bytes, value: bytes | None) -> None:
+        """Like `_set`, but keep the key's TTL."""
         if key in stored.leased:
             self._disown(stored, name, key)
         if value is None:

@@ -97,7 +97,7 @@ class KeepsOldTTLs(Objects):
     """Leaves the TTL of a key in force when the key is overwritten."""
 
     def _set(self, stored: Stored, name: str, key: bytes, value: bytes | None) -> None:
-        ObjectStore._set(self, stored, name, key, value)
+        self._write(stored, name, key, value)
 
 
 class ReusesFencingToken(Objects):
