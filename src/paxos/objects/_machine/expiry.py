@@ -123,14 +123,19 @@ class ExpiryStore(LapsedKeyStore):
 
     @validates_first()
     @command
-    def replace(  # pyright: ignore[reportIncompatibleVariableOverride] - `self` is a subclass
+    def replace(
         self, name: str, kind: str, key: bytes, old: bytes | None, new: bytes | None
     ) -> bool:
-        """Compare and set a key. Success clears its TTL, even if the value stays the same."""
-        is_replaced = super().replace(name, kind, key, old, new)
-        if is_replaced or new == THERE:
+        """Change a key if it still has the old value. None means that the key is missing.
+
+        Success clears its TTL, even if the value stays the same.
+        """
+        is_equal = self.get(name, kind, key) == old
+        if is_equal and new != old:
+            self._set(self._get_or_create(name, kind), name, key, new)
+        if is_equal or new == THERE:
             self._cancel_timer((KEY, name, key))
-        return is_replaced
+        return is_equal
 
     @query_since(3)
     def time_left(self, name: str, kind: str, key: bytes) -> int | None:

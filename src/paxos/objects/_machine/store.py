@@ -54,18 +54,6 @@ class ObjectStore(ObjectState):
         self._set(self._get_or_create(name, kind), name, key, value)
 
     @validates_first()
-    @command
-    def replace(
-        self, name: str, kind: str, key: bytes, old: bytes | None, new: bytes | None
-    ) -> bool:
-        """Change a key if it still has the old value. None means that the key is missing."""
-        if self.get(name, kind, key) != old:
-            return False
-        if new != old:
-            self._set(self._get_or_create(name, kind), name, key, new)
-        return True
-
-    @validates_first()
     @command(since=3)
     def swap(self, name: str, kind: str, key: bytes, old: bytes, new: bytes | None) -> bool:
         """Compare and set a key, given the hash of the old value instead of the value itself."""
