@@ -140,9 +140,15 @@ class LapsedKeyStore(TimerStore):
         self._forget_lapsed(_lapsed_id(name, key))
 
     def _disown(self, stored: Stored, name: str, key: bytes) -> None:
+        """Make an ephemeral key permanent."""
         if name in self.rewritten:
             self.rewritten[name].pop(key, None)
-        super()._disown(stored, name, key)
+        objects = self.owned.get(stored.leased[key], {})
+        if key in objects.get(name, ()):
+            del objects[name][key]
+            if not objects[name]:
+                del objects[name]
+        del stored.leased[key]
 
 
 def _lapsed_id(name: str, key: bytes) -> bytes:

@@ -309,14 +309,6 @@ class LeaseStore(ObjectStore):
         """Remove a key of an ended lease."""
         self._set(self.objects[name], name, key, None)
 
-    def _disown(self, stored: Stored, name: str, key: bytes) -> None:
-        objects = self.owned.get(stored.leased[key], {})
-        if key in objects.get(name, ()):
-            del objects[name][key]
-            if not objects[name]:
-                del objects[name]
-        super()._disown(stored, name, key)
-
     def _dequeue(self, lease: int, number: int) -> str:
         """Remove a claim from its lease and from its wait queue. Return the name of the lock."""
         found = self.leases[lease]

@@ -302,10 +302,6 @@ class ObjectStore(ObjectState):
             stored.entries[key] = value
         stored.changed = self._record_change(name, key, value)
 
-    def _disown(self, stored: Stored, name: str, key: bytes) -> None:
-        """Make an ephemeral key permanent."""
-        del stored.leased[key]
-
     def _record_change(self, name: str, key: bytes | None, value: bytes | None) -> int:
         """Add a change to the history, and return its number. A key of None means all keys."""
         self._touched.add(name)
