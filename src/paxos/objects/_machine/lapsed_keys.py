@@ -106,10 +106,11 @@ class LapsedKeyStore(TimerStore):
         if len(self.expired_leases) > self.max_lapsed:
             del self.expired_leases[next(iter(self.expired_leases))]
 
-    def _remove_key(self, name: str, key: bytes, lease: int, /) -> None:
+    def _remove_key(self, name: str, key: bytes, lease: int) -> None:
+        """Remove a key of an ended lease."""
         value = self._rewritten_value(self.objects[name], name, key)
         would_lose_ttl = value is not None and self._has_timer((KEY, name, key))
-        super()._remove_key(name, key, lease)
+        self._set(self.objects[name], name, key, None)
         if lease in self.expired_leases and not would_lose_ttl:
             self._remember_lapsed(_lapsed_id(name, key), lease, value)
 

@@ -305,10 +305,6 @@ class LeaseStore(ObjectStore):
             del self.owned[lease]
             del self.ended[lease]
 
-    def _remove_key(self, name: str, key: bytes, _lease: int, /) -> None:
-        """Remove a key of an ended lease."""
-        self._set(self.objects[name], name, key, None)
-
     def _dequeue(self, lease: int, number: int) -> str:
         """Remove a claim from its lease and from its wait queue. Return the name of the lock."""
         found = self.leases[lease]
