@@ -272,10 +272,6 @@ class LeaseStore(ObjectStore):
                 return True
         return False
 
-    def _prolong(self, lease: int) -> None:
-        """Restart the countdown of a lease at the next tick."""
-        self.leases[lease].ends = None
-
     def _keys_of_version_2(self, leases: tuple[int, ...]) -> dict[tuple[str, int], list[bytes]]:
         """Return the ephemeral keys that `owned` does not index, by object and lease."""
         names: dict[str, None] = {}

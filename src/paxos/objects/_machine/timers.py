@@ -196,7 +196,8 @@ class TimerStore(LeaseStore):
         return max(0, delay - waited // RESOLUTION * RESOLUTION)  # a new timer has its full delay
 
     def _prolong(self, lease: int) -> None:
-        super()._prolong(lease)
+        """Restart the countdown of a lease at the next tick."""
+        self.leases[lease].ends = None
         if self.active_version >= BOUNDED:
             self._set_timer(timer_of(lease), self.leases[lease].length)
 
