@@ -112,6 +112,9 @@ class LeaseStore(ObjectStore):
 
         That way, log time never runs faster than the fastest clock, however many nodes tick.
         """
+        if self.active_version >= BOUNDED:  # this tick was in flight during the activation
+            self.elapse(seen, min(passed, LONGEST_TICK), self.timers_set)
+            return
         if seen != self.now:
             return
         self.now += min(passed, LONGEST_TICK)

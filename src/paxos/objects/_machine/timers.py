@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import Final
 
-from paxos.objects._machine.leases import LONGEST_TICK, LeaseStore
+from paxos.objects._machine.leases import LeaseStore
 from paxos.objects._machine.state import BOUNDED, LARGEST, PRECISE, Timer, Wait
 from paxos.state_machine.application import command, validates_first
 
@@ -33,16 +33,6 @@ class TimerStore(LeaseStore):
 
     To use timers, a subclass calls `_set_timer` and `_cancel_timer`, and extends `_fire`.
     """
-
-    @command
-    def tick(  # pyright: ignore[reportIncompatibleVariableOverride] - `self` is a subclass
-        self, seen: int, passed: int
-    ) -> None:
-        """Apply an old-style tick, which may still be in flight when version 3 is activated."""
-        if self.active_version < BOUNDED:
-            super().tick(seen, passed)
-        else:
-            self.elapse(seen, min(passed, LONGEST_TICK), self.timers_set)
 
     @validates_first(since=5)
     @command(since=3)
