@@ -33,15 +33,6 @@ class LeaseStore(ObjectStore):
 
     # Queues.
 
-    @command
-    def append(self, name: str, kind: str, item: bytes) -> None:
-        """Add an item to the end of a queue."""
-        queue = self._get_or_create(name, kind)
-        self._set(queue, name, item_key(queue.end), item)
-        queue.end += 1
-        if self.locks.get(line_of(name)):
-            self._grant(line_of(name))
-
     @validates_first(since=5)
     @command
     def pop_first(self, name: str, kind: str) -> bytes | None:

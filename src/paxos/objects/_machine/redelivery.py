@@ -7,6 +7,7 @@ a queue that is created again starts at 0.
 from typing import Final
 
 from paxos.objects._machine.jobs import JobStore
+from paxos.objects._machine.leases import item_key, line_of
 from paxos.objects._machine.state import QueueMarks
 from paxos.objects.records import Stored, Taken
 from paxos.state_machine.application import command, validates_first
@@ -20,14 +21,16 @@ class RedeliveryStore(JobStore):
 
     @validates_first(since=5)
     @command
-    def append(  # pyright: ignore[reportIncompatibleVariableOverride] - `self` is a subclass
-        self, name: str, kind: str, item: bytes
-    ) -> None:
+    def append(self, name: str, kind: str, item: bytes) -> None:
         """Add an item to the end of a queue."""
-        if self.active_version >= 5 and self._get_or_create(name, kind).end == 0:
+        queue = self._get_or_create(name, kind)
+        if self.active_version >= 5 and queue.end == 0:
             # Each item was a change, so no earlier queue of this name has reached this number.
             self.marks[name] = QueueMarks(offset=self.last)
-        super().append(name, kind, item)
+        self._set(queue, name, item_key(queue.end), item)
+        queue.end += 1
+        if self.locks.get(line_of(name)):
+            self._grant(line_of(name))
 
     def _unique_number(self, name: str, position: int) -> int:
         """Return the number that identifies a ready item."""
