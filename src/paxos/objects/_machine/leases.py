@@ -42,14 +42,19 @@ class LeaseStore(ObjectStore):
             return None
         return self._pop(queue, name)[0]
 
+    @validates_first(since=5)
     @command(since=2)
     def take(self, name: str, kind: str, lease: int, number: int) -> int | None:
         """Take the first item of a queue, or wait for one. Return a token, as `claim` does.
 
-        The item returns to the queue when the claim ends, unless `finish` was called.
+        The item returns to the queue when the claim ends, unless `finish` was called. A missing
+        queue exists while clients wait for it.
         """
         self._get_or_create(name, kind)
-        return self.claim(line_of(name), lease, number, "")
+        token = self.claim(line_of(name), lease, number, "")
+        if token is None:
+            self._delete_if_unused(name)
+        return token
 
     @validates_first(since=5)
     @command(since=2)

@@ -10,7 +10,7 @@ from paxos.objects._machine.leases import _TOKEN, QUEUE, item_key, line_of
 from paxos.objects._machine.redelivery import RedeliveryStore
 from paxos.objects._machine.state import digest_of, query_since, size_of
 from paxos.objects.records import Stored, Taken
-from paxos.state_machine.application import command, validates_first
+from paxos.state_machine.application import command
 
 CHECKSUM_BYTES: Final = 4
 
@@ -57,17 +57,6 @@ class QueueAdminStore(RedeliveryStore, GrantTimeStore):
 
     A cancelled item leaves a gap in the numbers of its queue. `Stored.first` is never in a gap.
     """
-
-    @validates_first(since=5)
-    @command(since=2)
-    def take(  # pyright: ignore[reportIncompatibleVariableOverride] - `self` is a subclass
-        self, name: str, kind: str, lease: int, number: int
-    ) -> int | None:
-        """Take an item, or wait for one. A missing queue exists while clients wait for it."""
-        token = super().take(name, kind, lease, number)
-        if token is None:
-            self._delete_if_unused(name)
-        return token
 
     @command(since=4)
     def cancel(self, name: str, kind: str, is_delayed: bool, number: int, checksum: bytes) -> bool:
