@@ -49,16 +49,21 @@ class JobStore(TimerStore):
         self._check_dead_letters(retry, kind)
         return self.take(name, kind, lease, number)
 
+    @validates_first(since=5)
     @command(since=3)
     def attempt(self, lease: int, number: int, retry: Retry) -> int | None:
         """Count an attempt at a taken item, and return its number. This is idempotent.
 
-        Return None if the claim has no item. If the item has used up the attempts that `retry`
-        allows, dead-letter it and also return None.
+        Return None if the claim has no item, or if the attempt is postponed. If the item has used
+        up the attempts that `retry` allows, dead-letter it and also return None.
         """
         items = self._taken_by(lease)
         taken = items.get(number)
-        if taken is None or not self._is_live(lease):
+        if taken is None:
+            return None
+        if taken.retry is None and not self._start_or_postpone(taken, lease, number, retry):
+            return None
+        if not self._is_live(lease):
             return None
         if taken.retry is not None:  # it has been counted already
             return taken.attempts

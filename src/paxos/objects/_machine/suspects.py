@@ -16,7 +16,6 @@ from paxos.objects._machine.grant_times import GrantTimeStore
 from paxos.objects._machine.jobs import DELAYED, JobStore, is_spent
 from paxos.objects._machine.state import RunningSuspect, digest_of
 from paxos.objects.records import Retry, Taken
-from paxos.state_machine.application import command, validates_first
 
 T = TypeVar("T")
 
@@ -42,20 +41,14 @@ class Suspect(NamedTuple):
 class SuspectStore(JobStore, GrantTimeStore):
     """Adds the isolation of jobs that were running when their worker died."""
 
-    @validates_first(since=5)
-    @command(since=3)
-    def attempt(  # pyright: ignore[reportIncompatibleVariableOverride] - `self` is a subclass
-        self, lease: int, number: int, retry: Retry
-    ) -> int | None:
-        """Count an attempt at a taken item. Return None also if the attempt is postponed."""
-        taken = self._taken_by(lease).get(number)
-        if taken is not None and taken.retry is None:
-            conflicting = self._conflicting_claim(taken, lease, retry)
-            if conflicting is not None:
-                self._postpone(lease, number, conflicting)
-                return None
-            self._record_start(taken, lease, number, retry)
-        return super().attempt(lease, number, retry)
+    def _start_or_postpone(self, taken: Taken, lease: int, number: int, retry: Retry) -> bool:
+        """Record the start of an attempt, or postpone it and return False."""
+        conflicting = self._conflicting_claim(taken, lease, retry)
+        if conflicting is not None:
+            self._postpone(lease, number, conflicting)
+            return False
+        self._record_start(taken, lease, number, retry)
+        return True
 
     def _conflicting_claim(self, taken: Taken, lease: int, retry: Retry | None) -> int | None:
         """Return a claim of this lease that must not run at the same time as this item."""
