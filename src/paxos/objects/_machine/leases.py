@@ -379,10 +379,12 @@ class LeaseStore(ObjectStore):
 
     def _pop(self, queue: Stored, name: str) -> tuple[bytes, int]:
         """Remove the first item, and return it with its attempt count."""
+        self._unmark(name, queue.first)
         place = item_key(queue.first)
         item = queue.entries[place]
         self._set(queue, name, place, None)
         queue.first += 1
+        self._skip_gap(queue, name)
         return item, queue.attempts.pop(place, 0)
 
     def _forget_queue(self, name: str) -> None:

@@ -222,11 +222,6 @@ class QueueAdminStore(RedeliveryStore, GrantTimeStore):
         held_for = self._held_for(taken.token)
         return HeldItem(taken.token, lease, number, taken.attempts, held_for, found.process)
 
-    def _pop(self, queue: Stored, name: str) -> tuple[bytes, int]:
-        popped = super()._pop(queue, name)
-        self._skip_gap(queue, name)
-        return popped
-
     def _add_gap(self, name: str, number: int) -> None:
         """Make a number a gap, and merge it with the gaps next to it."""
         gaps = self.gaps.setdefault(name, {})

@@ -76,10 +76,6 @@ class RedeliveryStore(JobStore):
             marks.positions.pop(token, None)
         return token
 
-    def _pop(self, queue: Stored, name: str) -> tuple[bytes, int]:
-        self._unmark(name, queue.first)
-        return super()._pop(queue, name)
-
     def _put_back(self, taken: Taken) -> None:
         super()._put_back(taken)
         if taken.queue in self.objects:
