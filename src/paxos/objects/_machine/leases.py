@@ -405,6 +405,7 @@ class LeaseStore(ObjectStore):
             self._set(queue, taken.queue, item_key(queue.first), taken.item)
             if taken.attempts:
                 queue.attempts[item_key(queue.first)] = taken.attempts
+            self._mark(taken.queue, queue.first, taken.token)
 
 
 def line_of(queue: str) -> str:

@@ -76,11 +76,6 @@ class RedeliveryStore(JobStore):
             marks.positions.pop(token, None)
         return token
 
-    def _put_back(self, taken: Taken) -> None:
-        super()._put_back(taken)
-        if taken.queue in self.objects:
-            self._mark(taken.queue, self.objects[taken.queue].first, taken.token)
-
     # An appended item may go straight to a waiter, so these two mark its place beforehand.
 
     def _append_again(self, taken: Taken, name: str, delay: int) -> None:
