@@ -370,12 +370,8 @@ class LeaseStore(ObjectStore):
         key = item_key(queue.first)
         item = queue.entries[key]
         attempts = queue.attempts.get(key, 0)
-        is_redelivery = self._is_redelivery(name, queue.first)
+        is_redelivery = name in self.marks and queue.first in self.marks[name].ready
         return Taken(self.token + 1, name, item, attempts, is_redelivery=is_redelivery)
-
-    def _is_redelivery(self, _name: str, _position: int, /) -> bool:
-        """Whether a ready item was delivered before. `RedeliveryStore` keeps track of that."""
-        return False
 
     def _pop(self, queue: Stored, name: str) -> tuple[bytes, int]:
         """Remove the first item, and return it with its attempt count."""

@@ -49,9 +49,6 @@ class RedeliveryStore(JobStore):
         position = number - marks.offset
         return None if position < 0 or position in marks.ready else position
 
-    def _is_redelivery(self, name: str, position: int) -> bool:
-        return name in self.marks and position in self.marks[name].ready
-
     def _mark(self, name: str, number: int, token: int, *, is_delayed: bool = False) -> None:
         if self.active_version < 5:
             return
