@@ -135,9 +135,6 @@ class JobStore(TimerStore):
         backoff = min(retry.delay << doublings, MAX_BACKOFF)
         self._append_again(taken, name, max(retry.delay, backoff))
 
-    def _append_again(self, taken: Taken, name: str, delay: int) -> None:
-        self._enqueue(self.objects[name], name, taken.item, taken.attempts, delay)
-
     def _enqueue(self, queue: Stored, name: str, item: bytes, attempts: int, delay: int) -> None:
         if delay:
             key = item_key(self.timers_set)  # unique, even if the queue is recreated

@@ -80,7 +80,7 @@ class RedeliveryStore(JobStore):
             self._mark(name, self.timers_set, taken.token, is_delayed=True)
         else:
             self._mark(name, self.objects[name].end, taken.token)
-        super()._append_again(taken, name, delay)
+        self._enqueue(self.objects[name], name, taken.item, taken.attempts, delay)
 
     def _end_delay(self, queue: Stored, name: str, key: bytes) -> None:
         token = self._unmark(name, int.from_bytes(key), is_delayed=True)
