@@ -162,10 +162,6 @@ class JobStore(TimerStore):
             if queue is not None and key in queue.delayed:
                 self._end_delay(queue, name, key)
 
-    def _end_delay(self, queue: Stored, name: str, key: bytes) -> None:
-        item, attempts = queue.delayed.pop(key)
-        self._enqueue(queue, name, item, attempts, 0)
-
 
 def is_spent(taken: Taken, retry: Retry) -> bool:
     """Whether an item has used up the attempts that `retry` allows."""

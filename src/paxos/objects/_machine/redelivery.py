@@ -86,4 +86,5 @@ class RedeliveryStore(JobStore):
         token = self._unmark(name, int.from_bytes(key), is_delayed=True)
         if token is not None:
             self._mark(name, queue.end, token)
-        super()._end_delay(queue, name, key)
+        item, attempts = queue.delayed.pop(key)
+        self._enqueue(queue, name, item, attempts, 0)
