@@ -115,6 +115,9 @@ class JobStore(TimerStore):
         """Undo `attempt`, if it was called for this claim."""
         items = self._taken_by(lease)
         taken = items.get(number)
+        running = self.running_suspects.get(lease, {}).get(number)
+        if taken is not None and running is not None:  # a refunded attempt proves nothing
+            self._remember_suspect(taken, had_neighbors=running.had_neighbors)
         if taken is not None and taken.retry is not None:
             items[number] = replace(taken, attempts=taken.attempts - 1, retry=None)
 

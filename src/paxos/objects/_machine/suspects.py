@@ -122,13 +122,6 @@ class SuspectStore(JobStore, GrantTimeStore):
         if len(self.suspects) > MAX_SUSPECTS:
             del self.suspects[next(iter(self.suspects))]
 
-    def _refund_attempt(self, lease: int, number: int) -> None:
-        running = self.running_suspects.get(lease, {}).get(number)
-        taken = self._taken_by(lease).get(number)
-        if running is not None and taken is not None:  # a refunded attempt proves nothing
-            self._remember_suspect(taken, had_neighbors=running.had_neighbors)
-        super()._refund_attempt(lease, number)
-
     def _restore_attempt(self, lease: int, number: int) -> None:
         """Give a failing suspect its lost attempt back, as only version 4 does."""
         running = self.running_suspects.get(lease, {}).get(number)
