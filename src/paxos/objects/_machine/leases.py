@@ -302,6 +302,7 @@ class LeaseStore(ObjectStore):
 
     def _dequeue(self, lease: int, number: int) -> str:
         """Remove a claim from its lease and from its wait queue. Return the name of the lock."""
+        self._record_stop(lease, number)
         found = self.leases[lease]
         lock = found.claims.pop(number)
         line = self.locks.get(lock, [])

@@ -133,14 +133,14 @@ class SuspectStore(JobStore, GrantTimeStore):
             items[number] = replace(taken, attempts=taken.attempts - 1)
             self._suspect(items[number], had_neighbors=False)
 
-    def _dequeue(self, lease: int, number: int) -> str:
+    def _record_stop(self, lease: int, number: int) -> None:
+        """Undo `_record_start`, and wake the job that this claim has postponed."""
         successor = self.successors.get(lease, {}).get(number)
         if successor is not None and self._has_timer(successor):
             self._set_timer(successor, 0)
         _discard(self.successors, lease, number)
         _discard(self.running_suspects, lease, number)
         _discard(self.last_retries, lease, number)
-        return super()._dequeue(lease, number)
 
 
 def _discard(claims: dict[int, dict[int, T]], lease: int, number: int) -> None:
