@@ -5,7 +5,7 @@ from itertools import islice
 from typing import Final
 
 from paxos.objects._machine.leases import line_of
-from paxos.objects._machine.state import BOUNDED, LARGEST
+from paxos.objects._machine.state import BOUNDED, DRAINS_LEASES, ISOLATES_SUSPECTS, LARGEST
 from paxos.objects._machine.suspects import SuspectStore
 from paxos.objects._machine.timers import timer_of
 from paxos.objects.records import Batch, Source, Taken
@@ -85,10 +85,10 @@ class BatchStore(SuspectStore):
 
         The work is bounded. Each tick calls this, even with no leases, and so does the rest.
         """
-        if self.active_version >= 5:
+        if self.active_version >= DRAINS_LEASES:
             leases = self._drain(leases)
         for lease in leases:
-            if self.active_version >= 4:
+            if self.active_version >= ISOLATES_SUSPECTS:
                 self._suspect_jobs_of(lease)  # one of them may have killed the worker
             self._cancel_timer(timer_of(lease))
         if self.active_version >= BOUNDED:  # all at once, so that none of them is granted a lock

@@ -7,7 +7,7 @@ from bisect import bisect_left
 from itertools import pairwise
 from typing import Final
 
-from paxos.objects._machine.state import query_since
+from paxos.objects._machine.state import RECORDS_GRANT_TIMES, query_since
 from paxos.objects._machine.timers import TimerStore
 
 PRECISION: Final = 32
@@ -37,7 +37,7 @@ class GrantTimeStore(TimerStore):
 
     def _record_grant_time(self) -> None:
         """Record the latest token. Tokens only increase, so once per tick is enough."""
-        if self.active_version >= 4 and self._granted_at(self.token) is None:
+        if self.active_version >= RECORDS_GRANT_TIMES and self._granted_at(self.token) is None:
             self.grant_times.append((self.token, self.now))
             if len(self.grant_times) > MAX_RECORDS:
                 self._thin_out()

@@ -9,7 +9,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from paxos.objects._machine.leases import item_key
-from paxos.objects._machine.state import LARGEST, Timer, query_since
+from paxos.objects._machine.state import CHECKS_RANGES, LARGEST, RECORDS_LAPSES, Timer, query_since
 from paxos.objects._machine.timers import LEASE, TimerStore
 from paxos.objects.records import QueueStats, Retry, Stored, Taken
 from paxos.state_machine.application import CommandError, command, validates_first
@@ -73,7 +73,8 @@ class JobStore(TimerStore):
             self.release(lease, number)
             return None
         attempts = taken.attempts + 1
-        if self.active_version >= 5:  # nothing else checks that the count fits into a snapshot
+        if self.active_version >= CHECKS_RANGES:
+            # nothing else checks that the count fits into a snapshot
             attempts = min(attempts, LARGEST)
         items[number] = replace(taken, attempts=attempts, retry=retry)
         return attempts
@@ -133,7 +134,8 @@ class JobStore(TimerStore):
                 self.append(retry.dead_letters, queue.kind, taken.item)
                 return
         doublings = min(taken.attempts - 1, MAX_BACKOFF.bit_length())
-        if self.active_version >= 5:  # a `max_attempts` of 0 fails an item before any attempt
+        if self.active_version >= CHECKS_RANGES:
+            # a `max_attempts` of 0 fails an item before any attempt
             doublings = max(doublings, 0)
         backoff = min(retry.delay << doublings, MAX_BACKOFF)
         self._append_again(taken, name, max(retry.delay, backoff))
@@ -152,7 +154,7 @@ class JobStore(TimerStore):
         """Handle the timers that are due. Each tick calls this, even with no timers."""
         self._expire_keys(timers)
         expired = [int(name) for kind, name, _ in timers if kind == LEASE]
-        if self.active_version >= 4:
+        if self.active_version >= RECORDS_LAPSES:
             for lease in expired:
                 self._record_expiry(lease)  # so that its client can restore its ephemeral keys
         self._end(*expired)

@@ -10,7 +10,7 @@ A write that keeps a TTL also keeps a key ephemeral. The owner may not know the 
 
 from typing import Final
 
-from paxos.objects._machine.state import digest_of
+from paxos.objects._machine.state import KEEPS_OWNERS, digest_of
 from paxos.objects._machine.timers import KEY, TimerStore
 from paxos.objects.records import Stored
 from paxos.state_machine.application import command
@@ -78,7 +78,7 @@ class LapsedKeyStore(TimerStore):
 
     def _keep_owner(self, stored: Stored, name: str, key: bytes, lease: int) -> None:
         """Give a key that has just been rewritten back to its lease."""
-        if self.active_version >= 5 and lease & KEEPS_REWRITTEN:
+        if self.active_version >= KEEPS_OWNERS and lease & KEEPS_REWRITTEN:
             self._own(stored, name, key, lease)
             self.rewritten.setdefault(name, {})[key] = None
 

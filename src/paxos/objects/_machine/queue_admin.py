@@ -8,7 +8,13 @@ from paxos.objects._machine.grant_times import GrantTimeStore
 from paxos.objects._machine.jobs import DELAYED
 from paxos.objects._machine.leases import _TOKEN, QUEUE, item_key, line_of
 from paxos.objects._machine.redelivery import RedeliveryStore
-from paxos.objects._machine.state import digest_of, query_since, size_of
+from paxos.objects._machine.state import (
+    DELETES_UNUSED_QUEUES,
+    PROTECTS_LAST_RETRIES,
+    digest_of,
+    query_since,
+    size_of,
+)
 from paxos.objects.records import Stored, Taken
 from paxos.state_machine.application import command
 
@@ -264,7 +270,7 @@ class QueueAdminStore(RedeliveryStore, GrantTimeStore):
         items: list[Taken] = []
         for lease, numbers in claims.items():
             for number in numbers:
-                if self.active_version < 5:
+                if self.active_version < PROTECTS_LAST_RETRIES:
                     self._restore_attempt(lease, number)
                 affected_locks[self._dequeue(lease, number)] = None
                 taken = self.leases[lease].taken.pop(number, None)
@@ -296,7 +302,11 @@ class QueueAdminStore(RedeliveryStore, GrantTimeStore):
     def _delete_if_unused(self, name: str) -> None:
         """Delete a queue that never had an item, unless a client is waiting for one."""
         queue = self.objects.get(name)
-        if self.active_version < 4 or queue is None or line_of(name) in self.locks:
+        if (
+            self.active_version < DELETES_UNUSED_QUEUES
+            or queue is None
+            or line_of(name) in self.locks
+        ):
             return
         is_queue = queue.kind.startswith("queue")  # the name may have been reused
         if is_queue and not (queue.end or queue.entries or queue.delayed):

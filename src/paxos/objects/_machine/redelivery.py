@@ -8,7 +8,7 @@ from typing import Final
 
 from paxos.objects._machine.jobs import JobStore
 from paxos.objects._machine.leases import item_key, line_of
-from paxos.objects._machine.state import QueueMarks
+from paxos.objects._machine.state import MARKS_REDELIVERIES, QueueMarks
 from paxos.objects.records import Stored, Taken
 from paxos.state_machine.application import command, validates_first
 
@@ -24,7 +24,7 @@ class RedeliveryStore(JobStore):
     def append(self, name: str, kind: str, item: bytes) -> None:
         """Add an item to the end of a queue."""
         queue = self._get_or_create(name, kind)
-        if self.active_version >= 5 and queue.end == 0:
+        if self.active_version >= MARKS_REDELIVERIES and queue.end == 0:
             # Each item was a change, so no earlier queue of this name has reached this number.
             self.marks[name] = QueueMarks(offset=self.last)
         self._set(queue, name, item_key(queue.end), item)
@@ -50,7 +50,7 @@ class RedeliveryStore(JobStore):
         return None if position < 0 or position in marks.ready else position
 
     def _mark(self, name: str, number: int, token: int, *, is_delayed: bool = False) -> None:
-        if self.active_version < 5:
+        if self.active_version < MARKS_REDELIVERIES:
             return
         if name not in self.marks:
             self.marks[name] = QueueMarks()

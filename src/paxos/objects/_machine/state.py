@@ -33,6 +33,19 @@ BOUNDED: Final = 3
 PRECISE: Final = 4
 """The version from which timers fire on time, and are freed with their object."""
 
+# The versions that changed what an existing command does. Old logs replay through both branches.
+KEEPS_MORE_HISTORY: Final = 3
+DELETES_UNUSED_QUEUES: Final = 4
+ISOLATES_SUSPECTS: Final = 4
+RECORDS_GRANT_TIMES: Final = 4
+RECORDS_LAPSES: Final = 4
+TRIMS_IN_BATCHES: Final = 4
+CHECKS_RANGES: Final = 5
+DRAINS_LEASES: Final = 5
+KEEPS_OWNERS: Final = 5
+MARKS_REDELIVERIES: Final = 5
+PROTECTS_LAST_RETRIES: Final = 5
+
 ITEM_BYTES: Final = 64
 """The approximate size of an item without its key and value."""
 

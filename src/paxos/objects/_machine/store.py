@@ -8,8 +8,10 @@ from msgspec.msgpack import decode, encode
 
 from paxos.objects._machine.change_index import ChangeIndex
 from paxos.objects._machine.state import (
+    KEEPS_MORE_HISTORY,
     LARGEST,
     ONLY,
+    TRIMS_IN_BATCHES,
     ObjectState,
     fingerprint,
     query_since,
@@ -315,10 +317,10 @@ class ObjectStore(ObjectState):
         # The history is replicated, so its limits depend on the active version. From version 4
         # on, it may exceed `max_changes` by a fraction, so that it is trimmed in batches.
         max_bytes = self.max_change_bytes
-        if self.active_version >= 3:
+        if self.active_version >= KEEPS_MORE_HISTORY:
             max_bytes *= HISTORY_GROWTH
         max_count = self.max_changes
-        if self.active_version >= 4:
+        if self.active_version >= TRIMS_IN_BATCHES:
             max_count += max_count // TRIM_DIVISOR
         if len(self.changes) > max_count or self.change_bytes > max_bytes:
             self._trim_history(max_bytes)

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from paxos.objects._machine.grant_times import GrantTimeStore
 from paxos.objects._machine.jobs import DELAYED, JobStore, is_spent
-from paxos.objects._machine.state import RunningSuspect, digest_of
+from paxos.objects._machine.state import PROTECTS_LAST_RETRIES, RunningSuspect, digest_of
 from paxos.objects.records import Retry, Taken
 
 T = TypeVar("T")
@@ -55,7 +55,8 @@ class SuspectStore(JobStore, GrantTimeStore):
         if retry is None:
             return None
         is_suspect = self._find_suspect(taken) is not None
-        is_protected = _is_last_retry(taken, retry) and (is_suspect or self.active_version >= 5)
+        is_eligible = is_suspect or self.active_version >= PROTECTS_LAST_RETRIES
+        is_protected = is_eligible and _is_last_retry(taken, retry)
         running = self.running_suspects.get(lease)
         if running:
             # A suspect on its last retry runs without others, so checking the first is enough.
@@ -68,7 +69,7 @@ class SuspectStore(JobStore, GrantTimeStore):
 
     def _record_start(self, taken: Taken, lease: int, number: int, retry: Retry) -> None:
         is_last = _is_last_retry(taken, retry)
-        if is_last and self.active_version >= 5:
+        if is_last and self.active_version >= PROTECTS_LAST_RETRIES:
             self.last_retries.setdefault(lease, {})[number] = None
         suspect = self._find_suspect(taken)
         if suspect is not None:
@@ -94,7 +95,7 @@ class SuspectStore(JobStore, GrantTimeStore):
         delay = min(max(running_for, SHORTEST_POSTPONEMENT), LONGEST_POSTPONEMENT)
         queue = items[number].queue
         self.return_later(lease, number, delay)
-        if queue is not None and self.active_version >= 5:
+        if queue is not None and self.active_version >= PROTECTS_LAST_RETRIES:
             key = next(reversed(self.objects[queue].delayed))
             self.successors.setdefault(lease, {})[other] = DELAYED, queue, key
 

@@ -12,7 +12,7 @@ from itertools import islice
 from typing import Final
 
 from paxos.objects._machine.leases import LeaseStore
-from paxos.objects._machine.state import BOUNDED, LARGEST, PRECISE, Timer, Wait
+from paxos.objects._machine.state import BOUNDED, CHECKS_RANGES, LARGEST, PRECISE, Timer, Wait
 from paxos.state_machine.application import command, validates_first
 
 RESOLUTION: Final = 20
@@ -78,7 +78,7 @@ class TimerStore(LeaseStore):
         return True
 
     def _may_advance(self, seen: int, passed: int) -> bool:
-        if self.active_version >= 5 and seen + passed > LARGEST:
+        if self.active_version >= CHECKS_RANGES and seen + passed > LARGEST:
             return False  # nothing else checks that the deadlines fit into a snapshot
         return seen == self.now and passed > 0
 
@@ -101,7 +101,8 @@ class TimerStore(LeaseStore):
 
     def _start_countdown(self, timer: Timer, delay: int) -> None:
         del self.starting[timer]
-        if self.active_version >= 5:  # version 3 did not bound the delays of its timers
+        if self.active_version >= CHECKS_RANGES:
+            # version 3 did not bound the delays of its timers
             delay = min(delay, MAX_DELAY)
         deadline = self.now + delay
         self.deadlines[timer] = deadline
