@@ -13,7 +13,7 @@ import pytest
 from objects.direct import DirectCluster, without_nodes
 from objects.test_job_machine import JOBS, TWICE, elapse, ready, with_jobs
 from paxos.objects import MisuseError, QueueStats
-from paxos.objects._machine import batches
+from paxos.objects._machine import queues
 from paxos.objects._machine.queue_admin import checksum_of
 from paxos.objects._machine.state import QueueMarks
 from paxos.objects.machine import Objects
@@ -78,7 +78,7 @@ async def test_a_queue_beyond_the_source_limit_of_a_batch_is_served(
 def test_an_item_that_is_too_large_for_a_batch_arrives_alone(
     node: LocalCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(batches, "MAX_BATCH_BYTES", 100)
+    monkeypatch.setattr(queues, "MAX_BATCH_BYTES", 100)
     queue = node.queue[bytes]("jobs")
     queue.put(b"small")
     queue.put(bytes(100))

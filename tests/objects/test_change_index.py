@@ -9,7 +9,7 @@ import pytest
 from objects.commands import random_calls
 from objects.test_scale import counting, newest
 from paxos.objects._machine import change_index, takers
-from paxos.objects._machine.store import has_prefix
+from paxos.objects._machine.history import has_prefix
 from paxos.objects.machine import Objects
 from paxos.objects.records import LockLease, RawChange, Taken, Watched
 
@@ -261,7 +261,7 @@ def test_two_searches_are_merged_only_if_no_change_lies_between_them(second, cov
 @pytest.mark.parametrize("seed", range(4))
 def test_a_node_that_is_rarely_asked_answers_like_one_that_is_always_asked(seed, monkeypatch):
     monkeypatch.setattr(Objects, "max_changes", 4)
-    monkeypatch.setattr("paxos.objects._machine.store.TRIM_DIVISOR", 1 + seed)
+    monkeypatch.setattr("paxos.objects._machine.history.TRIM_DIVISOR", 1 + seed)
     rng = random.Random(seed)
     eager = newest()
     lazy = newest()

@@ -7,7 +7,7 @@ import random
 import pytest
 
 from objects.test_scale import counting, newest
-from paxos.objects._machine import grant_times
+from paxos.objects._machine import locks
 from paxos.objects._machine.state import LARGEST
 from paxos.objects.machine import Objects
 from paxos.objects.records import Claim
@@ -168,7 +168,7 @@ def test_first_in_line_is_the_start_of_the_line() -> None:
 def test_old_grant_times_lose_at_most_three_percent_of_their_age(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(grant_times, "MAX_RECORDS", 120)
+    monkeypatch.setattr(locks, "MAX_RECORDS", 120)
     objects, granted = newest(), {}
     objects.open_lease(1, 1_000_000)
     for number in range(121):

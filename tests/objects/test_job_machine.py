@@ -8,8 +8,8 @@ from random import Random
 
 import pytest
 
-from paxos.objects._machine.jobs import MAX_BACKOFF
 from paxos.objects._machine.queue_admin import checksum_of
+from paxos.objects._machine.queues import MAX_BACKOFF
 from paxos.objects.machine import Objects
 from paxos.objects.records import QueueStats, Retry
 from paxos.state_machine import CommandError

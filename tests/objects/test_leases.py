@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from paxos.objects._machine.leases import LONGEST_TICK
+from paxos.objects._machine.timers import LONGEST_TICK
 from paxos.objects.machine import Objects
 from paxos.objects.ticking import TICK, Ticker
 from paxos.state_machine import CommandError

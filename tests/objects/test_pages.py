@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from objects.test_job_machine import FOREVER, JOBS, elapse, fail, with_jobs
-from paxos.objects._machine import queue_admin, store, views
+from paxos.objects._machine import history, queue_admin, views
 from paxos.objects._machine.queue_admin import HeldItem, WaitingItem, checksum_of
 from paxos.objects._machine.state import ITEM_BYTES
 from paxos.objects.machine import Objects
@@ -279,7 +279,7 @@ def test_only_the_least_recently_used_view_makes_room(
 def test_only_a_view_that_nobody_reads_is_dropped(
     objects: Objects, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(store, "VIEW_CHANGES", 4)
+    monkeypatch.setattr(history, "VIEW_CHANGES", 4)
     monkeypatch.setattr(Objects, "page_items", 1)
     abandoned, read = open_view(objects), open_view(objects)
     for _ in range(12):

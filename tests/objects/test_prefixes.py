@@ -18,7 +18,7 @@ from objects.local import on_local_nodes
 from objects.test_reader import Direct
 from paxos import MisuseError, Quorums, blocking
 from paxos.objects import Changed, UnavailableError
-from paxos.objects._machine.store import has_prefix
+from paxos.objects._machine.history import has_prefix
 from paxos.objects.contexts import timed
 from paxos.objects.machine import Objects
 from paxos.runtime import Cluster, UnreachableError

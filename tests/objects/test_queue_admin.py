@@ -13,7 +13,7 @@ import pytest
 from objects.test_job_machine import FOREVER, JOBS, elapse, ready, with_jobs
 from objects.test_scale import counting
 from paxos.blocking import CommandError, MisuseError, UnavailableError
-from paxos.objects._machine import grant_times, queue_admin
+from paxos.objects._machine import locks, queue_admin
 from paxos.objects._machine.queue_admin import WaitingItem, checksum_of
 from paxos.objects.machine import Objects
 from paxos.objects.records import Retry
@@ -416,12 +416,12 @@ def test_the_page_of_locks_keeps_the_format_of_earlier_releases() -> None:
 @pytest.mark.long
 def test_old_grant_times_are_thinned_out_within_their_precision() -> None:
     objects, granted = with_jobs(), {}
-    for number, _ in zip(count(1), range(3 * grant_times.MAX_RECORDS)):
+    for number, _ in zip(count(1), range(3 * locks.MAX_RECORDS)):
         token = objects.claim("report", 1, number, "")
         objects.release(1, number)
         objects.elapse(objects.now, 500, objects.timers_set)
         granted[token] = objects.now
-    assert len(objects.grant_times) <= grant_times.MAX_RECORDS
+    assert len(objects.grant_times) <= locks.MAX_RECORDS
     assert all(before < after for before, after in pairwise(objects.grant_times))
     for age, at in zip(objects.held_for([*granted]), granted.values(), strict=True):
         assert 0.969 * (objects.now - at) <= age <= objects.now - at

@@ -12,7 +12,7 @@ import pytest
 
 from paxos import FaultError, MisuseError
 from paxos.objects import Changed, ObjectCluster, reader
-from paxos.objects._machine import store, views
+from paxos.objects._machine import history, state, views
 from paxos.objects.client import OlderNodeError
 from paxos.objects.machine import Objects
 from paxos.state_machine import Call
@@ -54,7 +54,7 @@ class LargePages(Objects):
 
 @pytest.fixture(params=[True, False], ids=["with views", "an older node"])
 def cluster(monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest) -> Direct:
-    monkeypatch.setattr(Objects, "page_bytes", 5 * (store.ITEM_BYTES + 2))
+    monkeypatch.setattr(Objects, "page_bytes", 5 * (state.ITEM_BYTES + 2))
     monkeypatch.setattr(Objects, "max_changes", 60)
     monkeypatch.setattr(reader, "BATCH", 4)
     direct = Direct()
@@ -150,7 +150,7 @@ async def test_a_copy_ends_although_the_node_keeps_losing_its_view(cluster: Dire
 def test_abandoned_views_take_bounded_memory(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Objects, "page_items", 2)
     monkeypatch.setattr(views, "MAX_ENTRIES", 30)
-    monkeypatch.setattr(store, "VIEW_CHANGES", 50)
+    monkeypatch.setattr(history, "VIEW_CHANGES", 50)
     objects = Objects()
     for number in range(20):
         objects.put("stock", "dict", b"%d" % (number % 10), b"")

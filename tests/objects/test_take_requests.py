@@ -9,7 +9,7 @@ from msgspec.msgpack import encode
 
 from objects.direct import DirectCluster, without_nodes
 from paxos.objects import Queue
-from paxos.objects._machine.batches import MAX_BATCH_BYTES
+from paxos.objects._machine.queues import MAX_BATCH_BYTES
 from paxos.objects.lease_client import LONGEST_SILENCE
 from paxos.objects.queue_hints import MIN_READY_STREAK
 

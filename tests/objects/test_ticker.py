@@ -14,8 +14,7 @@ from objects.test_timers import DAY, SEEN, elapse, has_key, with_key
 from paxos.engine.rpc import AskToActivate, Submit
 from paxos.heartbeat import NEVER
 from paxos.objects import MisuseError, ticking, with_objects
-from paxos.objects._machine.leases import LONGEST_TICK
-from paxos.objects._machine.timers import RESOLUTION
+from paxos.objects._machine.timers import LONGEST_TICK, RESOLUTION
 from paxos.objects.machine import Objects
 from paxos.objects.ticking import (
     BUSY_TICK,

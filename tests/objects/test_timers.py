@@ -10,7 +10,7 @@ import pytest
 
 from objects.commands import random_calls
 from objects.test_scale import counting, newest
-from paxos.objects._machine.leases import LONGEST_TICK
+from paxos.objects._machine.timers import LONGEST_TICK
 from paxos.objects.machine import Objects
 from paxos.objects.ticking import RARE_TICK, TICK, Ticker
 

@@ -14,8 +14,8 @@ from msgspec.msgpack import decode, encode
 from msgspec.structs import astuple
 
 from objects.commands import random_calls
-from paxos.objects._machine import grant_times, suspects
-from paxos.objects._machine.lapsed_keys import KEEPS_REWRITTEN
+from paxos.objects._machine import locks, suspects
+from paxos.objects._machine.ephemeral import KEEPS_REWRITTEN
 from paxos.objects._machine.state import LARGEST, digest_of
 from paxos.objects.machine import Objects
 from paxos.objects.records import Retry, Source, Watched
@@ -176,7 +176,7 @@ def test_every_declared_method_has_the_same_results_and_states_as_with_undo(seed
 @pytest.mark.parametrize("workload", [random_calls, crashing_workers])
 @pytest.mark.parametrize("seed", LONG_SEEDS)
 def test_reaching_a_limit_gives_the_same_states_as_with_undo(seed, workload, monkeypatch):
-    monkeypatch.setattr(grant_times, "MAX_RECORDS", 3)
+    monkeypatch.setattr(locks, "MAX_RECORDS", 3)
     monkeypatch.setattr(suspects, "MAX_SUSPECTS", 3)
     assert compare(Cramped, seed, Objects.version, 500, workload)
 

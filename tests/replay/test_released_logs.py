@@ -11,7 +11,7 @@ import pytest
 from msgspec.msgpack import decode
 
 from paxos.log import Commands
-from paxos.objects._machine.jobs import DELAYED
+from paxos.objects._machine.queues import DELAYED
 from paxos.objects._machine.timers import LEASE
 from paxos.objects.machine import Objects
 from paxos.state_machine import ClientRequest, MachineMethod, Replica

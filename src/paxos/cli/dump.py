@@ -21,7 +21,7 @@ from paxos.codec.decision import UNREADABLE
 from paxos.codec.decoders import json_decoder, msgpack_decoder
 from paxos.errors import MisuseError, PaxosError
 from paxos.objects import ObjectCluster, connect
-from paxos.objects._machine.expiry import THERE, TRANSIENT
+from paxos.objects._machine.keys import THERE, TRANSIENT
 from paxos.objects._machine.state import LARGEST, ONLY
 from paxos.objects.base import first_that_fit
 from paxos.objects.job_list import read_jobs

@@ -9,24 +9,13 @@ from typing import Any, ClassVar
 from msgspec.msgpack import decode
 
 from paxos.engine.long_poll import Topic, Topics
-from paxos.objects._machine.batches import BatchStore
-from paxos.objects._machine.expiry import ExpiryStore
-from paxos.objects._machine.lapsed_keys import LapsedKeyStore
-from paxos.objects._machine.processes import ProcessStore
+from paxos.objects._machine.lifecycle import Lifecycle
 from paxos.objects._machine.queue_admin import QueueAdminStore
 from paxos.objects._machine.transactions import TransactionStore
 from paxos.objects.records import Taken
 
 
-class Objects(
-    QueueAdminStore,
-    BatchStore,
-    ExpiryStore,
-    LapsedKeyStore,
-    ProcessStore,
-    TransactionStore,
-    Topics,
-):
+class Objects(Lifecycle, QueueAdminStore, TransactionStore, Topics):
     """Dicts, counters, sets, queues and locks, by name.
 
     A command with `since` requires that version on all nodes. Its first use activates the version.

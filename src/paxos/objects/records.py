@@ -160,7 +160,7 @@ class LockLease(Struct, forbid_unknown_fields=True):
     """The queue items that the client has taken, by claim number."""
 
     objects: Annotated[dict[str, None], Since(2)] = {}
-    """The objects in which the client set keys under version 2. See `LeaseStore.owned`."""
+    """The objects in which the client set keys under version 2. See `ObjectState.owned`."""
 
     tickets: Annotated[dict[int, int], Since(3)] = {}
     """The `QueuedClaim.ticket` of each claim, by claim number."""

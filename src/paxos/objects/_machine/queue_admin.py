@@ -1,21 +1,12 @@
-"""Listing, cancelling and moving the items of queues, and removing queues that were never used."""
+"""Listing, canceling and moving the items of queues."""
 
 from collections.abc import Iterator
 from itertools import islice
 from typing import Final, NamedTuple
 
-from paxos.objects._machine.grant_times import GrantTimeStore
-from paxos.objects._machine.jobs import DELAYED
-from paxos.objects._machine.leases import _TOKEN, QUEUE, item_key, line_of
-from paxos.objects._machine.redelivery import RedeliveryStore
-from paxos.objects._machine.state import (
-    DELETES_UNUSED_QUEUES,
-    PROTECTS_LAST_RETRIES,
-    digest_of,
-    query_since,
-    size_of,
-)
-from paxos.objects.records import Stored, Taken
+from paxos.objects._machine.queues import DELAYED, QueueStore, item_key
+from paxos.objects._machine.state import digest_of, query_since, size_of
+from paxos.objects.records import Stored
 from paxos.state_machine.application import command
 
 CHECKSUM_BYTES: Final = 4
@@ -58,11 +49,8 @@ class HeldCursor(NamedTuple):
     """How many of its items are left."""
 
 
-class QueueAdminStore(RedeliveryStore, GrantTimeStore):
-    """Adds what operators need of queues.
-
-    A cancelled item leaves a gap in the numbers of its queue. `Stored.first` is never in a gap.
-    """
+class QueueAdminStore(QueueStore):
+    """What operators need of queues."""
 
     @command(since=4)
     def cancel(self, name: str, kind: str, is_delayed: bool, number: int, checksum: bytes) -> bool:
@@ -227,90 +215,6 @@ class QueueAdminStore(RedeliveryStore, GrantTimeStore):
         taken = found.taken[number]
         held_for = self._held_for(taken.token)
         return HeldItem(taken.token, lease, number, taken.attempts, held_for, found.process)
-
-    def _add_gap(self, name: str, number: int) -> None:
-        """Make a number a gap, and merge it with the gaps next to it."""
-        gaps = self.gaps.setdefault(name, {})
-        low = gaps.pop(number - 1, number)
-        high = gaps.pop(number + 1, number)
-        gaps[low] = high
-        gaps[high] = low
-
-    def _skip_gap(self, queue: Stored, name: str) -> None:
-        gaps = self.gaps.get(name)
-        if gaps is not None and queue.first in gaps:
-            last = gaps.pop(queue.first)
-            gaps.pop(last, None)
-            queue.first = last + 1
-            if not gaps:
-                del self.gaps[name]
-
-    def _delete(self, stored: Stored, name: str) -> None:
-        """Delete an object with its keys, or its ready and delayed items, and notify watchers."""
-        self.gaps.pop(name, None)
-        self.marks.pop(name, None)
-        self.rewritten.pop(name, None)
-        self._record_change(name, None, None)
-        self._current_index().record_deletion(name, stored.dropped)
-        del self.objects[name]
-        if stored.end or line_of(name) in self.locks:
-            self._forget_queue(name)
-        # Both include every owner of a key of this object. Visit the shorter one.
-        owners = stored.leased.values() if len(stored.leased) < len(self.owned) else self.owned
-        for lease in owners:
-            if lease in self.owned:
-                self.owned[lease].pop(name, None)
-        if name in self.timers_of:
-            self.deleted[name] = self.timers_set
-            self._free_timers_of(name, self.max_removed)  # later ticks free the rest
-
-    def _drop(self, claims: dict[int, list[int]]) -> None:
-        """Drop these claims, listed by lease, and pass what they held to the next waiters."""
-        affected_locks: dict[str, None] = {}  # an ordered set
-        items: list[Taken] = []
-        for lease, numbers in claims.items():
-            for number in numbers:
-                if self.active_version < PROTECTS_LAST_RETRIES:
-                    self._restore_attempt(lease, number)
-                affected_locks[self._dequeue(lease, number)] = None
-                taken = self.leases[lease].taken.pop(number, None)
-                if taken is not None:
-                    items.append(taken)
-
-        # An item that was not attempted returns to the front. Going backward keeps their order.
-        for taken in sorted(items, key=_TOKEN, reverse=True):
-            if taken.retry is None:
-                self._put_back(taken)
-        for lock in affected_locks:
-            self._pass_on(lock)
-        # An attempted item is retried after its backoff, or dead-lettered.
-        for taken in items:
-            if taken.queue is not None and taken.retry is not None:
-                self._fail(taken, taken.queue, taken.retry)
-        for lock in affected_locks:
-            if lock.startswith(QUEUE):
-                self._delete_if_unused(lock.removeprefix(QUEUE))
-
-    def _pass_on(self, lock: str) -> None:
-        """Grant a lock to its next waiters, or forget it if no claim is left."""
-        if self.locks.get(lock):
-            self._grant(lock)
-        elif lock in self.locks:
-            self._touched.add(lock)
-            del self.locks[lock]
-
-    def _delete_if_unused(self, name: str) -> None:
-        """Delete a queue that never had an item, unless a client is waiting for one."""
-        queue = self.objects.get(name)
-        if (
-            self.active_version < DELETES_UNUSED_QUEUES
-            or queue is None
-            or line_of(name) in self.locks
-        ):
-            return
-        is_queue = queue.kind.startswith("queue")  # the name may have been reused
-        if is_queue and not (queue.end or queue.entries or queue.delayed):
-            self._delete(queue, name)
 
 
 def checksum_of(item: bytes) -> bytes:

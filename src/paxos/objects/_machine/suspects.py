@@ -12,8 +12,7 @@ from typing import Final, NamedTuple, TypeVar
 
 from msgspec.structs import replace
 
-from paxos.objects._machine.grant_times import GrantTimeStore
-from paxos.objects._machine.jobs import DELAYED, JobStore, is_spent
+from paxos.objects._machine.queues import DELAYED, QueueStore, is_spent
 from paxos.objects._machine.state import PROTECTS_LAST_RETRIES, RunningSuspect, digest_of
 from paxos.objects.records import Retry, Taken
 
@@ -38,8 +37,8 @@ class Suspect(NamedTuple):
     """Whether another job may have been to blame. False once it has got that attempt back."""
 
 
-class SuspectStore(JobStore, GrantTimeStore):
-    """Adds the isolation of jobs that were running when their worker died."""
+class SuspectStore(QueueStore):
+    """Isolates the jobs that were running when their worker died."""
 
     def _start_or_postpone(self, taken: Taken, lease: int, number: int, retry: Retry) -> bool:
         """Record the start of an attempt, or postpone it and return False."""

@@ -11,9 +11,19 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import Final
 
-from paxos.objects._machine.leases import LeaseStore
-from paxos.objects._machine.state import BOUNDED, CHECKS_RANGES, LARGEST, PRECISE, Timer, Wait
+from paxos.objects._machine.state import (
+    BOUNDED,
+    CHECKS_RANGES,
+    LARGEST,
+    PRECISE,
+    ObjectState,
+    Timer,
+    Wait,
+)
 from paxos.state_machine.application import command, validates_first
+
+LONGEST_TICK: Final = 2000
+"""The maximum length of a tick in milliseconds, so a paused node cannot expire all leases."""
 
 RESOLUTION: Final = 20
 """The width of one bucket of the index, in milliseconds."""
@@ -28,11 +38,31 @@ LEASE: Final = "lease"
 KEY: Final = "key"
 
 
-class TimerStore(LeaseStore):
-    """Adds timers, and uses them to expire leases without scanning all of them.
+class TimerStore(ObjectState):
+    """Advances the log time, and finds the timers that are due. `lifecycle` handles them.
 
-    To use timers, a subclass calls `_set_timer` and `_cancel_timer`, and extends `_fire`.
+    Only ticks advance it, so all nodes expire a lease at the same position in the log.
     """
+
+    @command
+    def tick(self, seen: int, passed: int) -> None:
+        """Advance the log time, unless it has advanced since the caller saw it.
+
+        That way, log time never runs faster than the fastest clock, however many nodes tick.
+        """
+        if self.active_version >= BOUNDED:  # this tick was in flight during the activation
+            self.elapse(seen, min(passed, LONGEST_TICK), self.timers_set)
+            return
+        if seen != self.now:
+            return
+        self.now += min(passed, LONGEST_TICK)
+        expired: list[int] = []
+        for number, lease in self.leases.items():
+            if lease.ends is None:
+                lease.ends = self.now + lease.length
+            elif lease.ends <= self.now:
+                expired.append(number)
+        self._end(*expired)
 
     @validates_first(since=5)
     @command(since=3)
@@ -185,12 +215,6 @@ class TimerStore(LeaseStore):
         number, delay = self.starting[timer]
         waited = self.local_clock.since_set(number)
         return max(0, delay - waited // RESOLUTION * RESOLUTION)  # a new timer has its full delay
-
-    def _prolong(self, lease: int) -> None:
-        """Restart the countdown of a lease at the next tick."""
-        self.leases[lease].ends = None
-        if self.active_version >= BOUNDED:
-            self._set_timer(timer_of(lease), self.leases[lease].length)
 
 
 def timer_of(lease: int) -> Timer:

@@ -2,16 +2,16 @@
 
 from typing import TypeAlias
 
+from paxos.objects._machine.keys import KeyStore
 from paxos.objects._machine.state import fingerprint, query_since
-from paxos.objects._machine.store import ObjectStore
 from paxos.state_machine.application import CommandError, command, validates_first
 
 Reads: TypeAlias = dict[str, tuple[str, dict[bytes, bytes | None]]]
 """By object: its declared type, and the `fingerprint` of each key that a transaction has read."""
 
 
-class TransactionStore(ObjectStore):
-    """Adds transactions. Their writes are ordinary commands, with the usual behavior."""
+class TransactionStore(KeyStore):
+    """Runs transactions. Their writes are ordinary commands, with the usual behavior."""
 
     @validates_first()
     @query_since(3)

@@ -7,9 +7,11 @@ The rules are described in the Markdown file of the same name.
 from typing import Any
 
 from paxos.heartbeat import NEVER
-from paxos.objects._machine.leases import LeaseStore
+from paxos.objects._machine.ephemeral import EphemeralStore
+from paxos.objects._machine.history import HistoryStore
+from paxos.objects._machine.keys import KeyStore
+from paxos.objects._machine.locks import LockStore
 from paxos.objects._machine.state import Wait
-from paxos.objects._machine.store import ObjectStore
 from paxos.objects._machine.timers import TimerStore
 from paxos.objects._machine.transactions import Reads, TransactionStore
 from paxos.objects.ephemeral_keys import Ephemeral, EphemeralKeys
@@ -126,7 +128,7 @@ class AcceptsStaleTokens(Objects):
     """Applies a write from a client that has lost the lock."""
 
     @command
-    def guarded(self: LeaseStore, lock: str, token: int, call: bytes) -> bytes:
+    def guarded(self: LockStore, lock: str, token: int, call: bytes) -> bytes:
         return self.apply(call)
 
 
@@ -135,7 +137,7 @@ class KeepsEphemeralKeys(Objects):
 
     @command(since=2)
     def put_under(
-        self: LeaseStore,
+        self: EphemeralStore,
         name: str,
         kind: str,
         key: bytes,
@@ -143,7 +145,7 @@ class KeepsEphemeralKeys(Objects):
         lease: int,
         earlier: list[int],
     ) -> bool | None:
-        ObjectStore.put.function(self, name, kind, key, value)
+        KeyStore.put.function(self, name, kind, key, value)
         return lease in self.leases or None
 
 
@@ -163,9 +165,9 @@ class HidesGaps(Objects):
 
     @query
     def since(
-        self: ObjectStore, name: str, kind: str, number: int, prefix: bytes = b""
+        self: HistoryStore, name: str, kind: str, number: int, prefix: bytes = b""
     ) -> list[RawChange] | None:
-        return ObjectStore.since.function(self, name, kind, max(number, self._dropped), prefix)
+        return HistoryStore.since.function(self, name, kind, max(number, self._dropped), prefix)
 
 
 class LosesTakenItems(Objects):

@@ -194,7 +194,7 @@ OF_SHARED_OBJECTS = (
             "Increments of an expiring key admit exactly their limit, never change its TTL, and "
             "are visible to later reads of several keys."
         ),
-        source="paxos.objects._machine.expiry: increment",
+        source="paxos.objects._machine.keys: increment",
         sometimes="An increment is refused because of its limit.",
     ),
     Invariant(

@@ -1,14 +1,22 @@
-"""Keys with a time to live (TTL). Durations are in milliseconds."""
+"""The keys of dicts, sets and counters, and their time to live (TTL) in milliseconds."""
 
 from typing import Final
 
 from msgspec.msgpack import decode, encode
 
-from paxos.objects._machine.lapsed_keys import LapsedKeyStore
-from paxos.objects._machine.state import LARGEST, ONLY, PRECISE, Timer, fingerprint, query_since
+from paxos.objects._machine.state import (
+    LARGEST,
+    ONLY,
+    PRECISE,
+    ObjectState,
+    Timer,
+    fingerprint,
+    query_since,
+    size_of,
+)
 from paxos.objects._machine.timers import KEY
 from paxos.objects.records import Stored
-from paxos.state_machine.application import CommandError, command, validates_first
+from paxos.state_machine.application import CommandError, command, query, validates_first
 
 THERE: Final = b""
 """The placeholder value of each set item. An encoded dict value is never empty."""
@@ -17,13 +25,80 @@ TRANSIENT: Final = -1
 """The lifetime of a key that is ephemeral or missing."""
 
 
-class ExpiryStore(LapsedKeyStore):
-    """Adds TTLs to the keys of dicts and sets, and to counters.
+class KeyStore(ObjectState):
+    """Reads and writes keys. An object is created by its first write.
 
     A write of a key clears its TTL, unless it is an addition or asks to keep the TTL. The timers of
     a deleted object are freed in batches. Until then they are harmless, because recreating a key
     cancels its timer.
     """
+
+    @validates_first()
+    @command
+    def put(self, name: str, kind: str, key: bytes, value: bytes) -> None:
+        """Set a key to a value."""
+        self._set(self._get_or_create(name, kind), name, key, value)
+
+    @validates_first()
+    @command
+    def replace(
+        self, name: str, kind: str, key: bytes, old: bytes | None, new: bytes | None
+    ) -> bool:
+        """Change a key if it still has the old value. None means that the key is missing.
+
+        Success clears its TTL, even if the value stays the same.
+        """
+        is_equal = self.get(name, kind, key) == old
+        if is_equal and new != old:
+            self._set(self._get_or_create(name, kind), name, key, new)
+        if is_equal or new == THERE:
+            self._cancel_timer((KEY, name, key))
+        return is_equal
+
+    @validates_first()
+    @command(since=3)
+    def swap(self, name: str, kind: str, key: bytes, old: bytes, new: bytes | None) -> bool:
+        """Compare and set a key, given the hash of the old value instead of the value itself."""
+        value = self.get(name, kind, key)
+        return fingerprint(value) == old and self.replace(name, kind, key, value, new)
+
+    @validates_first()
+    @command
+    def remove(self, name: str, kind: str, key: bytes) -> bytes | None:
+        """Remove a key, and return its value."""
+        value = self.get(name, kind, key)
+        if value is not None:
+            self._set(self.objects[name], name, key, None)
+        return value
+
+    @command
+    def delete(self, name: str, kind: str) -> bool:
+        """Delete an object and its contents. Return whether it existed."""
+        found = self._lookup(name, kind)
+        if found is None:
+            return False
+        self._delete(found, name)
+        return True
+
+    @command(since=4)
+    def create(self, name: str, kind: str) -> None:
+        """Create an empty dict, set or queue, unless it exists."""
+        self._get_or_create(name, kind)
+
+    @validates_first()
+    @command
+    def add(self, name: str, kind: str, amount: int) -> int:
+        """Add to a counter, and return its new value."""
+        found = self._lookup(name, kind)
+        total = amount
+        if found is not None:
+            total += decode(found.entries[ONLY], type=int)
+        if not -LARGEST <= total <= LARGEST:
+            raise CommandError(f"{name!r} would exceed 64 bits")
+        self._set(found or self._get_or_create(name, kind), name, ONLY, encode(total))
+        return total
+
+    # Writes with a TTL.
 
     @validates_first()
     @command(since=3)
@@ -43,14 +118,6 @@ class ExpiryStore(LapsedKeyStore):
         """Set a key that expires, if `old` is the `fingerprint` of its current value."""
         is_equal = fingerprint(self.get(name, kind, key)) == old
         return is_equal and self.put_for(name, kind, key, new, ttl)
-
-    @command(since=3)
-    def swap_under(
-        self, name: str, kind: str, key: bytes, old: bytes | None, new: bytes, lease: int
-    ) -> bool | None:
-        """Set an ephemeral key, if `old` is the `fingerprint` of its current value."""
-        is_equal = fingerprint(self.get(name, kind, key)) == old
-        return is_equal and self.put_under(name, kind, key, new, lease, [])
 
     @validates_first()
     @command(since=3)
@@ -121,21 +188,30 @@ class ExpiryStore(LapsedKeyStore):
             self._cancel_timer((KEY, name, key))
         return True
 
-    @validates_first()
-    @command
-    def replace(
-        self, name: str, kind: str, key: bytes, old: bytes | None, new: bytes | None
-    ) -> bool:
-        """Change a key if it still has the old value. None means that the key is missing.
+    # Reading.
 
-        Success clears its TTL, even if the value stays the same.
-        """
-        is_equal = self.get(name, kind, key) == old
-        if is_equal and new != old:
-            self._set(self._get_or_create(name, kind), name, key, new)
-        if is_equal or new == THERE:
-            self._cancel_timer((KEY, name, key))
-        return is_equal
+    @validates_first()
+    @query
+    def get(self, name: str, kind: str, key: bytes) -> bytes | None:
+        """Return the value of a key."""
+        found = self._lookup(name, kind)
+        return None if found is None else found.entries.get(key)
+
+    @validates_first()
+    @query_since(4)
+    def get_many(self, name: str, kind: str, keys: list[bytes]) -> list[bytes | None]:
+        """Return the values of the first of these keys, as many as fit into one page."""
+        found = self._lookup(name, kind)
+        entries: dict[bytes, bytes] = {} if found is None else found.entries
+        values = map(entries.get, keys[: self.page_items])
+        return self._page((size_of("", None, value), value) for value in values)
+
+    @validates_first()
+    @query
+    def size(self, name: str, kind: str) -> int:
+        """Return the number of keys or items."""
+        found = self._lookup(name, kind)
+        return 0 if found is None else len(found.entries)
 
     @query_since(3)
     def time_left(self, name: str, kind: str, key: bytes) -> int | None:
@@ -152,6 +228,8 @@ class ExpiryStore(LapsedKeyStore):
             lifetimes.append(TRANSIENT if is_transient else self._time_left((KEY, name, key)))
         return lifetimes
 
+    # Helpers.
+
     def _set(self, stored: Stored, name: str, key: bytes, value: bytes | None) -> None:
         """Set or remove a key, clear its TTL and lease, and record the change for watchers."""
         is_new = key not in stored.entries
@@ -162,6 +240,16 @@ class ExpiryStore(LapsedKeyStore):
         if is_new and self.lapsed_keys:
             self._displace(name, key)
         self._write(stored, name, key, value)
+
+    def _write(self, stored: Stored, name: str, key: bytes, value: bytes | None) -> None:
+        """Like `_set`, but keep the key's TTL."""
+        if key in stored.leased:
+            self._disown(stored, name, key)
+        if value is None:
+            del stored.entries[key]
+        else:
+            stored.entries[key] = value
+        stored.changed = self._record_change(name, key, value)
 
     def _expire_keys(self, timers: list[Timer]) -> None:
         for kind, name, key in timers:

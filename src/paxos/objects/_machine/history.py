@@ -1,24 +1,19 @@
-"""The base layer: named key-value objects, and the change history for watchers."""
+"""The change history for watchers, and the reading of whole objects in pages."""
 
 from collections.abc import Iterable
 from itertools import islice
 from typing import TYPE_CHECKING, Annotated, Final, cast
 
-from msgspec.msgpack import decode, encode
-
 from paxos.objects._machine.change_index import ChangeIndex
 from paxos.objects._machine.state import (
     KEEPS_MORE_HISTORY,
-    LARGEST,
-    ONLY,
     TRIMS_IN_BATCHES,
     ObjectState,
-    fingerprint,
     query_since,
     size_of,
 )
-from paxos.objects.records import ObjectInfo, Page, RawChange, Stored, Watched
-from paxos.state_machine.application import CommandError, Since, command, query, validates_first
+from paxos.objects.records import ObjectInfo, Page, RawChange, Watched
+from paxos.state_machine.application import Since, query, validates_first
 
 if TYPE_CHECKING:
     from paxos.state_machine._typed.containers import StateDict
@@ -32,98 +27,19 @@ TRIM_DIVISOR: Final = 64
 VIEW_CHANGES: Final = 16_384
 """How many changes pass between two sweeps for idle views."""
 
-
 MAX_SEARCHED: Final = 256
 """How many unrelated changes may pile up before a watcher gets a progress notification."""
-
 
 HEADER_BYTES: Final = {0xC4: 2, 0xC5: 3, 0xC6: 5, 0xD9: 2, 0xDA: 3, 0xDB: 5}
 """The msgpack header length of `bytes` and `str`, by first byte. A short `str` has 1."""
 
 Entry = tuple[bytes, bytes]
+
 Prefix = Annotated[bytes, Since(3)]
 
 
-class ObjectStore(ObjectState):
-    """Dicts, sets and counters, by name. An object is created by its first write."""
-
-    # Dicts and sets.
-
-    @validates_first()
-    @command
-    def put(self, name: str, kind: str, key: bytes, value: bytes) -> None:
-        """Set a key to a value."""
-        self._set(self._get_or_create(name, kind), name, key, value)
-
-    @validates_first()
-    @command(since=3)
-    def swap(self, name: str, kind: str, key: bytes, old: bytes, new: bytes | None) -> bool:
-        """Compare and set a key, given the hash of the old value instead of the value itself."""
-        value = self.get(name, kind, key)
-        return fingerprint(value) == old and self.replace(name, kind, key, value, new)
-
-    @validates_first()
-    @command
-    def remove(self, name: str, kind: str, key: bytes) -> bytes | None:
-        """Remove a key, and return its value."""
-        value = self.get(name, kind, key)
-        if value is not None:
-            self._set(self.objects[name], name, key, None)
-        return value
-
-    @command
-    def delete(self, name: str, kind: str) -> bool:
-        """Delete an object and its contents. Return whether it existed."""
-        found = self._lookup(name, kind)
-        if found is None:
-            return False
-        self._delete(found, name)
-        return True
-
-    @command(since=4)
-    def create(self, name: str, kind: str) -> None:
-        """Create an empty dict, set or queue, unless it exists."""
-        self._get_or_create(name, kind)
-
-    # Counters.
-
-    @validates_first()
-    @command
-    def add(self, name: str, kind: str, amount: int) -> int:
-        """Add to a counter, and return its new value."""
-        found = self._lookup(name, kind)
-        total = amount
-        if found is not None:
-            total += decode(found.entries[ONLY], type=int)
-        if not -LARGEST <= total <= LARGEST:
-            raise CommandError(f"{name!r} would exceed 64 bits")
-        self._set(found or self._get_or_create(name, kind), name, ONLY, encode(total))
-        return total
-
-    # Reading.
-
-    @validates_first()
-    @query
-    def get(self, name: str, kind: str, key: bytes) -> bytes | None:
-        """Return the value of a key."""
-        found = self._lookup(name, kind)
-        return None if found is None else found.entries.get(key)
-
-    @validates_first()
-    @query_since(4)
-    def get_many(self, name: str, kind: str, keys: list[bytes]) -> list[bytes | None]:
-        """Return the values of the first of these keys, as many as fit into one page."""
-        found = self._lookup(name, kind)
-        entries: dict[bytes, bytes] = {} if found is None else found.entries
-        values = map(entries.get, keys[: self.page_items])
-        return self._page((size_of("", None, value), value) for value in values)
-
-    @validates_first()
-    @query
-    def size(self, name: str, kind: str) -> int:
-        """Return the number of keys or items."""
-        found = self._lookup(name, kind)
-        return 0 if found is None else len(found.entries)
+class HistoryStore(ObjectState):
+    """Records changes, and serves pages of objects and of their changes."""
 
     @query_since(3)
     def catalog(self, end: int | None) -> tuple[int, list[ObjectInfo]]:
@@ -293,16 +209,6 @@ class ObjectStore(ObjectState):
 
     def _changes_after(self, number: int) -> list[RawChange]:
         return [self.changes[later] for later in range(number + 1, self.last + 1)]
-
-    def _write(self, stored: Stored, name: str, key: bytes, value: bytes | None) -> None:
-        """Like `_set`, but keep the key's TTL."""
-        if key in stored.leased:
-            self._disown(stored, name, key)
-        if value is None:
-            del stored.entries[key]
-        else:
-            stored.entries[key] = value
-        stored.changed = self._record_change(name, key, value)
 
     def _record_change(self, name: str, key: bytes | None, value: bytes | None) -> int:
         """Add a change to the history, and return its number. A key of None means all keys."""

@@ -1,4 +1,4 @@
-"""Lets a client restore the ephemeral keys that it lost with its lease, and no others.
+"""Ephemeral keys, which end with their lease. A client restores those that it lost, and no others.
 
 A key *lapses* when it is removed because its lease has expired. The log remembers that lease until
 the key is set again. So it can tell a key that only lapsed from one that another write displaced,
@@ -8,12 +8,15 @@ A write that keeps a TTL also keeps a key ephemeral. The owner may not know the 
 *rewritten* key, so the log remembers that too, and restores it instead of the owner's.
 """
 
+from collections.abc import Iterator
+from itertools import islice
 from typing import Final
 
-from paxos.objects._machine.state import KEEPS_OWNERS, digest_of
-from paxos.objects._machine.timers import KEY, TimerStore
+from paxos.objects._machine.keys import KeyStore
+from paxos.objects._machine.state import BOUNDED, KEEPS_OWNERS, digest_of, fingerprint
+from paxos.objects._machine.timers import KEY
 from paxos.objects.records import Stored
-from paxos.state_machine.application import command
+from paxos.state_machine.application import command, validates_first
 
 KEEPS_REWRITTEN: Final = 1 << 62
 """A flag in a lease ID: the lease's client maintains rewritten keys.
@@ -23,8 +26,40 @@ Unlike a new command, a bit also works for a lease that is opened before version
 """
 
 
-class LapsedKeyStore(TimerStore):
-    """Adds a bounded record of lapsed keys."""
+class EphemeralStore(KeyStore):
+    """Tracks the owners of keys, and keeps a bounded record of lapsed keys."""
+
+    @validates_first(since=5)
+    @command(since=2)
+    def put_under(
+        self, name: str, kind: str, key: bytes, value: bytes, lease: int, earlier: list[int]
+    ) -> bool | None:
+        """Set a key that is removed when this lease ends. Return None if it has already ended.
+
+        A client that reconnects sets its keys again, and lists its earlier leases. In that case, a
+        value that another client has set is kept, and the result is False.
+        """
+        if lease not in self.leases:
+            return None
+        stored = self._get_or_create(name, kind)
+        current = stored.entries.get(key)
+        owner = stored.leased.get(key)
+        is_own = current == value and owner in {lease, *earlier}
+        # Only a restore lists `earlier` leases. A key of an ended lease counts as missing.
+        if earlier and current is not None and not is_own and owner not in self.ended:
+            return False
+        if not (earlier and is_own):  # restoring an intact key changes only its lease
+            self._set(stored, name, key, value)
+        self._own(stored, name, key, lease)
+        return True
+
+    @command(since=3)
+    def swap_under(
+        self, name: str, kind: str, key: bytes, old: bytes | None, new: bytes, lease: int
+    ) -> bool | None:
+        """Set an ephemeral key, if `old` is the `fingerprint` of its current value."""
+        is_equal = fingerprint(self.get(name, kind, key)) == old
+        return is_equal and self.put_under(name, kind, key, new, lease, [])
 
     @command(since=5)
     def while_leased(self, leases: list[int], call: bytes) -> bytes | int:
@@ -76,6 +111,28 @@ class LapsedKeyStore(TimerStore):
         self.rewritten.setdefault(name, {})[key] = None  # the reply may be lost
         return latest
 
+    # Owners.
+
+    def _own(self, stored: Stored, name: str, key: bytes, lease: int) -> None:
+        if self.active_version < BOUNDED:
+            self.leases[lease].objects[name] = None
+        else:
+            if key in stored.leased:
+                self._disown(stored, name, key)
+            self.owned.setdefault(lease, {}).setdefault(name, {})[key] = None
+        stored.leased[key] = lease
+
+    def _disown(self, stored: Stored, name: str, key: bytes) -> None:
+        """Make an ephemeral key permanent."""
+        if name in self.rewritten:
+            self.rewritten[name].pop(key, None)
+        objects = self.owned.get(stored.leased[key], {})
+        if key in objects.get(name, ()):
+            del objects[name][key]
+            if not objects[name]:
+                del objects[name]
+        del stored.leased[key]
+
     def _keep_owner(self, stored: Stored, name: str, key: bytes, lease: int) -> None:
         """Give a key that has just been rewritten back to its lease."""
         if self.active_version >= KEEPS_OWNERS and lease & KEEPS_REWRITTEN:
@@ -94,6 +151,45 @@ class LapsedKeyStore(TimerStore):
             return stored.leased.get(key)
         return self.lapsed_keys.get(_lapsed_id(name, key))
 
+    # The keys of ended leases.
+
+    def _keys_of_version_2(self, leases: tuple[int, ...]) -> dict[tuple[str, int], list[bytes]]:
+        """Return the ephemeral keys that `owned` does not index, by object and lease."""
+        names: dict[str, None] = {}
+        for lease in leases:
+            names.update(self.leases[lease].objects)
+        keys: dict[tuple[str, int], list[bytes]] = {}
+        for name in names:
+            if name in self.objects:
+                for key, owner in self.objects[name].leased.items():
+                    keys.setdefault((name, owner), []).append(key)
+        return keys
+
+    def _keys_of(self, lease: int) -> Iterator[tuple[str, bytes]]:
+        for name, keys in self.owned[lease].items():
+            for key in keys:
+                yield name, key
+
+    def _remove_keys(self, limit: int) -> None:
+        """Remove up to this many keys of ended leases."""
+        for lease in list(islice(self.ended, limit)):
+            batch = list(islice(self._keys_of(lease), limit))
+            for name, key in batch:
+                self._remove_key(name, key, lease)
+            limit -= len(batch)
+            if self.owned[lease]:
+                return
+            del self.owned[lease]
+            del self.ended[lease]
+
+    def _remove_key(self, name: str, key: bytes, lease: int) -> None:
+        """Remove a key of an ended lease."""
+        value = self._rewritten_value(self.objects[name], name, key)
+        would_lose_ttl = value is not None and self._has_timer((KEY, name, key))
+        self._set(self.objects[name], name, key, None)
+        if lease in self.expired_leases and not would_lose_ttl:
+            self._remember_lapsed(_lapsed_id(name, key), lease, value)
+
     def _remembers(self, lease: int) -> bool:
         return lease in self.leases or lease in self.expired_leases
 
@@ -105,14 +201,6 @@ class LapsedKeyStore(TimerStore):
         self.expired_leases[lease] = None
         if len(self.expired_leases) > self.max_lapsed:
             del self.expired_leases[next(iter(self.expired_leases))]
-
-    def _remove_key(self, name: str, key: bytes, lease: int) -> None:
-        """Remove a key of an ended lease."""
-        value = self._rewritten_value(self.objects[name], name, key)
-        would_lose_ttl = value is not None and self._has_timer((KEY, name, key))
-        self._set(self.objects[name], name, key, None)
-        if lease in self.expired_leases and not would_lose_ttl:
-            self._remember_lapsed(_lapsed_id(name, key), lease, value)
 
     def _remember_lapsed(self, lapsed: bytes, lease: int, value: bytes | None) -> None:
         self.lapsed_keys[lapsed] = lease
@@ -139,17 +227,6 @@ class LapsedKeyStore(TimerStore):
     def _displace(self, name: str, key: bytes) -> None:
         """Keep a lapsed key from being restored, because another write creates it."""
         self._forget_lapsed(_lapsed_id(name, key))
-
-    def _disown(self, stored: Stored, name: str, key: bytes) -> None:
-        """Make an ephemeral key permanent."""
-        if name in self.rewritten:
-            self.rewritten[name].pop(key, None)
-        objects = self.owned.get(stored.leased[key], {})
-        if key in objects.get(name, ()):
-            del objects[name][key]
-            if not objects[name]:
-                del objects[name]
-        del stored.leased[key]
 
 
 def _lapsed_id(name: str, key: bytes) -> bytes:
