@@ -1,5 +1,6 @@
 """The replicated state of all objects, and what its subjects share."""
 
+from abc import abstractmethod
 from collections.abc import Callable, Iterable
 from hashlib import blake2b
 from itertools import islice
@@ -23,7 +24,7 @@ from paxos.objects._machine.change_index import ChangeIndex
 from paxos.objects._machine.local_clock import LocalClock
 from paxos.objects._machine.takers import Takers
 from paxos.objects._machine.views import Views
-from paxos.objects.records import LockLease, QueuedClaim, RawChange, Stored, Taken
+from paxos.objects.records import LockLease, QueuedClaim, RawChange, Retry, Stored, Taken
 from paxos.state_machine import application
 from paxos.state_machine.application import CommandError, Since, TypedStateMachine
 
@@ -55,7 +56,7 @@ ONLY: Final = b""
 """The key under which a counter stores its value."""
 
 Timer: TypeAlias = tuple[str, str, bytes]
-"""The ID of a timer: its kind, which identifies the owning layer, then a name and a key."""
+"""The ID of a timer: its kind, a name and a key."""
 
 Wait: TypeAlias = tuple[int, int]
 """A timer's number, and at least how many milliseconds ago it and all earlier ones were set."""
@@ -296,6 +297,50 @@ class ObjectState(TypedStateMachine):
                 break
             page.append(item)
         return page
+
+    # What one subject calls in another. Each method is implemented once, in the file named here.
+
+    # history.py
+    @abstractmethod
+    def _record_change(self, name: str, key: bytes | None, value: bytes | None) -> int: ...
+
+    # timers.py
+    @abstractmethod
+    def _set_timer(self, timer: Timer, delay: int) -> None: ...
+    @abstractmethod
+    def _cancel_timer(self, timer: Timer) -> None: ...
+    @abstractmethod
+    def _time_left(self, timer: Timer) -> int | None: ...
+
+    # ephemeral.py
+    @abstractmethod
+    def _disown(self, stored: Stored, name: str, key: bytes) -> None: ...
+    @abstractmethod
+    def _keep_owner(self, stored: Stored, name: str, key: bytes, lease: int) -> None: ...
+    @abstractmethod
+    def _displace(self, name: str, key: bytes) -> None: ...
+
+    # queues.py
+    @abstractmethod
+    def _deliver(self, name: str, line: list[QueuedClaim]) -> None: ...
+
+    # suspects.py
+    @abstractmethod
+    def _start_or_postpone(self, taken: Taken, lease: int, number: int, retry: Retry) -> bool: ...
+    @abstractmethod
+    def _conflicting_claim(self, taken: Taken, lease: int, retry: Retry | None) -> int | None: ...
+    @abstractmethod
+    def _remember_suspect(self, taken: Taken, *, had_neighbors: bool) -> None: ...
+
+    # lifecycle.py
+    @abstractmethod
+    def _fire(self, timers: list[Timer]) -> None: ...
+    @abstractmethod
+    def _end(self, *leases: int) -> None: ...
+    @abstractmethod
+    def _drop(self, claims: dict[int, list[int]]) -> None: ...
+    @abstractmethod
+    def _delete(self, stored: Stored, name: str) -> None: ...
 
 
 def digest_of(value: bytes) -> bytes:
