@@ -108,15 +108,10 @@ class Lifecycle(HistoryStore, TimerStore, EphemeralStore, SuspectStore):
     def _drop(self, claims: dict[int, list[int]]) -> None:
         """Drop these claims, listed by lease, and pass what they held to the next waiters."""
         affected_locks: dict[str, None] = {}  # an ordered set
-        items: list[Taken] = []
         for lease, numbers in claims.items():
             for number in numbers:
-                if self.active_version < PROTECTS_LAST_RETRIES:
-                    self._restore_attempt(lease, number)
-                affected_locks[self._dequeue(lease, number)] = None
-                taken = self.leases[lease].taken.pop(number, None)
-                if taken is not None:
-                    items.append(taken)
+                affected_locks[self.leases[lease].claims[number]] = None
+        items = self._remove_claims(claims)
 
         # An item that was not attempted returns to the front. Going backward keeps their order.
         for taken in sorted(items, key=_TOKEN, reverse=True):
@@ -132,8 +127,21 @@ class Lifecycle(HistoryStore, TimerStore, EphemeralStore, SuspectStore):
             if lock.startswith(QUEUE):
                 self._delete_if_unused(lock.removeprefix(QUEUE))
 
-    def _dequeue(self, lease: int, number: int) -> str:
-        """Remove a claim from its lease and from its wait queue. Return the name of the lock."""
+    def _remove_claims(self, claims: dict[int, list[int]]) -> list[Taken]:
+        """Remove claims, and return the queue items that they held."""
+        items: list[Taken] = []
+        for lease, numbers in claims.items():
+            taken = self.leases[lease].taken
+            for number in numbers:
+                if self.active_version < PROTECTS_LAST_RETRIES:
+                    self._restore_attempt(lease, number)
+                self._dequeue(lease, number)
+                if number in taken:
+                    items.append(taken.pop(number))
+        return items
+
+    def _dequeue(self, lease: int, number: int) -> None:
+        """Remove a claim from its lease and from its wait queue."""
         self._record_stop(lease, number)
         found = self.leases[lease]
         lock = found.claims.pop(number)
@@ -143,7 +151,6 @@ class Lifecycle(HistoryStore, TimerStore, EphemeralStore, SuspectStore):
             del line[place]
         found.tickets.pop(number, None)
         self._touched.add(lease)
-        return lock
 
     def _delete(self, stored: Stored, name: str) -> None:
         """Delete an object with its keys, or its ready and delayed items, and notify watchers."""
