@@ -7,7 +7,7 @@ import random
 import pytest
 
 from objects.test_scale import newest
-from paxos.objects._machine.state import ITEM_BYTES, LARGEST
+from paxos.objects._machine.state import ITEM_BYTES, LARGEST, ObjectState
 from paxos.objects.machine import Objects
 from paxos.objects.reader import applied
 from paxos.objects.records import RawChange, Watched
@@ -351,3 +351,19 @@ def test_a_query_is_unknown_until_its_version_is_active() -> None:
 
 def test_no_command_uses_heapq_as_the_class_declares() -> None:
     assert not any(uses_heapq(Objects, command.function) for command in Objects._commands)
+
+
+def test_each_method_is_implemented_once():
+    subjects = [cls for cls in Objects.__mro__ if cls.__module__.startswith("paxos.objects.")]
+    homes = {}
+    for subject in subjects:
+        for name, member in vars(subject).items():
+            is_method = callable(member) or isinstance(member, property)
+            if is_method and name not in subject.__abstractmethods__ and name[:2] != "__":
+                assert homes.setdefault(name, subject) is subject, name
+    assert "_delete" in homes
+
+
+def test_one_class_decides_the_layout_of_a_snapshot():
+    own_fields = [name for name in ObjectState.__annotations__ if name in vars(Objects())]
+    assert own_fields == [*Objects._attributes]
