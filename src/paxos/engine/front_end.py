@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterable
 from typing import Any, Generic, TypeVar
 
 from paxos._legacy.names import compatible
+from paxos.engine._quota import Quota
 from paxos.engine.admission import Admission
 from paxos.engine.budget import Clock, stopped_clock
 from paxos.engine.catch_up import CatchUp
@@ -94,6 +95,7 @@ class ServiceFrontEnd(Generic[M]):
         thrifty: Thrifty | None = None,
         clock: Clock = stopped_clock,
         may_redirect: Callable[[Client], bool] = lambda _: False,
+        object_bytes: int = 0,
     ) -> None:
         self._machine = machine
         self._store = store
@@ -102,6 +104,7 @@ class ServiceFrontEnd(Generic[M]):
         self._may_redirect = may_redirect
         self._out = Outbox()
         self._requests = PendingRequests(replica, self._out, clock)
+        self.quota = Quota(self._requests, object_bytes)
         batch_size = machine.node.log.slots.limits.batch
         self._admission = Admission(
             self._requests, self._refusal, batch_size=batch_size, max_pending=max_pending
@@ -272,6 +275,8 @@ class ServiceFrontEnd(Generic[M]):
                 "this is not a client request of format 1. To activate a version, ask the leader"
             )
             self._reply(client, Declined(number, reason))
+        elif self.quota.refuses(call) and self.leads:
+            self._reply(client, Declined(number, self.quota.reason()))
         else:
             self._propose(client, call)
 

@@ -86,6 +86,8 @@ class LogService(ServiceFrontEnd[M]):
         may_redirect: Whether to send a client to the leader if this node is too far behind to
             answer its query in time. It must be false for a pinned client, whose retry would get a
             later read point. By default, all queries wait until this node has caught up.
+        object_bytes: The memory of shared objects from which the leader refuses writes that add
+            data. By default, there is no limit.
     """
 
     _is_saving = False

@@ -4,6 +4,7 @@ Keys and values are bytes here, because only clients know their types. Every cal
 that its client declared, so clients that disagree get an error instead of misreading the data.
 """
 
+from collections.abc import Iterable
 from typing import Any, ClassVar
 
 from msgspec.msgpack import decode
@@ -44,6 +45,11 @@ class Objects(Lifecycle, QueueAdminStore, TransactionStore, Topics):
         """Return the leases and names that commands have changed since the previous call."""
         return self._touched.take()
 
+    def restore(self, chunks: Iterable[bytes]) -> None:
+        """Load the objects from a snapshot, and count their sizes."""
+        super().restore(chunks)
+        self.sizes.count(self.objects, self.leases.values())
+
     def on_new_cluster(self, position: int) -> None:
         """After a restore, end all leases, and discard the change history.
 
@@ -55,6 +61,7 @@ class Objects(Lifecycle, QueueAdminStore, TransactionStore, Topics):
             taken_items += lease.taken.values()
         # Each item returns to the front of its queue, so start with the one that was taken last.
         for item in sorted(taken_items, key=lambda item: item.token, reverse=True):
+            self.sizes.release(item)
             self._put_back(item)
         for lease in self.leases.values():
             lease.taken.clear()

@@ -245,6 +245,7 @@ class KeyStore(ObjectState):
         """Like `_set`, but keep the key's TTL."""
         if key in stored.leased:
             self._disown(stored, name, key)
+        self.sizes.replace(name, key, stored.entries.get(key), value)
         if value is None:
             del stored.entries[key]
         else:

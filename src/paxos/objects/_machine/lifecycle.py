@@ -45,7 +45,7 @@ class Lifecycle(HistoryStore, TimerStore, EphemeralStore, SuspectStore):
     def _end(self, *leases: int) -> None:
         """End leases: release their locks, return their items, and remove their ephemeral keys.
 
-        The work is bounded. Each tick calls this, even with no leases, and so does the rest.
+        The work is bounded. Each tick calls this, even with no leases, to continue it.
         """
         if self.active_version >= DRAINS_LEASES:
             leases = self._drain(leases)
@@ -131,13 +131,13 @@ class Lifecycle(HistoryStore, TimerStore, EphemeralStore, SuspectStore):
         """Remove claims, and return the queue items that they held."""
         items: list[Taken] = []
         for lease, numbers in claims.items():
-            taken = self.leases[lease].taken
             for number in numbers:
                 if self.active_version < PROTECTS_LAST_RETRIES:
                     self._restore_attempt(lease, number)
                 self._dequeue(lease, number)
-                if number in taken:
-                    items.append(taken.pop(number))
+                taken = self._pop_taken(lease, number)
+                if taken is not None:
+                    items.append(taken)
         return items
 
     def _dequeue(self, lease: int, number: int) -> None:
@@ -160,6 +160,7 @@ class Lifecycle(HistoryStore, TimerStore, EphemeralStore, SuspectStore):
         self._record_change(name, None, None)
         self._current_index().record_deletion(name, stored.dropped)
         del self.objects[name]
+        self.sizes.delete(name)
         if stored.end or line_of(name) in self.locks:
             self._forget_queue(name)
         # Both include every owner of a key of this object. Visit the shorter one.

@@ -73,6 +73,7 @@ class QueueAdminStore(QueueStore):
         self._unmark(name, position, is_delayed=is_delayed)
         if is_delayed:
             del queue.delayed[key]
+            self.sizes.replace(name, key, item, None)
             self._cancel_timer((DELAYED, name, key))
             return True
         self._set(queue, name, key, None)

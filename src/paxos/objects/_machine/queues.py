@@ -175,7 +175,7 @@ class QueueStore(KeyStore, LockStore):
     @command(since=2)
     def finish(self, lease: int, number: int) -> bool:
         """Acknowledge a taken item. Return False if the claim no longer has it."""
-        if self._taken_by(lease).pop(number, None) is None:
+        if self._pop_taken(lease, number) is None:
             return False
         self._drop({lease: [number]})
         return True
@@ -190,7 +190,7 @@ class QueueStore(KeyStore, LockStore):
     def return_later(self, lease: int, number: int, delay: int) -> bool:
         """Like `refund`, but add the item to the end of its queue after a delay."""
         self._refund_attempt(lease, number)
-        taken = self._taken_by(lease).pop(number, None)
+        taken = self._pop_taken(lease, number)
         was_found = self.release(lease, number)
         if taken is not None and taken.queue is not None:
             self._append_again(taken, taken.queue, delay)
@@ -266,8 +266,16 @@ class QueueStore(KeyStore, LockStore):
         self.token = taken.token
         self._pop(self.objects[name], name)
         self.leases[lease].taken[number] = taken
+        self.sizes.take(taken)
         self._takers.add(name, lease)
         self._touched.add(lease)
+
+    def _pop_taken(self, lease: int, number: int) -> Taken | None:
+        """Remove and return the item of a claim, if it has one."""
+        taken = self._taken_by(lease).pop(number, None)
+        if taken is not None:
+            self.sizes.release(taken)
+        return taken
 
     def _next_delivery(self, name: str) -> Taken:
         """Return the first item of a queue as the next claim would get it."""
@@ -345,6 +353,7 @@ class QueueStore(KeyStore, LockStore):
         if delay:
             key = item_key(self.timers_set)  # unique, even if the queue is recreated
             queue.delayed[key] = item, attempts
+            self.sizes.replace(name, key, None, item)
             self._set_timer((DELAYED, name, key), delay)
             return
         if attempts:
@@ -371,6 +380,7 @@ class QueueStore(KeyStore, LockStore):
         if token is not None:
             self._mark(name, queue.end, token)
         item, attempts = queue.delayed.pop(key)
+        self.sizes.replace(name, key, item, None)
         self._enqueue(queue, name, item, attempts, 0)
 
     # Marks give each ready item a unique number. Its position cannot identify it: one that returns

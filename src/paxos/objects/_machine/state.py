@@ -22,10 +22,12 @@ from msgspec import Struct
 from paxos.engine.long_poll import Touched
 from paxos.objects._machine.change_index import ChangeIndex
 from paxos.objects._machine.local_clock import LocalClock
+from paxos.objects._machine.sizes import Sizes
 from paxos.objects._machine.takers import Takers
 from paxos.objects._machine.views import Views
 from paxos.objects.records import LockLease, QueuedClaim, RawChange, Retry, Stored, Taken
 from paxos.state_machine import application
+from paxos.state_machine._typed.undo import Changes
 from paxos.state_machine.application import CommandError, Since, TypedStateMachine
 
 BOUNDED: Final = 3
@@ -105,7 +107,7 @@ class ObjectState(TypedStateMachine):
     """All fields. Their order is the layout of a snapshot, so a new field goes last."""
 
     # These are not in `vars`, so they are not replicated.
-    __slots__ = ("_index", "_takers", "_touched", "_views", "local_clock")
+    __slots__ = ("_index", "_takers", "_touched", "_views", "local_clock", "sizes")
     if TYPE_CHECKING:
         _index: ChangeIndex
         _takers: Takers
@@ -114,6 +116,7 @@ class ObjectState(TypedStateMachine):
 
         _views: Views
         local_clock: LocalClock
+        sizes: Sizes
 
     _is_inspected_late: ClassVar[bool] = True
     max_changes: ClassVar[int] = 4096
@@ -247,6 +250,7 @@ class ObjectState(TypedStateMachine):
         store._touched = Touched()
         store._views = Views()
         store.local_clock = LocalClock()
+        store.sizes = Sizes(vars(store)[Changes.KEY].journal)
         return store
 
     def _lookup(self, name: str, kind: str) -> Stored | None:
