@@ -1,0 +1,5 @@
+"""Names that have moved, until their importers follow."""
+
+from paxos.objects._machine.keys import THERE
+
+__all__ = ["THERE"]
