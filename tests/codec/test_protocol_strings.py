@@ -55,9 +55,9 @@ CONSTANTS = {
     "runtime._net.log_protocol.PIECE": b"\1",
     "log.entries.JOINED_SUFFIX": "-joined",
     "objects.combined.MARK": b"\xc1",
-    "objects._machine.leases.QUEUE": "\0queue ",
-    "objects._machine.store.ONLY": b"",
-    "objects._machine.expiry.THERE": b"",
+    "objects._machine.locks.QUEUE": "\0queue ",
+    "objects._machine.state.ONLY": b"",
+    "objects._machine.keys.THERE": b"",
     # Files in a data directory.
     "durable.disk.LOCK_FILE": "lock",
     "durable.store.STATE_FILE": "state",
