@@ -22,10 +22,8 @@ EXPORTS: Final = {
     "paxos.engine.identity": {"lost_disk": "paxos.codec.compatibility:lost_disk"},
     "paxos.engine.log_service": {
         "read_numbers": "paxos.engine.requests:read_numbers",
-        "MAX_DEFERRED": "paxos.engine.front_end:MAX_DEFERRED",
-        "MAX_WAITING": "paxos.engine.front_end:MAX_WAITING",
-        "REFUSAL_LASTS": "paxos.engine.front_end:REFUSAL_LASTS",
         "Service": "LogService",
+        "ServiceFrontEnd": "LogService",
     },
     "paxos.engine.rollback_detection": {
         "ACCUSATION": "paxos.codec.compatibility:STALE_DIRECTORY_TEXT",

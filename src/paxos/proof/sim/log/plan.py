@@ -11,7 +11,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Annotated, Any, TypeAlias, TypeVar, get_args, get_type_hints
 
-from paxos.engine.front_end import MAX_WAITING
+from paxos.engine.log_service import MAX_WAITING
 from paxos.engine.rpc import Part
 from paxos.engine.thrifty import DELAY as THRIFTY_DELAY
 from paxos.errors import MisuseError
