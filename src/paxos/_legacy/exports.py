@@ -17,6 +17,7 @@ EXPORTS: Final = {
     "paxos.engine.client": {
         "MAX_RETRY_DELAY": "paxos.engine.dialer:MAX_RETRY_DELAY",
         "MAX_GROWTH": "paxos.engine.liveness:MAX_GROWTH",
+        "OperationTable": "Caller",
     },
     "paxos.engine.events": {"AnyJob": "AnyTask", "ServiceReady": "paxos.machine:Ready"},
     "paxos.engine.identity": {"lost_disk": "paxos.codec.compatibility:lost_disk"},

@@ -32,6 +32,7 @@ MOVED: dict[str, str] = {
     "paxos.durable.guard": "paxos.durable.disk",
     "paxos.engine.disk_tasks": "paxos.engine.disk_procedures",
     "paxos.engine.front_end": "paxos.engine.log_service",
+    "paxos.engine.operation_table": "paxos.engine.client",
     "paxos.engine.poll_holds": "paxos.engine.poll_timeouts",
     "paxos.events": "paxos.messages",
     "paxos.histories": "paxos.proof.histories",
