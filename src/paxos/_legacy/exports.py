@@ -18,6 +18,7 @@ EXPORTS: Final = {
         "MAX_RETRY_DELAY": "paxos.engine.dialer:MAX_RETRY_DELAY",
         "MAX_GROWTH": "paxos.engine.liveness:MAX_GROWTH",
         "OperationTable": "Caller",
+        "RETRY_DELAY": "paxos.engine.dialer:RETRY_DELAY",
     },
     "paxos.engine.events": {"AnyJob": "AnyTask", "ServiceReady": "paxos.machine:Ready"},
     "paxos.engine.identity": {"lost_disk": "paxos.codec.compatibility:lost_disk"},

@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from paxos._legacy.exports import old_exports
 from paxos._legacy.names import compatible
 from paxos.codec.decision import MAX_NUMBER
-from paxos.engine.dialer import RETRY_DELAY, Dialer
+from paxos.engine.dialer import Dialer
 from paxos.engine.identity import ClusterPin, NodeInfo, info_in
 from paxos.engine.liveness import Liveness
 from paxos.engine.long_poll import MARK, offered_poll_timeout, with_poll_timeout
@@ -96,7 +96,7 @@ class CallerReady(NamedTuple):
 
 
 @compatible
-class Caller(Dialer):
+class Caller:
     """A sans-I/O client with one session. Not thread-safe.
 
     Args:
@@ -110,6 +110,7 @@ class Caller(Dialer):
         cluster: If given, the caller asks each node for its cluster ID, and uses only one cluster.
     """
 
+    _dialer_class = Dialer
     _abandoned = ""
     """The reason given to `abandon`, or an empty string."""
 
@@ -126,7 +127,9 @@ class Caller(Dialer):
         rng: Random,
         cluster: ClusterPin | None = None,
     ) -> None:
-        Dialer.__init__(self, targets, first, pinned=pinned, rng=rng)
+        self._dialer = self._dialer_class(targets, first, pinned=pinned, rng=rng)
+        self._pinned = pinned
+        self._rng = rng
         self._cluster = cluster
         self.sends_timed_submits = False
         """Whether the current node accepts `TimedSubmit`. Without `cluster`, the driver sets it."""
@@ -186,10 +189,19 @@ class Caller(Dialer):
         self._ended: list[PendingOperation] = []
 
     @property
+    def target(self) -> str:
+        """The address of the current node, connected or not."""
+        return self._dialer.target
+
+    @target.setter
+    def target(self, address: str) -> None:
+        self._dialer.target = address
+
+    @property
     def deadline(self) -> float:
         """The time by which `ready` must be called, in seconds."""
-        if not self._is_connected:
-            return NEVER if self._is_connecting else self._connect_at
+        if not self._dialer.is_connected:
+            return self._dialer.deadline
         if not self._in_flight:
             return min(self._retry_at, self._refresh_members_at)
         return min(self._retry_at, self._liveness.fails_at, self._status_at)
@@ -199,8 +211,7 @@ class Caller(Dialer):
         if self._abandoned:
             self._declined(operation, self._abandoned, Problem.OTHER_CLUSTER)
             return
-        if self._connect_at == NEVER:
-            self._connect_at = -NEVER
+        self._dialer.resume()
         lane = self._lane_for(operation)
         operation.position = next(self._positions)
         if operation.command is None:
@@ -225,7 +236,7 @@ class Caller(Dialer):
         that are never closed would evict those of idle clients.
         """
         session, self._session = self._session, None
-        if session is None or not self._is_connected:
+        if session is None or not self._dialer.is_connected:
             return None
         return Submit(next(self._numbers), encode_request(CloseSession(session.id)))
 
@@ -233,9 +244,7 @@ class Caller(Dialer):
 
     def connected(self) -> None:
         """Report that the connection to `target` is open."""
-        self._is_connecting = False
-        self._is_connected = True
-        self._addresses.unreachable.pop(self.target, None)
+        self._dialer.connected()
         self.sends_timed_submits = False
         self._liveness.connected()
         self._offers = PollTimeoutOffers()
@@ -245,9 +254,9 @@ class Caller(Dialer):
 
     def abandon(self, reason: str) -> None:
         """Fail all current and future operations, because the node belongs to another cluster."""
-        self._leave()
+        self._dialer.leave()
         self._abandoned = reason
-        self._connect_at = NEVER
+        self._dialer.pause()
         self._session = None
         self._opening = None
         for operation in [*self._pending]:
@@ -257,26 +266,23 @@ class Caller(Dialer):
         """Try another node, because this one has ignored all requests on the connection."""
         self._retry_in_flight(is_unclear=False)
         self._fail_attempts(reason)
-        self._redirected("", "", now)
+        self._dialer.redirected("", "", now)
 
     def lost(self, now: float, reason: str = "") -> None:
         """Report that the connection closed or could not be opened, with the reason if known."""
-        if self._must_hang_up:
+        if self._dialer.must_hang_up:
             return  # this connection was already abandoned for another node
-        was_connected = self._is_connected
-        self._is_connected = False
-        self._is_connecting = False
-        if not was_connected:
-            self._addresses.unreachable[self.target] = reason
+        was_connected = self._dialer.is_connected
+        self._dialer.closed(reason)
         for lane in self._lanes:
             lane.interrupted()
         self._retry_in_flight(is_unclear=True)
         if was_connected and reason:
             self._fail_attempts(f"{self.target} closed the connection: {reason}")
         if was_connected and reason and not self._pending:
-            self._connect_at = NEVER  # the node is full: reconnect on the next call
+            self._dialer.pause()  # the node is full: reconnect on the next call
         else:
-            self._try_another(now)
+            self._dialer.try_another(now)
 
     def receiving(self, now: float) -> None:
         """Report that a part of a reply has arrived. On a slow link, the rest may take long."""
@@ -286,7 +292,7 @@ class Caller(Dialer):
         """Handle a reply from the node."""
         if isinstance(reply, LogStatus) and not reply.number:  # requested by `_calls` itself
             self._liveness.status_received(now, leads=reply.leads)
-            self._update_members(reply)
+            self._dialer.update_members(reply)
             return
         if not reply.number and self._cluster is not None:
             self._identified(self._cluster, info_in(reply), now)
@@ -311,19 +317,17 @@ class Caller(Dialer):
 
     def ready(self, now: float) -> CallerReady:
         """Return the effects to perform at time `now`."""
-        if self._in_flight and self._is_connected and now >= self._liveness.fails_at:
+        if self._in_flight and self._dialer.is_connected and now >= self._liveness.fails_at:
             self._liveness.failed()
-            self._leave()
-            self._try_another(now)
-        hang_up, self._must_hang_up = self._must_hang_up, False
+            self._dialer.leave()
+            self._dialer.try_another(now)
+        hang_up = self._dialer.must_hang_up
         if hang_up:
+            self._dialer.closed()
             self._retry_in_flight(is_unclear=True)
-        connect = None
-        if not (self._is_connected or self._is_connecting) and now >= self._connect_at:
-            self._is_connecting = True
-            connect = self.target
+        connect = self._dialer.dial(now)
         calls = self._calls(now)
-        if self._cluster is not None and self._cluster.is_due and self._is_connected:
+        if self._cluster is not None and self._cluster.is_due and self._dialer.is_connected:
             calls = self._cluster.with_identify(calls)
         ended, self._ended = self._ended, []
         return CallerReady(hang_up, connect, calls, ended)
@@ -426,7 +430,7 @@ class Caller(Dialer):
 
     def _calls(self, now: float) -> list[LogCall]:
         """Return the calls to send now."""
-        if not self._is_connected:
+        if not self._dialer.is_connected:
             return []
         if self._session is None:
             self._open_session(now)
@@ -554,13 +558,13 @@ class Caller(Dialer):
                     self._last_failure = "there is no leader at the moment"
                     operation.refused(self._last_failure)
                 self._retry(operation)
-                self._redirected(node_id, address, now)
+                self._dialer.redirected(node_id, address, now)
             case Overloaded():
                 operation.free_number()
                 self._send_later(operation, now)
             case Unclear():  # it may or may not be applied
                 operation.is_unclear = True
-                self._retry(operation, now + self._jittered_delay())
+                self._retry(operation, now + self._dialer.jittered_delay())
             case Declined(_, reason):
                 problem = Problem.DENIED if isinstance(reply, Denied) else Problem.REFUSED
                 self._declined(operation, reason, problem)
@@ -568,15 +572,14 @@ class Caller(Dialer):
                 self._served(operation, reply)
 
     def _served(self, operation: PendingOperation, reply: LogReply) -> None:
-        self._retry_delay = RETRY_DELAY
-        self._redirects = 0
+        self._dialer.reset_backoff()
         self._last_failure = ""
         lane = self._pending[operation]
         lane.refusals = 0
         is_query = lane is self._queries
         self._liveness.served(self._queries.latency if is_query else 0.0)
         if is_query or operation.command is not None:
-            self._addresses.served()
+            self._dialer.addresses.served()
         self._answered(operation, reply)
 
     def _answered(self, operation: PendingOperation, reply: LogReply) -> None:
@@ -622,7 +625,7 @@ class Caller(Dialer):
         self._retry(operation, now + delay)
 
     def _backoff(self, failures: int, weight: int = 1) -> float:
-        delay = weight * self._retry_delay * 2.0 ** min(failures, 10)
+        delay = weight * self._dialer.retry_delay * 2.0 ** min(failures, 10)
         return min(delay, MAX_REFUSAL_DELAY) * (0.5 + self._rng.random())
 
     def _expire(self, operation: PendingOperation) -> None:
@@ -643,7 +646,7 @@ class Caller(Dialer):
             self._explain_wait(operation)
         reasons = [operation.reason] if operation.reason else []
         if operation.problem is Problem.UNREACHABLE:
-            unreachable = self._addresses.unreachable
+            unreachable = self._dialer.addresses.unreachable
             details = {detail for detail in unreachable.values() if detail}
             operation.detail = "; ".join(sorted(details)) or operation.reason
             for address, detail in unreachable.items():
@@ -658,7 +661,7 @@ class Caller(Dialer):
         opening = self._opening
         if operation.command is not None and opening is not None and opening.reason:
             operation.refused(opening.reason, opening.problem)
-        elif self._is_connected and self._is_served and opening is None:
+        elif self._dialer.is_connected and self._is_served and opening is None:
             operation.refused(TOO_BUSY, Problem.OVERLOADED)
         elif not operation.reason:
             operation.refused(self._last_failure)

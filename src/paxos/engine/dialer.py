@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import enum
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
@@ -18,13 +19,16 @@ RETRY_DELAY = 0.02
 MAX_RETRY_DELAY = 0.5
 
 
+class _State(enum.Enum):
+    CLOSED = enum.auto()
+    CONNECTING = enum.auto()
+    OPEN = enum.auto()
+    ABANDONED = enum.auto()
+    """The driver has yet to be told to close the connection."""
+
+
 class Dialer:
     """The connection of a `Caller`: it follows redirects, and backs off after failures."""
-
-    _is_connected = False
-    _is_connecting = False
-    _must_hang_up = False
-    """Whether the next `ready` must close the current connection."""
 
     def __init__(
         self, targets: Mapping[str, str], first: str, *, pinned: bool, rng: Random
@@ -32,38 +36,85 @@ class Dialer:
         self.target = targets[first]
         """The address of the current node, connected or not."""
 
-        self._addresses = AddressBook(targets)
+        self.addresses = AddressBook(targets)
         self._known_below = 0
         """The `chosen_below` of the status from which the member list was taken."""
 
+        self._state = _State.CLOSED
         self._pinned = pinned
         self._rng = rng
         self._connect_at = -NEVER
-        self._retry_delay = RETRY_DELAY
+        self.retry_delay = RETRY_DELAY
         self._redirects = 0
         """The number of redirects since the last successful reply."""
 
-    def _redirected(self, node_id: str, address: str, now: float) -> None:
+    @property
+    def is_connected(self) -> bool:
+        """Whether requests can be sent."""
+        return self._state is _State.OPEN
+
+    @property
+    def must_hang_up(self) -> bool:
+        """Whether the connection has been abandoned, but is still open."""
+        return self._state is _State.ABANDONED
+
+    @property
+    def deadline(self) -> float:
+        """While not connected, when to call `dial`."""
+        return NEVER if self._state is _State.CONNECTING else self._connect_at
+
+    def dial(self, now: float) -> str | None:
+        """Return the address to connect to, if an attempt is due."""
+        if self._state is not _State.CLOSED or now < self._connect_at:
+            return None
+        self._state = _State.CONNECTING
+        return self.target
+
+    def connected(self) -> None:
+        """Record that the connection is open."""
+        self._state = _State.OPEN
+        self.addresses.unreachable.pop(self.target, None)
+
+    def closed(self, reason: str = "") -> None:
+        """Record that the connection has closed, or why it could not be opened."""
+        if self._state in {_State.CLOSED, _State.CONNECTING}:
+            self.addresses.unreachable[self.target] = reason
+        self._state = _State.CLOSED
+
+    def pause(self) -> None:
+        """Do not connect until `resume` is called."""
+        self._connect_at = NEVER
+
+    def resume(self) -> None:
+        """Connect immediately, if paused."""
+        if self._connect_at == NEVER:
+            self._connect_at = -NEVER
+
+    def reset_backoff(self) -> None:
+        """Record a successful reply."""
+        self.retry_delay = RETRY_DELAY
+        self._redirects = 0
+
+    def redirected(self, node_id: str, address: str, now: float) -> None:
         """Connect to the named leader. If there is none, try another node after a delay."""
-        if not self._is_connected:
+        if not self.is_connected:
             return  # an earlier reply has already redirected us
-        self._leave()
+        self.leave()
         if not address or address == self.target or self._pinned:
-            self._try_another(now)
+            self.try_another(now)
             return
-        self.target = self._addresses.of_leader(node_id, address, self.target)
+        self.target = self.addresses.of_leader(node_id, address, self.target)
         self._redirects += 1
         self._connect_at = now
         if self._redirects > 1:  # two nodes with outdated views may redirect to each other
             self._back_off(now)
 
-    def _leave(self) -> None:
+    def leave(self) -> None:
         """Abandon the connection. Replies that were already received count until `ready`."""
-        if self._is_connected:
-            self._is_connected = False
-            self._must_hang_up = True
+        if self.is_connected:
+            self._state = _State.ABANDONED
 
-    def _update_members(self, status: LogStatus) -> None:
+    def update_members(self, status: LogStatus) -> None:
         """Adopt a node's member list, unless it is older than the last one.
 
         A new member that is catching up lists earlier members, which may be gone.
@@ -71,16 +122,18 @@ class Dialer:
         if status.chosen_below < self._known_below:
             return
         self._known_below = status.chosen_below
-        self._addresses.update(status, self.target)
+        self.addresses.update(status, self.target)
 
-    def _try_another(self, now: float) -> None:
+    def try_another(self, now: float) -> None:
+        """Select the next node, and connect to it after a delay."""
         if not self._pinned:
-            self.target = self._addresses.after(self.target)
+            self.target = self.addresses.after(self.target)
         self._back_off(now)
 
     def _back_off(self, now: float) -> None:
-        self._connect_at = now + self._jittered_delay()
-        self._retry_delay = min(1.25 * self._retry_delay, MAX_RETRY_DELAY)
+        self._connect_at = now + self.jittered_delay()
+        self.retry_delay = min(1.25 * self.retry_delay, MAX_RETRY_DELAY)
 
-    def _jittered_delay(self) -> float:
-        return self._retry_delay * (0.5 + self._rng.random())
+    def jittered_delay(self) -> float:
+        """Return a random delay around `retry_delay`."""
+        return self.retry_delay * (0.5 + self._rng.random())

@@ -7,6 +7,7 @@ The rules are described in the Markdown file of the same name.
 from collections.abc import Callable, Iterable
 
 from paxos.engine.client import Caller
+from paxos.engine.dialer import Dialer
 from paxos.engine.rpc import LogStatus
 from paxos.proof.sim.log.key_value import KeyValueMachine, RecordMachine
 from paxos.state_machine._typed.undo import Changes, State
@@ -85,16 +86,24 @@ class SharesARecord(RecordMachine):
         vars(self)[Changes.KEY].__class__ = KeepsAliases
 
 
+class _DialerWithFixedMembers(Dialer):
+    def update_members(self, status: LogStatus) -> None:
+        pass
+
+
 class NeverUpdatesMembers(Caller):
     """Never updates its list of members."""
 
-    def _update_members(self, status: LogStatus) -> None:
-        pass
+    _dialer_class = _DialerWithFixedMembers
+
+
+class _TrustingDialer(Dialer):
+    def update_members(self, status: LogStatus) -> None:
+        self._known_below = 0
+        super().update_members(status)
 
 
 class TrustsLastReport(Caller):
     """Trusts the membership report that arrived last."""
 
-    def _update_members(self, status: LogStatus) -> None:
-        self._known_below = 0
-        super()._update_members(status)
+    _dialer_class = _TrustingDialer
