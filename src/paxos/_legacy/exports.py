@@ -142,7 +142,7 @@ EXPORTS: Final = {
 }
 """For each module, what its old names mean now: `name` in the same module, or `module:name`.
 
-Each of these modules ends with a call of `old_exports`.
+Each of these modules, or its package, ends with a call of `old_exports`.
 """
 
 MEMBERS: Final = {

@@ -14,6 +14,9 @@ events that this package exports. To learn how it works, read the modules in thi
 `events` has the inputs and events.
 """
 
+from paxos._legacy.exports import old_exports
+from paxos._legacy.names import compatible
+from paxos.log import log, reads
 from paxos.log.entries import (
     Change,
     Commands,
@@ -98,3 +101,9 @@ __all__ = [
     "VoteRecord",
     "records_since",
 ]
+
+# The names of earlier releases are added here, so that the modules teach only Paxos.
+compatible(Lease)
+compatible(LogNode)
+old_exports(vars(log))
+old_exports(vars(reads))

@@ -31,7 +31,6 @@ from typing import Self, cast
 
 from msgspec.structs import replace
 
-from paxos._legacy.exports import old_exports
 from paxos.errors import FaultError, MisuseError
 from paxos.log.entries import C, Change, Configuration, Configurations, Entry, Limits
 from paxos.log.events import EntriesWanted, EntryChosen, LogEvent, LogStep, MembersChanged, Removed
@@ -567,6 +566,3 @@ def _having_learned(node: Node[Entry[C]], proposal: Proposal[Entry[C]]) -> Node[
     """Return a slot's `Node` after passing the decision to its learner."""
     learner = node.learner.receive_chosen(Chosen(proposal))
     return node.learn(learner).node
-
-
-old_exports(globals())

@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING, Any, Generic, Self, assert_never
 
 from msgspec.structs import replace
 
-from paxos._legacy.names import compatible
 from paxos.errors import MisuseError
 from paxos.heartbeat import (
     NEVER,
@@ -85,7 +84,6 @@ TIMEOUTS_TO_CATCH_UP = 2
 """How many election timeouts a non-voting node gets to reach the slot that is current now."""
 
 
-@compatible
 class LogNode(Immutable, Generic[C]):
     """One node of a replicated log: an immutable value with a pure step, like `HeartbeatNode`."""
 

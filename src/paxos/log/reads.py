@@ -43,8 +43,6 @@ from typing import NamedTuple, Self
 
 from msgspec.structs import replace
 
-from paxos._legacy.exports import old_exports
-from paxos._legacy.names import compatible
 from paxos.errors import MisuseError
 from paxos.heartbeat import NEVER, Timing
 from paxos.immutable import Immutable
@@ -142,7 +140,6 @@ class Reads(Immutable):
         return type(self)(self.last_round), self.asked + self.waiting
 
 
-@compatible
 @dataclass(frozen=True, slots=True)
 class Lease:
     """The duration of read leases, and how far clocks may drift.
@@ -290,6 +287,3 @@ class ReadLeases(Immutable):
 
 
 NO_READ_LEASES = ReadLeases()
-
-
-old_exports(globals())
