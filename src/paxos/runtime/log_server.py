@@ -33,10 +33,9 @@ from paxos.engine._peer_rules import Pair, Relation, Source
 from paxos.engine.access import AccessPolicy
 from paxos.engine.client_gate import ClientGate, local_answer
 from paxos.engine.events import Called, LinkEvent, RefusedByNode, StepDown
-from paxos.engine.front_end import REFUSAL_LASTS
 from paxos.engine.identity import Disputes, NodeInfo, cluster_id_of, new_origin
 from paxos.engine.link import SendQueue
-from paxos.engine.log_service import LogService
+from paxos.engine.log_service import REFUSAL_LASTS, LogService
 from paxos.engine.peer_handshake import PeerGate, PeerWorld
 from paxos.engine.rollback_detection import PeerDisks
 from paxos.engine.rpc import LogStatus
