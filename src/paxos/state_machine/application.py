@@ -483,6 +483,12 @@ class TypedStateMachine(StateMachine):
         changes.accept(vars(machine))
         return machine
 
+    def __del__(self) -> None:
+        """Free the state now. After a snapshot replaces it, the collector may not run for long."""
+        changes: Changes | None = vars(self).get(Changes.KEY)
+        if changes is not None:
+            changes.accept({})  # its copy of the attributes is a reference cycle
+
     def __getstate__(self) -> State:
         """Omit the undo log, so that a copy gets its own."""
         return {name: value for name, value in vars(self).items() if name != Changes.KEY}

@@ -97,19 +97,19 @@ def _share_strings(
     shape: CollectionShape, part: dict[Any, Any], strings: Strings
 ) -> dict[Any, Any]:
     """Deduplicate the strings in tuple keys. An index would otherwise double in a restore."""
-
-    def shared(item: Any) -> Any:
-        kind = item.__class__
-        if kind is tuple:
-            return tuple(map(shared, item))
-        return strings.setdefault(item, item) if kind in {str, bytes} else item
-
     inside = shape.inside
     if isinstance(inside, CollectionShape) and inside.is_dict:
         part = {key: _share_strings(inside, value, strings) for key, value in part.items()}
     if not isinstance(next(iter(part), None), tuple):
         return part
-    return {shared(key): value for key, value in part.items()}
+    return {_shared(key, strings): value for key, value in part.items()}
+
+
+def _shared(key: Any, strings: Strings) -> Any:
+    kind = key.__class__
+    if kind is tuple:
+        return tuple([_shared(item, strings) for item in key])
+    return strings.setdefault(key, key) if kind in {str, bytes} else key
 
 
 def _drain(parts: list[bytes]) -> Iterator[bytes]:
