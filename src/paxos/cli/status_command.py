@@ -29,6 +29,7 @@ from paxos.cli.status import (
 from paxos.cli.status_load import load_as_json
 from paxos.cli.status_watch import watch
 from paxos.runtime import protocol
+from paxos.runtime._memory_report import memory_in
 from paxos.runtime._net.log_protocol import LogStatus
 from paxos.runtime.protocol import text
 from paxos.state_machine._typed.versions import version_text
@@ -55,6 +56,7 @@ def status(options: argparse.Namespace, out: Output) -> Answer:
             out.print(status.message)
         else:
             out.print(f"{node_id}  is not a member, and does not answer")
+    _print_memory(statuses, details, out)
 
     problems = problems_in(statuses, members, _diverged_pairs(statuses, details))
     problems += problems_in_details(cluster, members, details)
@@ -68,6 +70,17 @@ def status(options: argparse.Namespace, out: Output) -> Answer:
     if problems:
         return FAILED, result | {"error": "; ".join(problems)}
     return OK, result
+
+
+def _print_memory(
+    statuses: Mapping[str, Described], details: Mapping[str, Details], out: Output
+) -> None:
+    """Show the memory of the leader, whose limit is the one in effect."""
+    for node_id, node in details.items():
+        status = statuses[node_id]
+        memory = memory_in(node.metrics)
+        if memory is not None and isinstance(status, LogStatus) and status.leads:
+            out.print(f"memory of {node_id}: {memory}")
 
 
 def _diverged_pairs(statuses: Mapping[str, Described], details: Mapping[str, Details]) -> list[str]:
@@ -93,6 +106,8 @@ def _nodes_as_json(
         fields["cluster_id"] = node_details.info.cluster_id or None
         fields["library_version"] = node_details.info.library_version or None
         fields.update(load_as_json(node_details.load))
+        memory = memory_in(node_details.metrics)
+        fields["memory"] = None if memory is None else memory._asdict()
         if node_details.info.access is not None:
             fields["access"] = structs.asdict(node_details.info.access)
     return described

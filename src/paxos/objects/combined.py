@@ -13,8 +13,10 @@ from typing import ClassVar, Final
 
 from paxos._legacy.exports import old_exports
 from paxos._legacy.names import get_hook
+from paxos.engine._quota import Metered, Usage
 from paxos.engine.long_poll import Topic, Topics
 from paxos.errors import MisuseError
+from paxos.objects._memory import adds_data, largest_of, usage_of
 from paxos.objects.machine import Objects
 from paxos.state_machine._heap_checks import CHECKS_HEAPS
 from paxos.state_machine._typed.undo import Changes
@@ -36,7 +38,7 @@ from paxos.state_machine.key_values import KeyValues
 MARK: Final = OBJECTS_MARK
 
 
-class MachineWithObjects(StateMachine, Topics):
+class MachineWithObjects(StateMachine, Topics, Metered):
     """Your state machine together with the objects. `with_objects` creates a subclass of this.
 
     `version` and `active_version` encode one number for each of the two: see `version_of`.
@@ -135,6 +137,18 @@ class MachineWithObjects(StateMachine, Topics):
     def take_touched(self) -> list[Topic] | None:
         """Return the topics of objects that have changed since the previous call."""
         return self.objects.take_touched()
+
+    def memory_usage(self) -> Usage:
+        """Estimate the memory of the objects. Your machine is not counted."""
+        return usage_of(self.objects)
+
+    def largest_objects(self, count: int) -> dict[str, int]:
+        """Return the bytes of the largest objects by name, largest first."""
+        return largest_of(self.objects, count)
+
+    def adds_data(self, command: bytes) -> bool:
+        """Whether this is a command that enlarges the objects."""
+        return command[:1] == MARK and adds_data(self.objects, command[1:])
 
     def snapshot(self) -> Iterator[bytes]:
         """Yield the chunks of your machine, and then those of the objects, if they are active."""

@@ -9,6 +9,8 @@ from enum import IntEnum
 from pathlib import Path, PurePosixPath
 from typing import Final, NamedTuple
 
+from paxos.engine._quota import quota_for
+
 ROOT: Final = Path("/")
 
 UNUSED_ADDRESSES: Final = 256 << 20
@@ -39,6 +41,15 @@ class MemoryLimit(NamedTuple):
 def memory_limit() -> MemoryLimit:
     """Return the tightest of the cgroup's limits, the resource limits, and the host's memory."""
     return min([*cgroup_limits(ROOT), *_system_limits()], default=MemoryLimit(0))
+
+
+def memory_quota() -> int:
+    """Return how many bytes of state a node in this process can hold safely, or 0 if unknown.
+
+    This is the default limit of shared objects. Use it for a quota of your own state machine, but
+    never inside a command, because it differs between nodes.
+    """
+    return quota_for(memory_limit().size)
 
 
 def cgroup_limits(root: Path) -> Iterator[MemoryLimit]:
