@@ -57,6 +57,7 @@ from paxos.objects.containers import Changed
 from paxos.objects.errors import (
     AccessDeniedError,
     AddressTakenError,
+    ClusterFullError,
     ClusterMismatchError,
     CommandError,
     DecodeError,
@@ -96,6 +97,7 @@ __all__ = [
     "Changed",
     "Claim",
     "ClosedError",
+    "ClusterFullError",
     "ClusterMismatchError",
     "CommandError",
     "Contender",
@@ -231,6 +233,10 @@ class ObjectCluster(ObjectClient, Connected, _Namespace[async_cluster.ObjectClus
                 if has_committed:
                     return result
             attempt = attempt.next()
+
+    def use_reserve(self) -> None:
+        """Let this client write to a full cluster, as a worker must to finish its jobs."""
+        self._inner.use_reserve()
 
     def lock(
         self, name: str, *, note: str | None = None, timeout: Timeout = None, on_lost: OnLost = None

@@ -30,6 +30,7 @@ A release sends and understands each row from the one that introduced it.
 | `ENFORCES_ROLES` | 0.5.0 | the cluster accepts no tokens | `engine.access` |
 | `ASK_FOR_REPORT` | 0.6.0 | a stopping node waits until its timeout | `engine.last_reports` |
 | the metric `members_saved` | 0.7.0 | a change waits only for the leader | `runtime._member_wait` |
+| `rpc.CLUSTER_FULL_PREFIX` | 0.7.0 | as the leader, it has no quota | `engine._quota` |
 | an `Affiliation` | 0.7.0 | it is asked for its status | `engine._cluster_guard` |
 """
 

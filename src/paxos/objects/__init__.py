@@ -15,6 +15,7 @@ Besides the errors that a method lists, any call on an object can raise these:
 
 - `UnreachableError` or `OverloadedError`: the call timed out and had no effect.
 - `UnknownOutcomeError`: a write timed out and may have taken effect.
+- `ClusterFullError`: a write would add data beyond the memory limit. It had no effect.
 - `CommandError`: the object exists with a different type, or the lock passed as `holding` is no
   longer held. The call had no effect.
 - `MisuseError`: a key or value is too large or does not match the declared type, or the cluster is
@@ -50,6 +51,7 @@ __all__ = [
     "AddressTakenError",
     "Changed",
     "Claim",
+    "ClusterFullError",
     "ClusterMismatchError",
     "CommandError",
     "Contender",

@@ -8,6 +8,7 @@ from paxos.runtime._data_dir.errors import StorageError
 from paxos.runtime.errors import (
     AccessDeniedError,
     AddressTakenError,
+    ClusterFullError,
     RefusedError,
     SyncHungError,
     UnreachableError,
@@ -19,6 +20,7 @@ from paxos.state_machine.sessions import RequestError, SessionExpiredError
 __all__ = [
     "AccessDeniedError",
     "AddressTakenError",
+    "ClusterFullError",
     "ClusterMismatchError",
     "CommandError",
     "DecodeError",

@@ -19,6 +19,7 @@ from paxos.runtime.cluster_url import find_cluster
 from paxos.runtime.errors import (
     AccessDeniedError,
     AddressTakenError,
+    ClusterFullError,
     RefusedError,
     SyncHungError,
     UnreachableError,
@@ -40,6 +41,7 @@ if TYPE_CHECKING:
     from paxos.runtime._bootstrap.membership import StoredMembership, read_membership
     from paxos.runtime._bootstrap.restore import rename_restored, restore
     from paxos.runtime._data_dir.create import Inspection, create_store, inspect_store
+    from paxos.runtime._process_memory import memory_quota
     from paxos.runtime.decision import client
     from paxos.runtime.decision.client import decide, status, watch
     from paxos.runtime.decision.server import NodeServer, StoppedError, serve
@@ -59,6 +61,7 @@ else:  # the client of a log does not need these
         "_data_dir.create",
         "_bootstrap.restore",
         "_bootstrap.membership",
+        "_process_memory",
         "log_server",
         "decision.server",
     )
@@ -77,6 +80,7 @@ __all__ = [
     "AddressTakenError",
     "BackupError",
     "Cluster",
+    "ClusterFullError",
     "ClusterMismatchError",
     "Inspection",
     "LogBackup",
@@ -107,6 +111,7 @@ __all__ = [
     "find_cluster",
     "inspect_store",
     "log_status",
+    "memory_quota",
     "new_event_loop",
     "protocol",
     "read_backup",

@@ -10,6 +10,8 @@ from paxos.log.log_node import LogNode
 from paxos.messages import Identity
 from paxos.runtime._driver.loop import AsyncioWorld
 from paxos.runtime._member_wait import MEMBERS_NEEDED, MEMBERS_SAVED
+from paxos.runtime._memory_monitor import MemoryMonitor
+from paxos.runtime._memory_report import MemoryReport
 from paxos.runtime.tls import first_expiry
 
 if TYPE_CHECKING:  # an optional dependency
@@ -20,6 +22,7 @@ class MonitoredServer(Protocol):
     """What metrics and health checks read from a `LogServer`."""
 
     identity: Identity
+    _memory: MemoryMonitor
 
     @property
     def world(self) -> AsyncioWorld[Any, Any]: ...
@@ -50,4 +53,9 @@ def metrics_of(server: MonitoredServer) -> dict[str, float]:
     start, newest = log.configurations.steps[-1]
     metrics[MEMBERS_SAVED] = float(log.slots.first >= start)  # slots leave memory once saved
     metrics[MEMBERS_NEEDED] = len(newest.members) - newest.quorums.phase1 + 1
-    return metrics
+    return metrics | memory_of(server).as_metrics()
+
+
+def memory_of(server: MonitoredServer) -> MemoryReport:
+    """Return the memory of a node's process and objects."""
+    return server._memory.report()  # pyright: ignore[reportPrivateUsage] - not for applications

@@ -30,6 +30,7 @@ from paxos.engine import rpc
 from paxos.engine._affiliation import Affiliation
 from paxos.engine._cluster_guard import ClusterGuard
 from paxos.engine._peer_rules import Pair, Relation, Source
+from paxos.engine._quota import quota_for
 from paxos.engine.access import AccessPolicy
 from paxos.engine.client_gate import ClientGate, local_answer
 from paxos.engine.events import Called, LinkEvent, RefusedByNode, StepDown
@@ -57,6 +58,7 @@ from paxos.runtime._in_process import InProcessClient
 from paxos.runtime._joining import Joining
 from paxos.runtime._log_peers import LogPeers
 from paxos.runtime._member_checks import warn_of_ignored_settings, why_unfit, why_unsafe_to_grow
+from paxos.runtime._memory_monitor import MemoryMonitor
 from paxos.runtime._net import log_protocol as wire
 from paxos.runtime._net.access_control import AccessControl, trust_of
 from paxos.runtime._net.connection import Connection
@@ -185,6 +187,9 @@ class LogServer(Embedding[M_co]):
         now = asyncio.get_running_loop().time()
         self.identity = Identity(owner.cluster, owner.node_id, owner.incarnation)
         node = self._recover_node(now)
+        object_bytes = cluster.object_bytes
+        if object_bytes is None:
+            object_bytes = quota_for(found.memory.size)
         self._service: LogService[StateMachine] = LogService(
             LogMachine[bytes](node, now),
             replica,
@@ -197,7 +202,9 @@ class LogServer(Embedding[M_co]):
             thrifty=Thrifty(node.log),
             clock=running_clock(),
             may_redirect=self._may_redirect,
+            object_bytes=object_bytes,
         )
+        self._memory = MemoryMonitor(self._service, found.memory)
         self._unpinned = WeakSet[Connection]()
         self._disputes = Disputes(owner.node_id)
         self._older = OlderPeers(cluster.older_value_bytes, cluster.value_bytes)
@@ -273,7 +280,7 @@ class LogServer(Embedding[M_co]):
             members=self._peers,
             on_event=self._on_event,
             finish=self._finish,
-            performed=self._check_changes,
+            performed=self._performed,
             refused=self._refused,
             step_down=lambda: self.world.feed(StepDown()),
             access=self._access,
@@ -580,6 +587,10 @@ class LogServer(Embedding[M_co]):
         if not problem and grows_from_one and self._may_bootstrap:
             return why_unsafe_to_grow(self.cluster)
         return problem
+
+    def _performed(self) -> None:
+        self._check_changes()
+        self._memory.check()
 
     def _on_link_event(self, event: LinkEvent) -> None:
         self.world.feed_soon(event)

@@ -18,6 +18,8 @@ from paxos.runtime._data_dir.binding import BindingFile
 from paxos.runtime._data_dir.create import open_node_log
 from paxos.runtime._data_dir.machine import machine_for
 from paxos.runtime._data_dir.unchecked_heaps import repair_or_warn
+from paxos.runtime._memory_monitor import advising_on_memory
+from paxos.runtime._process_memory import MemoryLimit, memory_limit
 from paxos.runtime.cluster_file import Cluster
 from paxos.state_machine._typed.lint import warnings_of
 from paxos.state_machine.application import StateMachine, TypedStateMachine, name_of
@@ -50,6 +52,7 @@ class Recovered:
     peer_disks: PeerDisks
     binding_file: BindingFile
     binding: Affiliation | None
+    memory: MemoryLimit
 
 
 def recover(
@@ -73,7 +76,10 @@ def recover(
         if isinstance(replica.machine, TypedStateMachine):
             for warning in warnings_of(type(replica.machine)):
                 log.warning(warning)
-        catch_up(replica, store, archive.stored_chunks(CHUNK_BYTES))
+        memory = memory_limit()
+        snapshot_bytes = 0 if store.snapshot is None else store.snapshot.size
+        with advising_on_memory(snapshot_bytes, store.log_bytes, memory.size):
+            catch_up(replica, store, archive.stored_chunks(CHUNK_BYTES))
         repair_or_warn(replica, store, make, cluster.addresses)
         owner = store.owner
         binding_file = BindingFile(data_dir.absolute(), disk)
@@ -89,7 +95,7 @@ def recover(
     except BaseException:
         store.close()
         raise
-    return Recovered(archive, replica, peer_disks, binding_file, binding)
+    return Recovered(archive, replica, peer_disks, binding_file, binding, memory)
 
 
 def _check_machine(store: LogStore, data_dir: Path, machine: str) -> None:
