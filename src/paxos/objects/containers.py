@@ -12,7 +12,7 @@ from msgspec.msgpack import encode
 from paxos._legacy.names import compatible
 from paxos.errors import MisuseError
 from paxos.objects._deadlines import no_change, one_deadline, waiting_for_change
-from paxos.objects._machine.store import digest_of, fingerprint
+from paxos.objects._machine.state import digest_of, fingerprint
 from paxos.objects._waits import Subject
 from paxos.objects.attempts import unknown_fields_of
 from paxos.objects.base import SharedObject, paced

@@ -15,8 +15,8 @@ from msgspec.msgpack import encode
 from paxos.errors import FaultError, MisuseError
 from paxos.heartbeat import NEVER
 from paxos.objects._deadlines import CONFIRM_TIMEOUT, now
-from paxos.objects._machine.batches import MAX_BATCH
-from paxos.objects._machine.store import LARGEST
+from paxos.objects._machine.queues import MAX_BATCH
+from paxos.objects._machine.state import LARGEST
 from paxos.objects._turns import Turns
 from paxos.objects._waits import Subject
 from paxos.objects.client import ObjectClient

@@ -26,7 +26,7 @@ from paxos._legacy.exports import old_exports
 from paxos._legacy.objects import OldLeaseClientMethods
 from paxos.engine.operations import Priority
 from paxos.heartbeat import NEVER
-from paxos.objects._machine.lapsed_keys import KEEPS_REWRITTEN
+from paxos.objects._machine.ephemeral import KEEPS_REWRITTEN
 from paxos.objects.ephemeral_keys import EphemeralKeys
 from paxos.objects.lease_requests import BatchRequest, ClaimState, LockRequest, Release
 from paxos.objects.machine import Objects

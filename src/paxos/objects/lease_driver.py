@@ -9,7 +9,7 @@ from contextlib import suppress
 from typing import Any, Final, Protocol, TypeVar
 
 from paxos.errors import FaultError, MisuseError, PaxosError
-from paxos.objects._machine.store import LARGEST
+from paxos.objects._machine.state import LARGEST
 from paxos.objects.combined import MARK
 from paxos.objects.ephemeral_keys import KeyWrite, Overwrite, Place
 from paxos.objects.lease_client import LeaseClient, priority_of

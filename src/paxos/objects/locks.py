@@ -22,7 +22,7 @@ from paxos._legacy.objects import OldLocksMethods
 from paxos.errors import FaultError, MisuseError
 from paxos.heartbeat import NEVER
 from paxos.objects._deadlines import CONFIRM_TIMEOUT, now
-from paxos.objects._machine.store import LARGEST
+from paxos.objects._machine.state import LARGEST
 from paxos.objects._names import stored_text
 from paxos.objects.contexts import ReusableContext
 from paxos.objects.ephemeral_keys import KeyWrite

@@ -12,7 +12,7 @@ from typing import Generic, TypeVar
 from paxos.errors import MisuseError, PaxosError
 from paxos.heartbeat import NEVER
 from paxos.objects._deadlines import now
-from paxos.objects._machine.store import digest_of
+from paxos.objects._machine.state import digest_of
 from paxos.objects.decoding import decode_item
 from paxos.objects.delivery import Consumer
 from paxos.objects.lock_handle import HeldLock

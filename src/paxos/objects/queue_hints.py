@@ -4,7 +4,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from paxos.heartbeat import NEVER
-from paxos.objects._machine.batches import MAX_BATCH_BYTES
+from paxos.objects._machine.queues import MAX_BATCH_BYTES
 from paxos.objects.lease_requests import BatchRequest, LockRequest
 
 MAX_REMEMBERED: Final = 10_000

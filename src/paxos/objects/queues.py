@@ -10,7 +10,7 @@ from typing import Any, ClassVar, Generic, TypedDict, TypeVar, cast
 from paxos._legacy.names import compatible
 from paxos.errors import MisuseError
 from paxos.objects._deadlines import one_deadline
-from paxos.objects._machine.store import LARGEST
+from paxos.objects._machine.state import LARGEST
 from paxos.objects._names import stored_text
 from paxos.objects.attempts import unknown_fields_of
 from paxos.objects.base import SharedObject, paced

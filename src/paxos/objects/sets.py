@@ -8,7 +8,7 @@ from typing import ClassVar, Generic, TypeVar
 
 from paxos._legacy.names import compatible
 from paxos.objects._deadlines import one_deadline
-from paxos.objects._machine.expiry import THERE
+from paxos.objects._machine.keys import THERE
 from paxos.objects.base import SharedObject, paced
 from paxos.objects.cached import cached_property
 from paxos.objects.changed import Changed
