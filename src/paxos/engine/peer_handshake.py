@@ -26,11 +26,10 @@ from paxos.engine._peer_rules import (
 )
 from paxos.engine.access import ENFORCES_ROLES, AccessPolicy
 from paxos.engine.events import PartReceived, PeerConnected, PeerLost, ServiceInput
-from paxos.engine.front_end import REFUSAL_LASTS
 from paxos.engine.handshakes import LogPeerHandshake, SharedSettings, require_own
 from paxos.engine.identity import KNOWS_ORIGINS, Disputes
 from paxos.engine.last_reports import LastReports
-from paxos.engine.log_service import LogService
+from paxos.engine.log_service import REFUSAL_LASTS, LogService
 from paxos.engine.rollback_detection import PeerDisks, is_report
 from paxos.engine.rpc import Part, Piece
 from paxos.engine.succession import Succession, conflicting_incarnation
