@@ -170,9 +170,11 @@ class Survey:
         """Return why a founder that is set to join must serve no clients, or an empty string."""
         if self.confirms(own) or not self._is_over(now):
             return ""
+        is_blank = not (own.is_bound or own.cluster_id)
         for node in self._answers.values():
             is_foreign = node.is_bound and relation_of(Pair(own, node)) is Relation.FOREIGN
-            if is_foreign and node.node_id in self._initial:
+            may_join_it = is_blank and _could_add(node, own)
+            if is_foreign and node.node_id in self._initial and not may_join_it:
                 return (
                     f"{own.node_id} serves no clients: its settings say that it joins "
                     f"{node.node_id} in {describe_cluster(node)}, but its data directory has "

@@ -280,9 +280,9 @@ class PeerGate:
         claims_this_node = is_for_this_node and peer.is_member and peer.knows_another(own)
         # Once this node has met a member, another node with that ID is only a namesake.
         has_met = facts.predecessor is not None or self._service.is_connected(peer.node_id)
-        may_be_member = own.expects(peer) and not has_met
         is_alone = len(own.members) == 1
-        if is_foreign and claims_this_node and (may_be_member or is_alone):
+        may_be_member = (is_alone or own.expects(peer)) and not has_met
+        if is_foreign and claims_this_node and may_be_member:
             self.foreign_disputes.record(facts.peer_id, self._world.now() + REFUSAL_LASTS)
 
     def _record_marker(self, node_id: str, part: Part) -> None:

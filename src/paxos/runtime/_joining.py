@@ -86,7 +86,7 @@ class Joining:
             return
         if self._guard.may_bind:
             self._bind()
-        elif self._may_be_misplaced:
+        if self._may_be_misplaced and not self._guard.is_saving:
             self.why_misplaced = self._survey.why_misplaced(self._guard.own, self._world.now())
             if self.why_misplaced:
                 self._warn(self.why_misplaced)
@@ -112,4 +112,6 @@ class Joining:
             return
         self._guard.binding = binding
         self._guard.is_saving = False
-        self._world.peers.redial_all()
+        self.why_misplaced = ""
+        if not self._world.is_closed:
+            self._world.peers.redial_all()
