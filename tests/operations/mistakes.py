@@ -343,7 +343,7 @@ class CarelessOperator:
                 break
             settings = self._settings_of(self._healthy(cluster))
 
-    async def _join(self, cluster, node):
+    async def join(self, cluster, node):
         """Add an empty directory, and sometimes kill a member as soon as the command returns."""
         self._switch_off([it for it in self.site.nodes if it.port == node.port])
         await self._start_quorum(cluster, cluster.members)
@@ -362,7 +362,7 @@ class CarelessOperator:
     async def add(self, cluster):
         if len(cluster.members) == MAX_MEMBERS:
             return False
-        return await self._join(cluster, self._new_node(cluster.members, self._free_ports()))
+        return await self.join(cluster, self._new_node(cluster.members, self._free_ports()))
 
     async def remove(self, cluster):
         """Remove a member, and often kill it as soon as the command returns."""
@@ -449,7 +449,7 @@ class CarelessOperator:
         ports = [port for port in other.ports.values() if port not in cluster.ports.values()]
         if not ports or len(cluster.members) == MAX_MEMBERS:
             return False
-        return await self._join(cluster, self._new_node(cluster.members, ports))
+        return await self.join(cluster, self._new_node(cluster.members, ports))
 
     async def switch_on_host(self, _):
         return await self._switch_on([self.rng.choice(self.site.nodes)])

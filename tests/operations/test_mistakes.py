@@ -1,0 +1,170 @@
+"""Clusters of one name on shared hosts: see `mistakes.py`."""
+
+import asyncio
+from collections import Counter
+
+import pytest
+
+from operations import sequences
+from operations.mistakes import ENDED_EARLY, WEIGHTS, CarelessOperator, run_sequence
+from paxos.cli.client import change_members
+from paxos.engine._cluster_guard import ClusterGuard
+from paxos.engine._peer_rules import PEER_RULES, RELATION_RULES, Passes, Relation
+from paxos.engine.peer_handshake import PeerGate
+from paxos.errors import FaultError
+from paxos.proof.rules.breakage import Breakage
+from paxos.proof.rules.connections import peer_rules_without
+from paxos.runtime import RefusedError
+from paxos.state_machine.key_values import KeyValues
+from sim.test_log_mutants import SIMULATED
+
+MUTANT_SEEDS = range(300)
+"""A search ends at the first seed that finds the mutant."""
+
+FOUND_BY_SIMULATOR = {
+    "own-id": "no-peer-has-the-own-id",
+    "other-recipient": "handshakes-name-the-recipient",
+    "other-settings": "peers-share-their-settings",
+    "lost-disk": "peers-keep-their-disk",
+    "stale": "older-folders-are-refused",
+}
+"""Rows of `PEER_RULES`, with the rule for `paxos sim --break`."""
+
+FOUND_BY_SEQUENCES = {
+    "other-cluster": (run_sequence, "mixed"),
+    "unknown-cluster": (run_sequence, "mixed"),
+    "replaced": (sequences.run_sequence, "messages of its successor"),
+}
+
+REFUSING_RELATIONS = [
+    rule.name for rule in RELATION_RULES if rule.relation in (Relation.FOREIGN, Relation.UNKNOWN)
+]
+
+
+@pytest.mark.long
+def test_sequences_of_all_mistakes_violate_nothing():
+    performed = sum(map(run_sequence, range(30)), Counter())
+    assert performed.keys() - {ENDED_EARLY} == WEIGHTS.keys()
+
+
+def is_found(mutant, run, violation):
+    """Whether a sequence reports this violation. A mutant may also fail in other ways."""
+    for seed in MUTANT_SEEDS:
+        try:
+            run(seed, Breakage((mutant,)))
+        except (AssertionError, FaultError) as error:
+            if violation in str(error):
+                print(f"seed {seed}: {error}")  # noqa: T201 - shown by `pytest -rP`
+                return True
+    return False
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("name", REFUSING_RELATIONS)
+def test_clusters_mix_if_a_relation_rule_accepts_instead(name):
+    class Trusting(ClusterGuard):
+        rules = tuple(
+            rule._replace(relation=Relation.SAME) if rule.name == name else rule
+            for rule in RELATION_RULES
+        )
+
+    assert is_found(Trusting, run_sequence, "mixed")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("name", FOUND_BY_SEQUENCES)
+def test_the_sequences_notice_a_missing_peer_rule(name):
+    class Lenient(PeerGate):
+        rules = peer_rules_without(name)
+
+    assert is_found(Lenient, *FOUND_BY_SEQUENCES[name])
+
+
+def test_each_refusing_peer_rule_has_a_mutant():
+    refusing = {it.name for it in PEER_RULES if it.passes in (Passes.NOTHING, Passes.NOTHING_YET)}
+    assert refusing == {*FOUND_BY_SIMULATOR, *FOUND_BY_SEQUENCES}
+    assert set(FOUND_BY_SIMULATOR.values()) <= set(SIMULATED)
+
+
+def run_procedure(procedure):
+    sequences.run_procedure(procedure, new_operator=CarelessOperator)
+
+
+async def found(operator, origin, **ports):
+    founders = [operator.site.new_node(name, port) for name, port in ports.items()]
+    cluster = await operator.create(founders, origin)
+    await operator.check_available(cluster)
+    return cluster
+
+
+def test_a_leader_that_is_set_to_join_another_cluster_leaves_its_own_to_the_others():
+    async def procedure(operator):
+        ours = await found(operator, "bootstrap", A=1, B=2, C=3)
+        theirs = await found(operator, "bootstrap", D=4)
+        a, b, c = ours.members
+        operator.start(a, operator.settings(theirs, a))
+        await operator.site.until(lambda: b.server.leads or c.server.leads, "B or C leads")
+        await operator.check_available(ours)
+        async with b.server.client() as client:
+            await client.transfer_leadership("A")
+        await operator.site.until(lambda: a.server.leads, "A leads", interval=0.001)
+        await operator.check_available(ours)
+
+    run_procedure(procedure)
+
+
+def test_the_namesake_of_a_connected_member_does_not_silence_an_initialized_node():
+    async def procedure(operator):
+        await found(operator, "bootstrap", A=1, B=2, C=3)
+        ours = await found(operator, "init", A=1, B=4, C=5)
+        assert "second cluster" not in ours.members[0].server.not_ready_reason()
+
+    run_procedure(procedure)
+
+
+def test_a_foreign_node_that_is_no_member_does_not_silence_a_single_node():
+    async def procedure(operator):
+        theirs = await found(operator, "bootstrap", A=1)
+        joining = operator.site.new_node("B", 2)
+        operator.start(joining, operator.settings(theirs, joining))
+        await operator.site.until(lambda: joining in operator.cluster_of, "B has caught up")
+        ours = await found(operator, "bootstrap", A=1)
+        await asyncio.sleep(1)  # B dials at least once
+        assert joining.is_running
+        assert not ours.members[0].server.not_ready_reason()
+
+    run_procedure(procedure)
+
+
+def test_a_single_node_is_not_silenced_when_it_adds_the_namesake_of_a_foreign_caller():
+    async def procedure(operator):
+        await found(operator, "bootstrap", A=1, B=2)
+        ours = await found(operator, "restore", A=1)
+        await operator.join(ours, operator.site.new_node("B", 3))
+        await operator.check()
+
+    run_procedure(procedure)
+
+
+def test_an_initialized_single_node_that_is_set_to_join_never_serves():
+    async def procedure(operator):
+        theirs = await found(operator, "bootstrap", A=1)
+        b = operator.site.new_node("B", 2)
+        await operator.create([b], "init")
+        operator.start(b, operator.settings(theirs, b))
+        await operator.site.until(lambda: b.server, "B starts")
+        async with b.server.client(pinned=True) as client:
+            await client.call(KeyValues.put.call("key", ""))
+
+    with pytest.raises(RefusedError, match="B serves no clients"):
+        run_procedure(procedure)
+
+
+def test_paxos_members_tells_clusters_apart_whose_ids_come_from_their_name():
+    async def procedure(operator):
+        ours = await found(operator, "old", A=1)
+        theirs = await found(operator, "old", B=2)
+        await change_members(operator.settings(ours, *theirs.members), 3, add=["B"], remove=[])
+
+    with pytest.raises(FaultError, match="have no member in common"):
+        run_procedure(procedure)
