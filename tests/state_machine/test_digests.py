@@ -131,6 +131,13 @@ def test_a_large_state_reports_only_the_digest_of_its_newest_snapshot(
     assert digests_of(replica).keys() == {1}
 
 
+def test_a_large_state_without_a_snapshot_is_not_hashed(monkeypatch: pytest.MonkeyPatch) -> None:
+    replica = Replica(Journal)
+    replica.apply(0, plain(b"a long line"))
+    monkeypatch.setattr(replica_module, "MAX_COMPARED", 1)
+    assert digests_of(replica) == {}
+
+
 def test_a_restored_replica_reports_the_digest_of_its_snapshot() -> None:
     replica = Replica(Journal)
     replica.apply(0, plain(b"x"))

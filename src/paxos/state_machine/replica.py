@@ -305,7 +305,11 @@ class Replica(Generic[M]):
         # Hash the current state only if no snapshot or partly applied entry is in progress.
         is_at_rest = self._snapshot is None and self._finisher is None
         if is_at_rest and (newest is None or newest.size <= MAX_COMPARED):
-            digest = digest_of(self._executor.stream())
+            digest = Digest()
+            for chunk in self._executor.stream():
+                digest.add(chunk)
+                if digest.size > 2 * MAX_COMPARED:  # it has outgrown its snapshot
+                    return digests
             key = digest_key(
                 self.applied_below, digest.size, self.machine.active_version, code_version
             )
