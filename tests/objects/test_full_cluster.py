@@ -1,0 +1,138 @@
+"""A full cluster refuses the writes that add data, and nothing else."""
+
+import asyncio
+from collections.abc import AsyncGenerator
+from contextlib import asynccontextmanager, suppress
+from dataclasses import replace
+from typing import Any
+
+import pytest
+
+from paxos.engine.rpc import CLUSTER_FULL_PREFIX
+from paxos.engine.stats import NODE_METRICS
+from paxos.objects import ClusterFullError, _memory
+from paxos.objects.machine import Objects
+from paxos.runtime._memory_report import memory_in
+from paxos.testing import AsyncLocalCluster
+from runtime.event_loop import in_event_loop
+
+LIMIT = 1 << 20
+ITEM = bytes(20_000)
+
+
+def limited(object_bytes: int) -> AsyncLocalCluster:
+    cluster = AsyncLocalCluster(nodes="A")
+    cluster._own_settings = replace(cluster._own_settings, object_bytes=object_bytes)
+    return cluster
+
+
+@asynccontextmanager
+async def full_cluster() -> AsyncGenerator[AsyncLocalCluster]:
+    async with limited(LIMIT) as cluster:
+        with suppress(ClusterFullError):
+            for _ in range(100):
+                await cluster.queue[bytes]("jobs").put(ITEM)
+        yield cluster
+
+
+@in_event_loop
+async def test_the_refusal_names_the_size_the_limit_and_the_remedy():
+    async with full_cluster() as cluster:
+        with pytest.raises(ClusterFullError, match=r"take 1.0 MiB.*limit is 1.0 MiB.*object_bytes"):
+            await cluster.dict[str, str]("new").set("key", "value", ephemeral=True)
+
+
+def test_the_refusal_keeps_the_prefix_that_clients_match():
+    assert CLUSTER_FULL_PREFIX == "the cluster is full: "
+
+
+@in_event_loop
+async def test_writes_resume_after_jobs_are_finished():
+    async with full_cluster() as cluster, cluster.lock("worker"):
+        jobs = cluster.queue[bytes]("jobs")
+        size = await jobs.size()
+        for _ in range(2):
+            async with jobs.take():
+                pass
+        await jobs.put(ITEM)
+        assert await jobs.size() == size - 1
+
+
+@pytest.mark.parametrize(("limit", "accepted"), [(LIMIT, range(30, 54)), (0, [80])])
+@in_event_loop
+async def test_a_burst_stops_at_the_limit_if_there_is_one(limit, accepted):
+    async with limited(limit) as cluster:
+        jobs = cluster.queue[bytes]("jobs")
+        results = await asyncio.gather(*(jobs.put(ITEM) for _ in range(80)), return_exceptions=True)
+        assert await jobs.size() == results.count(None)
+        assert await jobs.size() in accepted
+
+
+@in_event_loop
+async def test_a_worker_uses_the_reserve_and_then_waits_for_room():
+    async with full_cluster() as cluster:
+        cluster.use_reserve()
+        results = cluster.dict[int, bytes]("results")
+        await results.set(1, bytes(LIMIT // 16), ttl=30)
+        await results.set(2, ITEM)
+        assert await results.copy() == {2: ITEM}
+
+
+@in_event_loop
+async def test_a_node_reports_its_largest_objects_and_warns_once(caplog):
+    async with full_cluster() as cluster:
+        async with cluster.lock("renewed"):
+            await asyncio.sleep(10)
+        report = memory_in(await cluster.ask(NODE_METRICS, stale=True))
+    assert "objects: 1.0 MiB of 1.0 MiB" in str(report)
+    assert "largest: 'jobs' 0." in str(report)
+    assert caplog.text.count("is running out of memory") == 1
+
+
+NEVER_REFUSED = """
+    remove delete pop_first take take_job take_many attempt finish refund return_later cancel move
+    move_to_end delete_if_empty put_again tick elapse elapse_after open_lease end_lease renew claim
+    claim_as release identify
+"""
+KEY = "keys", "dict", b"key"
+NEW_KEY = "keys", "dict", b"new"
+GROWING = Objects.put.call(*NEW_KEY, b"")
+SHRINKING = Objects.remove.call(*KEY)
+CALLS: list[tuple[Any, Any]] = [
+    (Objects.put.call(*KEY, b"longer"), Objects.put.call(*KEY, b"equal")),
+    (Objects.put_for.call(*KEY, b"", 5), SHRINKING),
+    (Objects.put_keeping.call(*KEY, b"", 5), Objects.put_keeping.call(*KEY, b"", 0)),
+    (Objects.put_under.call(*NEW_KEY, b"", 1, []), Objects.put_under.call(*NEW_KEY, b"", 2, [1])),
+    (Objects.replace.call(*NEW_KEY, None, b""), Objects.replace.call(*KEY, b"value", None)),
+    (Objects.swap.call(*KEY, b"", b"longer"), Objects.swap.call(*KEY, b"", None)),
+    (Objects.swap_for.call(*KEY, b"", b"", 5), SHRINKING),
+    (Objects.swap_keeping.call(*KEY, b"", b"longer", 0), SHRINKING),
+    (Objects.swap_under.call(*NEW_KEY, None, b"", 1), Objects.swap_under.call(*KEY, b"", b"", 1)),
+    (Objects.add.call("new", "counter", 1), Objects.add.call("hits", "counter", 1)),
+    (Objects.add_for.call("hits", "counter", 1, 5), SHRINKING),
+    (Objects.increment.call(*NEW_KEY, 1, 0, None), Objects.increment.call(*KEY, 1, 0, None)),
+    (Objects.set_ttl.call(*KEY, 5), Objects.set_ttl.call(*NEW_KEY, 5)),
+    (Objects.create.call("new", "dict"), Objects.create.call("keys", "dict")),
+    (Objects.append.call("jobs", "queue", b""), SHRINKING),
+    (Objects.append_later.call("jobs", "queue", b"", 5), SHRINKING),
+    (Objects.append_attempted.call("jobs", "queue", b"", 1, 5), SHRINKING),
+    (Objects.guarded.call("a", 1, GROWING.payload), Objects.guarded.call("a", 1, b"invalid")),
+    (Objects.while_leased.call([], GROWING.payload), SHRINKING),
+    (Objects.transact.call({}, [GROWING.payload]), Objects.transact.call({}, [SHRINKING.payload])),
+    (Objects.transact_4.call({}, [SHRINKING.payload, GROWING.payload]), SHRINKING),
+]
+"""A call that is refused, and one that is allowed."""
+
+
+@pytest.mark.parametrize(("refused", "allowed"), CALLS, ids=lambda call: call.name)
+def test_only_calls_that_add_data_are_refused(refused, allowed):
+    objects = Objects()
+    objects.put(*KEY, b"value")
+    objects.add("hits", "counter", 1)
+    assert _memory.adds_data(objects, refused.payload)
+    assert not _memory.adds_data(objects, allowed.payload)
+
+
+def test_every_command_is_classified():
+    classified = {refused.name for refused, _ in CALLS} | set(NEVER_REFUSED.split())
+    assert {method.name for method in Objects()._commands} == classified
