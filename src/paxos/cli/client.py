@@ -394,7 +394,7 @@ def _require_one_cluster(nodes: Mapping[str, Affiliation]) -> None:
     if len(set(ids.values())) > 1:
         found = ", ".join(f"{address} has {each}" for address, each in ids.items())
         raise FaultError(f"the cluster IDs differ ({found}): {remedy}")
-    # Restored clusters derive their IDs from the name, and a new cluster has none yet.
+    # Clusters from before 0.4.0 derive their IDs from the name, and a new one has none yet.
     bound = [address for address, node in nodes.items() if node.is_bound]
     for one, other in combinations(bound, 2):
         if relation_of(Pair(nodes[one], nodes[other])) is Relation.FOREIGN:
