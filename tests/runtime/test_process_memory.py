@@ -7,11 +7,15 @@ import tracemalloc
 
 import pytest
 
+from paxos import Quorums
 from paxos.engine._quota import quota_for
 from paxos.objects.machine import Objects
+from paxos.runtime import Address, Cluster, read_membership, serve_log
 from paxos.runtime._memory_monitor import advising_on_memory
 from paxos.runtime._process_memory import cgroup_limits
+from paxos.state_machine.key_values import KeyValues
 from paxos.state_machine.snapshots import SnapshotError
+from runtime.event_loop import in_event_loop
 
 MIB = 1 << 20
 
@@ -73,3 +77,21 @@ def test_a_restore_holds_the_state_only_once_and_frees_it_without_the_collector(
         gc.enable()
     assert peak < 1.3 * sum(map(len, chunks))
     assert left < MIB
+
+
+@in_event_loop
+async def test_inspecting_a_log_does_not_hold_its_chosen_entries(tmp_path):
+    cluster = Cluster("shop", {"A": Address("127.0.0.1", 7000)}, Quorums.majority("A"), is_log=True)
+    async with (
+        serve_log(cluster, tmp_path, KeyValues, node_id="A") as server,
+        server.client() as client,
+    ):
+        for _ in range(50):
+            await client.call(KeyValues.put.call("key", "x" * 200_000))
+    tracemalloc.start()
+    try:
+        assert read_membership(tmp_path).members.keys() == {"A"}
+        _, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak < 5 * MIB

@@ -1,6 +1,7 @@
 """Read-only inspection of a log node's data directory."""
 
 from bisect import bisect_right
+from collections import deque
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -41,7 +42,7 @@ class LogInspection:
 
 
 class _KeptRecords(Records):
-    """A `Records` that keeps its batches in memory, so that they can be read again."""
+    """A `Records` that keeps in memory the batches that `recovered` may read again."""
 
     def __init__(self, data_dir: Path) -> None:
         super().__init__(data_dir)
@@ -49,12 +50,22 @@ class _KeptRecords(Records):
         self.batches: list[bytes] = []
         self.records = 0
         self.last = "none"
+        self._undecided: deque[tuple[int, int]] = deque()
+        """The highest slot and the index of each kept batch that has no membership change."""
 
     def replay(self, position: int, batch: bytes) -> None:
         """Take the next batch, and count its records."""
+        earlier_votes = len(self.slots)
+        earlier_changes = len(self.changes)
         super().replay(position, batch)
         self.starts.append(position)
         self.batches.append(batch)
+        if len(self.changes) == earlier_changes:
+            highest_slot = max(self.slots[earlier_votes:], default=0)
+            self._undecided.append((highest_slot, len(self.batches) - 1))
+        while self._undecided and self._undecided[0][0] < self.marked_below:
+            _, index = self._undecided.popleft()
+            self.batches[index] = b""  # a log can be larger than the state
         for kind, number, start, _ in record_headers(batch):
             self.records += 1
             name, offset = place_of(position + start - RECORD_HEADER_BYTES)
