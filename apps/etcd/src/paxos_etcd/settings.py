@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from paxos import MisuseError
-from paxos.runtime import Address, Cluster, read_cluster_file
+from paxos.runtime import Address, Cluster, memory_quota, read_cluster_file
 from paxos_etcd.flags import CLUSTER_FLAGS, SHARED, Flag, Flags, check_supported
 from paxos_etcd.kv import MAX_TOTAL_OPERATIONS
 from paxos_etcd.limits import OFF_AT_ZERO, Limits
@@ -261,13 +261,17 @@ def _limits(options: argparse.Namespace, flags: Flags) -> Limits:
     for field, name in LIMIT_FLAGS.items():
         if name in flags and whole_number(flags[name]):
             values[field] = whole_number(flags[name])
-    for field, default in vars(Limits()).items():
+    defaults = Limits()
+    safe_bytes = memory_quota()
+    if 0 < safe_bytes < defaults.quota_bytes:
+        defaults = Limits(quota_bytes=safe_bytes)
+    for field, default in vars(defaults).items():
         value = getattr(options, field, None)
         if value == 0 and field not in OFF_AT_ZERO:
             values[field] = default  # as in etcd
         elif value is not None:
             values[field] = value
-    limits = replace(Limits(), **values)
+    limits = replace(defaults, **values)
     if limits.max_txn_ops > MAX_TOTAL_OPERATIONS:
         log.warning("a transaction holds at most %d operations in all", MAX_TOTAL_OPERATIONS)
     return limits
