@@ -116,8 +116,15 @@ def test_a_leader_that_is_set_to_join_another_cluster_leaves_its_own_to_the_othe
 def test_the_namesake_of_a_connected_member_does_not_silence_an_initialized_node():
     async def procedure(operator):
         await found(operator, "bootstrap", A=1, B=2, C=3)
-        ours = await found(operator, "init", A=1, B=4, C=5)
-        assert "second cluster" not in ours.members[0].server.not_ready_reason()
+        a, b, c = map(operator.site.new_node, "ABC", (1, 4, 5))
+        await operator.create([a, b, c], "init")
+        for node in (b, c):
+            operator.site.kill(node)
+        await asyncio.sleep(1)  # the other B and C dial first
+        for node in (b, c):
+            operator.start(node, node.settings)
+        await operator.site.until(lambda: a.server and a.server.cluster_id, "A has an entry")
+        assert "second cluster" not in a.server.not_ready_reason()
 
     run_procedure(procedure)
 
@@ -140,8 +147,11 @@ def test_a_single_node_is_not_silenced_when_it_adds_the_namesake_of_a_foreign_ca
     async def procedure(operator):
         await found(operator, "bootstrap", A=1, B=2)
         ours = await found(operator, "restore", A=1)
-        await operator.join(ours, operator.site.new_node("B", 3))
-        await operator.check()
+        b = operator.site.new_node("B", 3)
+        operator.start(b, operator.settings(ours, b))
+        await asyncio.sleep(1)  # the other B dials at least once
+        await change_members(b.settings, 5, add=["B"], remove=[])
+        assert "second cluster" not in ours.members[0].server.not_ready_reason()
 
     run_procedure(procedure)
 
