@@ -193,14 +193,20 @@ def test_a_bound_node_no_longer_expects_the_members_in_its_first_settings():
     ("answers", "is_misplaced"),
     [
         ([], False),
-        ([("A", "theirs")], True),
-        ([("C", "theirs")], False),  # not an initial member
-        ([("A", "theirs"), ("C", "ours")], False),
+        ([("A", "theirs")], False),  # one reused address
+        ([("A", "theirs"), ("B", "theirs")], True),
+        ([("A", "theirs"), ("C", "theirs")], False),  # C is not an initial member
+        ([("A", "theirs"), ("B", "theirs"), ("C", "ours")], False),
     ],
 )
 def test_a_founder_is_misplaced_only_if_its_settings_name_only_strangers(answers, is_misplaced):
     reason = survey_with(*answers).why_misplaced(node("member", "D", "ours"), SURVEY_TIMEOUT)
     assert bool(reason) == is_misplaced
+
+
+def test_one_initial_member_shows_that_a_single_node_is_misplaced():
+    alone = Affiliation("D", "d", "ID of a trial", True, (("D", "d"),))
+    assert survey_with(("A", "theirs")).why_misplaced(alone, SURVEY_TIMEOUT)
 
 
 def test_a_new_log_does_not_start_with_the_members_of_a_foreign_node():

@@ -62,7 +62,10 @@ class ClusterGuard:
             is_id_chosen=replica.origin is not None,
             members=tuple(members),
         )
-        return own if self.binding is None else own.bound_to([self.binding])
+        was_added = (own.node_id, own.incarnation) in own.members
+        if self.binding is None or was_added:  # the members in the binding may be outdated by now
+            return own
+        return own.bound_to([self.binding])
 
     @property
     def is_founder(self) -> bool:
@@ -170,18 +173,24 @@ class Survey:
         """Return why a founder that is set to join must serve no clients, or an empty string."""
         if self.confirms(own) or not self._is_over(now):
             return ""
+        initial = [node for node in self._answers.values() if node.node_id in self._initial]
+        cluster = largest_cluster(initial)
+        if not cluster or relation_of(Pair(own, cluster[0])) is not Relation.FOREIGN:
+            return ""
         is_blank = not (own.is_bound or own.cluster_id)
-        for node in self._answers.values():
-            is_foreign = node.is_bound and relation_of(Pair(own, node)) is Relation.FOREIGN
-            may_join_it = is_blank and _could_add(node, own)
-            if is_foreign and node.node_id in self._initial and not may_join_it:
-                return (
-                    f"{own.node_id} serves no clients: its settings say that it joins "
-                    f"{node.node_id} in {describe_cluster(node)}, but its data directory has "
-                    f"founded {describe_cluster(own)}. To join, start it with an empty data "
-                    "directory. To keep its own cluster, correct its settings"
-                )
-        return ""
+        if is_blank and all(_could_add(node, own) for node in cluster):
+            return ""
+        # A node that joined before 0.6.0 looks like a founder, and one address may be reused.
+        has_majority = 2 * len(cluster) > len(self._initial)
+        is_alone = own.member_ids == {own.node_id}
+        if not (has_majority or is_alone):
+            return ""
+        return (
+            f"{own.node_id} serves no clients: its settings say that it joins "
+            f"{cluster[0].node_id} in {describe_cluster(cluster[0])}, but its data directory has "
+            f"founded {describe_cluster(own)}. To join, start it with an empty data "
+            "directory. To keep its own cluster, correct its settings"
+        )
 
     def describe(self) -> str:
         """Say what each node has answered."""

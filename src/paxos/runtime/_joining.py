@@ -113,5 +113,4 @@ class Joining:
         self._guard.binding = binding
         self._guard.is_saving = False
         self.why_misplaced = ""
-        if not self._world.is_closed:
-            self._world.peers.redial_all()
+        self._world.peers.redial_all()

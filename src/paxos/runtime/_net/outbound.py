@@ -96,7 +96,7 @@ class Peers:
         """Nodes that are connected to this one."""
 
         self._is_disconnected = False
-        """Whether `disconnect_all` was called, so that no link may be created."""
+        """Whether `disconnect_all` or `stop` was called, so that no link may be created."""
 
         self._has_synced = False
         """Whether the first sync has been reported to the peers."""
@@ -236,7 +236,8 @@ class Peers:
                 link.send_control(*report)
 
     def stop(self) -> None:
-        """Close all links."""
+        """Close all links permanently. A later one would keep the node from exiting."""
+        self._is_disconnected = True
         self.report_disk()
         self._monitor.cancel()
         for task in self._running.values():
