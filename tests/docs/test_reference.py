@@ -31,6 +31,8 @@ def default_of(field: msgspec.structs.FieldInfo) -> object:
     """The default, as the page writes it."""
     if field.name == "value_bytes":
         return "depends on `mode`"
+    if field.name == "object_bytes":
+        return "a share of the node's memory"
     if field.name == "address":
         return "required for TCP"
     if field.required:
