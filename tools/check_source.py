@@ -40,6 +40,7 @@ LONG_MODULES: dict[str, str] = {
     "src/paxos/node.py": "single-decree Paxos, to be read in one sitting",
     "src/paxos/runtime/cluster_file.py": "the settings and their file, which mirror each other",
     "src/paxos/runtime/log_server.py": "one class, which connects the parts of a running node",
+    "src/paxos/state_machine/application.py": "the base classes, and the marks of their methods",
     "src/paxos/store/log_store.py": "one store, with its index and the snapshots that it writes",
 }
 """The modules that may be longer, each with the reason why it is not split."""

@@ -187,9 +187,6 @@ class LogServer(Embedding[M_co]):
         now = asyncio.get_running_loop().time()
         self.identity = Identity(owner.cluster, owner.node_id, owner.incarnation)
         node = self._recover_node(now)
-        object_bytes = cluster.object_bytes
-        if object_bytes is None:
-            object_bytes = quota_for(found.memory.size)
         self._service: LogService[StateMachine] = LogService(
             LogMachine[bytes](node, now),
             replica,
@@ -202,7 +199,7 @@ class LogServer(Embedding[M_co]):
             thrifty=Thrifty(node.log),
             clock=running_clock(),
             may_redirect=self._may_redirect,
-            object_bytes=object_bytes,
+            object_bytes=_object_bytes(cluster, found.memory.size),
         )
         self._memory = MemoryMonitor(self._service, found.memory)
         self._unpinned = WeakSet[Connection]()
@@ -611,6 +608,10 @@ class LogServer(Embedding[M_co]):
         # The last write records which slots are known to be chosen, for the next start.
         self.world.work(SavePeerPositions(self._peer_gate.disks.encode()))
         self.world.work(CloseStore(self.node.durable))
+
+
+def _object_bytes(cluster: Cluster, memory: int) -> int:
+    return quota_for(memory) if cluster.object_bytes is None else cluster.object_bytes
 
 
 def _is_member_refresh(call: rpc.LogCall) -> bool:
