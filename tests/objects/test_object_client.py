@@ -23,7 +23,8 @@ from paxos.objects import (
     join,
 )
 from paxos.objects import cluster as cluster_module
-from paxos.objects.client import OLDER_NODE_PERIOD, RETRY_DELAY, WARN_AFTER
+from paxos.objects._fallbacks import OLDER_NODE_PERIOD
+from paxos.objects.client import RETRY_DELAY, WARN_AFTER
 from paxos.objects.combined import MARK
 from paxos.objects.machine import Objects
 from paxos.runtime.cluster_file import LARGEST_COMMAND_BYTES

@@ -7,7 +7,8 @@ from collections.abc import Sequence
 from typing import Final, NoReturn, TypeVar, cast
 
 from paxos.errors import MisuseError
-from paxos.objects.client import ObjectClient, OlderNodeError
+from paxos.objects._fallbacks import OlderNodeError
+from paxos.objects.client import ObjectClient
 from paxos.objects.draft import UNSUPPORTED, TransactionBuffer
 from paxos.objects.ephemeral_keys import Place
 from paxos.objects.lock_handle import HeldLock

@@ -10,15 +10,16 @@ from typing import Any, ClassVar, Final, TypeVar, cast, get_args
 from paxos._legacy.exports import old_exports
 from paxos.errors import FaultError, MisuseError
 from paxos.objects._deadlines import no_change
+from paxos.objects._fallbacks import UNSUPPORTED, OlderNodeError
 from paxos.objects._names import Named, stored_text
 from paxos.objects.cached import cached_property
-from paxos.objects.client import ObjectClient, OlderNodeError
+from paxos.objects.client import ObjectClient
 from paxos.objects.combined import MARK
 from paxos.objects.contexts import timed
 from paxos.objects.lifetimes import lifetime_of
 from paxos.objects.lock_handle import HeldLock
 from paxos.objects.machine import Objects
-from paxos.objects.reader import RETRY_DELAY, UNSUPPORTED, Entries, ObjectReader, Step, batches
+from paxos.objects.reader import RETRY_DELAY, Entries, ObjectReader, Step, batches
 from paxos.objects.records import Watched
 from paxos.objects.serializers import Coder, Timeout, check_seconds, coder_for
 from paxos.state_machine.application import Call

@@ -16,9 +16,10 @@ from paxos import runtime
 from paxos._legacy.exports import old_exports
 from paxos._legacy.names import compatible
 from paxos.engine.operations import Priority
-from paxos.errors import FaultError, MisuseError, PaxosError
+from paxos.errors import MisuseError, PaxosError
 from paxos.heartbeat import NEVER
 from paxos.objects._deadlines import CONFIRM_TIMEOUT, now, shared_timeout, time_for_request
+from paxos.objects._fallbacks import OLDER_NODE_PERIOD, OlderNodeError
 from paxos.objects._names import stored_text
 from paxos.objects._reserve import submit_to_reserve
 from paxos.objects._waits import Waits
@@ -46,16 +47,10 @@ RETRY_DELAY = 0.1
 WARN_AFTER: Final = 3.0
 """Seconds after which a client warns that its calls are waiting for the first leader."""
 
-OLDER_NODE_PERIOD: Final = 30.0
-"""Seconds after which a client tries a query again that a node of an earlier release lacked."""
 
 NO_CHANGES: Final = encode({})
 
 log = logging.getLogger("paxos.objects")
-
-
-class OlderNodeError(FaultError):
-    """The node that received the call runs an older release, which does not support it."""
 
 
 @compatible

@@ -15,12 +15,13 @@ from msgspec.structs import replace
 from paxos import runtime
 from paxos._legacy.names import compatible
 from paxos.errors import MisuseError
+from paxos.objects._fallbacks import OlderNodeError
 from paxos.objects._machine.state import LARGEST
 from paxos.objects._names import stored_text
 from paxos.objects.attempts import Attempt
 from paxos.objects.base import SharedObject
 from paxos.objects.cached import cached_property
-from paxos.objects.client import ObjectClient, OlderNodeError
+from paxos.objects.client import ObjectClient
 from paxos.objects.combined import EmptyMachine, with_objects
 from paxos.objects.containers import Counter, Dict, Queue, Set
 from paxos.objects.contexts import block

@@ -12,13 +12,13 @@ from msgspec.msgpack import encode
 from paxos._legacy.names import compatible
 from paxos.errors import MisuseError
 from paxos.objects._deadlines import no_change, one_deadline, waiting_for_change
+from paxos.objects._fallbacks import OlderNodeError
 from paxos.objects._machine.state import digest_of, fingerprint
 from paxos.objects._waits import Subject
 from paxos.objects.attempts import unknown_fields_of
 from paxos.objects.base import SharedObject, paced
 from paxos.objects.cached import cached_property
 from paxos.objects.changed import Changed
-from paxos.objects.client import OlderNodeError
 from paxos.objects.counters import Counter
 from paxos.objects.decoding import DecodeError, OnError, decode_key, decode_value, readable, report
 from paxos.objects.ephemeral_keys import KeyWrite

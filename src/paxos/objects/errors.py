@@ -1,7 +1,7 @@
 """The exceptions that both `paxos.objects` and `paxos.blocking` export."""
 
 from paxos.errors import FaultError, MisuseError, PaxosError
-from paxos.objects.client import OlderNodeError
+from paxos.objects._fallbacks import OlderNodeError
 from paxos.objects.decoding import DecodeError
 from paxos.objects.lock_handle import LockLostError, UnavailableError
 from paxos.runtime._data_dir.errors import StorageError

@@ -4,6 +4,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from paxos.heartbeat import NEVER
+from paxos.objects._fallbacks import UPGRADE_CHECK_INTERVAL
 from paxos.objects._machine.queues import MAX_BATCH_BYTES
 from paxos.objects.lease_requests import BatchRequest, LockRequest
 
@@ -12,9 +13,6 @@ MAX_REMEMBERED: Final = 10_000
 
 MIN_READY_STREAK: Final = 3
 """After this many ready items in a row, `take` expects another. A wrong guess costs a write."""
-
-UPGRADE_CHECK_INTERVAL: Final = 5.0
-"""Seconds after which a client tries a batch again, while nodes run an earlier release."""
 
 
 @dataclass(slots=True)

@@ -13,6 +13,7 @@ from itertools import islice
 from typing import Any, Final, NoReturn, TypeAlias, TypeVar
 
 from paxos.errors import FaultError
+from paxos.objects._fallbacks import UNSUPPORTED
 from paxos.objects.machine import Objects
 from paxos.objects.records import Page, RawChange, Watched
 from paxos.state_machine.application import Call
@@ -29,7 +30,6 @@ MAX_BACKLOG: Final = 100_000
 BATCH: Final = 500
 """How many entries a client handles in one step of its event loop."""
 
-UNSUPPORTED: Final = object()
 
 T = TypeVar("T")
 Entries: TypeAlias = dict[bytes, bytes]
