@@ -117,7 +117,7 @@ async def receive(cluster: ObjectCluster, run: Run) -> None:
 
 async def receive_singly(cluster: ObjectCluster, run: Run) -> None:
     """Use a claim instead of a batch, as when waiting in line, or with older nodes."""
-    cluster.locks.hints.try_batches_at = float("inf")
+    cluster.optional._refused_until["take_many"] = float("inf")
     job = await cluster.receive([cluster.queue[int](run.name, retry_delay=0)])
     run.is_done = True
     await job.ack()

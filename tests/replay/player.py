@@ -10,6 +10,7 @@ import paxos
 from paxos import blocking
 from paxos.codec import MalformedError
 from paxos.log import Commands
+from paxos.objects.machine import Objects
 from paxos.runtime import read_cluster_file
 from paxos.state_machine import CommandError, MachineError
 from paxos.state_machine.replica import Replica
@@ -63,6 +64,10 @@ def result_of(cluster, cls, call):
         return send(method.call(*arguments))
     except (CommandError, MalformedError) as error:
         return str(error)
+
+
+def has_call(name):
+    return hasattr(Objects, name)
 
 
 def location():

@@ -44,6 +44,7 @@ EXPORTS: Final = {
     "paxos.objects.base": {"Shared": "SharedObject"},
     "paxos.objects.client": {
         "Calling": "ObjectClient",
+        "OLDER_NODE_PERIOD": "paxos.objects._fallbacks:OLDER_NODE_PERIOD",
         "Place": "paxos.objects.ephemeral_keys:Place",
     },
     "paxos.objects.combined": {"Combined": "MachineWithObjects", "Nothing": "EmptyMachine"},

@@ -10,7 +10,7 @@ from typing import Any, ClassVar, Final, TypeVar, cast, get_args
 from paxos._legacy.exports import old_exports
 from paxos.errors import FaultError, MisuseError
 from paxos.objects._deadlines import no_change
-from paxos.objects._fallbacks import UNSUPPORTED, OlderNodeError
+from paxos.objects._fallbacks import FALLBACKS
 from paxos.objects._names import Named, stored_text
 from paxos.objects.cached import cached_property
 from paxos.objects.client import ObjectClient
@@ -234,10 +234,10 @@ class SharedObject(Named):
         if isinstance(step, Watched):
             return await self._cluster.poller.after(step)
         if isinstance(step, Call):
-            try:
-                return await self._cluster.read(step, stale=stale)
-            except OlderNodeError:
-                return UNSUPPORTED
+            read = partial(self._cluster.read, stale=stale)
+            if step.name in FALLBACKS:
+                return await self._cluster.optional.send(step, read)
+            return await read(step)
         if not isinstance(step, list):  # the caller delivers a list of updates itself
             await asyncio.sleep(step)
         return None

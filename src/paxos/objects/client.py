@@ -19,7 +19,11 @@ from paxos.engine.operations import Priority
 from paxos.errors import MisuseError, PaxosError
 from paxos.heartbeat import NEVER
 from paxos.objects._deadlines import CONFIRM_TIMEOUT, now, shared_timeout, time_for_request
-from paxos.objects._fallbacks import OLDER_NODE_PERIOD, OlderNodeError
+from paxos.objects._fallbacks import (
+    UNSUPPORTED,
+    OlderNodeError,
+    OptionalCalls,
+)
 from paxos.objects._names import stored_text
 from paxos.objects._reserve import submit_to_reserve
 from paxos.objects._waits import Waits
@@ -94,8 +98,7 @@ class ObjectClient:
         :meta private:
         """
 
-        # Until this loop time, assume that an older node answers, which lacks `first_in_line`.
-        self._older_node_until = 0.0
+        self.optional = OptionalCalls()
         self.locks = Locks(self, self._session_ttl)
         self.poller = ChangePoller(self._changes_of)
         self.waits = Waits(self)
@@ -286,11 +289,13 @@ class ObjectClient:
         def time_left() -> float:
             return max(0.0, deadline - now())
 
+        async def submit(leased: Call[bytes | int]) -> bytes | int:
+            return leased.decode(await self._submit(leased.payload, time_left()))
+
         while overwrite.leases:
             leased = self.marked(Objects.while_leased.call(overwrite.leases, guarded.payload))
-            try:
-                answer = leased.decode(await self._submit(leased.payload, time_left()))
-            except UnknownCommandError:  # before version 5, every write makes a key permanent
+            answer = await self.optional.send(leased, submit)
+            if answer is UNSUPPORTED:
                 break
             if isinstance(answer, bytes):
                 return call.decode(answer if holding is None else guarded.decode(answer))
@@ -400,12 +405,10 @@ class ObjectClient:
         self, lock: str, ask: Callable[[Call[list[Claim]]], Awaitable[R]]
     ) -> R:
         """Ask for the first claim. Nodes of earlier releases can only return the whole line."""
-        if now() >= self._older_node_until:
-            try:
-                return await ask(Objects.first_in_line.call(lock))
-            except OlderNodeError:
-                self._older_node_until = now() + OLDER_NODE_PERIOD
-        return await ask(Objects.line.call(lock))
+        result = await self.optional.send(Objects.first_in_line.call(lock), ask)
+        if result is UNSUPPORTED:
+            return await ask(Objects.line.call(lock))
+        return result
 
     def marked(self, call: Call[R]) -> Call[R]:
         """Return the call with the prefix of objects. Raises `MisuseError` if it is too large.

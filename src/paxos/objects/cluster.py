@@ -4,8 +4,9 @@ import asyncio
 import random
 import sys
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from datetime import timedelta
+from functools import partial
 from inspect import isawaitable
 from pathlib import Path
 from typing import Any, Final, Never, Protocol, TypeVar, Unpack, cast
@@ -15,7 +16,7 @@ from msgspec.structs import replace
 from paxos import runtime
 from paxos._legacy.names import compatible
 from paxos.errors import MisuseError
-from paxos.objects._fallbacks import OlderNodeError
+from paxos.objects._fallbacks import UNSUPPORTED
 from paxos.objects._machine.state import LARGEST
 from paxos.objects._names import stored_text
 from paxos.objects.attempts import Attempt
@@ -359,8 +360,7 @@ class ObjectCluster(ObjectClient):
         truncated at 500 kB, which is several thousand claims.
         """
         locks = await self._list(Objects.lock_page.call)
-        with suppress(OlderNodeError):
-            await self._add_hold_times(locks)
+        await self._add_hold_times(locks)
         return locks
 
     async def _add_hold_times(self, locks: list[LockInfo]) -> None:
@@ -371,7 +371,10 @@ class ObjectCluster(ObjectClient):
         for start in range(0, len(places), TOKENS_PER_READ):
             batch = places[start : start + TOKENS_PER_READ]
             tokens = [holders[index].token for holders, index in batch]
-            times = await self._read(Objects.held_for.call(tokens), stale=False)
+            call = Objects.held_for.call(tokens)
+            times = await self.optional.send(call, partial(self._read, stale=False))
+            if times is UNSUPPORTED:
+                return
             for (holders, index), held_for in zip(batch, times, strict=True):
                 holders[index] = replace(holders[index], held_for=held_for / 1000)
 

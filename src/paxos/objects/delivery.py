@@ -15,6 +15,7 @@ from msgspec.msgpack import encode
 from paxos.errors import FaultError, MisuseError
 from paxos.heartbeat import NEVER
 from paxos.objects._deadlines import CONFIRM_TIMEOUT, now
+from paxos.objects._fallbacks import UNSUPPORTED
 from paxos.objects._machine.queues import MAX_BATCH
 from paxos.objects._machine.state import LARGEST
 from paxos.objects._turns import Turns
@@ -29,7 +30,7 @@ from paxos.objects.orders import RETRY_DELAY
 from paxos.objects.queue_hints import MAX_REMEMBERED, QueueHint
 from paxos.objects.records import Retry, Source
 from paxos.objects.serializers import Coder
-from paxos.state_machine.application import Call, UnknownCommandError
+from paxos.state_machine.application import Call
 
 R = TypeVar("R")
 V = TypeVar("V")
@@ -169,24 +170,18 @@ class Consumer(Generic[V]):
         if not request.goes_to_back:
             raise _SkipError
         request.goes_to_back = False  # until the nodes are known to support that
+        cluster = self.cluster
+        probe = cluster.marked(Objects.ready_queues.call([]))  # as new as `return_later`
+        ask = partial(cluster.client.ask, timeout=cluster.timeout)
         try:
-            can_move = await self._read(self._can_move_items, deadline)
+            answer = await self._read(lambda: cluster.optional.send(probe, ask), deadline)
         except UnavailableError:
             taken.hold.is_unreachable = True
             raise
-        if can_move:
+        if answer is not UNSUPPORTED:
             request.goes_to_back = True
             raise _SkipError
         await self.requeue(taken.data, None)
-
-    async def _can_move_items(self) -> bool:
-        """Whether version 4 is active. Unlike `read`, this does not wait for its activation."""
-        probe = self.cluster.marked(Objects.ready_queues.call([]))
-        try:
-            await self.cluster.client.ask(probe, timeout=self.cluster.timeout)
-        except UnknownCommandError:
-            return False
-        return True
 
     async def requeue(self, data: bytes, error: MisuseError | None) -> None:
         """Append an item again, and log `error`, if given."""
@@ -287,7 +282,6 @@ class Receiver(Generic[V]):
         self._consumers = consumers
         self._cluster = consumers[0].cluster
         self._locks = self._cluster.locks
-        self._hints = self._locks.hints
         self._deadline = deadline_after(timeout)
         self._is_ordered = is_ordered
 
@@ -365,7 +359,7 @@ class Receiver(Generic[V]):
             asked = self._in_serving_order(active)
         for consumer in asked:
             consumer.hint.busy_until = -NEVER
-        if now() < self._hints.try_batches_at or _have_conflicting_types(asked):
+        if self._cluster.optional.is_refused("take_many") or _have_conflicting_types(asked):
             return await self._take_one(ready)
 
         batch = self._batch_for(asked, limit)

@@ -9,6 +9,7 @@ from contextlib import suppress
 from typing import Any, Final, Protocol, TypeVar
 
 from paxos.errors import FaultError, MisuseError, PaxosError
+from paxos.objects._fallbacks import FALLBACKS, UNSUPPORTED, OptionalCalls
 from paxos.objects._machine.state import LARGEST
 from paxos.objects.combined import MARK
 from paxos.objects.ephemeral_keys import KeyWrite, Overwrite, Place
@@ -30,8 +31,6 @@ RELEASE_TIMEOUT: Final = 1.0
 """How many seconds a block waits on exit for the release, which then continues in the background.
 """
 
-COMMANDS_WITH_FALLBACK: Final = frozenset({Objects.put_again.name, Objects.take_many.name})
-"""These do not wait for their version to be activated: the client falls back to older commands."""
 
 CLOSED: Final = "the cluster was closed before this write was sent"
 
@@ -44,6 +43,7 @@ class CallSender(Protocol):
     client: LogClient
     timeout: float
     refusal: str
+    optional: OptionalCalls
 
     def check_size(self, call: Call[Any]) -> None:
         """Raise `MisuseError` if a call is too large."""
@@ -298,10 +298,7 @@ class LeaseDriver:
             order.failed(clock())
             self._report(order, error)
         else:
-            self._last_fault = None
-            order.answered(result, clock())
-            if isinstance(order.about, KeyWrite) and order.about.has_ended:
-                self._end_write(order.about, None)
+            self._answered(order, result, clock())
         task = asyncio.current_task()
         if task in self.calls or task is self._poller:
             self._forget(task)  # first, so that this call no longer counts as in flight
@@ -309,19 +306,33 @@ class LeaseDriver:
         else:  # an eager task can end inside the step that creates it
             self.step_soon()
 
+    def _answered(self, order: PendingCall, result: object, now: float) -> None:
+        if result is UNSUPPORTED:
+            order.refuse(Refusal.UNSUPPORTED, now)
+            return
+        self._last_fault = None
+        order.answered(result, now)
+        if isinstance(order.about, KeyWrite) and order.about.has_ended:
+            self._end_write(order.about, None)
+
     async def _call(self, order: PendingCall) -> Any:
         call = order.call
         cluster = self._cluster
         if call.kind == "query":
             return await self._poll(call)
         if call.name == Objects.identify.name:
-            return await self._identify(call)
-        if call.name in COMMANDS_WITH_FALLBACK:
-            return call.decode(await cluster.client.submit(MARK + call.payload, cluster.timeout))
+            return await cluster.optional.send(call, self._identify)
+        if call.name in FALLBACKS:
+            return await cluster.optional.send(call, self._submit)
         if order.deadline is None:
             return await cluster.change(call)
         time_left = order.deadline - asyncio.get_running_loop().time()
         return await cluster.change(call, timeout=max(0.0, time_left))
+
+    async def _submit(self, call: Call[R]) -> R:
+        """Send a command without activating its version."""
+        answer = await self._cluster.client.submit(MARK + call.payload, self._cluster.timeout)
+        return call.decode(answer)
 
     async def _identify(self, call: Call[None]) -> None:
         """Record the host and process ID, if all nodes support that.
@@ -351,8 +362,7 @@ class LeaseDriver:
         """
         name = order.call.name
         about = order.about  # the lock request or key write that waits for this call, if any
-        has_fallback = name in COMMANDS_WITH_FALLBACK and isinstance(error, UnknownCommandError)
-        if name == Objects.identify.name or has_fallback:
+        if name == Objects.identify.name:
             return  # identifying is optional
         if isinstance(error, FaultError):
             self._last_fault = error

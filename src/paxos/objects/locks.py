@@ -197,7 +197,7 @@ class Locks(Holds, OldItemMethods, OldLocksMethods):
         for an item to arrive.
         """
         hint = self.hints.of(source.name)
-        if not hint.is_usually_ready or self._clock() < self.hints.try_batches_at:
+        if not hint.is_usually_ready or self._cluster.optional.is_refused("take_many"):
             return None
         batch = BatchRequest([source], is_ordered=True, limit=1)
         items = await self.take_batch(batch, timeout, f"{ITEM} {source.name!r}", ITEM)
@@ -261,7 +261,7 @@ class Locks(Holds, OldItemMethods, OldLocksMethods):
     async def _read_item(
         self, hold: Hold, lease: int, number: int, *, stale: bool = False
     ) -> Taken | None:
-        if self.hints.supports_batches:
+        if "take_many" in self._cluster.optional.supported:  # then all nodes have `delivery` too
             return await self._cluster.read(Objects.delivery.call(lease, number), stale=stale)
         item = await self._cluster.read(Objects.item.call(lease, number), stale=stale)
         return None if item is None else Taken(hold.held.fencing_token, hold.held.lock, item)
@@ -296,7 +296,6 @@ class Locks(Holds, OldItemMethods, OldLocksMethods):
         finally:
             for _ in range(reserved):
                 capacity.release()
-        self.hints.record_batch(batch, self._clock())
         items: list[TakenItem] = []
         for request, taken in batch.granted.items():
             if self._has_expired(request):

@@ -7,17 +7,18 @@ appended again. To make that rare, it first reads the item, unless it is drainin
 import asyncio
 import logging
 from collections.abc import Awaitable
+from functools import partial
 from typing import Generic, TypeVar
 
 from paxos.errors import MisuseError, PaxosError
 from paxos.heartbeat import NEVER
 from paxos.objects._deadlines import now
+from paxos.objects._fallbacks import UNSUPPORTED
 from paxos.objects._machine.state import digest_of
 from paxos.objects.decoding import decode_item
 from paxos.objects.delivery import Consumer
 from paxos.objects.lock_handle import HeldLock
 from paxos.objects.machine import Objects
-from paxos.state_machine.application import UnknownCommandError
 
 V = TypeVar("V")
 
@@ -66,10 +67,9 @@ class Popper(Generic[V]):
         queue = self._queue
         cluster = self._cluster
         query = cluster.marked(Objects.first_item.call(queue.name, queue.kind))
-        try:
-            # Unlike `read`, this does not wait for version 5 to be activated.
-            data = await cluster.client.ask(query, timeout=await cluster.call_timeout())
-        except UnknownCommandError:
+        ask = partial(cluster.client.ask, timeout=await cluster.call_timeout())
+        data = await cluster.optional.send(query, ask)
+        if data is UNSUPPORTED:
             return await cluster.read(Objects.size.call(queue.name, queue.kind)) > 0
         if data is None:
             return False

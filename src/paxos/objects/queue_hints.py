@@ -4,9 +4,8 @@ from dataclasses import dataclass
 from typing import Final
 
 from paxos.heartbeat import NEVER
-from paxos.objects._fallbacks import UPGRADE_CHECK_INTERVAL
 from paxos.objects._machine.queues import MAX_BATCH_BYTES
-from paxos.objects.lease_requests import BatchRequest, LockRequest
+from paxos.objects.lease_requests import LockRequest
 
 MAX_REMEMBERED: Final = 10_000
 """How many queues a client remembers."""
@@ -48,19 +47,7 @@ class QueueHints:
     """The hints of the queues that a client has used most recently."""
 
     def __init__(self) -> None:
-        self.supports_batches = False
-        """Whether the log is known to have activated the version that batches need."""
-
-        self.try_batches_at = -NEVER
-        """When to try a batch again, after the log has refused one as unsupported."""
-
         self._hints: dict[str, QueueHint] = {}
-
-    def record_batch(self, batch: BatchRequest, now: float) -> None:
-        """Record that the log has answered a batch."""
-        self.supports_batches = not batch.is_unsupported
-        if batch.is_unsupported:
-            self.try_batches_at = now + UPGRADE_CHECK_INTERVAL
 
     def of(self, queue: str) -> QueueHint:
         """Return the hint of a queue, to read or to change."""
