@@ -3,6 +3,7 @@
 import json
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from pathlib import Path
 from threading import Barrier
 
@@ -64,6 +65,17 @@ def result_of(cluster, cls, call):
         return send(method.call(*arguments))
     except (CommandError, MalformedError) as error:
         return str(error)
+
+
+running = ExitStack()
+
+
+def start_node(cluster_file):
+    running.enter_context(blocking.join(Path(cluster_file), "A"))
+
+
+def stop_node():
+    running.close()
 
 
 def has_call(name):
