@@ -65,6 +65,9 @@ MAX_TOUCHED: Final = 4096
 MAX_EXTENDED_PER_CLIENT: Final = 256
 """Further polls of a client are short, so that they do not fill its connection's request limit."""
 
+TOPICS_PER_POLL: Final = 16
+"""Checking this many topics of a merged poll costs about as much as one more request."""
+
 MAX_REPLIES: Final = 128
 """How many polls one step answers. The time budget does not see the cost of sending replies."""
 
@@ -136,6 +139,11 @@ class Waiting:
 
     topics: tuple[Topic, ...] = ()
     is_urgent: bool = False
+
+    @property
+    def weight(self) -> int:
+        """How many ordinary polls cost as much to repeat as this one."""
+        return 1 + len(self.topics) // TOPICS_PER_POLL
 
 
 def when_changed(query: bytes, known: bytes | None) -> bytes:
@@ -303,8 +311,8 @@ class LongPolls:
         self._waiting: dict[int, Waiting] = {}
         """The pending polls by ticket number, oldest first."""
 
-        self._urgent = 0
-        """How many of them are urgent."""
+        self._weights = Counter[bool]()
+        """Their total weight, by whether they are urgent."""
 
         self._extended = Counter[Client]()
         """How many of them are extended, by client."""
@@ -353,8 +361,7 @@ class LongPolls:
         # Remove duplicates. A query without topics gets None, which every entry touches.
         waiting.topics = tuple(dict.fromkeys(topics or [None]))
         waiting.is_urgent = self._is_urgent(waiting)
-        if waiting.is_urgent:
-            self._urgent += 1
+        self._weights[waiting.is_urgent] += waiting.weight
         if waiting.poll_timeout and self._extended[query.client] < MAX_EXTENDED_PER_CLIENT:
             self._extended[query.client] += 1
         else:
@@ -448,10 +455,8 @@ class LongPolls:
             # The reply offers a poll timeout for the client's next poll. 0 is no offer.
             if ticket < self._doubted_below:
                 poll_timeout = 0.0
-            elif waiting.is_urgent:
-                poll_timeout = timeout_to_offer(self._urgent, short_poll)
             else:
-                poll_timeout = timeout_to_offer(len(self._waiting) - self._urgent, short_poll)
+                poll_timeout = timeout_to_offer(self._weights[waiting.is_urgent], short_poll)
             self._answer(ticket, _unchanged(waiting.query, poll_timeout))
             answered += 1
 
@@ -466,8 +471,7 @@ class LongPolls:
     def _remove(self, ticket: int) -> Waiting:
         waiting = self._waiting.pop(ticket)
         self._subscriptions.remove(ticket, waiting.topics)
-        if waiting.is_urgent:
-            self._urgent -= 1
+        self._weights[waiting.is_urgent] -= waiting.weight
         if waiting.poll_timeout:
             self._forget_extended(waiting.query.client)
         if not self._waiting:
