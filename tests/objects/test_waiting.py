@@ -204,6 +204,18 @@ async def test_closing_a_client_is_not_reported_as_an_outage(kind, delay):
         assert {type(error) for error in errors} == {MisuseError}
 
 
+@pytest.mark.parametrize("kind", ["key", "election", "query"])
+@pytest.mark.usefixtures("small_limits")
+@in_virtual_time
+async def test_a_wait_that_only_reads_outlasts_an_explicit_close(kind):
+    wait, satisfy = WAITS[kind]
+    async with one_node() as local, local.connect("web") as web:
+        waiters = await idle(wait(web, name, timeout=3) for name in "ab")
+        await web.close()
+        waiters += await idle([wait(web, "c", timeout=3)])
+        await asyncio.gather(*waiters, *[satisfy(local, name) for name in "abc"])
+
+
 @pytest.mark.parametrize("kind", first_quick(["take", *WAITS], 2))
 @pytest.mark.usefixtures("small_limits")
 @in_virtual_time

@@ -14,13 +14,14 @@ from weakref import WeakValueDictionary
 
 from msgspec.msgpack import encode
 
+from paxos.errors import MisuseError
 from paxos.objects._deadlines import no_change
-from paxos.objects._query_polls import fail, wake
+from paxos.objects._query_polls import QueryPolls, fail, wake
 from paxos.objects._turns import Turns
 from paxos.objects.machine import Objects
 from paxos.objects.records import Watched
 from paxos.objects.serializers import Timeout, check_seconds
-from paxos.objects.watch import ChangePoller
+from paxos.objects.watch import CLOSED, ChangePoller
 from paxos.state_machine.application import Call
 
 R = TypeVar("R")
@@ -47,8 +48,6 @@ class Subject(NamedTuple):
 
 
 class _Client(Protocol):
-    poller: ChangePoller
-
     async def read(self, call: Call[R]) -> R: ...
     async def read_when_changed(self, call: Call[Any], known: bytes | None) -> bytes | None: ...
 
@@ -76,14 +75,24 @@ class _Feed:
 
 
 class Waits:
-    """The waiters of one client."""
+    """The waiters of one client. Like reads, they work until its block ends, even after `close`."""
 
-    def __init__(self, cluster: _Client) -> None:
+    def __init__(self, cluster: _Client, poller: ChangePoller) -> None:
         self._cluster = cluster
-        self._poller = cluster.poller
+        self._poller = poller
+        self._queries = QueryPolls()
         self._feeds: dict[tuple[str, str], _Feed] = {}
         self._reads = Turns(MAX_READS)
         self._receivers = WeakValueDictionary[Hashable, Turns]()
+
+    def check_open(self) -> None:
+        """Raise `MisuseError` after `close`."""
+        self._poller.check_open()
+
+    async def close(self) -> None:
+        """Stop polling, and raise `MisuseError` in all waiters."""
+        await self._poller.close()
+        await self._queries.close(MisuseError(CLOSED))
 
     def receivers_of(self, queues: Hashable) -> Turns:
         """Return the semaphore at which the receivers of these queues take turns."""
@@ -102,9 +111,9 @@ class Waits:
         timeout: Timeout,
     ) -> bytes | None:
         """Long-poll with `ask`, once for all watchers of `key`. A timeout of 0 only reads."""
-        self._poller.check_open()
+        self.check_open()
         if known is not None and check_seconds(timeout) != 0:
-            return await self._poller.queries.result((key, known), partial(ask, known))
+            return await self._queries.result((key, known), partial(ask, known))
         result = await self.in_turn(partial(ask, None))
         if result == known:
             raise no_change(0)
@@ -114,11 +123,11 @@ class Waits:
         self, call: Call[Any], known: bytes, subjects: Iterable[Subject]
     ) -> bytes | None:
         """Return the encoded result of a query if it is not `known`. After None, call again."""
-        self._poller.check_open()
-        if len(self._poller.queries) < MAX_OWN_POLLS:
+        self.check_open()
+        if len(self._queries) < MAX_OWN_POLLS:
             # It is not shared, because the result of an earlier poll may predate this call.
             send = partial(self._cluster.read_when_changed, call, known)
-            return await self._poller.queries.result(object(), send)
+            return await self._queries.result(object(), send)
         changed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         with ExitStack() as stack:
             stack.callback(changed.cancel)  # or asyncio would log an error that came too late
@@ -126,7 +135,7 @@ class Waits:
                 distinct = dict.fromkeys(subjects)
                 # Subscribe first, so that each change is either read or reported.
                 number = 0 if all(map(self._feed_of, distinct)) else await self._latest_change()
-                self._poller.check_open()
+                self.check_open()
                 for subject in distinct:
                     stack.enter_context(self._subscribed(changed, subject, number))
                 result = encode(await self._cluster.read(call))

@@ -101,7 +101,7 @@ class ObjectClient:
         self.optional = OptionalCalls()
         self.locks = Locks(self, self._session_ttl)
         self.poller = ChangePoller(self._changes_of)
-        self.waits = Waits(self)
+        self.waits = Waits(self, ChangePoller(self._changes_of))
 
     async def call(self, call: Call[R], *, timeout: float | None = None) -> R:
         """Run a command of your own state machine, and return its result.

@@ -411,10 +411,10 @@ class ObjectCluster(ObjectClient):
         return await self.change(call)
 
     async def close(self) -> None:
-        """Cancel the tasks that hold locks, release all locks, and stop all watches.
+        """Cancel the tasks that hold locks, release all locks, and stop the watches of objects.
 
-        Leaving the block of `join` or `connect` does this for you. A cancellation of this call
-        takes effect only after the cleanup.
+        Leaving the block of `join` or `connect` does this for you, and also ends the watches of
+        elections and queries. A cancellation of this call takes effect only after the cleanup.
         """
         self.locks.note_closing_error(sys.exception())
         await _close(self, cancel_holders=True)
@@ -577,7 +577,10 @@ async def _closing(cluster: ObjectCluster, *, cancel_holders: bool) -> AsyncGene
         cluster.locks.note_closing_error(error)
         raise
     finally:
-        await _close(cluster, cancel_holders=cancel_holders)
+        try:
+            await _close(cluster, cancel_holders=cancel_holders)
+        finally:
+            await run_to_completion(cluster.waits.close())
 
 
 async def _close(cluster: ObjectCluster, *, cancel_holders: bool) -> None:

@@ -484,12 +484,12 @@ class Dict(SharedObject, Generic[K, V]):
         """
         seen = dict(seen)  # another task may change it meanwhile
         seconds = check_seconds(timeout, is_strict=True)
-        poller = self._cluster.poller
+        waits = self._cluster.waits
         try:
             async with waiting_for_change(seconds):
                 return await self._next_differences(seen, may_wait=seconds != 0)
         except UnreachableError:
-            poller.check_open()  # closing the client ends its reads in the same way
+            waits.check_open()  # closing the client ends its reads in the same way
             raise
 
     async def _next_differences(

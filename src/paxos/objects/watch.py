@@ -7,7 +7,7 @@ from typing import Final, TypeAlias
 
 from paxos.errors import MisuseError
 from paxos.heartbeat import NEVER
-from paxos.objects._query_polls import QueryPolls, fail
+from paxos.objects._query_polls import fail
 from paxos.objects.records import RawChange, Watched
 
 MAX_BYTES: Final = 32_000
@@ -45,8 +45,6 @@ class ChangePoller:
         self._is_closed = False
         self._merge_at = -NEVER
         self._small_polls: dict[asyncio.Task[None], None] = {}
-        self.queries = QueryPolls()
-        """The polls that cannot be merged, because they do not ask for changes."""
 
     def check_open(self) -> None:
         """Raise `MisuseError` after `close`."""
@@ -68,7 +66,6 @@ class ChangePoller:
         for poll in polls:
             poll.cancel()
         fail(chain(self._pending, *polls.values()), MisuseError(CLOSED))
-        await self.queries.close(MisuseError(CLOSED))
         await asyncio.gather(*polls, return_exceptions=True)
 
     def _poll_soon(self) -> None:
