@@ -105,5 +105,5 @@ __all__ = [
 # The names of earlier releases are added here, so that the modules teach only Paxos.
 compatible(Lease)
 compatible(LogNode)
-old_exports(vars(log))
-old_exports(vars(reads))
+old_exports(log.__dict__)
+old_exports(reads.__dict__)
