@@ -215,6 +215,7 @@ def test_every_command_notifies_each_query_whose_result_it_changes(seed: int) ->
     for call in islice(random_calls(objects, random.Random(seed)), 300):
         queries = [*map(Objects.tokens.call, LEASES), *map(Objects.line.call, LOCKS)]
         queries += map(Objects.first_in_line.call, LOCKS)
+        queries += [Objects.changed_locks.call([(lock, 0)]) for lock in LOCKS]
         queries += [Objects.news.call([Watched(*it, objects.last)]) for it in NAMES.items()]
         before = [(it, objects.topics_of(it.payload), objects.query(it.payload)) for it in queries]
         objects.take_touched()

@@ -57,6 +57,7 @@ def more_calls(rng, last_change):
         Objects.item.call(1, 1),
         Objects.delivery.call(1, 1),
         Objects.first_in_line.call("x"),
+        Objects.changed_locks.call([("x", 0)]),
         Objects.since.call(*place[:2], last_change - rng.randrange(7)),
         Objects.news.call([Watched(*place[:2], last_change - rng.randrange(7))]),
         Objects.is_current.call({place[0]: ("dict", {place[2]: digest_of(old)})}),

@@ -3,10 +3,12 @@
 import asyncio
 from contextlib import asynccontextmanager, suppress
 from decimal import Decimal
+from unittest.mock import patch
 
 import pytest
 
 from objects.local import in_virtual_time
+from paxos.engine import long_poll
 from paxos.objects import (
     CommandError,
     FaultError,
@@ -19,6 +21,7 @@ from paxos.objects import (
     watch,
 )
 from paxos.objects._turns import Turns
+from paxos.objects.records import Watched
 from paxos.runtime._net import connection
 from paxos.state_machine import TypedStateMachine, command, query
 from paxos.testing import AsyncLocalCluster
@@ -154,6 +157,41 @@ async def test_idle_waiters_delay_no_call_and_miss_no_change(kind):
         assert not any(waiter.done() for waiter in waiters)
         await asyncio.gather(*waiters, *[satisfy(local, name) for name in names])
         assert not local.waits._feeds
+
+
+@pytest.mark.parametrize("kind", first_quick(["election", "receive", "dict", "watch"]))
+@in_virtual_time
+async def test_idle_waiters_for_different_objects_share_a_few_long_polls(kind, monkeypatch):
+    monkeypatch.setattr(_waits, "MAX_OWN_POLLS", 1)
+    monkeypatch.setattr(long_poll, "TOPICS_PER_POLL", 1)
+    wait, satisfy = WAITS[kind]
+    async with one_node() as local:
+        waiters = await idle(wait(local, str(number)) for number in range(150))
+        await asyncio.sleep(3)
+        with patch.object(local.client, "_execute", wraps=local.client._execute) as execute:
+            await asyncio.sleep(3)
+        assert execute.call_count <= 5
+        await satisfy(local, "99")
+        await asyncio.wait_for(waiters[99], 0.1)
+    await asyncio.gather(*waiters, return_exceptions=True)
+
+
+@in_virtual_time
+async def test_a_merged_poll_reports_each_leader_of_an_election(monkeypatch):
+    monkeypatch.setattr(_waits, "MAX_OWN_POLLS", 0)
+    async with one_node() as local:
+        leaders = local.election("shard").watch(timeout=0.3)
+        held = await local.acquire("shard", note="first")
+        assert await anext(leaders) == "first"
+        successor, change = await idle([local.acquire("shard", note="second"), anext(leaders)])
+        await held.release()
+        assert await change == "second"
+        await (await successor).release()
+        assert await anext(leaders) is None
+
+
+def test_the_size_of_a_merged_poll_is_counted_in_bytes():
+    assert watch._size_of(Watched("注文" * 50, "", 0)) > 300
 
 
 @pytest.mark.parametrize("is_granted", [False, True])

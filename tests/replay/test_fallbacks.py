@@ -1,10 +1,12 @@
 """Each row of `FALLBACKS` works with a node of the last release that lacks its call."""
 
 from contextlib import aclosing
+from itertools import takewhile
+from unittest.mock import patch
 
 import pytest
 
-from paxos.objects import connect
+from paxos.objects import _waits, connect
 from paxos.objects._fallbacks import FALLBACKS
 from paxos.objects.machine import Objects
 from releases import RELEASES
@@ -68,6 +70,15 @@ async def rewrite_key(cluster):
     assert await workers.get("me") == 2
 
 
+async def watch_among_many(cluster):
+    election = cluster.election("leader")
+    with patch.object(_waits, "MAX_OWN_POLLS", 0):
+        async with aclosing(election.watch(timeout=60)) as leaders:
+            async with election.lead("me"):
+                assert await anext(leaders) == "me"
+            assert await anext(leaders) is None
+
+
 PROGRAMS = {
     "identify": lead,
     "view": copy,
@@ -79,15 +90,16 @@ PROGRAMS = {
     "first_item": pop,
     "take_many": receive,
     "while_leased": rewrite_key,
+    "changed_locks": watch_among_many,
 }
 
 
 @pytest.fixture
 def older_cluster(in_release, cluster_file, name):
-    releases = [*RELEASES]
     since = FALLBACKS[name].since
-    previous = releases[releases.index(since) - 1]
-    assert in_release(since, "has_call", name)
+    previous = list(takewhile(lambda release: release != since, RELEASES))[-1]
+    if since in RELEASES:
+        assert in_release(since, "has_call", name)
     assert not in_release(previous, "has_call", name)
     in_release(previous, "start_node", cluster_file)
     yield cluster_file

@@ -42,6 +42,7 @@ FALLBACKS: Final = {
     "first_item": Fallback("0.6.0", "pop an item without checking that it can be decoded"),
     "take_many": Fallback("0.6.0", "claim one item at a time", cached_for=5.0),
     "while_leased": Fallback("0.6.0", "send the plain write, which makes a key permanent"),
+    "changed_locks": Fallback("0.7.0", "poll each election separately", OLDER_NODE_PERIOD),
 }
 
 

@@ -1,4 +1,4 @@
-"""How the tasks of one client wait for keys, queue items and query results.
+"""How the tasks of one client wait for keys, queue items, leaders and query results.
 
 A few waiters get a long poll each, which transfers only what they ask for. The others sleep in the
 client. It follows the changes of their objects, and wakes only those whose keys are affected.
@@ -16,18 +16,19 @@ from msgspec.msgpack import encode
 
 from paxos.errors import MisuseError
 from paxos.objects._deadlines import no_change
+from paxos.objects._fallbacks import UNSUPPORTED, OptionalCalls
 from paxos.objects._query_polls import QueryPolls, fail, wake
 from paxos.objects._turns import Turns
 from paxos.objects.machine import Objects
 from paxos.objects.records import Watched
 from paxos.objects.serializers import Timeout, check_seconds
-from paxos.objects.watch import CLOSED, ChangePoller
+from paxos.objects.watch import CLOSED, ChangePoller, Changes
 from paxos.state_machine.application import Call
 
 R = TypeVar("R")
 
 MAX_OWN_POLLS: Final = 64
-"""While this many polls are in flight, further waiters for keys and items sleep in the client."""
+"""While this many polls are in flight, further waiters sleep in the client if they can."""
 
 MAX_READS: Final = 128
 """How many waiters read at a time, so that other calls do not queue behind thousands."""
@@ -48,6 +49,8 @@ class Subject(NamedTuple):
 
 
 class _Client(Protocol):
+    optional: OptionalCalls
+
     async def read(self, call: Call[R]) -> R: ...
     async def read_when_changed(self, call: Call[Any], known: bytes | None) -> bytes | None: ...
 
@@ -80,6 +83,7 @@ class Waits:
     def __init__(self, cluster: _Client, poller: ChangePoller) -> None:
         self._cluster = cluster
         self._poller = poller
+        self._lock_poller = ChangePoller(self._changed_locks)
         self._queries = QueryPolls()
         self._feeds: dict[tuple[str, str], _Feed] = {}
         self._reads = Turns(MAX_READS)
@@ -92,6 +96,7 @@ class Waits:
     async def close(self) -> None:
         """Stop polling, and raise `MisuseError` in all waiters."""
         await self._poller.close()
+        await self._lock_poller.close()
         await self._queries.close(MisuseError(CLOSED))
 
     def receivers_of(self, queues: Hashable) -> Turns:
@@ -118,6 +123,20 @@ class Waits:
         if result == known:
             raise no_change(0)
         return result
+
+    async def sleep_while_held(self, lock: str, token: int) -> None:
+        """Return once the first claim may have another token, or at once if polls are few."""
+        is_crowded = len(self._queries) >= MAX_OWN_POLLS
+        if is_crowded and not self._cluster.optional.is_refused(Objects.changed_locks.name):
+            await self._lock_poller.after(Watched(lock, "", token, b""))
+
+    async def _changed_locks(self, watched: list[Watched]) -> dict[int, Changes]:
+        call = Objects.changed_locks.call([(lock.name, lock.number) for lock in watched])
+        poll = partial(self._cluster.read_when_changed, known=encode([]))
+        result = await self._cluster.optional.send(call, poll)
+        if result is UNSUPPORTED:
+            return dict.fromkeys(range(len(watched)))
+        return {} if result is None else dict.fromkeys(call.decode(result))
 
     async def poll_keys(
         self, call: Call[Any], known: bytes, subjects: Iterable[Subject]

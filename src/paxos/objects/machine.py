@@ -32,7 +32,7 @@ class Objects(Lifecycle, QueueAdminStore, TransactionStore, Topics):
             return call[1:]
         if call[0] == "get_many":
             return [call[1]]
-        if call[0] in {"news", "ready_queues"}:
+        if call[0] in {"news", "ready_queues", "changed_locks"}:
             return [watched[0] for watched in call[1]]
         return None
 

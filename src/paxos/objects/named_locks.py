@@ -14,7 +14,7 @@ from paxos.objects.handles import OnLost
 from paxos.objects.lock_handle import HeldLock
 from paxos.objects.machine import Objects
 from paxos.objects.records import READ, WRITE, Claim
-from paxos.objects.serializers import Timeout
+from paxos.objects.serializers import Timeout, check_seconds
 from paxos.runtime.log_client import answers
 
 if TYPE_CHECKING:
@@ -101,7 +101,10 @@ class Election(_NamedLock):
         poll = partial(self._cluster.poll_first_in_line, self._name)
 
         async def ask(known: bytes | None) -> bytes | None:
-            return await self._cluster.waits.poll_query(self._name, poll, known, timeout)
+            waits = self._cluster.waits
+            if known is not None and check_seconds(timeout) != 0:
+                await waits.sleep_while_held(self._name, 0 if leader is None else leader.token)
+            return await waits.poll_query(self._name, poll, known, timeout)
 
         async with aclosing(answers(ask, f"election {self.name!r}")) as lines:
             async for line in lines:

@@ -130,7 +130,8 @@ class ChangePoller:
 
 
 def _size_of(watched: Watched) -> int:
-    return len(watched.name) + len(watched.kind) + len(watched.prefix) + OVERHEAD_BYTES
+    text = watched.name + watched.kind
+    return len(text.encode()) + len(watched.prefix) + OVERHEAD_BYTES
 
 
 def _is_large(group: Group) -> bool:

@@ -156,6 +156,18 @@ class LockStore(ObjectState):
         line = self.locks.get(lock)
         return [_plain_claim(line[0])] if line else []
 
+    @validates_first()
+    @query
+    def changed_locks(self, known: list[tuple[str, int]]) -> list[int]:
+        """Return the indexes of the locks whose first claim has another token. 0 means no claim."""
+        changed: list[int] = []
+        for index, (lock, known_token) in enumerate(known):
+            line = self.locks.get(lock)
+            token = line[0].token if line else 0
+            if token != known_token:
+                changed.append(index)
+        return changed
+
     def _is_next_in_line(self, lease: int) -> bool:
         """Whether a claim of this lease is the first waiter of a lock or queue."""
         found = self.leases.get(lease)
