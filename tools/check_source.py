@@ -38,6 +38,7 @@ LONG_MODULES: dict[str, str] = {
     "src/paxos/heartbeat.py": "leader election, to be read in one sitting",
     "src/paxos/log/log_node.py": "one class, which adds leader election and reads to a log",
     "src/paxos/node.py": "single-decree Paxos, to be read in one sitting",
+    "src/paxos/objects/cluster.py": "the entry points of the objects, mostly their documentation",
     "src/paxos/runtime/cluster_file.py": "the settings and their file, which mirror each other",
     "src/paxos/runtime/log_server.py": "one class, which connects the parts of a running node",
     "src/paxos/state_machine/application.py": "the base classes, and the marks of their methods",
