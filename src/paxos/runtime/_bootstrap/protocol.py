@@ -112,7 +112,7 @@ class BootstrapServer:
         self._record = record
         self._not_ready_reason = not_ready_reason
         self._max_connections = connection_limit(cluster)
-        self._open = set[asyncio.StreamWriter]()
+        self._open: dict[asyncio.StreamWriter, None] = {}  # ordered, so that seeded runs repeat
 
     @asynccontextmanager
     async def listening(self, node_id: str, tls: TLS | None) -> AsyncGenerator[None]:
@@ -134,7 +134,7 @@ class BootstrapServer:
                     writer.transport.abort()
 
     async def _connected(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        self._open.add(writer)
+        self._open[writer] = None
         try:
             if len(self._open) <= self._max_connections:
                 async with asyncio.timeout(HANDSHAKE_TIMEOUT):
@@ -146,7 +146,7 @@ class BootstrapServer:
         except (OSError, PaxosError):
             pass  # the other side will retry
         finally:
-            self._open.discard(writer)
+            del self._open[writer]
             writer.close()
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
