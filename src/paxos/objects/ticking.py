@@ -18,9 +18,9 @@ from paxos.engine.events import Called
 from paxos.engine.rpc import AskToActivate, LogReply, Submit
 from paxos.errors import MisuseError
 from paxos.heartbeat import NEVER
-from paxos.objects._machine.leases import BOUNDED, LONGEST_TICK
 from paxos.objects._machine.local_clock import LocalClock
-from paxos.objects._machine.timers import LEASE, PRECISE, RESOLUTION, Wait, waited_for
+from paxos.objects._machine.state import BOUNDED, PRECISE, Wait
+from paxos.objects._machine.timers import LEASE, LONGEST_TICK, RESOLUTION, waited_for
 from paxos.objects._queue_metrics import longest_queues
 from paxos.objects.combined import MARK, MachineWithObjects
 from paxos.objects.machine import Objects
