@@ -1,5 +1,6 @@
 """A program that drives a log itself cannot write a store that restarts wrongly, or not at all."""
 
+from contextlib import nullcontext
 from dataclasses import replace
 
 import pytest
@@ -108,3 +109,30 @@ def test_a_state_after_a_gap_is_refused(method):
         getattr(store, method)(state_of("d", first=3, chosen=3))
     with opened(disk) as store:
         assert store.chosen_below == 2
+
+
+def members_after_a_change(window):
+    return INITIAL.having_chosen(0, Change(members(*"ABCD")), window)
+
+
+def save_a_change(store, chosen_below):
+    """Vote for a change in slot 0 and for later commands, and then learn that they are chosen."""
+    voted = replace(state_of(*"a" * chosen_below), configurations=INITIAL)
+    voted = replace(voted, votes=(proposal(1, Change(members(*"ABCD"))), *voted.votes[1:]))
+    store.save(voted)
+    scheduled = members_after_a_change(WINDOW).from_slot(chosen_below)
+    store.save(replace(voted, chosen_below=chosen_below, configurations=scheduled))
+
+
+@pytest.mark.parametrize("window", [1, WINDOW, WINDOW + 2])
+@pytest.mark.parametrize("slot", range(1, WINDOW + 3))
+def test_a_snapshot_is_refused_only_if_it_would_move_a_change_of_voters(window, slot):
+    listed = members_after_a_change(window).from_slot(slot)
+    actual = members_after_a_change(WINDOW)
+    would_move = any(listed.at(later) != actual.at(later) for later in range(slot, 3 * WINDOW))
+    refusal = pytest.raises(SnapshotRefusedError, match=f"window={WINDOW} to Replica")
+    with opened(made()) as store:
+        save_a_change(store, slot)
+        with refusal if would_move else nullcontext():
+            store.save_snapshot(slot, listed, [b"state"])
+        assert (store.snapshot is None) == would_move

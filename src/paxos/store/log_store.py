@@ -229,6 +229,9 @@ class LogStore:
         self._chosen_below = found.state.chosen_below
         """The first slot that is not known to be chosen."""
 
+        self._latest = found.state
+        """The last state that was passed to `save`, even if it needed no write."""
+
         self._marked_below = found.state.chosen_below
         """The same slot according to the newest mark on disk, which may lag."""
 
@@ -301,6 +304,7 @@ class LogStore:
             if snapshot is not None and state.chosen_below < snapshot.chosen_below:
                 state = _after_snapshot(snapshot, state)  # the node has not seen it yet
             self.state = state
+        self._latest = state
         self._chosen_below = max(self._chosen_below, state.chosen_below)
 
     def entries(
@@ -348,8 +352,10 @@ class LogStore:
             description: Additional data to store with it.
 
         Raises:
-            SnapshotRefusedError: The digest does not match. See `install` for other errors.
+            SnapshotRefusedError: The digest does not match, or a membership change starts in
+                another slot than in the saved state. See `install` for other errors.
         """
+        self._check_last_change(chosen_below, configurations)
         writer = self._log.write_snapshot()
         try:
             for chunk in chunks:
@@ -540,6 +546,22 @@ class LogStore:
             )
         return anchor
 
+    def _check_last_change(self, chosen_below: int, listed: Configurations) -> None:
+        """Refuse a snapshot after which a restart would change the voters in another slot."""
+        known = self._latest.configurations
+        # Over a longer distance, the voters may have changed and changed back.
+        is_near = abs(chosen_below - self._latest.chosen_below) < self.window
+        if not (is_near and known.steps and _has_members(listed, chosen_below)):
+            return
+        known_start, known_members = known.steps[-1]
+        listed_start, listed_members = listed.steps[-1]
+        is_moved = max(listed_start, chosen_below) != max(known_start, chosen_below)
+        if is_moved and listed_members.quorums == known_members.quorums:
+            raise SnapshotRefusedError(
+                f"the members change in slot {known_start}, but the snapshot says {listed_start}: "
+                f"pass window={self.window} to Replica"
+            )
+
     def _check_installable(self, incoming: IncomingSnapshot) -> None:
         info = incoming.info
         if not incoming.is_whole:
@@ -551,7 +573,7 @@ class LogStore:
             raise SnapshotRefusedError(
                 f"the {info.size} bytes of the snapshot do not match its announced digest"
             )
-        has_members = any(start <= info.chosen_below for start, _ in info.configurations.steps)
+        has_members = _has_members(info.configurations, info.chosen_below)
         if self._anchor.configurations.steps and not has_members:
             raise SnapshotRefusedError(
                 f"the snapshot lists no members for slot {info.chosen_below}, so the node could "
@@ -562,6 +584,10 @@ class LogStore:
                 f"this snapshot covers the slots below {info.chosen_below}, but the current one "
                 f"already covers those below {self.snapshot.chosen_below}: keep that one"
             )
+
+
+def _has_members(configurations: Configurations, slot: int) -> bool:
+    return any(start <= slot for start, _ in configurations.steps)
 
 
 def _after_snapshot(snapshot: SnapshotInfo, state: LogState[bytes]) -> LogState[bytes]:
