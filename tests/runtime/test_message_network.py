@@ -11,7 +11,7 @@ from random import Random
 
 import pytest
 
-from paxos import MisuseError, blocking
+from paxos import MisuseError, blocking, cli
 from paxos.cli.client import change_members
 from paxos.engine._streams import SILENCE_TIMEOUT, WINDOW_BYTES
 from paxos.objects import ObjectCluster, connect, join
@@ -32,6 +32,7 @@ from paxos.runtime import (
 from paxos.runtime._net.message_network import endpoint_of
 from paxos.runtime._net.message_transport import MAX_QUEUED_PACKETS, Mailbox
 from paxos.runtime._net.network import SENDER
+from paxos.store import open_log_store
 from runtime.event_loop import connection, in_event_loop, until
 from runtime.faulty_network import Faults, FaultyBroker, FaultyCluster
 from runtime.log_loopback import Ledger
@@ -266,14 +267,37 @@ async def test_the_messages_that_wait_for_a_busy_loop_are_bounded():
     assert handled == list(range(MAX_QUEUED_PACKETS))
 
 
-def test_a_blocking_node_and_client_share_a_network(tmp_path):
+def test_a_blocking_node_and_client_share_a_network_that_has_no_route_to_itself(tmp_path):
     file = settings_in(tmp_path, "A").source
-    network = MessageNetwork("A", lambda _, data: network.deliver("A", data))
+    network = unplugged()
     with (
         blocking.join(file, "A", network=network) as node,
         blocking.connect(file, network=network) as client,
     ):
         assert [node.counter("n").add(), client.counter("n").add()] == [1, 2]
+
+
+@in_event_loop
+async def test_a_node_that_waits_for_new_members_sends_nothing_to_itself(tmp_path):
+    broker = new_broker()
+    async with joined(settings_in(tmp_path, "A"), broker.network, "A") as nodes:
+        await nodes["A"].client.change_members([Member("A", "", "@A")], wait=True)
+    assert broker.bytes_to["A"] == 0
+
+
+def test_a_restore_on_a_network_ignores_the_addresses_in_the_file(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    file = settings_in(tmp_path, "A", 'address = "127.0.0.1:1"').source
+    network = unplugged()
+    with blocking.join(file, "A", network=network) as node:
+        node.counter("n").add()
+        assert cli.main(["backup", "shop.backup"], network=network) == 0
+    file.write_text(file.read_text().replace("shop", "shop2"))
+    assert cli.main(["restore", "shop.backup", "--node", "A", "new"], network=network) == 0
+    with blocking.join(file, "A", data_dir="new", network=network):
+        pass
+    with open_log_store("new", cluster="shop2", node_id="A") as store:
+        assert [member.address for member in store.state.configurations.members] == ["@A"]
 
 
 def entry_points(settings, data_dir, **options):

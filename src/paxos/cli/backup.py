@@ -16,6 +16,7 @@ from paxos.proof.rules.own_code import imported
 from paxos.runtime._backup.create import create_backup, machine_in, rescue
 from paxos.runtime._backup.format import File, LogBackup, read_backup
 from paxos.runtime._bootstrap.restore import restore
+from paxos.runtime._net.settings import on_network
 from paxos.runtime.cluster_file import read_cluster_file
 from paxos.state_machine._typed.versions import version_text
 from paxos.state_machine.application import StateMachine, TypedStateMachine, name_of
@@ -75,6 +76,8 @@ def restore_node(options: argparse.Namespace, out: Output) -> Answer:
     data_dir = options.data_dir
     node_id = options.node
     cluster = read_cluster_file(options.cluster)
+    if options.message_network is not None:  # the members then get no TCP addresses
+        cluster = on_network(cluster, options.message_network)
     info = restore(file, cluster, node_id, data_dir)
     out.print(f'Created data directory {data_dir} for node {node_id} of cluster "{cluster.name}"')
     out.print(f'Stop all nodes of "{info.cluster}" first, or both clusters will accept writes')

@@ -51,6 +51,7 @@ def check_network(
 
     It runs the nodes A, B and C and a client in this process, in real time, on an event loop in
     another thread. It does not need pytest. It cannot tell whether senders are authenticated.
+    Keep it off the topics of a running cluster, where it would disconnect nodes with these names.
 
     Args:
         open_network: Takes a name, and returns a context manager, async or not, that connects to

@@ -259,6 +259,9 @@ class MessageEndpoint:
 
     def _send_packet(self, recipient: str, packet: Packet) -> None:
         data = encode_packet(packet)
+        if recipient == self.name:  # many networks have no route from a process to itself
+            self.deliver(self.name, data)
+            return
         with self._send_lock:
             try:
                 self.send(recipient, data)

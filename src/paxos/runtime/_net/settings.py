@@ -23,7 +23,8 @@ def on_network(cluster: Cluster, network: MessageNetwork | None, tls: object = N
         if isinstance(address, NodeName):
             raise MisuseError(
                 f'in [nodes.{node_id}], `address` is missing: add address = "HOST:PORT". If the '
-                "cluster runs on a MessageNetwork, pass `network=`"
+                "cluster runs on a MessageNetwork, pass `network=`, or run a command with "
+                "`paxos.cli.main(network=...)`"
             )
     return cluster
 
