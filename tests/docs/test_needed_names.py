@@ -82,5 +82,7 @@ def test_signatures_need_only_public_classes(package):
 
 def test_the_guides_name_only_public_classes():
     guides = [page for page in PAGES if page.parent.name == "docs" and page.name != "upgrading.md"]
-    named = re.findall(r"`(\w+)[`(.]", "".join(page.read_text() for page in guides))
+    text = "".join(page.read_text() for page in guides)
+    without_source_links = re.sub(r"\[`[\w.]+`\]\(\.\./src/", "", text)  # to read, not to import
+    named = re.findall(r"`(\w+)[`(.]", without_source_links)
     assert private_classes().intersection(named) <= {"KeyValues"}  # named as one to avoid
