@@ -12,6 +12,7 @@ class EphemeralKeys(Activity):
 
     def __init__(self, load):
         super().__init__(load)
+        self.creators = {}
         self.known = {}
         """The value of each key whose writes all succeeded, and its client if it is ephemeral."""
 
@@ -20,6 +21,7 @@ class EphemeralKeys(Activity):
         own = [key for key, (_, owner) in self.known.items() if owner is client]
         if not own or self.rng.random() < 0.4:
             key = self.load.new_name()
+            self.creators[key] = client
             await keys.set(key, 0, ephemeral=True)
             self.known[key] = 0, client
             return
@@ -53,6 +55,12 @@ class EphemeralKeys(Activity):
         for key, (value, owner) in self.known.items():
             expected = value if owner is None or self.load.is_open(owner) else None
             assert found.get(key) == expected, (key, found.get(key), expected, owner)
+
+    async def clean_up(self, client):
+        for key, creator in self.creators.items():
+            if creator is client:
+                await client.dict[str, int]("presence").pop(key)
+                self.known[key] = None, None
 
 
 class Watches(Activity):

@@ -47,6 +47,9 @@ class Activity:
     async def check(self, client):
         """Check the final state: once while the last clients are idle, and once they are closed."""
 
+    async def clean_up(self, client):
+        """Remove what an idle client still maintains."""
+
 
 class Load:
     """One run. `connect(name, session_ttl=...)` opens a client."""
@@ -59,6 +62,7 @@ class Load:
         self._connect = connect
         self._cancel_rate = self.rng.choice([0, 0.2, 0.5])
         self._lifetime = self.rng.choice([3, 10, 1000])
+        self._call_timeout = self.rng.choice([PROMPT, PROMPT, 10])
         self._calm_from = 0.0
         self._names = 0
         self._stepping = asyncio.Event()
@@ -67,12 +71,12 @@ class Load:
 
     # For the test.
 
-    async def until_busy(self):
+    async def until_busy(self, within=0.008):
         """Wait briefly for a moment at which calls are in flight."""
         self._stepping.clear()
         with suppress(TimeoutError):
             await asyncio.wait_for(self._stepping.wait(), 0.3)
-        await asyncio.sleep(self.rng.uniform(0, 0.008))
+        await asyncio.sleep(self.rng.uniform(0, within))
 
     def begin_outage(self):
         self._calm_from = math.inf
@@ -131,6 +135,7 @@ class Load:
                 async with asyncio.timeout(STUCK):
                     await self._idle.wait()
                     await self._check(checker)
+                    await self._check_goes_quiet(self.clients[CLIENTS[0]])
                     await self._idle.wait()
             await self._check(checker)
 
@@ -140,6 +145,13 @@ class Load:
             await activity.check(checker)
         assert await checker.list_locks() == [], "a lock has leaked"
 
+    async def _check_goes_quiet(self, client):
+        for activity in self.activities:
+            await activity.clean_up(client)
+        if not client.locks.lease.is_idle:  # a lost lock is released only after its lease
+            await asyncio.sleep(RECOVERY)
+        assert client.locks.lease.is_idle, "a client that holds nothing still renews its lease"
+
     async def _run_process(self, name):
         """Open one client after the other. All but the last are closed in the middle of calls."""
         is_last = False
@@ -147,6 +159,7 @@ class Load:
             async with asyncio.TaskGroup() as tasks, AsyncExitStack() as stack:
                 connecting = self._connect(name, session_ttl=SESSION_TTL)
                 client = await stack.enter_async_context(connecting)
+                client.timeout = self._call_timeout
                 self.clients[name] = client
                 stack.callback(self.clients.pop, name)
                 workers = [

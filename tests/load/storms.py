@@ -15,7 +15,7 @@ from unittest.mock import patch
 from load.keys import EphemeralKeys, Transfers, Watches
 from load.locks import Contention, OwnLock
 from load.queues import Jobs, OwnQueues, Pops
-from load.run import Load
+from load.run import PROMPT, Load
 from paxos.objects import _waits, locks
 from paxos.testing import AsyncLocalCluster, run_in_virtual_time
 from runtime.event_loop import other_tasks
@@ -42,12 +42,26 @@ async def cause_outage(local, load, rng):
         await local.start(*nodes)
 
 
+async def lose_replies(local, load, rng):
+    """Cut clients off in mid-call, repeatedly, so that calls time out but leases survive."""
+    for _ in range(10):
+        await load.until_busy(within=0.002)
+        for name in load.clients:
+            local.cut(name)
+        await asyncio.sleep(PROMPT * rng.uniform(1, 2))
+        local.heal()
+        await asyncio.sleep(0.05)
+
+
 async def disturb(local, load, rng):
     outages = rng.choice([0, 1, 3])
     await asyncio.sleep(rng.uniform(0.5, 2) if outages else 6)
     for _ in range(outages):
         await load.until_busy()
         load.begin_outage()
+        if rng.random() < 0.5:
+            await lose_replies(local, load, rng)
+            await load.until_busy()
         await cause_outage(local, load, rng)
         await asyncio.sleep(rng.choice([0.005, 0.5, 2]) * rng.random())
     return outages
