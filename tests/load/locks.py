@@ -110,6 +110,9 @@ class OwnLock(Activity):
         else:
             await self.check_fenced_off(client, held)
 
+    async def clean_up(self, client):
+        await client.dict[str, int]("fenced keys").delete()
+
     async def check_released(self, client):
         while self.left and self.left[0][2] < now() - PROMPT:
             name, started, _ = self.left.pop(0)
