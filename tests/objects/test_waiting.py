@@ -170,7 +170,8 @@ async def test_idle_waiters_for_different_objects_share_a_few_long_polls(kind, m
         await asyncio.sleep(3)
         with patch.object(local.client, "_execute", wraps=local.client._execute) as execute:
             await asyncio.sleep(3)
-        assert execute.call_count <= 5
+        polls = watch.MAX_POLLS + _waits.MAX_OWN_POLLS
+        assert execute.call_count <= 2 * polls  # each lasts for over two seconds
         await satisfy(local, "99")
         await asyncio.wait_for(waiters[99], 0.1)
     await asyncio.gather(*waiters, return_exceptions=True)
@@ -192,6 +193,19 @@ async def test_a_merged_poll_reports_each_leader_of_an_election(monkeypatch):
 
 def test_the_size_of_a_merged_poll_is_counted_in_bytes():
     assert watch._size_of(Watched("注文" * 50, "", 0)) > 300
+
+
+@pytest.mark.parametrize("kind", ["key", "receive", "watch", "election"])
+@in_virtual_time
+async def test_a_burst_of_waiters_starts_over_several_steps_of_the_event_loop(kind, monkeypatch):
+    monkeypatch.setattr(_waits, "MAX_STARTS", 2)
+    monkeypatch.setattr(_waits, "MAX_OWN_POLLS", 0)
+    wait, satisfy = WAITS[kind]
+    async with one_node() as local:
+        waiters = [asyncio.create_task(wait(local, name, timeout=1)) for name in "abcde"]
+        await asyncio.sleep(0)
+        assert len(local.client._answers) == 2
+        await asyncio.gather(*waiters, *[satisfy(local, name) for name in "abcde"])
 
 
 @pytest.mark.parametrize("is_granted", [False, True])

@@ -36,6 +36,9 @@ MAX_READS: Final = 128
 MAX_RECEIVERS: Final = 64
 """How many calls of `receive` compete for the same queues, because one item wakes them all."""
 
+MAX_STARTS: Final = 512
+"""How many waiters start in one step of the event loop. A long step delays lease renewals."""
+
 NO_OBJECT: Final = "\0no object"
 """A page of a missing object is the cheapest way to learn the number of the latest change."""
 
@@ -86,6 +89,7 @@ class Waits:
         self._lock_poller = ChangePoller(self._changed_locks)
         self._queries = QueryPolls()
         self._feeds: dict[tuple[str, str], _Feed] = {}
+        self._starts = Turns(MAX_STARTS)
         self._reads = Turns(MAX_READS)
         self._receivers = WeakValueDictionary[Hashable, Turns]()
 
@@ -98,6 +102,11 @@ class Waits:
         await self._poller.close()
         await self._lock_poller.close()
         await self._queries.close(MisuseError(CLOSED))
+
+    async def pace(self) -> None:
+        """Spread a burst of callers over several steps of the event loop."""
+        await self._starts.acquire()
+        asyncio.get_running_loop().call_soon(self._starts.release)
 
     def receivers_of(self, queues: Hashable) -> Turns:
         """Return the semaphore at which the receivers of these queues take turns."""

@@ -485,6 +485,7 @@ class Dict(SharedObject, Generic[K, V]):
         seen = dict(seen)  # another task may change it meanwhile
         seconds = check_seconds(timeout, is_strict=True)
         waits = self._cluster.waits
+        await waits.pace()
         try:
             async with waiting_for_change(seconds):
                 return await self._next_differences(seen, may_wait=seconds != 0)

@@ -292,6 +292,8 @@ class Receiver(Generic[V]):
 
     async def receive_many(self, limit: int) -> list[ReceivedJob[V]]:
         """Return at least one job."""
+        await self._cluster.waits.pace()
+        self._deadline = max(self._deadline, now())  # a busy event loop is not an outage
         queues = tuple((queue.name, queue.kind) for queue in self._consumers)
         turns = self._cluster.waits.receivers_of(queues)
         has_turn = await self._wait_for_turn(turns)

@@ -96,6 +96,7 @@ class Election(_NamedLock):
         return timed(self._leaders(timeout), timeout)
 
     async def _leaders(self, timeout: Timeout) -> AsyncGenerator[str | None]:
+        await self._cluster.waits.pace()
         call = Objects.first_in_line.call(self._name)
         leader: Claim | None = Claim(0, 0, "", 0)  # differs from every real result
         poll = partial(self._cluster.poll_first_in_line, self._name)
