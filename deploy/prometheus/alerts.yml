@@ -109,6 +109,20 @@ groups:
         annotations:
           summary: "only {{ $value | humanizePercentage }} of the disk space on {{ $labels.instance }} is free"
 
+      - alert: PaxosObjectsNearlyFull
+        expr: paxos_objects_bytes / (paxos_objects_limit_bytes > 0) >= 0.8
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "the objects on {{ $labels.instance }} take {{ $value | humanizePercentage }} of their memory limit"
+
+      - alert: PaxosMemoryNearlyFull
+        expr: paxos_memory_used_bytes / (paxos_memory_limit_bytes > 0) >= 0.8
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its memory"
+
       - alert: PaxosCertificateEnds
         expr: paxos_certificate_end_timestamp_seconds - time() < 14 * 86400
         labels: {severity: warning}

@@ -97,10 +97,13 @@ def test_alerts_are_raised_for_a_node_in_trouble(promtool: str, tmp_path: Path) 
         {"series": 'up{job="shop", instance="B"}', "values": "1 0x20"},
         {"series": 'paxos_members{job="shop", instance="B"}', "values": "3 _x20"},
     ]
+    for used, limit in ("objects", "objects_limit"), ("memory_used", "memory_limit"):
+        series.append({"series": f'paxos_{used}_bytes{{job="shop"}}', "values": "80x20"})
+        series.append({"series": f'paxos_{limit}_bytes{{job="shop"}}', "values": "100x20"})
     expected = [
         {"expr": f'count(ALERTS{{alertname="{name}", alertstate="firing"}})', "eval_time": "20m"}
         | {"exp_samples": [{"labels": "{}", "value": 1}]}
-        for name in (*SERIES, "PaxosNodeDown")
+        for name in (*SERIES, "PaxosNodeDown", "PaxosObjectsNearlyFull", "PaxosMemoryNearlyFull")
     ]
     test = {"interval": "1m", "input_series": series + down, "promql_expr_test": expected}
     whole = {"rule_files": [str(DIRECTORY / "alerts.yml")], "tests": [test]}

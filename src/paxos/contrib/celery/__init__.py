@@ -25,6 +25,7 @@ except ModuleNotFoundError as error:
 
 from paxos.contrib.celery._backend import PaxosBackend
 from paxos.contrib.celery._broker import PaxosTransport
+from paxos.contrib.celery._client import use_reserve
 from paxos.contrib.celery._options import checked_url
 from paxos.contrib.celery._store import Binding as Binding
 from paxos.contrib.celery._tasks import prepare_child, track_completion
@@ -44,6 +45,8 @@ def _url_for_report(url: Any, mask: str = "**") -> Any:
 
 TRANSPORT_ALIASES["paxos"] = f"{__name__}:PaxosTransport"
 BACKEND_ALIASES["paxos"] = f"{__name__}:PaxosBackend"
+signals.worker_init.connect(use_reserve)
+signals.worker_process_init.connect(use_reserve)
 signals.worker_init.connect(prepare_worker)
 signals.worker_process_init.connect(prepare_child)
 signals.task_received.connect(note_late_acknowledgment)

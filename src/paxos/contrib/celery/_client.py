@@ -39,6 +39,7 @@ log = logging.getLogger("paxos.contrib.celery")
 
 _clients: WeakValueDictionary[Hashable, SharedClient] = WeakValueDictionary()
 _locks: dict[int, threading.RLock] = {}
+_is_worker = threading.Event()
 
 
 def _lock() -> threading.RLock:
@@ -60,8 +61,18 @@ def acquire_client(user: object, url: str, options: Options) -> SharedClient:
             cluster = given or blocking.connect(url, **timeouts)
             client = SharedClient(cluster, is_owner=given is None)
             _clients[key] = client
+            if _is_worker.is_set():
+                cluster.use_reserve()
         client.users.add(user)
         return client
+
+
+def use_reserve(**_: Any) -> None:
+    """Let this process, which is a worker, store results and send tasks in a full cluster."""
+    with _lock():
+        _is_worker.set()
+        for client in _clients.values():
+            client.cluster.use_reserve()
 
 
 class SharedClient:

@@ -25,7 +25,7 @@ from paxos.engine.rpc import Declined, NotLeader, Overloaded, Unclear
 from paxos.engine.stats import Durations
 from paxos.runtime._driver.disk_thread import off_the_loop
 from paxos.runtime._embedding import Embedding
-from paxos.runtime._node_metrics import MonitoredServer
+from paxos.runtime._node_metrics import MonitoredServer, memory_of
 from paxos.runtime._queue_lengths import QueueLengths
 from paxos.runtime.tls import first_expiry
 from paxos.state_machine._typed.versions import version_text
@@ -83,6 +83,7 @@ class Metrics(Collector):
         yield from self._queue_lengths()
         yield from self._durations()
         yield from self._resources()
+        yield from self._memory()
         yield from self._server.application_metrics()
 
     def _leadership(self) -> Iterator[Metric]:
@@ -184,6 +185,25 @@ class Metrics(Collector):
             "Time until a member answers a heartbeat.",
             stats.heartbeats,
         )
+
+    def _memory(self) -> Iterator[Metric]:
+        memory = memory_of(self._server)
+        yield _gauge("paxos_memory_used_bytes", "Memory of the process.", memory.used_bytes)
+        yield _gauge(
+            "paxos_memory_limit_bytes", "Memory that the process may use.", memory.limit_bytes
+        )
+        yield _gauge("paxos_objects_bytes", "Estimated memory of objects.", memory.objects_bytes)
+        yield _gauge(
+            "paxos_objects_limit_bytes",
+            "Memory that objects may take. 0 if there is no limit.",
+            memory.objects_limit_bytes,
+        )
+        largest = GaugeMetricFamily(
+            "paxos_largest_object_bytes", "Estimated memory of a large object.", labels=("object",)
+        )
+        for name, size in memory.largest_objects.items():
+            largest.add_metric((name,), size)
+        yield largest
 
     def _resources(self) -> Iterator[Metric]:
         server = self._server

@@ -1,0 +1,34 @@
+"""In a full cluster, a sender gets an error, and a worker keeps writing."""
+
+import threading
+
+import pytest
+from celery import Celery
+
+from paxos.blocking import ClusterFullError
+from paxos.contrib.celery import _client
+from paxos.runtime._data_dir import recover
+from paxos.runtime._process_memory import MemoryLimit
+from paxos.testing import LocalCluster
+
+
+def test_only_a_worker_may_write_to_a_full_cluster(monkeypatch):
+    monkeypatch.setattr(recover, "memory_limit", lambda: MemoryLimit(2 << 20))
+    monkeypatch.setattr(_client, "_is_worker", threading.Event())
+    with (
+        LocalCluster(nodes="A") as cluster,
+        Celery(broker="paxos://", backend="paxos://", set_as_current=False) as app,
+    ):
+        app.conf.broker_transport_options = {"cluster": cluster}
+        app.conf.result_backend_transport_options = {"cluster": cluster}
+
+        def fill():
+            for _ in range(100):
+                app.send_task("task", ["x" * 10_000])
+
+        with pytest.raises(ClusterFullError):
+            fill()
+        _client.use_reserve()
+        follow_up = app.send_task("follow-up")
+        app.backend.mark_as_done(follow_up.id, 42)
+        assert follow_up.get() == 42
