@@ -551,7 +551,8 @@ def test_the_web_site_runs_python_in_the_browser(browser: Browser, tmp_path: Pat
         early.goto(f"http://127.0.0.1:{site.server_address[1]}/#lesson-3")
         expect(early.locator(".task")).to_have_text(LESSONS[2].task)
         early.close()
-        page.locator("html[data-python=runs]").wait_for(timeout=10 * TIMEOUT)
+        page.locator("html:not([data-python=starts])").wait_for(timeout=10 * TIMEOUT)
+        assert page.locator("html").get_attribute("data-python") == "runs"
         page.get_by_role("button", name="Crash C").click()
         headline(page, "C has crashed.")
         page.evaluate("location.hash = 'without-adopts-a-vote'")

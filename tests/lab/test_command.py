@@ -13,6 +13,7 @@ import pytest
 from lab.reader import Reader
 from lab.test_own_code import MINE
 from paxos.cli import main
+from paxos.lab.site import EXCLUDED
 
 
 @pytest.mark.long
@@ -28,6 +29,12 @@ def test_the_command_serves_until_it_is_interrupted(tmp_path: Path) -> None:
         process.send_signal(signal.SIGINT)
         assert process.wait(60) == 0
     assert "/#0." in address
+
+
+def test_the_lab_imports_no_package_that_the_static_site_omits() -> None:
+    omitted = dict.fromkeys(f"paxos.{name}" for name in EXCLUDED)
+    program = f"import sys; sys.modules.update({omitted}); import paxos.lab.play"
+    assert subprocess.run([sys.executable, "-c", program], check=False).returncode == 0
 
 
 def test_an_exercise_opens_at_its_step(monkeypatch: pytest.MonkeyPatch) -> None:

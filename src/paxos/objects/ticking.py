@@ -21,7 +21,6 @@ from paxos.heartbeat import NEVER
 from paxos.objects._machine.local_clock import LocalClock
 from paxos.objects._machine.state import BOUNDED, PRECISE, Wait
 from paxos.objects._machine.timers import LEASE, LONGEST_TICK, RESOLUTION, waited_for
-from paxos.objects._queue_metrics import longest_queues
 from paxos.objects.combined import MARK, MachineWithObjects
 from paxos.objects.machine import Objects
 from paxos.state_machine._typed.versions import version_of
@@ -237,6 +236,9 @@ class _Clock(LocalClock):
         self._sampled_at = -NEVER
         self._is_stopped = False
         self._machine.objects.local_clock = self
+        # It imports the runtime, which the lab's static site omits.
+        from paxos.objects._queue_metrics import longest_queues  # noqa: PLC0415 - see above
+
         server._count_queues = lambda: longest_queues(lambda: self._machine.objects)  # pyright: ignore[reportPrivateUsage] - not for applications
         self._poll_in(TICK / 2)
 
