@@ -4,7 +4,7 @@
 
 The load is paced, and the amount of data is constant. The exit status is 1 if the peak of memory,
 descriptors or disk use in the last third of the run exceeds that of the middle third by over 10%.
-A short run fails, because the log has not been trimmed yet.
+A short run proves nothing, because the log has not been trimmed yet.
 """
 
 import argparse
@@ -22,7 +22,8 @@ KEYS = 500
 ROUNDS_PER_CLIENT = 10
 MAX_GROWTH = 1.1
 SAMPLES = 180
-VALUE = bytes(4000)
+VALUE = bytes(20_000)
+"""Large enough that the log is trimmed several times in each third of the run."""
 
 
 async def one_round(cluster: objects.ObjectCluster, number: int) -> None:
