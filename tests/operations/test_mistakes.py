@@ -129,6 +129,25 @@ def test_the_namesake_of_a_connected_member_does_not_silence_an_initialized_node
     run_procedure(procedure)
 
 
+def test_a_namesake_stops_silencing_a_node_once_the_log_records_the_real_member():
+    async def procedure(operator):
+        site = operator.site
+        await found(operator, "bootstrap", A=1, B=2)
+        a, b, c = map(site.new_node, "ABC", (1, 4, 5))
+        await operator.create([a, b, c], "init")
+        site.kill(a)
+        await site.until(lambda: c.server and c.server.status().members[1][1], "B is recorded")
+        site.kill(b)
+        site.network.cuts.add(frozenset("AC"))
+        operator.start(a, a.settings)
+        await site.until(lambda: a.server and a.server._dispute(), "the other B dials A")
+        site.network.heal(site.network.cuts)
+        await site.until(lambda: "B" in dict(a.server.node.log.slots.blank.incarnations), "A knows")
+        assert not a.server._dispute()
+
+    run_procedure(procedure)
+
+
 def test_a_foreign_node_that_is_no_member_does_not_silence_a_single_node():
     async def procedure(operator):
         theirs = await found(operator, "bootstrap", A=1)

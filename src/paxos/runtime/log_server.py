@@ -558,7 +558,7 @@ class LogServer(Embedding[M_co]):
             return self._joining.why_misplaced
         now = self.world.now()
         reason = self._disputes.reason(self._is_admitted, now)
-        return reason or foreign_disputes.reason(self._is_witness, now)
+        return reason or foreign_disputes.reason(self._is_unmet, now)
 
     @property
     def _is_newcomer(self) -> bool:
@@ -571,6 +571,11 @@ class LogServer(Embedding[M_co]):
         voters = self.node.log.voters
         is_alone = len(voters) == 1 and not self.node.log.configurations.start
         return is_alone or node_id in voters
+
+    def _is_unmet(self, node_id: str) -> bool:
+        """Whether the peer is a witness, and the log knows no data directory with its ID."""
+        known = dict(self.node.log.slots.blank.incarnations)
+        return self._is_witness(node_id) and node_id not in known
 
     def _is_admitted(self, node_id: str) -> bool:
         """Whether the peer is a witness, and has connected with the expected incarnation."""
