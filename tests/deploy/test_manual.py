@@ -55,7 +55,7 @@ ACCESS, CERTS = section("Set up a new cluster")
 CREATE_TOKEN, USE_TOKEN = section("Give a client a token")
 (REVOKE,) = section("Revoke a token")
 (REPLACE_CA,) = section("Replace the tokens' CA")
-(CHECK_ACCESS,) = section("Close a running cluster")
+(CHECK_ACCESS,) = section("Enable access control on a running cluster")
 
 
 def test_every_section_with_commands_is_tested():

@@ -8,7 +8,7 @@ from typing import get_args
 
 import pytest
 
-from docs.pages import PAGES, ROOT
+from docs.pages import ROOT
 from docs.test_public_api import PINNED
 
 OPAQUE = {
@@ -81,7 +81,8 @@ def test_signatures_need_only_public_classes(package):
 
 
 def test_the_guides_name_only_public_classes():
-    guides = [page for page in PAGES if page.parent.name == "docs" and page.name != "upgrading.md"]
+    not_guides = {"decisions.md", "upgrading.md"}
+    guides = [page for page in ROOT.glob("docs/*.md") if page.name not in not_guides]
     text = "".join(page.read_text() for page in guides)
     without_source_links = re.sub(r"\[`[\w.]+`\]\(\.\./src/", "", text)  # to read, not to import
     named = re.findall(r"`(\w+)[`(.]", without_source_links)
