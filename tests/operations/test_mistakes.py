@@ -124,7 +124,7 @@ def test_the_namesake_of_a_connected_member_does_not_silence_an_initialized_node
         for node in (b, c):
             operator.start(node, node.settings)
         await operator.site.until(lambda: a.server and a.server.cluster_id, "A has an entry")
-        assert "second cluster" not in a.server.not_ready_reason()
+        assert not a.server._dispute()
 
     run_procedure(procedure)
 
