@@ -136,6 +136,13 @@ def test_a_foreign_node_is_told_both_ids_and_never_that_it_is_stale():
     assert "B at b:1 belongs to cluster ID of theirs, and A to cluster ID of ours" in reason
 
 
+def test_a_refusal_despite_equal_ids_says_what_differs():
+    own = node("member", "A", "ours", has_chosen_id=False)
+    peer = node("member", "B", "theirs", has_chosen_id=False)
+    facts = facts_of(Relation.FOREIGN)._replace(pair=Pair(own, peer))
+    assert "no member in common" in rule_for(facts).reason(facts)
+
+
 def survey_with(*answers):
     survey = Survey("ABC", initial="AB")
     for node_id, cluster in answers:

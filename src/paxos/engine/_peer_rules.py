@@ -214,6 +214,8 @@ def _other_cluster(facts: Facts) -> str:
         "address, or stop the misplaced node. To move a node, remove it from its cluster, and let "
         "it join with an empty data directory"
     )
+    if not facts.pair.has_other_id():
+        reason += ". They count as two clusters because they have no member in common"
     if own.knows_another(peer):  # releases before 0.7.0 act on this ending
         return f"{reason}. If there should be only one cluster, {lost_disk(peer.node_id)}"
     return reason
