@@ -159,6 +159,10 @@ class Site:
         self._snapshot_entries = rng.choice([10, 25, 10_000])
         self._violations = []
 
+    def unix_time(self):
+        """Return a plausible date. A cluster that is restored in 1970 gets no random ID."""
+        return 1_800_000_000 + self.now()
+
     def new_path(self):
         return next(self._paths)
 

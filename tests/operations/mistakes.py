@@ -36,7 +36,6 @@ CLUSTER_NAME = "site"
 NAMES = "ABCDE"
 PORTS = range(1, 10)
 MAX_MEMBERS = 4
-UNIX_TIME = 1_800_000_000
 ENDED_EARLY = "ended as ambiguous"
 
 ORIGINS = {"bootstrap": 5, "init": 2, "restore": 2, "old": 1}
@@ -299,7 +298,7 @@ class CarelessOperator:
         if self._backup is None:
             self._backup = await self._back_up_other_name()
         file, keys = self._backup
-        restore(file, self.settings(cluster), node.name, node.path, clock=lambda: UNIX_TIME)
+        restore(file, self.settings(cluster), node.name, node.path, clock=self.site.unix_time)
         cluster.submitted |= keys
         cluster.acknowledged |= keys
 

@@ -361,7 +361,7 @@ class Operator:
         self.cluster_name += "-2"
         self.members = self._new_members()
         for node in self.members:
-            restore(file, self.settings(), node.name, node.path, clock=self.site.now)
+            restore(file, self.settings(), node.name, node.path, clock=self.site.unix_time)
             if len(self.members) > 1 and self.rng.random() < 0.5:
                 self.start(node, self.site.settings(self.cluster_name, [node]))
                 await self.expect_refusal(node, remedy="Start it with the cluster file")
