@@ -210,8 +210,8 @@ async def ticking(server: LogServer) -> AsyncGenerator[Ticker]:
     Raises:
         MisuseError: The node has no objects.
     """
-    machine = server.replica.machine
-    if not isinstance(machine, MachineWithObjects):
+    # A variable would keep this state in memory after a snapshot has replaced it.
+    if not isinstance(server.replica.machine, MachineWithObjects):
         raise MisuseError("this node has no objects: pass `with_objects(...)` to `serve_log`")
     ticker = Ticker()
     clock = _Clock(server, ticker)
