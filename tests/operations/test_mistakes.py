@@ -2,6 +2,7 @@
 
 import asyncio
 from collections import Counter
+from dataclasses import replace
 
 import pytest
 
@@ -64,7 +65,7 @@ def is_found(mutant, run, violation):
 def test_clusters_mix_if_a_relation_rule_accepts_instead(name):
     class Trusting(ClusterGuard):
         rules = tuple(
-            rule._replace(relation=Relation.SAME) if rule.name == name else rule
+            replace(rule, relation=Relation.SAME) if rule.name == name else rule
             for rule in RELATION_RULES
         )
 

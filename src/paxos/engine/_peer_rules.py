@@ -22,6 +22,7 @@ Before that, the `Authenticator` checks what applies to clients too: the name an
 """
 
 from collections.abc import Callable, Iterable
+from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Final, NamedTuple
 
@@ -103,7 +104,8 @@ def _fits(initial: Affiliation, other: Affiliation) -> bool:
     return is_expected and (initial.expects(other) or is_joiner(other.incarnation))
 
 
-class RelationRule(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class RelationRule:
     """A row of `RELATION_RULES`."""
 
     name: str
@@ -240,7 +242,8 @@ def _other_directory(facts: Facts) -> str:
     )
 
 
-class PeerRule(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class PeerRule:
     """A row of `PEER_RULES`."""
 
     name: str
