@@ -4,11 +4,13 @@ import gc
 import subprocess
 import sys
 import tracemalloc
+import weakref
 
 import pytest
 
 from paxos import Quorums
 from paxos.engine._quota import quota_for
+from paxos.objects import join
 from paxos.objects.machine import Objects
 from paxos.runtime import Address, Cluster, read_membership, serve_log
 from paxos.runtime._memory_monitor import advising_on_memory
@@ -95,3 +97,18 @@ async def test_inspecting_a_log_does_not_hold_its_chosen_entries(tmp_path):
     finally:
         tracemalloc.stop()
     assert peak < 5 * MIB
+
+
+@in_event_loop
+async def test_a_running_node_frees_the_state_that_a_snapshot_replaces(tmp_path):
+    settings = Cluster(
+        "shop", {"A": Address("127.0.0.1", 7000)}, Quorums.majority("A"), is_log=True
+    )
+    async with join(settings, node="A", data_dir=tmp_path) as cluster:
+        await cluster.counter("hits").add(1)
+        replica = cluster.server.replica
+        old = weakref.ref(replica.machine.objects)
+        snapshot = replica.snapshot()
+        chunks = list(snapshot)
+        replica.restore(snapshot.description, chunks)
+        assert old() is None
