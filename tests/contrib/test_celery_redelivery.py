@@ -2,6 +2,8 @@
 
 import pytest
 from billiard.einfo import ExceptionInfo
+from celery.app.trace import trace_task
+from celery.backends.filesystem import FilesystemBackend
 from celery.exceptions import BackendStoreError, Ignore, OperationalError, Reject, Retry
 from celery.worker.request import Request
 from kombu import Queue
@@ -75,6 +77,20 @@ def test_a_finished_task_is_only_acknowledged(paxos_cluster, started, connect, c
 def test_an_unfinished_task_runs_again(paxos_cluster, started, connect, error):
     lose_lease(paxos_cluster)
     end(started, error)
+    assert get(connect("again"), QUEUE).headers["id"] == started.id
+
+
+@pytest.mark.filterwarnings("ignore:Exception raised outside body")
+def test_a_task_runs_again_if_another_backend_could_not_store_its_result(
+    paxos_cluster, app, started, connect, tmp_path
+):
+    results = tmp_path / "results"
+    results.mkdir()
+    started.task.backend = FilesystemBackend(results.as_uri(), app=app)
+    results.rmdir()
+    lose_lease(paxos_cluster)
+    outcome = trace_task(started.task, started.id, (), {}, started.request_dict, app=app)
+    started.on_success((True, outcome.retval, 0))
     assert get(connect("again"), QUEUE).headers["id"] == started.id
 
 

@@ -63,8 +63,8 @@ class _Completion:
         self._reject(logger, errors, requeue)
 
     def on_failure(self, exc_info: Any, *args: Any, **options: Any) -> Any:
-        self._has_failed_in_outage = _is_outage(exc_info)
         request = self._request()
+        self._has_failed_in_outage = _is_outage(exc_info, request.task.backend)
         return type(request).on_failure(request, exc_info, *args, **options)
 
     def _finish(self) -> None:
@@ -76,7 +76,9 @@ class _Completion:
         finished_messages.add(self._message)
 
 
-def _is_outage(exc_info: Any) -> bool:
+def _is_outage(exc_info: Any, backend: Any) -> bool:
+    if exc_info.internal and not isinstance(backend, PaxosBackend):
+        return True  # it was raised outside the task, and each backend has its own errors
     error = getattr(exc_info.exception, "exc", exc_info.exception)  # billiard may have wrapped it
     cause = type(error.reason) if isinstance(error, Reject) else exc_info.type
     # A task that holds the GIL would lose a lock of its own in every run.
@@ -88,9 +90,7 @@ def check_results_of(task: Any) -> None:
     if task in _checked_tasks:
         return
     _checked_tasks.add(task)
-    if trace.task_has_custom(
-        task, "__call__"
-    ):  # Celery then calls this, which may change the result
+    if trace.task_has_custom(task, "__call__"):  # it may change the result of `run`
         type(task).__call__ = _checking(task, type(task).__call__)
     elif not iscoroutinefunction(task.run):  # a pool that awaits tasks must still recognize it
         task.run = _checking(task, task.run)
