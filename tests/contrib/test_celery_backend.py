@@ -279,6 +279,15 @@ def test_a_failure_in_a_nested_chord_calls_each_errback_once(paxos_cluster, app,
     assert not leftovers(paxos_cluster)
 
 
+def test_a_nested_chord_calls_an_errback_that_is_given_by_name(app):
+    callback = app.signature("inner", link_error=["by_name"])
+    inner = chord([app.signature("failing")], callback, app=app)
+    chord([inner], app.signature("callback"), app=app).delay()
+    for request in take_requests(app):
+        app.backend.mark_as_failure(request.id, KeyError("tea"), request=request)
+    assert [request.task for request in take_requests(app)] == ["by_name"]
+
+
 def test_mget_serves_callers_that_expect_a_dict_or_a_list(app):
     backend = app.backend
     backend.mark_as_done("id", 7)

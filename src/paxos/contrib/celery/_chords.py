@@ -14,7 +14,7 @@ from hashlib import sha256
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from celery import states
-from celery.canvas import maybe_signature
+from celery.canvas import maybe_signature, signature
 from celery.exceptions import ChordError
 from celery.result import ResultSet
 from kombu.exceptions import EncodeError, OperationalError
@@ -292,6 +292,7 @@ def _send(callback: Any, results: list[Any]) -> None:
 
 
 def _digest(errback: Any) -> str:
+    errback = signature(errback)  # it may be only the name of a task
     call = errback["task"], list(errback["args"]), errback["kwargs"]
     return sha256(repr(call).encode()).hexdigest()
 
