@@ -21,9 +21,9 @@ from paxos.cli.key_values import KeyValues
 from paxos.engine.stats import Stats
 from paxos.log.entries import Commands
 from paxos.objects import Counter, Dict, Queue, Set
+from paxos.objects._values.serializers import Coder
 from paxos.objects.combined import with_objects
 from paxos.objects.machine import Objects
-from paxos.objects.serializers import Coder
 from paxos.proof.rules.table import RULES
 from paxos.state_machine import StateMachine, TypedStateMachine, command
 from paxos.state_machine.application import name_of

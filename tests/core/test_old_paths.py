@@ -33,7 +33,7 @@ def test_the_old_names_of_a_module_mean_the_current_objects(module):
         assert getattr(import_module(module), old) is current
 
 
-@pytest.mark.parametrize("module", ["paxos.runtime", "paxos.objects.locks"])
+@pytest.mark.parametrize("module", ["paxos.runtime", "paxos.objects._leases.locks"])
 def test_a_module_with_old_names_reports_an_unknown_name(module):
     with pytest.raises(AttributeError, match=f"'{module}' has no attribute 'nothing'"):
         resolve_name(f"{module}:nothing")

@@ -34,7 +34,7 @@ ROOMS = (
     "runtime/**/*.py",
     "engine/*.py",
     "state_machine/**/*.py",
-    "objects/*.py",
+    "objects/**/*.py",
     "cli/logs.py",
 )
 LOGGING = {"warning", "error", "critical", "_warn"}

@@ -8,7 +8,7 @@ from paxos.engine.client import PendingOperation, Priority, Problem
 from paxos.engine.long_poll import when_changed
 from paxos.engine.operations import INITIAL_WINDOW
 from paxos.engine.rpc import Answered, Ask, AskLogStatus, Overloaded, Submit, TimedSubmit
-from paxos.objects.lease_client import priority_of
+from paxos.objects._leases.lease_client import priority_of
 from paxos.objects.machine import Objects
 from paxos.state_machine.sessions import Outcome, Verdict, decode_request
 

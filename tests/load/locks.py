@@ -4,7 +4,8 @@ import asyncio
 from contextlib import AsyncExitStack, contextmanager, suppress
 
 from load.run import PROMPT, Activity, WorkError, may_time_out, now
-from paxos.objects import CommandError, LockLostError, OverloadedError, locks
+from paxos.objects import CommandError, LockLostError, OverloadedError
+from paxos.objects._leases import locks
 
 
 def is_held(held):

@@ -9,7 +9,8 @@ from typing import Annotated
 from msgspec import Meta
 
 from load.run import PROMPT, Activity, WorkError, may_time_out, now
-from paxos.objects import DecodeError, LockLostError, MisuseError, UnknownOutcomeError, locks
+from paxos.objects import DecodeError, LockLostError, MisuseError, UnknownOutcomeError
+from paxos.objects._leases import locks
 
 Readable = Annotated[int, Meta(ge=0)]
 """Workers cannot decode negative items."""

@@ -16,7 +16,8 @@ from load.keys import EphemeralKeys, Transfers, Watches
 from load.locks import Contention, OwnLock
 from load.queues import Jobs, OwnQueues, Pops
 from load.run import PROMPT, Load
-from paxos.objects import _waits, locks
+from paxos.objects._leases import locks
+from paxos.objects._waiting import waits as waits_module
 from paxos.testing import AsyncLocalCluster, run_in_virtual_time
 from runtime.event_loop import other_tasks
 from runtime.faulty_network import Faults, FaultyCluster
@@ -95,7 +96,7 @@ def run_seed(seed, *, on_messages=False):
     rng = random.Random(f"storm {seed}")
     # With low limits, a few tasks behave as thousands would, and a leaked claim shows.
     waits = {"MAX_OWN_POLLS": rng.choice([0, 64]), "MAX_RECEIVERS": rng.choice([1, 64])}
-    with patch.multiple(locks, MAX_LOCKS=4, MAX_JOBS=16), patch.multiple(_waits, **waits):
+    with patch.multiple(locks, MAX_LOCKS=4, MAX_JOBS=16), patch.multiple(waits_module, **waits):
         return run_in_virtual_time(storm(seed, rng, on_messages))
 
 

@@ -9,7 +9,7 @@ from heapq import heappop, heappush
 from itertools import count
 from typing import Any
 
-from paxos.objects.lease_client import MARGIN, LeaseClient, LockRequest, PendingCall
+from paxos.objects._leases.lease_client import MARGIN, LeaseClient, LockRequest, PendingCall
 from paxos.objects.machine import Objects
 from paxos.objects.ticking import Ticker
 

@@ -9,7 +9,8 @@ import pytest
 
 from objects.direct import DirectCluster, without_nodes
 from objects.local import until
-from paxos.objects import LockLostError, MisuseError, locks
+from paxos.objects import LockLostError, MisuseError
+from paxos.objects._leases import locks
 
 
 @pytest.mark.parametrize(("is_cleaning_up", "cancelled_at"), [(False, [0, 0.5]), (True, [0.5])])

@@ -7,10 +7,10 @@ from typing import Any
 import pytest
 
 from objects.test_timers import elapse
-from paxos.objects import ephemeral_keys
-from paxos.objects.ephemeral_keys import EphemeralKeys, KeyWrite
+from paxos.objects._leases import ephemeral_keys
+from paxos.objects._leases.ephemeral_keys import EphemeralKeys, KeyWrite
+from paxos.objects._leases.pending_call import RETRY_DELAY, PendingCall, Refusal
 from paxos.objects.machine import Objects
-from paxos.objects.orders import RETRY_DELAY, PendingCall, Refusal
 from paxos.state_machine import UnknownCommandError
 
 ALIVE = "alive", "dict"

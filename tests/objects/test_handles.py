@@ -18,8 +18,8 @@ from paxos.objects import (
     OverloadedError,
     QueueStats,
     UnavailableError,
-    locks,
 )
+from paxos.objects._leases import locks
 from paxos.objects.machine import Objects
 from paxos.testing import AsyncLocalCluster
 

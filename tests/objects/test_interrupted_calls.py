@@ -16,8 +16,8 @@ from objects.direct import DirectCluster, DirectLog, without_nodes
 from objects.local import in_virtual_time
 from objects.test_cancellation import MOMENTS, Run
 from paxos.objects import DecodeError, Queue, UnreachableError
+from paxos.objects._queues.queue_hints import MIN_READY_STREAK
 from paxos.objects.machine import Objects
-from paxos.objects.queue_hints import MIN_READY_STREAK
 
 KIND = "queue[int]"
 RETRIED = {"max_attempts": 2, "dead_letters": "dead"}

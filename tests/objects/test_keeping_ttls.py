@@ -171,7 +171,7 @@ def test_get_many_names_a_key_that_it_cannot_decode(paxos_cluster: LocalCluster)
 
 def test_version_3_rejects_a_whole_transaction_that_has_newer_writes() -> None:
     """So the client activates version 4, and sends it again."""
-    from paxos.objects.draft import TransactionBuffer
+    from paxos.objects._transactions.buffer import TransactionBuffer
 
     draft, objects = TransactionBuffer(), Objects()
     objects.active_version = 3

@@ -11,8 +11,8 @@ from msgspec.msgpack import decode
 from objects.contest import LENGTH, Contest
 from paxos.engine.operations import Priority
 from paxos.heartbeat import NEVER
-from paxos.objects.ephemeral_keys import KeyWrite
-from paxos.objects.lease_client import (
+from paxos.objects._leases.ephemeral_keys import KeyWrite
+from paxos.objects._leases.lease_client import (
     LONGEST_SILENCE,
     MAX_RELEASES,
     MAX_RENEWED,
@@ -21,9 +21,9 @@ from paxos.objects.lease_client import (
     PendingCall,
     priority_of,
 )
-from paxos.objects.lease_requests import ClaimState
+from paxos.objects._leases.lease_requests import ClaimState
+from paxos.objects._leases.pending_call import RETRY_DELAY, Refusal
 from paxos.objects.machine import Objects
-from paxos.objects.orders import RETRY_DELAY, Refusal
 from paxos.state_machine import CommandError
 
 

@@ -6,10 +6,10 @@ import random
 
 import pytest
 
-from paxos.objects.ephemeral_keys import KeyWrite
-from paxos.objects.lease_client import LeaseClient
+from paxos.objects._leases.ephemeral_keys import KeyWrite
+from paxos.objects._leases.lease_client import LeaseClient
+from paxos.objects._leases.pending_call import Refusal
 from paxos.objects.machine import Objects
-from paxos.objects.orders import Refusal
 from paxos.state_machine import UnknownCommandError
 
 

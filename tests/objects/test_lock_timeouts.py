@@ -8,7 +8,8 @@ import pytest
 
 from objects.direct import DirectCluster, without_nodes
 from objects.local import until
-from paxos.objects import LockLostError, OverloadedError, UnavailableError, locks
+from paxos.objects import LockLostError, OverloadedError, UnavailableError
+from paxos.objects._leases import locks
 
 
 @without_nodes

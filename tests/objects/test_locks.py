@@ -14,7 +14,8 @@ import pytest
 from objects.local import on_local_nodes, programs, until
 from paxos import MisuseError
 from paxos.cli.demo.processes import NodeProcess
-from paxos.objects import Changed, LockLostError, ObjectCluster, Queue, connect, locks
+from paxos.objects import Changed, LockLostError, ObjectCluster, Queue, connect
+from paxos.objects._leases import locks
 from paxos.runtime import write_cluster_file
 from paxos.state_machine import CommandError
 from paxos.testing import AsyncLocalCluster

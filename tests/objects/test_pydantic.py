@@ -29,8 +29,8 @@ from pydantic import (
 )
 
 from paxos.blocking import DecodeError, MisuseError
-from paxos.objects.serializers import Coder
-from paxos.objects.unknown_fields import UnknownFields
+from paxos.objects._values.serializers import Coder
+from paxos.objects._values.unknown_fields import UnknownFields
 from paxos.testing import AsyncLocalCluster, LocalCluster, run_in_virtual_time
 
 T = TypeVar("T")

@@ -14,7 +14,7 @@ import pytest
 from msgspec import Meta, Struct, defstruct, msgpack
 
 from paxos import MisuseError
-from paxos.objects.serializers import (
+from paxos.objects._values.serializers import (
     LONGEST_DELAY,
     Coder,
     check_integer,

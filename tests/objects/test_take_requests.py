@@ -9,9 +9,9 @@ from msgspec.msgpack import encode
 
 from objects.direct import DirectCluster, without_nodes
 from paxos.objects import Queue
+from paxos.objects._leases.lease_client import LONGEST_SILENCE
 from paxos.objects._machine.queues import MAX_BATCH_BYTES
-from paxos.objects.lease_client import LONGEST_SILENCE
-from paxos.objects.queue_hints import MIN_READY_STREAK
+from paxos.objects._queues.queue_hints import MIN_READY_STREAK
 
 
 async def take(queue: Queue[bytes]) -> bytes:

@@ -11,8 +11,8 @@ import pytest
 from objects.shared_node import record_commands
 from objects.test_dicts import NewAccount, OldAccount
 from paxos.blocking import CommandError, MisuseError, UnreachableError
-from paxos.objects import draft
-from paxos.objects.draft import MAX_OPERATIONS, TransactionBuffer
+from paxos.objects._transactions import buffer as buffer_module
+from paxos.objects._transactions.buffer import MAX_OPERATIONS, TransactionBuffer
 from paxos.objects.machine import Objects
 from paxos.testing import LocalCluster
 
@@ -31,7 +31,7 @@ def test_a_transaction_allows_exactly_the_maximum_number_of_operations() -> None
 def test_a_transaction_may_read_exactly_the_maximum_number_of_bytes(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(draft, "MAX_READ_BYTES", 10)
+    monkeypatch.setattr(buffer_module, "MAX_READ_BYTES", 10)
     buffer = TransactionBuffer()
     for key, value in {b"a": bytes(4), b"b": bytes(6), b"missing": None}.items():
         buffer.load("stock", "dict", key, value)

@@ -16,7 +16,7 @@ from objects.local import on_local_nodes, programs
 from paxos import MisuseError
 from paxos.objects import CommandError, Transaction, UnknownOutcomeError, UnreachableError
 from paxos.objects._machine.state import LARGEST
-from paxos.objects.draft import MAX_OPERATIONS
+from paxos.objects._transactions.buffer import MAX_OPERATIONS
 from paxos.objects.machine import Objects
 from paxos.testing import AsyncLocalCluster, LocalCluster, run_in_virtual_time
 

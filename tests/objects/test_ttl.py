@@ -11,8 +11,8 @@ import pytest
 
 from objects.local import on_local_nodes
 from paxos.objects import Changed, CommandError, MisuseError, ObjectInfo
+from paxos.objects._values.serializers import milliseconds
 from paxos.objects.machine import Objects
-from paxos.objects.serializers import milliseconds
 from paxos.testing import AsyncLocalCluster, LocalCluster
 
 DAY = 86_400

@@ -9,8 +9,8 @@ from msgspec import UNSET, UnsetType, defstruct, field
 
 from objects.test_changing_types import RECORDS, A, B, C, New, Old, rewritten, structs
 from paxos import MisuseError
-from paxos.objects.serializers import Coder
-from paxos.objects.unknown_fields import UnknownFields, differs_only_in_defaults
+from paxos.objects._values.serializers import Coder
+from paxos.objects._values.unknown_fields import UnknownFields, differs_only_in_defaults
 
 OLD, NEW = Coder(Old), Coder(New)
 

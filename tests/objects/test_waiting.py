@@ -15,12 +15,12 @@ from paxos.objects import (
     LockLostError,
     MisuseError,
     UnavailableError,
-    _query_polls,
-    _waits,
     connect,
     watch,
 )
-from paxos.objects._turns import Turns
+from paxos.objects._waiting import query_polls as query_polls_module
+from paxos.objects._waiting import waits as waits_module
+from paxos.objects._waiting.turns import Turns
 from paxos.objects.records import Watched
 from paxos.runtime._net import connection
 from paxos.state_machine import TypedStateMachine, command, query
@@ -95,10 +95,10 @@ def small_limits(monkeypatch):
     """Scale the limits of the node and of the client down alike."""
     for module, name in [
         (connection, "MAX_PIPELINED"),
-        (_query_polls, "MAX_IN_FLIGHT"),
-        (_waits, "MAX_OWN_POLLS"),
-        (_waits, "MAX_READS"),
-        (_waits, "MAX_RECEIVERS"),
+        (query_polls_module, "MAX_IN_FLIGHT"),
+        (waits_module, "MAX_OWN_POLLS"),
+        (waits_module, "MAX_READS"),
+        (waits_module, "MAX_RECEIVERS"),
     ]:
         monkeypatch.setattr(module, name, getattr(module, name) // 64)
     monkeypatch.setattr(watch, "MERGE_INTERVAL", watch.MERGE_INTERVAL * 64)
@@ -162,7 +162,7 @@ async def test_idle_waiters_delay_no_call_and_miss_no_change(kind):
 @pytest.mark.parametrize("kind", first_quick(["election", "receive", "dict", "watch"]))
 @in_virtual_time
 async def test_idle_waiters_for_different_objects_share_a_few_long_polls(kind, monkeypatch):
-    monkeypatch.setattr(_waits, "MAX_OWN_POLLS", 1)
+    monkeypatch.setattr(waits_module, "MAX_OWN_POLLS", 1)
     monkeypatch.setattr(long_poll, "TOPICS_PER_POLL", 1)
     wait, satisfy = WAITS[kind]
     async with one_node() as local:
@@ -170,7 +170,7 @@ async def test_idle_waiters_for_different_objects_share_a_few_long_polls(kind, m
         await asyncio.sleep(3)
         with patch.object(local.client, "_execute", wraps=local.client._execute) as execute:
             await asyncio.sleep(3)
-        polls = watch.MAX_POLLS + _waits.MAX_OWN_POLLS
+        polls = watch.MAX_POLLS + waits_module.MAX_OWN_POLLS
         assert execute.call_count <= 2 * polls  # each lasts for over two seconds
         await satisfy(local, "99")
         await asyncio.wait_for(waiters[99], 0.1)
@@ -179,7 +179,7 @@ async def test_idle_waiters_for_different_objects_share_a_few_long_polls(kind, m
 
 @in_virtual_time
 async def test_a_merged_poll_reports_each_leader_of_an_election(monkeypatch):
-    monkeypatch.setattr(_waits, "MAX_OWN_POLLS", 0)
+    monkeypatch.setattr(waits_module, "MAX_OWN_POLLS", 0)
     async with one_node() as local:
         leaders = local.election("shard").watch(timeout=0.3)
         held = await local.acquire("shard", note="first")
@@ -198,8 +198,8 @@ def test_the_size_of_a_merged_poll_is_counted_in_bytes():
 @pytest.mark.parametrize("kind", ["key", "receive", "watch", "election"])
 @in_virtual_time
 async def test_a_burst_of_waiters_starts_over_several_steps_of_the_event_loop(kind, monkeypatch):
-    monkeypatch.setattr(_waits, "MAX_STARTS", 2)
-    monkeypatch.setattr(_waits, "MAX_OWN_POLLS", 0)
+    monkeypatch.setattr(waits_module, "MAX_STARTS", 2)
+    monkeypatch.setattr(waits_module, "MAX_OWN_POLLS", 0)
     wait, satisfy = WAITS[kind]
     async with one_node() as local:
         waiters = [asyncio.create_task(wait(local, name, timeout=1)) for name in "abcde"]

@@ -6,8 +6,9 @@ from unittest.mock import patch
 
 import pytest
 
-from paxos.objects import _waits, connect
+from paxos.objects import connect
 from paxos.objects._fallbacks import FALLBACKS
+from paxos.objects._waiting import waits as waits_module
 from paxos.objects.machine import Objects
 from releases import RELEASES
 from runtime.event_loop import in_real_time
@@ -72,7 +73,7 @@ async def rewrite_key(cluster):
 
 async def watch_among_many(cluster):
     election = cluster.election("leader")
-    with patch.object(_waits, "MAX_OWN_POLLS", 0):
+    with patch.object(waits_module, "MAX_OWN_POLLS", 0):
         async with aclosing(election.watch(timeout=60)) as leaders:
             async with election.lead("me"):
                 assert await anext(leaders) == "me"

@@ -41,7 +41,7 @@ from paxos.log.proposer import LogProposer
 from paxos.log.reads import Leases, Reads
 from paxos.machine import Machine
 from paxos.node import Acceptor, Learner, Node, Proposer
-from paxos.objects.lease_client import LeaseClient
+from paxos.objects._leases.lease_client import LeaseClient
 from paxos.objects.machine import Objects
 from paxos.objects.ticking import Ticker
 from paxos.proof.rules.breakage import UNBROKEN, Breakage

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from msgspec import msgpack
 
-from paxos.objects.ephemeral_keys import KeyWrite
+from paxos.objects._leases.ephemeral_keys import KeyWrite
 from paxos.objects.machine import Objects
 from paxos.proof.sim.claims import Verdicts
 from paxos.proof.sim.log.activity import Activity

@@ -9,7 +9,7 @@ import pytest
 
 from paxos.cli import main
 from paxos.heartbeat import NEVER
-from paxos.objects.lease_requests import ClaimState
+from paxos.objects._leases.lease_requests import ClaimState
 from paxos.proof.histories.history import encode_history
 from paxos.proof.scenario.transcript import write
 from paxos.proof.sim.log.plan import LogSimOptions, draw_log_plan

@@ -7,8 +7,8 @@ from functools import partial
 from typing import Any, Final
 
 from paxos.heartbeat import NEVER
-from paxos.objects.holds import ITEM, JOB, Hold
-from paxos.objects.lease_requests import ClaimState, LockRequest
+from paxos.objects._leases.holds import ITEM, JOB, Hold
+from paxos.objects._leases.lease_requests import ClaimState, LockRequest
 from paxos.objects.records import Retry
 from paxos.objects.signals import observe_shutdown
 

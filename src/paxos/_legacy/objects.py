@@ -5,8 +5,8 @@ from typing import Any, TypeAlias
 
 from msgspec.msgpack import decode
 
-from paxos.objects.ephemeral_keys import Ephemeral, EphemeralKeys, KeyWrite
-from paxos.objects.lease_requests import ClaimState, LockRequest
+from paxos.objects._leases.ephemeral_keys import Ephemeral, EphemeralKeys, KeyWrite
+from paxos.objects._leases.lease_requests import ClaimState, LockRequest
 from paxos.state_machine.application import Call
 
 Put: TypeAlias = Callable[[int, list[int]], Call[bool | None]]

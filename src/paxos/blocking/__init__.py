@@ -48,9 +48,11 @@ from paxos.blocking.handles import (
 )
 from paxos.blocking.loop_thread import ClosedError
 from paxos.blocking.portal import ThreadBlock
-from paxos.objects import client, locks, named_locks
+from paxos.objects import client, named_locks
 from paxos.objects import cluster as async_cluster
-from paxos.objects.attempts import Attempt
+from paxos.objects._leases import locks
+from paxos.objects._transactions.driver import Attempt
+from paxos.objects._values.serializers import Timeout
 from paxos.objects.cached import cached_property
 from paxos.objects.combined import EmptyMachine
 from paxos.objects.containers import Changed
@@ -82,7 +84,6 @@ from paxos.objects.handles import OnLost
 from paxos.objects.job_list import JobInfo
 from paxos.objects.lock_handle import HeldLock
 from paxos.objects.records import Claim, Contender, LockInfo, ObjectInfo, QueueStats
-from paxos.objects.serializers import Timeout
 from paxos.runtime._driver.forks import expects_unsafe_forks
 from paxos.runtime._net.message_network import MessageNetwork
 from paxos.runtime.cluster_file import Cluster

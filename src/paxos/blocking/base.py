@@ -14,9 +14,9 @@ from typing import Any, Generic, Never, Self, TypeVar
 from paxos.blocking.loop_thread import CLOSED, ClosedError, LoopThread
 from paxos.blocking.portal import KeepAlive, Portal, ThreadBlock
 from paxos.errors import MisuseError
+from paxos.objects._leases.locks import check_on_lost
 from paxos.objects.cluster import Maker, ObjectCluster
 from paxos.objects.handles import OnLost
-from paxos.objects.locks import check_on_lost
 
 T = TypeVar("T")
 A = TypeVar("A")

@@ -23,16 +23,16 @@ from paxos.errors import MisuseError
 from paxos.objects import base as async_base
 from paxos.objects import cluster as async_cluster
 from paxos.objects import containers
+from paxos.objects._values.decoding import DecodeError, OnError, report
+from paxos.objects._values.serializers import Timeout
 from paxos.objects.cached import cached_property
 from paxos.objects.client import ObjectClient
 from paxos.objects.containers import Changed
 from paxos.objects.contexts import timed
-from paxos.objects.decoding import DecodeError, OnError, report
 from paxos.objects.job_list import JobInfo, JobState
 from paxos.objects.lock_handle import HeldLock
 from paxos.objects.queues import QueueOptions
 from paxos.objects.records import QueueStats
-from paxos.objects.serializers import Timeout
 
 K = TypeVar("K")
 V = TypeVar("V")

@@ -18,7 +18,7 @@ from typing import Any, Generic, TypeAlias, TypeVar
 from paxos.blocking.loop_thread import ClosedError
 from paxos.blocking.portal import Portal
 from paxos.objects import handles
-from paxos.objects.holds import CALLING_THREAD
+from paxos.objects._leases.holds import CALLING_THREAD
 from paxos.objects.lock_handle import HeldLock, LockLostError
 from paxos.objects.signals import CALLERS_ERROR
 

@@ -28,9 +28,9 @@ from typing import TYPE_CHECKING, Any, Final, Generic, Never, TypeVar
 from paxos.blocking.forks import reconnected
 from paxos.blocking.loop_thread import ClosedError, LoopThread
 from paxos.blocking.task_block import TaskBlock
+from paxos.objects._leases.holds import CALLING_THREAD
 from paxos.objects.cluster import ObjectCluster
 from paxos.objects.contexts import OpenBlocks
-from paxos.objects.holds import CALLING_THREAD
 from paxos.objects.lock_handle import LockLostError
 from paxos.objects.signals import CALLERS_ERROR
 from paxos.runtime._driver.forks import UWSGI_HOOKS, expects_unsafe_forks

@@ -23,10 +23,10 @@ from paxos.errors import MisuseError, PaxosError
 from paxos.objects import ObjectCluster, connect
 from paxos.objects._machine.keys import THERE, TRANSIENT
 from paxos.objects._machine.state import LARGEST, ONLY
+from paxos.objects._values.serializers import check_integer, milliseconds
 from paxos.objects.base import first_that_fit
 from paxos.objects.job_list import read_jobs
 from paxos.objects.machine import Objects
-from paxos.objects.serializers import check_integer, milliseconds
 from paxos.runtime._backup.format import sync_directory
 from paxos.runtime._private_files import for_owner_only
 from paxos.state_machine.application import Call

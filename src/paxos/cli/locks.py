@@ -16,9 +16,9 @@ from paxos.cli.output import FAILED, OK, Answer, Output, encode_json, write_line
 from paxos.cli.periods import AlreadyClaimedError, Period
 from paxos.cli.supervisor import Supervisor, caller_environment, fatal_signals
 from paxos.objects import HeldLock
+from paxos.objects._leases.locks import LEASE_DURATION
 from paxos.objects.cluster import ObjectCluster, connect
 from paxos.objects.errors import FaultError, LockLostError, UnavailableError
-from paxos.objects.locks import LEASE_DURATION
 from paxos.objects.records import Contender, LockInfo
 
 UNAVAILABLE = 69

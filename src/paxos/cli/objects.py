@@ -27,11 +27,11 @@ from paxos.cli.output import FAILED, OK, Answer, Output, encode_json, write_line
 from paxos.cli.values import parse_json, value_of
 from paxos.errors import MisuseError
 from paxos.objects import CommandError, Dict, ObjectCluster, OlderNodeError, connect
+from paxos.objects._values.serializers import Coder
 from paxos.objects.base import SharedObject
 from paxos.objects.client import ObjectClient
 from paxos.objects.job_list import cancel_call, move_items, read_claims, read_jobs
 from paxos.objects.machine import Objects
-from paxos.objects.serializers import Coder
 
 _SCALARS = str, int, float, bool, bytes
 _CONTAINERS = list, dict, tuple, set, frozenset

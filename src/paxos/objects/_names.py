@@ -1,6 +1,6 @@
 """Names as the cluster stores them. A program may pass an enum member or a UUID for a string."""
 
-from paxos.objects.serializers import check_text, coder_for
+from paxos.objects._values.serializers import check_text, coder_for
 
 
 def stored_text(what: str, text: str) -> str:

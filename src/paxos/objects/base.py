@@ -12,6 +12,7 @@ from paxos.errors import FaultError, MisuseError
 from paxos.objects._deadlines import no_change
 from paxos.objects._fallbacks import FALLBACKS
 from paxos.objects._names import Named, stored_text
+from paxos.objects._values.serializers import Coder, Timeout, check_seconds, coder_for
 from paxos.objects.cached import cached_property
 from paxos.objects.client import ObjectClient
 from paxos.objects.combined import MARK
@@ -21,7 +22,6 @@ from paxos.objects.lock_handle import HeldLock
 from paxos.objects.machine import Objects
 from paxos.objects.reader import RETRY_DELAY, Entries, ObjectReader, Step, batches
 from paxos.objects.records import Watched
-from paxos.objects.serializers import Coder, Timeout, check_seconds, coder_for
 from paxos.state_machine.application import Call
 
 R = TypeVar("R")

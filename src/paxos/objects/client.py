@@ -24,15 +24,15 @@ from paxos.objects._fallbacks import (
     OlderNodeError,
     OptionalCalls,
 )
+from paxos.objects._leases.ephemeral_keys import Overwrite, Place
+from paxos.objects._leases.lease_client import priority_of
+from paxos.objects._leases.locks import LEASE_DURATION, Locks
 from paxos.objects._names import stored_text
 from paxos.objects._reserve import submit_to_reserve
-from paxos.objects._waits import Waits
+from paxos.objects._waiting.waits import Waits
 from paxos.objects.combined import MARK, EmptyMachine
 from paxos.objects.contexts import timed
-from paxos.objects.ephemeral_keys import Overwrite, Place
-from paxos.objects.lease_client import priority_of
 from paxos.objects.lock_handle import HeldLock
-from paxos.objects.locks import LEASE_DURATION, Locks
 from paxos.objects.machine import Objects
 from paxos.objects.records import Claim, RawChange, Watched
 from paxos.objects.watch import ChangePoller

@@ -17,9 +17,11 @@ from paxos import runtime
 from paxos._legacy.names import compatible
 from paxos.errors import MisuseError
 from paxos.objects._fallbacks import UNSUPPORTED
+from paxos.objects._leases.locks import LEASE_DURATION
 from paxos.objects._machine.state import LARGEST
 from paxos.objects._names import stored_text
-from paxos.objects.attempts import Attempt
+from paxos.objects._transactions.driver import Attempt
+from paxos.objects._values.serializers import Timeout, check_seconds, milliseconds
 from paxos.objects.base import SharedObject
 from paxos.objects.cached import cached_property
 from paxos.objects.client import ObjectClient
@@ -28,12 +30,10 @@ from paxos.objects.containers import Counter, Dict, Queue, Set
 from paxos.objects.contexts import block
 from paxos.objects.handles import AcquiredLock, OnLost, ReceivedJob
 from paxos.objects.lock_handle import HeldLock
-from paxos.objects.locks import LEASE_DURATION
 from paxos.objects.machine import Objects
 from paxos.objects.named_locks import Election, ReadWriteLock
 from paxos.objects.queues import QueueOptions, receive_from, receive_many_from
 from paxos.objects.records import Claim, Contender, LockInfo, ObjectInfo, semaphore_of
-from paxos.objects.serializers import Timeout, check_seconds, milliseconds
 from paxos.objects.signals import cancel_on_sigterm
 from paxos.objects.ticking import Ticker, ticking
 from paxos.objects.watch import ChangePoller

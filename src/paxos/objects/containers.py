@@ -13,23 +13,30 @@ from paxos._legacy.names import compatible
 from paxos.errors import MisuseError
 from paxos.objects._deadlines import no_change, one_deadline, waiting_for_change
 from paxos.objects._fallbacks import OlderNodeError
+from paxos.objects._leases.ephemeral_keys import KeyWrite
 from paxos.objects._machine.state import digest_of, fingerprint
-from paxos.objects._waits import Subject
-from paxos.objects.attempts import unknown_fields_of
+from paxos.objects._transactions.driver import unknown_fields_of
+from paxos.objects._values.decoding import (
+    DecodeError,
+    OnError,
+    decode_key,
+    decode_value,
+    readable,
+    report,
+)
+from paxos.objects._values.equality import are_equal
+from paxos.objects._values.serializers import Coder, Timeout, check_integer, check_seconds
+from paxos.objects._values.unknown_fields import UnknownFields, differs_only_in_defaults
+from paxos.objects._waiting.waits import Subject
 from paxos.objects.base import SharedObject, paced
 from paxos.objects.cached import cached_property
 from paxos.objects.changed import Changed
 from paxos.objects.counters import Counter
-from paxos.objects.decoding import DecodeError, OnError, decode_key, decode_value, readable, report
-from paxos.objects.ephemeral_keys import KeyWrite
-from paxos.objects.equality import are_equal
 from paxos.objects.lifetimes import PERMANENT, Lifetime, lifetime_of
 from paxos.objects.lock_handle import HeldLock
 from paxos.objects.machine import Objects
 from paxos.objects.queues import Queue
-from paxos.objects.serializers import Coder, Timeout, check_integer, check_seconds
 from paxos.objects.sets import Set
-from paxos.objects.unknown_fields import UnknownFields, differs_only_in_defaults
 from paxos.runtime.errors import UnreachableError
 from paxos.state_machine.application import Call, UnknownCommandError
 

@@ -7,11 +7,11 @@ from datetime import timedelta
 from typing import ClassVar
 
 from paxos.objects._machine.state import ONLY
+from paxos.objects._values.serializers import Coder, Timeout
 from paxos.objects.base import SharedObject
 from paxos.objects.lifetimes import lifetime_of
 from paxos.objects.lock_handle import HeldLock
 from paxos.objects.machine import Objects
-from paxos.objects.serializers import Coder, Timeout
 
 
 class Counter(SharedObject):

@@ -2,7 +2,7 @@
 
 from paxos.errors import FaultError, MisuseError, PaxosError
 from paxos.objects._fallbacks import OlderNodeError
-from paxos.objects.decoding import DecodeError
+from paxos.objects._values.decoding import DecodeError
 from paxos.objects.lock_handle import LockLostError, UnavailableError
 from paxos.runtime._data_dir.errors import StorageError
 from paxos.runtime.errors import (

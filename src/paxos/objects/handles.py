@@ -8,9 +8,9 @@ from datetime import timedelta
 from typing import Generic, TypeAlias, TypeVar
 
 from paxos.errors import MisuseError
-from paxos.objects.holds import Hold, Holds
+from paxos.objects._leases.holds import Hold, Holds
+from paxos.objects._values.serializers import milliseconds
 from paxos.objects.lock_handle import HeldLock
-from paxos.objects.serializers import milliseconds
 
 V_co = TypeVar("V_co", covariant=True)
 

@@ -3,7 +3,7 @@
 from typing import Final, NamedTuple
 
 from paxos.errors import MisuseError
-from paxos.objects.serializers import milliseconds
+from paxos.objects._values.serializers import milliseconds
 
 
 class Lifetime(NamedTuple):

@@ -9,12 +9,12 @@ from typing import TYPE_CHECKING
 
 from paxos._legacy.names import compatible
 from paxos.objects._names import Named
+from paxos.objects._values.serializers import Timeout, check_seconds
 from paxos.objects.contexts import timed
 from paxos.objects.handles import OnLost
 from paxos.objects.lock_handle import HeldLock
 from paxos.objects.machine import Objects
 from paxos.objects.records import READ, WRITE, Claim
-from paxos.objects.serializers import Timeout, check_seconds
 from paxos.runtime.log_client import answers
 
 if TYPE_CHECKING:

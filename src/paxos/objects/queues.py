@@ -13,20 +13,20 @@ from paxos.errors import MisuseError
 from paxos.objects._deadlines import one_deadline
 from paxos.objects._machine.state import LARGEST
 from paxos.objects._names import stored_text
-from paxos.objects.attempts import unknown_fields_of
+from paxos.objects._queues.delivery import UNREADABLE_DELAY, Consumer, Receiver
+from paxos.objects._queues.popping import Popper
+from paxos.objects._transactions.driver import unknown_fields_of
+from paxos.objects._values.decoding import DecodeError, OnError, decode_item, report
+from paxos.objects._values.serializers import Coder, Timeout, check_seconds, milliseconds
 from paxos.objects.base import SharedObject, paced
 from paxos.objects.cached import cached_property
 from paxos.objects.client import ObjectClient
 from paxos.objects.contexts import ReusableContext
-from paxos.objects.decoding import DecodeError, OnError, decode_item, report
-from paxos.objects.delivery import UNREADABLE_DELAY, Consumer, Receiver
 from paxos.objects.handles import ReceivedJob
 from paxos.objects.job_list import JobInfo, JobState, cancel_call, move_items, read_jobs
 from paxos.objects.lock_handle import HeldLock
 from paxos.objects.machine import Objects
-from paxos.objects.popping import Popper
 from paxos.objects.records import QueueStats, Retry
-from paxos.objects.serializers import Coder, Timeout, check_seconds, milliseconds
 
 __all__ = ["UNREADABLE_DELAY", "Queue", "QueueOptions", "receive_from"]
 

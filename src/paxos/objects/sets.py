@@ -9,14 +9,14 @@ from typing import ClassVar, Generic, TypeVar
 from paxos._legacy.names import compatible
 from paxos.objects._deadlines import one_deadline
 from paxos.objects._machine.keys import THERE
+from paxos.objects._values.decoding import DecodeError, OnError, decode_key, readable, report
+from paxos.objects._values.serializers import Coder, Timeout
 from paxos.objects.base import SharedObject, paced
 from paxos.objects.cached import cached_property
 from paxos.objects.changed import Changed
-from paxos.objects.decoding import DecodeError, OnError, decode_key, readable, report
 from paxos.objects.lifetimes import PERMANENT, lifetime_of
 from paxos.objects.lock_handle import HeldLock
 from paxos.objects.machine import Objects
-from paxos.objects.serializers import Coder, Timeout
 
 V = TypeVar("V")
 

@@ -237,7 +237,7 @@ class _Clock(LocalClock):
         self._is_stopped = False
         self._machine.objects.local_clock = self
         # It imports the runtime, which the lab's static site omits.
-        from paxos.objects._queue_metrics import longest_queues  # noqa: PLC0415 - see above
+        from paxos.objects._queues.metrics import longest_queues  # noqa: PLC0415 - see above
 
         server._count_queues = lambda: longest_queues(lambda: self._machine.objects)  # pyright: ignore[reportPrivateUsage] - not for applications
         self._poll_in(TICK / 2)

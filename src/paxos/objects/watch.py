@@ -7,7 +7,7 @@ from typing import Final, TypeAlias
 
 from paxos.errors import MisuseError
 from paxos.heartbeat import NEVER
-from paxos.objects._query_polls import fail
+from paxos.objects._waiting.query_polls import fail
 from paxos.objects.records import RawChange, Watched
 
 MAX_BYTES: Final = 32_000

@@ -31,12 +31,12 @@ from paxos.errors import FaultError, MisuseError
 from paxos.heartbeat import Timing
 from paxos.log.entries import Configurations
 from paxos.objects import ObjectCluster, connect
+from paxos.objects._leases.locks import LEASE_DURATION
+from paxos.objects._values.serializers import milliseconds
 from paxos.objects.cluster import running_node
 from paxos.objects.combined import EmptyMachine
 from paxos.objects.contexts import block
-from paxos.objects.locks import LEASE_DURATION
 from paxos.objects.machine import Objects
-from paxos.objects.serializers import milliseconds
 from paxos.proof.sim.disk_state import Drawn
 from paxos.proof.sim.simulated_disk import SimulatedDisk
 from paxos.quorum import Quorums

@@ -3,9 +3,9 @@
 The Markdown file of the same name has the rules.
 """
 
-from paxos.objects.ephemeral_keys import Ephemeral, EphemeralKeys, KeyWrite
-from paxos.objects.lease_client import LeaseClient
-from paxos.objects.lease_requests import Release
+from paxos.objects._leases.ephemeral_keys import Ephemeral, EphemeralKeys, KeyWrite
+from paxos.objects._leases.lease_client import LeaseClient
+from paxos.objects._leases.lease_requests import Release
 from paxos.objects.machine import Objects
 
 

@@ -7,6 +7,9 @@ The rules are described in the Markdown file of the same name.
 from typing import Any
 
 from paxos.heartbeat import NEVER
+from paxos.objects._leases.ephemeral_keys import Ephemeral, EphemeralKeys
+from paxos.objects._leases.lease_client import LeaseClient
+from paxos.objects._leases.pending_call import PendingCall
 from paxos.objects._machine.ephemeral import EphemeralStore
 from paxos.objects._machine.history import HistoryStore
 from paxos.objects._machine.keys import KeyStore
@@ -14,10 +17,7 @@ from paxos.objects._machine.locks import LockStore
 from paxos.objects._machine.state import Wait
 from paxos.objects._machine.timers import TimerStore
 from paxos.objects._machine.transactions import Reads, TransactionStore
-from paxos.objects.ephemeral_keys import Ephemeral, EphemeralKeys
-from paxos.objects.lease_client import LeaseClient
 from paxos.objects.machine import Objects
-from paxos.objects.orders import PendingCall
 from paxos.objects.records import QueuedClaim, RawChange, Stored, Taken
 from paxos.objects.ticking import Ticker
 from paxos.state_machine.application import Call, command, query

@@ -103,8 +103,8 @@ OF_SHARED_OBJECTS = (
             "a node's clock is faster than theirs."
         ),
         source=(
-            "paxos.objects.lease_client: a lock is exclusive for as long as its holder believes "
-            "it is held"
+            "paxos.objects._leases.lease_client: a lock is exclusive for as long as its holder "
+            "believes it is held"
         ),
         sometimes="A lock passes to another client.",
     ),
@@ -113,7 +113,7 @@ OF_SHARED_OBJECTS = (
         always=(
             "Fencing tokens are unique, and no holder's token is lower than an earlier holder's."
         ),
-        source="paxos.objects.locks: other services should reject lower fencing tokens",
+        source="paxos.objects._leases.locks: other services should reject lower fencing tokens",
         sometimes="A resource rejects a late write because its fencing token is stale.",
     ),
     Invariant(
@@ -161,13 +161,13 @@ OF_SHARED_OBJECTS = (
             "An ephemeral key exists as long as its lease. A live client sets it again if it "
             "expires, but never undoes a newer write."
         ),
-        source="paxos.objects.lease_client: ephemeral keys end with the lease",
+        source="paxos.objects._leases.lease_client: ephemeral keys end with the lease",
         sometimes="An ephemeral key is removed.",
     ),
     Invariant(
         "not-applied-is-final",
         always="An ephemeral write that was reported as not applied is never applied.",
-        source="paxos.objects.ephemeral_keys: the caller learns the outcome of exactly that write",
+        source="paxos.objects._leases.ephemeral_keys: a caller learns its own write's outcome",
         sometimes="An ephemeral write is reported as not applied.",
     ),
     Invariant(
@@ -176,7 +176,7 @@ OF_SHARED_OBJECTS = (
             "No claim outlives its block once the faults have ended, even if its client is idle "
             "and has a long session."
         ),
-        source="paxos.objects.lease_client: a release is repeated until the log answers",
+        source="paxos.objects._leases.lease_client: a release is repeated until the log answers",
         sometimes="An idle client has left all its blocks.",
     ),
     Invariant(
@@ -212,7 +212,7 @@ OF_SHARED_OBJECTS = (
             "Transfers between accounts preserve the total balance, and every read-only "
             "transaction sees that total."
         ),
-        source="paxos.objects.draft: transactions are serializable",
+        source="paxos.objects._transactions.buffer: transactions are serializable",
         sometimes="A transaction has a conflict.",
     ),
 )

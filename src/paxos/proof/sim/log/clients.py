@@ -17,9 +17,9 @@ from msgspec import UNSET, UnsetType, msgpack
 from paxos._legacy.exports import old_exports
 from paxos.engine.client import PendingOperation, Problem
 from paxos.engine.rpc import Answered, Ask, Submit
+from paxos.objects._leases.lease_client import priority_of
 from paxos.objects._machine.state import ONLY
 from paxos.objects.combined import MARK
-from paxos.objects.lease_client import priority_of
 from paxos.objects.machine import Objects
 from paxos.objects.records import Retry
 from paxos.proof.histories.history import Event, Json

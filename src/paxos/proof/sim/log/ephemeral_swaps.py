@@ -2,8 +2,8 @@
 
 from msgspec import msgpack
 
-from paxos.objects.ephemeral_keys import KeyWrite
-from paxos.objects.lease_client import LeaseClient
+from paxos.objects._leases.ephemeral_keys import KeyWrite
+from paxos.objects._leases.lease_client import LeaseClient
 from paxos.objects.machine import Objects
 from paxos.proof.sim.log.activity import Activity, entries_of
 from paxos.proof.sim.log.applied import AppliedCall

@@ -17,11 +17,11 @@ from paxos.engine.client import PendingOperation, Problem
 from paxos.engine.long_poll import CHANGED, when_changed
 from paxos.engine.rpc import Answered, Ask
 from paxos.heartbeat import NEVER
+from paxos.objects._leases.lease_client import LeaseClient
+from paxos.objects._leases.lease_requests import LockRequest
+from paxos.objects._leases.pending_call import RETRY_DELAY, PendingCall, Refusal
 from paxos.objects.combined import MARK
-from paxos.objects.lease_client import LeaseClient
-from paxos.objects.lease_requests import LockRequest
 from paxos.objects.machine import Objects
-from paxos.objects.orders import RETRY_DELAY, PendingCall, Refusal
 from paxos.objects.records import PLAIN, Retry, Terms
 from paxos.proof.sim.clock import Clock
 from paxos.proof.sim.log.calls import Calls, ClientTransport

@@ -5,10 +5,10 @@ from typing import Final
 
 from msgspec import msgpack
 
-from paxos.objects.lease_client import LeaseClient
-from paxos.objects.lease_requests import BatchRequest
+from paxos.objects._leases.lease_client import LeaseClient
+from paxos.objects._leases.lease_requests import BatchRequest
+from paxos.objects._leases.pending_call import RETRY_DELAY, PendingCall
 from paxos.objects.machine import Objects
-from paxos.objects.orders import RETRY_DELAY, PendingCall
 from paxos.objects.records import Retry, Source, Taken
 from paxos.proof.sim.log.activity import Activity, entries_of
 from paxos.proof.sim.log.applied import AppliedCall

@@ -6,9 +6,9 @@ from collections.abc import Callable
 
 from msgspec import msgpack
 
-from paxos.objects.lease_client import LeaseClient
+from paxos.objects._leases.lease_client import LeaseClient
+from paxos.objects._leases.pending_call import PendingCall
 from paxos.objects.machine import Objects
-from paxos.objects.orders import PendingCall
 from paxos.objects.reader import RETRY_DELAY, Entries, ObjectReader, Step
 from paxos.objects.records import RawChange, Watched
 from paxos.proof.sim.log.activity import Activity, entries_of

@@ -8,13 +8,13 @@ from typing import Final, NoReturn, TypeVar, cast
 
 from paxos.errors import MisuseError
 from paxos.objects._fallbacks import OlderNodeError
+from paxos.objects._leases.ephemeral_keys import Place
+from paxos.objects._transactions.buffer import UNSUPPORTED, TransactionBuffer
+from paxos.objects._values.serializers import Timeout, check_seconds
+from paxos.objects._values.unknown_fields import UnknownFields
 from paxos.objects.client import ObjectClient
-from paxos.objects.draft import UNSUPPORTED, TransactionBuffer
-from paxos.objects.ephemeral_keys import Place
 from paxos.objects.lock_handle import HeldLock
 from paxos.objects.machine import Objects
-from paxos.objects.serializers import Timeout, check_seconds
-from paxos.objects.unknown_fields import UnknownFields
 from paxos.runtime.log_client import UnknownOutcomeError
 from paxos.state_machine.application import Call, CommandError
 

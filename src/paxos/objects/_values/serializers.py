@@ -16,10 +16,15 @@ from msgspec import inspect
 from paxos.codec.decision import UNREADABLE
 from paxos.codec.decoders import msgpack_decoder, type_info
 from paxos.errors import MisuseError
-from paxos.objects._coercion import coerce
-from paxos.objects.cached import cached_property
-from paxos.objects.equality import are_equal, canonical, fields_of, is_exact_copy, stored_name
-from paxos.objects.models import (
+from paxos.objects._values.coercion import coerce
+from paxos.objects._values.equality import (
+    are_equal,
+    canonical,
+    fields_of,
+    is_exact_copy,
+    stored_name,
+)
+from paxos.objects._values.models import (
     check_pydantic_version,
     dump_model,
     encode_any,
@@ -28,7 +33,8 @@ from paxos.objects.models import (
     load_model,
     to_encodable,
 )
-from paxos.objects.round_trip import AlteredError, check_round_trip
+from paxos.objects._values.round_trip import AlteredError, check_round_trip
+from paxos.objects.cached import cached_property
 from paxos.state_machine._typed.annotations import origin_of
 from paxos.state_machine._typed.encoded import Record
 from paxos.state_machine.errors import shown

@@ -9,7 +9,7 @@ from msgspec import msgpack
 
 from paxos.codec.decision import UNREADABLE
 from paxos.errors import MisuseError
-from paxos.objects.serializers import Coder
+from paxos.objects._values.serializers import Coder
 
 T = TypeVar("T")
 

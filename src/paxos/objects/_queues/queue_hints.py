@@ -4,8 +4,8 @@ from dataclasses import dataclass
 from typing import Final
 
 from paxos.heartbeat import NEVER
+from paxos.objects._leases.lease_requests import LockRequest
 from paxos.objects._machine.queues import MAX_BATCH_BYTES
-from paxos.objects.lease_requests import LockRequest
 
 MAX_REMEMBERED: Final = 10_000
 """How many queues a client remembers."""

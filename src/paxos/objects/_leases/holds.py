@@ -18,9 +18,9 @@ from typing import Any, Final, TypeVar
 from paxos.errors import MisuseError
 from paxos.heartbeat import NEVER
 from paxos.objects._deadlines import CONFIRM_TIMEOUT
-from paxos.objects.lease_client import LeaseClient
-from paxos.objects.lease_driver import RELEASE_TIMEOUT, CallSender, LeaseDriver
-from paxos.objects.lease_requests import BatchRequest, ClaimState, LockRequest
+from paxos.objects._leases.lease_client import LeaseClient
+from paxos.objects._leases.lease_driver import RELEASE_TIMEOUT, CallSender, LeaseDriver
+from paxos.objects._leases.lease_requests import BatchRequest, ClaimState, LockRequest
 from paxos.objects.lock_handle import HeldLock, LockLostError, UnavailableError
 from paxos.objects.signals import callers_error
 from paxos.runtime.log_client import OverloadedError

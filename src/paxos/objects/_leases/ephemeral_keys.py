@@ -16,9 +16,9 @@ from typing import Any, Final, TypeAlias
 
 from paxos._legacy.exports import old_exports
 from paxos.heartbeat import NEVER
+from paxos.objects._leases.pending_call import RETRY_DELAY, PendingCall, Refusal
 from paxos.objects._machine.state import fingerprint
 from paxos.objects.machine import Objects
-from paxos.objects.orders import RETRY_DELAY, PendingCall, Refusal
 from paxos.state_machine.application import Call
 
 MAX_PUTS: Final = 500

@@ -17,11 +17,11 @@ from msgspec.msgpack import encode
 from paxos.errors import MisuseError
 from paxos.objects._deadlines import no_change
 from paxos.objects._fallbacks import UNSUPPORTED, OptionalCalls
-from paxos.objects._query_polls import QueryPolls, fail, wake
-from paxos.objects._turns import Turns
+from paxos.objects._values.serializers import Timeout, check_seconds
+from paxos.objects._waiting.query_polls import QueryPolls, fail, wake
+from paxos.objects._waiting.turns import Turns
 from paxos.objects.machine import Objects
 from paxos.objects.records import Watched
-from paxos.objects.serializers import Timeout, check_seconds
 from paxos.objects.watch import CLOSED, ChangePoller, Changes
 from paxos.state_machine.application import Call
 

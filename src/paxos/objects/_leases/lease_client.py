@@ -26,11 +26,11 @@ from paxos._legacy.exports import old_exports
 from paxos._legacy.objects import OldLeaseClientMethods
 from paxos.engine.operations import Priority
 from paxos.heartbeat import NEVER
+from paxos.objects._leases.ephemeral_keys import EphemeralKeys
+from paxos.objects._leases.lease_requests import BatchRequest, ClaimState, LockRequest, Release
+from paxos.objects._leases.pending_call import RETRY_DELAY, PendingCall, Refusal
 from paxos.objects._machine.ephemeral import KEEPS_REWRITTEN
-from paxos.objects.ephemeral_keys import EphemeralKeys
-from paxos.objects.lease_requests import BatchRequest, ClaimState, LockRequest, Release
 from paxos.objects.machine import Objects
-from paxos.objects.orders import RETRY_DELAY, PendingCall, Refusal
 from paxos.objects.records import PLAIN, Batch, Retry, Terms
 from paxos.state_machine.application import Call
 

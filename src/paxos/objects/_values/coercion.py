@@ -13,9 +13,9 @@ from typing import Any, ClassVar, Final
 
 from msgspec import Struct, inspect, structs
 
-from paxos.objects._builtin_types import as_builtin_number
-from paxos.objects.equality import Fields, canonical, fields_of, is_same_number
-from paxos.objects.models import is_model_class
+from paxos.objects._values.builtin_types import as_builtin_number
+from paxos.objects._values.equality import Fields, canonical, fields_of, is_same_number
+from paxos.objects._values.models import is_model_class
 from paxos.state_machine._typed.encoded import Record
 
 _ANY: Final = inspect.AnyType()

@@ -11,7 +11,7 @@ from inspect import isroutine
 from typing import Any, Final, TypeAlias
 from uuid import UUID
 
-from paxos.objects.models import is_model_class, model_fields
+from paxos.objects._values.models import is_model_class, model_fields
 from paxos.state_machine._typed.annotations import origin_of
 from paxos.state_machine.errors import shown
 

@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Callable, Hashable, Iterable
 from dataclasses import dataclass, field
 from typing import Any, Final, TypeAlias
 
-from paxos.objects._turns import Turns
+from paxos.objects._waiting.turns import Turns
 
 MAX_IN_FLIGHT: Final = 768
 """Further polls wait for a turn. A node stops reading from a client with 1,024 pending requests."""

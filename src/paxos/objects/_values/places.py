@@ -8,7 +8,7 @@ from typing import Any, Final, Literal, TypeVar, get_args, get_type_hints
 
 from msgspec import Struct
 
-from paxos.objects.models import is_model_class
+from paxos.objects._values.models import is_model_class
 from paxos.state_machine._typed.annotations import members_of, origin_of, plain_type
 
 MEMBER: Final = object()

@@ -16,20 +16,20 @@ from paxos.errors import FaultError, MisuseError
 from paxos.heartbeat import NEVER
 from paxos.objects._deadlines import CONFIRM_TIMEOUT, now
 from paxos.objects._fallbacks import UNSUPPORTED
+from paxos.objects._leases.lease_requests import BatchRequest
+from paxos.objects._leases.locks import TakenItem, deadline_after, retrying, time_until
+from paxos.objects._leases.pending_call import RETRY_DELAY
 from paxos.objects._machine.queues import MAX_BATCH
 from paxos.objects._machine.state import LARGEST
-from paxos.objects._turns import Turns
-from paxos.objects._waits import Subject
+from paxos.objects._queues.queue_hints import MAX_REMEMBERED, QueueHint
+from paxos.objects._values.serializers import Coder
+from paxos.objects._waiting.turns import Turns
+from paxos.objects._waiting.waits import Subject
 from paxos.objects.client import ObjectClient
 from paxos.objects.handles import ReceivedJob
-from paxos.objects.lease_requests import BatchRequest
 from paxos.objects.lock_handle import LockLostError, UnavailableError
-from paxos.objects.locks import TakenItem, deadline_after, retrying, time_until
 from paxos.objects.machine import Objects
-from paxos.objects.orders import RETRY_DELAY
-from paxos.objects.queue_hints import MAX_REMEMBERED, QueueHint
 from paxos.objects.records import Retry, Source
-from paxos.objects.serializers import Coder
 from paxos.state_machine.application import Call
 
 R = TypeVar("R")

@@ -15,8 +15,8 @@ from paxos.heartbeat import NEVER
 from paxos.objects._deadlines import now
 from paxos.objects._fallbacks import UNSUPPORTED
 from paxos.objects._machine.state import digest_of
-from paxos.objects.decoding import decode_item
-from paxos.objects.delivery import Consumer
+from paxos.objects._queues.delivery import Consumer
+from paxos.objects._values.decoding import decode_item
 from paxos.objects.lock_handle import HeldLock
 from paxos.objects.machine import Objects
 

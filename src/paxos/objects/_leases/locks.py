@@ -22,21 +22,21 @@ from paxos._legacy.objects import OldLocksMethods
 from paxos.errors import FaultError, MisuseError
 from paxos.heartbeat import NEVER
 from paxos.objects._deadlines import CONFIRM_TIMEOUT, now
+from paxos.objects._leases.ephemeral_keys import KeyWrite
+from paxos.objects._leases.holds import CALLING_THREAD, ITEM, JOB, LOCK, Hold, Holds
+from paxos.objects._leases.lease_client import claim_of
+from paxos.objects._leases.lease_driver import RELEASE_TIMEOUT, CallSender
+from paxos.objects._leases.lease_requests import BatchRequest, LockRequest
+from paxos.objects._leases.pending_call import RETRY_DELAY
 from paxos.objects._machine.state import LARGEST
 from paxos.objects._names import stored_text
+from paxos.objects._queues.queue_hints import QueueHints
+from paxos.objects._values.serializers import Timeout, check_seconds
 from paxos.objects.contexts import ReusableContext
-from paxos.objects.ephemeral_keys import KeyWrite
 from paxos.objects.handles import AcquiredLock, OnLost
-from paxos.objects.holds import CALLING_THREAD, ITEM, JOB, LOCK, Hold, Holds
-from paxos.objects.lease_client import claim_of
-from paxos.objects.lease_driver import RELEASE_TIMEOUT, CallSender
-from paxos.objects.lease_requests import BatchRequest, LockRequest
 from paxos.objects.lock_handle import HeldLock, UnavailableError
 from paxos.objects.machine import Objects
-from paxos.objects.orders import RETRY_DELAY
-from paxos.objects.queue_hints import QueueHints
 from paxos.objects.records import PLAIN, READ, Retry, Source, Taken, Terms
-from paxos.objects.serializers import Timeout, check_seconds
 from paxos.objects.signals import is_crash, observe_shutdown
 
 if TYPE_CHECKING:

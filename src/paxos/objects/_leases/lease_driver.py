@@ -10,12 +10,12 @@ from typing import Any, Final, Protocol, TypeVar
 
 from paxos.errors import FaultError, MisuseError, PaxosError
 from paxos.objects._fallbacks import FALLBACKS, UNSUPPORTED, OptionalCalls
+from paxos.objects._leases.ephemeral_keys import KeyWrite, Overwrite, Place
+from paxos.objects._leases.lease_client import LeaseClient, priority_of
+from paxos.objects._leases.pending_call import RETRY_DELAY, PendingCall, Refusal
 from paxos.objects._machine.state import LARGEST
 from paxos.objects.combined import MARK
-from paxos.objects.ephemeral_keys import KeyWrite, Overwrite, Place
-from paxos.objects.lease_client import LeaseClient, priority_of
 from paxos.objects.machine import Objects
-from paxos.objects.orders import RETRY_DELAY, PendingCall, Refusal
 from paxos.runtime.errors import RefusedError, UnreachableError
 from paxos.runtime.log_client import LogClient, OverloadedError, UnknownOutcomeError
 from paxos.state_machine._typed.versions import version_of

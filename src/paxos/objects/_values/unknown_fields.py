@@ -20,8 +20,8 @@ from typing import Any, NamedTuple
 from msgspec import inspect, msgpack
 
 from paxos.errors import MisuseError
-from paxos.objects.serializers import Coder
-from paxos.objects.value_tree import ValueNode, infer_type, matches_some_reading, parse
+from paxos.objects._values.serializers import Coder
+from paxos.objects._values.value_tree import ValueNode, infer_type, matches_some_reading, parse
 from paxos.state_machine._typed import encoded
 from paxos.state_machine._typed.encoded import Slot
 

@@ -1,0 +1,1 @@
+"""How queue items reach workers, and how queues are measured."""

@@ -1,0 +1,1 @@
+"""How the tasks of a client share a limited number of long polls."""
