@@ -273,8 +273,10 @@ def _chosen(run: Recording, at: int) -> str:
 
 def _slots_to_compare(run: Recording, at: int) -> list[int]:
     """Return the last two slots that were reused, or else the last two that are chosen."""
-    reused = {it.slot for it in up_to(at, run.tally.proposed) if run.tally.rivals_of(it)}
-    return sorted(reused or {it.slot for it in up_to(at, run.tally.chosen)})[-2:]
+    proposed = up_to(at, run.tally.proposed)
+    reused = {candidate.slot for candidate in proposed if run.tally.rivals_of(candidate)}
+    chosen = {candidate.slot for candidate in up_to(at, run.tally.chosen)}
+    return sorted(reused or chosen)[-2:]
 
 
 def _log_outcome(run: Recording, at: int, slots: list[int]) -> str:
@@ -282,18 +284,20 @@ def _log_outcome(run: Recording, at: int, slots: list[int]) -> str:
     chosen = up_to(at, run.tally.chosen)
     facts: list[str] = []
     for slot in slots:
-        values = dict.fromkeys(it.value for it in chosen if it.slot == slot)
+        values = dict.fromkeys(candidate.value for candidate in chosen if candidate.slot == slot)
         facts.append(f"Slot {slot}: {' and '.join(values) or 'open'}.")
-    for it in up_to(at, run.tally.proposed):
-        if it.slot in slots and it not in chosen and run.tally.rivals_of(it):
-            facts.append(f"{it.id.node_id} proposes {it.value} there, too.")  # noqa: PERF401 - clearer as a loop
+    for candidate in up_to(at, run.tally.proposed):
+        is_pending = candidate.slot in slots and candidate not in chosen
+        if is_pending and run.tally.rivals_of(candidate):
+            facts.append(f"{candidate.id.node_id} proposes {candidate.value} there, too.")
     name, view = max(run.beats[at].nodes.items(), key=lambda node: node[1].ballot)
     if not view.leads:
         facts.append(f"{name} does not lead.")
     elif view.holds:
         facts.append(f"{name} has {view.holds}.")
     exchanges = [exchange for exchange in run.exchanges.values() if exchange.asked <= at]
-    for question, _, answered, reply in exchanges[-1:]:
+    if exchanges:
+        question, _, answered, reply = exchanges[-1]
         answer = "no answer so far"
         if answered is not None and answered <= at:
             answer = f"“{say_reply(question.call, reply)}”"

@@ -72,7 +72,8 @@ class ExploredPlayer:
         self._waiting: list[Question[str]] = []
         self._replay = LogReplay(opening)
         bounds = self._replay.bounds
-        self._model = (_ReportingNodeModel if bounds.has_whole_nodes else _ReportingModel)(bounds)
+        model_type = _ReportingNodeModel if bounds.has_whole_nodes else _ReportingModel
+        self._model = model_type(bounds)
         voters = {*bounds.members, *bounds.newcomers}
         breaks = re.search(r" breaks=(\S+)", opening)
         self.cluster = ExploredCluster(

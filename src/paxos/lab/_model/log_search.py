@@ -58,7 +58,7 @@ class LogFailureSearch:
         self.violation = ""
         """As in `FailureSearch`."""
         self._states = 0
-        self._is_cut_short = False
+        self._reached_limit = False
         self._slices = self._search_all(run)
 
     @property
@@ -67,13 +67,16 @@ class LogFailureSearch:
         tried = f"{self._states:,} states of small logs were checked, from their start"
         if not self.is_over:
             return f"{tried}: no failure yet."
-        if self._is_cut_short:
+        if self._reached_limit:
             return f"{tried}: no failure, but the search stopped at its limit."
         return f"{tried}: no failure. paxos explore can check larger ones."
 
     def go_on(self) -> None:
         """Run one slice of the search."""
-        self.is_over = next(self._slices, self) is self
+        try:
+            next(self._slices)
+        except StopIteration:
+            self.is_over = True
 
     def _search_all(self, run: Recording) -> Iterator[None]:
         breaks = run.cluster.breaks
@@ -84,7 +87,8 @@ class LogFailureSearch:
             return
         for small_log in SMALL_LOGS:
             bounds = replace(small_log, rules=rules)
-            if (yield from self._search(bounds, invariant=None)):
+            has_failed = yield from self._search(bounds, invariant=None)
+            if has_failed:
                 # Two chosen entries are easier to understand than the bug that causes them.
                 yield from self._search(bounds, AGREEMENT)
                 return
@@ -96,7 +100,7 @@ class LogFailureSearch:
         for _ in search.parts():
             self._states = earlier_states + search.progress.states
             if search.progress.states > MAX_STATES:
-                self._is_cut_short = True
+                self._reached_limit = True
                 return False
             yield
         if search.broken is None:

@@ -16,7 +16,6 @@ from operator import attrgetter
 from typing import Any, NamedTuple
 
 from paxos.errors import MisuseError
-from paxos.lab._model.clients import Exchange
 from paxos.lab._model.explored import ExploredPlayer
 from paxos.lab._model.letter import Letter
 from paxos.lab._model.tally import VoteCount
@@ -90,6 +89,15 @@ class Typed(NamedTuple):
     line: str
     first: int
     end: int
+
+
+class Exchange(NamedTuple):
+    """A request, with the beats in which a node received it and replied."""
+
+    question: Question[Any]
+    asked: int
+    answered: int | None = None
+    reply: Any = None
 
 
 class Recording:
@@ -517,7 +525,8 @@ class Recording:
         new = _left(happenings) - self._newest.keys()
         is_answered = any(isinstance(e, Replied) for e in happenings)
         arrivals = [e.envelope.message for e in happenings if isinstance(e, Arrived)]
-        refuses_read = any(isinstance(it, Confirm) for it in arrivals) and not _left(happenings)
+        has_confirm = any(isinstance(message, Confirm) for message in arrivals)
+        refuses_read = has_confirm and not _left(happenings)
         return is_answered or refuses_read or not all(isinstance(e.message, CHATTER) for e in new)
 
     def _track_messages(self, happenings: Iterable[TraceEvent], at: int) -> None:

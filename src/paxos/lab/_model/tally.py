@@ -101,7 +101,8 @@ class VoteCount:
     def rivals_of(self, candidate: Candidate) -> list[Candidate]:
         """Return the other values that a lower ballot has chosen in a candidate's slot."""
         in_slot = [other for other in self.chosen if other.slot == candidate.slot]
-        return [it for it in in_slot if it.id < candidate.id and it.value != candidate.value]
+        earlier = [other for other in in_slot if other.id < candidate.id]
+        return [other for other in earlier if other.value != candidate.value]
 
     def voters_of(self, candidate: Candidate, at: int) -> list[str]:
         """Return the members that had voted for a candidate by the end of this beat, sorted."""

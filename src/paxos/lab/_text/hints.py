@@ -365,9 +365,9 @@ def _suggest_log_step(run: Recording) -> Child:
     """Guide the reader from the first entry to a leader crash and a client retry."""
     if run.is_explored:
         return "Click a message to deliver it, or choose a step below the picture."
-    about_a_retry = _suggest_retry(run) or _written_twice(run)
-    if about_a_retry:
-        return about_a_retry
+    retry_hint = _suggest_retry(run) or _written_twice(run)
+    if retry_hint:
+        return retry_hint
     nodes = run.beats[-1].nodes
     leader = _leader_of(run)
 

@@ -105,9 +105,8 @@ def say_reply(call: calls.LogCall | str, reply: calls.LogReply | str) -> str:
 def say_request(call: calls.LogCall | str) -> str:
     """Describe a client's call as a request that ends a sentence."""
     verb = "" if isinstance(call, str) else words_of_call(call)[0]
-    wish = {"put": "write ", "cas": "write ", "members": "switch to "}.get(verb, "") + _cut(
-        say_call(call)
-    )
+    prefix = {"put": "write ", "cas": "write ", "members": "switch to "}.get(verb, "")
+    wish = prefix + _cut(say_call(call))
     return wish if wish.endswith("?") else f"{wish}."
 
 
