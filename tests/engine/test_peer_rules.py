@@ -206,7 +206,7 @@ def test_a_bound_node_no_longer_expects_the_members_in_its_first_settings():
         ([("A", "theirs"), ("B", "theirs"), ("C", "ours")], False),
     ],
 )
-def test_a_founder_is_misplaced_only_if_its_settings_name_only_strangers(answers, is_misplaced):
+def test_an_initial_member_is_misplaced_only_if_all_listed_nodes_are_foreign(answers, is_misplaced):
     reason = survey_with(*answers).why_misplaced(node("member", "D", "ours"), SURVEY_TIMEOUT)
     assert bool(reason) == is_misplaced
 

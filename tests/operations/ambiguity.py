@@ -8,9 +8,9 @@ class AmbiguousError(Exception):
 def may_have_lost_its_disk(node, cluster):
     """Whether a member cannot rule out that it replaces one of a cluster that calls it.
 
-    That is so if it has founded its cluster alone, or has yet to meet a member after `paxos init`.
+    That is so if it bootstrapped its cluster alone, or has yet to meet a member after `paxos init`.
     """
-    if cluster.founders == cluster.members == [node]:
+    if cluster.initial_members == cluster.members == [node]:
         return True
     met = dict(node.server.node.log.slots.blank.incarnations)
     others = [other for other in cluster.members if other is not node]
@@ -19,15 +19,15 @@ def may_have_lost_its_disk(node, cluster):
 
 def may_mistake(node, cluster, stranger, other):
     """Whether a blank node from `paxos init` meets a cluster that could be its own."""
-    if cluster.origin != "init" or node not in cluster.founders or node.server.cluster_id:
+    if cluster.origin != "init" or node not in cluster.initial_members or node.server.cluster_id:
         return False
     dials = (stranger.name, stranger.port) in cluster.addresses
     is_dialed = (node.name, node.port) in other.addresses
     if not (dials or is_dialed):
         return False
-    founders = {founder.name for founder in cluster.founders}
+    initial_members = {member.name for member in cluster.initial_members}
     members = {name: incarnation for name, incarnation, _ in stranger.server.status().members}
     if node.name not in members:  # as if it had been initialized in order to be added there
-        return members.keys() <= founders
+        return members.keys() <= initial_members
     awaited = {name for name, incarnation in members.items() if not incarnation}
-    return other.origin == "init" and node.name in awaited and awaited <= founders
+    return other.origin == "init" and node.name in awaited and awaited <= initial_members

@@ -19,7 +19,7 @@ class Deployment:
 
     label: str
     origin: str
-    founders: list
+    initial_members: list
     ports: dict
     """The current members, each with the port at which the others expect it."""
 

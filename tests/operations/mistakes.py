@@ -7,7 +7,7 @@ are still around. The checks:
 - No acknowledged write is lost.
 - A cluster with a healthy quorum keeps committing, and each healthy member keeps up.
 - A correct membership change succeeds, and none adds a directory of another cluster.
-- A node that is set to join one cluster does not serve clients from a cluster that it founded.
+- A node that is set to join one cluster does not serve clients from one that it bootstrapped.
 - No node accepts the connection of a foreign one.
 
 `ambiguity.py` has the exceptions.
@@ -121,13 +121,13 @@ class CarelessOperator:
             return self.site.new_node(model.name, model.port)
         return self.site.new_node(self.rng.choice(names), self.rng.choice(ports))
 
-    def _new_founders(self):
-        founders = []
+    def _new_initial_members(self):
+        initial_members = []
         ports = self._free_ports()
         for _ in range(self.rng.choice([1, 1, 2, 3, 3])):
-            founders.append(self._new_node(founders, ports))
-            ports.remove(founders[-1].port)
-        return founders
+            initial_members.append(self._new_node(initial_members, ports))
+            ports.remove(initial_members[-1].port)
+        return initial_members
 
     def _foreign_to(self, cluster):
         """Return the directories of the other clusters, including those that were removed."""
@@ -261,12 +261,12 @@ class CarelessOperator:
 
     # New clusters.
 
-    async def create(self, founders, origin):
+    async def create(self, initial_members, origin):
         """Prepare the directories of a new cluster, and start its nodes."""
-        ports = {node: node.port for node in founders}
-        cluster = Deployment(f"{origin}-{len(self.clusters)}", origin, founders, ports)
+        ports = {node: node.port for node in initial_members}
+        cluster = Deployment(f"{origin}-{len(self.clusters)}", origin, initial_members, ports)
         self.note(f"found {cluster}")
-        for node in founders:
+        for node in initial_members:
             self.cluster_of[node] = cluster
             node.writes_origin = origin != "old"
             if origin == "init":
@@ -275,20 +275,22 @@ class CarelessOperator:
                 await self._restore(cluster, node)
         self.clusters.append(cluster)
         self.in_use.append(cluster)
-        self._start_members(cluster, founders)
+        self._start_members(cluster, initial_members)
         return cluster
 
     async def found(self):
-        founders = self._new_founders()
-        cluster = await self.create(founders, self._draw(ORIGINS))
+        initial_members = self._new_initial_members()
+        cluster = await self.create(initial_members, self._draw(ORIGINS))
         if self.rng.random() < 0.3:  # one host was not wiped, which the operator notices later
             await self.swap_directory(cluster)
-            self._start_members(cluster, founders)
+            self._start_members(cluster, initial_members)
         await self.site.until(
-            lambda: all(node.server for node in founders), f"{cluster} starts", interval=0.005
+            lambda: all(node.server for node in initial_members),
+            f"{cluster} starts",
+            interval=0.005,
         )
         if self.rng.random() < 0.25:  # usually before the first entry
-            self._switch_off(self._some_of(founders))
+            self._switch_off(self._some_of(initial_members))
         else:
             for _ in range(self.rng.choice([1, 1, 6])):
                 await self.check_available(cluster)
@@ -414,7 +416,7 @@ class CarelessOperator:
 
     async def _check_serves_no_clients(self, node, cluster):
         own = self.cluster_of[node]
-        if node in own.founders and self._healthy(cluster) == cluster.members:
+        if node in own.initial_members and self._healthy(cluster) == cluster.members:
             is_served = await self._write(own, node)
             assert not is_served, f"astray: {self._label(node)} serves the clients of {cluster}"
 

@@ -92,8 +92,8 @@ def run_procedure(procedure):
 
 
 async def found(operator, origin, **ports):
-    founders = [operator.site.new_node(name, port) for name, port in ports.items()]
-    cluster = await operator.create(founders, origin)
+    initial_members = [operator.site.new_node(name, port) for name, port in ports.items()]
+    cluster = await operator.create(initial_members, origin)
     await operator.check_available(cluster)
     return cluster
 

@@ -68,8 +68,8 @@ class ClusterGuard:
         return own.bound_to([self.binding])
 
     @property
-    def is_founder(self) -> bool:
-        """Whether nothing shows that the data directory has joined its cluster."""
+    def is_initial_member(self) -> bool:
+        """Whether the node appears to have bootstrapped its cluster, rather than joined it."""
         incarnation = self._service.node.log.identity.incarnation
         return self.binding is None and not is_joiner(incarnation)
 
@@ -108,8 +108,8 @@ class ClusterGuard:
         return Pair(self.own, unidentified, source)
 
 
-def largest_cluster(nodes: Iterable[Affiliation]) -> list[Affiliation]:
-    """Return the nodes of the cluster to which most bound ones belong, or none without one."""
+def _majority_cluster(nodes: Iterable[Affiliation]) -> list[Affiliation]:
+    """Return the bound nodes of one cluster if they are a majority, or else an empty list."""
     bound = [node for node in nodes if node.is_bound]
     for node in bound:
         cluster = [other for other in bound if relation_of(Pair(node, other)) is Relation.SAME]
@@ -121,7 +121,7 @@ def largest_cluster(nodes: Iterable[Affiliation]) -> list[Affiliation]:
 def without_foreign(voters: list[Voter]) -> list[Voter]:
     """Drop the answers to a new node that come from another cluster than most of them."""
     nodes = [Affiliation(voter.node_id, "", members=voter.members) for voter in voters]
-    cluster = {node.node_id for node in largest_cluster(nodes)}
+    cluster = {node.node_id for node in _majority_cluster(nodes)}
     return [voter for voter in voters if voter.node_id in cluster] or voters
 
 
@@ -152,13 +152,13 @@ class Survey:
         """Return the binding that an unbound node should save, or None if it must keep asking."""
         # Stopping a foreign node must end a tie.
         recent = [node for node in self._answers.values() if now < self._expiry[node.node_id]]
-        cluster = largest_cluster(recent)
+        cluster = _majority_cluster(recent)
         if not cluster or any(Pair(own, node).has_other_id() for node in cluster):
             return None
         has_majority = 2 * len(cluster) > len(self._others)
         if own.is_unbound_joiner:
             may_bind = has_majority or self._is_over(now)
-        else:  # it was initialized as an initial member, so its own cluster may be yet to start
+        else:  # it was initialized as an initial member, so its own cluster may not be up yet
             may_bind = has_majority and all(_could_add(node, own) for node in cluster)
         if not may_bind:
             return None
@@ -170,17 +170,18 @@ class Survey:
         return any(relation_of(Pair(own, node)) is Relation.SAME for node in self._answers.values())
 
     def why_misplaced(self, own: Affiliation, now: float) -> str:
-        """Return why a founder that is set to join must serve no clients, or an empty string."""
+        """Return why an initial member that is set to join must not serve, or an empty string."""
         if self.confirms(own) or not self._is_over(now):
             return ""
         initial = [node for node in self._answers.values() if node.node_id in self._initial]
-        cluster = largest_cluster(initial)
+        cluster = _majority_cluster(initial)
         if not cluster or relation_of(Pair(own, cluster[0])) is not Relation.FOREIGN:
             return ""
         is_blank = not (own.is_bound or own.cluster_id)
         if is_blank and all(_could_add(node, own) for node in cluster):
             return ""
-        # A node that joined before 0.6.0 looks like a founder, and one address may be reused.
+        # A node that joined before 0.6.0 looks like an initial member. Require a majority, because
+        # another cluster may have reused one address.
         has_majority = 2 * len(cluster) > len(self._initial)
         is_alone = own.member_ids == {own.node_id}
         if not (has_majority or is_alone):
@@ -188,7 +189,7 @@ class Survey:
         return (
             f"{own.node_id} serves no clients: its settings say that it joins "
             f"{cluster[0].node_id} in {describe_cluster(cluster[0])}, but its data directory has "
-            f"founded {describe_cluster(own)}. To join, start it with an empty data "
+            f"bootstrapped {describe_cluster(own)}. To join, start it with an empty data "
             "directory. To keep its own cluster, correct its settings"
         )
 

@@ -81,7 +81,7 @@ class Pair(NamedTuple):
         """Whether one node is from `paxos init`, and each fits into the other's member list."""
         if self.has_other_id():
             return False
-        if _has_other_founders(self.own, self.peer) or _has_other_founders(self.peer, self.own):
+        if _lacks_member_of(self.own, self.peer) or _lacks_member_of(self.peer, self.own):
             return False
         return _fits(self.own, self.peer) or _fits(self.peer, self.own)
 
@@ -91,8 +91,8 @@ class Pair(NamedTuple):
         return self.source is Source.STATUS and is_unbound
 
 
-def _has_other_founders(blank: Affiliation, other: Affiliation) -> bool:
-    """Whether a node still has its initial members, and the other node has one that it lacks."""
+def _lacks_member_of(blank: Affiliation, other: Affiliation) -> bool:
+    """Whether a blank node's member list lacks one of the other node's initial members."""
     if blank.cluster_id or not (blank.is_member and other.is_member):
         return False
     # A member that was added later has a recorded incarnation.

@@ -3,7 +3,7 @@
 Each side contributes a random half of a connection's ID, and accepts only packets that name both.
 So no packet of an earlier connection or process has an effect, and handshakes are always fresh.
 
-Data is sent again only if the receiver reports it missing. A timeout sends just a small probe. So a
+Data is resent only if the receiver reports it missing. A timeout sends just a small probe. So a
 slow or dead receiver gets at most one window of data, and nobody has to estimate round trips. The
 window is fixed: the layers above adapt to the speed of the network.
 """
@@ -49,7 +49,7 @@ class Stream:
         self._payload_bytes = min(max_packet_bytes, MAX_PACKET_BYTES) - HEADER_BYTES
         self._outbox: list[Packet] = []
         self._silence = 0.0
-        """It is counted in ticks, so that a pause of this process is not blamed on the peer."""
+        """Seconds without a packet. Only ticks add to it, so a local pause causes no timeout."""
 
         # Sending.
         self._unsent = bytearray()
@@ -59,7 +59,7 @@ class Stream:
         self._sent_at_last_tick = 0
         self._acknowledged = 0
         self._resent: set[int] = set()
-        """The packets that were sent again since the last tick. Reports may be duplicated too."""
+        """The packets that were retransmitted since the last tick. A report may arrive twice."""
 
         # Receiving.
         self._unread: dict[int, bytes] = {}

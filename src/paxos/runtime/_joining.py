@@ -53,7 +53,7 @@ class Joining:
             self.start()
 
     def start(self) -> None:
-        """Begin the survey, unless it has begun before."""
+        """Start the survey, unless it has already started."""
         if self._timer is None:
             self._timer = asyncio.get_running_loop().call_soon(self._poll)
 
@@ -70,7 +70,7 @@ class Joining:
 
     @property
     def _may_be_misplaced(self) -> bool:
-        return self._is_set_to_join and self._guard.is_founder
+        return self._is_set_to_join and self._guard.is_initial_member
 
     def _poll(self) -> None:
         is_unconfirmed = self._may_be_misplaced and not self._survey.confirms(self._guard.own)

@@ -31,10 +31,10 @@ MEMBERS_SAVED: Final = "members_saved"
 """A node's metric: 1 if its disk records that the newest members are in effect, and otherwise 0."""
 
 MEMBERS_NEEDED: Final = "members_needed"
-"""A node's metric: how many of the newest members it takes to meet every phase-1 quorum."""
+"""A node's metric: how many of the newest members it takes to intersect every phase-1 quorum."""
 
 PROBE_TIMEOUT: Final = 2.0
-"""Seconds after which a member counts as out of this client's reach."""
+"""Seconds after which a member counts as unreachable."""
 
 FIRST_DELAY: Final = 0.02
 MAX_DELAY: Final = 0.5
@@ -91,7 +91,7 @@ class MemberWait:
             status = await self._until_leading(members)
         if await self._have_enough_saved(status):
             return
-        # The rest are out of reach, or of an earlier release. Only the leader can show that they
+        # The rest are unreachable, or run an earlier release. Only the leader can show that they
         # follow it. Then ask once more, because they may have just started.
         status = await self._until_leading(members)
         await self._have_enough_saved(status)

@@ -352,8 +352,8 @@ class LogStore:
             description: Additional data to store with it.
 
         Raises:
-            SnapshotRefusedError: The digest does not match, or a membership change starts in
-                another slot than in the saved state. See `install` for other errors.
+            SnapshotRefusedError: The digest does not match, or a membership change starts in a
+                different slot than in the saved state. See `install` for other errors.
         """
         self._check_last_change(chosen_below, configurations)
         writer = self._log.write_snapshot()
@@ -547,7 +547,7 @@ class LogStore:
         return anchor
 
     def _check_last_change(self, chosen_below: int, listed: Configurations) -> None:
-        """Refuse a snapshot after which a restart would change the voters in another slot."""
+        """Refuse a snapshot after which a restart would change the voters in a different slot."""
         known = self._latest.configurations
         # Over a longer distance, the voters may have changed and changed back.
         is_near = abs(chosen_below - self._latest.chosen_below) < self.window

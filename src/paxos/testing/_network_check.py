@@ -62,19 +62,19 @@ def check_network(
     Raises:
         ContractError: The message starts with the name of the clause that is broken.
     """
-    trial = _Trial(open_network, client, timeout)
+    checker = _NetworkCheck(open_network, client, timeout)
     outcome = Future[None]()
 
     def run() -> None:
         try:
-            outcome.set_result(asyncio.run(trial.run()))
+            outcome.set_result(asyncio.run(checker.run()))
         except BaseException as error:  # noqa: BLE001 - the caller's thread raises it
             outcome.set_exception(error)
 
     # A `send` that never returns can only be noticed from outside its thread.
     Thread(target=run, name="paxos network check", daemon=True).start()
     while not wait([outcome], POLL_INTERVAL).done:
-        trial.check_not_blocked(timeout)
+        checker.check_not_blocked(timeout)
     outcome.result()
 
 
@@ -89,7 +89,7 @@ class _Route(NamedTuple):
     recipient: str
 
 
-class _Trial:
+class _NetworkCheck:
     """One run of the check."""
 
     def __init__(self, open_network: OpenNetwork, client: str, timeout: float) -> None:

@@ -68,7 +68,7 @@ def _take_name(
     flags: Flags, name: str, stored: StoredMembership, data_dir: Path
 ) -> StoredMembership:
     """Name a single node that was restored without `--name`. Refuse any other directory."""
-    is_unnamed = [*stored.members] == ["default"] and RESTORED_NAME.fullmatch(stored.cluster)
+    is_unnamed = list(stored.members) == ["default"] and RESTORED_NAME.fullmatch(stored.cluster)
     if is_unnamed and _listed_peers(flags, name):
         # Under the name `default`, each of the listed hosts would be a writable cluster of one.
         raise MisuseError(

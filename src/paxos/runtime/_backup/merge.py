@@ -125,10 +125,10 @@ def require_one_cluster(
                 )
 
 
-def _different_clusters(one: Survivor, its: str, other: Survivor, others: str) -> MisuseError:
+def _different_clusters(one: Survivor, one_id: str, other: Survivor, other_id: str) -> MisuseError:
     return MisuseError(
-        f"{one.path} belongs to cluster {its}, but {other.path} belongs to {others}: pass only the "
-        "data directories of one cluster"
+        f"{one.path} belongs to cluster {one_id}, but {other.path} belongs to {other_id}: pass "
+        "only the data directories of one cluster"
     )
 
 

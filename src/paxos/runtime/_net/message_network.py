@@ -271,7 +271,7 @@ class MessageEndpoint:
 
     def _count_malformed(self, sender: str, fault: MalformedError) -> None:
         self.malformed_messages += 1
-        if self.malformed_messages.bit_count() == 1:  # ever more rarely, so it cannot flood the log
+        if self.malformed_messages.bit_count() == 1:  # only at powers of two, to limit logging
             log.warning(
                 "%s dropped a malformed message from %.99r (%d so far): %s. Deliver exactly the "
                 "bytes that `send` was given",

@@ -9,7 +9,7 @@ from paxos.runtime.cluster_file import Cluster
 
 
 def on_network(cluster: Cluster, network: MessageNetwork | None, tls: object = None) -> Cluster:
-    """Return settings that carry this network, or else their own, to all that dials or listens.
+    """Return settings that use this network. With None, they keep the one that they have.
 
     `tls` is the caller's override of `[tls]`. Raises `MisuseError` if the settings do not fit.
     """
