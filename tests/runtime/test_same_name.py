@@ -53,7 +53,7 @@ async def test_a_file_that_prevents_a_first_start_is_named(addresses, tmp_path, 
 
 @pytest.mark.parametrize("stale", [False, True])
 @in_event_loop
-async def test_a_founder_that_is_set_to_join_answers_no_query(addresses, tmp_path, stale):
+async def test_an_initial_member_set_to_join_answers_no_query(addresses, tmp_path, stale):
     async with serve_log(settings(addresses, "D"), tmp_path / "D", KeyValues, node_id="D") as d:
         await put(d.cluster, "trial")
     async with serve_log(settings(addresses, "A"), tmp_path / "A", KeyValues, node_id="A") as a:

@@ -13,6 +13,7 @@ from paxos.codec.compatibility import OlderPeers
 from paxos.codec.decision import MalformedError
 from paxos.engine._affiliation import Affiliation, is_affiliation, marker_of
 from paxos.engine._cluster_guard import ClusterGuard
+from paxos.engine._disputes import DisputeTracker
 from paxos.engine._peer_rules import (
     LOST_DISK,
     PEER_RULES,
@@ -27,9 +28,9 @@ from paxos.engine._peer_rules import (
 from paxos.engine.access import ENFORCES_ROLES, AccessPolicy
 from paxos.engine.events import PartReceived, PeerConnected, PeerLost, ServiceInput
 from paxos.engine.handshakes import LogPeerHandshake, SharedSettings, require_own
-from paxos.engine.identity import KNOWS_ORIGINS, Disputes
+from paxos.engine.identity import KNOWS_ORIGINS
 from paxos.engine.last_reports import LastReports
-from paxos.engine.log_service import REFUSAL_LASTS, LogService
+from paxos.engine.log_service import LogService
 from paxos.engine.rollback_detection import PeerDisks, is_report
 from paxos.engine.rpc import Part, Piece
 from paxos.engine.succession import Succession, conflicting_incarnation
@@ -108,8 +109,7 @@ class PeerGate:
         self.settings = SharedSettings.of(store.machine, store.window, service.replica.limits)
         self.succession = Succession()
         self.last_reports = LastReports()
-        self.foreign_disputes = Disputes(self._own.node_id)
-        """The nodes of other clusters that have dialed this one as their member."""
+        self.disputes = DisputeTracker(service)
 
     # What this node sends.
 
@@ -157,7 +157,7 @@ class PeerGate:
         facts = self._facts(peer, pair, relation)
         if first_message is None and rule_for(facts, self.rules).passes is Passes.NOTHING_YET:
             return False
-        self._record_dispute(facts)
+        self.disputes.record_handshake(facts, self._world.now())
         self._enforce(facts)
         self._record_relation(facts)
         return True
@@ -170,7 +170,7 @@ class PeerGate:
         """Check a handshake, and forget what the peer's last connection has announced."""
         self.check(peer)
         self._older.connected(peer.node_id)
-        self.foreign_disputes.until.pop(peer.node_id, None)  # that was only a namesake
+        self.disputes.record_admission(peer.node_id)
         self.last_reports.forget(peer.node_id)
         if self._policy is not None:
             self._policy.peer_connected(peer.node_id)
@@ -271,19 +271,6 @@ class PeerGate:
             self._presumed[facts.peer_id] = facts.pair
         else:
             self._presumed.pop(facts.peer_id, None)
-
-    def _record_dispute(self, facts: Facts) -> None:
-        """Note a foreign peer that may have the cluster of this node's lost data directory."""
-        own, peer, _ = facts.pair
-        is_foreign = facts.relation is Relation.FOREIGN
-        is_for_this_node = facts.handshake.recipient == own.node_id
-        claims_this_node = is_for_this_node and peer.is_member and peer.knows_another(own)
-        # Once this node has met a member, another node with that ID is only a namesake.
-        has_met = facts.predecessor is not None or self._service.is_connected(peer.node_id)
-        is_alone = len(own.members) == 1
-        may_be_member = (is_alone or own.expects(peer)) and not has_met
-        if is_foreign and claims_this_node and may_be_member:
-            self.foreign_disputes.record(facts.peer_id, self._world.now() + REFUSAL_LASTS)
 
     def _record_marker(self, node_id: str, part: Part) -> None:
         """If the part is a marker that follows a handshake, record what the peer supports."""

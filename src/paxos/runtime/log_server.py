@@ -34,9 +34,9 @@ from paxos.engine._quota import quota_for
 from paxos.engine.access import AccessPolicy
 from paxos.engine.client_gate import ClientGate, local_answer
 from paxos.engine.events import Called, LinkEvent, RefusedByNode, StepDown
-from paxos.engine.identity import Disputes, NodeInfo, cluster_id_of, new_origin
+from paxos.engine.identity import NodeInfo, cluster_id_of, new_origin
 from paxos.engine.link import SendQueue
-from paxos.engine.log_service import REFUSAL_LASTS, LogService
+from paxos.engine.log_service import LogService
 from paxos.engine.peer_handshake import PeerGate, PeerWorld
 from paxos.engine.rollback_detection import PeerDisks
 from paxos.engine.rpc import LogStatus
@@ -44,7 +44,6 @@ from paxos.engine.stats import NODE_METRICS, Stats
 from paxos.engine.succession import PeerStatus, is_predecessor
 from paxos.engine.thrifty import Thrifty
 from paxos.engine.trust import TRUST_PREFIX
-from paxos.log.entries import is_joiner
 from paxos.log.events import LogEvent, MembersChanged, Removed
 from paxos.log.log_node import LogMachine, LogNode
 from paxos.log.slots import LogState
@@ -203,7 +202,6 @@ class LogServer(Embedding[M_co]):
         )
         self._memory = MemoryMonitor(self._service, found.memory)
         self._unpinned = WeakSet[Connection]()
-        self._disputes = Disputes(owner.node_id)
         self._older = OlderPeers(cluster.older_value_bytes, cluster.value_bytes)
         self._known_to_clients = self._members()
         """The members as of the start, or of the last change that was broadcast to clients."""
@@ -479,7 +477,7 @@ class LogServer(Embedding[M_co]):
             return
         if is_lost_disk(reason, self.identity.node_id):
             self._log_peers.ask_status(node_id, self.world.peers.address_of(node_id))
-        self._disputes.refused(node_id, reason, self.world.now() + REFUSAL_LASTS)
+        self._peer_gate.disputes.record_refusal(node_id, reason, self.world.now())
         self.world.feed(RefusedByNode(node_id, reason))
         if self._service.is_outdated:
             self.world.peers.disconnect_all()
@@ -496,8 +494,8 @@ class LogServer(Embedding[M_co]):
         if problem:
             client.reply(rpc.Declined(call.number, problem))
             return
-        # While this node may belong to a second cluster (see `Disputes`), it serves no commands or
-        # queries.
+        # While this node may belong to a second cluster (see `DisputeTracker`), it serves no
+        # commands or queries.
         dispute = self._dispute()
         if not dispute or not isinstance(call, rpc.Submit | rpc.Ask):
             self.world.feed_soon(Called(client, call), is_alone=client.has_sent_one)
@@ -553,33 +551,8 @@ class LogServer(Embedding[M_co]):
 
     def _dispute(self) -> str:
         """Return why this node may belong to a second cluster, or an empty string."""
-        foreign_disputes = self._peer_gate.foreign_disputes
-        if not (self._disputes.until or foreign_disputes.until) or self._is_newcomer:
-            return self._joining.why_misplaced
-        now = self.world.now()
-        reason = self._disputes.reason(self._is_admitted, now)
-        return reason or foreign_disputes.reason(self._is_unmet, now)
-
-    @property
-    def _is_newcomer(self) -> bool:
-        """Whether a peer that knows another directory of this node may merely be lagging."""
-        own = self.identity
-        return is_joiner(own.incarnation) or own.node_id in self.cluster.joining
-
-    def _is_witness(self, node_id: str) -> bool:
-        """Whether the peer is a member, or this node has bootstrapped alone, and asked nobody."""
-        voters = self.node.log.voters
-        is_alone = len(voters) == 1 and not self.node.log.configurations.start
-        return is_alone or node_id in voters
-
-    def _is_unmet(self, node_id: str) -> bool:
-        """Whether the peer is a witness, and the log knows no data directory with its ID."""
-        known = dict(self.node.log.slots.blank.incarnations)
-        return self._is_witness(node_id) and node_id not in known
-
-    def _is_admitted(self, node_id: str) -> bool:
-        """Whether the peer is a witness, and has connected with the expected incarnation."""
-        return self._is_witness(node_id) and self._service.is_connected(node_id)
+        reason = self._peer_gate.disputes.reason(self.cluster.joining, self.world.now())
+        return reason or self._joining.why_misplaced
 
     def _why_invalid(self, call: rpc.AskForMembers) -> str:
         """Return why this membership change is refused, or an empty string."""
