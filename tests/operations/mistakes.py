@@ -342,6 +342,8 @@ class CarelessOperator:
             self._switch_off(self._witnesses_against(cluster))
             if await self._run_members(settings, TIMEOUT / 2, **change):
                 break
+            if "add" in change:  # a new node cannot find a leader whose address no file or log has
+                self._start_members(cluster, _leaders_at_other_addresses(cluster))
             settings = self._settings_of(self._healthy(cluster))
 
     async def join(self, cluster, node):
@@ -468,6 +470,11 @@ class CarelessOperator:
             self.start(node, node.settings)
         await self._pause()
         return True
+
+
+def _leaders_at_other_addresses(cluster):
+    moved = [node for node, port in cluster.ports.items() if node.port != port]
+    return [node for node in moved if node.server and node.server.leads]
 
 
 def _expects(node, peer):
