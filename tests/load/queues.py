@@ -275,7 +275,8 @@ class Pops(Activity):
         except (asyncio.CancelledError, DecodeError):
             with suppress(asyncio.CancelledError):
                 await asyncio.sleep(PROMPT)  # the item is appended again in the background
-            self.unknown += not self.load.is_calm_since(started)
+            if not self.load.is_calm_since(started):
+                self.unknown += 1
 
     async def check(self, client):
         found = self.popped + Counter(await client.queue[int]("pops").copy())

@@ -194,7 +194,8 @@ async def outcome_of(program, cluster, name):
     """Return the results of a program, up to its first error."""
     results = []
     outcome = {"error": None}
-    declared, value = program.declared, program.value
+    declared = program.declared
+    value = program.value
     try:
         for container in program.containers:
             declared, value = CONTAINERS[container](declared, value)

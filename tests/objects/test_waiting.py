@@ -20,7 +20,7 @@ from paxos.objects import (
 )
 from paxos.objects._waiting import query_polls as query_polls_module
 from paxos.objects._waiting import waits as waits_module
-from paxos.objects._waiting.turns import Turns
+from paxos.objects._waiting.semaphore import FifoSemaphore
 from paxos.objects.records import Watched
 from paxos.runtime._net import connection
 from paxos.state_machine import TypedStateMachine, command, query
@@ -211,7 +211,7 @@ async def test_a_burst_of_waiters_starts_over_several_steps_of_the_event_loop(ki
 @pytest.mark.parametrize("is_granted", [False, True])
 @in_virtual_time
 async def test_a_canceled_waiter_passes_its_turn_on(is_granted):
-    turns = Turns(0)
+    turns = FifoSemaphore(0)
     first, second = await idle(turns.acquire() for _ in range(2))
     for action in [turns.release, first.cancel] if is_granted else [first.cancel, turns.release]:
         action()

@@ -108,7 +108,7 @@ def load(options: argparse.Namespace, out: Output) -> Answer:
         if not lines and not _is_regular(file):
             raise MisuseError(
                 f"{name_of_file(options.file)} is empty, so the command that wrote it may have "
-                "failed. Nothing was loaded. If a cluster can have no objects, dump it to a file"
+                "failed. Nothing was loaded. If the cluster may be empty, dump it to a file"
             )
 
     async def write() -> int:

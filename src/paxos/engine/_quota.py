@@ -31,7 +31,7 @@ class Usage(NamedTuple):
 
     data: int
     history: int
-    """What the machine bounds by itself, and a client cannot delete."""
+    """Bookkeeping that the machine trims itself, and that clients cannot delete."""
 
 
 class Metered(ABC):
@@ -55,7 +55,7 @@ class Quota:
 
     def __init__(self, requests: PendingRequests, limit: int) -> None:
         self.limit = limit
-        """In bytes. 0 means that there is none."""
+        """In bytes. 0 means unlimited."""
 
         self._requests = requests
         self._used = 0
@@ -71,7 +71,7 @@ class Quota:
 
     def refuses(self, call: Submit) -> bool:
         """Whether this call adds data for which there is no room."""
-        excess = self._committed() - self.limit
+        excess = self._used_with_pending() - self.limit
         if excess < 0 or not self.limit:
             return False
         is_urgent = isinstance(call, TimedSubmit) and call.is_urgent
@@ -87,14 +87,15 @@ class Quota:
 
     def reason(self) -> str:
         """Return the text of a refusal."""
+        used = mebibytes(self._used_with_pending())
         return (
             f"{CLUSTER_FULL_PREFIX}its objects and pending writes take "
-            f"{mebibytes(self._committed())}, and the limit is {mebibytes(self.limit)}. Delete "
+            f"{used}, and the limit is {mebibytes(self.limit)}. Delete "
             "data or drain queues (`paxos status` lists the largest), give the nodes more memory, "
             "or raise object_bytes under [limits] in cluster.toml"
         )
 
-    def _committed(self) -> int:
+    def _used_with_pending(self) -> int:
         return self.used() + self._requests.command_cost
 
     def _measure(self, machine: object) -> int:

@@ -40,7 +40,7 @@ def one_deadline(method: F) -> F:
 
 
 def shared_timeout(timeout: float) -> float:
-    """Return what the earlier requests of the current call have left of its timeout."""
+    """Return how much of the current call's timeout remains after its earlier requests."""
     task = asyncio.current_task()
     if task not in _deadlines:
         return timeout
@@ -73,9 +73,9 @@ async def waiting_for_change(timeout: float | None) -> AsyncGenerator[None]:
                 "the cluster did not respond: check that a quorum of its nodes is running and "
                 "reachable"
             ) from None
-        raise no_change(timeout) from None
+        raise no_change_error(timeout) from None
 
 
-def no_change(timeout: float | None) -> TimeoutError:
+def no_change_error(timeout: float | None) -> TimeoutError:
     """Return the error for a watcher whose time is up."""
     return TimeoutError(f"the watch saw no change within {timeout} seconds")

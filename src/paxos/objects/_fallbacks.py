@@ -19,7 +19,7 @@ T = TypeVar("T")
 
 
 OLDER_NODE_PERIOD: Final = 30.0
-"""Seconds after which a client tries a query again that a node of an earlier release lacked."""
+"""Seconds before a client retries a query that an older node did not support."""
 
 
 class Fallback(NamedTuple):

@@ -11,7 +11,7 @@ from paxos.objects._machine.timers import KEY
 from paxos.objects.machine import Objects
 from paxos.state_machine.errors import CommandError
 
-# The bytes that one of each takes, besides the keys and values that `Sizes` counts.
+# The overhead per instance, excluding the keys and values that `Sizes` counts.
 OBJECT_BYTES: Final = 900
 TIMER_BYTES: Final = 460
 BUCKET_BYTES: Final = 330

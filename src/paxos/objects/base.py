@@ -9,7 +9,7 @@ from typing import Any, ClassVar, Final, TypeVar, cast, get_args
 
 from paxos._legacy.exports import old_exports
 from paxos.errors import FaultError, MisuseError
-from paxos.objects._deadlines import no_change
+from paxos.objects._deadlines import no_change_error
 from paxos.objects._fallbacks import FALLBACKS
 from paxos.objects._names import Named, stored_text
 from paxos.objects._values.serializers import Coder, Timeout, check_seconds, coder_for
@@ -227,7 +227,7 @@ class SharedObject(Named):
             return await self._perform(step)
         changes = await self._cluster.read(Objects.news.call([step]))
         if not changes:
-            raise no_change(0)
+            raise no_change_error(0)
         return changes[0]
 
     async def _perform(self, step: Step, *, stale: bool = False) -> object:

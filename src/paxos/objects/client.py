@@ -19,11 +19,7 @@ from paxos.engine.operations import Priority
 from paxos.errors import MisuseError, PaxosError
 from paxos.heartbeat import NEVER
 from paxos.objects._deadlines import CONFIRM_TIMEOUT, now, shared_timeout, time_for_request
-from paxos.objects._fallbacks import (
-    UNSUPPORTED,
-    OlderNodeError,
-    OptionalCalls,
-)
+from paxos.objects._fallbacks import UNSUPPORTED, OlderNodeError, OptionalCalls
 from paxos.objects._leases.ephemeral_keys import Overwrite, Place
 from paxos.objects._leases.lease_client import priority_of
 from paxos.objects._leases.locks import LEASE_DURATION, Locks
@@ -79,7 +75,10 @@ class ObjectClient:
         self._settings = settings
         self._session_ttl = session_ttl
         self._uses_reserve = False
-        self.timeout = DEFAULT_TIMEOUT if timeout is None else timeout or CONFIRM_TIMEOUT
+        if timeout is None:
+            self.timeout = DEFAULT_TIMEOUT
+        else:
+            self.timeout = timeout or CONFIRM_TIMEOUT  # 0 means one try
         self._attach(client, server)
         self._awaits_leader = server is not None and timeout is None
 

@@ -11,7 +11,7 @@ from msgspec.msgpack import encode
 
 from paxos._legacy.names import compatible
 from paxos.errors import MisuseError
-from paxos.objects._deadlines import no_change, one_deadline, waiting_for_change
+from paxos.objects._deadlines import no_change_error, one_deadline, waiting_for_change
 from paxos.objects._fallbacks import OlderNodeError
 from paxos.objects._leases.ephemeral_keys import KeyWrite
 from paxos.objects._machine.state import digest_of, fingerprint
@@ -524,7 +524,7 @@ class Dict(SharedObject, Generic[K, V]):
             if omitted_keys:
                 raise MisuseError("`seen` is too large for one request: use `watch` instead")
             if not may_wait:
-                raise no_change(0)
+                raise no_change_error(0)
 
     async def _poll(self, call: Call[Any], known: bytes, keys: list[bytes]) -> bytes | None:
         # Without any key, follow the whole dict, so that closing the client still ends the wait.

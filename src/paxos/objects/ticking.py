@@ -236,7 +236,7 @@ class _Clock(LocalClock):
         self._sampled_at = -NEVER
         self._is_stopped = False
         self._machine.objects.local_clock = self
-        # It imports the runtime, which the lab's static site omits.
+        # Imported late, because it needs the runtime, which the lab's static site omits.
         from paxos.objects._queues.metrics import longest_queues  # noqa: PLC0415 - see above
 
         server._count_queues = lambda: longest_queues(lambda: self._machine.objects)  # pyright: ignore[reportPrivateUsage] - not for applications

@@ -56,7 +56,7 @@ class MemoryMonitor:
         if _is_near(quota.used(), quota.limit) or _is_near(self._limit.used(), self._limit.size):
             self._check_at = now + WARNING_INTERVAL
             log.warning(
-                "%s is running out of memory: delete data, or give the nodes more (%s)",
+                "%s is running out of memory: delete data, or give the nodes more memory (%s)",
                 self._service.node.node_id,
                 self.report(),
             )

@@ -27,9 +27,9 @@ class MemoryReport(NamedTuple):
         return metrics
 
     def __str__(self) -> str:
-        parts = [f"process: {_share(self.used_bytes, self.limit_bytes)}"]
+        parts = [f"process: {_format_usage(self.used_bytes, self.limit_bytes)}"]
         if self.objects_bytes or self.objects_limit_bytes:
-            parts.append(f"objects: {_share(self.objects_bytes, self.objects_limit_bytes)}")
+            parts.append(f"objects: {_format_usage(self.objects_bytes, self.objects_limit_bytes)}")
         if self.largest_objects:
             sizes = [f"{name!r} {mebibytes(size)}" for name, size in self.largest_objects.items()]
             parts.append(f"largest: {', '.join(sizes)}")
@@ -50,7 +50,7 @@ def memory_in(metrics: Mapping[str, float]) -> MemoryReport | None:
     return MemoryReport(**totals, largest_objects=largest)
 
 
-def _share(used: int, limit: int) -> str:
+def _format_usage(used: int, limit: int) -> str:
     if not limit:
         return mebibytes(used)
     return f"{mebibytes(used)} of {mebibytes(limit)} ({100 * used // limit}%)"

@@ -13,7 +13,7 @@ from paxos.engine._quota import quota_for
 
 ROOT: Final = Path("/")
 
-UNUSED_ADDRESSES: Final = 256 << 20
+RESERVED_ADDRESS_SPACE: Final = 256 << 20
 """About how much address space the libraries and the allocator reserve without using it."""
 
 
@@ -83,9 +83,11 @@ def _system_limits() -> Iterator[MemoryLimit]:
     data, _ = resource.getrlimit(resource.RLIMIT_DATA)
     if data > 0:  # "unlimited" is negative or huge
         yield MemoryLimit(data, Measure.DATA)
-    addresses, _ = resource.getrlimit(resource.RLIMIT_AS)
-    if addresses > 0:
-        yield MemoryLimit(max(addresses - UNUSED_ADDRESSES, addresses // 2), Measure.DATA)
+    address_space, _ = resource.getrlimit(resource.RLIMIT_AS)
+    if address_space > 0:
+        yield MemoryLimit(
+            max(address_space - RESERVED_ADDRESS_SPACE, address_space // 2), Measure.DATA
+        )
 
 
 def _read(path: Path) -> str:

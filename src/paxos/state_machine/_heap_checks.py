@@ -1,4 +1,4 @@
-"""The one check whose start a log may not record: since 0.6.0, an invalid heap fails a command.
+"""Since 0.6.0, an invalid heap fails a command. A log may not record when that check began.
 
 With shared objects, the check starts at their version 5. But 0.6.0 also checks while a log has no
 objects, and an entry does not say which release first applied it. Such entries keep failing, as
@@ -16,7 +16,7 @@ from paxos.state_machine.sessions import Origin
 M = TypeVar("M", bound=StateMachine)
 
 CHECKS_HEAPS: Final = 5
-"""The version of shared objects of the first release that checks heaps."""
+"""The shared objects version from which heaps are checked."""
 
 DISPUTED: Final = (
     "Releases before 0.6.0 kept the invalid value that this command leaves in a heap. If one of "

@@ -484,7 +484,7 @@ class TypedStateMachine(StateMachine):
         return machine
 
     def __del__(self) -> None:
-        """Free the state now. After a snapshot replaces it, the collector may not run for long."""
+        """Free a replaced state now, instead of waiting for the garbage collector."""
         changes: Changes | None = vars(self).get(Changes.KEY)
         if changes is not None:
             changes.accept({})  # its copy of the attributes is a reference cycle

@@ -104,12 +104,12 @@ class PaxosBackend(KeyValueStoreBackend):
 
     def get(self, key: str) -> bytes | None:
         """Return an encoded result, or None."""
-        key = _plain(key)
+        key = _plain_key(key)
         return self._with_retry_policy(lambda: self._load(key, self._store.results.get(key)))
 
     def mget(self, keys: list[str]) -> dict[str, bytes]:
         """Return the encoded results, omitting missing keys."""
-        keys = list(map(_plain, keys))
+        keys = list(map(_plain_key, keys))
         stored = self._with_retry_policy(lambda: self._store.results.get_many(keys))
         results: dict[str, bytes] = {}
         for key, value in stored.items():
@@ -128,7 +128,7 @@ class PaxosBackend(KeyValueStoreBackend):
         """Store an encoded result."""
         data = _as_bytes(value)
         check_size("this result", len(data), self._max_bytes)
-        self._with_retry_policy(partial(self._set, _plain(key), data, self.expires or None))
+        self._with_retry_policy(partial(self._set, _plain_key(key), data, self.expires or None))
 
     def _set(self, key: str, data: bytes, ttl: float | None) -> None:
         store = self._store
@@ -137,7 +137,7 @@ class PaxosBackend(KeyValueStoreBackend):
 
     def delete(self, key: str) -> None:
         """Remove a result."""
-        stored = self._with_retry_policy(lambda: self._store.results.pop(_plain(key)))
+        stored = self._with_retry_policy(lambda: self._store.results.pop(_plain_key(key)))
         self._store.large_results.discard(stored)
 
     def _load(self, key: str, stored: bytes | None) -> bytes | None:
@@ -213,7 +213,7 @@ class PaxosBackend(KeyValueStoreBackend):
         return stored
 
     def _set_unless_successful(self, key: str, stored: bytes, ttl: float | None) -> bytes | None:
-        """Replace a task's state, and return the value that the key does not keep.
+        """Replace a task's state. Return the discarded value, which may be the new one.
 
         A second run of the task must not overwrite its success.
         """
@@ -286,9 +286,10 @@ class PaxosBackend(KeyValueStoreBackend):
         watcher = ResultWatcher(lambda: self._store.results, id_of)
         has_own_get = type(self).get is not PaxosBackend.get  # a subclass may transform results
         for key, stored in self._changes(watcher, timeout, interval, on_interval, max_iterations):
-            data = (
-                self.get(key) if has_own_get else self._retrying(partial(self._load, key, stored))
-            )
+            if has_own_get:
+                data = self.get(key)
+            else:
+                data = self._retrying(partial(self._load, key, stored))
             if not data:
                 continue
             meta: Any = self.decode_result(data)
@@ -359,9 +360,12 @@ class PaxosBackend(KeyValueStoreBackend):
 
     def _maintain(self) -> Iterator[None]:
         """Do one round of a worker's maintenance, in steps."""
-        self._reconnecting(lambda: self._store.large_results.delete_orphans())  # noqa: PLW0108 - the store may change
+        self._with_reconnect(self._delete_orphans)
         yield
         yield from self.repair_chords()
+
+    def _delete_orphans(self) -> None:
+        self._store.large_results.delete_orphans()
 
     # Retries.
 
@@ -369,7 +373,7 @@ class PaxosBackend(KeyValueStoreBackend):
         """Whether `result_backend_always_retry` applies. Every write here is idempotent."""
         return isinstance(exc, FaultError)
 
-    def _reconnecting(self, call: Callable[[], T]) -> T:
+    def _with_reconnect(self, call: Callable[[], T]) -> T:
         """Make a call, and repeat it with a new client if the old one cannot continue."""
         store = self._store
         try:
@@ -383,7 +387,7 @@ class PaxosBackend(KeyValueStoreBackend):
 
     def _with_retry_policy(self, call: Callable[[], T]) -> T:
         """Make a call, and retry it according to the `retry_policy` option."""
-        call = partial(self._reconnecting, call)
+        call = partial(self._with_reconnect, call)
         if self._retry_policy is None:
             return call()
         result: Any = retry_over_time(call, FaultError, **self.retry_policy | self._retry_policy)
@@ -394,7 +398,7 @@ class PaxosBackend(KeyValueStoreBackend):
         if self.app.current_worker_task is not None:
             return self._retrying(call)
         try:
-            return self._reconnecting(call)
+            return self._with_reconnect(call)
         except FaultError as error:
             raise exceptions.OperationalError(str(error)) from error
 
@@ -421,7 +425,7 @@ class PaxosBackend(KeyValueStoreBackend):
             time.sleep(max(0.0, min(milliseconds / 1000, deadline - time.monotonic())))
 
 
-def _plain(key: str) -> str:
+def _plain_key(key: str) -> str:
     return str(key) if isinstance(key, _FoundKey) else key
 
 

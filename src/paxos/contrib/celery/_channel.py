@@ -47,7 +47,7 @@ class _Consumer(NamedTuple):
 @dataclass
 class _Delivery:
     job: blocking.ReceivedJob[str]
-    message: MessageID | None
+    message_id: MessageID | None
     large_body: str | None
     may_repeat: bool
     """Whether the consumer tolerates a redelivery, and so need not wait for its acknowledgment."""
@@ -321,9 +321,9 @@ class Channel(virtual.Channel):
             job.ack()
             return None
         may_repeat = no_ack and messages.is_transient(payload)
-        identity = (job.queue, str(sender_tag)) if sender_tag else None
-        delivery = _Delivery(job, identity, payload.get(messages.LARGE_BODY), may_repeat)
-        if job.redelivered and identity is not None and identity in finished_messages:
+        message_id = (job.queue, str(sender_tag)) if sender_tag else None
+        delivery = _Delivery(job, message_id, payload.get(messages.LARGE_BODY), may_repeat)
+        if job.redelivered and message_id is not None and message_id in finished_messages:
             log.warning(
                 "the task %s returned after this worker lost its lease, but is not run again. %s",
                 properties.get("correlation_id"),
@@ -344,7 +344,10 @@ class Channel(virtual.Channel):
         if messages.LARGE_BODY in payload:
             bodies = self.store.large_bodies(self._source_of(job))
             content = json.loads(bodies.get(payload[messages.LARGE_BODY]))
-            payload |= content if messages.LARGE_MESSAGE in payload else {"body": content}
+            if messages.LARGE_MESSAGE in payload:
+                payload |= content
+            else:
+                payload["body"] = content
         if job.redelivered:
             payload["properties"].setdefault("delivery_info", {})["redelivered"] = True
             payload.setdefault("headers", {})["redelivered"] = True
@@ -379,9 +382,9 @@ class Channel(virtual.Channel):
     # Acknowledging.
 
     def message_id(self, delivery_tag: str) -> MessageID | None:
-        """Return what all deliveries of an unacknowledged message have in common."""
+        """Return the ID of an unacknowledged message, which is stable across redeliveries."""
         delivery = self._unacknowledged.get(delivery_tag)
-        return None if delivery is None else delivery.message
+        return None if delivery is None else delivery.message_id
 
     def acknowledge_now(self, delivery_tag: str) -> None:
         """Remove a message from its queue, in any thread. `basic_ack` must still follow."""

@@ -95,7 +95,7 @@ class ChordState:
 
     def load(self, parts: dict[str, bytes]) -> list[bytes]:
         """Return the outcomes in a copy of `parts`. Some may be missing if the chord has ended."""
-        outcomes = [self._large_results.load(self.parts, *part) for part in parts.items()]
+        outcomes = [self._large_results.load(self.parts, key, data) for key, data in parts.items()]
         return [outcome for outcome in outcomes if outcome is not None]
 
     def _size_in(self, transaction: blocking.Transaction) -> int:

@@ -204,8 +204,9 @@ class Chords:
 
     def _errbacks_called_by(self, parts: list[_Part]) -> set[str]:
         failed = [part.task_id for part in parts if part.state == states.FAILURE]
+        keys = [self._backend.get_key_for_task(task_id) for task_id in failed]
         called: set[str] = set()
-        for data in self._backend.mget(list(map(self._backend.get_key_for_task, failed))).values():
+        for data in self._backend.mget(keys).values():
             called.update(self._backend.decode(data).get(CALLED_ERRBACKS.name, ()))
         return called
 

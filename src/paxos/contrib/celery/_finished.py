@@ -20,7 +20,7 @@ class FinishedMessages:
         return message in self._messages
 
     def add(self, message: MessageID) -> None:
-        """Remember a message, in place of the oldest if necessary."""
+        """Remember a message, and evict the oldest if the set is full."""
         self._messages[message] = None
         if len(self._messages) > _CAPACITY:
             self._messages.popitem(last=False)

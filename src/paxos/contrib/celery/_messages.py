@@ -46,7 +46,7 @@ def size_of(payload: Payload, text: str) -> int:
 
 
 def summary_of(payload: Payload) -> Payload:
-    """Return what the broker itself needs of a message whose headers are too large."""
+    """Strip a message with oversized headers down to the fields that the broker needs."""
     return payload | {
         "headers": _only(payload["headers"], "task", "id", "eta"),
         "properties": _only(payload["properties"], "body_encoding", "delivery_mode"),

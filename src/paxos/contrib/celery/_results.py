@@ -39,7 +39,7 @@ class LargeResults:
     def load(
         self, owner: blocking.Dict[str, bytes], key: str, stored: bytes | None
     ) -> bytes | None:
-        """Return the data for what was read from a key, or None if it no longer exists."""
+        """Resolve a stored value, which may be a reference. Return None if its data is gone."""
         while upload := _upload_of(stored):
             data = self._values.get(upload)
             if data is not None:
@@ -51,13 +51,13 @@ class LargeResults:
         return stored
 
     def discard(self, stored: bytes | None) -> None:
-        """Delete any parts of what a key no longer holds."""
+        """Delete the parts, if any, of a value that was replaced or removed."""
         if upload := _upload_of(stored):
             with suppress(FaultError):  # a worker will delete them as orphans
                 self._delete(upload)
 
     def delete_orphans(self) -> None:
-        """Delete the parts to which nothing refers."""
+        """Delete unreferenced parts."""
         keys_by_dict: dict[str, dict[str, str]] = defaultdict(dict)
         for upload, (name, key) in self._uploads.ended().items():
             keys_by_dict[name][upload] = key

@@ -91,9 +91,9 @@ def check_results_of(task: Any) -> None:
         return
     _checked_tasks.add(task)
     if trace.task_has_custom(task, "__call__"):  # it may change the result of `run`
-        type(task).__call__ = _checking(task, type(task).__call__)
+        type(task).__call__ = _with_size_check(task, type(task).__call__)
     elif not iscoroutinefunction(task.run):  # a pool that awaits tasks must still recognize it
-        task.run = _checking(task, task.run)
+        task.run = _with_size_check(task, task.run)
 
 
 def prepare_child(sender: Any, **_: Any) -> None:
@@ -105,7 +105,7 @@ def prepare_child(sender: Any, **_: Any) -> None:
             task.__trace__ = trace.build_tracer(name, task, app.loader, sender, app=task.app)
 
 
-def _checking(task: Any, function: Callable[..., Any]) -> Any:
+def _with_size_check(task: Any, function: Callable[..., Any]) -> Any:
     @wraps(function)
     def run(*args: Any, **kwargs: Any) -> Any:
         result = function(*args, **kwargs)

@@ -47,7 +47,7 @@ class Uploads:
             raise FaultError(f"a large message took over {UPLOAD_TTL:g} seconds: send it again")
 
     def ended(self) -> dict[str, tuple[str, str]]:
-        """Return the owner of each value that gets no new reference, by key."""
+        """Return the owner of each upload that has finished or expired, by key."""
         owners = self._owners.copy()  # first, because an upload is running before it has an owner
         if not owners:
             return {}

@@ -107,7 +107,8 @@ class Maintenance(bootsteps.StartStopStep):
         start = time.monotonic()
         if start >= self._next_orphan_search:
             store.delete_orphans()
-            self._next_orphan_search = start + _ORPHAN_REST_FACTOR * (time.monotonic() - start)
+            elapsed = time.monotonic() - start
+            self._next_orphan_search = start + _ORPHAN_REST_FACTOR * elapsed
 
     def _report_unprefixed_tasks(self, store: CeleryStore, name: str) -> None:
         unprefixed = store.queue(name).name.removeprefix(store.global_prefix)

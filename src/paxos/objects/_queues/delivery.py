@@ -23,7 +23,7 @@ from paxos.objects._machine.queues import MAX_BATCH
 from paxos.objects._machine.state import LARGEST
 from paxos.objects._queues.queue_hints import MAX_REMEMBERED, QueueHint
 from paxos.objects._values.serializers import Coder
-from paxos.objects._waiting.turns import Turns
+from paxos.objects._waiting.semaphore import FifoSemaphore
 from paxos.objects._waiting.waits import Subject
 from paxos.objects.client import ObjectClient
 from paxos.objects.handles import ReceivedJob
@@ -303,7 +303,7 @@ class Receiver(Generic[V]):
             if has_turn:
                 turns.release()
 
-    async def _wait_for_turn(self, turns: Turns) -> bool:
+    async def _wait_for_turn(self, turns: FifoSemaphore) -> bool:
         """Return False at the deadline. The call then tries once without a turn."""
         limit = nullcontext() if turns.free else self._idling(self._deadline)
         try:

@@ -95,7 +95,7 @@ def check_round_trip(given: object, decoded: object, *, converts: bool = True) -
 
 def _check(places: list[Place], *, converts: bool) -> None:
     seen = set[tuple[int, int]]()  # a validator may link a record back to its parent
-    owners: dict[int, Place] = {}  # for each model with opaque parts, one of them
+    owners: dict[int, Place] = {}  # one opaque part of each model that has any
     for place in places:  # grows during the loop
         if type(place.given) is not type(place.decoded):
             places += _to_compare(place, _converted_parts(place, converts=converts))
@@ -148,10 +148,11 @@ def _unwrapped_parts(place: Place, *, converts: bool) -> Parts:
         else:
             return _parts(place)
     except AlteredError:
-        if not _restores_model(given, decoded):
-            if not _is_custom_form(given, decoded):
-                raise
+        if _restores_model(given, decoded):
+            return ()
+        if _is_custom_form(given, decoded):
             return _serialized_parts(place)
+        raise
     return ()
 
 

@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Callable, Hashable, Iterable
 from dataclasses import dataclass, field
 from typing import Any, Final, TypeAlias
 
-from paxos.objects._waiting.turns import Turns
+from paxos.objects._waiting.semaphore import FifoSemaphore
 
 MAX_IN_FLIGHT: Final = 768
 """Further polls wait for a turn. A node stops reading from a client with 1,024 pending requests."""
@@ -26,7 +26,7 @@ class QueryPolls:
 
     def __init__(self) -> None:
         self._polls: dict[Hashable, _Poll] = {}
-        self._turns = Turns(MAX_IN_FLIGHT)
+        self._turns = FifoSemaphore(MAX_IN_FLIGHT)
 
     def __len__(self) -> int:
         return len(self._polls)
@@ -36,11 +36,10 @@ class QueryPolls:
         waiter: Waiter = asyncio.get_running_loop().create_future()
         poll = self._polls.get(key)
         if poll is None:
-            poll = _Poll({waiter: None})
+            poll = _Poll(waiters={})
             self._polls[key] = poll
             poll.task = asyncio.create_task(self._run(key, poll, send))
-        else:
-            poll.waiters[waiter] = None
+        poll.waiters[waiter] = None
         try:
             return await waiter
         finally:
@@ -73,14 +72,14 @@ class QueryPolls:
 
 
 def wake(waiters: Iterable[asyncio.Future[Any]], result: object = None) -> None:
-    """Pass a result to those that still wait."""
+    """Set the result of each pending future."""
     for waiter in waiters:
         if not waiter.done():
             waiter.set_result(result)
 
 
 def fail(waiters: Iterable[asyncio.Future[Any]], error: Exception) -> None:
-    """Raise an error in those that still wait."""
+    """Set the exception of each pending future."""
     for waiter in waiters:
         if not waiter.done():
             waiter.set_exception(error)

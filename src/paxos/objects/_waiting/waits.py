@@ -15,11 +15,11 @@ from weakref import WeakValueDictionary
 from msgspec.msgpack import encode
 
 from paxos.errors import MisuseError
-from paxos.objects._deadlines import no_change
+from paxos.objects._deadlines import no_change_error
 from paxos.objects._fallbacks import UNSUPPORTED, OptionalCalls
 from paxos.objects._values.serializers import Timeout, check_seconds
 from paxos.objects._waiting.query_polls import QueryPolls, fail, wake
-from paxos.objects._waiting.turns import Turns
+from paxos.objects._waiting.semaphore import FifoSemaphore
 from paxos.objects.machine import Objects
 from paxos.objects.records import Watched
 from paxos.objects.watch import CLOSED, ChangePoller, Changes
@@ -76,7 +76,7 @@ class _Feed:
                     wake(self.waiters.get(key, ()))
         except Exception as error:  # noqa: BLE001 - the waiters raise it
             fail(chain(*self.waiters.values()), error)
-        else:  # any key may have changed, so all read again, and start a new feed
+        else:  # any key may have changed, so all waiters read again and start a new feed
             wake(chain(*self.waiters.values()))
 
 
@@ -89,9 +89,9 @@ class Waits:
         self._lock_poller = ChangePoller(self._changed_locks)
         self._queries = QueryPolls()
         self._feeds: dict[tuple[str, str], _Feed] = {}
-        self._starts = Turns(MAX_STARTS)
-        self._reads = Turns(MAX_READS)
-        self._receivers = WeakValueDictionary[Hashable, Turns]()
+        self._starts = FifoSemaphore(MAX_STARTS)
+        self._reads = FifoSemaphore(MAX_READS)
+        self._receivers = WeakValueDictionary[Hashable, FifoSemaphore]()
 
     def check_open(self) -> None:
         """Raise `MisuseError` after `close`."""
@@ -108,12 +108,12 @@ class Waits:
         await self._starts.acquire()
         asyncio.get_running_loop().call_soon(self._starts.release)
 
-    def receivers_of(self, queues: Hashable) -> Turns:
+    def receivers_of(self, queues: Hashable) -> FifoSemaphore:
         """Return the semaphore at which the receivers of these queues take turns."""
-        return self._receivers.setdefault(queues, Turns(MAX_RECEIVERS))
+        return self._receivers.setdefault(queues, FifoSemaphore(MAX_RECEIVERS))
 
     async def in_turn(self, read: Callable[[], Awaitable[R]]) -> R:
-        """Run a read with which a wait starts."""
+        """Run a waiter's initial read, within the limit of `MAX_READS`."""
         async with self._reads:
             return await read()
 
@@ -130,11 +130,11 @@ class Waits:
             return await self._queries.result((key, known), partial(ask, known))
         result = await self.in_turn(partial(ask, None))
         if result == known:
-            raise no_change(0)
+            raise no_change_error(0)
         return result
 
     async def sleep_while_held(self, lock: str, token: int) -> None:
-        """Return once the first claim may have another token, or at once if polls are few."""
+        """Sleep until the lock's first claim may have changed. Do nothing if few polls run."""
         is_crowded = len(self._queries) >= MAX_OWN_POLLS
         if is_crowded and not self._cluster.optional.is_refused(Objects.changed_locks.name):
             await self._lock_poller.after(Watched(lock, "", token, b""))

@@ -81,7 +81,7 @@ def _decode_dict(shape: CollectionShape, parts: list[bytes], strings: Strings) -
     entries: dict[Any, Any] = {}
     for run in _runs(parts):
         if len(run) == 1:
-            entries.update(_share_strings(shape, shape.codec.decode(run[0]), strings))
+            entries.update(_intern_keys(shape, shape.codec.decode(run[0]), strings))
         elif shape.inside is None:
             whole = join_parts(type_info(shape.codec.annotation), run)
             entries.update(shape.codec.decode(whole))
@@ -93,22 +93,20 @@ def _decode_dict(shape: CollectionShape, parts: list[bytes], strings: Strings) -
     return entries
 
 
-def _share_strings(
-    shape: CollectionShape, part: dict[Any, Any], strings: Strings
-) -> dict[Any, Any]:
-    """Deduplicate the strings in tuple keys. An index would otherwise double in a restore."""
+def _intern_keys(shape: CollectionShape, part: dict[Any, Any], strings: Strings) -> dict[Any, Any]:
+    """Deduplicate the strings in tuple keys. Otherwise, a restored index doubles in size."""
     inside = shape.inside
     if isinstance(inside, CollectionShape) and inside.is_dict:
-        part = {key: _share_strings(inside, value, strings) for key, value in part.items()}
+        part = {key: _intern_keys(inside, value, strings) for key, value in part.items()}
     if not isinstance(next(iter(part), None), tuple):
         return part
-    return {_shared(key, strings): value for key, value in part.items()}
+    return {_intern(key, strings): value for key, value in part.items()}
 
 
-def _shared(key: Any, strings: Strings) -> Any:
+def _intern(key: Any, strings: Strings) -> Any:
     kind = key.__class__
     if kind is tuple:
-        return tuple([_shared(item, strings) for item in key])
+        return tuple([_intern(item, strings) for item in key])
     return strings.setdefault(key, key) if kind in {str, bytes} else key
 
 

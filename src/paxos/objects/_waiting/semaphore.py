@@ -1,10 +1,10 @@
-"""A semaphore for thousands of waiters. Canceling those of asyncio's takes quadratic time."""
+"""A semaphore for thousands of waiters, which `asyncio.Semaphore` cancels in quadratic time."""
 
 import asyncio
 from collections import OrderedDict
 
 
-class Turns:
+class FifoSemaphore:
     """Admits a limited number of tasks at a time, in the order of their arrival."""
 
     def __init__(self, limit: int) -> None:
