@@ -8,7 +8,8 @@ from typing import Any
 
 import pytest
 
-from paxos.engine.rpc import CLUSTER_FULL_PREFIX
+from paxos.engine.client import Caller
+from paxos.engine.rpc import CLUSTER_FULL_PREFIX, Unclear
 from paxos.engine.stats import NODE_METRICS
 from paxos.objects import ClusterFullError, _memory
 from paxos.objects.machine import Objects
@@ -76,6 +77,36 @@ async def test_a_worker_uses_the_reserve_and_then_waits_for_room():
         await results.set(1, bytes(LIMIT // 16), ttl=30)
         await results.set(2, ITEM)
         assert await results.copy() == {2: ITEM}
+
+
+@pytest.mark.parametrize("size", [150_000, 200_000], ids=["in the reserve", "beyond it"])
+@in_event_loop
+async def test_a_canceled_pop_keeps_its_item(size):
+    async with limited(200_000) as cluster:
+        jobs = cluster.queue[int]("jobs")
+        await jobs.put(1)
+        await jobs.put(2)
+        await jobs.pop()  # so that the next one does not read first
+        await cluster.dict[int, bytes]("ballast").set(0, bytes(size), ttl=5)
+        popping = asyncio.create_task(jobs.pop())
+        await asyncio.sleep(0)
+        popping.cancel()
+        await asyncio.sleep(15)
+        assert await jobs.pop() == 2
+
+
+@in_event_loop
+async def test_the_retry_of_the_write_that_filled_the_cluster_succeeds(monkeypatch):
+    def lose_reply(caller, operation, reply, now):
+        monkeypatch.undo()
+        caller._handle(operation, Unclear(reply.number), now)
+
+    async with limited(len(ITEM)) as cluster:
+        jobs = cluster.queue[bytes]("jobs")
+        await jobs.put(b"")
+        monkeypatch.setattr(Caller, "_handle", lose_reply)
+        await jobs.put(ITEM)
+        assert await jobs.size() == 2
 
 
 @in_event_loop

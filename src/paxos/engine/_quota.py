@@ -83,6 +83,9 @@ class Quota:
         (request,) = decode_requests([call.request])
         if not isinstance(machine, Metered) or not isinstance(request, ClientRequest):
             return False
+        sessions = self._requests.replica._executor.sessions  # pyright: ignore[reportPrivateUsage] - not for applications
+        if sessions.has_result(request):
+            return False  # its reply was lost, and the retry only fetches the result
         return machine.adds_data(request.command)
 
     def reason(self) -> str:

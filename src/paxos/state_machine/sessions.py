@@ -379,6 +379,11 @@ class Sessions:
             self._evict()
         return outcome
 
+    def has_result(self, request: ClientRequest) -> bool:
+        """Whether this request has been applied, and its result is still cached."""
+        session = None if request.session is None else self._sessions.get(request.session)
+        return session is not None and request.sequence in session.answers
+
     def parts(self) -> Iterator[bytes]:
         """Yield the origin and all sessions, encoded, the least recently used one first."""
         if self.origin is not None:

@@ -16,9 +16,11 @@ from paxos.objects._deadlines import now
 from paxos.objects._fallbacks import UNSUPPORTED
 from paxos.objects._machine.state import digest_of
 from paxos.objects._queues.delivery import Consumer
+from paxos.objects._reserve import submit_to_reserve
 from paxos.objects._values.decoding import decode_item
 from paxos.objects.lock_handle import HeldLock
 from paxos.objects.machine import Objects
+from paxos.runtime.errors import ClusterFullError
 
 V = TypeVar("V")
 
@@ -85,12 +87,16 @@ class Popper(Generic[V]):
         return True
 
     async def _undo(self, popping: Awaitable[bytes | None]) -> None:
-        """Append the removed item again, however long an outage lasts."""
+        """Append the removed item again, however long the cluster is down or full."""
         queue = self._queue
+        client = self._cluster.client
         try:
             data = await popping
             if data is not None:
-                call = Objects.append.call(queue.name, queue.kind, data)
-                await self._cluster.change(call, timeout=NEVER)
+                call = self._cluster.marked(Objects.append.call(queue.name, queue.kind, data))
+                try:
+                    await client.submit(call.payload, NEVER)
+                except ClusterFullError:
+                    await submit_to_reserve(client, call.payload, NEVER)
         except PaxosError as error:
             log.warning("`pop` may have lost an item of the queue %r: %s", queue.name, error)
