@@ -83,7 +83,8 @@ def test_a_hint_is_shown_on_request() -> None:
 
 
 def test_the_lessons_use_exactly_the_conditions_that_exist() -> None:
-    assert {name for it in LESSONS for name in (it.goal, it.missed_if)} == CONDITIONS.keys()
+    versions = [it for lesson in LESSONS for it in (lesson, *lesson.earlier)]
+    assert {name for it in versions for name in (it.goal, it.missed_if)} == CONDITIONS.keys()
 
 
 def test_a_link_keeps_the_lesson_and_the_moves() -> None:

@@ -1,5 +1,7 @@
 """Each idea of a log has a short story, and a lesson that only its missing rule makes solvable."""
 
+from pathlib import Path
+
 import pytest
 
 from lab.log_course import IDEAS
@@ -9,8 +11,13 @@ from paxos.lab._html.diagram import picture_of
 from paxos.lab._text.hints import new_word
 from paxos.lab._text.lessons import CONDITIONS, LESSONS
 from paxos.lab.play import played, story
-from paxos.lab.state import pack, unpack
+from paxos.lab.state import unpack
 from paxos.proof.scenario.diagram.picture import CLIENTS
+
+SOLVED_LINKS = {
+    link.partition(".")[0]: link
+    for link in Path(__file__).with_name("solved-in-0.6.0.txt").read_text().split()
+}
 
 each_idea = pytest.mark.parametrize("number", IDEAS)
 
@@ -67,7 +74,30 @@ def test_a_change_that_appears_twice_is_explained():
     assert any("has the same members as slot" in hint for hint in hints)
 
 
-def test_a_link_that_solved_the_lesson_of_the_old_member_in_0_6_0_still_does():
-    run = "cluster log A spares=B seed=1 disks=1 window=4 batch=1\nrun 0.4\nask A members B\n"
-    run += "crash A\nrun 0.5\nrestart A\nrun 0.5\n"
-    assert "data-solved" in Reader().do("link", f"#lesson-17.99.{pack(run)}").html
+@pytest.mark.parametrize("name", SOLVED_LINKS)
+def test_a_link_that_solved_a_lesson_in_0_6_0_still_does(name):
+    assert "data-solved" in Reader().do("link", SOLVED_LINKS[name]).html
+
+
+def test_a_link_into_an_earlier_version_of_a_lesson_shows_its_own_task():
+    assert "Get B to lead." in Reader().do("link", SOLVED_LINKS["#lesson-17"]).html
+
+
+def test_reading_the_later_of_two_writes_that_are_acknowledged_together_is_not_stale():
+    steps = [
+        *("ask A put tea warm", "ask A put tea cold"),
+        *("arrive A>B AcceptIn", "arrive B>A AcceptedIn"),
+        *("arrive A>B AcceptIn 1", "arrive B>A AcceptedIn"),
+        "ask A get tea",
+    ]
+    reader = Reader().do("start lesson-23")
+    for step in steps:
+        reader.do(f"act {step}").do("go 999")
+    assert "“cold”" in reader.html
+    assert "data-solved" not in reader.html
+
+
+@each_idea
+def test_the_steps_of_a_failure_do_no_harm_with_the_rule(number):
+    run = played(story(f"break-{LESSONS[number].rule}"))
+    assert run.with_all_rules().broken == {}

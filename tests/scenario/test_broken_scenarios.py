@@ -16,6 +16,15 @@ from paxos.proof.sim.player import Player, play
 
 SCENARIOS = shipped()
 SHOWN = [rule for rule in RULES if rule.scenario]
+LOG_VIOLATIONS = {
+    "adopts-in-every-slot": {"one-value-an-id", "one-value-a-slot"},
+    "read-asks-a-quorum": {"reads-are-fresh"},
+    "retry-is-answered": {"exactly-once"},
+    # The checker counts only the votes of a slot's true members, so it sees no second choice.
+    "change-waits-for-the-window": {"one-value-an-id", "chosen-is-chosen"},
+    # The run ends with the unsafe proposal, because no node votes in a slot that it has trimmed.
+    "trimmed-is-not-promised": {"one-value-an-id"},
+}
 
 
 def with_all_rules(text: str) -> Player | None:
@@ -52,9 +61,11 @@ def test_a_scenario_fails_without_its_rule_and_passes_with_it(rule: Rule) -> Non
         case "nothing":  # but nodes say something that they do not say with the rule
             assert broken == set()
             assert real is None
-        case _ if rule.is_of_a_log:  # the lab's tests check the harm, and the number of steps
-            assert broken
+        case _ if rule.is_of_a_log:
+            assert broken == LOG_VIOLATIONS[rule.id]
             assert not spared
+            # Count the written commands, since a `run` in the setup expands to many heartbeats.
+            assert sum(len(block.commands) for block in parse(text)) < 40
         case wrong:
             assert broken & {wrong, "agreement"}
             assert not spared & {wrong, "agreement"}

@@ -214,7 +214,7 @@ def is_secret(run: Recording, state: PageState) -> bool:
 def _task(run: Recording, state: PageState) -> str:
     """Return the task of a lesson, or the question of a shared exercise."""
     if state.lesson >= 0:
-        return LESSONS[state.lesson].task
+        return LESSONS[state.lesson].version_for(run).task
     first = run.beats[0].story or ""
     return first.removeprefix(EXERCISE) if first.startswith(EXERCISE) else ""
 
@@ -225,7 +225,7 @@ def _lesson_hint(run: Recording, state: PageState) -> tuple[Child, str]:
     The class is "solved" after success, "trouble" after a failed attempt, "answers" while the
     reader must still name the missing rule, and empty while the lesson is in progress.
     """
-    lesson = LESSONS[state.lesson]
+    lesson = LESSONS[state.lesson].version_for(run)
     opening_beat = state.home
     is_at_end = state.at == run.last
     if is_at_end and CONDITIONS[lesson.goal](run):
@@ -235,7 +235,7 @@ def _lesson_hint(run: Recording, state: PageState) -> tuple[Child, str]:
             question = el("b", wrong_guess, "Which rule is missing? ")
             rules = [button(text, f"rule {rule}") for rule, text in COURSE.suspects.items()]
             return [question, rules], "answers"
-        return _success(state), "solved"
+        return _success(run, state), "solved"
     if is_at_end and state.at > opening_beat and CONDITIONS[lesson.missed_if](run):
         return _failure(run, state), "trouble"
     if state.shows_hint:
@@ -255,16 +255,17 @@ def _failure(run: Recording, state: PageState) -> Child:
     if run.is_log:
         why = "The nodes have moved on"
     again = button("Try this lesson again", f"lesson {state.lesson}")
-    return [f"{why}, so this attempt failed. ", LESSONS[state.lesson].hint, " ", again]
+    lesson = LESSONS[state.lesson].version_for(run)
+    return [f"{why}, so this attempt failed. ", lesson.hint, " ", again]
 
 
-def _success(state: PageState) -> Child:
+def _success(run: Recording, state: PageState) -> Child:
     """Return a lesson's moral and a link to the next one. The script saves `data-solved`."""
     following = SEQUENCE[SEQUENCE.index(state.lesson) + 1 :]
     text, do = ("Next lesson", f"lesson {following[0]}") if following else ("Finish", "open end")
     solved = el("b", "\u2713 Solved! ", data_solved=state.lesson)
     badge = el("b", "That is one solution. ") if state.is_shown else solved
-    moral = LESSONS[state.lesson].moral or rule_of(state.rule).rule
+    moral = LESSONS[state.lesson].version_for(run).moral or rule_of(state.rule).rule
     compare = None
     if LESSONS[state.lesson].story and not state.beside:
         compare = button("See the same steps with the rule", "beside")

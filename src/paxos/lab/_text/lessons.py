@@ -43,6 +43,16 @@ class Exercise(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     story: str = ""
     """The story that shows the removed rule at work, and leads to this lesson."""
 
+    earlier: tuple["Exercise", ...] = ()
+    """Released versions with another task. Saved links still contain their runs."""
+
+    def version_for(self, run: Recording) -> "Exercise":
+        """Return the version of this lesson in which a run was started."""
+        for version in self.earlier:
+            if run.text_until(run.last).startswith(version.start):
+                return version
+        return self
+
     @property
     def rule(self) -> str:
         """The ID of the rule that it removes, or an empty string."""
@@ -122,6 +132,10 @@ def _a_learns(run: Recording) -> bool:
     return bool(_node(run, "A").is_up and _node(run, "A").knows)
 
 
+def _c_decides_both(run: Recording) -> bool:
+    return {c.slot for c in run.tally.chosen if c.id.node_id == "C"} >= {0, 1}
+
+
 def _c_proposes_in_slot_1(run: Recording) -> bool:
     return any(c.slot == 1 and c.id.node_id == "C" for c in run.tally.proposed)
 
@@ -147,7 +161,9 @@ def _reads_old_value(run: Recording) -> bool:
             case ["put", key, value] if answer == "done":
                 writes.setdefault(key, []).append((answered, value))
             case ["get", key]:
-                values = ["nothing", *(it for at, it in sorted(writes.get(key, [])) if at < asked)]
+                # Writes that are acknowledged in one step keep the order of their requests.
+                acknowledged = sorted(writes.get(key, []), key=lambda write: write[0])
+                values = ["nothing", *(it for at, it in acknowledged if at < asked)]
                 if answer in values and answer != values[-1]:
                     return True
             case _:
@@ -175,6 +191,8 @@ CONDITIONS: dict[str, Callable[[Recording], object]] = {
     "two slots are chosen": lambda run: len({c.slot for c in run.tally.chosen}) >= 2,
     "a hole is filled": _fills_hole,
     "A learns another entry": lambda run: _a_learns(run) and "tea = hot" not in _entries(run, 0),
+    "C decides two slots": _c_decides_both,
+    "C learns slot 1": lambda run: _node(run, "C").below > 1,
     "C decides only slot 0": _c_decides_only_slot_0,
     "C proposes in slot 1": _c_proposes_in_slot_1,
     "a new member leads": _new_member_leads,
