@@ -37,11 +37,11 @@ class ForeignError(StorageError):
 class CorruptError(StorageError):
     """Acknowledged data may be lost. `offset` is the byte offset of the first bad sector."""
 
+    # Saved scenarios contain this text, and `paxos replay` fails if it differs.
     advice = (
         "This node may have forgotten what it promised: keep the file, and replace the node. Never"
         " start a node from a copy of its data directory: an old one lacks promises, and one that"
-        " was made while its node ran may be incomplete. If this is the last copy of a log, rescue"
-        " its data with `paxos backup --salvage --data-dir DIR FILE`"
+        " was made while its node ran may be incomplete"
     )
 
     def __init__(self, path: Path, offset: int, what: str) -> None:
