@@ -469,6 +469,16 @@ def test_on_a_phone_the_picture_stays_in_view_below_the_caption(page: Page) -> N
     expect(page.locator("h1")).to_be_in_viewport()
 
 
+def test_a_new_badge_never_grows_over_its_neighbor(page: Page) -> None:
+    show(page, "break-adopts-a-vote.99")
+    page.locator(".milestone.new text").evaluate("e => e.style.animationPlayState = 'paused'")
+    page.emulate_media(reduced_motion="no-preference")
+    scales = page.locator(".milestone.new text").evaluate(
+        "e => e.getAnimations()[0].effect.getKeyframes().map(it => parseFloat(it.scale) || 1)"
+    )
+    assert max(scales) <= 1
+
+
 def test_a_long_value_does_not_widen_the_page(page: Page) -> None:
     show(page, "without-adopts-a-vote")
     page.get_by_label("What A wants").fill("w" * 200)
