@@ -56,6 +56,7 @@ def backups(root, one, other) -> None:
         new = replace(shop.cluster, name="shop-2")
         restored = runtime.restore(one(root / "live"), new, "A", other(root / "new"))
         assert restored == runtime.read_backup(other(root / "live"))
+        runtime.rename_restored(new, "A", one(root / "new"))
         assert runtime.read_membership(one(root / "new")).cluster == "shop-2"
         enter(runtime.serve_log(new, one(root / "new"), Ledger))
 
