@@ -284,6 +284,7 @@ class CarelessOperator:
         if self.rng.random() < 0.3:  # one host was not wiped, which the operator notices later
             await self.swap_directory(cluster)
             self._start_members(cluster, initial_members)
+            await self._restart_if_refused(cluster)
         await self.site.until(
             lambda: all(node.server for node in initial_members),
             f"{cluster} starts",
@@ -294,6 +295,16 @@ class CarelessOperator:
         else:
             for _ in range(self.rng.choice([1, 1, 6])):
                 await self.check_available(cluster)
+
+    async def _restart_if_refused(self, cluster):
+        """A node rightly exits if the last answer of the wrong directory was still in transit."""
+        nodes = cluster.members
+        await self.site.until(
+            lambda: all(it.server for it in nodes) or any(it.process.refusal for it in nodes),
+            f"{cluster} starts",
+            interval=0.005,
+        )
+        self._start_members(cluster, nodes)
 
     async def _restore(self, cluster, node):
         """Restore the same backup each time, as for staging and production."""
