@@ -3,12 +3,16 @@
 Only the leader decides, by its own estimate and limit. A chosen entry is always applied.
 """
 
-from abc import ABC, abstractmethod
-from typing import Final, NamedTuple
+from __future__ import annotations
 
-from paxos.engine.requests import PendingRequests
+from abc import ABC, abstractmethod
+from typing import TYPE_CHECKING, Final, NamedTuple
+
 from paxos.engine.rpc import CLUSTER_FULL_PREFIX, Submit, TimedSubmit
 from paxos.state_machine.sessions import ClientRequest, decode_requests
+
+if TYPE_CHECKING:  # clients import this module, and must not load the replica
+    from paxos.engine.requests import PendingRequests
 
 BASE_BYTES: Final = 96 << 20
 """The memory that is set aside for the interpreter, its threads, and buffers."""
