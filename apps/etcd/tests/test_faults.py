@@ -78,6 +78,8 @@ class Workload:
                     1, key=b64("\0"), range_end=b64("\0"), start_revision=revision
                 )
                 for document in watch:
+                    if "error" in document:  # a node without a vote refuses watches
+                        break
                     for event in document["result"].get("events", ()):
                         revision = int(event["kv"]["mod_revision"]) + 1
                         self.events.append(
@@ -145,8 +147,8 @@ def test_clients_see_one_history_through_all_faults(new_cluster):
             eventually(lambda: load.events[-1][0] >= last)
         finally:
             load.stop.set()
-    for client in clients:
-        client.result()
+            for client in clients:
+                client.result()  # a client's error may be the reason for a timeout above
     (cluster.root / "history.jsonl").write_text("\n".join(map(json.dumps, load.history)))
     cluster.paxos("check", "history.jsonl", "--model=kv")
     assert [event[0] for event in load.events] == list(range(2, len(load.events) + 2))
