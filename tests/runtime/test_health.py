@@ -124,14 +124,16 @@ async def test_a_node_with_a_hung_disk_is_live_but_not_ready(
 
 @pytest.mark.long
 @in_event_loop
-async def test_a_node_refused_by_its_peers_is_live_but_not_ready(three: LogLoopback) -> None:
+async def test_a_node_refused_by_its_peers_is_live_but_not_ready(
+    three: LogLoopback, caplog: pytest.LogCaptureFixture
+) -> None:
     async with three.serving("ABC") as servers:
         await until(lambda: all(map(is_ready, servers.values())))
     shutil.rmtree(three.data_dir("C"))
     create_store(three.cluster, "C", three.data_dir("C"), new_incarnation=lambda: "another disk")
     async with three.serving("AB") as servers, three.serve("C") as refused:
         await until(lambda: all(map(is_ready, servers.values())))
-        await until(lambda: refused.node.heartbeats.follows(refused.world.now()).node_id)
+        await until(lambda: "the peer rejected this node" in caplog.text)
         await until(lambda: refused.not_ready_reason() == NO_LEADER)
         assert await get(three, "/livez", "C") == (200, "ok\n")
         assert (await get(three, "/readyz", "C"))[0] == 503
