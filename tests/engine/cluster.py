@@ -62,12 +62,25 @@ def add(sequence=0, name="tea"):
 class Cluster:
     """Connected nodes that have not elected a leader yet. Messages and disks take no time."""
 
-    def __init__(self, names="ABC", make=Ledger, *, root=None, batch=512, queue=8192, **options):
+    def __init__(
+        self,
+        names="ABC",
+        make=Ledger,
+        *,
+        root=None,
+        batch=512,
+        queue=8192,
+        timing=TIMING,
+        **options,
+    ):
         self.now = 0.0
         self.services = {}
         self.archives = {}
         self.silent = set()
         """The nodes whose messages are lost, in both directions."""
+
+        self.lost = ()
+        """The classes of the messages that are lost between any two nodes."""
 
         self.sent = []
         self.replies = {}
@@ -80,7 +93,7 @@ class Cluster:
             store = self.archives[name].store
             identity = Identity("shop", name, f"of {name}")
             limits = Limits(window=SLOTS, batch=batch, queue=queue)
-            node = LogNode.recover(identity, store.state, limits=limits, timing=TIMING, now=0.0)
+            node = LogNode.recover(identity, store.state, limits=limits, timing=timing, now=0.0)
             replica = Replica(make, configurations=configurations, window=SLOTS)
             self.services[name] = LogService(LogMachine(node, 0.0), replica, store, **options)
         for name, service in self.services.items():
@@ -148,7 +161,8 @@ class _Host(World):
 
     def send(self, envelopes):
         for envelope in envelopes:
-            self._transmit(envelope.recipient, envelope)
+            if not isinstance(envelope.message, self.cluster.lost):
+                self._transmit(envelope.recipient, envelope)
 
     def catch_up(self, recipient, part):
         if isinstance(part, Decisions):

@@ -13,6 +13,7 @@ from typing import Any, Generic, TypeVar, assert_never
 
 from paxos._legacy.exports import old_exports
 from paxos._legacy.names import compatible
+from paxos.engine._heartbeat_pace import HeartbeatPace
 from paxos.engine._quota import Quota
 from paxos.engine.admission import Admission
 from paxos.engine.budget import Clock, stopped_clock
@@ -201,6 +202,7 @@ class LogService(Generic[M]):
         """The messages about entries that wait while the replica is behind: see `_must_defer`."""
 
         self.round_trips = RoundTrips()
+        self._pace = HeartbeatPace(machine.node.heartbeats.timing, self.round_trips)
 
         self._reads = ReadRounds(self._requests, read_numbers(nonce), max_pending)
         self._reading = self._reads.batcher
@@ -325,7 +327,7 @@ class LogService(Generic[M]):
         batches_due = self._held_until
         if batches_due == NEVER:
             batches_due = min(self._proposing.due, self._reading.due)
-        election_due = max(self.node.heartbeats.deadline, self._election_paused_until)
+        election_due = max(self._pace.deadline(self.node), self._election_paused_until)
         return min(
             election_due,
             batches_due,
@@ -801,6 +803,7 @@ class LogService(Generic[M]):
         if self._machine.stopped is None and is_machine_due:
             self._machine.receive(Tick(), now)
             if self.leads:
+                self._pace.round_started(self.node, now)
                 self.stats.reports.record(self.node.log.chosen_below, now)
         # On a stale node the read is never confirmed, which ends the extended polls.
         read = self._reads.next_shared_read(self.node.heartbeats.timeout, now)

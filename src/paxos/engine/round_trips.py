@@ -46,6 +46,10 @@ class RoundTrips:
         """The latest round trip to each connected member, in seconds."""
         return {node_id: measured.latest for node_id, measured in self._peers.items()}
 
+    def have_answered(self, peers: Collection[str], sent_at: float) -> bool:
+        """Whether each of these peers has answered a message from that time or later."""
+        return all(peer in self._peers and self._peers[peer].sent_at >= sent_at for peer in peers)
+
     def observe(
         self, heartbeats: Heartbeats, peer: str, sent_at: float, now: float
     ) -> SetLinkLag | None:
