@@ -12,8 +12,9 @@ import socket
 import struct
 import time
 from collections import defaultdict
-from collections.abc import Mapping
-from contextlib import suppress
+from collections.abc import Generator, Mapping
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from subprocess import Popen
@@ -36,6 +37,9 @@ NLM_F_REQUEST = 1
 ANY = 0xFFFF_FFFF
 INODE_OFFSET = 84
 """Constants of Linux's socket diagnostics: see sock_diag(7)."""
+
+Addresses = Mapping[str, Address]
+"""The address of each node."""
 
 Packets = asyncio.Queue[tuple[float, bytes]]
 """Each packet with its time of arrival. An empty packet ends the connection."""
@@ -81,7 +85,32 @@ class Proxy:
         self._processes = processes
         self._links: dict[tuple[str, str], Link] = defaultdict(lambda: Link(shape))
 
-    async def serve(self, node: str, public: Address, private: Address) -> None:
+    @contextmanager
+    def running(self, public: Addresses, private: Addresses) -> Generator[None]:
+        """Forward connections on a separate thread.
+
+        The caller's event loop may block, for example to delete another cluster's files. On that
+        loop, all links would stop meanwhile, and the leader would lose its quorum.
+        """
+        stop = Future[None]()
+        with ThreadPoolExecutor(max_workers=1) as thread:
+            serving = thread.submit(asyncio.run, self._serve_all(public, private, stop))
+            try:
+                yield
+            finally:
+                stop.set_result(None)
+                serving.result()
+
+    async def _serve_all(self, public: Addresses, private: Addresses, stop: Future[None]) -> None:
+        async with asyncio.TaskGroup() as group:
+            tasks = [
+                group.create_task(self._serve(node, public[node], private[node])) for node in public
+            ]
+            await asyncio.wait([asyncio.wrap_future(stop)])
+            for task in tasks:
+                task.cancel()
+
+    async def _serve(self, node: str, public: Address, private: Address) -> None:
         """Forward connections from a node's public address to the one that it listens on."""
         loop = asyncio.get_running_loop()
         with socket.create_server((public.host, public.port)) as listener:
@@ -110,7 +139,7 @@ class Proxy:
     def _sender(self, connection: socket.socket) -> str | None:
         """Return the node whose process has the other end of this connection, if any."""
         other_end = Path(f"socket:[{_inode_of_other_end(connection)}]")
-        for node, process in self._processes.items():
+        for node, process in dict(self._processes).items():  # another thread adds nodes
             if other_end in _open_files(process.pid):
                 return node
         return None

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from pathlib import Path
 from xml.etree import ElementTree as ET
@@ -16,6 +17,8 @@ import overload
 from fleet import Offer, Outcome, Repeat, Result, Settings, start_fleet
 from links import Link, Shape
 from testbed import PaxosTestbed
+
+from paxos import blocking
 
 PAGE = Path(__file__).parent.parent / "docs" / "performance.md"
 
@@ -103,3 +106,21 @@ def test_the_proxy_delays_the_links_between_real_nodes() -> None:
     result = asyncio.run(write())
     assert len(result.acknowledged()) == 10
     assert min(call.ended - call.started for call in result.calls) >= 0.099
+
+
+@pytest.mark.long
+@pytest.mark.skipif(sys.platform != "linux", reason="the proxy needs Linux")
+def test_the_links_keep_working_while_the_benchmark_blocks_its_event_loop() -> None:
+    def write_and_read(target: str) -> int | None:
+        with blocking.connect(target) as cluster:
+            stock = cluster.dict[str, int]("stock")
+            stock.set("tea", 3)
+            return stock.get("tea")
+
+    async def block_on_a_write() -> int | None:
+        testbed = PaxosTestbed("AB", Shape())
+        async with testbed.running():
+            with ThreadPoolExecutor() as thread:
+                return thread.submit(write_and_read, await testbed.target()).result()
+
+    assert asyncio.run(block_on_a_write()) == 3

@@ -8,7 +8,7 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import AsyncGenerator, Sequence
-from contextlib import asynccontextmanager, suppress
+from contextlib import AbstractContextManager, asynccontextmanager, nullcontext, suppress
 from dataclasses import replace
 from pathlib import Path
 from urllib.request import ProxyHandler, build_opener
@@ -69,10 +69,10 @@ class Testbed:
     @asynccontextmanager
     async def running(self, logs: Path | None = None) -> AsyncGenerator[None]:
         """Start the nodes, and wait for a leader. Afterward, append their output to `logs`."""
-        with tempfile.TemporaryDirectory() as directory:
+        with tempfile.TemporaryDirectory() as directory, self._slow_links():
             self.directory = Path(directory)
             self._prepare()
-            tasks = self._start_proxy()
+            tasks: list[asyncio.Task[None]] = []
             try:
                 for name in self.names:
                     self.start(name)
@@ -88,14 +88,10 @@ class Testbed:
                 if logs is not None:
                     self._save_logs(logs)
 
-    def _start_proxy(self) -> list[asyncio.Task[None]]:
+    def _slow_links(self) -> AbstractContextManager[None]:
         if self.shape is None:
-            return []
-        proxy = Proxy(self.shape, self.processes)
-        return [
-            asyncio.create_task(proxy.serve(name, self.public[name], self.private[name]))
-            for name in self.names
-        ]
+            return nullcontext()
+        return Proxy(self.shape, self.processes).running(self.public, self.private)
 
     def _save_logs(self, logs: Path) -> None:
         with logs.open("a") as file:
