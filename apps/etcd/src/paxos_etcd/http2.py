@@ -10,12 +10,12 @@ from contextlib import suppress
 from typing import NoReturn
 
 from h2 import events
-from h2.config import H2Configuration
 from h2.connection import H2Connection
 from h2.errors import ErrorCodes
 from h2.exceptions import FrameTooLargeError, ProtocolError
 from h2.settings import SettingCodes, Settings
 
+from paxos_etcd._h2 import ServerConnection
 from paxos_etcd.exchange import READ_BYTES, Exchange, Handler, Headers
 from paxos_etcd.tasks import Pacer
 
@@ -55,16 +55,7 @@ class Http2Connection:
         self.writer = writer
         self.pacer = pacer
         self.window_opened = asyncio.Event()
-        # Only a few request headers are read, and response headers are constants.
-        self.h2 = H2Connection(
-            H2Configuration(
-                client_side=False,
-                validate_inbound_headers=False,
-                normalize_inbound_headers=False,
-                validate_outbound_headers=False,
-                normalize_outbound_headers=False,
-            )
-        )
+        self.h2 = ServerConnection()
         self.h2.local_settings = Settings(client=False, initial_values=SETTINGS)
         self._handler = handler
         self._reader = reader
