@@ -12,7 +12,7 @@ from paxos_etcd._deadline import begin_call
 from paxos_etcd.api import Api, Method
 from paxos_etcd.errors import Code, EtcdError, as_etcd_error, unimplemented
 from paxos_etcd.exchange import Exchange
-from paxos_etcd.replies import ProtobufEncoder
+from paxos_etcd.replies import ProtobufEncoder, Reply
 
 PREFIX = struct.Struct("!?I")
 """Before each message: whether it is compressed, and its length."""
@@ -90,15 +90,22 @@ class GrpcCall:
         return True
 
     async def _send(self, response: Any) -> None:
-        """Send a message. Its pages are encoded only when the client can take them."""
-        exchange = self._exchange
         await self._pacer.step()
-        segments = await ProtobufEncoder(self._pacer).segments(response)
-        if not exchange.has_started:
-            exchange.start(200, [CONTENT_TYPE])
+        reply = Reply.of(response)
+        if reply.content is None:
+            body = reply.message.SerializeToString()
+            prefix = self._begin_message(len(body))
+            await self._exchange.write(prefix + body)
+        else:
+            await self._send_in_pages(reply)
+
+    async def _send_in_pages(self, reply: Reply) -> None:
+        """Send a message whose pages are encoded only when the client can take them."""
+        exchange = self._exchange
+        segments = await ProtobufEncoder(self._pacer).segments(reply)
         length = sum(len(segment) for segment in segments)
-        is_compressed = False
-        unsent = [PREFIX.pack(is_compressed, length)]
+        prefix = self._begin_message(length)
+        unsent = [prefix]
         for segment in segments:
             if isinstance(segment, bytes):
                 unsent.append(segment)
@@ -108,3 +115,10 @@ class GrpcCall:
             await exchange.write(b"".join([*unsent, segment.encode()]))
             unsent.clear()
         await exchange.write(b"".join(unsent))
+
+    def _begin_message(self, length: int) -> bytes:
+        """Send the headers if this is the first message, and return its prefix."""
+        if not self._exchange.has_started:
+            self._exchange.start(200, [CONTENT_TYPE])
+        is_compressed = False
+        return PREFIX.pack(is_compressed, length)

@@ -40,7 +40,13 @@ class Service:
 
     async def put(self, request: Any) -> Any:
         """Set a key."""
-        return await self._single(request)
+        if request.prev_kv:
+            return await self._single(request)
+        command = Txn(success=(kv.to_single_operation(request),))
+        await self.node.require_room()
+        result = await self.node.write(command)
+        response = self.node.stamped(messages.PutResponse(), result.revision)
+        return Reply(response)
 
     async def delete_range(self, request: Any) -> Any:
         """Delete a key or a range."""
