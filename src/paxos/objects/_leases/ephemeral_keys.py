@@ -224,7 +224,8 @@ class EphemeralKeys:
         """Queue another kind of write. Return None if it affects no ephemeral key."""
         affected: dict[Ephemeral, None] = {}
         for name, key in places:
-            affected.update(dict.fromkeys(self.find(name, key)))
+            if name in self._keys:
+                affected.update(dict.fromkeys(self.find(name, key)))
         if not affected:
             return None
         overwrite = Overwrite([*affected])

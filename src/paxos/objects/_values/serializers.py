@@ -85,6 +85,9 @@ class Coder(Generic[T]):
         self.is_exact = all(isinstance(inner, _EXACT) for inner in self._types)
         """Whether equal values always have equal bytes."""
 
+        self._verbatim_type = annotation if annotation in (str, bytes, int) else None
+        """The declared type, if all its values are read back exactly as they were written."""
+
         self.info = info
         self.has_models = any(map(is_model_type, self._types))
         self._records = [inner for inner in self._types if isinstance(inner, Record)]
@@ -125,8 +128,10 @@ class Coder(Generic[T]):
         return self._encode_coerced(value, to_store=to_store, is_key=is_key)
 
     def _encode_as_given(self, value: T, *, to_store: bool, is_key: bool) -> bytes:
-        # The round trip checks the type, and normalizes the value: 1 may become 1.0.
         given = _encode(value)
+        if type(value) is self._verbatim_type:
+            return given
+        # The round trip checks the type, and normalizes the value: 1 may become 1.0.
         decoded = self._decoder.decode(given)
         if not to_store and not self._renames_fields:
             return _encode(decoded)
