@@ -486,18 +486,29 @@ class LogServer(Embedding[M_co]):
         call = wire.decode_call(body)
         if not self._client_gate.admit(client, call):
             return
-        if isinstance(call, rpc.Ask) and self._answer_unconfirmed(client, call):
-            return
+        if isinstance(call, rpc.Submit):
+            if self._older.node_ids and (problem := self._why_too_large(call)):
+                client.reply(rpc.Declined(call.number, problem))
+            else:
+                self._serve(client, call)
+        elif isinstance(call, rpc.Ask):
+            if not self._answer_unconfirmed(client, call):
+                self._serve(client, call)
+        else:
+            self._on_admin_call(client, call)
+
+    def _on_admin_call(self, client: Connection, call: rpc.LogCall) -> None:
         if _is_member_refresh(call):
             self._unpinned.add(client)
-        problem = self._why_declined(call)
-        if problem:
+        if isinstance(call, rpc.AskForMembers) and (problem := self._why_invalid(call)):
             client.reply(rpc.Declined(call.number, problem))
-            return
-        # While this node may belong to a second cluster (see `DisputeTracker`), it serves no
-        # commands or queries.
+        else:
+            self.world.feed_soon(Called(client, call), is_alone=client.has_sent_one)
+
+    def _serve(self, client: Connection, call: rpc.Submit | rpc.Ask) -> None:
+        """Pass a command or query to the service, unless this node may be in a second cluster."""
         dispute = self._dispute()
-        if not dispute or not isinstance(call, rpc.Submit | rpc.Ask):
+        if not dispute:
             self.world.feed_soon(Called(client, call), is_alone=client.has_sent_one)
         elif self.leads:
             client.reply(rpc.Declined(call.number, dispute))
@@ -523,19 +534,14 @@ class LogServer(Embedding[M_co]):
             return False
         return True
 
-    def _why_declined(self, call: rpc.LogCall) -> str:
-        """Return why a call is invalid, or too large for an older member, or an empty string.
+    def _why_too_large(self, call: rpc.Submit) -> str:
+        """Return why a command is too large for an older member, or an empty string.
 
         Followers check the size too, so that they never redirect such a command to an older leader.
         """
-        if self._older.node_ids and isinstance(call, rpc.Submit):
-            command_bytes = len(call.request) - REQUEST_OVERHEAD
-            too_old = self._older.too_old_for(command_bytes, self.node.log.voters)
-            if too_old:
-                return self.cluster.needs_upgrade(too_old)
-        if isinstance(call, rpc.AskForMembers):
-            return self._why_invalid(call)
-        return ""
+        command_bytes = len(call.request) - REQUEST_OVERHEAD
+        too_old = self._older.too_old_for(command_bytes, self.node.log.voters)
+        return self.cluster.needs_upgrade(too_old) if too_old else ""
 
     def _describe(self) -> NodeInfo:
         return NodeInfo(

@@ -28,6 +28,7 @@ from paxos.errors import FaultError
 PROTOCOL_VERSION = 1
 
 FRAME = struct.Struct(">IB")
+_HEADER_BYTES: Final = FRAME.size
 
 HANDSHAKE_BYTES: Final = 2048
 """The maximum size of a handshake in bytes: five names and an address."""
@@ -174,12 +175,12 @@ class Frames:
 
     def only(self, data: bytes) -> bytes | None:
         """Return the body if the data is exactly one frame. This is the usual case, and fast."""
-        if self._missing or self._rest or len(data) < FRAME.size:
+        if self._missing or self._rest or len(data) < _HEADER_BYTES:
             return None
         length, version = FRAME.unpack_from(data)
-        if length + FRAME.size != len(data) or version != PROTOCOL_VERSION:
+        if length + _HEADER_BYTES != len(data) or version != PROTOCOL_VERSION:
             return None
-        return data[FRAME.size :] if length <= self.max_bytes else None
+        return data[_HEADER_BYTES:] if length <= self.max_bytes else None
 
     def cut(self, data: bytes) -> Iterator[bytes]:
         """Yield each complete frame; keep the rest. Raises the errors of `length_of`."""
@@ -198,8 +199,8 @@ class Frames:
             self._rest = b""
         start = 0
         size = len(data)
-        while size - start >= FRAME.size:
-            body_start = start + FRAME.size
+        while size - start >= _HEADER_BYTES:
+            body_start = start + _HEADER_BYTES
             end = body_start + length_of(data, self.max_bytes, start)
             if end > size:
                 self._pieces = [data[start:]]
@@ -216,7 +217,7 @@ async def read_frame(reader: asyncio.StreamReader, max_bytes: int) -> bytes:
     Raises `ConnectionClosedError` at the end of the stream, and the errors of `length_of`.
     """
     try:
-        header = await reader.readexactly(FRAME.size)
+        header = await reader.readexactly(_HEADER_BYTES)
         return await reader.readexactly(length_of(header, max_bytes))
     except (asyncio.IncompleteReadError, OSError) as error:
         reason = f"the connection ended: {error}. Check the other side's log for the reason"

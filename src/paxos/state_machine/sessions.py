@@ -220,7 +220,7 @@ class Outcome(Struct, frozen=True, array_like=True, gc=False):
 
     def value(self) -> bytes:
         """Return the machine's result. Raises `CommandError` or `RequestError` if there is none."""
-        if self.verdict is Verdict.ANSWERED:
+        if self.verdict is _ANSWERED:
             return self.answer
         error = _ERRORS.get(self.verdict, RequestError)
         reason = self.answer.decode(errors="ignore")

@@ -184,9 +184,13 @@ class Connection(ConnectedClient, asyncio.Protocol):
                 return
             if isinstance(reply, rpc.Answered):
                 reply = rpc.Unclear(reply.number)
+        frame = self._connections.encode(reply)
+        if not (self.pending or self._replies or self._paused):  # a lone reply needs no buffer
+            self._write(frame)
+            return
         if self.pending and not self._replies:  # the first reply of a batch
             self._loop.call_soon(self.flush)
-        self._replies += self._connections.encode(reply)
+        self._replies += frame
         if not self.pending or len(self._replies) >= FLUSH_BYTES:
             self.flush()
 
@@ -237,7 +241,7 @@ class Connection(ConnectedClient, asyncio.Protocol):
         lone_frame = self._frames.only(data)
         self.has_sent_one = lone_frame is not None
         # The fast path: handle a lone frame at once, if the time budget allows it.
-        if lone_frame is not None and (self._connections.may_skip_budget or self._may_continue(0)):
+        if lone_frame is not None and (self._connections.may_skip_budget or self._turns.has_time()):
             self._on_frame(lone_frame)
         else:
             if data:

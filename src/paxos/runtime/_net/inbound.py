@@ -228,7 +228,7 @@ class Connections:
 
     def encode(self, reply: rpc.LogReply | decision_service.Reply) -> bytes:
         """Encode a reply as a frame. Add the address if it names another node."""
-        if isinstance(reply, rpc.NotLeader):
+        if type(reply) is rpc.NotLeader:
             address = self._peers.address_of(reply.node_id)
             return wire.encode(rpc.NotLeader(reply.number, reply.node_id, address))
         return protocol.encode(reply)
