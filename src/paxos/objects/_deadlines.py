@@ -41,11 +41,12 @@ def one_deadline(method: F) -> F:
 
 def shared_timeout(timeout: float) -> float:
     """Return how much of the current call's timeout remains after its earlier requests."""
-    task = asyncio.current_task()
+    loop = asyncio.get_running_loop()
+    task = asyncio.current_task(loop)
     if task not in _deadlines:
         return timeout
     if _deadlines[task] == NEVER:
-        _deadlines[task] = now() + timeout
+        _deadlines[task] = loop.time() + timeout
         return timeout
     return time_for_request(_deadlines[task])
 

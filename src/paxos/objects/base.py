@@ -2,7 +2,7 @@
 
 import asyncio
 import logging
-from collections.abc import AsyncGenerator, Callable, Iterable
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
 from contextlib import aclosing
 from functools import partial
 from typing import Any, ClassVar, Final, TypeVar, cast, get_args
@@ -88,7 +88,7 @@ class SharedObject(Named):
         """
         return await self._cluster.read(Objects.size.call(self._name, self.kind), stale=stale)
 
-    async def _write(
+    def _write(
         self,
         call: Call[R],
         holding: HeldLock | None,
@@ -97,14 +97,14 @@ class SharedObject(Named):
         removes: bool = False,
         keeps_ttl: bool = False,
         sized_as: Call[Any] | None = None,
-    ) -> R:
+    ) -> Awaitable[R]:
         """Change one key, or the whole object if `key` is None.
 
         With `keeps_ttl`, an ephemeral key stays ephemeral.
         """
         places = [(self._name, key)]
         kept = places if keeps_ttl else ()
-        return await self._cluster.overwrite(
+        return self._cluster.overwrite(
             call, holding, places, removes=removes, sized_as=sized_as, kept=kept
         )
 

@@ -521,9 +521,11 @@ class SessionClient:
         """Encode a pending request to send or retry it. Raises `MisuseError` if not pending."""
         if sequence not in self._commands:
             raise MisuseError(f"request {sequence} is not pending")
-        return encode_request(
-            ClientRequest(self.id, sequence, self.acknowledged_below, self._commands[sequence])
-        )
+        command = self._commands[sequence]
+        request = ClientRequest(self.id, sequence, self.acknowledged_below, command)
+        if type(command) is bytes and len(command) + REQUEST_OVERHEAD <= MAX_VALUE_BYTES:
+            return REQUEST_VERSION + _encode(request)  # valid, so skip the costly check
+        return encode_request(request)
 
     def receive(self, outcome: Outcome) -> bool:
         """Record an outcome, and return whether its request was pending."""

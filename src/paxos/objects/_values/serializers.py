@@ -119,6 +119,8 @@ class Coder(Generic[T]):
 
     def _encode_checked(self, value: T, *, to_store: bool, is_key: bool) -> bytes:
         try:
+            if type(value) is self._verbatim_type:
+                return _encode_in_order(value)
             return self._encode_as_given(value, to_store=to_store, is_key=is_key)
         except (TypeError, OverflowError, msgspec.ValidationError):
             pass
@@ -128,10 +130,8 @@ class Coder(Generic[T]):
         return self._encode_coerced(value, to_store=to_store, is_key=is_key)
 
     def _encode_as_given(self, value: T, *, to_store: bool, is_key: bool) -> bytes:
-        given = _encode(value)
-        if type(value) is self._verbatim_type:
-            return given
         # The round trip checks the type, and normalizes the value: 1 may become 1.0.
+        given = _encode(value)
         decoded = self._decoder.decode(given)
         if not to_store and not self._renames_fields:
             return _encode(decoded)
