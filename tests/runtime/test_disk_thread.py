@@ -11,7 +11,7 @@ import pytest
 
 from paxos.runtime import SyncHungError
 from paxos.runtime._driver import disk_thread
-from paxos.runtime._driver.disk_thread import DiskThread, InlineDisk
+from paxos.runtime._driver.disk_thread import DiskThread
 from runtime.event_loop import (
     TIMEOUT,
     disk_threads,
@@ -215,32 +215,6 @@ async def quick_disk(store: SlowStore) -> DiskThread:
         assert await results.all.get() is None
     assert disk.is_quick
     return disk
-
-
-@pytest.mark.parametrize(
-    ("kind", "fastest", "usual", "is_quick"),
-    [
-        (DiskThread, 0.0005, 0.0009, True),
-        (DiskThread, 0.0005, 0.002, False),
-        (InlineDisk, 0.0005, 0.002, True),
-        (InlineDisk, 0.0005, 0.004, False),
-        (InlineDisk, 0.002, 0.002, False),
-    ],
-)
-@in_real_time
-async def test_only_a_dedicated_node_waits_for_a_fast_disk_that_is_busy(
-    clock: Clock, kind: type[DiskThread], fastest: float, usual: float, is_quick: bool
-) -> None:
-    def take(seconds: float) -> None:
-        clock.now += seconds
-
-    disk, results = kind(SlowStore().close, DIRECTORY), Results()
-    for seconds in [fastest] + [usual] * (disk_thread.SAMPLE - 1):
-        disk.perform(partial(take, seconds), results.done)
-        assert await results.all.get() is None
-    assert disk.is_quick == is_quick
-    await disk.close(TIMEOUT)
-    await end_of_disk_threads()
 
 
 @pytest.mark.usefixtures("clock")

@@ -86,9 +86,6 @@ class DiskThread:
     on_hang: tuple[float, Callable[[], object]] = (0.0, _do_nothing)
     """The seconds after which an inline task counts as hung, and the callback to run then."""
 
-    _tolerance = 1
-    """The factor by which the average task may exceed `QUICK`, if the fastest one does not."""
-
     _watched_until = 0.0
     """When the thread wakes to check for a hung save. A later hang would go undetected."""
 
@@ -113,9 +110,8 @@ class DiskThread:
         """Guards the state that both threads use, such as whether a task is still awaited."""
 
         self._is_quick = False
-        self._durations: list[float] = []
-        """The seconds that each task of the current sample took."""
-
+        self._sampled_tasks = 0
+        self._sampled_seconds = 0.0
         self._watchdog = watchdog.Watchdog(data_dir)
         _start_thread(self._run)
 
@@ -164,15 +160,18 @@ class DiskThread:
         self._ended_at = self._loop.time()
         self._pending -= 1
         self._busy_since = self._ended_at if self._pending else None
-        durations = self._durations
-        durations.append(seconds)
+        self._sampled_tasks += 1
+        self._sampled_seconds += seconds
         if seconds >= SLOW:
             self._is_quick = False
-            durations.clear()
-        elif len(durations) >= SAMPLE:
-            average = sum(durations) / len(durations)
-            self._is_quick = min(durations) < QUICK and average < self._tolerance * QUICK
-            durations.clear()
+            self._start_sample()
+        elif self._sampled_tasks >= SAMPLE:
+            self._is_quick = self._sampled_seconds < self._sampled_tasks * QUICK
+            self._start_sample()
+
+    def _start_sample(self) -> None:
+        self._sampled_tasks = 0
+        self._sampled_seconds = 0.0
 
     @staticmethod
     async def run_blocking(call: Callable[[], R], discard: Discard[R] = lambda _: None) -> R:
@@ -252,9 +251,6 @@ class InlineDisk(DiskThread):
     a node. The other members notice the missing heartbeats, as they would if the process were
     paused. Clients would wait much longer, so the otherwise idle thread disconnects them.
     """
-
-    # Under load, saves are larger and wait for a core. The thread would only add to that load.
-    _tolerance = 3
 
     def perform_soon(self, work: Callable[[], object], done: WhenDone) -> bool:
         """Run `work` on this thread. After a pause, use the other one, so that it starts to watch.
