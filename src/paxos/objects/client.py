@@ -220,8 +220,6 @@ class ObjectClient:
             answer = guarded.decode(answer)  # the guard returns the encoded result of `call`
         return call.decode(answer)
 
-    _change = change  # faster, because `compatible` wraps only public methods
-
     async def _submit(
         self, command: bytes, timeout: float, priority: Priority = Priority.NORMAL
     ) -> bytes:
@@ -253,7 +251,7 @@ class ObjectClient:
         lease = self.locks.lease
         overwrite = lease.begin_overwrite(places)
         if overwrite is None:  # no ephemeral key is affected
-            return await self._change(call, holding, sized_as=sized_as)
+            return await self.change(call, holding, sized_as=sized_as)
         overwrite.keep(kept)
         has_changed = False
         may_have_removed = False
@@ -302,7 +300,7 @@ class ObjectClient:
                 return call.decode(answer if holding is None else guarded.decode(answer))
             lease.retry_overwrite(overwrite, ended_lease=answer)
             await lease.wait_for_turn(overwrite, time_left())
-        return await self._change(call, holding, sized_as=sized_as, timeout=time_left())
+        return await self.change(call, holding, sized_as=sized_as, timeout=time_left())
 
     async def with_timeout(self, timeout: float | None) -> ObjectClient:
         """Return a copy with its own `timeout`. Its stale reads bypass the in-process node.

@@ -40,11 +40,6 @@ from paxos.runtime.tokens import problem_with_token
 
 NO_REASON = "the node gave no reason, so check its log"
 
-OTHER_LOOP = (
-    "this client was opened in another event loop: open one per loop, or use "
-    "paxos.blocking, which is thread-safe"
-)
-
 UNNUMBERED = 0
 """A placeholder for the number of a request, which `Caller` assigns."""
 
@@ -206,7 +201,10 @@ class ClientDriver:
     def check_loop(self) -> None:
         """Raise `MisuseError` if called outside the event loop that opened the client."""
         if asyncio.get_running_loop() is not self._loop:
-            raise MisuseError(OTHER_LOOP)
+            raise MisuseError(
+                "this client was opened in another event loop: open one per loop, or use "
+                "paxos.blocking, which is thread-safe"
+            )
 
     async def _execute(self, operation: PendingOperation, timeout: float | None) -> rpc.LogReply:
         """Wait for the reply to an operation, or raise what is known about its outcome."""
@@ -216,9 +214,8 @@ class ClientDriver:
                 "the client is not open: use it inside the `async with` block of `LogClient`, "
                 "`join` or `connect`"
             )
+        self.check_loop()
         loop = asyncio.get_running_loop()
-        if loop is not self._loop:
-            raise MisuseError(OTHER_LOOP)
         operation.timeout = NEVER if timeout is None else timeout
         operation.deadline = loop.time() + operation.timeout
         woken = loop.create_future()
