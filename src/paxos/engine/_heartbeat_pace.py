@@ -11,7 +11,7 @@ from paxos.log.log_node import LogNode
 from paxos.timing import NEVER, Timing
 
 MAX_IDLE_INTERVAL: Final = 0.1
-"""Seconds beyond which a longer interval would save little."""
+"""In seconds. A longer interval would save little more CPU time."""
 
 MIN_ROUNDS_PER_TIMEOUT: Final = 3
 """With this many, one lost round does not cause an election."""
@@ -26,7 +26,7 @@ class HeartbeatPace:
         self._round_trips = round_trips
         self._started_at = -NEVER
         self._work = (0, 0)
-        """When the latest round started, and `_work_of` the leader at that time."""
+        """When the latest round started, and the leader's work counters at that time."""
 
         self._is_idle = False
         """Whether the leader was idle between its last two rounds."""
@@ -37,7 +37,7 @@ class HeartbeatPace:
         peers = [member for member in log.voters if member != leader.node_id]
         is_healthy = self._round_trips.have_answered(peers, self._started_at)
         must_retransmit = log.proposer.next_slot > log.chosen_below or leader.reads.is_open
-        work = _work_of(leader)
+        work = _work_counters(leader)
         self._is_idle = is_healthy and not must_retransmit and work == self._work
         self._started_at = now
         self._work = work
@@ -45,12 +45,13 @@ class HeartbeatPace:
     def deadline(self, node: LogNode[bytes]) -> float:
         """Return when to tick the node. New work restores the usual interval immediately."""
         heartbeats = node.heartbeats
-        if not (self._is_idle and heartbeats.leads and _work_of(node) == self._work):
+        is_still_idle = self._is_idle and heartbeats.leads and _work_counters(node) == self._work
+        if not is_still_idle:
             return heartbeats.deadline
         round_at = max(heartbeats.round_at, self._started_at + self._idle_interval)
         return min(round_at, heartbeats.waits_until, heartbeats.persist_due)
 
 
-def _work_of(leader: LogNode[bytes]) -> tuple[int, int]:
+def _work_counters(leader: LogNode[bytes]) -> tuple[int, int]:
     """Return counters that change whenever the leader proposes an entry or confirms reads."""
     return leader.log.proposer.next_slot, leader.reads.last_round

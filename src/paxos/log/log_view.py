@@ -31,7 +31,7 @@ class LogView(Immutable, Generic[C]):
 
     wrong_window: int | None = None
     """The window of this node's store, if it differs from `Limits.window`. The voters must then
-    stay the same, because a restart would move their change to another slot.
+    stay the same, because a membership change would take effect in another slot after a restart.
     """
 
     @property

@@ -97,8 +97,8 @@ class LogState(Immutable, Generic[C]):
     """The state that must be on disk before this node sends its next promise, vote or Prepare.
 
     Slots below `first` are chosen and already on disk, in the log or in a snapshot. They are no
-    longer in memory. So a state must never replace the previous one on disk, or their commands are
-    lost. Append `records_since`, as `LogStore.save` does.
+    longer in memory. So overwriting the previous state on disk would lose the commands in those
+    slots. Append `records_since` instead, as `LogStore.save` does.
     """
 
     ballot: int = 0

@@ -28,7 +28,7 @@ from paxos.errors import FaultError
 PROTOCOL_VERSION = 1
 
 FRAME = struct.Struct(">IB")
-_HEADER_BYTES: Final = FRAME.size
+_HEADER_BYTES: Final = FRAME.size  # saves attribute lookups for every frame
 
 HANDSHAKE_BYTES: Final = 2048
 """The maximum size of a handshake in bytes: five names and an address."""

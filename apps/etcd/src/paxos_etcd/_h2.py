@@ -13,7 +13,7 @@ from hpack import Decoder, Encoder, HeaderTuple
 
 
 class ServerConnection(H2Connection):
-    """A connection whose user, not `h2`, limits the number of streams."""
+    """An HTTP/2 connection that leaves it to the caller to limit the number of streams."""
 
     def __init__(self) -> None:
         # Only a few request headers are read, and response headers are constants.
@@ -42,14 +42,14 @@ class ServerConnection(H2Connection):
 
 
 class CachingEncoder(Encoder):
-    """Remembers the blocks that consist of indexes. The size of the table limits their number."""
+    """Caches the blocks that contain only indexes. The size of the table limits their number."""
 
     def __init__(self) -> None:
         super().__init__()
         self._blocks: dict[tuple[Any, ...], bytes] = {}
 
     def encode(self, headers: Iterable[Any], huffman: bool = True) -> bytes:
-        """Return the block for these pairs of a name and a value."""
+        """Return the block for these name-value pairs."""
         headers = tuple(headers)
         if headers in self._blocks and not self.header_table.resized:
             return self._blocks[headers]
@@ -62,7 +62,7 @@ class CachingEncoder(Encoder):
 
 
 class CachingDecoder(Decoder):
-    """Remembers only the last block, because a client could send any number of different ones."""
+    """Caches only the last block, because a client could send any number of different ones."""
 
     def __init__(self, max_header_list_size: int) -> None:
         super().__init__(max_header_list_size)
@@ -84,5 +84,5 @@ class CachingDecoder(Decoder):
 
 
 def _has_only_indexes(block: bytes, headers: Sized) -> bool:
-    """Such a block cannot change the table. Nothing but an index fits a header into one byte."""
+    """Whether each header takes one byte, as only an index can. Indexes never change the table."""
     return len(block) == len(headers)

@@ -233,7 +233,7 @@ class StoreNode:
     async def require_room(self) -> None:
         """Raise `EtcdError` if the store is full. Wait if only compaction lags behind."""
         if self.store.size <= self.limits.quota_bytes and not self.store.extras.alarms:
-            return
+            return  # the fast path
 
         def is_decided() -> bool:
             store = self.store

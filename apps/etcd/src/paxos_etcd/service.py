@@ -42,6 +42,7 @@ class Service:
         """Set a key."""
         if request.prev_kv:
             return await self._single(request)
+        # The fast path: the response has no records to read or to send in pages.
         command = Txn(success=(kv.to_single_operation(request),))
         await self.node.require_room()
         result = await self.node.write(command)

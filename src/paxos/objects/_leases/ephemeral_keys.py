@@ -224,7 +224,7 @@ class EphemeralKeys:
         """Queue another kind of write. Return None if it affects no ephemeral key."""
         affected: dict[Ephemeral, None] = {}
         for name, key in places:
-            if name in self._keys:
+            if name in self._keys:  # for speed: most objects have no ephemeral keys
                 affected.update(dict.fromkeys(self.find(name, key)))
         if not affected:
             return None

@@ -227,9 +227,8 @@ class LogModel(NodeModel):
                 return Effect(Down(disk), wrong=(violation,))
             facts.append(LearnedIn(node_id, slot, vote))
         state = disk.state(bounds.initial, bounds.window)
-        log = bounds.rules.breakage.part(Log[str]).recover(
-            identity_of(node_id), state, bounds.limits
-        )
+        log_class = bounds.rules.breakage.part(Log[str])
+        log = log_class.recover(identity_of(node_id), state, bounds.limits)
         # If the search tests a mutant, `log_without` returns a log that breaks the mutant's rule.
         node = self.node_with(log_without(bounds.rules.breakage, log))
         machine = self.machine(node, NOW)

@@ -46,7 +46,8 @@ class LogReplay:
         self._table = numbered(self._opening, _table_of)
         self._state = numbered(self._opening, lambda _: self._table.start())
         self.hung = frozenset[str]()
-        """The nodes whose next persist does not complete at once."""
+        """The nodes whose next persist does not complete immediately."""
+
         self.commands: list[Action] = []
         self.broken: list[Broken] = []
         self.text = render(rewrite(blocks, self._play))
@@ -55,7 +56,9 @@ class LogReplay:
     def __copy__(self) -> "LogReplay":
         """Return an independent replay. The table is only a cache, so it is shared."""
         copied = object.__new__(LogReplay)
-        vars(copied).update(vars(self), commands=self.commands.copy(), broken=self.broken.copy())
+        vars(copied).update(vars(self))
+        copied.commands = self.commands.copy()
+        copied.broken = self.broken.copy()
         return copied
 
     @property
@@ -72,7 +75,7 @@ class LogReplay:
 
     @property
     def possible_steps(self) -> dict[str, Action]:
-        """The steps that can follow, by their lines."""
+        """The steps that can follow, keyed by their line in a scenario."""
         return _possible_steps(self._table, self._state)
 
     def perform(self, line: str) -> list[str]:

@@ -369,11 +369,11 @@ class _Drawing:
         control_x = (start_x + end_x) / 2
         control_y = (start_y + end_y) / 2
         crosses_a_lane = rows_spanned > 1.5  # another node lies between the two
-        if CLIENTS in (arrow.sender, arrow.recipient):
+        involves_client = CLIENTS in (arrow.sender, arrow.recipient)
+        if involves_client:
             # A request bends left and its answer right, since both may be in one step.
-            control_x += math.copysign(
-                min(self.pitch / 3, _MAX_BEND * rows_spanned), end_y - start_y
-            )
+            bend = min(self.pitch / 3, _MAX_BEND * rows_spanned)
+            control_x += math.copysign(bend, end_y - start_y)
         elif crosses_a_lane and arrow.fate == "arrived":
             # Bend around the dots of other nodes, by at most a third of a step's width.
             control_x += min(self.pitch / 3, _MAX_BEND)
@@ -403,7 +403,7 @@ class _Drawing:
         markup = _tooltip(f"{arrow.sender} \u2192 {arrow.recipient}: {arrow.label} ({arrow.fate})")
         markup += f'<path class="shaft" d="{shaft}"/><path class="tip" d="{tip}"/>'
         color = self._color(ballot_of(arrow.message))
-        if CLIENTS in (arrow.sender, arrow.recipient):
+        if involves_client:
             color = "client"
         density = " dense" if self.is_dense else ""
         return self._group(
