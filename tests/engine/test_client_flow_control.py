@@ -7,7 +7,17 @@ from engine.test_client import SESSION, answer_to, caller, in_session, members_a
 from paxos.engine.client import PendingOperation, Priority, Problem
 from paxos.engine.long_poll import when_changed
 from paxos.engine.operations import INITIAL_WINDOW
-from paxos.engine.rpc import Answered, Ask, AskLogStatus, Overloaded, Submit, TimedSubmit
+from paxos.engine.rpc import (
+    Answered,
+    Ask,
+    AskLogStatus,
+    Declined,
+    Denied,
+    Overloaded,
+    Submit,
+    TimedSubmit,
+    Unclear,
+)
 from paxos.objects._leases.lease_client import priority_of
 from paxos.objects.machine import Objects
 from paxos.state_machine.sessions import Outcome, Verdict, decode_request
@@ -75,6 +85,21 @@ def test_a_release_fences_a_write_abandoned_on_another_connection():
     assert commands_in(sent_by(client, 1.0)) == [b"renew"]
     client.heard(answer_to(renewal), 1.0)
     (release,) = sent_by(client, 1.0)
+    assert decode_request(release.request).acknowledged_below > earlier.sequence
+
+
+@pytest.mark.parametrize("refusal", [Declined, Denied])
+def test_a_release_fences_an_unclear_write_whose_retry_was_refused(refusal):
+    client = caller()
+    earlier = write()
+    renewal, sent = in_session(client, write(b"renew", priority=Priority.RENEWAL), earlier)
+    client.heard(Unclear(sent.number), 0.0)
+    (retry,) = sent_by(client, 0.2)
+    client.heard(refusal(retry.number, "no"), 0.2)
+    client.begin(write(b"release", priority=Priority.RELEASE))
+    assert sent_by(client, 0.2) == []
+    client.heard(answer_to(renewal), 0.2)
+    (release,) = sent_by(client, 0.2)
     assert decode_request(release.request).acknowledged_below > earlier.sequence
 
 

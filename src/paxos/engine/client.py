@@ -143,7 +143,7 @@ class Caller:
         self._positions = numbers_from(1)
         self._session: SessionClient | None = None
         self._given_up_below = 0
-        """Commands that were given up, but may still be applied, have lower sequence numbers."""
+        """Commands that have ended, but may still be applied, have lower sequence numbers."""
 
         self._opening: PendingOperation | None = None
         """The operation that opens a session. All retries use the same random number."""
@@ -224,9 +224,6 @@ class Caller:
         if operation.has_ended:
             return
         self._classify(operation)
-        is_in_session = operation.session is not None and operation.session is self._session
-        if is_in_session and operation.problem is Problem.UNKNOWN:
-            self._given_up_below = max(self._given_up_below, operation.sequence + 1)
         self._forget(operation)
 
     def close(self) -> LogCall | None:
@@ -413,6 +410,9 @@ class Caller:
             lane.remove(operation)
         if operation.session is not None:
             operation.session.give_up(operation.sequence)
+            may_be_applied = operation.reply is None and operation.problem is Problem.UNKNOWN
+            if may_be_applied and operation.session is self._session:
+                self._given_up_below = max(self._given_up_below, operation.sequence + 1)
 
     # Sending.
 
