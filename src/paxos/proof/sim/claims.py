@@ -301,6 +301,16 @@ OF_A_LOG = (
         sometimes="A duplicate command gets the result that its session has cached.",
     ),
     Invariant(
+        "clients-keep-order",
+        always=(
+            "A client first sends its commands in order, and none can take effect after a later "
+            "release. A command that may be applied keeps its number, and is not reported as "
+            "failed."
+        ),
+        source="paxos.engine.client",
+        sometimes="A release follows a command with an unknown outcome.",
+    ),
+    Invariant(
         "refused-is-refused",
         always="A command that was refused is not chosen.",
         source="paxos.log.events: a refused command was never proposed",

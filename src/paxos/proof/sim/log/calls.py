@@ -26,6 +26,7 @@ from paxos.engine.identity import ClusterPin, NodeInfo, is_identify
 from paxos.engine.rpc import Answered, LogCall, LogReply, LogStatus, NotLeader, Unclear
 from paxos.errors import FaultError
 from paxos.proof.scenario.trace import Crashed, Ended, Heard, Question, Replied
+from paxos.proof.sim.log._client_checker import ClientChecker
 from paxos.proof.sim.log.cluster import CLUSTER_NAME
 from paxos.proof.sim.log.commands import CallNode
 from paxos.proof.sim.log.connection_checker import ClientTraits, ConnectionChecker, ConnectionRecord
@@ -56,6 +57,7 @@ class Calls:
         self._run = run
         self.plan = plan
         self.time = run.time
+        self.verdicts = run.verdicts
         self._callbacks: dict[Question[LogCall], Callable[[LogReply], None]] = {}
         """The reply callback of each pending call."""
 
@@ -70,6 +72,11 @@ class Calls:
     def nodes(self) -> LogNodes:
         """The nodes of the run."""
         return cast("LogNodes", self._run.stage.nodes)
+
+    @property
+    def leader(self) -> str | None:
+        """The leader with the highest ballot, if there is one."""
+        return self._run.stage.leaders.newest
 
     def server(self, node_id: str) -> Server:
         """Return the server of a node."""
@@ -276,6 +283,7 @@ class ClientTransport:
             rng=rng,
             cluster=self.pin,
         )
+        self._checker = ClientChecker(calls.verdicts)
         self._callbacks: dict[PendingOperation, Action | None] = {}
         self._connection: ClientConnection | None = None
         self._wakes_at = math.inf  # when the earliest timer fires
@@ -292,12 +300,14 @@ class ClientTransport:
             operation.deadline = self._time.now + operation.timeout
             self._time.put_in(operation.timeout, self._give_up, operation)
         self._caller.begin(operation)
+        self._checker.began(operation)
         self._perform()
 
     def _give_up(self, operation: PendingOperation) -> None:
         """Abandon an operation. Its `problem` then says whether it may have taken effect."""
         if operation in self._callbacks and not self._is_closed:
             self._caller.give_up(operation)
+            self._checker.ended(operation)
             self._perform()
             self._end(operation)
 
@@ -333,7 +343,10 @@ class ClientTransport:
             self._disconnect()
         if actions.connect is not None:
             self._put_soon(self._connect, actions.connect)
+        for operation in actions.ended:
+            self._checker.ended(operation)
         for call in actions.send:
+            self._checker.sent(call)
             self._send(call, is_last=call is actions.send[-1])
         for operation in actions.ended:
             self._end(operation)
@@ -359,15 +372,10 @@ class ClientTransport:
     def _open(self, node_id: str) -> ClientConnection:
         connection = ClientConnection(node_id)
 
-        def send_reply(reply: LogReply) -> None:
-            is_result = isinstance(reply, Answered) and reply.number != 0
-            if is_result and self._rng.random() < self._profile.unread:
-                reply = Unclear(reply.number)  # the client was too slow to read the answer
-            self._travel(connection, _TO_CLIENT, self._on_reply, connection, reply)
-
         def hang_up(reason: str) -> None:
             self._put_behind(connection, _TO_CLIENT, self._lost, connection, reason)
 
+        send_reply = partial(self._send_reply, connection)
         traits = self._traits
         handshake_class = LogGuestHandshake if traits.needs_relay else LogClientHandshake
         connection.node_end = NodeEnd(self._calls, node_id, traits, send_reply, hang_up)
@@ -377,6 +385,7 @@ class ClientTransport:
     def _disconnect(self) -> None:
         connection = self._connection
         self._connection = None
+        self._checker.disconnected()
         if connection is not None:
             self._put_behind(connection, _TO_NODE, connection.node_end.close)
 
@@ -389,13 +398,25 @@ class ClientTransport:
         if not is_identify(call) and self._rng.random() < self._profile.loss:
             self._put_soon(self._lost, connection)
         else:
-            self._travel(connection, _TO_NODE, connection.node_end.receive, call, is_last)
+            self._travel(connection, _TO_NODE, self._arrive, connection, call, is_last)
+
+    def _arrive(self, connection: ClientConnection, call: LogCall, is_last: bool) -> None:
+        connection.node_end.receive(call, is_last)
+
+    def _send_reply(self, connection: ClientConnection, reply: LogReply) -> None:
+        is_result = isinstance(reply, Answered) and reply.number != 0
+        if is_result and self._rng.random() < self._profile.unread:
+            reply = Unclear(reply.number)  # the client was too slow to read the answer
+        self._travel(connection, _TO_CLIENT, self._on_reply, connection, reply)
 
     def _on_reply(self, connection: ClientConnection, reply: LogReply) -> None:
         if connection is self._connection:
             if isinstance(reply, LogStatus):
                 self._learn_members(reply)
             self._caller.heard(reply, self._time.now)
+            self._checker.heard(reply)
+            if not reply.number and self.pin.is_unknown_to_node:
+                self._checker.turned_away()
             self._perform()
 
     def _learn_members(self, status: LogStatus) -> None:

@@ -19,19 +19,22 @@ from paxos.log.messages import TakeOver
 from paxos.log.slots import LogState
 from paxos.messages import NOTHING_ACCEPTED, HeartbeatAnswer, Identity, LeadershipAcquired, Stopped
 from paxos.proof.scenario import trace
+from paxos.proof.scenario.cluster import data_dir_of
 from paxos.proof.scenario.log_checker import Witness, too_early
 from paxos.proof.scenario.trace import AnyEnvelope
 from paxos.proof.sim.checkers import Checker, Leaders
 from paxos.proof.sim.claims import Verdicts
 from paxos.proof.sim.cluster import Stage
 from paxos.proof.sim.log import commands
+from paxos.proof.sim.log._session_checker import SessionChecker
 from paxos.proof.sim.log.change_checker import ChangeChecker
 from paxos.proof.sim.log.cluster import LogCluster
 from paxos.proof.sim.log.node_checker import NodeChecker
-from paxos.proof.sim.log.nodes import service_of, store_of
+from paxos.proof.sim.log.nodes import service_of, session_limits, store_of
 from paxos.proof.sim.log.read_checker import ReadChecker
-from paxos.proof.sim.log.state_checker import StateChecker
+from paxos.proof.sim.log.state_checker import ReplicaComparer, StateChecker
 from paxos.proof.sim.process import Work
+from paxos.proof.sim.simulated_disk import SimulatedDisk
 from paxos.service import Save
 from paxos.state_machine.sessions import (
     ActivateVersion,
@@ -42,6 +45,7 @@ from paxos.state_machine.sessions import (
     Verdict,
     decode_request,
 )
+from paxos.store import LogStore, open_log_store
 from paxos.store.disk_tasks import CloseStore, DiskTask, FinishSnapshot, InstallFetched
 from paxos.store.snapshot_info import SnapshotInfo
 
@@ -88,6 +92,9 @@ class LogChecker(Checker):
             StateChecker(stage, verdicts),
             ChangeChecker(self.witness, self._cluster, verdicts),
         ]
+        if self._cluster.deep_checks:
+            self.observers.append(SessionChecker(session_limits(self._cluster), verdicts))
+            self.observers.append(ReplicaComparer(stage, verdicts))
         if self._cluster.origins:
             self.observers.append(OriginChecker(stage, verdicts))
         self.waiting: dict[trace.Question[calls.LogCall], tuple[float, int, int]] = {}
@@ -133,6 +140,9 @@ class LogChecker(Checker):
         if process is not None and not process.is_closed:
             node = process.machine.node
             self._nodes.check(node_id, process)
+            if self._cluster.deep_checks:
+                self._nodes.check_install(node.log)
+                self._nodes.check_removal(node.log)
             self._reads.check_leases(node)
             if node.heartbeats.leads:
                 beats = node.heartbeats
@@ -215,6 +225,16 @@ class LogChecker(Checker):
             self._check_snapshot(ended.node_id, task.info)
         elif isinstance(task, InstallFetched) and not failed:
             self._verdicts.reach("installed")
+            if self._cluster.deep_checks and not self._was_damaged:
+                self._check_installed(ended.node_id)
+
+    def _check_installed(self, node_id: str) -> None:
+        """Check a store that has installed a snapshot, and what a restart would find."""
+        server = self._stage.servers[node_id]
+        self._nodes.check_stored(node_id, server.acknowledged)
+        with open_log_store(data_dir_of(node_id), disk=SimulatedDisk(server.disk.state)) as copy:
+            self._nodes.check_stored(node_id, copy.state)
+            self._check_entries(node_id, copy)
 
     def _check_snapshot(self, node_id: str, snapshot: SnapshotInfo) -> None:
         """Check a snapshot when it is taken, because few are ever installed."""
@@ -248,9 +268,12 @@ class LogChecker(Checker):
             self._verdicts.reach("intact-is-accepted")
         if store.first_kept > 0:
             self._verdicts.reach("acknowledged-stays")
+        self._check_entries(restarted.node_id, store)
+
+    def _check_entries(self, node_id: str, store: LogStore) -> None:
         for slot in range(store.first_kept, store.chosen_below):
             (proposal,) = store.entries(slot, 1, at_most=1)
-            self.witness.check_chosen(restarted.node_id, slot, proposal)
+            self.witness.check_chosen(node_id, slot, proposal)
 
     # Clients.
 

@@ -129,6 +129,8 @@ class KeyValueClient(SimulatedClient):
             if verb == "fail" and outcome.verdict is Verdict.REJECTED:
                 self._time.happened[Fault.BAD_COMMAND] += 1
                 return "fail", UNSET  # its value must never become visible
+            if outcome.verdict is Verdict.TOO_LARGE:  # a retry, whose result was not cached
+                return "info", UNSET
             answer = decode_answer(outcome.value())
             if verb == "get":
                 self._seen[key] = answer if isinstance(answer, str) else None

@@ -109,6 +109,20 @@ class LogCluster:
     pipelined as in releases up to 0.5.0, whose recorded scenarios depend on each message.
     """
 
+    session_window: int = 8
+    """How many commands a session may have in flight, unless `full_size` is set."""
+
+    answer_bytes: int = 0
+    """The largest cached result. Any value but 0 also makes the whole cache small."""
+
+    early_offers: int = 0
+    """1 if nodes often offer a snapshot in place of entries, as if they had trimmed them."""
+
+    deep_checks: int = 0
+    """1 to check sessions against a model, compare nodes after each slot, and try snapshots and
+    old confirmations on them. Scenarios of releases up to 0.6.0 were recorded without these checks.
+    """
+
     kind: ClassVar[str] = "log"
     abstract_time: ClassVar[bool] = False
 

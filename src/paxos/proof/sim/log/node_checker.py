@@ -20,8 +20,9 @@ from paxos.log.messages import (
     LogMessage,
     PrepareFrom,
     PromiseFrom,
+    SavedBelow,
 )
-from paxos.log.slots import vote_of
+from paxos.log.slots import LogState, vote_of
 from paxos.messages import (
     NO_PROPOSAL,
     NOTHING_ACCEPTED,
@@ -55,6 +56,7 @@ class NodeChecker:
         self._checked = trace.Values[str, Log[bytes]]()
         self._tried_ballots: set[ProposalID] = set()
         self._tried_votes: set[ProposalID] = set()
+        self._tried_installs: set[tuple[object, ...]] = set()
         self._stale_nodes: set[str] = set()
         """The nodes that were told that their data directory is stale."""
 
@@ -105,6 +107,51 @@ class NodeChecker:
             self._check_open_proposal(log)
         self._check_open_vote(log)
         self._check_recovery(log)
+
+    def check_install(self, log: Log[bytes]) -> None:
+        """Check what a lagging node would do with a snapshot of all chosen slots.
+
+        This is tried once for each role, distance, number of open slots and membership.
+        """
+        below = self._witness.chosen_below
+        if log.chosen_below >= below:
+            return
+        configurations = self._witness.configurations
+        distance = min(below - log.chosen_below, log.slots.limits.window + 1)
+        open_slots = max(0, log.slots.end - below)
+        situation = (log.phase, distance, open_slots, len(configurations.steps))
+        if situation in self._tried_installs:
+            return
+        self._tried_installs.add(situation)
+        installed = log.install(below, configurations.from_slot(below)).node
+        self._check_commitments(installed)
+        self._check_members(installed)
+        if log.leads and installed.leads:  # a higher ballot may have chosen other entries
+            sentence = f"{log.ballot} would still lead after installing a snapshot"
+            self._verdicts.report("installed", sentence)
+        if installed.install(log.chosen_below, log.configurations).node != installed:
+            sentence = f"{log.node_id} would install a snapshot that it has already passed"
+            self._verdicts.report("installed", sentence)
+
+    def check_removal(self, log: Log[bytes]) -> None:
+        """Check that a removed node counts no outdated confirmation, and none of a non-member."""
+        if log.removal_saved_by is None or log.is_member:
+            return
+        start = log.configurations.start
+        confirmations = [(member, SavedBelow(start - 1)) for member in log.quorums.members]
+        confirmations.append((log.node_id, SavedBelow(start)))
+        for sender, message in confirmations:
+            step = log.handle(replace(log.identity, node_id=sender), message)
+            if step.node.removal_saved_by != log.removal_saved_by:
+                sentence = f"{log.node_id} would count {message} from {sender}"
+                self._verdicts.report("removed-is-free", sentence)
+
+    def check_stored(self, node_id: str, state: LogState[bytes]) -> None:
+        """Check what a running node would know if it restarted from this state."""
+        log = self._checked[node_id]
+        recovered = log.recover(log.identity, state, log.slots.limits)
+        self._check_commitments(recovered)
+        self._check_members(recovered)
 
     def _check_commitments(self, log: Log[bytes]) -> None:
         commitments = self._commitments[log.node_id]

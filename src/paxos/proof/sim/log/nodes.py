@@ -53,10 +53,17 @@ from paxos.proof.sim.process import Process
 from paxos.proof.sim.server import NeverSentError, Nodes, Server
 from paxos.proof.sim.simulated_disk import SimulatedDisk
 from paxos.state_machine.replica import Replica, Restored
-from paxos.state_machine.sessions import REQUEST_OVERHEAD, Outcome, SessionID, SessionLimits
+from paxos.state_machine.sessions import (
+    ANSWER_OVERHEAD,
+    REQUEST_OVERHEAD,
+    Outcome,
+    SessionID,
+    SessionLimits,
+)
 from paxos.state_machine.snapshots import CHUNK_BYTES
 from paxos.store import create_log_store, open_log_store
 from paxos.store.archive import PAGE_BYTES, Archive
+from paxos.store.disk_tasks import ReadEntries, ReadSnapshot
 
 
 class Sizes(NamedTuple):
@@ -95,6 +102,9 @@ KEPT_LARGE_MESSAGES = 20_000
 
 MANY_CLIENTS = 1000
 """More connections than the clients of any run open."""
+
+SHARE_OF_EARLY_OFFERS = 0.6
+"""With `early_offers`, the fraction of requests for entries that get a snapshot if there is one."""
 
 EPOCH = 1_800_000_000.0
 """The Unix time at which a simulated cluster starts."""
@@ -346,7 +356,19 @@ class LogMemory:
         return self.archive.store.state
 
     def perform(self, work: Any) -> Any:
+        if isinstance(work, ReadEntries) and self._offers_early(work):
+            covering = ReadSnapshot(work.recipient, work.slot + 1, offset=0, size=0, now=work.now)
+            found = self.archive.perform(covering)
+            if isinstance(found, tuple):
+                info, _ = found
+                return info
         return self.archive.perform(work)
+
+    def _offers_early(self, read: ReadEntries) -> bool:
+        """Whether to offer a snapshot although the log has the entries, so that the two race."""
+        if not self.cluster.early_offers or read.slot < self.archive.store.first_kept:
+            return False
+        return _draw(self.cluster.seed, read.recipient, read.now) < SHARE_OF_EARLY_OFFERS
 
     def _new_nonce(self, now: float) -> float:
         nonce = _draw(self.cluster.seed, self.identity.node_id, now)
@@ -423,7 +445,11 @@ def session_limits(cluster: LogCluster) -> SessionLimits:
     """Return the limits of a cluster's client sessions."""
     if cluster.full_size:
         return SessionLimits(sessions=cluster.sessions)
-    return SessionLimits(cluster.sessions, 8, SMALL_SIZES.value, 1 << 20)
+    window = cluster.session_window
+    if not cluster.answer_bytes:
+        return SessionLimits(cluster.sessions, window, SMALL_SIZES.value, 1 << 20)
+    one_full_session = window * (cluster.answer_bytes + ANSWER_OVERHEAD)
+    return SessionLimits(cluster.sessions, window, cluster.answer_bytes, one_full_session)
 
 
 def store_of(server: Server) -> LogMemory:

@@ -228,6 +228,12 @@ class LogPlan(cluster_plan.AnyPlan):
     evictions: float = 0.0
     """The probability that a call of the nemesis opens a session, which may evict another."""
 
+    has_bursts: bool = False
+    """Whether the run has a `BurstClient`."""
+
+    install_time: float = 0.0
+    """The most additional seconds that a disk takes to open or install a fetched snapshot."""
+
     @property
     def node_ids(self) -> tuple[str, ...]:
         """All nodes."""
@@ -420,6 +426,7 @@ def draw_cluster(
         adaptive=1,
         handshakes=1,
         serial_changes=1,
+        deep_checks=1,
         mutants=mutants,
     )
 

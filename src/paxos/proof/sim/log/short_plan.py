@@ -105,7 +105,11 @@ def _draw_consensus_plan(
     if Fault.SLOW in options.faults and rng.random() < 0.3:
         plan = _with_slow_replicas(rng, plan)
     if Fault.KILL in options.faults:
-        plan = _with_late_restart(rng, plan)
+        plan = _with_late_restart(rng, plan, options)
+    if Fault.LATE in options.faults and rng.random() < 0.3:
+        plan = _with_small_sessions(rng, plan)
+    if Fault.SLOW in options.faults and rng.random() < 0.35:
+        plan = _with_early_offers(rng, plan)
     return plan
 
 
@@ -146,14 +150,34 @@ def _with_slow_replicas(rng: random.Random, plan: LogPlan) -> LogPlan:
     return replace(plan, cluster=cluster, tick_delay=rng.choice((0.005, 0.02)))
 
 
+def _with_bursts(plan: LogPlan) -> LogPlan:
+    return replace(plan, faults=_including(Fault.LATE, plan.faults), has_bursts=True)
+
+
+def _with_small_sessions(rng: random.Random, plan: LogPlan) -> LogPlan:
+    """Replace a client with one that sends bursts, and give sessions limits that it reaches."""
+    cluster = replace(plan.cluster, batch=8, session_window=rng.choice((2, 3, 4)), answer_bytes=8)
+    profile = replace(plan.profile, clients=plan.profile.clients - 1)
+    return _with_bursts(replace(plan, cluster=cluster, profile=profile))
+
+
+def _with_early_offers(rng: random.Random, plan: LogPlan) -> LogPlan:
+    """Let nodes that lag only slightly install snapshots, while they vote, learn or campaign."""
+    piece = rng.choice((256, 4096))
+    cluster = replace(plan.cluster, early_offers=1, snapshot=rng.choice((4, 8)), piece=piece)
+    return replace(plan, cluster=cluster, install_time=rng.choice((0.01, 0.1, 0.2)))
+
+
 def _including(added: Fault, faults: tuple[Fault, ...]) -> tuple[Fault, ...]:
     return tuple(fault for fault in Fault if fault is added or fault in faults)
 
 
-def _with_late_restart(rng: random.Random, plan: LogPlan) -> LogPlan:
+def _with_late_restart(rng: random.Random, plan: LogPlan, options: LogSimOptions) -> LogPlan:
     """Restart one node near the end, so that its recovered state is compared with the others'."""
-    restart = Injection(Fault.KILL, rng.choice(plan.cluster.members), instant(0.85 * plan.lasts))
-    faults = _including(Fault.KILL, plan.faults)
+    node_id = rng.choice(plan.cluster.members)
+    fault = Fault.STOP if Fault.STOP in options.faults and rng.random() < 0.4 else Fault.KILL
+    restart = Injection(fault, node_id, instant(0.85 * plan.lasts))
+    faults = _including(fault, plan.faults)
     return replace(plan, faults=faults, injections=(*plan.injections, restart))
 
 
@@ -187,7 +211,11 @@ def _draw_objects_plan(
         late_ticks=rng.choice((0.0, 0.5)) if Fault.LATE in options.faults else 0.0,
     )
     disruptions = set(Disruption) - {Disruption.CHANGE}
-    return _with_faults(rng, plan, options, {Moment.VOTE}, disruptions, count=rng.choice((0, 2, 4)))
+    plan = _with_faults(rng, plan, options, {Moment.VOTE}, disruptions, count=rng.choice((0, 2, 4)))
+    if Fault.LATE in options.faults and rng.random() < 0.5:
+        cluster = replace(cluster, session_window=rng.choice((4, 8, 16)))
+        plan = _with_bursts(replace(plan, cluster=cluster))
+    return plan
 
 
 def _draw_base(

@@ -2,9 +2,10 @@
 
 from paxos.log.entries import Commands
 from paxos.objects.combined import MARK
+from paxos.proof.scenario.trace import Values
 from paxos.proof.sim.claims import Verdicts
 from paxos.proof.sim.cluster import Stage
-from paxos.proof.sim.log.commands import Applied
+from paxos.proof.sim.log.commands import Applied, TookOn
 from paxos.proof.sim.log.key_value import RecordMachine, carry_out, decode_ask
 from paxos.proof.sim.log.nodes import store_of
 from paxos.state_machine.sessions import ClientRequest, Outcome, Verdict, decode_request
@@ -46,3 +47,19 @@ class StateChecker:
         operation, key, _, _ = ask
         if operation == "put":
             self._last_put = self._values[key]
+
+
+class ReplicaComparer:
+    """Compares the values of all nodes after each slot, before a write can hide a difference."""
+
+    def __init__(self, stage: Stage, verdicts: Verdicts) -> None:
+        self._stage = stage
+        self._verdicts = verdicts
+        self._values = Values[int, dict[str, str]]()
+
+    def on_state_changed(self, changed: Applied | TookOn) -> None:
+        replica = store_of(self._stage.servers[changed.node_id]).replica
+        values = dict(replica.machine.values)
+        if self._values.setdefault(replica.applied_below, values) != values:
+            state = f"the state of {changed.node_id} below slot {replica.applied_below}"
+            self._verdicts.report("same-state", f"{state} is not that of another node")

@@ -28,6 +28,7 @@ from paxos.proof.scenario.trace import (
     Told,
 )
 from paxos.proof.sim.log import commands
+from paxos.proof.sim.log._bursts import BurstClient
 from paxos.proof.sim.log.calls import Calls
 from paxos.proof.sim.log.clients import KeyValueClient, SimulatedClient
 from paxos.proof.sim.log.histories import Histories
@@ -45,7 +46,7 @@ from paxos.proof.sim.plan import CALM, Outage, rng_for
 from paxos.proof.sim.run import Run
 from paxos.proof.sim.timeline import Action
 from paxos.state_machine.sessions import ClientRequest, encode_request
-from paxos.store.disk_tasks import AddChunk, AddPiece
+from paxos.store.disk_tasks import AddChunk, AddPiece, InstallFetched, OpenFetched
 
 WINDOWS_TO_WRITE = 40.0
 """The time limit for a write after the last fault, no matter which faults came before.
@@ -115,6 +116,8 @@ class LogWorkload:
             self.time.put(turn.at, self.members.act, turn.what)
         for client in self.clients:
             client.act()
+        if self.plan.has_bursts:
+            BurstClient(self.calls).act()
         self.time.put(0.0, self._nemesis.probe)
         if self.sharing is not None:
             self.sharing.begin()
@@ -131,6 +134,9 @@ class LogWorkload:
 
     def write_time(self, began: SaveBegan | JobBegan) -> float:
         """Return the time to write the commands of a save, or the snapshot data of a job."""
+        job = began.job if isinstance(began, JobBegan) else None
+        if self.plan.install_time and isinstance(job, OpenFetched | InstallFetched):
+            return self.time.rng.uniform(0.0, self.plan.install_time)
         if self.plan.hardware is None:
             return 0.0
         if isinstance(began, SaveBegan):
