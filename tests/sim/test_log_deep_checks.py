@@ -29,6 +29,7 @@ from sim.mutant_search import SEEDS
 from sim.test_log_identity import played
 
 SESSION = SessionID(0, 0)
+ONE_SESSION = {"deep_checks": 1, "sessions": 1, "disks": 1}
 
 
 @pytest.mark.parametrize(
@@ -41,9 +42,9 @@ SESSION = SessionID(0, 0)
 )
 def test_a_late_request_that_all_nodes_apply_is_reported(monkeypatch, skipped, requests):
     lines = "; ".join(f"ask A {request}; run 0.01" for request in ["open 1", *requests])
-    assert played(lines, deep_checks=1, sessions=1).broken == []
+    assert played(lines, **ONE_SESSION).broken == []
     monkeypatch.setattr(Sessions, skipped, lambda *_: None)
-    assert "does not explain" in played(lines, deep_checks=1, sessions=1).broken[0].sentence
+    assert "does not explain" in played(lines, **ONE_SESSION).broken[0].sentence
 
 
 class ScriptedClient:

@@ -11,6 +11,7 @@ from typing import Any, cast
 
 from paxos.durable.errors import StorageError
 from paxos.engine import rpc as calls
+from paxos.engine.events import Restore
 from paxos.engine.long_poll import MARK as WATCHED
 from paxos.heartbeat import MAX_LAG
 from paxos.log.entries import Commands
@@ -46,7 +47,7 @@ from paxos.state_machine.sessions import (
     decode_request,
 )
 from paxos.store import LogStore, open_log_store
-from paxos.store.disk_tasks import CloseStore, DiskTask, FinishSnapshot, InstallFetched
+from paxos.store.disk_tasks import CloseStore, DiskTask, FinishSnapshot, InstallFetched, OpenFetched
 from paxos.store.snapshot_info import SnapshotInfo
 
 WITNESSED = {
@@ -227,6 +228,17 @@ class LogChecker(Checker):
             self._verdicts.reach("installed")
             if self._cluster.deep_checks and not self._was_damaged:
                 self._check_installed(ended.node_id)
+
+    def on_applied(self, applied: commands.Applied) -> None:
+        """Check that a replica stays unchanged while a fetched snapshot is about to replace it."""
+        server = self._stage.servers[applied.node_id]
+        process = server.process
+        if not self._cluster.deep_checks or process is None or not server.is_performing:
+            return
+        jobs = [*process.works, *(done.job for done in process.unreported)]
+        if any(isinstance(job, OpenFetched | Restore | InstallFetched) for job in jobs):
+            sentence = f"{applied.node_id} applies slot {applied.slot} while it installs a snapshot"
+            self._verdicts.report("installed", sentence)
 
     def _check_installed(self, node_id: str) -> None:
         """Check a store that has installed a snapshot, and what a restart would find."""
