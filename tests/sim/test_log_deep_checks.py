@@ -47,6 +47,12 @@ def test_a_late_request_that_all_nodes_apply_is_reported(monkeypatch, skipped, r
     assert "does not explain" in played(lines, **ONE_SESSION).broken[0].sentence
 
 
+def test_the_model_expects_no_cached_copy_of_a_large_result():
+    requests = ["open 1", "put k 123456789", "get k in 0.0 0 0", "get k in 0.0 0 0"]
+    lines = "; ".join(f"ask A {request}; run 0.01" for request in requests)
+    assert played(lines, answer_bytes=8, **ONE_SESSION).broken == []
+
+
 class ScriptedClient:
     """Tells a checker about the steps that a test dictates."""
 
@@ -139,8 +145,9 @@ def plans_with_bursts():
 
 
 @pytest.mark.long
-def test_bursts_reach_all_verdicts_of_a_session():
-    missing = set(Verdict) - {Verdict.UNKNOWN_COMMAND}
+def test_bursts_reach_the_verdicts_of_a_session():
+    # Few runs repeat a command whose result is too large, and none sends an unknown one.
+    missing = set(Verdict) - {Verdict.TOO_LARGE, Verdict.UNKNOWN_COMMAND}
 
     def listen(event):
         if isinstance(event, Applied):

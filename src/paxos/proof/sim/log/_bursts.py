@@ -23,7 +23,7 @@ RETRY_FAULT_RATE = 0.7
 
 PRIORITIES = (Priority.NORMAL, Priority.NORMAL, *Priority)
 
-PATIENCE = (0.03, 0.3, 3.0, 3.0)
+TIMEOUTS = (0.03, 0.3, 3.0, 3.0)
 """The longest times after which a command is canceled, in seconds."""
 
 
@@ -54,7 +54,7 @@ class BurstClient(ClientTransport):
         for _ in range(rng.randint(0, MAX_PENDING - len(self._callbacks))):
             operation = self._draw_operation()
             self.begin(operation, lambda: None)
-            self._time.put_in(rng.uniform(0.0, rng.choice(PATIENCE)), self._give_up, operation)
+            self._time.put_in(rng.uniform(0.0, rng.choice(TIMEOUTS)), self._give_up, operation)
 
     def _draw_operation(self) -> PendingOperation:
         verbs = ["append", "append", "append", "get", "get", "malformed"]
