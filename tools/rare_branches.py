@@ -3,8 +3,8 @@
     python tools/rare_branches.py [--first 0] [--seeds 200] [--most 2] [PATTERN ...]
 
 Each row has the number of seeds that took a branch, its function, and its two lines. A function
-that is rarely called gets a single row. Use Python 3.14 or newer: before it, measuring branches
-makes the simulator several times slower.
+that is rarely called gets a single row. Use Python 3.14 or newer: on older versions, measuring
+branches makes the simulator several times slower.
 """
 
 import argparse
@@ -100,7 +100,7 @@ def main() -> None:
     parser.add_argument("patterns", nargs="*", default=PATTERNS, help="files in src/paxos")
     parser.add_argument("--first", type=int, default=0, help="the first seed")
     parser.add_argument("--seeds", type=int, default=200, help="the number of seeds")
-    parser.add_argument("--most", type=int, default=2, help="the most seeds for a rare branch")
+    parser.add_argument("--most", type=int, default=2, help="the maximum seeds per branch")
     options = parser.parse_args()
     files = [str(path) for pattern in options.patterns for path in SOURCE.glob(pattern)]
     if not files:

@@ -15,7 +15,7 @@ from paxos.proof.sim.log.key_value import KeyValueAsk, encode_ask
 from paxos.proof.sim.log.nodes import session_limits
 from paxos.proof.sim.plan import rng_for
 
-PACE = 0.08
+MEAN_INTERVAL = 0.08
 """The mean time between two bursts, in seconds."""
 
 MAX_PENDING = 8
@@ -24,7 +24,7 @@ RETRY_FAULT_RATE = 0.7
 PRIORITIES = (Priority.NORMAL, Priority.NORMAL, *Priority)
 
 TIMEOUTS = (0.03, 0.3, 3.0, 3.0)
-"""The longest times after which a command is canceled, in seconds."""
+"""Each command is canceled after a random time of up to one of these, in seconds."""
 
 
 class BurstClient(ClientTransport):
@@ -48,10 +48,11 @@ class BurstClient(ClientTransport):
         if self._time.now >= self._calls.plan.lasts:
             self.close()
             return
-        self._time.put_in(rng.expovariate(1 / PACE), self.act)
+        self._time.put_in(rng.expovariate(1 / MEAN_INTERVAL), self.act)
         if not self._callbacks and rng.random() < 0.2:
             self._close_session()
-        for _ in range(rng.randint(0, MAX_PENDING - len(self._callbacks))):
+        burst_size = rng.randint(0, MAX_PENDING - len(self._callbacks))
+        for _ in range(burst_size):
             operation = self._draw_operation()
             self.begin(operation, lambda: None)
             self._time.put_in(rng.uniform(0.0, rng.choice(TIMEOUTS)), self._give_up, operation)
@@ -71,7 +72,7 @@ class BurstClient(ClientTransport):
             self._send(call, is_last=True)
 
     def _arrive(self, connection: ClientConnection, call: LogCall, is_last: bool) -> None:
-        """Disturb some requests, and most of their retries, so that they stay pending for long."""
+        """Disturb some requests, and most of their retries, to keep them pending longer."""
         rng = self._rng
         is_submit = isinstance(call, Submit)
         fault_rate = RETRY_FAULT_RATE if call.number in self._disturbed else self._fault_rate
@@ -84,7 +85,7 @@ class BurstClient(ClientTransport):
             self._deliver_delayed()
 
     def _disturb(self, connection: ClientConnection, call: LogCall) -> None:
-        """Refuse a request, as a busy or full node does, or leave its outcome open."""
+        """Refuse a request, as a busy or full node does, or leave its outcome unknown."""
         number = call.number
         match self._rng.choices(("busy", "full", "broken", "unclear"), weights=(1, 2, 1, 6)):
             case ["busy"]:

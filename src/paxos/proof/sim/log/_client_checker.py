@@ -66,7 +66,7 @@ class ClientChecker:
         if command.priority is Priority.RELEASE:
             self._check_release(command, request)
         elif command.priority is Priority.NORMAL and command.request is None:
-            self._check_turn(command, request)
+            self._check_order(command, request)
         command.request = request
         command.open_attempts += 1
         self._in_flight[call.number] = command
@@ -97,7 +97,8 @@ class ClientChecker:
         if isinstance(operation.reply, rpc.Answered):
             command.open_attempts = 0  # any other attempt is a duplicate
             outcome = operation.reply.outcome
-            if _number_of(outcome) != _number_of(command.request) or outcome.verdict in NOT_APPLIED:
+            is_own_outcome = _request_id(outcome) == _request_id(command.request)
+            if not is_own_outcome or outcome.verdict in NOT_APPLIED:
                 self._report(command.request, f"ends with {outcome!r:.160}")
         elif command.open_attempts:
             self._abandoned.append(command)
@@ -105,16 +106,20 @@ class ClientChecker:
                 self._report(command.request, "is reported as not applied, but may be")
 
     def _check_numbers(self, command: _Command, request: ClientRequest) -> None:
-        if self._owners.setdefault(_number_of(request), command) is not command:
+        owner = self._owners.setdefault(_request_id(request), command)
+        if owner is not command:
             self._report(request, "has the number of another command")
         previous = _open_request(command)
-        if previous is not None and _number_of(previous) != _number_of(request):
+        if previous is not None and _request_id(previous) != _request_id(request):
             self._report(request, f"repeats request {previous.sequence}, which may be applied too")
-        for other in filter(None, map(_open_request, self._pending.values())):
-            if other.session == request.session and other.sequence < request.acknowledged_below:
+        for pending in self._pending.values():
+            other = _open_request(pending)
+            if other is None or other.session != request.session:
+                continue
+            if other.sequence < request.acknowledged_below:
                 self._report(request, f"acknowledges request {other.sequence}, which is pending")
 
-    def _check_turn(self, command: _Command, request: ClientRequest) -> None:
+    def _check_order(self, command: _Command, request: ClientRequest) -> None:
         """Check that a first attempt overtakes no earlier command that is waiting to be sent."""
         in_flight = set(self._in_flight.values())
         for earlier in self._pending.values():
@@ -141,8 +146,9 @@ class ClientChecker:
 
 
 def _open_request(command: _Command) -> ClientRequest | None:
+    """Return the latest attempt if the command may still take effect."""
     return command.request if command.open_attempts else None
 
 
-def _number_of(message: ClientRequest | Outcome) -> tuple[SessionID | None, int]:
+def _request_id(message: ClientRequest | Outcome) -> tuple[SessionID | None, int]:
     return message.session, message.sequence

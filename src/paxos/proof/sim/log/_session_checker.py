@@ -1,4 +1,4 @@
-"""Compares each outcome with a plain model of sessions, because all replicas share their bugs."""
+"""Compares each outcome with a reference model of sessions, to find bugs that all replicas have."""
 
 from dataclasses import dataclass, field
 
@@ -49,7 +49,7 @@ class SessionChecker:
         """The open sessions, least recently used first."""
 
     def on_applied(self, applied: Applied) -> None:
-        if not applied.slot == applied.expected == self._next_slot:
+        if applied.slot != applied.expected or applied.slot != self._next_slot:
             return
         self._next_slot += 1
         if not isinstance(applied.entry, Commands):
@@ -71,15 +71,15 @@ class SessionChecker:
                 was_open = self._sessions.pop(session_id, None) is not None
                 return outcome.verdict is (Verdict.CLOSED if was_open else Verdict.SESSION_EXPIRED)
             case ClientRequest(session_id, sequence) if session_id is not None:
-                names_request = (outcome.session, outcome.sequence) == (session_id, sequence)
-                return names_request and self._apply(session_id, request, outcome)
+                is_own_outcome = (outcome.session, outcome.sequence) == (session_id, sequence)
+                return is_own_outcome and self._apply(session_id, request, outcome)
             case _:
                 return True
 
     def _open(self, number: int, outcome: Outcome) -> bool:
         for session_id, session in self._sessions.items():
             if session.opened_by == number:
-                self._use(session_id)
+                self._touch(session_id)
                 return outcome.session == session_id
         if outcome.session is None or outcome.session in self._used_ids:
             return False
@@ -90,7 +90,7 @@ class SessionChecker:
     def _apply(self, session_id: SessionID, request: ClientRequest, outcome: Outcome) -> bool:
         if session_id not in self._sessions:
             return outcome.verdict is Verdict.SESSION_EXPIRED
-        session = self._use(session_id)
+        session = self._touch(session_id)
         session.acknowledge(request.acknowledged_below)
         sequence = request.sequence
         if sequence < session.acknowledged_below:
@@ -109,7 +109,8 @@ class SessionChecker:
         result = outcome.answer
         return answered(outcome.session, outcome.sequence, lambda _: result, b"", self._limits)
 
-    def _use(self, session_id: SessionID) -> _Session:
+    def _touch(self, session_id: SessionID) -> _Session:
+        """Mark a session as the most recently used, and return it."""
         session = self._sessions.pop(session_id)
         self._sessions[session_id] = session
         return session

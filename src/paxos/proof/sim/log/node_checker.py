@@ -134,7 +134,7 @@ class NodeChecker:
             self._verdicts.report("installed", sentence)
 
     def check_removal(self, log: Log[bytes]) -> None:
-        """Check that a removed node counts no outdated confirmation, and none of a non-member."""
+        """Check that a removed node ignores outdated confirmations, and those from non-members."""
         if log.removal_saved_by is None or log.is_member:
             return
         start = log.configurations.start

@@ -232,7 +232,7 @@ class LogPlan(cluster_plan.AnyPlan):
     """Whether the run has a `BurstClient`."""
 
     install_time: float = 0.0
-    """The most additional seconds that a disk takes to open or install a fetched snapshot."""
+    """The maximum extra time that a disk takes to open or install a fetched snapshot (seconds)."""
 
     @property
     def node_ids(self) -> tuple[str, ...]:

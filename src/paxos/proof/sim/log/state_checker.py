@@ -60,6 +60,7 @@ class ReplicaComparer:
     def on_state_changed(self, changed: Applied | TookOn) -> None:
         replica = store_of(self._stage.servers[changed.node_id]).replica
         values = dict(replica.machine.values)
-        if self._values.setdefault(replica.applied_below, values) != values:
+        expected = self._values.setdefault(replica.applied_below, values)
+        if values != expected:
             state = f"the state of {changed.node_id} below slot {replica.applied_below}"
             self._verdicts.report("same-state", f"{state} is not that of another node")
