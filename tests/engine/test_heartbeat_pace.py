@@ -12,7 +12,7 @@ DEFAULT = Timing()
 
 def idle_cluster(timing=DEFAULT):
     """Return a cluster whose idle leader A has just sent a round of heartbeats."""
-    cluster = Cluster(timing=timing).elect("A")
+    cluster = Cluster(timing=timing, idle_pace=True).elect("A")
     cluster.run(timing.window)
     cluster.run(cluster["A"].deadline - cluster.now + 1e-9)
     return cluster

@@ -56,6 +56,17 @@ def test_an_invalid_call_is_refused(line: str) -> None:
         parse(line, FORMS)
 
 
+@pytest.mark.parametrize("cluster", ["A", "A B C adaptive=1"])
+@pytest.mark.parametrize(("option", "interval"), [("", 0.05), ("idle_pace=1", 0.1)])
+def test_an_idle_leader_slows_down_only_if_the_scenario_says_so(
+    cluster: str, option: str, interval: float
+) -> None:
+    played = play(f"cluster log {cluster} {option}\ntimeout A\nrun 0.49\ntimeout A\n")
+    leader = played.servers["A"]
+    assert leader.machine is not None
+    assert leader.machine.deadline == pytest.approx(leader.now() + interval)
+
+
 def test_calls_that_share_a_connection_get_their_own_replies() -> None:
     calls = "ask A client=1 put a 1\nask A client=1 cas a 2 0\nask A client=1 put b 3"
     played = play(f"cluster log A B C adaptive=1\ntimeout A\nrun\n{calls}\nrun\n")

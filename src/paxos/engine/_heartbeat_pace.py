@@ -20,9 +20,9 @@ MIN_ROUNDS_PER_TIMEOUT: Final = 3
 class HeartbeatPace:
     """Postpones a leader's next round while it has no work, and all members answer promptly."""
 
-    def __init__(self, timing: Timing, round_trips: RoundTrips) -> None:
+    def __init__(self, timing: Timing, round_trips: RoundTrips, *, is_enabled: bool) -> None:
         longest = min(MAX_IDLE_INTERVAL, timing.window / MIN_ROUNDS_PER_TIMEOUT)
-        self._idle_interval = min(2 * timing.interval, longest)
+        self._idle_interval = min(2 * timing.interval, longest) if is_enabled else 0.0
         self._round_trips = round_trips
         self._started_at = -NEVER
         self._work = (0, 0)

@@ -149,6 +149,7 @@ class LogService(Generic[M]):
             later read point. By default, all queries wait until this node has caught up.
         object_bytes: The memory of shared objects from which the leader refuses writes that add
             data. By default, there is no limit.
+        idle_pace: Whether an idle leader sends fewer heartbeats.
     """
 
     _now = -NEVER
@@ -184,6 +185,7 @@ class LogService(Generic[M]):
         clock: Clock = stopped_clock,
         may_redirect: Callable[[Client], bool] = lambda _: False,
         object_bytes: int = 0,
+        idle_pace: bool = False,
     ) -> None:
         self._machine = machine
         self._store = store
@@ -202,7 +204,8 @@ class LogService(Generic[M]):
         """The messages about entries that wait while the replica is behind: see `_must_defer`."""
 
         self.round_trips = RoundTrips()
-        self._pace = HeartbeatPace(machine.node.heartbeats.timing, self.round_trips)
+        timing = machine.node.heartbeats.timing
+        self._pace = HeartbeatPace(timing, self.round_trips, is_enabled=idle_pace)
 
         self._reads = ReadRounds(self._requests, read_numbers(nonce), max_pending)
         self._reading = self._reads.batcher
@@ -216,7 +219,7 @@ class LogService(Generic[M]):
 
         self._first_entry = FirstEntry(origin, machine, self._connected)
         self._leader_transfer = LeaderTransfer(machine, self._connected)
-        self._election_timeout: float = machine.node.heartbeats.timing.window
+        self._election_timeout: float = timing.window
         """The configured election timeout, in seconds."""
 
         self.stats = Stats(self._election_timeout)

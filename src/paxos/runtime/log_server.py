@@ -199,6 +199,7 @@ class LogServer(Embedding[M_co]):
             clock=running_clock(),
             may_redirect=self._may_redirect,
             object_bytes=_object_bytes(cluster, found.memory.size),
+            idle_pace=True,
         )
         self._memory = MemoryMonitor(self._service, found.memory)
         self._unpinned = WeakSet[Connection]()

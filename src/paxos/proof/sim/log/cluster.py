@@ -123,6 +123,11 @@ class LogCluster:
     old confirmations on them. Scenarios of releases up to 0.6.0 were recorded without these checks.
     """
 
+    idle_pace: int = 0
+    """1 if an idle leader sends fewer heartbeats, as a real one does. It needs `adaptive`. With 0,
+    the interval is fixed as in releases up to 0.6.0, whose scenarios depend on each timer.
+    """
+
     kind: ClassVar[str] = "log"
     abstract_time: ClassVar[bool] = False
 

@@ -433,6 +433,7 @@ class LogMemory:
             thrifty=breakage.part(Thrifty)(node.log, cluster.thrifty),
             clock=WorkClock(cluster.work).read,
             may_redirect=lambda _: True,  # no simulated client is pinned
+            idle_pace=bool(cluster.idle_pace),
         )
 
 

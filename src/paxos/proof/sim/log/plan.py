@@ -426,6 +426,7 @@ def draw_cluster(
         adaptive=1,
         handshakes=1,
         serial_changes=1,
+        idle_pace=1,
         deep_checks=1,
         mutants=mutants,
     )
