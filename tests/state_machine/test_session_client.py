@@ -86,3 +86,11 @@ def test_an_abandoned_request_is_applied_before_the_next_or_never() -> None:
     _, data = client.request(b"next")
     apply_next(replica, Commands((data, lost)))
     assert replica.machine.lines == ["next"]
+
+
+@pytest.mark.parametrize("id", [SessionID(-1, 0), SessionID(1 << 64, 0), "session", object()])
+def test_an_invalid_session_id_fails_every_request(id: SessionID) -> None:
+    client = SessionClient(id)
+    for _ in range(2):
+        with pytest.raises(MisuseError, match="cannot be sent"):
+            client.request(b"command")

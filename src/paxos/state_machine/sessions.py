@@ -523,8 +523,9 @@ class SessionClient:
             raise MisuseError(f"request {sequence} is not pending")
         command = self._commands[sequence]
         request = ClientRequest(self.id, sequence, self.acknowledged_below, command)
-        if type(command) is bytes and len(command) + REQUEST_OVERHEAD <= MAX_VALUE_BYTES:
-            return REQUEST_VERSION + _encode(request)  # valid, so skip the costly check
+        is_valid = type(command) is bytes and len(command) + REQUEST_OVERHEAD <= MAX_VALUE_BYTES
+        if is_valid and sequence > 0:  # the first request has validated the session ID
+            return REQUEST_VERSION + _encode(request)  # skip the costly check
         return encode_request(request)
 
     def receive(self, outcome: Outcome) -> bool:
