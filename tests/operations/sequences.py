@@ -264,16 +264,28 @@ class Operator:
         name = self.rng.choice([name for name in NAMES if name not in names])
         earlier = [node for node in self.removed if node.name == name]
         if earlier and self.rng.random() < 0.5:
-            node = self.rng.choice(earlier)
-            self.site.kill(node)
-            node.port = self._free_port()
-            self.start(node, self.settings(node))
-            await self.site.until(lambda: self._knows_removal(node), f"{node} knows its removal")
-            await self.site.stop(node)
-            self.removed.remove(node)
-        else:
-            node = self.site.new_node(name, self._free_port())
-        return await self.join(node)
+            return await self.add_again(self.rng.choice(earlier))
+        return await self.join(self.site.new_node(name, self._free_port()))
+
+    async def add_again(self, node):
+        """Add a removed node with its old directory, or with an empty one if it is told to."""
+        self.site.kill(node)
+        node.port = self._free_port()
+        self.start(node, self.settings(node))
+        await self.site.until(
+            lambda: self._knows_removal(node) or self._needs_empty_directory(node),
+            f"{node} knows its removal",
+        )
+        can_reuse = self._knows_removal(node)
+        await self.site.stop(node)
+        self.removed.remove(node)
+        await self.join(node if can_reuse else self.site.new_node(node.name, node.port))
+
+    def _needs_empty_directory(self, node):
+        """Only a node that never learned its cluster's ID may be mistaken for a foreign one."""
+        if node.server is None or node.server.cluster_id:
+            return False
+        return "start it with an empty data directory" in node.server._dispute()
 
     def _knows_removal(self, node):
         return node.process.was_removed or (node.server and not node.server.node.log.is_member)

@@ -4,8 +4,9 @@ from collections import Counter
 
 import pytest
 
-from operations.sequences import WEIGHTS, run_on_message_network, run_sequence
+from operations.sequences import WEIGHTS, run_on_message_network, run_procedure, run_sequence
 from paxos.proof.rules.mutants import LOG_MUTANTS
+from paxos.runtime import create_store
 
 pytestmark = pytest.mark.long
 
@@ -21,6 +22,25 @@ def test_sequences_of_all_actions_violate_nothing():
 @pytest.mark.parametrize("seed", range(5))
 def test_sequences_on_a_faulty_message_network_violate_nothing(seed):
     assert run_on_message_network(seed)
+
+
+def test_an_initial_member_that_never_ran_is_told_how_to_rejoin_other_members():
+    async def procedure(operator):
+        a, b, late, d = map(operator.site.new_node, "ABCD", range(1, 5))
+        operator.members = [a, b, late]
+        for node in operator.members:
+            create_store(operator.settings(), node.name, node.path)
+        for node in a, b:
+            operator.start(node, operator.settings())
+        await operator.check_available()
+        await operator.leave(late)
+        operator.removed.append(late)
+        await operator.join(d)
+        await operator.add_again(late)
+        assert operator.members[-1].path != late.path
+        await operator.check_replica(operator.members[-1])
+
+    run_procedure(procedure)
 
 
 @pytest.mark.parametrize(
