@@ -229,6 +229,9 @@ class Operator:
                     await change_members(self.settings(), 3, add, remove, move)
                 except (FaultError, MisuseError) as error:
                     self.note(f"  {error}")
+                    if "stop the nodes that belong to another cluster" in str(error):
+                        for node in filter(self._may_look_foreign, self.removed):
+                            self.site.kill(node)
                 assert self.site.now() < deadline, "stuck: the members do not change"
                 await asyncio.sleep(0.1)
         self.members = wanted
@@ -281,11 +284,13 @@ class Operator:
         self.removed.remove(node)
         await self.join(node if can_reuse else self.site.new_node(node.name, node.port))
 
-    def _needs_empty_directory(self, node):
+    def _may_look_foreign(self, node):
         """Only a node that never learned its cluster's ID may be mistaken for a foreign one."""
-        if node.server is None or node.server.cluster_id:
-            return False
-        return "start it with an empty data directory" in node.server._dispute()
+        return node.server is not None and not node.server.cluster_id
+
+    def _needs_empty_directory(self, node):
+        remedy = "start it with an empty data directory"
+        return self._may_look_foreign(node) and remedy in node.server._dispute()
 
     def _knows_removal(self, node):
         return node.process.was_removed or (node.server and not node.server.node.log.is_member)
