@@ -96,7 +96,7 @@ def gaps_in(path: Path, function: str, region: dict[str, Any]) -> Iterator[Gap]:
 
 def main() -> None:
     """Run the seeds, and print the rare branches."""
-    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
+    parser = argparse.ArgumentParser(description="List the branches that few seeds take.")
     parser.add_argument("patterns", nargs="*", default=PATTERNS, help="files in src/paxos")
     parser.add_argument("--first", type=int, default=0, help="the first seed")
     parser.add_argument("--seeds", type=int, default=200, help="the number of seeds")
