@@ -111,11 +111,13 @@ ROLLBACKS = tuple(
     for copies, writes, restarts in ((1, 2, 2), (1, 3, 1), (2, 2, 1))
 )
 
-SIMULATIONS = (
-    "sim --seeds 10000 --nodes 3..5 --faults all",
-    "sim --seeds 3000 --nodes 3..5 --faults all --kind node",
-)
+FIRST_SEED = 7_000_000
+"""Add a million for each release: the bugs that earlier seeds find have already been fixed."""
 
+SIMULATIONS = (
+    f"sim --first-seed {FIRST_SEED} --seeds 10000 --nodes 3..5 --faults all",
+    f"sim --first-seed {FIRST_SEED} --seeds 3000 --nodes 3..5 --faults all --kind node",
+)
 
 LOG_SEEDS = 10_000
 SLICE = 500
@@ -125,7 +127,7 @@ _LOG_SIMULATION = "--nodes 3..5 --faults all --kind log"
 
 SIMULATIONS_OF_LOGS = tuple(
     f"sim --first-seed {first} --seeds {SLICE} {_LOG_SIMULATION}"
-    for first in range(0, LOG_SEEDS, SLICE)
+    for first in range(FIRST_SEED, FIRST_SEED + LOG_SEEDS, SLICE)
 )
 
 
@@ -358,7 +360,8 @@ def _simulations_of_logs(slices: Results) -> str:
     for result in slices.values():
         for field in total:
             total[field] += result[field]
-    table = _simulations({f"sim --seeds {LOG_SEEDS} {_LOG_SIMULATION}": total})
+    command = f"sim --first-seed {FIRST_SEED} --seeds {LOG_SEEDS} {_LOG_SIMULATION}"
+    table = _simulations({command: total})
     if not total["failures"]:
         return table
     seeds: dict[str, list[str]] = {}
