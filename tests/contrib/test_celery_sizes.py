@@ -242,7 +242,7 @@ def test_a_task_sends_either_its_later_step_or_its_errback(app, field, size, opt
     _tasks.check_results_of(text)
     request = {
         "id": "id",
-        field: [app.signature("later", immutable=True)],
+        field: [app.signature("later", immutable=True, task_id="later-id")],
         "errbacks": [app.signature("errback")],
         "delivery_info": {},
         "ignore_result": text.ignore_result,
