@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import json
 from collections.abc import Iterator
 from concurrent.futures import CancelledError, Executor, Future, ThreadPoolExecutor
@@ -18,6 +19,7 @@ from paxos.proof.sim import campaign
 from paxos.proof.sim.campaign import CHUNK, Summary, local_workers, run_campaign
 from paxos.proof.sim.plan import SimOptions
 from paxos.proof.sim.player import play
+from paxos.proof.sim.server import Server
 
 Capture = pytest.CaptureFixture[str]
 
@@ -160,6 +162,23 @@ def test_a_worker_gets_one_seed_of_a_log_at_a_time() -> None:
     options = campaign.make_options(3, 5, "all", "log", None)
     requests = map(json.loads, campaign._requests(options, range(5, 7)))
     assert [(request["first"], request["count"]) for request in requests] == [(5, 1), (6, 1)]
+
+
+@pytest.mark.long
+def test_a_worker_keeps_at_most_its_latest_run_in_memory() -> None:
+    def count_servers():
+        return sum(issubclass(type(thing), Server) for thing in gc.get_objects())
+
+    gc.collect()
+    before = count_servers()
+    options = campaign.make_options(3, 3, "none", None, None)
+    (request,) = campaign._requests(options, range(5))
+    gc.disable()
+    try:
+        campaign.answer(request)
+        assert count_servers() - before <= 3
+    finally:
+        gc.enable()
 
 
 def test_an_undecodable_reply_raises_a_fault_error() -> None:

@@ -273,6 +273,7 @@ def _start_worker() -> None:
     """Ignore Ctrl-C in a worker, because the parent process handles it."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     gc.set_threshold(100_000)  # a run creates little cyclic garbage until it ends
+    gc.freeze()  # so that the collection after each request skips the loaded modules
 
 
 def answer(request: str) -> str:
@@ -313,6 +314,7 @@ def answer(request: str) -> str:
             sentence = violation.sentence[:MAX_SENTENCE]
             run_tally.failures = [Failure(seed, violation.invariant, sentence, outcome.effects)]
         tally.add(run_tally)
+    gc.collect()  # a run leaves cycles with large buffers, but too few objects to trigger this
     return msgspec.json.encode(tally).decode()
 
 
