@@ -9,6 +9,7 @@ import dis
 import inspect
 import json
 from collections.abc import Iterator
+from enum import EnumType
 from importlib import import_module
 from itertools import pairwise
 from pathlib import Path
@@ -35,6 +36,8 @@ def is_ours(thing: object) -> bool:
 
 def parameters_of(function: Any) -> set[str]:
     """Return the keywords that a function or class accepts, including their old spellings."""
+    if isinstance(function, EnumType):  # its signature depends on the version of Python
+        return set()
     try:
         parameters = inspect.signature(function).parameters.values()
     except ValueError:  # a class with a built-in constructor
