@@ -9,6 +9,8 @@ from itertools import count
 import pytest
 
 from paxos.engine.rpc import Answered
+from paxos.heartbeat import NEVER
+from paxos.objects._leases.pending_call import PendingCall
 from paxos.objects.machine import Objects
 from paxos.proof.scenario.commands import SetClock
 from paxos.proof.scenario.trace import Commanded
@@ -165,3 +167,27 @@ def test_a_backlog_of_writes_does_not_starve_a_client_on_a_lossy_connection(writ
     assert run.verdicts.broken == [], f"seed {plan.seed}"
     assert "locks-come-free" in run.verdicts.reached
     assert all(isinstance(it.reply, Answered) for it in backlog), f"seed {plan.seed}"
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("deadline", "expected"), [(NEVER, "answered"), (None, "failed")])
+def test_after_the_faults_only_a_call_with_a_deadline_times_out(deadline, expected) -> None:
+    plans = (draw_log_plan(seed, LogSimOptions(faults=())) for seed in count())
+    plan = next(plan for plan in plans if plan.sharing)
+    impatient = replace(plan.profile, timeout=0.01)  # shorter than the first election
+    plan = replace(plan, cluster=with_default_limits(plan.cluster), turns=(), profile=impatient)
+    run = Run(plan)
+    driver = LogWorkload(run, plan)
+    program = driver.sharing.programs[0]
+    program.stop()
+    run.begin(driver)
+    outcomes = []
+    release = PendingCall(
+        Objects.release.call(1, 1),
+        answered=lambda *_: outcomes.append("answered"),
+        failed=lambda _: outcomes.append("failed"),
+        deadline=deadline,
+    )
+    program.send(release)
+    run.within("release", WINDOWS_TO_REPLY, lambda: bool(outcomes))
+    assert outcomes == [expected], f"seed {plan.seed}"

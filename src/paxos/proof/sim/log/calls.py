@@ -289,13 +289,15 @@ class ClientTransport:
         self._wakes_at = math.inf  # when the earliest timer fires
         self._is_closed = False
 
-    def begin(self, operation: PendingOperation, ended: Action | None = None) -> None:
+    def begin(
+        self, operation: PendingOperation, ended: Action | None = None, *, has_timeout: bool = True
+    ) -> None:
         """Start an operation. `ended` is called when the operation completes or times out.
 
         Without `ended`, the operation has no timeout, and may take effect long after it starts.
         """
         self._callbacks[operation] = ended
-        if ended is not None:
+        if ended is not None and has_timeout:
             operation.timeout = self._profile.timeout
             operation.deadline = self._time.now + operation.timeout
             self._time.put_in(operation.timeout, self._give_up, operation)

@@ -204,7 +204,10 @@ class Program:
             at = max(self._time.now, self._paused_until)
             self._time.put(at, self._on_reply, holder, order, unless, operation)
 
-        self.line.begin(operation, ended)
+        # During the faults, any call may time out, which exercises its retries. Afterward, a
+        # release waits as in a real client: new copies of it would keep a slow cluster overloaded.
+        has_timeout = not self.is_stopped or order.deadline != NEVER
+        self.line.begin(operation, ended, has_timeout=has_timeout)
 
     def _update(self, block: LockedBlock, now: float) -> None:
         """Enter a block once it has its lock. Leave it when it is done or has lost the lock.
