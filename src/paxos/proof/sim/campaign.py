@@ -314,7 +314,7 @@ def answer(request: str) -> str:
             sentence = violation.sentence[:MAX_SENTENCE]
             run_tally.failures = [Failure(seed, violation.invariant, sentence, outcome.effects)]
         tally.add(run_tally)
-    gc.collect()  # a run leaves cycles with large buffers, but too few objects to trigger this
+    gc.collect()  # a run leaves large buffers in cycles, but too few objects for automatic GC
     return msgspec.json.encode(tally).decode()
 
 

@@ -294,7 +294,8 @@ class ClientTransport:
     ) -> None:
         """Start an operation. `ended` is called when the operation completes or times out.
 
-        Without `ended`, the operation has no timeout, and may take effect long after it starts.
+        Without `ended`, or if `has_timeout` is false, the operation has no timeout, and may take
+        effect long after it starts.
         """
         self._callbacks[operation] = ended
         if ended is not None and has_timeout:
