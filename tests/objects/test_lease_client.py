@@ -21,7 +21,7 @@ from paxos.objects._leases.lease_client import (
     PendingCall,
     priority_of,
 )
-from paxos.objects._leases.lease_requests import ClaimState
+from paxos.objects._leases.lease_requests import BatchRequest, ClaimState
 from paxos.objects._leases.pending_call import RETRY_DELAY, Refusal
 from paxos.objects.machine import Objects
 from paxos.state_machine import CommandError
@@ -117,6 +117,46 @@ def test_a_waiter_claims_again_after_its_lease_ends() -> None:
     assert not wanted.fencing_token, "that was under the old lease"
     order(holder, 12.0, "tokens").answered({wanted.number: 2}, 12.1)
     assert wanted.fencing_token == 2
+
+
+CLAIMS = {
+    "claim": lambda holder: holder.want("invoices"),
+    "take": lambda holder: holder.take("jobs", "queue"),
+    "take_many": lambda holder: holder.take_many(BatchRequest([], is_ordered=True, limit=2)),
+}
+
+
+def client_with_open_latency(latency: float, claim: str) -> LeaseClient:
+    """Return a client with an unsent claim and a 10 s lease that took `latency` seconds to open."""
+    holder = LeaseClient(10.0, random.Random(1))
+    CLAIMS[claim](holder)
+    order(holder, 0.0, "open_lease").answered(None, latency)
+    return holder
+
+
+@pytest.mark.parametrize("claim", CLAIMS)
+def test_a_claim_waits_for_the_first_renewal_if_the_lease_was_slow_to_open(claim: str) -> None:
+    holder = client_with_open_latency(5.1, claim)
+    order(holder, 5.1, "renew").answered([None] * len(holder.requests), 5.2)
+    assert names(holder, 5.2) == [claim]
+
+
+@pytest.mark.parametrize("claim", CLAIMS)
+def test_a_claim_does_not_wait_if_the_lease_opened_within_half_its_duration(claim: str) -> None:
+    assert names(client_with_open_latency(4.9, claim), 4.9) == ["renew", claim]
+
+
+def test_a_slow_lease_does_not_delay_claims_under_the_next_lease() -> None:
+    holder = client_with_open_latency(9.0, "claim")
+    order(holder, 9.0, "renew")
+    order(holder, 10.0, "open_lease").answered(None, 10.1)
+    assert names(holder, 10.1) == ["claim"]
+
+
+def test_an_ephemeral_key_is_written_even_if_the_lease_was_slow_to_open() -> None:
+    holder = client_with_open_latency(9.0, "claim")
+    holder.keys.write(KeyWrite("up", "dict", b"a", b"1"))
+    assert names(holder, 9.0) == ["renew", "put_under"]
 
 
 def test_one_poll_serves_all_waiting_locks() -> None:

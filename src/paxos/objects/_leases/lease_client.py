@@ -113,6 +113,14 @@ class LeaseClient(OldLeaseClientMethods):
         self._next_call = -NEVER
         """When to open or renew the lease."""
 
+        self._claims_await_renewal = False
+        """Whether claims wait for the first renewal, because the lease was slow to open.
+
+        An equally slow claim would be granted after the lease expires. Releasing and resending
+        claims under each new lease could keep the cluster overloaded. Ephemeral keys do not wait,
+        because they carry over from one lease to the next.
+        """
+
         self._requests: dict[int, LockRequest] = {}
         self._batches: dict[BatchRequest, None] = {}  # those that are not done
         self._sent_batches: set[BatchRequest] = set()  # those in flight, even if canceled
@@ -223,7 +231,7 @@ class LeaseClient(OldLeaseClientMethods):
         waiting = [request for request in self._requests.values() if not request.fencing_token]
         to_claim = [request for request in waiting if self._should_claim(request, now)]
         orders += [self._claim(request, now) for request in to_claim]
-        if len(self._releases) < MAX_RELEASES:
+        if self._may_send_new_claims():
             unsent = [batch for batch in self._batches if not batch.lease]
             orders += [self._take_batch(batch) for batch in unsent if now >= batch.send_at]
         may_poll = self._polled_under != self.lease and now >= self._poll_at
@@ -231,10 +239,13 @@ class LeaseClient(OldLeaseClientMethods):
             orders.append(self._poll())
         return orders + self.keys.orders(self.lease, now)
 
+    def _may_send_new_claims(self) -> bool:
+        return not self._claims_await_renewal and len(self._releases) < MAX_RELEASES
+
     def _should_claim(self, request: LockRequest, now: float) -> bool:
         """Whether to send the claim of a waiting request, for the first time or again."""
         is_new = not request.lease
-        if is_new and len(self._releases) >= MAX_RELEASES:
+        if is_new and not self._may_send_new_claims():
             return False
         is_in_flight = request.claimed_under == self.lease
         if request.is_busy or is_in_flight or now < request.claim_at:
@@ -252,6 +263,7 @@ class LeaseClient(OldLeaseClientMethods):
             self._is_opening = False
             if received_at < now + self._duration:  # otherwise, the lease has already expired
                 self.lease = lease
+                self._claims_await_renewal = received_at - now > self._duration / 2
                 self._identify_at = -NEVER  # at once
                 self.keys.restore_all()
                 self._extend(now)
@@ -295,6 +307,7 @@ class LeaseClient(OldLeaseClientMethods):
                 self._end_lease()
                 return
             self._extend(now)
+            self._claims_await_renewal = False
             for (number, held_token), token in zip(held_tokens.items(), tokens, strict=True):
                 self._check_fencing_token(number, held_token, token)
 
