@@ -150,3 +150,19 @@ def test_seed_7044_passes_at_full_load(extra_activities, monkeypatch):
 def test_a_node_with_an_extended_election_timeout_gets_longer_to_reply() -> None:
     """In this run, a removed node holds a read until its election timeout of 3 s expires."""
     assert simulate(30977, LogSimOptions(plan="long")).broken is None
+
+
+@pytest.mark.long
+def test_expiring_leases_do_not_keep_a_cluster_overloaded() -> None:
+    """Four clients have leases of 0.4 s, and the cluster commits one command at a time."""
+    outcome = simulate(7050896, LogSimOptions())
+    assert outcome.broken is None
+    assert "lock" in outcome.took
+
+
+@pytest.mark.long
+def test_a_client_needs_a_long_lease_if_renewals_alone_overload_the_cluster() -> None:
+    """The cluster commits one command at a time, and fast clocks halve three leases of 0.4 s."""
+    outcome = simulate(7015686, LogSimOptions())
+    assert outcome.broken is None
+    assert "lock with a long lease" in outcome.took

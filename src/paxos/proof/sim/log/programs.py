@@ -105,6 +105,9 @@ class Program:
         self.is_stopped = False
         """Whether the process has stopped requesting locks on its own."""
 
+        self.slow_opens: list[float] = []
+        """The times of the replies to `open_lease` that took more than half the TTL."""
+
         self.choose_return_delay: Callable[[str], int] = lambda _item: 0
         """Returns the milliseconds after which an unfinished item is ready again, or 0."""
 
@@ -175,6 +178,11 @@ class Program:
         for block in self._blocks:
             block.leave_at = -NEVER
 
+    def switch_to_long_lease(self) -> None:
+        """Abandon the current lease and its blocks, and use a long TTL from now on."""
+        self.holder = LeaseClient(DRAIN_LEASE, self._rng)
+        self._blocks = []
+
     def _die(self) -> None:
         for block in self._blocks:
             block.good_until = -NEVER
@@ -194,6 +202,7 @@ class Program:
     def send(self, order: PendingCall, unless: bytes | None = None) -> None:
         """Send a call. If `unless` is given, long-poll until the result differs from it."""
         holder = self.holder
+        sent_at = self._time.now
         operation = operation_of(order.call)
         if unless is not None:
             query = when_changed(MARK + order.call.payload, unless or None)
@@ -201,6 +210,8 @@ class Program:
 
         def ended() -> None:
             """Deliver the result, once the process is no longer paused."""
+            if order.call.name == Objects.open_lease.name and isinstance(operation.reply, Answered):
+                self._record_open(sent_at)
             at = max(self._time.now, self._paused_until)
             self._time.put(at, self._on_reply, holder, order, unless, operation)
 
@@ -208,6 +219,11 @@ class Program:
         # release waits as in a real client: new copies of it would keep a slow cluster overloaded.
         has_timeout = not self.is_stopped or order.deadline != NEVER
         self.line.begin(operation, ended, has_timeout=has_timeout)
+
+    def _record_open(self, sent_at: float) -> None:
+        latency = (self._time.now - sent_at) * self.clock.rate
+        if latency > self._sharing.length / 2:
+            self.slow_opens.append(self._time.now)
 
     def _update(self, block: LockedBlock, now: float) -> None:
         """Enter a block once it has its lock. Leave it when it is done or has lost the lock.
@@ -268,8 +284,7 @@ class Program:
         The process switches to a long lease, because its network may stay unreliable.
         """
         if not self._is_draining:
-            self.holder = LeaseClient(DRAIN_LEASE, self._rng)
-            self._blocks = []
+            self.switch_to_long_lease()
             self._is_draining = True
             self.line.end_faults()  # the time limit does not grow with the number of items
         for _ in range(len(self._blocks), items):

@@ -63,6 +63,14 @@ WINDOWS_TO_LOCK = 80.0
 A dead holder's lease may last 2 s, and the client may first try nodes that are down.
 """
 
+MIN_SLOW_OPENS = 10
+"""How many leases must be slow to open, late in `WINDOWS_TO_LOCK`, to show that a TTL is too short.
+
+A lease must outlast two writes, but in some runs, renewals alone overload the cluster. The client
+then retries once with a long lease, while the other clients maintain their load. Like a restart,
+this ends its watch and its ephemeral keys, so their liveness goals check less.
+"""
+
 
 def has_extra_activities(plan: LogPlan) -> bool:
     """Whether a run with objects includes `EXTRA_ACTIVITIES`. An overload is slow enough as is."""
@@ -136,26 +144,37 @@ class SharedObjectsWorkload:
         if not connected:
             return True
         acquirer = connected[0]
-        # Request every lock, to hold it forever. `lengths` is the holding time, in lease TTLs.
-        lock_requests = [
-            acquirer.want(f"lock {n}", lengths=float("inf")) for n in range(self._sharing.locks)
-        ]
-
-        def holds_all_locks() -> bool:
-            # `token` is the fencing token, which is 0 until the process has the lock.
-            return all(request.token for request in lock_requests)
-
-        if not self._run.within("lock", WINDOWS_TO_LOCK, holds_all_locks):
-            unavailable = ", ".join(
-                repr(request.lock) for request in lock_requests if not request.token
-            )
-            sentence = (
-                f"cannot acquire {unavailable} within {WINDOWS_TO_LOCK:.0f} election timeouts"
-            )
+        unavailable = self._acquire_all_locks(acquirer, "lock")
+        if unavailable and self._is_ttl_too_short(acquirer):
+            acquirer.switch_to_long_lease()
+            unavailable = self._acquire_all_locks(acquirer, "lock with a long lease")
+        if unavailable:
+            names = ", ".join(map(repr, unavailable))
+            sentence = f"cannot acquire {names} within {WINDOWS_TO_LOCK:.0f} election timeouts"
             self._run.verdicts.report("locks-come-free", sentence)
             return False
         self._run.verdicts.reach("locks-come-free")
         return all(self._settles(activity, acquirer) for activity in self.activities)
+
+    def _acquire_all_locks(self, acquirer: Program, goal: str) -> list[str]:
+        """Request every lock and hold it forever. Return the names of those not granted in time."""
+        # `lengths` is the holding time, in lease TTLs.
+        blocks = [
+            acquirer.want(f"lock {n}", lengths=float("inf")) for n in range(self._sharing.locks)
+        ]
+
+        def unavailable() -> list[str]:
+            # `token` is the fencing token, which is 0 until the process has the lock.
+            return [block.lock for block in blocks if not block.token]
+
+        self._run.within(goal, WINDOWS_TO_LOCK, lambda: not unavailable())
+        return unavailable()
+
+    def _is_ttl_too_short(self, program: Program) -> bool:
+        """Whether its leases were still slow to open in the second half of the time limit."""
+        time_limit = WINDOWS_TO_LOCK * self._run.plan.cluster.timing.window
+        halfway = self._run.time.now - time_limit / 2
+        return sum(at > halfway for at in program.slow_opens) >= MIN_SLOW_OPENS
 
     def _idle_claims_end(self) -> bool:
         """Check that the idle client's claims end with its blocks, long before its lease does."""
