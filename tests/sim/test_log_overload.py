@@ -124,6 +124,13 @@ def test_each_goal_catches_the_mutant_of_its_rule(rule: str) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("seed", range(12))
+def test_the_mutant_without_admission_control_keeps_commands_in_order(seed: int) -> None:
+    broken = simulate(seed, LogSimOptions(breaks="admits-by-delay")).broken
+    assert broken is None or broken.invariant != "clients-keep-order"
+
+
+@pytest.mark.long
 def test_a_run_over_pipes_can_be_played_as_a_scenario() -> None:
     driver = idle_cluster(SLOW_LINKS)
     seconds_to_write(driver, 20_000)

@@ -14,13 +14,24 @@ from paxos.engine.rpc import Submit, TimedSubmit
 from paxos.heartbeat import NEVER
 
 
+class _IgnoresDelay(Lane):
+    """Has no window. Unlike with `is_limited=False`, new commands still wait behind retries."""
+
+    def has_room(self, now: float) -> bool:
+        return True
+
+    def is_too_late(self, operation: PendingOperation, now: float) -> bool:
+        return False
+
+
 class SendsAtOnce(Caller):
     """Sends each command as soon as its session has room, however long replies take."""
 
-    def _lane_for(self, operation: PendingOperation) -> Lane:
-        lane = super()._lane_for(operation)
-        lane.is_limited = False
-        return lane
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        replaced = self._commands
+        self._commands = _IgnoresDelay()
+        self._lanes = tuple(self._commands if lane is replaced else lane for lane in self._lanes)
 
 
 class AdmitsBySize(LogService[Any]):
