@@ -182,6 +182,9 @@ class Heartbeats(Immutable):
     size_allowance: float = 0.0
     """The part of `persist_due` that the persist in flight gets for its size."""
 
+    asked_at: float = -NEVER
+    """When the latest pre-vote started."""
+
     @classmethod
     def begin(cls, node_id: str, quorums: Quorums, timing: Timing, now: float) -> Self:
         """Start a node. It first waits one election timeout for a leader."""
@@ -239,7 +242,7 @@ class Heartbeats(Immutable):
         if now >= self.persist_due:
             return Reaction(self.hold_back(now + self.timing.window))
         asking = self._change_stance(Stance.ASKING, waits_until=NEVER, followed=NOBODY)
-        return asking._start_round(now)
+        return replace(asking, asked_at=now)._start_round(now)
 
     def receive_answer(self, sender: str, answer: HeartbeatAnswer, now: float) -> Reaction:
         """Count a heartbeat reply.
@@ -252,6 +255,9 @@ class Heartbeats(Immutable):
             return Reaction(self)
         expires_at = answer.round + self.timeout
         if not answer.round <= now < expires_at:  # too old, or from before this node restarted
+            return Reaction(self)
+        if is_asking and answer.round < self.asked_at:
+            # A late "no" to "do you follow me?" looks like a "yes" to "may I lead?".
             return Reaction(self)
 
         answers = dict(self.answers)

@@ -434,6 +434,7 @@ RULE_IDS = """
     late-comers-are-told asks-before-a-ballot leave-for-both-phases gives-others-a-chance
     backs-off challenge-ends patience-grows leader-needs-followers hung-disk-is-silence
     follows-whom-it-would-accept late-prepare-is-ignored late-answer-proves-less
+    pre-votes-are-fresh
     old-round-proves-nothing value-is-handed-on page-is-for-its-slots trimmed-is-not-promised
     promise-tells-of-every-slot promise-holds-in-every-slot no-promise-after-a-vote
     begins-at-the-first-unchosen holes-are-filled adopts-in-every-slot stays-in-its-window

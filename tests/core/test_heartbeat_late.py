@@ -50,6 +50,15 @@ def challenging() -> Heartbeats:
     return replace(state, ballot=A1)
 
 
+def test_a_pre_vote_ignores_replies_to_earlier_heartbeats() -> None:
+    leader = challenging().lead(NOW).heartbeats
+    deposed = leader.end_ballot("a quorum refuses it", NOW).heartbeats
+    state = deposed.ask(NOW + 1).heartbeats
+    for member in "BC":
+        state = state.receive_answer(member, HeartbeatAnswer(NO_PROPOSAL, NOW), NOW + 2).heartbeats
+    assert state.stance is Stance.ASKING
+
+
 def test_a_node_does_not_ignore_its_own_active_ballot() -> None:
     assert not challenging().ignores(A1, NOW)
 

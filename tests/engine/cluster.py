@@ -139,6 +139,10 @@ class Cluster:
         """Send a call to a node. Return its immediate reply, or None."""
         return self.replies.get(self.send(name, call))
 
+    def transmit(self, sender, recipient, event):
+        """Carry a message to its recipient."""
+        self.inputs.append((recipient, event))
+
     def give(self, name, event):
         """Give a node an input, and perform everything that follows from it."""
         self.inputs.append((name, event))
@@ -186,4 +190,4 @@ class _Host(World):
     def _transmit(self, recipient, event):
         self.cluster.sent.append(event)
         if not self.cluster.silent & {self.name, recipient}:
-            self.cluster.inputs.append((recipient, event))
+            self.cluster.transmit(self.name, recipient, event)

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, fields, replace
+from functools import lru_cache
 from importlib import import_module
 from typing import Any, ClassVar, Self, TypeAlias, TypeVar, get_origin
 
@@ -137,3 +138,15 @@ class Breakage:
 
 
 UNBROKEN = Breakage()
+
+
+@lru_cache
+def with_mutant(breakage: Breakage, real: type[object], mutant: type) -> Breakage:
+    """Add a mutant of `real`. If another class already replaces `real`, combine the two."""
+    other: Any = breakage.part(real)
+    if other is real:
+        return Breakage((mutant, *breakage.classes))
+    if issubclass(other, mutant):
+        return breakage
+    combined = type(other)(other.__name__, (other, mutant), {"__module__": other.__module__})
+    return Breakage((combined, *breakage.classes))

@@ -83,6 +83,14 @@ class CountsLateAnswers(Heartbeats):
         return super().receive_answer(sender, HeartbeatAnswer(answer.follows, now), now)
 
 
+class CountsStalePreVotes(Heartbeats):
+    """Counts replies to heartbeats that it sent before its pre-vote started."""
+
+    def ask(self, now: float) -> Reaction:
+        reaction = super().ask(now)
+        return reaction._replace(heartbeats=replace(reaction.heartbeats, asked_at=-NEVER))
+
+
 class FollowsOldRounds(Heartbeats):
     """Follows a leader again after a late or repeated heartbeat."""
 

@@ -47,6 +47,7 @@ def normalised(node: HeartbeatNode[str]) -> HeartbeatNode[str]:
         followed=Leader(ballot, since, _abstracted(until)),
         answers=tuple((member, _abstracted(until)) for member, until in beats.answers),
         heard=Heartbeat(beats.heard.leading, EXPIRED),
+        asked_at=EXPIRED,
         attempt=0,  # the attempt count only lengthens backoffs
         **{field: _abstracted(getattr(beats, field)) for field in _FIELDS.values()},
     )

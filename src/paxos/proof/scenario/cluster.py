@@ -18,9 +18,10 @@ from paxos.heartbeat import HeartbeatNode, Heartbeats, Timing
 from paxos.machine import Machine
 from paxos.messages import Identity
 from paxos.node import DurableState, Node
-from paxos.proof.rules.breakage import UNBROKEN, AnyMachine, AnyNode, Breakage
+from paxos.proof.rules.breakage import UNBROKEN, AnyMachine, AnyNode, Breakage, with_mutant
 from paxos.proof.rules.mutants import MUTANTS
 from paxos.proof.rules.own_code import text_of_error
+from paxos.proof.rules.progress import CountsStalePreVotes
 from paxos.quorum import Quorums
 
 CLUSTER_NAME = "scenario"
@@ -67,6 +68,11 @@ class ClusterModel:
     timing: Timing = field(default_factory=Timing)
     abstract_time: bool = False
     """Whether any armed timer may fire next, regardless of its deadline."""
+
+    fresh_pre_votes: int = 0
+    """1 if a pre-vote ignores replies to earlier heartbeats, as in a real node. With 0, it counts
+    them as in releases up to 0.6.0, whose recorded scenarios depend on each message.
+    """
 
     def __post_init__(self) -> None:
         if self.breaks is not None and self.breaks not in MUTANTS:
@@ -159,10 +165,23 @@ class ClusterModel:
         self, identity: Identity, state: DurableState[str] | None = None, now: float = 0.0
     ) -> AnyMachine:
         """Start a node's machine at time `now`, from the durable `state` if there is one."""
+        return self._start(self.breakage, identity, state, now)
+
+    def start_in_scenario(
+        self, identity: Identity, state: DurableState[str], now: float
+    ) -> AnyMachine:
+        """Like `start`, but honor `fresh_pre_votes`, which has no effect in abstract time."""
+        breakage = self.breakage
+        if not (self.fresh_pre_votes or self.abstract_time):
+            breakage = with_mutant(breakage, Heartbeats, CountsStalePreVotes)
+        return self._start(breakage, identity, state, now)
+
+    def _start(
+        self, breakage: Breakage, identity: Identity, state: DurableState[str] | None, now: float
+    ) -> AnyMachine:
         # A breakage replaces library classes with mutants (deliberately broken subclasses) or a
         # user's classes. `part` returns the class to use. `made_part` converts an existing object
         # to that class, and `with_roles` converts the roles inside a node.
-        breakage = self.breakage
         quorums = self.quorums
         node_class = breakage.part(Node[str])
         node = breakage.with_roles(node_class.recover(identity, quorums, state))

@@ -12,7 +12,7 @@ from paxos.proof.sim.log.cluster import LogCluster
 
 USAGE = (
     "cluster node|heartbeat MEMBER... [proposers=P,Q] [phase1=N] [phase2=N] [breaks=RULE]"
-    " [time=abstract] [interval=S] [window=S] [backoff=S] [seed=N]"
+    " [time=abstract] [interval=S] [window=S] [backoff=S] [seed=N] [fresh_pre_votes=1]"
 )
 
 EXPLORED_LOG = "explored-log"
@@ -80,6 +80,7 @@ _OF_ONE_DECISION: Parsers = {
     "breaks": str,
     "time": _parse_time,
     **_OF_TIMING,
+    "fresh_pre_votes": parse_count,
 }
 _OF_A_LOG: Parsers = {"spares": _parse_nodes, "breaks": str, **_numbers_of(LogCluster)}
 _OPTIONS = {"node": _OF_ONE_DECISION, "heartbeat": _OF_ONE_DECISION, "log": _OF_A_LOG}

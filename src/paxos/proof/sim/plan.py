@@ -307,6 +307,7 @@ def _draw_cluster(rng: random.Random, seed: int, options: SimOptions) -> Cluster
         phase2=phase2,
         breaks=options.breaks,
         timing=Timing(seed=seed),
+        fresh_pre_votes=int(kind is Kind.HEARTBEAT),
     )
 
 

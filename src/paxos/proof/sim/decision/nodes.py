@@ -74,7 +74,7 @@ class StateFile:
 
     def start(self, now: float, _: Callable[[TraceEvent], object]) -> Serving:
         """Start a machine. It needs no callback, because it reports everything as events."""
-        return cast("Serving", self.cluster.start(self.identity, self.state, now))
+        return cast("Serving", self.cluster.start_in_scenario(self.identity, self.state, now))
 
 
 @lru_cache(maxsize=1024)

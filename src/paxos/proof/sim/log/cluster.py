@@ -128,6 +128,11 @@ class LogCluster:
     the interval is fixed as in releases up to 0.6.0, whose scenarios depend on each timer.
     """
 
+    fresh_pre_votes: int = 0
+    """1 if a pre-vote ignores replies to earlier heartbeats, as in a real node. With 0, it counts
+    them as in releases up to 0.6.0, whose recorded scenarios depend on each message.
+    """
+
     kind: ClassVar[str] = "log"
     abstract_time: ClassVar[bool] = False
 

@@ -29,6 +29,7 @@ from paxos.engine.log_service import LogService
 from paxos.engine.peer_handshake import IncarnationError
 from paxos.engine.rollback_detection import PeerDisks, encode_position
 from paxos.engine.thrifty import Thrifty
+from paxos.heartbeat import Heartbeats
 from paxos.immutable import Immutable
 from paxos.log.entries import Configurations, Entry, Limits
 from paxos.log.log import Log
@@ -36,8 +37,9 @@ from paxos.log.log_node import LogNode
 from paxos.log.proposer import LogProposer
 from paxos.log.slots import LogState
 from paxos.messages import Envelope, Identity
-from paxos.proof.rules.breakage import Breakage
+from paxos.proof.rules.breakage import with_mutant
 from paxos.proof.rules.members import PipelinesChanges
+from paxos.proof.rules.progress import CountsStalePreVotes
 from paxos.proof.scenario import trace
 from paxos.proof.scenario.cluster import data_dir_of
 from paxos.proof.scenario.commands import Link
@@ -413,7 +415,9 @@ class LogMemory:
             log = breakage.part(Log[bytes]).recover(self.identity, store.state, limits)
             node = replace(node, log=log)
         if not cluster.serial_changes:
-            breakage = _with_pipelined_changes(breakage)
+            breakage = with_mutant(breakage, LogProposer, PipelinesChanges)
+        if not cluster.fresh_pre_votes:
+            breakage = with_mutant(breakage, Heartbeats, CountsStalePreVotes)
         # Unless the cluster is adaptive, timeouts and admission ignore the measured delays.
         adaptive_class: Any = breakage.part(LogService[KeyValueMachine])
         service_class: type[LogService[Any]] = (
@@ -540,16 +544,6 @@ def _fixed(mutant: Any) -> type[FixedService]:
     """Return the `FixedService` class for this mutant."""
     is_unbroken = mutant is LogService[KeyValueMachine]
     return FixedService if is_unbroken else type("Fixed", (mutant, FixedService), {})
-
-
-@lru_cache
-def _with_pipelined_changes(breakage: Breakage) -> Breakage:
-    """Return the same mutants, with a proposer that does not wait to propose a change."""
-    mutant: Any = breakage.part(LogProposer[bytes])
-    proposer: type = PipelinesChanges
-    if mutant in breakage.classes and mutant is not PipelinesChanges:
-        proposer = type(mutant)("Pipelined", (mutant, PipelinesChanges), {})
-    return Breakage((proposer, *breakage.classes))
 
 
 def _draw(*seed: object) -> float:

@@ -427,6 +427,7 @@ def draw_cluster(
         handshakes=1,
         serial_changes=1,
         idle_pace=1,
+        fresh_pre_votes=1,
         deep_checks=1,
         mutants=mutants,
     )
