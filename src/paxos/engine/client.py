@@ -162,7 +162,7 @@ class Caller:
 
         self._admin_changes = Lane(is_limited=False)
 
-        self._lanes = (
+        self._lanes: tuple[Lane, ...] = (
             self._renewals,
             self._releases,
             self._others,
