@@ -14,7 +14,7 @@ STABLE_ROUND_TRIPS = 8
 
 
 class DistantCluster(Cluster):
-    """Its links have a constant latency, and connect at different times, so candidates overlap."""
+    """A cluster whose slow links come up at different times, so that elections overlap."""
 
     def __init__(self, names, round_trip, seed):
         super().__init__(names, timing=Timing(seed=seed))
@@ -42,7 +42,7 @@ class DistantCluster(Cluster):
         self.give(name, event)
         return name
 
-    def elected_ballots(self, limit):
+    def run_election(self, limit):
         """Run until the election ends, or `limit` ballots have won. Each leader gets a write."""
         ballots = []
         stable_at = Timing().window + STABLE_ROUND_TRIPS * self.round_trip
@@ -61,5 +61,5 @@ class DistantCluster(Cluster):
 @pytest.mark.parametrize("names", ["ABC", "ABCDE"])
 def test_leaders_do_not_keep_deposing_each_other(names, round_trip):
     for seed in range(25):
-        ballots = DistantCluster(names, round_trip, seed).elected_ballots(limit=10)
+        ballots = DistantCluster(names, round_trip, seed).run_election(limit=10)
         assert 1 <= len(ballots) <= len(names), f"seed {seed}: {ballots}"

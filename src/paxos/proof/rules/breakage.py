@@ -143,10 +143,12 @@ UNBROKEN = Breakage()
 @lru_cache
 def with_mutant(breakage: Breakage, real: type[object], mutant: type) -> Breakage:
     """Add a mutant of `real`. If another class already replaces `real`, combine the two."""
-    other: Any = breakage.part(real)
-    if other is real:
+    existing = breakage.part(real)
+    if existing is real:
         return Breakage((mutant, *breakage.classes))
-    if issubclass(other, mutant):
+    if issubclass(existing, mutant):
         return breakage
-    combined = type(other)(other.__name__, (other, mutant), {"__module__": other.__module__})
+    metaclass: Any = type(existing)
+    namespace = {"__module__": existing.__module__}  # for `has_own`
+    combined = metaclass(existing.__name__, (existing, mutant), namespace)
     return Breakage((combined, *breakage.classes))

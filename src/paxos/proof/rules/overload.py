@@ -15,7 +15,7 @@ from paxos.heartbeat import NEVER
 
 
 class _IgnoresDelay(Lane):
-    """Has no window. Unlike with `is_limited=False`, new commands still wait behind retries."""
+    """Admits commands regardless of delay, but still queues new ones behind retries."""
 
     def has_room(self, now: float) -> bool:
         return True

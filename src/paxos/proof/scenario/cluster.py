@@ -71,7 +71,7 @@ class ClusterModel:
 
     fresh_pre_votes: int = 0
     """1 if a pre-vote ignores replies to earlier heartbeats, as in a real node. With 0, it counts
-    them as in releases up to 0.6.0, whose recorded scenarios depend on each message.
+    them, so that scenarios of releases up to 0.6.0 replay unchanged. The explorer ignores this.
     """
 
     def __post_init__(self) -> None:

@@ -130,7 +130,7 @@ class LogCluster:
 
     fresh_pre_votes: int = 0
     """1 if a pre-vote ignores replies to earlier heartbeats, as in a real node. With 0, it counts
-    them as in releases up to 0.6.0, whose recorded scenarios depend on each message.
+    them, so that scenarios of releases up to 0.6.0 replay unchanged.
     """
 
     kind: ClassVar[str] = "log"
