@@ -65,6 +65,18 @@ async def test_a_command_is_answered_and_applied_on_all_nodes(log_of_three: LogL
         assert all(each.replica.machine.counts == {"tea": 2} for each in servers.values())
 
 
+@in_event_loop
+async def test_an_idle_leader_sends_half_as_many_heartbeats(log_of_three: LogLoopback) -> None:
+    timing = log_of_three.cluster.timing
+    async with log_of_three.serving("ABC") as servers:
+        await asyncio.sleep(timing.window)
+        follower = servers[follower_of(servers)]
+        previous = follower.node.heartbeats.followed.until
+        await until(lambda: follower.node.heartbeats.followed.until != previous)
+        interval = follower.node.heartbeats.followed.until - previous
+        assert interval == pytest.approx(2 * timing.interval, rel=0.1)
+
+
 @pytest.mark.long
 def test_a_log_is_served_by_uvloop(log_of_three: LogLoopback) -> None:
     async def call() -> int:
