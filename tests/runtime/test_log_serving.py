@@ -69,7 +69,7 @@ async def test_a_command_is_answered_and_applied_on_all_nodes(log_of_three: LogL
 async def test_an_idle_leader_sends_half_as_many_heartbeats(log_of_three: LogLoopback) -> None:
     timing = log_of_three.cluster.timing
     async with log_of_three.serving("ABC") as servers:
-        await asyncio.sleep(timing.window)
+        await asyncio.sleep(timing.window)  # let the leader become idle
         follower = servers[follower_of(servers)]
         previous = follower.node.heartbeats.followed.until
         await until(lambda: follower.node.heartbeats.followed.until != previous)
