@@ -9,7 +9,7 @@ import pytest
 from paxos import MisuseError
 from paxos.log.entries import Commands
 from paxos.sqlite import SQLiteStateMachine
-from paxos.sqlite._rules import CHECKED_FUNCTIONS
+from paxos.sqlite._rules import CHECKED_FUNCTIONS, REFUSED_FUNCTIONS
 from paxos.sqlite._sql import may_count_table
 from paxos.state_machine import (
     ActivateVersion,
@@ -115,6 +115,13 @@ REFUSED = {
     "update t set rowid = 9223372036854775807 where x = 'earlier'": "rowid",
     "create table u(rowid); insert into u(oid) values (9223372036854775807), (1)": "rowid",
     "update or fail t set rowid = 9223372036854775807": "rowid",
+    "create table u(rowid, OID, _rowid_)": "hide its rowid",
+    "alter table t add column OID": "ALTER TABLE",
+    "alter table t rename x to [_rowid_]": "ALTER TABLE",
+    "create table u(rowid, x); alter table u drop rowid": "ALTER TABLE",
+    "select FTS5_source_id()": "fts5_source_id()",
+    "select fts3_tokenizer('simple')": "fts3_tokenizer()",
+    "create table u(x check (fts5_locale(x, x)))": "fts5_locale() is refused",
     "select random()": "random()",
     "select randomblob(4)": "randomblob()",
     "select total_changes()": "total_changes()",
@@ -141,17 +148,52 @@ def test_refused_sql_is_named_and_undoes_its_command_even_if_caught(replica, sql
     assert values(replica) == ["earlier"]
 
 
-def test_every_builtin_function_that_may_differ_is_checked():
-    deterministic = 0x800
+def listed(sql):
     with closing(sqlite3.connect(":memory:")) as connection:
-        listed = connection.execute("select name, flags from pragma_function_list where builtin")
-        scalars = connection.execute("select name from pragma_function_list where type = 's'")
-        varying = {name for name, flags in listed if not flags & deterministic}
-        varying &= {name for (name,) in scalars}
-    varying -= {"min", "max"}  # listed without arguments, which is an error
-    varying -= {"sqlite_log"}  # it always returns NULL
-    reset_or_disabled = {"changes", "last_insert_rowid", "load_extension"}
-    assert varying - set(CHECKED_FUNCTIONS) == reset_or_disabled
+        return connection.execute(sql).fetchall()
+
+
+def test_every_function_that_may_differ_is_checked():
+    # 0x800 means deterministic, which an extension may claim for its version too.
+    varying = listed(
+        "select name from pragma_function_list "
+        "where not builtin or type = 's' and not flags & 0x800"
+    )
+    names = {name for (name,) in varying if not name.startswith("geopoly_")}  # only geometry
+    names -= {"like", "lower", "regexp", "upper"}  # of ICU, which all nodes or none must have
+    names -= {"min", "max"}  # listed without arguments, which is an error
+    names -= {"sqlite_log"}  # it always returns NULL
+    names -= {"changes", "last_insert_rowid"}  # reset before each command
+    assert names <= set(CHECKED_FUNCTIONS)
+
+
+@pytest.mark.parametrize("name", REFUSED_FUNCTIONS)
+def test_a_function_is_refused_in_a_default_whether_or_not_this_build_has_it(name):
+    scripts = Scripts()
+    counts = [
+        n for each, n in listed("select name, narg from pragma_function_list") if each == name
+    ]
+    for count in {0, *counts}:
+        call = f"{name}({', '.join('1' * count)})"
+        with pytest.raises(MisuseError, match=rf"{name}\(\) is refused"):
+            scripts.run(f"create table u(x default ({call})); insert into u default values")
+
+
+def test_every_module_that_may_differ_is_refused():
+    scripts = Scripts()
+    for (name,) in listed("pragma module_list"):
+        if name.startswith("json") or name in {"carray", "generate_series"}:
+            continue  # these return only what they are given
+        unusable = "is refused|no such table|constructor"  # most need CREATE VIRTUAL TABLE
+        with pytest.raises((MisuseError, sqlite3.OperationalError), match=unusable):
+            scripts.run(f"select count(*) from {name}")  # noqa: S608 - SQLite's own name
+
+
+def test_a_cursor_exposes_nothing_of_the_library(replica):
+    cursor = replica.machine.db.cursor()
+    assert {name for name in dir(cursor) if not name.startswith("_")} <= set(dir(sqlite3.Cursor))
+    with pytest.raises(MisuseError, match=r"use self\.db"):
+        cursor.connection.execute("select 1")
 
 
 @pytest.mark.parametrize(
@@ -186,6 +228,9 @@ def test_a_conflict_undoes_only_its_own_command(replica, script):
         "select * from json_each('[1]'), pragma_table_info('t'); -- the end",
         "alter table t add column y as (length(x)); create index i on t(y)",
         "create table u(n integer primary key) without rowid; insert into u values (~(1 << 63))",
+        "create table u(rowid primary key, oid, _rowid_) without rowid",
+        "create table u(oid primary key); alter table t add y references u(oid)",
+        "create table snippet(highlight); select highlight from snippet",
         "select strftime('%Y', '2020-01-01', '+1 year'), 'now'",
     ],
 )

@@ -150,6 +150,19 @@ def test_a_reader_keeps_the_old_database_after_a_snapshot_is_installed(tmp_path)
     assert not list((tmp_path / "own").glob("state-1*"))
 
 
+def test_installing_a_copy_leaves_the_old_files_to_the_next_sync(tmp_path):
+    replica = replica_at(tmp_path)
+    replay(replica, LOG)
+    stream = replica.snapshot()
+    chunks = list(stream)
+    old = [tmp_path / "state-1.sqlite", tmp_path / "state-1.sqlite-wal"]
+    sizes = [path.stat().st_size for path in old]
+    replica.restore(stream.description, chunks)
+    assert [path.stat().st_size for path in old] == sizes
+    _stored.durable_receipts(replica.machine).storage.sync()
+    assert not list(tmp_path.glob("state-1*"))
+
+
 def test_a_copy_does_not_adopt_the_wal_of_a_missing_database(tmp_path):
     peer = replica_at(tmp_path / "peer")
     replay(peer, LOG[:2])

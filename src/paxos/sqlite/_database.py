@@ -12,6 +12,7 @@ import sqlite3
 import sys
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import closing, suppress
 from enum import Enum
 from functools import partial
 from pathlib import Path
@@ -20,8 +21,22 @@ from weakref import ref
 
 from paxos.errors import MisuseError
 from paxos.sqlite import _rows
-from paxos.sqlite._rules import CHECKED_FUNCTIONS, OWN_TABLES, why_refuse_action, why_refuse_call
-from paxos.sqlite._sql import changes_schema, confined, may_count_table, quoted, statements_in
+from paxos.sqlite._files import connect
+from paxos.sqlite._rules import (
+    CHECKED_FUNCTIONS,
+    OWN_TABLES,
+    REFUSED_FUNCTIONS,
+    why_refuse_action,
+    why_refuse_call,
+)
+from paxos.sqlite._sql import (
+    alters_rowid_name,
+    changes_schema,
+    confined,
+    may_count_table,
+    quoted,
+    statements_in,
+)
 from paxos.sqlite._timer import NativeTimer
 from paxos.state_machine._storage import REMEDY
 from paxos.state_machine.errors import CommandError, MachineError, words
@@ -147,6 +162,7 @@ class Guard:
         self.cursors: set[ref[sqlite3.Cursor]] = set()
         """The cursors that are still in use. A `WeakSet` is several times slower."""
 
+        self.checkpoints_on_close = True
         self._path = path
         self._process = os.getpid()
         self._deadline: float | None = None
@@ -161,7 +177,10 @@ class Guard:
         connection.set_authorizer(self._authorize)
         for name, is_deterministic in CHECKED_FUNCTIONS.items():
             function = partial(self._call_function, name)
-            connection.create_function(name, -1, function, deterministic=is_deterministic)
+            # An extension's function wins over one that takes any number of arguments (-1).
+            counts = (-1, 0, 1, 2) if name in REFUSED_FUNCTIONS else (-1,)
+            for count in counts:
+                connection.create_function(name, count, function, deterministic=is_deterministic)
 
     def execute(self, sql: str, parameters: Parameters = ()) -> list[Any]:
         """Run a statement of the library, and return its rows. Any error stops the node."""
@@ -259,6 +278,11 @@ class Guard:
         if self.role is not Role.COMMAND or not changes_schema(sql):
             self.call(_execute_unmasked, execute, text, values)
             return
+        if alters_rowid_name(sql):
+            self.refuse(
+                "ALTER TABLE is refused for the names rowid, oid and _rowid_, because only some "
+                "releases of SQLite allow it: choose another name, or rebuild the table"
+            )
         self.forget_schema()
         before = set(self.execute(_SELECT_DEFINITIONS))
         self.call(_execute_unmasked, execute, text, values)
@@ -301,6 +325,11 @@ class Guard:
         self.failure = self.failure or MachineError(
             f"the database {self._path} is closed: its node has stopped, or installed a snapshot"
         )
+        if not self.checkpoints_on_close:
+            # Only the last connection checkpoints and removes the WAL, and a read-only one cannot.
+            with suppress(sqlite3.Error), closing(connect(self._path, "ro", timeout=0)) as reader:
+                reader.execute("pragma user_version").fetchall()
+                self.connection.close()
         self.connection.close()
         if self._builtins is not None:
             self._builtins.close()
@@ -351,10 +380,14 @@ class Guard:
 class _Cursor(sqlite3.Cursor):
     """A cursor that passes each step through the guard, because any step can fail."""
 
-    guard: Guard
+    _guard: Guard
+
+    @property
+    def connection(self) -> NoReturn:
+        self._guard.refuse("a cursor's connection is refused, because it is unchecked: use self.db")
 
     def execute(self, sql: str, parameters: Any = (), /) -> Self:
-        guard = self.guard
+        guard = self._guard
         guard.run_statement(super().execute, sql, parameters)
         # Check now, because one more insert with AUTOINCREMENT would look like a full disk.
         if self.lastrowid == MAX_ROWID and guard.role is Role.COMMAND:
@@ -362,7 +395,7 @@ class _Cursor(sqlite3.Cursor):
         return self
 
     def executemany(self, sql: str, rows: Iterable[Any], /) -> Self:
-        self.guard.run_statement(super().executemany, sql, rows)
+        self._guard.run_statement(super().executemany, sql, rows)
         return self
 
     def executescript(self, script: str, /) -> Self:
@@ -372,16 +405,16 @@ class _Cursor(sqlite3.Cursor):
         return self
 
     def fetchone(self) -> Any:
-        return self.guard.call(super().fetchone)
+        return self._guard.call(super().fetchone)
 
     def fetchmany(self, size: int | None = None) -> list[Any]:
-        return self.guard.call(super().fetchmany, self.arraysize if size is None else size)
+        return self._guard.call(super().fetchmany, self.arraysize if size is None else size)
 
     def fetchall(self) -> list[Any]:
-        return self.guard.call(super().fetchall)
+        return self._guard.call(super().fetchall)
 
     def __next__(self) -> Any:
-        return self.guard.call(super().__next__)
+        return self._guard.call(super().__next__)
 
 
 class Database:
@@ -402,7 +435,7 @@ class Database:
         if guard.failure is not None:
             raise guard.failure
         cursor = _Cursor(guard.connection)
-        cursor.guard = guard
+        cursor._guard = guard  # pyright: ignore[reportPrivateUsage] - same module
         guard.cursors.add(ref(cursor, guard.cursors.discard))
         return cursor
 

@@ -85,6 +85,11 @@ def current_in(directory: Path) -> Path:
     return _path(directory, _highest_number(directory))
 
 
+def has_unfinished(directory: Path) -> bool:
+    """Whether a directory has a copy that is not installed yet."""
+    return any(directory.glob(f"{_UNFINISHED}*"))
+
+
 def _path(directory: Path, number: int) -> Path:
     return directory / f"state-{number}.sqlite"
 

@@ -19,7 +19,7 @@ from msgspec import Raw, Struct, msgpack
 from paxos.codec.decoders import msgpack_decoder
 from paxos.sqlite._files import begin_load
 from paxos.sqlite._rules import OWN_TABLES
-from paxos.sqlite._sql import quoted
+from paxos.sqlite._sql import ROWID_NAMES, quoted
 
 ROWS_BYTES: Final = 64 << 10
 """A chunk ends with the row that reaches this size."""
@@ -131,9 +131,9 @@ def _columns_and_order(connection: sqlite3.Connection, table: str) -> tuple[list
     if terms:
         return columns, f"order by {', '.join(terms)}"
     rowid = rowid_of(connection, table)
-    if rowid:
-        return [rowid, *columns], f"order by {rowid}"
-    return columns, ""
+    if not rowid:
+        raise sqlite3.DataError("its columns rowid, oid and _rowid_ hide its rowid: rename one")
+    return [rowid, *columns], f"order by {rowid}"
 
 
 def rowid_of(connection: sqlite3.Connection, table: str) -> str:
@@ -142,7 +142,7 @@ def rowid_of(connection: sqlite3.Connection, table: str) -> str:
         return ""
     columns = connection.execute("select lower(name) from pragma_table_xinfo(?)", [table])
     taken = {name for (name,) in columns}
-    return next((name for name in ("rowid", "_rowid_", "oid") if name not in taken), "")
+    return next((name for name in ROWID_NAMES if name not in taken), "")
 
 
 def try_copy(connection: sqlite3.Connection, table: str) -> None:

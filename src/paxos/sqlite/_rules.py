@@ -6,7 +6,16 @@ from typing import Final
 
 OWN_TABLES: Final = ("_paxos", "_paxos_migrations", "_paxos_receipts")
 
-_LOCAL_TABLES: Final = {*OWN_TABLES, "dbstat", "sqlite_dbpage", "sqlite_stmt"}
+_LOCAL_TABLES: Final = {
+    *OWN_TABLES,
+    "bytecode",
+    "dbstat",
+    "fts3tokenize",
+    "sqlite_dbpage",
+    "sqlite_memstat",
+    "sqlite_stmt",
+    "tables_used",
+}
 
 _SCHEMA_PRAGMAS: Final = {
     "foreign_key_check",
@@ -53,7 +62,33 @@ _BUILD: Final = (
     "sqlite_source_id",
     "sqlite_version",
 )
-_CONNECTION: Final = ("sqlite_offset", "total_changes")
+
+REFUSED_FUNCTIONS: Final = (
+    # These depend on the connection, the file or the host.
+    "icu_load_collation",
+    "load_extension",
+    "sqlite_filestat",
+    "sqlite_offset",
+    "total_changes",
+    # These belong to virtual tables, which only some builds have.
+    "bm25",
+    "fts3_tokenizer",
+    "fts5",
+    "fts5_get_locale",
+    "fts5_insttoken",
+    "fts5_locale",
+    "fts5_source_id",
+    "highlight",
+    "match",
+    "matchinfo",
+    "offsets",
+    "optimize",
+    "rtreecheck",
+    "rtreedepth",
+    "rtreenode",
+    "snippet",
+)
+"""Refused even in a query. The list is fixed, so that every build of SQLite refuses the same."""
 
 _TIME_ARGUMENT: Final = {
     "date": 0,
@@ -73,7 +108,7 @@ _SUBSECONDS: Final = {b"subsec", b"subsecond"}
 _USE_THE_LOG: Final = "pass the time as an argument, or use `self.timers.now()`"
 
 CHECKED_FUNCTIONS: Final = {
-    **dict.fromkeys((*_CLOCKS, *_RANDOM, *_BUILD, *_CONNECTION), False),
+    **dict.fromkeys((*_CLOCKS, *_RANDOM, *_BUILD, *REFUSED_FUNCTIONS), False),
     **dict.fromkeys(_TIME_ARGUMENT, True),
 }
 """The functions for `why_refuse_call`, and whether an index or a generated column may use them."""
@@ -89,6 +124,8 @@ def why_refuse_action(
         return f"{first} {_IS_A_TRANSACTION}"
     if action == sqlite3.SQLITE_PRAGMA and str(first).lower() not in _SCHEMA_PRAGMAS:
         return f"PRAGMA {first} is refused: only those that describe the tables are allowed"
+    if action == sqlite3.SQLITE_FUNCTION and second in REFUSED_FUNCTIONS:
+        return f"{second}() is refused, because it differs between nodes"
     if action in _CREATIONS and schema == "temp":
         return f"{first} is refused, because a restart would lose it: create it without TEMP"
     # The first use of a function such as `json_each` looks like a change of the schema.
@@ -104,7 +141,7 @@ def why_refuse_action(
 
 def why_refuse_call(name: str, arguments: Sequence[object], *, is_replicated: bool) -> str:
     """Return why a call of one of the `CHECKED_FUNCTIONS` is refused, or ""."""
-    if name in _CONNECTION or (is_replicated and name in _BUILD):
+    if name in REFUSED_FUNCTIONS or (is_replicated and name in _BUILD):
         return f"{name}() is refused, because it differs between nodes"
     if not is_replicated:
         return ""

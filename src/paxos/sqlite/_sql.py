@@ -3,9 +3,12 @@
 import re
 import sqlite3
 from collections.abc import Iterator
+from itertools import pairwise
 from typing import Final
 
 from paxos.errors import MisuseError
+
+ROWID_NAMES: Final = ("rowid", "_rowid_", "oid")
 
 _TOKEN: Final = re.compile(
     r"""
@@ -23,6 +26,8 @@ _SCHEMA_CHANGE: Final = re.compile(
 )
 
 _COUNT: Final = re.compile(r"count\s*\([\s*]*\)", re.IGNORECASE)
+
+_BEFORE_COLUMN: Final = {"add", "column", "drop", "rename", "to"}
 
 _BEFORE_ROLLBACK: Final = {("insert", "or"), ("update", "or"), ("on", "conflict"), ("raise", "(")}
 
@@ -60,6 +65,15 @@ def confined(sql: str) -> str:
 def changes_schema(sql: str) -> bool:
     """Whether a statement is a `CREATE`, `ALTER` or `DROP`."""
     return _SCHEMA_CHANGE.match(sql) is not None
+
+
+def alters_rowid_name(sql: str) -> bool:
+    """Whether a statement adds, drops or renames a column that has one of the `ROWID_NAMES`."""
+    words = [token[0].lower().lstrip("\ufeff") for token in _tokens(sql)]
+    return "alter" in words and any(
+        previous in _BEFORE_COLUMN and word.strip("'\"`[]") in ROWID_NAMES
+        for previous, word in pairwise(words)
+    )
 
 
 def may_count_table(sql: str) -> bool:

@@ -16,7 +16,15 @@ from paxos.errors import MisuseError
 from paxos.runtime._large_files import sync_periodically
 from paxos.sqlite import _rows
 from paxos.sqlite._database import Database, Guard, Role, is_busy, is_damage, local_error
-from paxos.sqlite._files import CREATE_COUNTERS, Files, building, connect, current_in, sync_file
+from paxos.sqlite._files import (
+    CREATE_COUNTERS,
+    Files,
+    building,
+    connect,
+    current_in,
+    has_unfinished,
+    sync_file,
+)
 from paxos.state_machine._storage import JOURNAL_BYTES, REMEDY, Place, Progress, Space, Storage
 from paxos.state_machine.errors import CommandError, MachineError, words
 
@@ -160,6 +168,9 @@ class SQLiteStorage(Storage):
         execute("insert into _paxos values (0, ?, ?, ?)", (FORMAT, self._place.owner, commands))
 
     def close(self) -> None:
+        # A copy replaces this database on the event loop, which a checkpoint would block.
+        if self._is_open and has_unfinished(self._path.parent):
+            self._guard.checkpoints_on_close = False
         self._close()
 
     # Migrations.
