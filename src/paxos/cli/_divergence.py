@@ -55,14 +55,15 @@ def try_class(options: argparse.Namespace, out: Output) -> Answer:
 def _problems_of(trial: Trial) -> list[str]:
     problems = [
         f"this class cannot decode the command {name} {where}: keep the old command"
-        for name, where in trial.lost.items()
+        for name, where in trial.lost_commands.items()
     ]
     if trial.difference is not None:
         problems.append(f"{trial.difference}: make the change in a new version")
-    if trial.unversioned:
+    if trial.unversioned_commands:
+        names = ", ".join(trial.unversioned_commands)
         problems.append(
-            f"old and new nodes could diverge on calls of {', '.join(trial.unversioned)}: mark "
-            "new commands with `since`, and new parameters with `Since`"
+            f"old and new nodes could diverge on calls of {names}: mark new commands with "
+            "`since`, and new parameters with `Since`"
         )
     if trial.failed_migration:
         problems.append(trial.failed_migration)

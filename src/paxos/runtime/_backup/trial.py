@@ -33,20 +33,23 @@ from paxos.state_machine.sessions import DEFAULT_LIMITS
 
 @dataclass(frozen=True)
 class Trial:
-    """What would happen if a node restarted with the new class."""
+    """What would happen if a node restarted with the new class.
+
+    `paxos try-deploy --json` prints these fields, so their names are public.
+    """
 
     entries: int
     """How many entries it would replay."""
 
     has_record: bool
-    lost: dict[str, str]
+    lost_commands: dict[str, str]
     """The commands that no longer decode, and where each was first found."""
 
     difference: Difference | None
     not_compared: list[str]
     """The parts of the final state that have another schema, or no recorded checksum."""
 
-    unversioned: list[str]
+    unversioned_commands: list[str]
     """The commands that old and new nodes would decode differently during a rolling deploy."""
 
     failed_migration: str
@@ -76,10 +79,10 @@ def try_deploy(
     return Trial(
         entries=entries,
         has_record=record.code is not None,
-        lost=check.lost | check.doubtful,
+        lost_commands=check.lost | check.doubtful,
         difference=check.difference,
         not_compared=_not_compared(replica, record.page.state) if entries else [],
-        unversioned=_unversioned(machine, record),
+        unversioned_commands=_unversioned(machine, record),
         failed_migration=why_not_migrate(machine, machine.version, has_time_limit=False),
     )
 
