@@ -148,14 +148,18 @@ def test_a_worker_rejects_a_request_of_another_version() -> None:
         campaign.answer(json.dumps(other))
 
 
-def test_a_later_worker_names_the_version_of_a_request_of_release_0_6_0(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_a_later_worker_names_the_version_of_a_request_of_release_0_6_0() -> None:
     """A worker need not run the request, but must decode it to report the mismatch."""
     request = (Path(__file__).parent / "fixtures" / "campaign-request-4.json").read_text()
-    monkeypatch.setattr(campaign, "VERSION", campaign.VERSION + 1)
     with pytest.raises(MisuseError, match="got version 4: install the same version"):
         campaign.answer(request)
+
+
+def test_a_reply_has_the_fields_of_its_version() -> None:
+    """The command refuses a field that it does not know, so a new one needs a new version."""
+    fixture = Path(__file__).parent / "fixtures" / f"campaign-reply-{campaign.VERSION}.json"
+    reply = fixture.read_bytes().strip()
+    assert msgspec.json.encode(msgspec.json.decode(reply, type=campaign.Tally)) == reply
 
 
 def test_a_worker_gets_one_seed_of_a_log_at_a_time() -> None:

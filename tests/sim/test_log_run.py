@@ -136,7 +136,7 @@ def test_an_unknown_rule_is_refused() -> None:
 
 
 def test_a_worker_runs_a_log_when_it_is_asked_to() -> None:
-    question = {"version": 4, "first": 0, "count": 3, "fewest": 3, "most": 3}
+    question = {"version": 5, "first": 0, "count": 3, "fewest": 3, "most": 3}
     question |= {"faults": "all", "kind": "log", "breaks": None}
     told = json.loads(answer(json.dumps(question)))
     assert told["runs"] == 3

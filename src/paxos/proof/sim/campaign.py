@@ -30,7 +30,7 @@ from paxos.proof.sim.log.plan import LogSimOptions
 from paxos.proof.sim.outcome import simulate
 from paxos.proof.sim.plan import SimOptions
 
-VERSION = 4
+VERSION = 5
 """The version of the worker request and reply formats below."""
 
 CHUNK = 25
