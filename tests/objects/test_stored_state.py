@@ -1,6 +1,6 @@
 """Data from earlier versions of objects: results, snapshots, data directories and backups.
 
-Release 0.4.0 has version 3, 0.5.0 has version 4, and 0.6.0 has version 5.
+Release 0.4.0 has version 3, 0.5.0 has version 4, 0.6.0 and 0.7.0 have version 5, and 0.8.0 has 6.
 """
 
 from __future__ import annotations
@@ -36,8 +36,14 @@ CLUSTER_IDS = {
     "0.4.0": "36b57ac65ccccc29",
     "0.5.0": "12ec60f0f11a2d90",
     "0.6.0": "1be25ece851d817e",
+    "0.7.0": "2d3a06edb3f6d381",
 }
-LAST_FENCING_TOKENS = {"0.4.0": 58927275104342, "0.5.0": 58932226273330, "0.6.0": 58932226181708}
+LAST_FENCING_TOKENS = {
+    "0.4.0": 58927275104342,
+    "0.5.0": 58932226273330,
+    "0.6.0": 58932226181708,
+    "0.7.0": 58939869244149,
+}
 
 
 def answer(objects: Objects, command: bytes) -> str:

@@ -20,7 +20,7 @@ from paxos.runtime import (
     write_cluster_file,
 )
 from paxos.state_machine.key_values import KeyValues
-from releases import RELEASES, extract_source
+from releases import LATEST, RELEASES, extract_source
 from runtime.event_loop import in_event_loop, in_real_time, until
 from runtime.loopback import free_addresses
 
@@ -98,7 +98,8 @@ async def process(cluster, name, directory, release=""):
 
 @pytest.mark.long
 @pytest.mark.parametrize(
-    ("member", "joiner"), [("0.1.0", ""), ("0.3.0", ""), ("0.6.0", ""), ("", "0.6.0")]
+    ("member", "joiner"),
+    [("0.1.0", ""), ("0.3.0", ""), ("0.6.0", ""), ("", "0.6.0"), (LATEST, ""), ("", LATEST)],
 )
 @in_real_time
 async def test_a_node_joins_a_cluster_of_another_release(addresses, tmp_path, member, joiner):
