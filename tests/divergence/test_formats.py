@@ -24,6 +24,8 @@ from paxos.engine._divergence.record import (
     result_of,
 )
 from paxos.engine.rpc import Offer
+from paxos.log import Commands
+from paxos.state_machine import Replica
 from paxos.state_machine._checksums import checksums_of
 from paxos.state_machine._fingerprints import meanings_in
 from paxos.state_machine._logged_calls import signatures_of, versions_of
@@ -77,3 +79,11 @@ def test_a_truncated_report_is_malformed():
     for length in range(len(data)):
         with pytest.raises(MalformedError):
             decode_report(Offer(0, 2, data[:length]))
+
+
+@pytest.mark.parametrize("earlier", [b"one history", b"another"])
+def test_an_acknowledgment_restarts_the_chain_at_a_fixed_digest(earlier):
+    replica = Replica(Bank)
+    replica.apply(0, Commands((earlier,)))
+    replica.apply(1, Commands((b"\0acknowledge all differences",)))
+    assert replica.digest.hex().startswith("48d2858d539880da139fb65989f1c2b4")

@@ -10,6 +10,9 @@ from engine.test_link import BALLOT, PROPOSAL, paced, put
 from engine.test_poll_timeouts import SHORT, Node
 from paxos.codec.compatibility import cluster_named_in
 from paxos.engine import link
+from paxos.engine._divergence.comparison import COMPARES_DIGESTS
+from paxos.engine._divergence.findings import HAS_FINDINGS
+from paxos.engine._headroom import DISK, MEMORY, Headroom
 from paxos.engine._peers.last_reports import LastReports
 from paxos.engine.access import ENFORCES_ROLES, AccessStatus
 from paxos.engine.identity import KNOWS_ORIGINS, NodeInfo, identify
@@ -17,6 +20,7 @@ from paxos.engine.long_poll import Query, offered_poll_timeout, when_changed, wi
 from paxos.engine.rpc import Ask
 from paxos.engine.trust import Trust, ask_trust
 from paxos.log.messages import AcceptIn, PromiseFrom
+from paxos.runtime._memory_report import headroom_as_metrics, headroom_in
 from paxos.runtime._net import log_protocol as wire
 
 DIGEST_OF_0 = bytes.fromhex("1240a4684403b160e6597a653a88f56c")
@@ -50,6 +54,7 @@ REPORT_ANSWER = b"\x01\x94\xa5piece\xcf\x7f\xff\xff\xff\xff\xff\xff\xff\x02\xc4\
 def test_the_markers_after_a_handshake_keep_their_format():
     assert wire.part_body(KNOWS_ORIGINS) == b"\x01\x94\xa5offer\x00\x00\xc4\x00"
     assert wire.part_body(ENFORCES_ROLES) == b"\x01\x94\xa5offer\x00\x00\xc4\x05roles"
+    assert wire.part_body(COMPARES_DIGESTS) == b"\x01\x94\xa5offer\x00\x02\xc4\x00"
     assert link.FIRST_PROBE == b"\x01\x94\xa5offer\x00\x01\xc4\x00"
 
 
@@ -145,3 +150,11 @@ def test_the_reply_unchanged_keeps_its_format():
 def test_the_offer_of_a_hold_keeps_its_format():
     reply = wire.decode_reply(b"\x93\xa8answered\x01\x95\xc0\x02\x00\xc4\x02\x09\xc4\xc2")
     assert offered_poll_timeout(reply) == 2.5
+
+
+def test_the_metrics_that_paxos_status_reads_keep_their_names():
+    metrics = {"headroom:objects": 1, "headroom:state": 2, "headroom:memory": 3, "headroom:disk": 4}
+    headroom = Headroom(1, 2, {MEMORY: 3, DISK: 4})
+    assert headroom_in(metrics) == headroom
+    assert headroom_as_metrics(headroom) == metrics
+    assert HAS_FINDINGS == "has_findings"

@@ -31,6 +31,7 @@ from paxos.state_machine import (
 )
 from paxos.state_machine._typed.versions import version_of
 
+FIXTURE = Path(__file__).parent / "fixtures" / "effects-6.json"
 NOON = datetime(2030, 1, 1, 12, tzinfo=UTC)
 UNDONE = ["raises", "recurses", "stores junk", "returns junk"]
 
@@ -447,9 +448,17 @@ def test_nothing_is_stored_before_the_objects_support_it(objects):
 
 
 def test_a_stored_log_keeps_its_digests_and_its_snapshot():
-    written = json.loads((Path(__file__).parent / "fixtures/effects-6.json").read_text())
+    written = json.loads(FIXTURE.read_text())
     replica = Replica(with_objects(Rentals))
     for slot, (request, digest) in enumerate(written["entries"]):
         replica.apply(slot, Commands((bytes.fromhex(request),)))
         assert replica.digest.hex() == digest
     assert [chunk.hex() for chunk in replica.machine.snapshot()] == written["snapshot"]
+
+
+def test_a_stored_snapshot_loads_and_fires_its_timers():
+    snapshot = json.loads(FIXTURE.read_text())["snapshot"]
+    node = Node()
+    node.replica.machine.restore([bytes.fromhex(chunk) for chunk in snapshot])
+    node.wait(101)
+    assert node.mail[4:] == ["x is back", "d is overdue", "y is overdue", "g is overdue"]

@@ -25,6 +25,14 @@ def test_a_run_of_release_0_6_0_with_handshakes_and_serial_changes_can_be_played
     assert played.broken == []
 
 
+@pytest.mark.parametrize("release", ["0.7.0", "0.8.0"])
+def test_a_recorded_run_with_shared_objects_can_be_played(release: str) -> None:
+    """The first has an option for each feature, and the second has `behavior=2` and timers."""
+    played = play(RECORDED.with_name(f"recorded-by-{release}.scenario").read_text())
+    assert " answers " in played.text
+    assert played.broken == []
+
+
 @pytest.mark.parametrize(
     "line",
     [

@@ -10,6 +10,7 @@ import pytest
 from paxos.engine.rpc import Answered
 from paxos.log.entries import Commands
 from paxos.runtime import protocol, serve_log
+from paxos.runtime._net.log_protocol import decode_with_details
 from paxos.state_machine import CommandError, Replica, TypedStateMachine, command, query
 from paxos.state_machine._error_details import MAX_DETAILS_BYTES, describe_error, rebuild_error
 from paxos.state_machine.errors import UnknownCommandError
@@ -186,6 +187,23 @@ async def test_a_log_without_objects_reports_the_class(tmp_path):
         async with serve_log(log.cluster, log.data_dir("A"), Shop), log.client() as client:
             with pytest.raises(SoldOutError):
                 await client.call(Shop.buy.call("own init"))
+
+
+REPLY_OF_0_8_0 = (
+    b"\x93\xa8answered\x01\x96\x92\x00\x00\x00\x01\xc4\x0donly 2 of tea\xc3\xc4\x36\x93\x92"
+    b"\x92\xa4shop\xacSoldOutError\x92\xa4shop\xa9ShopError"
+    b"\xc0\x82\xa4item\xa3tea\xa4left\x02"
+)
+
+
+def test_a_reply_with_details_keeps_its_format(monkeypatch):
+    for cls in SoldOutError, ShopError:
+        monkeypatch.setattr(cls, "__module__", "shop")
+    with pytest.raises(SoldOutError, match="only 2 of tea") as caught:
+        decode_with_details(REPLY_OF_0_8_0).outcome.value()
+    assert vars(caught.value) == {"item": "tea", "left": 2}
+    reply = Answered(1, apply(after_buying("own init"), buy("own init")))
+    assert protocol.encode(reply)[protocol.FRAME.size :] == REPLY_OF_0_8_0
 
 
 OLDER_CLIENT = """

@@ -44,6 +44,14 @@ def test_a_link_restores_the_page_after_any_click():
         assert click(workbench, "link", value=page["link"]) == page, f"seed {seed}"
 
 
+def test_a_link_of_release_0_8_0_shows_its_failure(tmp_path):
+    link = (Path(__file__).parent / "fixtures" / "link-0.8.0.txt").read_text().strip()
+    (tmp_path / "mine.py").write_text(WITHOUT_ADOPTION)
+    workbench = Workbench(load(str(tmp_path / "mine.py")), Run())
+    text = html.unescape(click(workbench, "link", value=link)["html"])
+    assert "B decides 'cider' in slot 0, but A has already decided 'soda'." in text
+
+
 @pytest.mark.parametrize("link", ["#lesson-3", "#3.abc", "#x."])
 def test_a_damaged_link_is_explained(link):
     workbench = Workbench(load(str(MULTI)), Run())
