@@ -91,7 +91,7 @@ class Target:
 
     def cpu(self) -> list[float]:
         """Return the CPU time that each process has used, in seconds."""
-        return [_cpu(process.pid) for process in self.processes]
+        return [cpu_seconds(process.pid) for process in self.processes]
 
 
 def _memory(pid: int) -> float:
@@ -101,7 +101,8 @@ def _memory(pid: int) -> float:
     return 0.0
 
 
-def _cpu(pid: int) -> float:
+def cpu_seconds(pid: int) -> float:
+    """Return the CPU time that a process has used."""
     return time.clock_gettime(~pid << 3 | 2)  # what clock_getcpuclockid returns on Linux
 
 

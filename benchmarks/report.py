@@ -18,11 +18,13 @@ import json
 import platform
 import re
 import shutil
+import statistics
 import subprocess
 import sys
 import sysconfig
 from collections import defaultdict
 from collections.abc import Sequence
+from decimal import ROUND_FLOOR, Context
 from pathlib import Path
 from typing import Any, TypeAlias
 
@@ -39,6 +41,20 @@ def against(figure: float, goal: float | None, sign: str = "≥") -> str:
         return _text(figure)
     reached = figure >= goal if sign == "≥" else figure <= goal
     return f"{_text(figure)} ({sign} {_text(goal)}{'' if reached else ': missed'})"
+
+
+def rounded_down(figure: float) -> float:
+    """Drop the digits that a table does not show, so that it cannot round the figure up."""
+    if figure >= 100:
+        return int(figure)
+    digits = 2 if figure < 1 else 3
+    return float(Context(digits, ROUND_FLOOR).create_decimal(str(figure)))
+
+
+def median_ratio(ours: Sequence[float], theirs: Sequence[float]) -> float:
+    """Return the median of the rounds' ratios, rounded down."""
+    ratios = [own / other for own, other in zip(ours, theirs, strict=True)]
+    return rounded_down(statistics.median(ratios))
 
 
 def is_missed(text: str) -> bool:

@@ -38,7 +38,9 @@ def reported(tmp_path: Path, *benchmarks: dict[str, Any]) -> str:
     return page.read_text()
 
 
-@pytest.mark.parametrize("group", ["commits", "reads", "faults", "beside etcd"])
+@pytest.mark.parametrize(
+    "group", ["commits", "reads", "faults", "beside etcd", "beside pysyncobj", "beside dqlite"]
+)
 def test_the_page_has_a_place_for_each_table(tmp_path: Path, group: str) -> None:
     row = {"Clients": 16, "System": "log", "Ops/s": 4321.0, "p50 (ms)": 2.0}
     page = reported(tmp_path, benchmark(group, rows=[row]))
@@ -58,6 +60,17 @@ def test_the_page_shows_a_figure_without_its_goal(tmp_path):
     page = reported(tmp_path, benchmark("faults", rows=[row]))
     assert "| failover    |    0.5 |" in page
     assert "≥" not in page
+
+
+@pytest.mark.parametrize(
+    ("figure", "text"), [(0.999, "0.99"), (1.15, "1.15"), (1.999, "1.99"), (1234.9, "1,234")]
+)
+def test_a_figure_that_is_rounded_down_is_never_shown_higher(figure, text):
+    assert report.against(report.rounded_down(figure), None) == text
+
+
+def test_a_ratio_is_the_median_of_the_ratios_of_the_rounds():
+    assert report.median_ratio([2, 3, 8], [1, 6, 4]) == 2
 
 
 def test_unmeasured_tables_are_left_unchanged(tmp_path: Path) -> None:

@@ -67,8 +67,13 @@ class Testbed:
         raise NotImplementedError
 
     @asynccontextmanager
-    async def running(self, logs: Path | None = None) -> AsyncGenerator[None]:
-        """Start the nodes, and wait for a leader. Afterward, append their output to `logs`."""
+    async def running(
+        self, logs: Path | None = None, *, watches_leaders: bool = True
+    ) -> AsyncGenerator[None]:
+        """Start the nodes, and wait for a leader. Afterward, append their output to `logs`.
+
+        `terms` needs `watches_leaders`, which costs every process some CPU time.
+        """
         with tempfile.TemporaryDirectory() as directory, self._slow_links():
             self.directory = Path(directory)
             self._prepare()
@@ -77,7 +82,8 @@ class Testbed:
                 for name in self.names:
                     self.start(name)
                 await self.leader()
-                tasks.append(asyncio.create_task(self._watch_leaders()))
+                if watches_leaders:
+                    tasks.append(asyncio.create_task(self._watch_leaders()))
                 yield
             finally:
                 for name in self.processes:
