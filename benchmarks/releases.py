@@ -3,9 +3,10 @@
     python benchmarks/releases.py /path/to/earlier/release/bin/python
 
 The releases take turns, each with its own nodes and clients, so the ratios are the results.
-`commits` uses the load generator of `commits.py`, and `writes` calls `Dict.set` on `paxos node`.
-`failover` kills leaders. `upgrade` restarts the nodes one by one under load from clients of both
-releases. The exit status is 1 if a goal is missed. This needs Linux.
+`commits` uses the load generator of `commits.py`, and `writes` calls `Dict.set` on `paxos node`,
+from tasks that share one client, and from separate clients in one process. `failover` kills
+leaders. `upgrade` restarts the nodes one by one under load from clients of both releases. The exit
+status is 1 if a goal is missed. This needs Linux.
 """
 
 from __future__ import annotations
@@ -22,17 +23,20 @@ from statistics import median
 
 import commits
 from fleet import Fleet, Repeat, Result, Settings, start_fleet
-from report import Row, against, publish
+from report import Row, against, median_ratio, publish
 from testbed import PaxosTestbed
 
 PARTS = ("commits", "writes", "failover", "upgrade")
 MIN_RATE, MAX_FAILOVER = 0.95, 1.1
 """The goals, relative to the earlier release."""
 
+WRITERS = {1: (1, 16, 64, 256), 256: (256,)}
+"""The numbers of tasks that `writes` measures, by the number of clients that they share."""
+
 
 def rate_row(measurement: str, ours: list[float], theirs: list[float]) -> Row:
     """Compare rates by the median ratio of the rounds."""
-    ratio = median(new / old for new, old in zip(ours, theirs, strict=True))
+    ratio = median_ratio(ours, theirs)
     return {
         "Measurement": measurement,
         "This code": median(ours),
@@ -72,17 +76,18 @@ async def both_releases(
         yield started
 
 
-async def write_rates(baseline: str, rounds: int) -> list[Row]:
+async def write_rates(baseline: str, clients: int, rounds: int) -> list[Row]:
     """Compare the rates of `Dict.set`, which include the cost of the real client."""
     rows: list[Row] = []
-    async with both_releases(baseline, clients=16) as releases:
-        for tasks in (1, 16, 256):
+    senders = "one client" if clients == 1 else f"{clients} clients"
+    async with both_releases(baseline, clients) as releases:
+        for tasks in WRITERS[clients]:
             rates: tuple[list[float], list[float]] = [], []
             for _ in range(rounds):
                 for (_, fleet), own_rates in zip(releases, rates, strict=True):
                     result = await fleet.run(Repeat(tasks, seconds=0.4))
                     own_rates.append(result.rate())
-            rows.append(rate_row(f"`Dict.set` per second, {tasks} in flight", *rates))
+            rows.append(rate_row(f"`Dict.set` per second, {tasks} in flight, {senders}", *rates))
     return rows
 
 
@@ -177,7 +182,8 @@ def main() -> None:
     if "commits" in options.only:
         rows += commit_rates(options.baseline, options.rounds)
     if "writes" in options.only:
-        rows += asyncio.run(write_rates(options.baseline, options.rounds))
+        for clients in WRITERS:
+            rows += asyncio.run(write_rates(options.baseline, clients, options.rounds))
     if "failover" in options.only:
         rows += asyncio.run(failover_times(options.baseline, options.rounds))
     goals_met = [publish("releases", rows, None)] if rows else []
