@@ -425,7 +425,7 @@ class Database:
 
     __slots__ = ("_guard",)
 
-    def __init__(self, guard: Guard) -> None:
+    def __init__(self, guard: Guard, /) -> None:
         """Use `SQLiteStateMachine.db` instead of calling this directly."""
         self._guard = guard
 

@@ -106,7 +106,7 @@ class Caller:
         pinned: Whether to use only that node.
         silence: Seconds to wait for a reply before trying another node, because a node that hangs
             or loses power does not close its connections. The timeout grows to at most four times
-            this if replies are slow or several nodes are silent, and further with `measured`.
+            this if replies are slow or several nodes are silent.
         rng: The source of session numbers and retry jitter.
         cluster: If given, the caller asks each node for its cluster ID, and uses only one cluster.
     """
@@ -199,7 +199,7 @@ class Caller:
         self._dialer.target = address
 
     @property
-    def has_session(self) -> bool:
+    def _has_session(self) -> bool:
         """Whether commands can be sent without opening a session first."""
         return self._session is not None
 
@@ -255,7 +255,7 @@ class Caller:
         if self._cluster is not None:
             self._cluster.connected()
 
-    def measured(self, round_trip: float) -> None:
+    def _set_round_trip(self, round_trip: float) -> None:
         """Report the round trip to the node, so that a distant one does not look dead."""
         self._liveness.round_trip = round_trip
 

@@ -1,5 +1,7 @@
 """Runs a `Caller` on asyncio: it opens connections, sends calls, and wakes the waiting tasks."""
 
+# pyright: reportPrivateUsage=false
+
 from __future__ import annotations
 
 import asyncio
@@ -32,6 +34,7 @@ from paxos.errors import FaultError, MisuseError
 from paxos.heartbeat import NEVER
 from paxos.runtime import protocol
 from paxos.runtime._net import log_protocol as wire
+from paxos.runtime._net.call_timers import CallTimers
 from paxos.runtime._net.dial import (
     AddressRotation,
     connect,
@@ -169,6 +172,7 @@ class ClientDriver:
         self._context = Context()
         """The context of the task that opened the client. Connections outlive single calls."""
 
+        self._call_timers = CallTimers(self._time_out, self._context)
         self._needs_relay = False
         """Whether the last redirect was unreachable, so that the next node should relay."""
 
@@ -193,6 +197,7 @@ class ClientDriver:
         silence = defaults.SILENCE_TIMEOUTS * self._cluster.timing.window
         self._loop = asyncio.get_running_loop()
         self._context = copy_context()
+        self._call_timers = CallTimers(self._time_out, self._context)
         self._timer_at = NEVER
         self._caller = Caller(
             targets, first, pinned=self._pinned, silence=silence, rng=self.rng, cluster=self._pin
@@ -214,15 +219,16 @@ class ClientDriver:
                 self._write([close_session])
         if self._timer is not None:
             self._timer.cancel()
+        self._call_timers.close()
         self._hang_up()
-        if self._connecting is not None:
-            self._connecting.cancel()
-            await asyncio.wait([self._connecting])
         # Fail the calls of any tasks that outlive the block.
         for operation, answer in self._answers.items():
             if caller is not None and not answer.done():
                 caller.give_up(operation)
                 answer.set_result(None)
+        if self._connecting is not None:
+            self._connecting.cancel()
+            await asyncio.wait([self._connecting])
         if self._bypasses:  # each ends with its operation
             await asyncio.wait(self._bypasses)
 
@@ -254,13 +260,12 @@ class ClientDriver:
         self._answers[operation] = woken
         caller.begin(operation)
         self._perform_soon(is_alone=len(self._answers) == 1)
-        # A timer is much cheaper than `asyncio.timeout`. Set it last, so the request leaves sooner.
         delay = max(0.0, operation.timeout)  # also turns NaN, which uvloop rejects, into 0
-        timer = loop.call_later(delay, self._time_out, operation, context=self._context)
+        self._call_timers.start(operation, started_at + delay)
         try:
             await woken
         finally:
-            timer.cancel()
+            self._call_timers.cancel(operation)
             self._idle_since.pop(operation, None)
             del self._answers[operation]
             # After a timeout or a cancellation, stop retrying, unless the client has closed.
@@ -295,7 +300,7 @@ class ClientDriver:
         operation.deadline = max(operation.deadline, deadline)
 
     def _update_timeouts(self, caller: Caller) -> None:
-        caller.measured(self._round_trip())
+        caller._set_round_trip(self._round_trip())
         for operation in self._idle_since:
             self._extend_deadline(operation)
 
@@ -305,7 +310,7 @@ class ClientDriver:
         if operation in self._idle_since:
             self._extend_deadline(operation)
             if operation.deadline > loop.time() + TIMER_RESOLUTION:
-                loop.call_at(operation.deadline, self._time_out, operation, context=self._context)
+                self._call_timers.start(operation, operation.deadline)
                 return
         self._wake(operation)
 
@@ -328,14 +333,14 @@ class ClientDriver:
         if connection is not self._connection or self._caller is None:
             return
         now = asyncio.get_running_loop().time()
-        had_session = self._caller.has_session
+        had_session = self._caller._has_session
         self._caller.heard(reply, now)
         if reply.number <= 0:  # true of the first reply on each connection
             self._times.replied(now)
             self._update_timeouts(self._caller)
         elif isinstance(reply, rpc.NotLeader) and reply.address:
             self._times.redirected()
-        elif not had_session and self._caller.has_session:
+        elif not had_session and self._caller._has_session:
             self._times.session_opened(now)
             self._update_timeouts(self._caller)
         if reply.number < 0:  # the node reports that a request is arriving slowly
@@ -485,14 +490,14 @@ def answer_timeout(client: object, seconds: float) -> float:
     """Return a timeout for one answer: `seconds`, or more if this client's network is slow."""
     if not isinstance(client, ClientDriver):  # an `ObjectCluster` accepts a stand-in
         return seconds
-    return for_round_trip(seconds, client._round_trip())  # pyright: ignore[reportPrivateUsage] - hidden only from users
+    return for_round_trip(seconds, client._round_trip())
 
 
 def silence_deadline(client: object, started_at: float, seconds: float) -> float:
     """Return when an idle timeout for several requests ends, unless the cluster answers again."""
     if not isinstance(client, ClientDriver):
         return started_at + seconds
-    times = client._times  # pyright: ignore[reportPrivateUsage] - hidden only from users
+    times = client._times
     answered_at = max(times.prepared_at, times.served_at)
     return idle_deadline(started_at, answered_at, answer_timeout(client, seconds))
 
