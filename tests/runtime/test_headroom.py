@@ -72,7 +72,7 @@ async def fill(cluster, count=SMALL + 4):
 
 
 async def accepts(cluster):
-    await asyncio.sleep(_headroom_driver.IDLE_INTERVAL + 1)
+    await asyncio.sleep(_headroom_driver.ROUTINE_INTERVAL + 1)
     try:
         await cluster.queue[int]("probes").put(1)
     except ClusterFullError:
@@ -221,3 +221,23 @@ async def test_the_report_of_a_node_counts_its_small_and_empty_objects():
         await asyncio.gather(*(cart.pop("tea") for cart in carts[20:]))
         report = memory_in(await cluster.ask(NODE_METRICS, stale=True))
     assert "120 small objects, of which 100 are empty" in str(report)
+
+
+@pytest.mark.parametrize(("free_space", "counts"), [(1 << 29, range(10, 18)), (1 << 40, (1, 2))])
+@in_event_loop
+async def test_a_busy_node_measures_less_often_with_ample_room(free_space, counts, monkeypatch):
+    measured = []
+
+    def free_space_of(path):
+        measured.append(path)
+        return free_space
+
+    monkeypatch.setattr(_headroom_driver, "free_space_of", free_space_of)
+    monkeypatch.setattr(_headroom_driver, "free_pages", lambda _: None)
+    async with AsyncLocalCluster(nodes="A") as cluster:
+        await fill(cluster)
+        measured.clear()
+        for _ in range(39):
+            await cluster.counter("writes").add()
+            await asyncio.sleep(0.1)
+    assert len(measured) in counts

@@ -22,6 +22,9 @@ SMALL_STATE: Final = 8 << 20
 LOW_SHARE: Final = 0.25
 """A member warns once its state can grow by less than this share: at 80% of its maximum size."""
 
+AMPLE_ROOM: Final = 1 << 30
+"""More than writes can use up in a few seconds."""
+
 REPORT_LIFETIME: Final = 10.0
 """Seconds after which the sender of a report counts as having room again."""
 
@@ -52,6 +55,11 @@ class Headroom(Struct, frozen=True):
         if self.state < SMALL_STATE:
             return []
         return [name for name, room in self.room.items() if room < LOW_SHARE * self.state]
+
+    @property
+    def is_ample(self) -> bool:
+        """Whether the member has so much room that it can measure less often."""
+        return all(room >= AMPLE_ROOM for room in self.room.values())
 
 
 MEMORY: Final = "memory"

@@ -33,8 +33,8 @@ MEASURED_FROM: Final = SMALL_STATE // 4
 OBSERVE_INTERVAL: Final = 0.05
 """Seconds between two checks of the size of the state."""
 
-BUSY_INTERVAL: Final = 0.25
-IDLE_INTERVAL: Final = 2.0
+URGENT_INTERVAL: Final = 0.25
+ROUTINE_INTERVAL: Final = 2.0
 """Seconds between two measurements of the free memory and disk space."""
 
 TRIM_INTERVAL: Final = 1.0
@@ -139,8 +139,11 @@ class HeadroomDriver:
         if max(last_state, self._footprint.state) < MEASURED_FROM and not self._archive._is_tight:
             return NEVER
         has_changed = self._service.replica.applied_below != self._measured_below
-        is_busy = has_changed or (own is not None and own.low)
-        return self._measured_at + (BUSY_INTERVAL if is_busy else IDLE_INTERVAL)
+        if own is None:
+            is_urgent = has_changed
+        else:
+            is_urgent = bool(own.low) or (has_changed and not own.is_ample)
+        return self._measured_at + (URGENT_INTERVAL if is_urgent else ROUTINE_INTERVAL)
 
     def _on_measured(self, _: asyncio.Task[None]) -> None:
         self._measuring = None
