@@ -7,7 +7,9 @@ applied.
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
+
+from msgspec import Struct
 
 from paxos.engine._headroom import LARGE_WRITE, SMALL_STATE, HeadroomTable
 from paxos.engine.rpc import CLUSTER_FULL_PREFIX, Submit, TimedSubmit
@@ -36,7 +38,7 @@ MAX_NAMED: Final = 7
 """How many members a refusal names, so that its text stays within the limit of a reply."""
 
 
-class Usage(NamedTuple):
+class Usage(Struct, frozen=True):
     """The estimated memory of a state, in bytes."""
 
     data: int
@@ -100,9 +102,12 @@ class Quota:
         """Whether this call adds data for which there is no room."""
         if not self.limit:
             return False
-        # The limit concerns only the objects.
-        excess = self._used_with_pending() - self.limit if self._is_metered else -1
-        is_short = self._is_short()
+        pending = self._requests.command_cost
+        excess = -1
+        if self._is_metered:  # the limit concerns only the objects
+            self._measure()
+            excess = self._used + pending - self.limit
+        is_short = self._is_short(self._usage.data + pending)
         if (excess >= 0 or is_short) and self._refuses_when_full(call, excess, is_short=is_short):
             return True
         if self.has_marked_commands:
@@ -162,9 +167,9 @@ class Quota:
             return None  # its reply was lost, and the retry only fetches the result
         return request.command
 
-    def _is_short(self) -> bool:
-        """Whether the members that have room are too few for a quorum."""
-        if self.headroom.all_have_room(self._data_with_pending()) or not self._shortages():
+    def _is_short(self, data: int) -> bool:
+        """Whether the members that have room for this much data are too few for a quorum."""
+        if self.headroom.all_have_room(data) or not self._shortages():
             self._short_from = None
             return False
         if self._short_from is None:

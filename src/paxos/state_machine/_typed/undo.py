@@ -303,7 +303,8 @@ class Changes:
     def settle(self, state: State) -> None:
         """Check that the state can be stored in a snapshot. Raises `MisuseError` if not."""
         journal = self.journal
-        self._settle_values(state)
+        if journal.unsettled or journal.records:
+            self._settle_values(state)
         if journal.heaps is not None:
             journal.heaps.check()
         # Equal values may be stored differently: 1 and 1.0, or dicts in another order.
