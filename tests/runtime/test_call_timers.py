@@ -31,8 +31,8 @@ class Recorder:
 @in_event_loop
 async def test_a_call_times_out_once_at_its_deadline_unless_cancelled(max_sharing, monkeypatch):
     monkeypatch.setattr(call_timers, "MAX_SHARING", max_sharing)
-    all_timeouts = product((2, 4), repeat=3)
-    for timeouts, cancelled, cancelled_at in product(all_timeouts, range(3), (1, 3, 5)):
+
+    async def check(timeouts, cancelled, cancelled_at):
         recorder = Recorder(timeouts)
         await asyncio.sleep(cancelled_at)
         recorder.timers.cancel(cancelled)
@@ -41,6 +41,10 @@ async def test_a_call_times_out_once_at_its_deadline_unless_cancelled(max_sharin
         if cancelled_at < timeouts[cancelled]:
             del expected[cancelled]
         assert sorted(recorder.timed_out) == expected
+
+    all_timeouts = product((2, 4), repeat=3)
+    cases = product(all_timeouts, range(3), (1, 3, 5))
+    await asyncio.gather(*(check(*case) for case in cases))
 
 
 @in_event_loop
