@@ -5,7 +5,7 @@
 
 Each caller has one write in flight, which stores 100 bytes under a new key. Our callers share one
 `LogClient`. The systems take turns, each time with a new cluster, and a ratio is the median of the
-rounds' ratios. Figures are rounded down. The exit status is 1 if a goal is missed.
+rounds' ratios. Ratios are rounded down. The exit status is 1 if a goal is missed.
 
 This needs Linux. `make bench` installs PySyncObj, and Debian's go-dqlite has `dqlite-benchmark`.
 """
@@ -15,6 +15,7 @@ from __future__ import annotations
 import argparse
 import asyncio
 import itertools
+import random
 import re
 import select
 import shutil
@@ -22,7 +23,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Generator, Iterable, Sequence
+from collections.abc import Callable, Generator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from importlib.util import find_spec
@@ -31,7 +32,7 @@ from statistics import mean, median
 
 import uvloop
 from commits import HERE, cpu_seconds
-from report import Row, against, median_ratio, publish, rounded_down
+from report import Row, against, median_ratio, publish
 from sqlite_nodes import Table
 from testbed import MAX_WAIT, PAXOS_NODE, PaxosTestbed
 from typed_node import Rows
@@ -66,11 +67,14 @@ class Turn:
 
 async def own_turn(machine: type[Rows | Table], callers: int, seconds: int) -> Turn:
     """Measure one of our classes."""
-    keys = itertools.count()
+    writes = 0
 
     async def write() -> None:
+        nonlocal writes
         while time.monotonic() < started + seconds:
-            await client.call(machine.put.call(str(next(keys)), VALUE))
+            key = random.randbytes(16).hex()  # as long as the keys of `dqlite-benchmark`
+            await client.call(machine.put.call(key, VALUE))
+            writes += 1
 
     testbed = PaxosTestbed(program=PROGRAMS[machine])
     async with testbed.running(watches_leaders=False), LogClient(testbed.cluster) as client:
@@ -83,7 +87,6 @@ async def own_turn(machine: type[Rows | Table], callers: int, seconds: int) -> T
         await asyncio.gather(*(write() for _ in range(callers)))
         elapsed = time.monotonic() - started
         after = cpu_times(testbed)
-    writes = next(keys)
     cpu = {name: (after[name] - before[name]) / writes for name in before}
     follower_cpu = mean(cpu[name] for name in testbed.names if name != leader)
     return Turn(writes / elapsed, cpu[leader], follower_cpu, cpu["client"])
@@ -156,11 +159,6 @@ def take_turns(
     return ours, theirs
 
 
-def figure(samples: Iterable[float]) -> float:
-    """Return the median, rounded down."""
-    return rounded_down(median(samples))
-
-
 def beside_pysyncobj(
     loads: Sequence[int] = (1, 16, 64, 256), seconds: int = SECONDS, rounds: int = ROUNDS
 ) -> list[Row]:
@@ -172,12 +170,12 @@ def beside_pysyncobj(
         ratio = median_ratio(rates, theirs[callers])
         row: Row = {
             "Callers": callers,
-            "Plain Paxos (writes/s)": figure(rates),
-            "PySyncObj (writes/s)": figure(theirs[callers]),
+            "Plain Paxos (writes/s)": median(rates),
+            "PySyncObj (writes/s)": median(theirs[callers]),
             "Ratio": against(ratio, WANTED_OF_PYSYNCOBJ.get(callers)),
-            "Leader CPU (µs)": figure(1e6 * turn.leader_cpu for turn in turns),
-            "Follower CPU (µs)": figure(1e6 * turn.follower_cpu for turn in turns),
-            "Client CPU (µs)": figure(1e6 * turn.client_cpu for turn in turns),
+            "Leader CPU (µs)": median(1e6 * turn.leader_cpu for turn in turns),
+            "Follower CPU (µs)": median(1e6 * turn.follower_cpu for turn in turns),
+            "Client CPU (µs)": median(1e6 * turn.client_cpu for turn in turns),
         }
         rows.append(row)
     return rows
@@ -196,8 +194,8 @@ def beside_dqlite(
         to_best = median_ratio(rates, best_rates)
         row: Row = {
             "Callers": callers,
-            "Plain Paxos (writes/s)": figure(rates),
-            "dqlite (writes/s)": figure(theirs[callers]),
+            "Plain Paxos (writes/s)": median(rates),
+            "dqlite (writes/s)": median(theirs[callers]),
             "Ratio": against(ratio, WANTED_OF_DQLITE.get(callers)),
             "Ratio to dqlite's best rate": against(to_best, WANTED_OF_BEST_DQLITE.get(callers)),
         }

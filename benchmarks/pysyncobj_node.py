@@ -5,8 +5,8 @@ Usage: python benchmarks/pysyncobj_node.py CALLERS SECONDS VALUE OWN_ADDRESS OTH
 Each write starts in the callback of the previous one, so no caller waits for a thread.
 """
 
-import itertools
 import os
+import random
 import signal
 import sys
 import time
@@ -17,11 +17,10 @@ from pysyncobj.batteries import ReplDict
 
 def write_for(rows: ReplDict, callers: int, seconds: float, value: str) -> float:
     """Return the acknowledged writes per second of these callers."""
-    keys = itertools.count()
     outcomes: list[int] = []
 
     def write() -> None:
-        rows.set(str(next(keys)), value, callback=on_reply)
+        rows.set(random.randbytes(16).hex(), value, callback=on_reply)
 
     def on_reply(_result: None, outcome: int) -> None:
         if time.monotonic() < deadline:

@@ -30,7 +30,7 @@ PARTS = ("commits", "writes", "failover", "upgrade")
 MIN_RATE, MAX_FAILOVER = 0.95, 1.1
 """The goals, relative to the earlier release."""
 
-WRITERS = {1: (1, 16, 64, 256), 256: (256,)}
+WRITERS = {1: (1, 16, 64, 256), 16: (16, 256), 256: (256,)}
 """The numbers of tasks that `writes` measures, by the number of clients that they share."""
 
 
