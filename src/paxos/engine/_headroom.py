@@ -23,7 +23,7 @@ LOW_SHARE: Final = 0.25
 """A member warns once its state can grow by less than this share: at 80% of its maximum size."""
 
 AMPLE_ROOM: Final = 1 << 30
-"""More than writes can use up in a few seconds."""
+"""Bytes of headroom that writes cannot use up within a few seconds."""
 
 REPORT_LIFETIME: Final = 10.0
 """Seconds after which the sender of a report counts as having room again."""

@@ -102,12 +102,9 @@ class Quota:
         """Whether this call adds data for which there is no room."""
         if not self.limit:
             return False
-        pending = self._requests.command_cost
-        excess = -1
-        if self._is_metered:  # the limit concerns only the objects
-            self._measure()
-            excess = self._used + pending - self.limit
-        is_short = self._is_short(self._usage.data + pending)
+        # The limit concerns only the objects.
+        excess = self._used_with_pending() - self.limit if self._is_metered else -1
+        is_short = self._is_short()
         if (excess >= 0 or is_short) and self._refuses_when_full(call, excess, is_short=is_short):
             return True
         if self.has_marked_commands:
@@ -167,9 +164,9 @@ class Quota:
             return None  # its reply was lost, and the retry only fetches the result
         return request.command
 
-    def _is_short(self, data: int) -> bool:
-        """Whether the members that have room for this much data are too few for a quorum."""
-        if self.headroom.all_have_room(data) or not self._shortages():
+    def _is_short(self) -> bool:
+        """Whether the members that have room are too few for a quorum."""
+        if self.headroom.all_have_room(self._data_with_pending()) or not self._shortages():
             self._short_from = None
             return False
         if self._short_from is None:

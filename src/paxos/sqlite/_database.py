@@ -177,10 +177,10 @@ class Guard:
         connection.set_authorizer(self._authorize)
         for name, is_deterministic in CHECKED_FUNCTIONS.items():
             function = partial(self._call_function, name)
-            # An extension's function wins over one that takes any number of arguments (-1).
-            counts = (-1, 0, 1, 2) if name in REFUSED_FUNCTIONS else (-1,)
-            for count in counts:
-                connection.create_function(name, count, function, deterministic=is_deterministic)
+            # SQLite prefers an exact argument count to -1 (any), so override those variants too.
+            arities = (-1, 0, 1, 2) if name in REFUSED_FUNCTIONS else (-1,)
+            for arity in arities:
+                connection.create_function(name, arity, function, deterministic=is_deterministic)
 
     def execute(self, sql: str, parameters: Parameters = ()) -> list[Any]:
         """Run a statement of the library, and return its rows. Any error stops the node."""
@@ -326,11 +326,11 @@ class Guard:
             f"the database {self._path} is closed: its node has stopped, or installed a snapshot"
         )
         if not self.checkpoints_on_close:
-            # Only the last connection checkpoints and removes the WAL, and a read-only one cannot.
+            # SQLite checkpoints when its last connection closes, unless that one is read-only.
             with suppress(sqlite3.Error), closing(connect(self._path, "ro", timeout=0)) as reader:
-                reader.execute("pragma user_version").fetchall()
+                reader.execute("pragma user_version").fetchall()  # opens the WAL
                 self.connection.close()
-        self.connection.close()
+        self.connection.close()  # does nothing if it is already closed
         if self._builtins is not None:
             self._builtins.close()
 

@@ -125,7 +125,7 @@ def why_refuse_action(
     if action == sqlite3.SQLITE_PRAGMA and str(first).lower() not in _SCHEMA_PRAGMAS:
         return f"PRAGMA {first} is refused: only those that describe the tables are allowed"
     if action == sqlite3.SQLITE_FUNCTION and second in REFUSED_FUNCTIONS:
-        return f"{second}() is refused, because it differs between nodes"
+        return why_refuse_call(str(second), (), is_replicated=False)  # even if no row calls it
     if action in _CREATIONS and schema == "temp":
         return f"{first} is refused, because a restart would lose it: create it without TEMP"
     # The first use of a function such as `json_each` looks like a change of the schema.

@@ -106,7 +106,7 @@ class Caller:
         pinned: Whether to use only that node.
         silence: Seconds to wait for a reply before trying another node, because a node that hangs
             or loses power does not close its connections. The timeout grows to at most four times
-            this if replies are slow or several nodes are silent.
+            this if replies are slow or several nodes are silent, and further on a slow network.
         rng: The source of session numbers and retry jitter.
         cluster: If given, the caller asks each node for its cluster ID, and uses only one cluster.
     """

@@ -1,6 +1,6 @@
 """The timeouts of a client's calls.
 
-A timer of the event loop costs about a tenth of a call, and nearly all calls end long before it
+Creating and cancelling an event loop timer is costly, and nearly all calls end long before it
 fires. So recent calls share one, and only those that outlast it get their own.
 """
 
@@ -24,7 +24,7 @@ class CallTimers(Generic[C]):
         self._on_timeout = on_timeout
         self._context = context
         self._sharing: dict[C, float] = {}
-        """The deadlines of the calls that share the timer. None is before `_shared_at`."""
+        """The deadlines of the calls that share the timer, all at or after `_shared_at`."""
 
         self._shared: asyncio.TimerHandle | None = None
         self._shared_at = NEVER
@@ -66,8 +66,7 @@ class CallTimers(Generic[C]):
         now = max(self._shared_at, asyncio.get_running_loop().time())
         deadlines = self._sharing
         self._sharing = {}
-        self._shared = None
-        self._shared_at = NEVER
+        self._cancel_shared()
         for call, deadline in deadlines.items():
             if deadline <= now:
                 self._on_timeout(call)

@@ -1,5 +1,6 @@
 """Runs a `Caller` on asyncio: it opens connections, sends calls, and wakes the waiting tasks."""
 
+# The private members of `Caller` and `ClientDriver` are hidden only from users.
 # pyright: reportPrivateUsage=false
 
 from __future__ import annotations
