@@ -222,6 +222,7 @@ def test_a_conflict_undoes_only_its_own_command(replica, script):
     [
         "alter table t add column y check (y > 0); alter table t rename column y to z",
         "alter table t add y boolean default true; alter table t add z text default 1.0",
+        "alter table t add y text default 'true'",
         "alter table t add y real default 0; alter table t add z numeric default '1.0'",
         "alter table t rename to u; alter table u rename to t",
         "create index i on t(date(x)); drop index i",
@@ -308,6 +309,7 @@ def test_a_count_of_a_whole_table_is_interrupted_at_the_time_limit(replica, monk
     [
         ("select count(*) from t", True),
         ("select count(*) from nowhere", True),
+        ("select count(*), 'where' from t -- where x = 1", True),
         ("select (select count(*) from t) from u where y", True),
         ("select count(*) from t WHERE x = 1", False),
         ("select count(x) from t", False),
@@ -439,7 +441,9 @@ def test_a_command_is_undone_if_a_copy_could_not_restore_its_table(replica, scri
     assert ask(copy_of(replica), "select * from t") == "[('earlier',)]"
 
 
-@pytest.mark.parametrize("column", ["text default true", "VARCHAR(5) DEFAULT (FALSE)"])
+@pytest.mark.parametrize(
+    "column", ["text default true", "VARCHAR(5) DEFAULT (FALSE)", "text default (+true /* on */)"]
+)
 @pytest.mark.parametrize("script", ["alter table t add column y {}", "create table u(y {})"])
 def test_a_default_whose_type_depends_on_the_sqlite_release_is_refused(replica, script, column):
     with pytest.raises(CommandError, match="MisuseError"):

@@ -1,5 +1,6 @@
 """One replica with a durable database, and the formats that it writes."""
 
+import errno
 import os
 import shutil
 import sqlite3
@@ -7,6 +8,7 @@ from contextlib import closing, contextmanager, suppress
 from functools import partial
 from itertools import takewhile
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
@@ -161,6 +163,15 @@ def test_installing_a_copy_leaves_the_old_files_to_the_next_sync(tmp_path):
     assert [path.stat().st_size for path in old] == sizes
     _stored.durable_receipts(replica.machine).storage.sync()
     assert not list(tmp_path.glob("state-1*"))
+
+
+@pytest.mark.parametrize("error", [OSError(errno.EMFILE, "too many open files"), MemoryError()])
+def test_a_database_closes_even_if_its_directory_cannot_be_listed(tmp_path, error):
+    replica = replica_at(tmp_path)
+    replay(replica, LOG)
+    with patch.object(Path, "glob", side_effect=error):
+        _stored.close(replica.machine)
+    assert not (tmp_path / "state-1.sqlite-wal").exists()
 
 
 def test_a_copy_does_not_adopt_the_wal_of_a_missing_database(tmp_path):

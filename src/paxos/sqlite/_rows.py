@@ -19,17 +19,19 @@ from msgspec import Raw, Struct, msgpack
 from paxos.codec.decoders import msgpack_decoder
 from paxos.sqlite._files import begin_load
 from paxos.sqlite._rules import OWN_TABLES
-from paxos.sqlite._sql import ROWID_NAMES, quoted
+from paxos.sqlite._sql import ROWID_NAMES, quoted, words_in
 
 ROWS_BYTES: Final = 64 << 10
 """A chunk ends with the row that reaches this size."""
 
-_SELECT_BOOLEAN_TEXT: Final = """
-    select name from pragma_table_xinfo(?)
+_SELECT_TEXT_DEFAULTS: Final = """
+    select dflt_value from pragma_table_xinfo(?)
     where (type like '%char%' or type like '%clob%' or type like '%text%')
-        and lower(trim(dflt_value, '( )')) in ('true', 'false')
+        and dflt_value not null
 """
-"""The text columns whose default is an integer in some releases of SQLite, and text in others."""
+
+_BOOLEANS: Final = frozenset({"true", "false"})
+"""As the default of a text column, these are integers in some releases of SQLite."""
 
 _RAW_TEXT: Final = 1
 """The msgpack extension for text that is not valid UTF-8."""
@@ -153,8 +155,9 @@ def try_copy(connection: sqlite3.Connection, table: str) -> None:
 
     Raises `DataError` if the copy differs, because the load converted a default to another type.
     """
-    if connection.execute(_SELECT_BOOLEAN_TEXT, [table]).fetchall():
-        raise sqlite3.DataError("a text column defaults to TRUE or FALSE: quote the default")
+    for (default,) in connection.execute(_SELECT_TEXT_DEFAULTS, [table]).fetchall():
+        if _BOOLEANS.intersection(words_in(default)):
+            raise sqlite3.DataError("a text column defaults to TRUE or FALSE: quote the default")
     statements = connection.execute(
         "select sql from sqlite_master where tbl_name = ? and type != 'trigger' and sql not null "
         "order by rowid",

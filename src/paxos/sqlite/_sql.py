@@ -36,6 +36,11 @@ def _tokens(sql: str) -> Iterator[re.Match[str]]:
     return (token for token in _TOKEN.finditer(sql) if token["comment"] is None)
 
 
+def words_in(sql: str) -> list[str]:
+    """Return the tokens in lowercase, without comments. A quoted one keeps its quotes."""
+    return [token[0].lower().lstrip("\ufeff") for token in _tokens(sql)]
+
+
 def confined(sql: str) -> str:
     """Return a statement that cannot affect the earlier commands in the same transaction.
 
@@ -69,7 +74,7 @@ def changes_schema(sql: str) -> bool:
 
 def alters_rowid_name(sql: str) -> bool:
     """Whether a statement adds, drops or renames a column that has one of the `ROWID_NAMES`."""
-    words = [token[0].lower().lstrip("\ufeff") for token in _tokens(sql)]
+    words = words_in(sql)
     return "alter" in words and any(
         previous in _BEFORE_COLUMN and word.strip("'\"`[]") in ROWID_NAMES
         for previous, word in pairwise(words)
@@ -80,7 +85,7 @@ def may_count_table(sql: str) -> bool:
     """Whether a statement may run `count(*)` on a whole table."""
     if _COUNT.search(sql) is None:
         return False
-    words = re.findall(r"\w+", sql.lower())
+    words = words_in(sql)
     return "where" not in words or words.count("select") > 1
 
 

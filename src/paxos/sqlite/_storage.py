@@ -3,7 +3,7 @@
 import sqlite3
 import weakref
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from functools import partial
 from hashlib import blake2b
 from math import inf
@@ -169,8 +169,9 @@ class SQLiteStorage(Storage):
 
     def close(self) -> None:
         # A copy replaces this database on the event loop, which a checkpoint would block.
-        if self._is_open and has_unfinished(self._path.parent):
-            self._guard.checkpoints_on_close = False
+        with suppress(OSError, MemoryError):  # the node may be stopping for lack of resources
+            if self._is_open and has_unfinished(self._path.parent):
+                self._guard.checkpoints_on_close = False
         self._close()
 
     # Migrations.
