@@ -53,7 +53,7 @@ def deadline_after(timeout: float | None) -> float:
     if timeout is None:
         return NEVER
     deadline = now() + timeout
-    return OneTry(deadline) if isinstance(timeout, OneTry | IdleTimeout) else deadline
+    return OneTry(deadline) if isinstance(timeout, (OneTry, IdleTimeout)) else deadline
 
 
 def time_until(deadline: float) -> float | None:

@@ -257,7 +257,7 @@ class Caller:
 
     def _set_round_trip(self, round_trip: float) -> None:
         """Report the round trip to the node, so that a distant one does not look dead."""
-        self._liveness.round_trip = round_trip
+        self._liveness.measured(round_trip)
 
     def abandon(self, reason: str) -> None:
         """Fail all current and future operations, because the node belongs to another cluster."""
@@ -297,7 +297,7 @@ class Caller:
 
     def heard(self, reply: LogReply, now: float) -> None:
         """Handle a reply from the node."""
-        if isinstance(reply, LogStatus) and not reply.number:  # requested by `_calls` itself
+        if not reply.number and isinstance(reply, LogStatus):  # requested by `_calls` itself
             self._liveness.status_received(now, leads=reply.leads)
             self._dialer.update_members(reply)
             return

@@ -27,8 +27,8 @@ class Liveness:
         """`timeout` is the shortest silence after which the client leaves a node."""
         self._shortest = timeout
         self._timeout = timeout
-        self.round_trip = 0.0
-        """The round trip to the node, if the driver has measured it."""
+        self._floor = timeout
+        """The lowest timeout that the measured round trip to the node allows."""
 
         self._silent_since = NEVER
         """When the node last showed that it is working, while it owes a reply."""
@@ -45,20 +45,19 @@ class Liveness:
     @property
     def fails_at(self) -> float:
         """When to leave the node, unless it shows that it is working."""
-        shortest = for_round_trip(self._shortest, self.round_trip)
-        latest = self._unanswered_since + MAX_PROBED_TIMEOUTS * shortest
-        return min(self._silent_since + self._current_timeout, latest)
+        latest = self._unanswered_since + MAX_PROBED_TIMEOUTS * self._floor
+        return min(self._silent_since + max(self._timeout, self._floor), latest)
 
     @property
     def probe_at(self) -> float:
         """When to send a probe."""
         if self._probed_at < NEVER or not self._may_probe:
             return NEVER
-        return self._silent_since + self._current_timeout / 2
+        return self._silent_since + max(self._timeout, self._floor) / 2
 
-    @property
-    def _current_timeout(self) -> float:
-        return for_round_trip(self._timeout, self.round_trip)
+    def measured(self, round_trip: float) -> None:
+        """Allow for the round trip to the node."""
+        self._floor = for_round_trip(self._shortest, round_trip)
 
     def connected(self) -> None:
         """Start over on a new connection."""

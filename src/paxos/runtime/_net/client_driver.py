@@ -108,8 +108,10 @@ class NodeConnection(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         """Pass replies to the client. Close the connection on anything else."""
         self._close_reason = ""
+        lone_frame = self._frames.only(data)
+        bodies = self._frames.cut(data) if lone_frame is None else (lone_frame,)
         try:
-            for body in self._frames.cut(data):
+            for body in bodies:
                 reply = wire.decode_reply(body)
                 if isinstance(reply, rpc.Answered):
                     if reply.outcome.verdict is not _ANSWERED:
