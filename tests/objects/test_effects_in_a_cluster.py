@@ -30,6 +30,13 @@ def test_the_first_query_sees_the_time(nodes):
         assert before < cluster.ask(Rentals.time.call()) < before + timedelta(minutes=10)
 
 
+@pytest.mark.long
+def test_the_first_query_sees_the_time_after_a_contested_election():
+    for seed in range(100):  # about one election in a hundred is contested
+        with LocalCluster(Rentals, seed=seed) as cluster:
+            assert cluster.ask(Rentals.time.call()).year > 1970
+
+
 def test_a_new_cluster_needs_no_activation_even_with_a_member_down(cluster):
     cluster.crash("C")
     start = cluster.call(Rentals.rent.call("red", 1))

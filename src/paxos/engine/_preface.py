@@ -36,6 +36,14 @@ def first_version(replica: Replica[Any], peer_versions: Iterable[int]) -> int:
     return min(parts_of(version)[1] for version in (replica.machine.version, *peer_versions))
 
 
+def needs_first_entry(replica: Replica[Any]) -> bool:
+    """Whether the first entry gives the user's class its time, or further migrations."""
+    machine: object = replica.machine
+    if isinstance(machine, Timed) and machine.required_version:
+        return True
+    return first_version(replica, peer_versions=()) > 1
+
+
 class Preface:
     """Decides on these commands. No client waits for them, and it is safe to lose any."""
 

@@ -21,7 +21,7 @@ from paxos._legacy.exports import old_exports
 from paxos.codec import compatibility
 from paxos.codec.decision import UNREADABLE, MalformedError
 from paxos.codec.decoders import msgpack_decoder
-from paxos.engine._preface import Preface, first_version
+from paxos.engine._preface import Preface, first_version, needs_first_entry
 from paxos.engine.access import AccessStatus
 from paxos.engine.rpc import Answered, Ask, LogCall, LogReply, Offer
 from paxos.log.entries import MAX_MEMBERS, Commands, Entry
@@ -289,6 +289,10 @@ class FirstEntry:
             self.rest = commands[count:]
             self._machine.receive(Append(commands[:count]), now)
         return True
+
+    def is_awaited_by(self, replica: Replica[Any]) -> bool:
+        """Whether a follower should hold its queries. Its read point may precede this entry."""
+        return replica.is_blank and self._origin is not None and needs_first_entry(replica)
 
     def propose_rest(self, replica: Replica[Any], now: float) -> None:
         """Once the first entry is applied, propose the commands that did not fit in it.

@@ -823,9 +823,11 @@ class LogService(Generic[M]):
         if awaits_first_entry:
             return self._now + beats.timeout
         due = self._leaderless_since + LEADER_WAIT_TIMEOUTS * self._election_timeout
-        is_known = beats.leads or beats.follows(self._now).node_id in self._connected
-        awaits_leader = not is_known and not self.is_stopping and self._now < due
-        return due if awaits_leader else NEVER
+        if beats.leads or self.is_stopping or self._now >= due:
+            return NEVER
+        has_leader = beats.follows(self._now).node_id in self._connected
+        must_wait = not has_leader or self._first_entry.is_awaited_by(self.replica)
+        return due if must_wait else NEVER
 
     def _on_event(self, event: LogEvent[bytes]) -> None:
         match event:
