@@ -170,12 +170,13 @@ class SavesByWhatItHasLearned(Node):
         return replace(super().durable, ballot=len(self.learner.votes))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("kind", "reason"),
     [
         (IgnoresFalsyValues, "applies bool() to a value"),
         (HasAFavorite, "converts a value to text"),
-        pytest.param(CountsUp, "more than 200 comparisons", marks=pytest.mark.long),
+        (CountsUp, "more than 200 comparisons"),
         (LosesItsClass, "type(self)"),
         (ComparesItself, "a whole role"),
         (ReturnsNoPair, "the next state, and a message or None"),

@@ -28,6 +28,7 @@ def solved(number: int) -> Reader:
     return reader
 
 
+@pytest.mark.long
 @each_lesson
 def test_a_lesson_can_be_solved(number: int) -> None:
     lesson, reader = LESSONS[number], solved(number)

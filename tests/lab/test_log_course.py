@@ -30,6 +30,7 @@ def test_a_story_explains_each_of_at_most_15_steps(number):
     assert all(beat.story for beat in run.beats)
 
 
+@pytest.mark.long
 @each_idea
 def test_a_story_leads_to_its_failure_and_to_its_lesson(number):
     end = f"#{LESSONS[number].story}.99"
@@ -75,6 +76,7 @@ def test_a_change_that_appears_twice_is_explained():
     assert any("has the same members as slot" in hint for hint in hints)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", SOLVED_LINKS)
 def test_a_link_that_solved_a_lesson_in_0_6_0_still_does(name):
     assert "data-solved" in Reader().do("link", SOLVED_LINKS[name]).html

@@ -108,6 +108,7 @@ def test_a_reader_can_skip_a_quiz_question() -> None:
     assert "What will it say?" not in reader.headline
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("rule", SHOWN, ids=[rule.id for rule in SHOWN])
 def test_a_rule_is_asked_about_and_removed(rule: object) -> None:
     reader = Reader().do("open questions").do(f"rule {rule.id}")

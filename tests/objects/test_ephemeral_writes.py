@@ -72,6 +72,7 @@ async def reconnect(cluster):
     await asyncio.sleep(5)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("writer", ["owner", "another client", "partitioned owner"])
 @in_virtual_time
 async def test_a_write_that_keeps_a_ttl_keeps_a_key_ephemeral_with_its_new_value(writer):

@@ -58,6 +58,7 @@ async def seconds_to_notice(fault, *, on_leader):
             return local.now - start
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("crowded")
 @pytest.mark.parametrize("on_leader", [True, False], ids=["leader", "follower"])
 @pytest.mark.parametrize(

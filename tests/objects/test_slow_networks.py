@@ -263,7 +263,8 @@ TRANSFERS = {
 }
 
 
-@pytest.mark.parametrize("small_writes", [0, pytest.param(200, marks=pytest.mark.long)])
+@pytest.mark.long
+@pytest.mark.parametrize("small_writes", [0, 200])
 @pytest.mark.parametrize("kind", TRANSFERS)
 def test_a_lock_is_kept_while_transfers_fill_its_clients_connection(links, kind, small_writes):
     """The small writes use up the session's window, because their replies are blocked too."""

@@ -21,6 +21,7 @@ def url_of(settings):
     return find_cluster(f"paxos://{','.join(map(str, settings.addresses.values()))}/local")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("uses_url", [False, True])
 @pytest.mark.parametrize("window", [0.3, 1.0, 5.0, 80.0])
 def test_each_refusal_arrives_within_the_default_timeout(window, uses_url):

@@ -21,6 +21,7 @@ async def test_a_plain_log_refuses_the_class_before_it_creates_a_directory(one, 
     assert not (tmp_path / "new").exists()
 
 
+@pytest.mark.long
 @in_event_loop
 async def test_a_wall_clock_that_jumps_moves_the_time_forward_and_fires_nothing(one, tmp_path):
     readings = [1e9]
