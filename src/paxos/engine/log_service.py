@@ -826,8 +826,8 @@ class LogService(Generic[M]):
         if beats.leads or self.is_stopping or self._now >= due:
             return NEVER
         has_leader = beats.follows(self._now).node_id in self._connected
-        must_wait = not has_leader or self._first_entry.is_awaited_by(self.replica)
-        return due if must_wait else NEVER
+        is_too_early = self._reading.waiting and self._first_entry.is_awaited_by(self.replica)
+        return due if is_too_early or not has_leader else NEVER
 
     def _on_event(self, event: LogEvent[bytes]) -> None:
         match event:
