@@ -81,7 +81,6 @@ def test_a_restore_holds_the_state_only_once_and_frees_it_without_the_collector(
     assert left < MIB
 
 
-@pytest.mark.long
 @in_event_loop
 async def test_inspecting_a_log_does_not_hold_its_chosen_entries(tmp_path):
     cluster = Cluster("shop", {"A": Address("127.0.0.1", 7000)}, Quorums.majority("A"), is_log=True)
