@@ -29,6 +29,7 @@ from dataclasses import dataclass
 from importlib.util import find_spec
 from pathlib import Path
 from statistics import mean, median
+from typing import TypeVar
 
 import uvloop
 from commits import HERE, cpu_seconds
@@ -39,6 +40,8 @@ from typed_node import Rows
 
 from paxos.runtime import LogClient
 from paxos.runtime._net.listen import free_addresses
+
+R = TypeVar("R")
 
 VALUE = "v" * 100
 SECONDS = 3
@@ -108,10 +111,16 @@ def running(command: Sequence[str], directory: str) -> Generator[subprocess.Pope
             process.kill()
 
 
-def pysyncobj_rate(callers: int, seconds: int) -> float:
+def pysyncobj_rates(callers: int, seconds: int) -> dict[str, float]:
+    """Measure both modes of PySyncObj. Without batches, it is faster for a few callers."""
+    return {mode: pysyncobj_rate(mode, callers, seconds) for mode in ("batched", "unbatched")}
+
+
+def pysyncobj_rate(mode: str, callers: int, seconds: int) -> float:
     """Measure PySyncObj, whose callers run inside its leader."""
     addresses = {str(address) for address in free_addresses(3)}
-    program = [sys.executable, str(HERE / "pysyncobj_node.py"), str(callers), str(seconds), VALUE]
+    load = [str(callers), str(seconds), VALUE]
+    program = [sys.executable, str(HERE / "pysyncobj_node.py"), mode, *load]
     commands = [[*program, address, *(addresses - {address})] for address in addresses]
     with tempfile.TemporaryDirectory() as directory, ExitStack() as stack:
         outputs = [stack.enter_context(running(command, directory)).stdout for command in commands]
@@ -145,14 +154,14 @@ def dqlite_rate(callers: int, seconds: int) -> float:
 
 def take_turns(
     machine: type[Rows | Table],
-    peer_rate: Callable[[int, int], float],
+    peer_rate: Callable[[int, int], R],
     loads: Sequence[int],
     seconds: int,
     rounds: int,
-) -> tuple[dict[int, list[Turn]], dict[int, list[float]]]:
+) -> tuple[dict[int, list[Turn]], dict[int, list[R]]]:
     """Return our turns and the other system's rates in each round, by number of callers."""
     ours: dict[int, list[Turn]] = {callers: [] for callers in loads}
-    theirs: dict[int, list[float]] = {callers: [] for callers in loads}
+    theirs: dict[int, list[R]] = {callers: [] for callers in loads}
     for _, callers in itertools.product(range(rounds), loads):
         ours[callers].append(uvloop.run(own_turn(machine, callers, seconds)))
         theirs[callers].append(peer_rate(callers, seconds))
@@ -163,16 +172,20 @@ def beside_pysyncobj(
     loads: Sequence[int] = (1, 16, 64, 256), seconds: int = SECONDS, rounds: int = ROUNDS
 ) -> list[Row]:
     """Compare a `TypedStateMachine` with PySyncObj. Each load is a number of callers."""
-    ours, theirs = take_turns(Rows, pysyncobj_rate, loads, seconds, rounds)
+    ours, theirs = take_turns(Rows, pysyncobj_rates, loads, seconds, rounds)
     rows: list[Row] = []
     for callers, turns in ours.items():
         rates = [turn.rate for turn in turns]
-        ratio = median_ratio(rates, theirs[callers])
+        batched = [by_mode["batched"] for by_mode in theirs[callers]]
+        unbatched = [by_mode["unbatched"] for by_mode in theirs[callers]]
+        ratio = median_ratio(rates, batched)
         row: Row = {
             "Callers": callers,
             "Plain Paxos (writes/s)": median(rates),
-            "PySyncObj (writes/s)": median(theirs[callers]),
+            "PySyncObj (writes/s)": median(batched),
             "Ratio": against(ratio, WANTED_OF_PYSYNCOBJ.get(callers)),
+            "PySyncObj, unbatched (writes/s)": median(unbatched),
+            "Ratio to unbatched": median_ratio(rates, unbatched),
             "Leader CPU (µs)": median(1e6 * turn.leader_cpu for turn in turns),
             "Follower CPU (µs)": median(1e6 * turn.follower_cpu for turn in turns),
             "Client CPU (µs)": median(1e6 * turn.client_cpu for turn in turns),

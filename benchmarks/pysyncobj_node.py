@@ -1,10 +1,12 @@
 """A node of PySyncObj. If it becomes the leader, it writes, and prints its writes per second.
 
-Usage: python benchmarks/pysyncobj_node.py CALLERS SECONDS VALUE OWN_ADDRESS OTHER_ADDRESS ...
+Usage: python benchmarks/pysyncobj_node.py MODE CALLERS SECONDS VALUE OWN_ADDRESS OTHER_ADDRESS ...
 
+MODE is `batched` or `unbatched`.
 Each write starts in the callback of the previous one, so no caller waits for a thread.
 """
 
+import logging
 import os
 import random
 import signal
@@ -37,10 +39,14 @@ def write_for(rows: ReplDict, callers: int, seconds: float, value: str) -> float
 
 def main() -> None:
     """Run the node until it is killed."""
-    callers, seconds, value, address, *others = sys.argv[1:]
+    mode, callers, seconds, value, address, *others = sys.argv[1:]
+    logging.disable()  # under load, its followers log many truncations, which would slow them
     # With the default periods of 50 and 100 ms, a write mostly waits for them.
     settings = SyncObjConf(
-        journalFile=f"journal-{os.getpid()}", autoTickPeriod=0.001, appendEntriesPeriod=0.002
+        journalFile=f"journal-{os.getpid()}",
+        autoTickPeriod=0.001,
+        appendEntriesPeriod=0.002,
+        appendEntriesUseBatch=mode == "batched",
     )
     rows = ReplDict()
     node = SyncObj(address, others, settings, consumers=[rows])
