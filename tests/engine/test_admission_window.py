@@ -186,6 +186,26 @@ def test_a_command_that_could_not_be_answered_in_time_is_not_queued(latency, tim
     assert not full_leader(latency).offer(SMALL, time_left=time_left)
 
 
+def leader_with_a_large_command_in_flight(seconds_each, measured):
+    """Return a leader whose last commit had this many large commands."""
+    leader = full_leader()
+    leader.commit()
+    batches = leader.offer_all([LARGE] * measured)
+    leader.commit(after=measured * seconds_each, batches=len(batches))
+    leader.offer_all([LARGE])
+    return leader
+
+
+@pytest.mark.parametrize("measured", [1, 2])
+@pytest.mark.parametrize("seconds_each", [0.3, 0.9, 1.5, 1.9])
+@pytest.mark.parametrize(("commits_left", "is_queued"), [(1.9, False), (3, True)])
+def test_a_large_command_follows_another_only_if_its_caller_will_wait_for_both(
+    seconds_each, measured, commits_left, is_queued
+):
+    leader = leader_with_a_large_command_in_flight(seconds_each, measured)
+    assert leader.offer(LARGE, time_left=commits_left * seconds_each) == is_queued
+
+
 @pytest.mark.parametrize("make", [Leader, full_leader], ids=["admitted", "queued"])
 def test_a_duplicate_is_proposed_once_and_answered_with_the_original(make):
     leader = make()

@@ -160,6 +160,14 @@ def test_the_first_write_waits_for_a_large_open_entry_on_a_slow_link() -> None:
 
 
 @pytest.mark.long
+def test_large_writes_do_not_time_out_behind_each_other() -> None:
+    """In this run, each value takes just under two seconds on the leader's clock."""
+    outcome = simulate(9000027, LogSimOptions())
+    assert outcome.broken is None
+    assert "goodput-under-overload" in outcome.reached
+
+
+@pytest.mark.long
 def test_a_node_with_an_extended_election_timeout_gets_longer_to_reply() -> None:
     """In this run, a removed node holds a read until its election timeout of 3 s expires."""
     assert simulate(30977, LogSimOptions(plan="long")).broken is None

@@ -45,7 +45,7 @@ SMALL_SHARE: Final = 1 / 8
 """Small commands may follow a large one ahead of their turn, up to this share of its size."""
 
 LATENCY_MARGIN: Final = 1.25
-"""A queued command is proposed only if its caller will wait this many times the recent latency."""
+"""A queued command is proposed only if its caller will wait this many times its likely latency."""
 
 
 class Batch(NamedTuple):
@@ -192,7 +192,8 @@ class Admission:
         limit = max(MAX_QUEUE_DELAY, min(latency, MAX_SLOW_QUEUE_DELAY))
         if not isinstance(call, TimedSubmit):
             return limit
-        return min(limit, USABLE_SHARE * call.time_left - LATENCY_MARGIN * latency)
+        expected_latency = self._window.pipelined_latency(len(call.request) + REQUEST_COST)
+        return min(limit, USABLE_SHARE * call.time_left - LATENCY_MARGIN * expected_latency)
 
     def _dequeue(self, now: float) -> list[bytes]:
         """Take the next batch from the queue, if the window has room."""

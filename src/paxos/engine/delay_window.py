@@ -41,6 +41,9 @@ class DelayWindow:
         self._base = NEVER
         """The latency without queueing, in seconds."""
 
+        self._seconds_per_byte = 0.0
+        """What each byte of load added to the base, in the measurement that set `latency`."""
+
         self._peak_load = 0
         """The highest load since the last review."""
 
@@ -58,6 +61,15 @@ class DelayWindow:
             self._review(now)
         return self._size
 
+    def pipelined_latency(self, cost: int) -> float:
+        """Estimate the latency of a request that is sent right behind another of the same cost.
+
+        That can be twice `latency`, which may have been measured with only one in flight.
+        """
+        # A small load overstates the time per byte, and slower requests are not pipelined.
+        seconds_each = min(cost * self._seconds_per_byte, self.latency, MAX_PIPELINED_LATENCY)
+        return max(self.latency, 2 * seconds_each)
+
     def observe(self, load: int, latency: float, now: float) -> None:
         """Record that work took `latency` seconds, with `load` in flight once it was sent."""
         self._measured_at = now
@@ -66,6 +78,8 @@ class DelayWindow:
         # The smallest load builds no queue. So it also reveals that the path has become longer.
         if load <= self._minimum or latency < self._base:
             self._base = latency
+        if load and latency == self.latency:
+            self._seconds_per_byte = (latency - self._base) / load
         # Doubling the base keeps a long path busy although work is acknowledged in large pieces.
         allowed_latency = 2 * self._base + self._target
         if latency > allowed_latency:  # too slow: shrink
