@@ -7,6 +7,7 @@ from paxos.engine.delay_window import LATENCY_DECAY, REVIEW_INTERVAL, DelayWindo
 TARGET = 0.1
 MINIMUM = 1000
 INITIAL = 8000
+LARGE = 100_000
 
 
 def new_window():
@@ -102,3 +103,27 @@ def test_the_latency_rises_at_once_and_falls_gradually():
     assert window.latency == 0.5
     window.observe(INITIAL, 0.0, 0.0)
     assert window.latency == 0.5 * LATENCY_DECAY
+
+
+@pytest.mark.parametrize(
+    ("measurements", "cost", "ahead", "expected"),
+    [
+        pytest.param([], LARGE, LARGE, 0.0, id="unmeasured"),
+        pytest.param([(0, 0.0), (LARGE, 1.0)], LARGE, LARGE, 2.0, id="one measured"),
+        pytest.param([(0, 0.0), (2 * LARGE, 1.0)], LARGE, LARGE, 1.0, id="two measured"),
+        pytest.param([(0, 0.0), (LARGE, 1.0)], LARGE // 2, LARGE, 1.5, id="behind a larger one"),
+        pytest.param([(0, 0.0), (LARGE, 1.0)], LARGE, LARGE // 10, 1.1, id="behind a smaller one"),
+        pytest.param([(0, 0.4), (LARGE, 1.4)], LARGE, LARGE, 2.4, id="long round trip"),
+        pytest.param([(0, 0.5), (2000, 0.52)], LARGE, LARGE, 0.54, id="jitter"),
+        pytest.param([(0, 0.0), (2000, 1.5)], 2000, 2000, 1.5, id="stall"),
+        pytest.param([(0, 0.0), (LARGE, 5.0)], LARGE, LARGE, 5.0, id="too slow to pipeline"),
+        pytest.param(
+            [(0, 0.0), (LARGE, 1.0), (0, 0.0)], LARGE, LARGE, 2 * LATENCY_DECAY, id="decayed"
+        ),
+    ],
+)
+def test_the_latency_of_a_request_behind_another(measurements, cost, ahead, expected):
+    window = new_window()
+    for load, latency in measurements:
+        window.observe(load, latency, 0.0)
+    assert window.pipelined_latency(cost, ahead) == pytest.approx(expected)

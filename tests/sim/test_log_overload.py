@@ -160,9 +160,15 @@ def test_the_first_write_waits_for_a_large_open_entry_on_a_slow_link() -> None:
 
 
 @pytest.mark.long
-def test_large_writes_do_not_time_out_behind_each_other() -> None:
-    """In this run, each value takes just under two seconds on the leader's clock."""
-    outcome = simulate(9000027, LogSimOptions())
+@pytest.mark.parametrize(
+    "seed",
+    [
+        pytest.param(9000027, id="just fast enough to pipeline"),
+        pytest.param(515311, id="elected under load"),
+    ],
+)
+def test_large_writes_do_not_time_out_behind_each_other(seed: int) -> None:
+    outcome = simulate(seed, LogSimOptions())
     assert outcome.broken is None
     assert "goodput-under-overload" in outcome.reached
 

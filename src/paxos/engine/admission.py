@@ -45,7 +45,7 @@ SMALL_SHARE: Final = 1 / 8
 """Small commands may follow a large one ahead of their turn, up to this share of its size."""
 
 LATENCY_MARGIN: Final = 1.25
-"""A queued command is proposed only if its caller will wait this many times its likely latency."""
+"""A queued command is proposed only if its caller waits this many times the expected latency."""
 
 
 class Batch(NamedTuple):
@@ -145,8 +145,11 @@ class Admission:
                 return
             yield self._track(batch, now)
 
-    def applied(self, clients: int, now: float) -> None:
-        """Record that this many clients were answered, and measure the finished batches."""
+    def applied(self, clients: int, now: float, *, max_base: float = NEVER) -> None:
+        """Record that this many clients were answered, and measure the finished batches.
+
+        `max_base` is the longest that a small commit should take on an idle cluster, in seconds.
+        """
         self.batcher.answered(clients, now)
         finished: list[Batch] = []
         while self._batches and not self._requests.is_pending(self._batches[0].last_request):
@@ -156,6 +159,10 @@ class Admission:
         # Batches that finish together count as one sample, because they may share an entry.
         # Measured alone, a small batch that waited for large ones would inflate the base latency.
         load = max(batch.load for batch in finished)
+        if any(batch.largest > INITIAL_WINDOW for batch in finished):
+            # A leader that is elected under load may never measure a small command alone. It must
+            # not mistake the transfer time of a large one for a long round trip.
+            self._window.lower_base(max_base)
         self._window.observe(load, now - finished[0].started_at, now)
         self._oldest_started_at = now
 
@@ -192,7 +199,10 @@ class Admission:
         limit = max(MAX_QUEUE_DELAY, min(latency, MAX_SLOW_QUEUE_DELAY))
         if not isinstance(call, TimedSubmit):
             return limit
-        expected_latency = self._window.pipelined_latency(len(call.request) + REQUEST_COST)
+        cost = len(call.request) + REQUEST_COST
+        # The command ahead may not be in flight yet. Assume that it is no larger than this one.
+        ahead = max(self._largest, min(cost, self._requests.command_cost))
+        expected_latency = self._window.pipelined_latency(cost, ahead)
         return min(limit, USABLE_SHARE * call.time_left - LATENCY_MARGIN * expected_latency)
 
     def _dequeue(self, now: float) -> list[bytes]:

@@ -42,7 +42,7 @@ class DelayWindow:
         """The latency without queueing, in seconds."""
 
         self._seconds_per_byte = 0.0
-        """What each byte of load added to the base, in the measurement that set `latency`."""
+        """The latency above the base per byte of load, from the measurement that set `latency`."""
 
         self._peak_load = 0
         """The highest load since the last review."""
@@ -61,14 +61,17 @@ class DelayWindow:
             self._review(now)
         return self._size
 
-    def pipelined_latency(self, cost: int) -> float:
-        """Estimate the latency of a request that is sent right behind another of the same cost.
+    def pipelined_latency(self, cost: int, ahead: int) -> float:
+        """Estimate the latency of a request that follows one whose cost is `ahead`.
 
-        That can be twice `latency`, which may have been measured with only one in flight.
+        It is up to twice `latency`, which may have been measured with one request in flight.
         """
-        # A small load overstates the time per byte, and slower requests are not pipelined.
-        seconds_each = min(cost * self._seconds_per_byte, self.latency, MAX_PIPELINED_LATENCY)
-        return max(self.latency, 2 * seconds_each)
+        base = min(self._base, self.latency)  # 0 before the first measurement
+        # Do not extrapolate beyond the measured delay, or beyond what allows pipelining.
+        limit = min(self.latency - base, MAX_PIPELINED_LATENCY)
+        own_delay = min(cost * self._seconds_per_byte, limit)
+        delay_ahead = min(ahead * self._seconds_per_byte, limit)
+        return max(self.latency, base + delay_ahead + own_delay)
 
     def observe(self, load: int, latency: float, now: float) -> None:
         """Record that work took `latency` seconds, with `load` in flight once it was sent."""
@@ -78,8 +81,9 @@ class DelayWindow:
         # The smallest load builds no queue. So it also reveals that the path has become longer.
         if load <= self._minimum or latency < self._base:
             self._base = latency
-        if load and latency == self.latency:
-            self._seconds_per_byte = (latency - self._base) / load
+        if latency >= self.latency:  # this measurement is the recent peak
+            # A small load is more likely to have met a stall than to have caused the delay.
+            self._seconds_per_byte = (latency - self._base) / max(load, self._initial)
         # Doubling the base keeps a long path busy although work is acknowledged in large pieces.
         allowed_latency = 2 * self._base + self._target
         if latency > allowed_latency:  # too slow: shrink
@@ -98,6 +102,10 @@ class DelayWindow:
     def lower_initial(self, size: int) -> None:
         """Lower the size to which an unused window shrinks, unless it is already lower."""
         self._initial = min(self._initial, size)
+
+    def lower_base(self, seconds: float) -> None:
+        """Lower the estimate of the latency without queueing, unless it is already lower."""
+        self._base = min(self._base, seconds)
 
     def _review(self, now: float) -> None:
         is_recent = now < self._measured_at + REVIEW_INTERVAL

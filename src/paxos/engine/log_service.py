@@ -525,7 +525,9 @@ class LogService(Generic[M]):
             self._give_up_calls()
         self._requests.poll(self._election_timeout, self._now)
         if self._requests.answered:
-            self._admission.applied(self._requests.answered, self._now)
+            heartbeats = self.node.heartbeats
+            max_base = heartbeats.timeout + heartbeats.disk_lag
+            self._admission.applied(self._requests.answered, self._now, max_base=max_base)
             self._requests.answered = 0
 
         out = self._out
