@@ -26,6 +26,7 @@ from support.ledger import Ledger
 
 SMALL = 1024
 LARGE = 4 * INITIAL_WINDOW
+HUGE = 16 * INITIAL_WINDOW
 PER_WINDOW = INITIAL_WINDOW // SMALL
 
 
@@ -56,14 +57,14 @@ class Leader:
         self.in_flight += batches
         return [[len(request) + REQUEST_COST for request in batch] for batch in batches]
 
-    def commit(self, after=0.0, batches=1, max_base=NEVER):
+    def commit(self, after=0.0, batches=1, max_round_trip=NEVER):
         """Answer the oldest batches together, and return the batches that follow."""
         self.now += after
         answered = []
         for _ in range(batches):
             answered += self.in_flight.pop(0)
         self.requests.give_up(answered, Done)
-        self.admission.applied(len(answered), self.now, max_base=max_base)
+        self.admission.applied(len(answered), self.now, max_round_trip=max_round_trip)
         return self.propose()
 
 
@@ -186,49 +187,51 @@ def test_a_command_that_could_not_be_answered_in_time_is_not_queued(latency, tim
     assert not full_leader(latency).offer(SMALL, time_left=time_left)
 
 
-def leader_with_a_large_command_in_flight(seconds_each, last_commit_size):
-    """Return a leader whose last commit had `last_commit_size` large commands."""
+def leader_with_a_large_command_in_flight(seconds_each, committed):
+    """Return a leader whose last commit had `committed` large commands."""
     leader = full_leader()
     leader.commit()
-    batches = leader.offer_all([LARGE] * last_commit_size)
-    leader.commit(after=last_commit_size * seconds_each, batches=len(batches))
+    batches = leader.offer_all([LARGE] * committed)
+    leader.commit(after=committed * seconds_each, batches=len(batches))
     leader.offer_all([LARGE])
     return leader
 
 
-@pytest.mark.parametrize("last_commit_size", [1, 2])
+@pytest.mark.parametrize("committed", [1, 2])
 @pytest.mark.parametrize("seconds_each", [0.3, 0.9, 1.5, 1.9])
 @pytest.mark.parametrize(("commits_left", "is_queued"), [(1.9, False), (3, True)])
 def test_a_large_command_follows_another_only_if_its_caller_will_wait_for_both(
-    seconds_each, last_commit_size, commits_left, is_queued
+    seconds_each, committed, commits_left, is_queued
 ):
-    leader = leader_with_a_large_command_in_flight(seconds_each, last_commit_size)
+    leader = leader_with_a_large_command_in_flight(seconds_each, committed)
     assert leader.offer(LARGE, time_left=commits_left * seconds_each) == is_queued
 
 
 def test_a_large_command_that_is_not_proposed_yet_also_delays_the_next():
-    leader = leader_with_a_large_command_in_flight(seconds_each=1.0, last_commit_size=1)
+    leader = leader_with_a_large_command_in_flight(seconds_each=1.0, committed=1)
     leader.commit(after=1.0)
     assert [leader.offer(LARGE, time_left=1.9) for _ in range(2)] == [True, False]
 
 
-@pytest.mark.parametrize("first_cost", [SMALL, LARGE])
-@pytest.mark.parametrize(("max_base", "admitted"), [(0.5, 1), (3.0, 2)])
-def test_slow_large_commands_widen_the_window_only_if_the_round_trip_may_be_long(
-    first_cost, max_base, admitted
+@pytest.mark.parametrize(
+    ("commits", "max_round_trip", "admitted"),
+    [
+        pytest.param([(HUGE, 2.2)], 0.3, 1, id="slow link"),
+        pytest.param([(HUGE, 4.3), (HUGE, 2.3)], 0.3, 1, id="slow link with an earlier entry"),
+        pytest.param([(SMALL, 3.0), (HUGE, 2.2)], 0.3, 1, id="slow link after a stall"),
+        pytest.param([(HUGE, 2.2)], 3.0, 2, id="long round trip"),
+        pytest.param([(SMALL, 2.1), (HUGE, 2.2)], 0.3, 2, id="small commands are slow too"),
+        pytest.param([(20_000, 2.2)], 0.3, 2, id="slower than its size explains"),
+    ],
+)
+def test_a_slow_commit_widens_the_window_unless_it_was_probably_spent_in_transfer(
+    commits, max_round_trip, admitted
 ):
     leader = Leader()
-    for cost in (first_cost, LARGE):
+    for cost, latency in commits:
         leader.offer_all([cost])
-        leader.commit(after=2.5, max_base=max_base)
-    assert leader.offer_all([LARGE] * 5)[0] == [LARGE] * admitted
-
-
-def test_small_commands_fill_a_path_that_is_slower_than_expected():
-    leader = Leader()
-    leader.offer_all([SMALL] * PER_WINDOW)
-    leader.commit(after=2.5, max_base=0.5)
-    assert len(leader.offer_all([SMALL] * 100)[0]) >= 2 * PER_WINDOW
+        leader.commit(after=latency, max_round_trip=max_round_trip)
+    assert leader.offer_all([cost] * 3)[0] == [cost] * admitted
 
 
 @pytest.mark.parametrize("make", [Leader, full_leader], ids=["admitted", "queued"])

@@ -18,6 +18,7 @@ from typing import Final, NamedTuple
 from paxos.engine.delay_window import REQUEST_COST, DelayWindow
 from paxos.engine.events import Client
 from paxos.engine.fair_queue import MAX_QUEUE_DELAY, FairQueue
+from paxos.engine.link import MIN_RATE
 from paxos.engine.requests import REQUEST_BYTES, Batcher, PendingRequests
 from paxos.engine.rpc import LogReply, Submit, TimedSubmit
 from paxos.heartbeat import NEVER
@@ -45,7 +46,7 @@ SMALL_SHARE: Final = 1 / 8
 """Small commands may follow a large one ahead of their turn, up to this share of its size."""
 
 LATENCY_MARGIN: Final = 1.25
-"""A queued command is proposed only if its caller waits this many times the expected latency."""
+"""The safety factor on a queued command's expected latency, when checking its deadline."""
 
 
 class Batch(NamedTuple):
@@ -145,10 +146,10 @@ class Admission:
                 return
             yield self._track(batch, now)
 
-    def applied(self, clients: int, now: float, *, max_base: float = NEVER) -> None:
+    def applied(self, clients: int, now: float, *, max_round_trip: float) -> None:
         """Record that this many clients were answered, and measure the finished batches.
 
-        `max_base` is the longest that a small commit should take on an idle cluster, in seconds.
+        `max_round_trip` is how many seconds a small commit may take on a healthy, idle cluster.
         """
         self.batcher.answered(clients, now)
         finished: list[Batch] = []
@@ -159,11 +160,12 @@ class Admission:
         # Batches that finish together count as one sample, because they may share an entry.
         # Measured alone, a small batch that waited for large ones would inflate the base latency.
         load = max(batch.load for batch in finished)
-        if any(batch.largest > INITIAL_WINDOW for batch in finished):
-            # A leader that is elected under load may never measure a small command alone. It must
-            # not mistake the transfer time of a large one for a long round trip.
-            self._window.lower_base(max_base)
-        self._window.observe(load, now - finished[0].started_at, now)
+        latency = now - finished[0].started_at
+        # A leader that is elected under load may never measure a small command alone. It must not
+        # mistake the transfer time of two pipelined large ones for a long round trip.
+        transfer_time = 2 * max(batch.largest for batch in finished) / MIN_RATE
+        max_base = max(max_round_trip, latency - transfer_time)
+        self._window.observe(load, latency, now, max_base=max_base)
         self._oldest_started_at = now
 
     def interrupted(self) -> None:
@@ -200,7 +202,7 @@ class Admission:
         if not isinstance(call, TimedSubmit):
             return limit
         cost = len(call.request) + REQUEST_COST
-        # The command ahead may not be in flight yet. Assume that it is no larger than this one.
+        # If the command ahead is not in flight yet, assume that it is no larger than this one.
         ahead = max(self._largest, min(cost, self._requests.command_cost))
         expected_latency = self._window.pipelined_latency(cost, ahead)
         return min(limit, USABLE_SHARE * call.time_left - LATENCY_MARGIN * expected_latency)

@@ -64,25 +64,28 @@ class DelayWindow:
     def pipelined_latency(self, cost: int, ahead: int) -> float:
         """Estimate the latency of a request that follows one whose cost is `ahead`.
 
-        It is up to twice `latency`, which may have been measured with one request in flight.
+        The result is one to two times `latency`, which may reflect only one request in flight.
         """
         base = min(self._base, self.latency)  # 0 before the first measurement
-        # Do not extrapolate beyond the measured delay, or beyond what allows pipelining.
+        # Cap each request's delay at the measured delay and at the pipelining threshold.
         limit = min(self.latency - base, MAX_PIPELINED_LATENCY)
         own_delay = min(cost * self._seconds_per_byte, limit)
         delay_ahead = min(ahead * self._seconds_per_byte, limit)
         return max(self.latency, base + delay_ahead + own_delay)
 
-    def observe(self, load: int, latency: float, now: float) -> None:
-        """Record that work took `latency` seconds, with `load` in flight once it was sent."""
+    def observe(self, load: int, latency: float, now: float, *, max_base: float = NEVER) -> None:
+        """Record that work took `latency` seconds, with `load` in flight once it was sent.
+
+        If this measurement becomes the base latency, it counts as at most `max_base` seconds.
+        """
         self._measured_at = now
         self._peak_load = max(self._peak_load, load)
         self.latency = max(latency, LATENCY_DECAY * self.latency)
         # The smallest load builds no queue. So it also reveals that the path has become longer.
         if load <= self._minimum or latency < self._base:
-            self._base = latency
+            self._base = min(latency, max_base)
         if latency >= self.latency:  # this measurement is the recent peak
-            # A small load is more likely to have met a stall than to have caused the delay.
+            # Put a floor on the load: a delay under light load is probably a stall.
             self._seconds_per_byte = (latency - self._base) / max(load, self._initial)
         # Doubling the base keeps a long path busy although work is acknowledged in large pieces.
         allowed_latency = 2 * self._base + self._target
@@ -102,10 +105,6 @@ class DelayWindow:
     def lower_initial(self, size: int) -> None:
         """Lower the size to which an unused window shrinks, unless it is already lower."""
         self._initial = min(self._initial, size)
-
-    def lower_base(self, seconds: float) -> None:
-        """Lower the estimate of the latency without queueing, unless it is already lower."""
-        self._base = min(self._base, seconds)
 
     def _review(self, now: float) -> None:
         is_recent = now < self._measured_at + REVIEW_INTERVAL

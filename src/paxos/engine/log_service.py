@@ -526,8 +526,8 @@ class LogService(Generic[M]):
         self._requests.poll(self._election_timeout, self._now)
         if self._requests.answered:
             heartbeats = self.node.heartbeats
-            max_base = heartbeats.timeout + heartbeats.disk_lag
-            self._admission.applied(self._requests.answered, self._now, max_base=max_base)
+            round_trip = heartbeats.timeout + heartbeats.disk_lag
+            self._admission.applied(self._requests.answered, self._now, max_round_trip=round_trip)
             self._requests.answered = 0
 
         out = self._out
