@@ -146,7 +146,7 @@ class Admission:
                 return
             yield self._track(batch, now)
 
-    def applied(self, clients: int, now: float, *, max_round_trip: float) -> None:
+    def applied(self, clients: int, now: float, *, max_round_trip: float = NEVER) -> None:
         """Record that this many clients were answered, and measure the finished batches.
 
         `max_round_trip` is how many seconds a small commit may take on a healthy, idle cluster.
