@@ -38,6 +38,12 @@ def test_a_node_whose_save_had_to_wait_gives_its_disk_more_time() -> None:
     assert played.broken == []
 
 
+@pytest.mark.long
+def test_a_new_leader_gets_the_timeout_that_it_had_when_it_was_elected() -> None:
+    """A reply shortens Y's timeout in the middle of the step that elects it."""
+    assert simulate(10000237, LogSimOptions()).broken is None
+
+
 def broken_for_cut_off_clients(*new_members: str) -> list[str]:
     """Return the violations of a run with unreachable clients and these new members."""
     plan = draw_log_plan(0, LogSimOptions(3, 3, faults=()))

@@ -29,8 +29,8 @@ class _Leading:
 
     ballot: ProposalID = NO_PROPOSAL
     since: float = 0.0
-    timeout: float = 0.0
-    """The longest election timeout that the node has had since it acquired this ballot."""
+    timeouts: dict[ProposalID, float] = field(default_factory=dict[ProposalID, float])
+    """The longest election timeout that the node has had while leading with each ballot."""
 
     quorums: Quorums | None = None
     """The quorums of the node's current slot. A change of quorums resets `since`."""
@@ -80,7 +80,6 @@ class Leaders:
             leading.ballot = event.id
             leading.since = self._reading(told.node_id)
             leading.answered.clear()
-            leading.timeout = 0.0
         elif isinstance(event, LeadershipLost):
             leading.ballot = NO_PROPOSAL
             self._verdicts.reach("leader-can-commit")
@@ -117,6 +116,12 @@ class Leaders:
             sentence = f"{action}, and its persist began {now - began:.3f} s ago"
             self._verdicts.report("leader-can-commit", sentence)
 
+    def record_timeout(self, node_id: str, ballot: ProposalID, timeout: float) -> None:
+        """Record a leader's election timeout. `check` allows the longest one, up to a cap."""
+        timeouts = self._nodes[node_id].timeouts
+        capped = min(timeout, MAX_TIMEOUT_FACTOR * self._window)
+        timeouts[ballot] = max(timeouts.get(ballot, 0.0), capped)
+
     def check(self, node_id: str, quorums: Quorums, deadline: float | None, timeout: float) -> None:
         """Check, after a command, that a node leads only if it could get a value chosen.
 
@@ -127,8 +132,7 @@ class Leaders:
         node_now = self._reading(node_id)  # the time on the node's own clock
         if leading.ballot == NO_PROPOSAL:
             return  # the node does not lead
-        # Allow the longest timeout that the node has had with this ballot, up to a cap.
-        leading.timeout = max(leading.timeout, min(timeout, MAX_TIMEOUT_FACTOR * self._window))
+        self.record_timeout(node_id, leading.ballot, timeout)
         if leading.quorums is not quorums and leading.quorums != quorums:
             leading.quorums = quorums
             leading.since = node_now  # new members get a full timeout
@@ -140,7 +144,7 @@ class Leaders:
         self.check_disk(node_id, subject)
 
         # It must also step down if no quorum answers it.
-        max_silence = leading.timeout
+        max_silence = leading.timeouts[leading.ballot]
         followers = [
             name
             for name, answered_at in leading.answered.items()

@@ -151,6 +151,16 @@ class LogChecker(Checker):
                 beats = node.heartbeats
                 self._leaders.check(node_id, beats.quorums, node.deadline, beats.timeout)
 
+    def on_timeout_may_change(self, arrived: trace.Arrived) -> None:
+        """Record a leader's timeout, which this message may shorten before the next `check`."""
+        node_id = arrived.envelope.recipient
+        process = self._stage.servers[node_id].process
+        if process is None:
+            return
+        beats = process.machine.node.heartbeats
+        if beats.leads:
+            self._leaders.record_timeout(node_id, beats.ballot, beats.timeout)
+
     def lost(self, found: Any, acknowledged: Any, cut_off: Sequence[Work]) -> Iterator[str]:
         saves = [work for work in cut_off if isinstance(work, Save | FinishSnapshot | CloseStore)]
         allowed: list[Any] = [acknowledged, *(work.state for work in saves)]
