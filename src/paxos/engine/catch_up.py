@@ -139,8 +139,8 @@ class CatchUp:
         self._requests = requests
         self._out = out
         self._piece_bytes = piece_bytes
-        self._reading_for: set[str] = set()
-        """The peers for which a read of missed entries is in progress."""
+        self._reading_for: dict[str, float] = {}
+        """The peers for which a read of missed entries is in progress, and when each began."""
 
         self._large_pages: dict[str, tuple[int, float]] = {}
         """For each peer whose latest page was large: its first slot, and when it was read."""
@@ -171,6 +171,10 @@ class CatchUp:
         if recipient not in self._reading_for and not is_repeat:
             self._large_pages.pop(recipient, None)
             self._procedures.step(self._send_missed(recipient, slot, now))
+
+    def read_delay(self, now: float) -> float:
+        """Return how long the oldest read of missed entries has waited for the disk, in seconds."""
+        return now - min(self._reading_for.values(), default=now)
 
     def allow_for(self, timing: Timing) -> None:
         """Wait longer for each piece of a snapshot, if `window` was raised."""
@@ -208,11 +212,11 @@ class CatchUp:
 
     def _send_missed(self, recipient: str, slot: int, now: float) -> Steps:
         """Send a node the entries that it has missed, or offer it a snapshot."""
-        self._reading_for.add(recipient)
+        self._reading_for[recipient] = now
         try:
             found: Entries | SnapshotInfo = yield ReadEntries(recipient, slot, now)
         finally:
-            self._reading_for.discard(recipient)
+            self._reading_for.pop(recipient, None)
         storage = self.taking.storage
         if storage and not isinstance(found, Entries) and is_partial(found):
             self._out.jobs.append(EndLoan(recipient))

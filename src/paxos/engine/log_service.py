@@ -134,6 +134,9 @@ LEADER_WAIT_TIMEOUTS = 1.5
 An election usually takes little more than one, so holding a request is faster than a retry.
 """
 
+HUNG_READ_TIMEOUTS = 10
+"""After how many configured election timeouts a read for a lagging peer counts as hung."""
+
 NOTHING = Ready[LogState[bytes], bytes](None, (), (), ())
 
 M = TypeVar("M", bound=StateMachine)
@@ -467,6 +470,8 @@ class LogService(Generic[M]):
         if not self._may_lead and isinstance(message, (HeartbeatAnswer, TakeOver)):
             return False  # without these, a node neither starts a ballot nor stays the leader
         if isinstance(message, HeartbeatAnswer):
+            if self._is_blocked_by_read():
+                return False  # without replies, the leader steps down
             self._measure(envelope.sender.node_id, message.round)
             self._members.record_answer(before.heartbeats, envelope.sender.node_id, message.round)
         elif now < self._election_paused_until and _is_pre_vote(message):
@@ -482,6 +487,21 @@ class LogService(Generic[M]):
         if isinstance(message, HeartbeatAnswer):  # it may start a ballot, which must be saved
             return machine.node.log is not before.log or machine.outputs > 0
         return not isinstance(message, (AcceptedIn, Confirmed)) or machine.outputs > 0
+
+    def _has_hung_read(self) -> bool:
+        limit = HUNG_READ_TIMEOUTS * self._election_timeout + self.node.heartbeats.disk_lag
+        return self._catch_up.read_delay(self._now) > limit
+
+    def _is_blocked_by_read(self) -> bool:
+        """Whether this node leads and has work to commit, but its disk hangs in a read.
+
+        Usually, a save reveals a hung disk. But a leader has nothing to save while it waits for the
+        votes of peers that must first catch up from its disk.
+        """
+        if not self._has_hung_read() or not self.leads or self._is_saving:
+            return False
+        log = self.node.log
+        return log.proposer.next_slot > log.chosen_below or self._requests.command_cost > 0
 
     def _redirect_overdue_queries(self) -> None:
         """Send queries to the leader if this node is too far behind. It may never catch up."""
@@ -862,6 +882,9 @@ class LogService(Generic[M]):
             case LeadershipLost():
                 self._lost_leadership = True
                 self.stats.gave_up()
+                if self._has_hung_read():
+                    text = "cannot read the entries that a peer lacks. Check whether its disk hangs"
+                    self._out.notes.append(Note(text, FaultError(text)))
             case MembersChanged(configuration):
                 self._members.answer(configuration, Done)
             case ChangeRefused(configuration, reason):

@@ -1,0 +1,38 @@
+"""A leader's disk hangs while the followers that it needs are catching up from it."""
+
+import pytest
+
+from paxos.proof.sim.player import play
+
+WRITE = "ask A put k old\nrun 0.05\n"
+OPEN_WRITE = "ask A put k new\nrun 0.01\n"
+
+
+def transcript(events, *, snapshot=2):
+    """Play the events after D and E have fallen far behind A, and C has crashed."""
+    header = f"cluster log A B C D E behavior=2 window=2 batch=1 keep=2 snapshot={snapshot}"
+    setup = f"timeout A\nrun\nrun 0.5\ncrash D\ncrash E\n{12 * WRITE}crash C\n"
+    played = play(f"{header}\n{setup}{events}")
+    assert played.broken == []
+    return played.text
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("snapshot", [2, 1000], ids=["from a snapshot", "from entries"])
+@pytest.mark.parametrize("open_writes", [1, 2, 3])
+@pytest.mark.parametrize("seconds", [0.001, 0.03, 0.06, 0.1])
+def test_open_writes_commit_whenever_the_disk_starts_to_hang(snapshot, open_writes, seconds):
+    events = f"{open_writes * OPEN_WRITE}restart D\nrestart E\nrun {seconds}\nhang A\nrun 6\nshow B"
+    assert "(k=new)" in transcript(events, snapshot=snapshot)
+
+
+@pytest.mark.long
+def test_an_idle_leader_keeps_leading():
+    assert "A leads no longer" not in transcript("hang A\nrestart D\nrestart E\nrun 6")
+
+
+@pytest.mark.long
+def test_a_slow_read_causes_no_election():
+    text = transcript(f"{3 * OPEN_WRITE}hang A\nrestart D\nrestart E\nrun 2.5\nfree A\nrun 2")
+    assert "A leads no longer" not in text
+    assert text.count("A answers put k new: done") == 3
