@@ -5,7 +5,7 @@ import pytest
 from paxos.proof.sim.player import play
 
 WRITE = "ask A put k old\nrun 0.05\n"
-OPEN_WRITE = "ask A put k new\nrun 0.01\n"
+PENDING_WRITE = "ask A put k new\nrun 0.01\n"
 
 
 def transcript(events, *, snapshot=2):
@@ -19,10 +19,10 @@ def transcript(events, *, snapshot=2):
 
 @pytest.mark.long
 @pytest.mark.parametrize("snapshot", [2, 1000], ids=["from a snapshot", "from entries"])
-@pytest.mark.parametrize("open_writes", [1, 2, 3])
+@pytest.mark.parametrize("writes", [1, 2, 3])
 @pytest.mark.parametrize("seconds", [0.001, 0.03, 0.06, 0.1])
-def test_open_writes_commit_whenever_the_disk_starts_to_hang(snapshot, open_writes, seconds):
-    events = f"{open_writes * OPEN_WRITE}restart D\nrestart E\nrun {seconds}\nhang A\nrun 6\nshow B"
+def test_pending_writes_commit_no_matter_when_the_disk_hangs(snapshot, writes, seconds):
+    events = f"{writes * PENDING_WRITE}restart D\nrestart E\nrun {seconds}\nhang A\nrun 6\nshow B"
     assert "(k=new)" in transcript(events, snapshot=snapshot)
 
 
@@ -33,6 +33,6 @@ def test_an_idle_leader_keeps_leading():
 
 @pytest.mark.long
 def test_a_slow_read_causes_no_election():
-    text = transcript(f"{3 * OPEN_WRITE}hang A\nrestart D\nrestart E\nrun 2.5\nfree A\nrun 2")
+    text = transcript(f"{3 * PENDING_WRITE}hang A\nrestart D\nrestart E\nrun 2.5\nfree A\nrun 2")
     assert "A leads no longer" not in text
     assert text.count("A answers put k new: done") == 3

@@ -140,7 +140,7 @@ class CatchUp:
         self._out = out
         self._piece_bytes = piece_bytes
         self._reading_for: dict[str, float] = {}
-        """The peers for which a read of missed entries is in progress, and when each began."""
+        """For each peer with a read of missed entries in progress: when the read began."""
 
         self._large_pages: dict[str, tuple[int, float]] = {}
         """For each peer whose latest page was large: its first slot, and when it was read."""

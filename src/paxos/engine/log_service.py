@@ -135,7 +135,7 @@ An election usually takes little more than one, so holding a request is faster t
 """
 
 HUNG_READ_TIMEOUTS = 10
-"""After how many configured election timeouts a read for a lagging peer counts as hung."""
+"""A disk read for a lagging peer counts as hung after this many configured election timeouts."""
 
 NOTHING = Ready[LogState[bytes], bytes](None, (), (), ())
 
@@ -493,7 +493,7 @@ class LogService(Generic[M]):
         return self._catch_up.read_delay(self._now) > limit
 
     def _is_blocked_by_read(self) -> bool:
-        """Whether this node leads and has work to commit, but its disk hangs in a read.
+        """Whether this node leads and has work to commit, but a disk read is hung.
 
         Usually, a save reveals a hung disk. But a leader has nothing to save while it waits for the
         votes of peers that must first catch up from its disk.
@@ -883,7 +883,7 @@ class LogService(Generic[M]):
                 self._lost_leadership = True
                 self.stats.gave_up()
                 if self._has_hung_read():
-                    text = "cannot read the entries that a peer lacks. Check whether its disk hangs"
+                    text = "cannot read entries for a lagging peer. Check the local disk"
                     self._out.notes.append(Note(text, FaultError(text)))
             case MembersChanged(configuration):
                 self._members.answer(configuration, Done)

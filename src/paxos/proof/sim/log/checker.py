@@ -151,9 +151,8 @@ class LogChecker(Checker):
                 beats = node.heartbeats
                 self._leaders.check(node_id, beats.quorums, node.deadline, beats.timeout)
 
-    def on_timeout_may_change(self, arrived: trace.Arrived) -> None:
-        """Record a leader's timeout, which this message may shorten before the next `check`."""
-        node_id = arrived.envelope.recipient
+    def _record_leader_timeout(self, node_id: str) -> None:
+        """Record a leader's timeout, which a message may shorten before the next `check`."""
         process = self._stage.servers[node_id].process
         if process is None:
             return
@@ -194,6 +193,7 @@ class LogChecker(Checker):
         envelope = arrived.envelope
         sender = arrived.envelope.sender
         recipient = envelope.recipient
+        self._record_leader_timeout(recipient)
         if self._from_stale.pop(id(envelope), None) is not None:
             members = [member.node_id for member in self.witness.configurations.members]
             is_stale = self._stage.servers[recipient].identity in self._stale
