@@ -10,19 +10,20 @@ PENDING_WRITE = "ask A put k new\nrun 0.01\n"
 
 def transcript(events, *, snapshot=2):
     """Play the events after D and E have fallen far behind A, and C has crashed."""
-    header = f"cluster log A B C D E behavior=2 window=2 batch=1 keep=2 snapshot={snapshot}"
+    options = f"behavior=2 window=2 batch=1 keep=2 snapshot={snapshot}"
     setup = f"timeout A\nrun\nrun 0.5\ncrash D\ncrash E\n{12 * WRITE}crash C\n"
-    played = play(f"{header}\n{setup}{events}")
+    played = play(f"cluster log A B C D E {options}\n{setup}{events}")
     assert played.broken == []
     return played.text
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("snapshot", [2, 1000], ids=["from a snapshot", "from entries"])
-@pytest.mark.parametrize("writes", [1, 2, 3])
-@pytest.mark.parametrize("seconds", [0.001, 0.03, 0.06, 0.1])
-def test_pending_writes_commit_no_matter_when_the_disk_hangs(snapshot, writes, seconds):
-    events = f"{writes * PENDING_WRITE}restart D\nrestart E\nrun {seconds}\nhang A\nrun 6\nshow B"
+@pytest.mark.parametrize("writes", [1, 3])
+@pytest.mark.parametrize("reads", range(5))
+def test_pending_writes_commit_no_matter_when_the_disk_hangs(snapshot, writes, reads):
+    catch_up = "hang A\nrestart D\nrestart E\nrun 0.1\n" + reads * "persist A\nrun\n"
+    events = f"{writes * PENDING_WRITE}{catch_up}run 6\nshow B"
     assert "(k=new)" in transcript(events, snapshot=snapshot)
 
 
