@@ -189,6 +189,26 @@ def test_an_initialized_node_binds_only_to_a_cluster_whose_members_it_lists(memb
     assert bool(survey.binding_for(initialized("D", members), 0.0)) == binds
 
 
+def catching_up(node_id, guessed_members):
+    """A joining node that has learned the cluster ID, but no member list."""
+    members = tuple((name, "") for name in guessed_members)
+    return Affiliation(node_id, f"{node_id}-joined", "ID of ours", True, members)
+
+
+@pytest.mark.parametrize("guessed_members", ["C", "D", "CD"])
+def test_an_initialized_node_does_not_bind_if_only_joining_nodes_answer(guessed_members):
+    survey = survey_with()
+    for name in "AB":
+        survey.record(catching_up(name, guessed_members), now=0.0)
+    assert survey.binding_for(initialized("D", "ABCD"), SURVEY_TIMEOUT) is None
+
+
+def test_an_initialized_node_binds_if_a_member_and_a_joining_node_answer():
+    survey = survey_with(("A", "ours"))
+    survey.record(catching_up("B", "AC"), now=0.0)
+    assert survey.binding_for(initialized("D", "ABCD"), 0.0).cluster_id == "ID of ours"
+
+
 def test_nodes_that_were_initialized_with_different_members_are_foreign():
     for own, peer in permutations([initialized("A", "ABC"), initialized("B", "ABD")]):
         assert relation_of(Pair(own, peer)) is Relation.FOREIGN
@@ -224,4 +244,14 @@ def test_one_initial_member_shows_that_a_single_node_is_misplaced():
 def test_a_new_log_does_not_start_with_the_members_of_a_foreign_node():
     ours = [Voter(name, node("member", name, "ours").members) for name in "BC"]
     theirs = Voter("A", node("member", "A", "theirs").members, chosen_below=1000)
-    assert without_foreign([theirs, *ours]) == ours
+    assert without_foreign([theirs, *ours], {}) == ours
+
+
+@pytest.mark.parametrize("states", list(product(["initialized", "joining", "member"], repeat=3)))
+def test_nodes_with_a_cluster_id_outvote_a_foreign_node_regardless_of_member_lists(states):
+    clusters = {"A": "theirs", "B": "ours", "C": "ours"}
+    voters = [
+        Voter(name, node(state, name, clusters[name]).members)
+        for name, state in zip(clusters, states, strict=True)
+    ]
+    assert without_foreign(voters, clusters) == voters[1:]

@@ -18,6 +18,7 @@ from paxos.errors import FaultError
 from paxos.proof.rules.breakage import Breakage
 from paxos.proof.rules.connections import peer_rules_without
 from paxos.runtime import RefusedError
+from paxos.runtime._bootstrap.first_start import discover_members
 from paxos.state_machine.key_values import KeyValues
 from sim.test_log_mutants import SIMULATED
 
@@ -203,6 +204,24 @@ def test_an_initialized_single_node_that_is_set_to_join_never_serves():
 
     with pytest.raises(RefusedError, match="B serves no clients"):
         run_procedure(procedure)
+
+
+def test_members_that_know_no_incarnations_yet_outvote_a_foreign_node():
+    async def procedure(operator):
+        site = operator.site
+        theirs = await found(operator, "bootstrap", C=3, D=4)
+        a, b = map(site.new_node, "AB", (1, 2))
+        ours = await operator.create([a, b], "init")
+        await site.until(
+            lambda: all(it.server and it.server.cluster_id for it in (a, b)),
+            "A and B have the first entry",
+            interval=0.0001,
+        )
+        site.network.cuts.add(frozenset("AB"))
+        settings = operator.settings(ours, theirs.members[0], site.new_node("D", 5))
+        assert (await discover_members(settings, "D")).keys() == {"A", "B"}
+
+    run_procedure(procedure)
 
 
 def test_paxos_members_tells_clusters_apart_whose_ids_come_from_their_name():

@@ -21,6 +21,11 @@ _MARKER_OFFSET: Final = 3
 """Marks version 1 of an affiliation. It is a piece of no snapshot, which older releases ignore."""
 
 
+def is_chosen_id(cluster_id: str, cluster_name: str) -> bool:
+    """Whether a cluster ID is random, rather than unknown or derived from the name."""
+    return cluster_id not in ("", id_from_name(cluster_name))
+
+
 class Affiliation(Struct, frozen=True):
     """What a node knows about its cluster."""
 
@@ -39,7 +44,7 @@ class Affiliation(Struct, frozen=True):
     def from_status(cls, peer: PeerStatus, cluster_name: str) -> Self:
         """Derive the affiliation of a node of any release from its status."""
         status = peer.status
-        is_id_chosen = peer.cluster_id not in ("", id_from_name(cluster_name))
+        is_id_chosen = is_chosen_id(peer.cluster_id, cluster_name)
         members = tuple((node_id, incarnation) for node_id, incarnation, _ in status.members)
         return cls(status.node_id, status.incarnation, peer.cluster_id, is_id_chosen, members)
 

@@ -4,7 +4,7 @@ A joining node asks the nodes in its settings for their status. It saves what th
 cluster as its *binding*, and only then accepts a peer.
 """
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping
 from typing import Any, ClassVar, Final
 
 from paxos.engine._peers.affiliation import Affiliation, decode_affiliation, is_affiliation
@@ -121,9 +121,19 @@ def _majority_cluster(nodes: Iterable[Affiliation]) -> list[Affiliation]:
     return []
 
 
-def without_foreign(voters: list[Voter]) -> list[Voter]:
-    """Drop the answers to a new node that come from another cluster than most of them."""
-    nodes = [Affiliation(voter.node_id, "", members=voter.members) for voter in voters]
+def without_foreign(voters: list[Voter], chosen_ids: Mapping[str, str]) -> list[Voter]:
+    """Drop the voters that are outside the majority's cluster, if there is a majority.
+
+    `chosen_ids` maps node IDs to random cluster IDs, where known. A node can learn its cluster ID
+    before it learns any incarnations.
+    """
+    nodes: list[Affiliation] = []
+    for voter in voters:
+        cluster_id = chosen_ids.get(voter.node_id, "")
+        node = Affiliation(
+            voter.node_id, "", cluster_id, is_id_chosen=bool(cluster_id), members=voter.members
+        )
+        nodes.append(node)
     cluster = {node.node_id for node in _majority_cluster(nodes)}
     return [voter for voter in voters if voter.node_id in cluster] or voters
 
@@ -165,7 +175,10 @@ class Survey:
         if own.is_unbound_joiner:
             may_bind = has_majority or self._is_over(now)
         else:  # it was initialized as an initial member, so its own cluster may not be up yet
-            may_bind = has_majority and all(_could_add(node, own) for node in cluster)
+            # Require an answer from a member: a joining node may have guessed its member list.
+            has_member = any(node.is_member for node in cluster)
+            could_be_added = all(_could_add(node, own) for node in cluster)
+            may_bind = has_majority and has_member and could_be_added
         if not may_bind:
             return None
         answered = tuple((node.node_id, node.incarnation) for node in cluster)

@@ -24,6 +24,7 @@ from paxos._legacy.exports import old_exports
 from paxos.durable.disk import Directory, real_disk
 from paxos.durable.segments import SECRET_BYTES
 from paxos.engine import bootstrap
+from paxos.engine._peers.affiliation import is_chosen_id
 from paxos.engine._peers.cluster_guard import without_foreign
 from paxos.engine.bootstrap import Answer, Bootstrapper, BootstrapPlan, BootstrapRecord, Voter
 from paxos.errors import MisuseError, PaxosError
@@ -34,6 +35,7 @@ from paxos.runtime._bootstrap.protocol import BootstrapServer, SilentError, ask,
 from paxos.runtime._data_dir.create import create_store, require_cluster
 from paxos.runtime._driver.disk_thread import DiskThread
 from paxos.runtime._net.log_once import log_once
+from paxos.runtime._peer_queries import QUERY_TIMEOUT
 from paxos.runtime.cluster_file import Address, Cluster
 from paxos.runtime.log_client import LogClient
 from paxos.runtime.tls import TLS
@@ -466,7 +468,25 @@ async def discover_members(cluster: Cluster, node_id: str) -> dict[str, str]:
             _check_not_awaited(answer, cluster, node_id)
         elif not isinstance(answer, SilentError):
             raise answer  # an unexpected exception that `gather` has returned
-    return bootstrap.members_to_join(node_id, without_foreign(voters))
+    chosen_ids = await _ask_for_chosen_ids(cluster, voters, client_context)
+    return bootstrap.members_to_join(node_id, without_foreign(voters, chosen_ids))
+
+
+async def _ask_for_chosen_ids(
+    cluster: Cluster, voters: list[Voter], tls: SSLContext | None
+) -> dict[str, str]:
+    """Ask the voters for their cluster IDs, and return the random ones by node ID."""
+    chosen_ids: dict[str, str] = {}
+
+    async def ask_for_id(node_id: str) -> None:
+        with suppress(PaxosError):
+            async with LogClient(cluster, node_id=node_id, pinned=True, tls=tls) as client:
+                info = await client.node_info(timeout=QUERY_TIMEOUT)
+            if is_chosen_id(info.cluster_id, cluster.name):
+                chosen_ids[node_id] = info.cluster_id
+
+    await asyncio.gather(*(ask_for_id(voter.node_id) for voter in voters))
+    return chosen_ids
 
 
 async def machine_of_peers(cluster: Cluster, node_id: str, tls: TLS | None) -> str:
