@@ -14,11 +14,12 @@ from paxos.engine._peers.cluster_guard import ClusterGuard
 from paxos.engine._peers.gate import PeerGate
 from paxos.engine._peers.rules import PEER_RULES, RELATION_RULES, Passes, Relation
 from paxos.engine._peers.standing import Condition
+from paxos.engine.bootstrap import Voter
 from paxos.errors import FaultError
 from paxos.proof.rules.breakage import Breakage
 from paxos.proof.rules.connections import peer_rules_without
 from paxos.runtime import RefusedError
-from paxos.runtime._bootstrap.first_start import discover_members
+from paxos.runtime._bootstrap.first_start import _ask_for_chosen_ids, discover_members
 from paxos.state_machine.key_values import KeyValues
 from sim.test_log_mutants import SIMULATED
 
@@ -220,6 +221,16 @@ def test_members_that_know_no_incarnations_yet_outvote_a_foreign_node():
         site.network.cuts.add(frozenset("AB"))
         settings = operator.settings(ours, theirs.members[0], site.new_node("D", 5))
         assert (await discover_members(settings, "D")).keys() == {"A", "B"}
+
+    run_procedure(procedure)
+
+
+def test_a_peer_that_dies_before_it_reports_its_cluster_id_cannot_be_outvoted_by_id():
+    async def procedure(operator):
+        ours = await found(operator, "init", A=1, B=2, C=3)
+        voters = [Voter(node.name, ()) for node in ours.members]
+        operator.site.kill(ours.members[-1])
+        assert await _ask_for_chosen_ids(operator.settings(ours), voters, None) == {}
 
     run_procedure(procedure)
 

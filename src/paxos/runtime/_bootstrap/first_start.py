@@ -477,15 +477,14 @@ async def _ask_for_chosen_ids(
 ) -> dict[str, str]:
     """Ask the voters for their cluster IDs, and return the random ones by node ID."""
     chosen_ids: dict[str, str] = {}
-
-    async def ask_for_id(node_id: str) -> None:
-        with suppress(PaxosError):
-            async with LogClient(cluster, node_id=node_id, pinned=True, tls=tls) as client:
+    for voter in voters:
+        try:
+            async with LogClient(cluster, node_id=voter.node_id, pinned=True, tls=tls) as client:
                 info = await client.node_info(timeout=QUERY_TIMEOUT)
-            if is_chosen_id(info.cluster_id, cluster.name):
-                chosen_ids[node_id] = info.cluster_id
-
-    await asyncio.gather(*(ask_for_id(voter.node_id) for voter in voters))
+        except PaxosError:
+            return {}  # beside the others' IDs, this voter could look foreign
+        if is_chosen_id(info.cluster_id, cluster.name):
+            chosen_ids[voter.node_id] = info.cluster_id
     return chosen_ids
 
 
