@@ -233,7 +233,8 @@ def _run_tests(tests: str, env: Mapping[str, str] | None = None) -> Result:
 
 
 def _run_more_seeds(test: str) -> Result:
-    return _run_tests(test, os.environ | {"PAXOS_SEEDS": str(SWEEP_SEEDS)})
+    seeds = {"PAXOS_SEED": str(FIRST_SEED), "PAXOS_SEEDS": str(SWEEP_SEEDS)}
+    return _run_tests(test, os.environ | seeds)
 
 
 def _search_seeds(rule_id: str) -> Result:
@@ -465,7 +466,7 @@ In random runs of a log, a checker that knows only single-decree Paxos verifies 
 
 def _sweeps(results: Results) -> str:
     return f"""\
-These randomized tests ran with `PAXOS_SEEDS={SWEEP_SEEDS}`.
+These randomized tests ran with `PAXOS_SEED={FIRST_SEED} PAXOS_SEEDS={SWEEP_SEEDS}`.
 
 {_table_of_tests(results)}"""
 

@@ -96,20 +96,22 @@ class Watches(Activity):
             first = (await anext(changes)).value
             assert first >= latest
             for total in range(first + 1, first + 4):
-                assert (await self.promptly(anext(changes), total)).value == total
+                assert (await self.promptly(totals, anext(changes), total)).value == total
 
     async def wait(self, totals, latest):
         timeout = self.load.timeout()
         waiting = totals.wait_for_change({"total": latest or None}, timeout=timeout)
         with self.load.deadline(totals._cluster, timeout):
-            assert (await self.promptly(waiting, latest + 1))["total"] > latest
+            assert (await self.promptly(totals, waiting, latest + 1))["total"] > latest
 
-    async def promptly(self, waiting, total):
+    async def promptly(self, totals, waiting, total):
         started = now()
         try:
             return await waiting
         finally:
-            delay = now() - max(started, self.written_at.get(total, now()))
+            # A closed client reports no changes, and its waiters fail only after `CLOSE_DELAY`.
+            ended = self.load.closed_at.get(totals._cluster, now())
+            delay = ended - max(started, self.written_at.get(total, now()))
             assert delay < PROMPT or not self.load.is_calm_since(started), "a change was missed"
 
     async def check(self, client):

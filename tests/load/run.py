@@ -60,6 +60,7 @@ class Load:
     def __init__(self, connect, seed, kinds):
         self.rng = random.Random(f"load {seed}")
         self.clients = {}
+        self.closed_at = {}
         self.steps = Counter()
         self.activities = [kind(self) for kind in kinds]
         self._connect = connect
@@ -174,7 +175,7 @@ class Load:
                 client = await stack.enter_async_context(connecting)
                 client.timeout = self._call_timeout
                 self.clients[name] = client
-                stack.callback(self.clients.pop, name)
+                stack.callback(self._record_close, name)
                 workers = [
                     tasks.create_task(self._repeat(activity, client))
                     for activity in self.activities
@@ -186,6 +187,10 @@ class Load:
                     await asyncio.wait(workers)
                     await self._idle.wait()
                     await self._idle.wait()  # until the first check is over
+
+    def _record_close(self, name):
+        client = self.clients.pop(name)
+        self.closed_at[client] = now()
 
     async def _repeat(self, activity, client):
         while self.is_open(client) and not self._stopping.is_set():

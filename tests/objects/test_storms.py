@@ -7,12 +7,19 @@ import pytest
 from load.storms import run_seed
 from variants import first_quick
 
+FIRST_SEED = int(os.environ.get("PAXOS_SEED", "1"))
 SEEDS = int(os.environ.get("PAXOS_SEEDS", "10"))
 
 
-@pytest.mark.parametrize("seed", first_quick(range(1, 1 + SEEDS)))
+@pytest.mark.parametrize("seed", first_quick(range(FIRST_SEED, FIRST_SEED + SEEDS)))
 def test_the_load_sees_no_violation(seed: int) -> None:
     assert run_seed(seed).total() > 0
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", [55, 108])
+def test_the_load_expects_no_change_in_a_waiter_of_a_closed_client(seed: int) -> None:
+    assert run_seed(seed)["Watches"] > 0
 
 
 @pytest.mark.long
