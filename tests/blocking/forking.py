@@ -24,6 +24,8 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+from inherited import may_be_inherited
+
 from paxos import blocking
 
 
@@ -281,9 +283,6 @@ def a_child_has_no_descriptors_of_the_parent(cluster):
     def check():
         assert open_files() == FILES_AT_START, open_files() - FILES_AT_START
 
-    for thread in threading.enumerate():  # a new node lists its data directory to check its size
-        if "_Call._run" in repr(getattr(thread, "_target", None)):
-            thread.join()
     wait_for(in_child(check))  # while a client is still connecting
     cluster.counter("hits").add()
     assert open_files() > FILES_AT_START
@@ -291,8 +290,13 @@ def a_child_has_no_descriptors_of_the_parent(cluster):
 
 
 def open_files():
-    links = [path for path in Path("/proc/self/fd").iterdir() if path.exists()]
-    return {str(link.readlink()) for link in links} - {os.devnull}
+    """Return the targets of the open descriptors, except those that a child may inherit."""
+    targets = set()
+    for link in Path("/proc/self/fd").iterdir():
+        with suppress(FileNotFoundError):  # it has been closed since the listing
+            if not may_be_inherited(link.name):
+                targets.add(link.readlink())
+    return targets
 
 
 def a_child_needs_neither_the_files_nor_the_directory(cluster):
