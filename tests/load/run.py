@@ -8,7 +8,7 @@ import asyncio
 import math
 import random
 from collections import Counter
-from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, suppress
+from contextlib import asynccontextmanager, contextmanager, suppress
 
 from paxos.objects import ClusterFullError, FaultError, MisuseError
 
@@ -170,12 +170,7 @@ class Load:
         """Open one client after the other. All but the last are closed in the middle of calls."""
         is_last = False
         while not is_last:
-            async with asyncio.TaskGroup() as tasks, AsyncExitStack() as stack:
-                connecting = self._connect(name, session_ttl=SESSION_TTL)
-                client = await stack.enter_async_context(connecting)
-                client.timeout = self._call_timeout
-                self.clients[name] = client
-                stack.callback(self._record_close, name)
+            async with asyncio.TaskGroup() as tasks, self._open_client(name) as client:
                 workers = [
                     tasks.create_task(self._repeat(activity, client))
                     for activity in self.activities
@@ -188,8 +183,15 @@ class Load:
                     await self._idle.wait()
                     await self._idle.wait()  # until the first check is over
 
-    def _record_close(self, name):
-        client = self.clients.pop(name)
+    @asynccontextmanager
+    async def _open_client(self, name):
+        async with self._connect(name, session_ttl=SESSION_TTL) as client:
+            client.timeout = self._call_timeout
+            self.clients[name] = client
+            try:
+                yield client
+            finally:
+                del self.clients[name]
         self.closed_at[client] = now()
 
     async def _repeat(self, activity, client):

@@ -18,7 +18,7 @@ def test_the_load_sees_no_violation(seed: int) -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("seed", [55, 108])
-def test_the_load_expects_no_change_in_a_waiter_of_a_closed_client(seed: int) -> None:
+def test_closing_a_client_is_not_reported_as_a_missed_change(seed: int) -> None:
     assert run_seed(seed)["Watches"] > 0
 
 
