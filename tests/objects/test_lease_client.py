@@ -47,7 +47,9 @@ def test_a_lock_has_one_holder_under_bounded_clock_drift() -> None:
 
 @pytest.mark.long
 def test_a_lock_has_one_holder_for_more_seeds() -> None:
-    compete(range(2, int(os.environ.get("PAXOS_SEEDS", "30"))))
+    first = int(os.environ.get("PAXOS_SEED", "2"))
+    count = int(os.environ.get("PAXOS_SEEDS", "28"))
+    compete(range(first, first + count))
 
 
 @pytest.mark.long
