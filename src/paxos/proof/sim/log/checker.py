@@ -9,6 +9,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 from typing import Any, cast
 
+from paxos.codec.compatibility import is_stale_directory
 from paxos.durable.errors import StorageError
 from paxos.engine import rpc as calls
 from paxos.engine.events import Restore
@@ -33,7 +34,7 @@ from paxos.proof.sim.log._session_checker import SessionChecker
 from paxos.proof.sim.log.change_checker import ChangeChecker
 from paxos.proof.sim.log.cluster import LogCluster
 from paxos.proof.sim.log.node_checker import NodeChecker
-from paxos.proof.sim.log.nodes import service_of, session_limits, store_of
+from paxos.proof.sim.log.nodes import Refusal, service_of, session_limits, store_of
 from paxos.proof.sim.log.read_checker import ReadChecker
 from paxos.proof.sim.log.state_checker import ReplicaComparer, StateChecker
 from paxos.proof.sim.process import Work
@@ -175,19 +176,22 @@ class LogChecker(Checker):
     def on_left(self, left: trace.Left) -> None:
         """Check a sent message. If its sender is stale, wait until the message is delivered."""
         envelope = left.envelope
-        sender = left.envelope.sender
+        sender = envelope.sender
+        message = envelope.message
         disk = cast("LogState[bytes]", left.disk)
         node_id = sender.node_id
         self._saved_below[node_id] = max(disk.chosen_below, self._saved_below[node_id])
-        sentence = too_early(node_id, envelope.message, disk)
+        sentence = too_early(node_id, message, disk)
         if sentence is not None:
             self._verdicts.report("durable-first", sentence)
-        if isinstance(envelope.message, HeartbeatAnswer):
+        if isinstance(message, HeartbeatAnswer):
             self._leaders.check_disk(node_id, f"{node_id} answers a heartbeat")
+        if isinstance(message, Refusal) and not is_stale_directory(message.reason):
+            return  # a stale node may refuse a connection, as long as it does not accuse the peer
         if sender in self._stale:
             self._from_stale[id(envelope)] = envelope
         else:
-            self.witness.check_message(sender, envelope.message)
+            self.witness.check_message(sender, message)
 
     def on_arrived(self, arrived: trace.Arrived) -> None:
         envelope = arrived.envelope
