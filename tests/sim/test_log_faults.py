@@ -130,6 +130,35 @@ def test_a_stale_majority_serves_nothing_once_it_is_rejected() -> None:
     assert played.broken == []
 
 
+TWO_COPIES_MEET = """
+timeout A
+run 0.3
+isolate B
+put-back A
+put-back C
+restart A
+restart C
+timeout A
+run 0.3
+put-back C 0
+restart C
+run 1
+"""
+"""A copy of A records the batches of a copy of C, and then meets the real C."""
+
+
+def test_a_refusal_by_a_stale_node_is_not_an_accepted_message() -> None:
+    played = play(f"cluster log A B C notes=0.1 lineages=1\n{TWO_COPIES_MEET}")
+    assert "A refuses the older copy of C" in played.text
+    assert played._stage.checker.accepted_stale == set()
+
+
+def test_an_accusation_by_a_stale_node_is_an_accepted_message() -> None:
+    options = "notes=0.1 lineages=1 breaks=stale-nodes-accuse-nobody"
+    played = play(f"cluster log A B C {options}\n{TWO_COPIES_MEET}")
+    assert played._stage.checker.accepted_stale == {"A"}
+
+
 A_DRILL = """
 timeout A
 run
