@@ -142,12 +142,15 @@ SEQUENCES = {
 }
 
 SWEEP_SEEDS = 150
-SWEEPS = (
+SWEPT_TESTS = (
     "tests/engine/test_tracked_queries.py::test_generated_machines_miss_no_change",
     "tests/objects/test_lease_client.py::test_a_lock_has_one_holder_for_more_seeds",
     "tests/objects/test_storms.py::test_the_load_sees_no_violation",
 )
 """Seeded tests of which `make test-long` runs only the first seeds."""
+
+SWEEPS = tuple(f"{test} {FIRST_SEED} {SWEEP_SEEDS}" for test in SWEPT_TESTS)
+"""Results are cached by command, so each command must contain its seeds."""
 
 POWER_CUT_SEEDS = 2000
 POWER_CUTS = tuple(
@@ -232,8 +235,9 @@ def _run_tests(tests: str, env: Mapping[str, str] | None = None) -> Result:
     return {"ok": done.returncode == 0, "verdict": lines[-1], "seconds": seconds}
 
 
-def _run_more_seeds(test: str) -> Result:
-    seeds = {"PAXOS_SEED": str(FIRST_SEED), "PAXOS_SEEDS": str(SWEEP_SEEDS)}
+def _run_more_seeds(command: str) -> Result:
+    test, first_seed, count = command.split()
+    seeds = {"PAXOS_SEED": first_seed, "PAXOS_SEEDS": count}
     return _run_tests(test, os.environ | seeds)
 
 
@@ -465,10 +469,11 @@ In random runs of a log, a checker that knows only single-decree Paxos verifies 
 
 
 def _sweeps(results: Results) -> str:
+    by_test = {command.split()[0]: result for command, result in results.items()}
     return f"""\
 These randomized tests ran with `PAXOS_SEED={FIRST_SEED} PAXOS_SEEDS={SWEEP_SEEDS}`.
 
-{_table_of_tests(results)}"""
+{_table_of_tests(by_test)}"""
 
 
 def _rollbacks(results: Results) -> str:

@@ -58,6 +58,13 @@ def test_every_rule_gets_a_run() -> None:
     assert measured == {rule.id for rule in RULES}
 
 
+@pytest.mark.parametrize(
+    "chapter", ["simulations", "simulations-of-logs", "sweeps", "sequences", "power-cuts"]
+)
+def test_results_are_cached_with_their_seeds(chapter: str) -> None:
+    assert str(evidence.FIRST_SEED) in evidence.CHAPTERS[chapter].commands[0].split()
+
+
 @pytest.mark.long
 class TestCache:
     def test_an_unfinished_chapter_continues(self, experiment):
