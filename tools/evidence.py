@@ -112,7 +112,7 @@ ROLLBACKS = tuple(
     for copies, writes, restarts in ((1, 2, 2), (1, 3, 1), (2, 2, 1))
 )
 
-FIRST_SEED = 14_000_000
+FIRST_SEED = 15_000_000
 """Add a million for each release: the bugs that earlier seeds find have already been fixed."""
 
 SIMULATIONS = (

@@ -10,6 +10,7 @@ from paxos.engine.rpc import ForceMembers
 from paxos.proof.sim.log.plan import LogSimOptions, draw_log_plan
 from paxos.proof.sim.log.workload import LogWorkload
 from paxos.proof.sim.outcome import simulate
+from paxos.proof.sim.plan import SimOptions
 from paxos.proof.sim.player import play
 from paxos.proof.sim.run import Run
 
@@ -42,6 +43,11 @@ def test_a_node_whose_save_had_to_wait_gives_its_disk_more_time() -> None:
 def test_a_new_leader_gets_the_timeout_that_it_had_when_it_was_elected() -> None:
     """A reply shortens Y's timeout in the middle of the step that elects it."""
     assert simulate(10000237, LogSimOptions()).broken is None
+
+
+def test_a_proposer_keeps_what_it_learns_from_nacks_after_the_faults_end() -> None:
+    """A restarts far below the promises of B and D, and hears from no other member."""
+    assert simulate(14000359, SimOptions(3, 5)).broken is None
 
 
 def broken_for_cut_off_clients(*new_members: str) -> list[str]:

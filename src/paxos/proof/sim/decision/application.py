@@ -180,12 +180,14 @@ class Application:
     def _check_by_asking(self) -> None:
         """Let the proposers start ballots one at a time, so that they do not duel.
 
-        The node with the highest promise goes first, because its next ballot exceeds all promises.
-        Other nodes could learn that ballot from nacks, but would forget it when they restart.
+        The node with the highest promise goes first, because its ballot is the likeliest to win.
+        Each node restarts at most once, because it then forgets what it has learned from nacks.
         """
         run = self._run
         election_timeout = self._window
         for node_id in sorted(self._healed, key=self._promised, reverse=True):
+            if not run.verdicts.broken and not self._has_ballot_ended(node_id):
+                self.restart(node_id)  # abandons a ballot that began earlier
             began = run.time.now
             knows_decision = partial(self.knows, node_id)
             while not run.verdicts.broken and not knows_decision():
@@ -203,20 +205,15 @@ class Application:
     def _ask(self, node_id: str) -> None:
         """Let a node run one ballot for at most one election timeout.
 
-        If some members reject a ballot and others are down, it is neither won nor lost, and only a
-        restart ends it.
+        If some members reject a ballot and others are down, it is neither won nor lost. The next
+        proposal then starts a higher ballot.
         """
         run = self._run
-
-        def ballot_has_ended() -> bool:
-            return self.knows(node_id) or self._is_idle(node_id)
-
-        if not ballot_has_ended():
-            self.restart(node_id)  # abandons the previous ballot
+        has_ended = partial(self._has_ballot_ended, node_id)
         self.propose(node_id, f"last{node_id}")
         # Wait for one election timeout, with a tick after each third of it.
         for _ in range(3):
-            if run.time.run_until(run.time.now + self._window / 3, ballot_has_ended):
+            if run.time.run_until(run.time.now + self._window / 3, has_ended):
                 return
             run.tick(node_id)
 
@@ -233,6 +230,9 @@ class Application:
 
     def _all_know(self) -> bool:
         return all(self.knows(node_id) for node_id in self._healed)
+
+    def _has_ballot_ended(self, node_id: str) -> bool:
+        return self.knows(node_id) or self._is_idle(node_id)
 
     def _is_idle(self, node_id: str) -> bool:
         node: AnyNode | None = self._run.node(node_id)
