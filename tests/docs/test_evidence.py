@@ -62,7 +62,8 @@ def test_every_rule_gets_a_run() -> None:
     "chapter", ["simulations", "simulations-of-logs", "sweeps", "sequences", "power-cuts"]
 )
 def test_results_are_cached_with_their_seeds(chapter: str) -> None:
-    assert str(evidence.FIRST_SEED) in evidence.CHAPTERS[chapter].commands[0].split()
+    first = evidence.FIRST_SEQUENCE if chapter == "sequences" else evidence.FIRST_SEED
+    assert str(first) in evidence.CHAPTERS[chapter].commands[0].split()
 
 
 @pytest.mark.long
