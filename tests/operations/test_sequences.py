@@ -43,6 +43,29 @@ def test_an_initial_member_that_never_ran_is_told_how_to_rejoin_other_members():
     run_procedure(procedure)
 
 
+@pytest.mark.parametrize("seed", range(6))
+def test_a_reinitialized_member_forms_no_quorum_with_a_removed_node_that_never_met_it(seed):
+    async def procedure(operator):
+        a, lost, removed = map(operator.site.new_node, "ABC", range(1, 4))
+        operator.members = [a, lost, removed]
+        first_settings = operator.settings()
+        for node in operator.members:
+            create_store(first_settings, node.name, node.path)
+        for node in a, lost:
+            operator.start(node, first_settings)
+        await operator.check_available()
+        await operator.leave(removed)
+        operator.removed.append(removed)
+        await operator.join(operator.site.new_node("C", 4))
+        operator.site.kill(lost)
+        operator.start(removed, first_settings)
+        await operator.site.until(lambda: removed.server, "the removed node serves")
+        await operator._initialize_again(lost)
+        assert not removed.admitted
+
+    run_procedure(procedure, seed)
+
+
 @pytest.mark.parametrize(
     ("rule", "violation"),
     [
