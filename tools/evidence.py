@@ -131,8 +131,8 @@ SIMULATIONS_OF_LOGS = tuple(
     for first in range(FIRST_SEED, FIRST_SEED + LOG_SEEDS, SLICE)
 )
 
-FIRST_SEQUENCE = FIRST_SEED + 100_000
-"""Raise the offset after a fix that affects only the operator sequences."""
+FIRST_SEQUENCE_SEED = FIRST_SEED + 200_000
+"""Increase the offset after a fix for a failing sequence."""
 
 SEQUENCE_SEEDS = 2000
 SEQUENCE_KINDS = ("sequences {} {}", "sequences {} {} --message-network", "mistakes {} {}")
@@ -141,7 +141,7 @@ SEQUENCE_KINDS = ("sequences {} {}", "sequences {} {} --message-network", "mista
 SEQUENCES = {
     kind.format(first, first + SLICE): kind
     for kind in SEQUENCE_KINDS
-    for first in range(FIRST_SEQUENCE, FIRST_SEQUENCE + SEQUENCE_SEEDS, SLICE)
+    for first in range(FIRST_SEQUENCE_SEED, FIRST_SEQUENCE_SEED + SEQUENCE_SEEDS, SLICE)
 }
 
 SWEEP_SEEDS = 150
@@ -506,7 +506,7 @@ def _sequences(slices: Results) -> str:
     rows: list[Sequence[object]] = []
     for kind in SEQUENCE_KINDS:
         results = [result for command, result in slices.items() if SEQUENCES[command] == kind]
-        command = kind.format(FIRST_SEQUENCE, FIRST_SEQUENCE + SEQUENCE_SEEDS)
+        command = kind.format(FIRST_SEQUENCE_SEED, FIRST_SEQUENCE_SEED + SEQUENCE_SEEDS)
         rows.append(_sweep_row(f"operations.{command}", results))
     return f"""\
 Each run is a random [sequence of an operator's actions](simulation.md#operator-sequences) on real

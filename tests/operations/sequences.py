@@ -521,18 +521,21 @@ class Operator:
         """Run `paxos init` on the wiped disk of a member, which must not pass for that member."""
         witnesses = [node for node in self._serving() if lost.name in node.server.node.log.voters]
         settings = self.site.settings(self.cluster_name, self.members, joining=[lost.name])
-        if self._was_met(lost):  # otherwise, only `joins = true` shows that it is another directory
+        if self._all_have_met(lost):  # otherwise, only `joins = true` shows that it is new
             settings = self.rng.choice([settings, self.settings()])
         node = self.site.new_node(lost.name, lost.port)
         create_store(settings, node.name, node.path)
         await self._expect_no_admission(node, settings, witnesses)
 
-    def _was_met(self, member):
-        """Whether each node that counts this member's votes knows its incarnation.
+    def _all_have_met(self, member):
+        """Whether every running node that counts this member's votes knows its incarnation.
 
         That includes removed nodes, which may not know of their removal.
         """
-        logs = [node.server.node.log for node in self.members + self.removed if node.server]
+        running = [node for node in self.members + self.removed if node.is_running]
+        if not all(node.server for node in running):
+            return False  # one may still be starting
+        logs = [node.server.node.log for node in running]
         known = [dict(log.slots.blank.incarnations) for log in logs if member.name in log.voters]
         return all(incarnations.get(member.name) for incarnations in known)
 

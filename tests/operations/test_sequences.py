@@ -44,7 +44,7 @@ def test_an_initial_member_that_never_ran_is_told_how_to_rejoin_other_members():
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_a_reinitialized_member_forms_no_quorum_with_a_removed_node_that_never_met_it(seed):
+def test_the_operator_sets_a_reinitialized_member_to_join_if_a_removed_node_never_met_it(seed):
     async def procedure(operator):
         a, lost, removed = map(operator.site.new_node, "ABC", range(1, 4))
         operator.members = [a, lost, removed]

@@ -1,7 +1,8 @@
 """In-memory connections between the nodes and clients in one process.
 
 They behave like TCP: data sent over a cut link arrives once the link heals. If that takes too long,
-the connection is lost.
+the connection is lost. If one side closes while the link is cut, the other finds out only when its
+data gets through.
 """
 
 from __future__ import annotations
@@ -292,6 +293,9 @@ class Pipe(asyncio.Transport):
         self._sock = sock
         self._context = copy_context()
         self._is_closing = False
+        self._is_half_open = False
+        """Whether this side closed while the link was cut, and has yet to notify the other."""
+
         self._is_paused = False
         """Whether reading is paused. Meanwhile, received data waits in `_unread`."""
 
@@ -360,6 +364,8 @@ class Pipe(asyncio.Transport):
 
     def receive(self, data: bytes) -> None:
         """Pass received data to the protocol, or buffer it while reading is paused."""
+        if self._is_half_open:
+            self._close_other_side()  # TCP replies with a reset
         if self._is_closing:
             return
         if self._is_paused:
@@ -407,10 +413,13 @@ class Pipe(asyncio.Transport):
         self._network.loop.call_soon(self._protocol.connection_lost, error, context=self._context)
         if self._sock is not None:
             self._sock.close()
+        self._unsent.clear()
+        self._close_other_side()
+
+    def _close_other_side(self) -> None:
+        self._is_half_open = self._is_cut
         if not self._is_cut:
             self._deliver_later(self.other.close)
-        else:
-            self._unsent.clear()
 
     def is_closing(self) -> bool:
         """Return whether the connection is closed."""
