@@ -131,17 +131,18 @@ SIMULATIONS_OF_LOGS = tuple(
     for first in range(FIRST_SEED, FIRST_SEED + LOG_SEEDS, SLICE)
 )
 
-FIRST_SEQUENCE_SEED = FIRST_SEED + 200_000
-"""Increase the offset after a fix for a failing sequence."""
-
 SEQUENCE_SEEDS = 2000
-SEQUENCE_KINDS = ("sequences {} {}", "sequences {} {} --message-network", "mistakes {} {}")
-"""The modules in tests/operations, with the first seed and the one after the last."""
+SEQUENCE_KINDS = {
+    "sequences {} {}": FIRST_SEED + 200_000,
+    "sequences {} {} --message-network": FIRST_SEED + 200_000,
+    "mistakes {} {}": FIRST_SEED + 300_000,
+}
+"""The first seed of each command in tests/operations. Increase it after a fix that affects it."""
 
 SEQUENCES = {
     kind.format(first, first + SLICE): kind
-    for kind in SEQUENCE_KINDS
-    for first in range(FIRST_SEQUENCE_SEED, FIRST_SEQUENCE_SEED + SEQUENCE_SEEDS, SLICE)
+    for kind, start in SEQUENCE_KINDS.items()
+    for first in range(start, start + SEQUENCE_SEEDS, SLICE)
 }
 
 SWEEP_SEEDS = 150
@@ -504,9 +505,9 @@ def _sweep_row(command: str, slices: Sequence[Result]) -> Sequence[object]:
 
 def _sequences(slices: Results) -> str:
     rows: list[Sequence[object]] = []
-    for kind in SEQUENCE_KINDS:
+    for kind, first in SEQUENCE_KINDS.items():
         results = [result for command, result in slices.items() if SEQUENCES[command] == kind]
-        command = kind.format(FIRST_SEQUENCE_SEED, FIRST_SEQUENCE_SEED + SEQUENCE_SEEDS)
+        command = kind.format(first, first + SEQUENCE_SEEDS)
         rows.append(_sweep_row(f"operations.{command}", results))
     return f"""\
 Each run is a random [sequence of an operator's actions](simulation.md#operator-sequences) on real

@@ -62,8 +62,8 @@ def test_every_rule_gets_a_run() -> None:
     "chapter", ["simulations", "simulations-of-logs", "sweeps", "sequences", "power-cuts"]
 )
 def test_results_are_cached_with_their_seeds(chapter: str) -> None:
-    first = evidence.FIRST_SEQUENCE_SEED if chapter == "sequences" else evidence.FIRST_SEED
-    assert str(first) in evidence.CHAPTERS[chapter].commands[0].split()
+    words = evidence.CHAPTERS[chapter].commands[0].split()
+    assert any(word.isdigit() and int(word) >= evidence.FIRST_SEED for word in words)
 
 
 @pytest.mark.long

@@ -7,7 +7,8 @@ are still around. The checks:
 - No acknowledged write is lost.
 - A cluster with a healthy quorum keeps committing, and each healthy member keeps up.
 - A correct membership change succeeds, and none adds a directory of another cluster.
-- A node that is set to join one cluster does not serve clients from one that it bootstrapped.
+- A node that is set to join one cluster does not serve clients from one that it bootstrapped,
+  unless its connections to the former were blocked.
 - A node that reports that it may be in a second cluster accepts no write.
 - A wiped member that bootstraps alone reports that, once its former peers dial it.
 - No node accepts the connection of a foreign one.
@@ -73,7 +74,9 @@ class CarelessOperator:
         self.cluster_of = self.site.logs.cluster_of
         self._reach = self.site.network.reach
         self.site.network.reach = self._reach_unless_ambiguous
-        self._was_ambiguous = False
+        self._blocked = set()
+        """The source and destination host of each ambiguous connection."""
+
         self.rng = rng
         self.history = []
         self.performed = Counter()
@@ -110,7 +113,7 @@ class CarelessOperator:
             await self.check_available(cluster)
             self._switch_off(cluster.members)
         self.site.logs.check_admissions()
-        self.performed[AMBIGUOUS] = int(self._was_ambiguous)
+        self.performed[AMBIGUOUS] = int(bool(self._blocked))
 
     # Random choices.
 
@@ -248,7 +251,7 @@ class CarelessOperator:
         hosts = (source, listener.host)
         nodes = [node for node in self.cluster_of if node.server and node.process.host in hosts]
         if len(nodes) == 2 and self._is_ambiguous(*nodes):
-            self._was_ambiguous = True
+            self._blocked.add(hosts)
             raise ConnectionRefusedError(errno.ECONNREFUSED, "the connection is ambiguous")
         return listener
 
@@ -476,6 +479,8 @@ class CarelessOperator:
         own = self.cluster_of[node]
         if node in own.initial_members and self._healthy(cluster) == cluster.members:
             is_served = await self._write(own, node)
+            if any((node.process.host, it.process.host) in self._blocked for it in cluster.members):
+                return  # it serves its own cluster until they have answered
             assert not is_served, f"astray: {self._label(node)} serves the clients of {cluster}"
 
     async def add_with_other_settings(self, cluster):

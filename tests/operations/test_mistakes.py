@@ -243,3 +243,7 @@ def test_paxos_members_tells_clusters_apart_whose_ids_come_from_their_name():
 
     with pytest.raises(FaultError, match="have no member in common"):
         run_procedure(procedure)
+
+
+def test_a_node_whose_queries_are_blocked_need_not_notice_that_it_is_misplaced():
+    assert run_sequence(15200101)["add_without_wipe"]
