@@ -137,7 +137,7 @@ SEQUENCE_KINDS = {
     "sequences {} {} --message-network": FIRST_SEED + 200_000,
     "mistakes {} {}": FIRST_SEED + 300_000,
 }
-"""The first seed of each command in tests/operations. Increase it after a fix that affects it."""
+"""Commands in tests/operations, with their first seed. After a fix, use new seeds for its kinds."""
 
 SEQUENCES = {
     kind.format(first, first + SLICE): kind

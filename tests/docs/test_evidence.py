@@ -62,8 +62,11 @@ def test_every_rule_gets_a_run() -> None:
     "chapter", ["simulations", "simulations-of-logs", "sweeps", "sequences", "power-cuts"]
 )
 def test_results_are_cached_with_their_seeds(chapter: str) -> None:
-    words = evidence.CHAPTERS[chapter].commands[0].split()
-    assert any(word.isdigit() and int(word) >= evidence.FIRST_SEED for word in words)
+    command = evidence.CHAPTERS[chapter].commands[0]
+    first = evidence.FIRST_SEED
+    if chapter == "sequences":
+        first = evidence.SEQUENCE_KINDS[evidence.SEQUENCES[command]]
+    assert str(first) in command.split()
 
 
 @pytest.mark.long

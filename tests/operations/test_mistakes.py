@@ -10,7 +10,7 @@ import pytest
 from operations import sequences
 from operations.mistakes import AMBIGUOUS, WEIGHTS, CarelessOperator, run_sequence
 from paxos.cli.client import change_members
-from paxos.engine._peers.cluster_guard import ClusterGuard
+from paxos.engine._peers.cluster_guard import ClusterGuard, Survey
 from paxos.engine._peers.gate import PeerGate
 from paxos.engine._peers.rules import PEER_RULES, RELATION_RULES, Passes, Relation
 from paxos.engine._peers.standing import Condition
@@ -246,4 +246,18 @@ def test_paxos_members_tells_clusters_apart_whose_ids_come_from_their_name():
 
 
 def test_a_node_whose_queries_are_blocked_need_not_notice_that_it_is_misplaced():
-    assert run_sequence(15200101)["add_without_wipe"]
+    performed = run_sequence(15200101)
+    assert performed["add_without_wipe"]
+    assert performed[AMBIGUOUS]
+
+
+def test_the_sequences_notice_a_misplaced_node_that_serves_clients(monkeypatch):
+    async def procedure(operator):
+        ours = await found(operator, "bootstrap", A=1, B=2, C=3)
+        await found(operator, "bootstrap", D=4)
+        await operator.add_without_wipe(ours)
+
+    run_procedure(procedure)
+    monkeypatch.setattr(Survey, "why_misplaced", lambda *_: "")
+    with pytest.raises(AssertionError, match="serves the clients"):
+        run_procedure(procedure)
