@@ -8,7 +8,7 @@ are still around. The checks:
 - A cluster with a healthy quorum keeps committing, and each healthy member keeps up.
 - A correct membership change succeeds, and none adds a directory of another cluster.
 - A node that is set to join one cluster does not serve clients from one that it bootstrapped,
-  unless its connections to the former were blocked.
+  unless its connections to the intended cluster were blocked.
 - A node that reports that it may be in a second cluster accepts no write.
 - A wiped member that bootstraps alone reports that, once its former peers dial it.
 - No node accepts the connection of a foreign one.
@@ -75,7 +75,7 @@ class CarelessOperator:
         self._reach = self.site.network.reach
         self.site.network.reach = self._reach_unless_ambiguous
         self._blocked = set()
-        """The source and destination host of each ambiguous connection."""
+        """The source and destination hosts of each ambiguous connection."""
 
         self.rng = rng
         self.history = []
@@ -480,7 +480,7 @@ class CarelessOperator:
         if node in own.initial_members and self._healthy(cluster) == cluster.members:
             is_served = await self._write(own, node)
             if any((node.process.host, it.process.host) in self._blocked for it in cluster.members):
-                return  # it serves its own cluster until they have answered
+                return  # it serves its own cluster while it waits for a member's answer
             assert not is_served, f"astray: {self._label(node)} serves the clients of {cluster}"
 
     async def add_with_other_settings(self, cluster):
