@@ -137,7 +137,10 @@ SEQUENCE_KINDS = {
     "sequences {} {} --message-network": FIRST_SEED + 200_000,
     "mistakes {} {}": FIRST_SEED + 300_000,
 }
-"""Commands in tests/operations, with their first seed. After a fix, use new seeds for its kinds."""
+"""The first seed of each command in tests/operations.
+
+After a fix, use new seeds for the commands that it affects.
+"""
 
 SEQUENCES = {
     kind.format(first, first + SLICE): kind

@@ -8,7 +8,7 @@ are still around. The checks:
 - A cluster with a healthy quorum keeps committing, and each healthy member keeps up.
 - A correct membership change succeeds, and none adds a directory of another cluster.
 - A node that is set to join one cluster does not serve clients from one that it bootstrapped,
-  unless its connections to the intended cluster were blocked.
+  unless one of its connections to the intended cluster was blocked.
 - A node that reports that it may be in a second cluster accepts no write.
 - A wiped member that bootstraps alone reports that, once its former peers dial it.
 - No node accepts the connection of a foreign one.
