@@ -9,13 +9,13 @@ import pytest
 
 from paxos.codec.decision import MalformedError
 from paxos.codec.log import MAX_MEMBERS
+from paxos.engine._extensions import kind_of
 from paxos.engine.link import INITIAL_WINDOW
 from paxos.engine.rollback_detection import (
     ACCUSATION,
     MAX_RUNS,
     PeerDisks,
     encode_position,
-    is_report,
 )
 from paxos.runtime._net.log_protocol import encode_part
 from paxos.store.disk_tasks import SavePeerPositions
@@ -125,7 +125,7 @@ class Node:
         """Return why the peer refuses this run, or an empty string."""
         try:
             for piece in self.disks.report(peer.name, self.synced):
-                assert is_report(piece)
+                assert kind_of(piece) is not None
                 peer.disks.receive(self.name, f"of {self.name}", piece, peer.synced)
         except MalformedError as error:
             return str(error)

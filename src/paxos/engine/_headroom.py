@@ -13,6 +13,7 @@ from msgspec import Struct, msgpack
 
 from paxos.codec.decision import UNREADABLE, MalformedError, Number
 from paxos.codec.decoders import msgpack_decoder
+from paxos.engine._extensions import OfferKind
 from paxos.engine.rpc import Offer
 from paxos.heartbeat import NEVER
 
@@ -30,9 +31,6 @@ REPORT_LIFETIME: Final = 10.0
 
 LARGE_WRITE: Final = 4096
 """A node that is compacting a tight disk accepts no request or entry larger than this."""
-
-_OFFER_SIZE: Final = 3
-"""Distinguishes a report from the other messages that are sent as an empty snapshot offer."""
 
 
 class Headroom(Struct, frozen=True):
@@ -69,14 +67,9 @@ RESOURCES: Final[tuple[str, ...]] = (MEMORY, DISK)
 _reports = msgpack_decoder(Headroom)
 
 
-def is_headroom(offer: Offer) -> bool:
-    """Whether this message carries a `Headroom`."""
-    return offer.chosen_below == 0 and offer.size == _OFFER_SIZE
-
-
 def encode_headroom(headroom: Headroom) -> Offer:
     """Return the message that carries a report."""
-    return Offer(0, _OFFER_SIZE, msgpack.encode(headroom))
+    return OfferKind.HEADROOM.wrap(msgpack.encode(headroom))
 
 
 def decode_headroom(offer: Offer) -> Headroom:

@@ -13,11 +13,12 @@ from typing import Annotated, Final, assert_never
 from msgspec import Meta, Struct
 
 from paxos.engine import rpc
+from paxos.engine._extensions import OfferKind
 from paxos.engine._timeouts import stretched
 from paxos.state_machine._typed.versions import parts_of, version_of
 from paxos.timing import Timing
 
-ENFORCES_ROLES: Final = rpc.Offer(0, 0, b"roles")
+ENFORCES_ROLES: Final = OfferKind.FEATURE.wrap(b"roles")
 """A marker that a node with access control sends with its handshake. Others ignore it."""
 
 STARTUP_PERIOD: Final = 2.0

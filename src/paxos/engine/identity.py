@@ -21,9 +21,10 @@ from paxos._legacy.exports import old_exports
 from paxos.codec import compatibility
 from paxos.codec.decision import UNREADABLE, MalformedError
 from paxos.codec.decoders import msgpack_decoder
+from paxos.engine._extensions import OfferKind
 from paxos.engine._preface import Preface, first_version, needs_first_entry
 from paxos.engine.access import AccessStatus
-from paxos.engine.rpc import Answered, Ask, LogCall, LogReply, Offer
+from paxos.engine.rpc import Answered, Ask, LogCall, LogReply
 from paxos.log.entries import MAX_MEMBERS, Commands, Entry
 from paxos.log.events import Append
 from paxos.state_machine._typed.versions import BOOTSTRAP, knows, parts_of, version_of
@@ -49,7 +50,7 @@ one.
 _MAX_OBJECTS_VERSION: Final = 15
 """An encoded origin has four bits for the version of shared objects."""
 
-KNOWS_ORIGINS: Final = Offer(0, 0, b"")
+KNOWS_ORIGINS: Final = OfferKind.FEATURE.wrap()
 """A marker, sent to each peer with the handshake, that shows support for `Origin`."""
 
 IDENTIFY: Final = compatibility.IDENTIFY_PREFIX

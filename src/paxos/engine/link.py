@@ -19,8 +19,9 @@ from typing import Any, Final, NamedTuple, TypeAlias
 from msgspec.msgpack import encode
 
 from paxos.codec.decision import MalformedError
+from paxos.engine._extensions import OfferKind
 from paxos.engine.delay_window import DelayWindow
-from paxos.engine.rpc import Offer, Piece
+from paxos.engine.rpc import Piece
 from paxos.heartbeat import NEVER, Timing
 from paxos.log.messages import AcceptIn, ChosenBelow, Decisions, PromiseFrom
 from paxos.messages import Accept, Accepted, Chosen, Promise, Request
@@ -34,8 +35,8 @@ PROBE: Final = b"\4"
 PROMISE_FRAGMENT: Final = b"\5"
 """The first byte of each frame between the nodes of a log. Earlier releases know the first two."""
 
-FIRST_PROBE: Final = PART + encode(Offer(0, 1, b""))
-"""An offer of an empty snapshot, which earlier releases ignore."""
+FIRST_PROBE: Final = PART + encode(OfferKind.FIRST_PROBE.wrap())
+"""A probe that earlier releases ignore."""
 
 ACKNOWLEDGMENT: Final = b"\4"
 """The reply to a probe."""

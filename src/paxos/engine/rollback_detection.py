@@ -27,6 +27,7 @@ from paxos.codec import compatibility
 from paxos.codec.decision import MAX_NUMBER, UNREADABLE, MalformedError, Number, Wire, decoded
 from paxos.codec.decoders import msgpack_decoder
 from paxos.codec.log import MAX_MEMBERS
+from paxos.engine._extensions import PieceKind, kind_of
 from paxos.engine.rpc import Piece
 from paxos.errors import FaultError
 from paxos.store.disk_tasks import SavePeerPositions
@@ -153,11 +154,14 @@ class PeerDisks:
                 recorded = {incarnation: known}  # only the one that has reported last
         report = _Report(self._lineage_at(synced), recorded)
         position = encode_position(self._position.run, self._position.began, synced)
-        return Piece(MAX_NUMBER, 0, _encode(report)), Piece(0, 1, position)
+        return (
+            PieceKind.DISK_REPORT.wrap(_encode(report)),
+            PieceKind.POSITION_FOR_OLD_PEER.wrap(position),
+        )
 
     def receive(self, node_id: str, incarnation: str, piece: Piece, synced: int) -> None:
-        """Handle a message for which `is_report` is true. See `check`."""
-        if not piece.offset:
+        """Pass a message to `check` if it is a report."""
+        if kind_of(piece) in {PieceKind.DISK_REPORT, PieceKind.POSITION_FROM_OLD_PEER}:
             self.check(node_id, incarnation, piece.data, synced)
 
     def check(self, node_id: str, incarnation: str, report: bytes, synced: int = 0) -> None:
@@ -263,11 +267,6 @@ class PeerDisks:
         if self.is_outdated or not self.is_member:
             return False
         return not self._lacks(self._lineage_at(synced), recorded)
-
-
-def is_report(piece: Piece) -> bool:
-    """Whether this message belongs to this protocol, and not to a snapshot."""
-    return piece.chosen_below in {0, MAX_NUMBER}
 
 
 def encode_position(run: int, began: int, synced: int) -> bytes:

@@ -215,7 +215,7 @@ class Want(Wire, tag="want", frozen=True):
 
 
 class Piece(Wire, tag="piece", frozen=True):
-    """A part of the snapshot. `rollback_detection` also sends its reports in this form."""
+    """A part of the snapshot. The messages in `_extensions` also use this form."""
 
     chosen_below: Number
     offset: Number

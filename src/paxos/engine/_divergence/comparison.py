@@ -16,11 +16,12 @@ from paxos.codec.decision import UNREADABLE, MalformedError, Name, Number
 from paxos.codec.decoders import msgpack_decoder
 from paxos.engine._divergence.findings import Difference, Divergence, unique
 from paxos.engine._divergence.record import Sample
+from paxos.engine._extensions import OfferKind
 from paxos.engine.rpc import Offer
 from paxos.quorum import Quorums
 from paxos.state_machine._checksums import OBJECTS, OWN, Checksums
 
-COMPARES_DIGESTS: Final = Offer(0, 2, b"")
+COMPARES_DIGESTS: Final = OfferKind.DIGESTS.wrap()
 """A marker that follows a handshake. Only a peer that has sent it gets reports."""
 
 DIGEST_BYTES: Final = 8
@@ -70,14 +71,9 @@ class DigestReport(Struct, frozen=True):
 _reports = msgpack_decoder(DigestReport)
 
 
-def is_comparison(offer: Offer) -> bool:
-    """Whether this is `COMPARES_DIGESTS` or a report."""
-    return offer.chosen_below == 0 and offer.size == COMPARES_DIGESTS.size
-
-
 def encode_report(report: DigestReport) -> Offer:
     """Return the message that carries a report."""
-    return Offer(0, COMPARES_DIGESTS.size, msgpack.encode(report))
+    return OfferKind.DIGESTS.wrap(msgpack.encode(report))
 
 
 def decode_report(offer: Offer) -> DigestReport:

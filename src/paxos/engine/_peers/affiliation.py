@@ -5,20 +5,18 @@ first entry of its log has chosen, and the incarnations of its data directories.
 """
 
 from collections.abc import Iterable
-from typing import Annotated, Final, Self
+from typing import Annotated, Self
 
 from msgspec import Meta, Struct
 from msgspec.msgpack import Encoder
 
-from paxos.codec.decision import MAX_NUMBER, Name, decoded
+from paxos.codec.decision import Name, decoded
 from paxos.codec.decoders import msgpack_decoder
+from paxos.engine._extensions import PieceKind
 from paxos.engine._peers.succession import PeerStatus
 from paxos.engine.identity import id_from_name
 from paxos.engine.rpc import Incarnation, Piece
 from paxos.log.entries import is_joiner
-
-_MARKER_OFFSET: Final = 3
-"""Marks version 1 of an affiliation. It is a piece of no snapshot, which older releases ignore."""
 
 
 def is_chosen_id(cluster_id: str, cluster_name: str) -> bool:
@@ -119,9 +117,4 @@ def decode_affiliation(data: bytes) -> Affiliation:
 
 def marker_of(affiliation: Affiliation) -> Piece:
     """Return the message that directly follows a node's handshake."""
-    return Piece(MAX_NUMBER, _MARKER_OFFSET, encode_affiliation(affiliation))
-
-
-def is_affiliation(piece: Piece) -> bool:
-    """Whether this message comes from `marker_of`."""
-    return piece.chosen_below == MAX_NUMBER and piece.offset == _MARKER_OFFSET
+    return PieceKind.AFFILIATION.wrap(encode_affiliation(affiliation))

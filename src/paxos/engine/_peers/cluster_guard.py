@@ -7,7 +7,8 @@ cluster as its *binding*, and only then accepts a peer.
 from collections.abc import Collection, Iterable, Mapping
 from typing import Any, ClassVar, Final
 
-from paxos.engine._peers.affiliation import Affiliation, decode_affiliation, is_affiliation
+from paxos.engine._extensions import PieceKind, kind_of
+from paxos.engine._peers.affiliation import Affiliation, decode_affiliation
 from paxos.engine._peers.rules import (
     RELATION_RULES,
     Pair,
@@ -98,7 +99,7 @@ class ClusterGuard:
 
     def identify(self, peer: LogPeerHandshake, first_message: object, now: float) -> Pair:
         """Return the affiliations on a new connection. `first_message` is None until it arrives."""
-        if isinstance(first_message, Piece) and is_affiliation(first_message):
+        if isinstance(first_message, Piece) and kind_of(first_message) is PieceKind.AFFILIATION:
             return Pair(self.own, decode_affiliation(first_message.data), Source.MARKER)
         unidentified = Affiliation(peer.node_id, peer.incarnation)
         if first_message is None:

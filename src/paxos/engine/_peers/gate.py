@@ -12,9 +12,10 @@ from typing import TYPE_CHECKING, Any, ClassVar, Protocol, TypeAlias
 from paxos.codec.compatibility import OlderPeers
 from paxos.codec.decision import MalformedError
 from paxos.engine._deferred import size_of
-from paxos.engine._divergence.comparison import COMPARES_DIGESTS, is_comparison
-from paxos.engine._headroom import LARGE_WRITE, decode_headroom, is_headroom
-from paxos.engine._peers.affiliation import Affiliation, is_affiliation, marker_of
+from paxos.engine._divergence.comparison import COMPARES_DIGESTS
+from paxos.engine._extensions import OfferKind, PieceKind, kind_of
+from paxos.engine._headroom import LARGE_WRITE, decode_headroom
+from paxos.engine._peers.affiliation import Affiliation, marker_of
 from paxos.engine._peers.cluster_guard import ClusterGuard
 from paxos.engine._peers.disputes import DisputeTracker
 from paxos.engine._peers.last_reports import LastReports
@@ -35,7 +36,7 @@ from paxos.engine.events import PartReceived, PeerConnected, PeerLost, ServiceIn
 from paxos.engine.handshakes import LogPeerHandshake, SharedSettings, require_own
 from paxos.engine.identity import KNOWS_ORIGINS
 from paxos.engine.log_service import LogService
-from paxos.engine.rollback_detection import PeerDisks, is_report
+from paxos.engine.rollback_detection import PeerDisks
 from paxos.engine.rpc import Offer, Part, Piece
 from paxos.errors import FaultError
 from paxos.log.messages import LogMessage
@@ -199,16 +200,12 @@ class PeerGate:
                         inputs.append(message)
                     elif reduced := self.succession.for_learning(message, predecessor):
                         inputs.append(reduced)
-                case Piece() if is_affiliation(message):
-                    self.screen(peer, message)  # its incarnation alone may have admitted it
-                case Piece() if is_report(message):
-                    self._compare_disks(peer, message)
-                case Offer() if is_headroom(message) or is_comparison(message):
-                    self._on_monitoring(peer.node_id, message)
-                case _:
-                    self._record_marker(peer.node_id, message)
-                    if message != ENFORCES_ROLES:  # the service knows nothing of roles
+                case Offer() | Piece() if kind := kind_of(message):
+                    self._on_extension(peer, kind, message)
+                    if message == KNOWS_ORIGINS:  # the service decides on the log's first entry
                         inputs.append(PartReceived(peer.node_id, message))
+                case _:
+                    inputs.append(PartReceived(peer.node_id, message))
         return inputs
 
     def lost(self, node_id: str) -> PeerLost:
@@ -226,12 +223,21 @@ class PeerGate:
         else:
             self._world.save_positions(task)
 
-    def _on_monitoring(self, node_id: str, message: Offer) -> None:
-        if is_headroom(message):
+    def _on_extension(
+        self, peer: LogPeerHandshake, kind: OfferKind | PieceKind, message: Offer | Piece
+    ) -> None:
+        node_id = peer.node_id
+        if kind is PieceKind.AFFILIATION:
+            self.screen(peer, message)  # its incarnation alone may have admitted it
+        elif isinstance(message, Piece):
+            self._compare_disks(peer, message)
+        elif kind is OfferKind.HEADROOM:
             self._headroom.record(node_id, decode_headroom(message), self._world.now())
-        else:
+        elif kind is OfferKind.DIGESTS:
             self._record_marker(node_id, message)
             self._world.compare_digests(node_id, message)
+        elif kind is OfferKind.FEATURE:
+            self._record_marker(node_id, message)
 
     def _is_large(self, envelope: Envelope[LogMessage[bytes]]) -> bool:
         return size_of(envelope.message, self._service.node.log.slots.limits) > LARGE_WRITE

@@ -6,23 +6,15 @@ ones of its peers. So it sends its own with a request for theirs, and waits for 
 A member may also stop so soon after its start that it has written nothing, while the others have
 moved on. A copy from before that start would then be as good as the original. So such a member
 first waits for its next sync.
-
-Both messages are pieces of a snapshot that does not exist, which earlier releases ignore.
 """
 
 from collections.abc import Iterable
-from typing import Final
 
-from paxos.codec.decision import MAX_NUMBER
+from paxos.engine._extensions import PieceKind, kind_of
 from paxos.engine.rpc import Piece
 
 EXCHANGE_TIMEOUT = 0.5
 """The longest wait, in seconds. A peer may be frozen, or run a release that does not answer."""
-
-ASK_FOR_REPORT: Final = Piece(MAX_NUMBER, 1, b"")
-
-_ANSWER_OFFSET: Final = 2
-"""Marks an answer. Its data is the first slot that the sender does not know to be chosen."""
 
 
 class LastReports:
@@ -32,23 +24,24 @@ class LastReports:
         self.is_stopping = False
         self._asked_by: set[str] = set()
         self._answers: dict[str, int] = {}
+        """For each peer, the first slot that it does not know to be chosen."""
 
     def after_report_to(self, node_id: str, chosen_below: int) -> list[Piece]:
         """Return the messages that follow a report to this peer."""
         pieces: list[Piece] = []
         if node_id in self._asked_by:
-            pieces.append(Piece(MAX_NUMBER, _ANSWER_OFFSET, chosen_below.to_bytes(8)))
+            pieces.append(PieceKind.LAST_REPORT.wrap(chosen_below.to_bytes(8)))
         if self.is_stopping and node_id not in self._answers:
-            pieces.append(ASK_FOR_REPORT)
+            pieces.append(PieceKind.ASK_FOR_REPORT.wrap())
         return pieces
 
     def receive(self, node_id: str, piece: Piece) -> bool:
-        """Handle a message for which `is_report` is true. Return whether to report immediately."""
-        if piece == ASK_FOR_REPORT and node_id not in self._asked_by:
+        """Handle a message about a peer's disk. Return whether to report immediately."""
+        kind = kind_of(piece)
+        if kind is PieceKind.ASK_FOR_REPORT and node_id not in self._asked_by:
             self._asked_by.add(node_id)
             return True
-        is_answer = piece.chosen_below == MAX_NUMBER and piece.offset == _ANSWER_OFFSET
-        if is_answer and self.is_stopping:
+        if kind is PieceKind.LAST_REPORT and self.is_stopping:
             self._answers[node_id] = int.from_bytes(piece.data)
         return False
 
