@@ -1,6 +1,6 @@
-"""The commands that a leader puts before each batch, if the machine has `Timers` or an `Outbox`.
+"""The commands that a leader puts before each batch, for `Timers`, an `Outbox` or a database.
 
-They activate the version that these attributes need, and record the time. So every command sees a
+They activate the version that these features need, and record the time. So every command sees a
 fresh time, but an idle cluster writes nothing.
 """
 
@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from paxos.engine.budget import stopped_clock
 from paxos.state_machine._timed import Timed
-from paxos.state_machine._typed.versions import knows, parts_of
+from paxos.state_machine._typed.versions import knows, parts_of, version_of
 from paxos.state_machine.sessions import ActivateVersion, ClientRequest, encode_request
 
 if TYPE_CHECKING:  # clients must not load the replica
@@ -65,7 +65,10 @@ class Preface:
         if not knows(replica.machine.active_version, machine.required_version):
             if not may_activate(machine.required_version):
                 return []
-            requests.append(encode_request(ActivateVersion(machine.required_version, 0)))
+            supported, _ = parts_of(replica.machine.version)
+            newest = version_of(supported, 1)
+            version = newest if may_activate(newest) else machine.required_version
+            requests.append(encode_request(ActivateVersion(version, 0)))
         now = self.unix_time()
         if is_full and now < machine.recorded_time() + MAX_TIME_AGE:
             return requests

@@ -323,11 +323,12 @@ class FirstEntry:
         active_objects, _ = parts_of(replica.machine.active_version)
         if objects and active_objects:  # the state already has objects
             requests.append(ActivateVersion(version_of(objects, 1), 0))
-        version = first_version(replica, self._connected.values())
-        if version > 1:
-            requests.append(ActivateVersion(version, 0))
         preface = self._preface.commands(replica, partial(knows, version_of(objects, 1)))
-        return (*map(encode_request, requests), *preface)
+        commands = [*map(encode_request, requests), *preface]
+        version = first_version(replica, self._connected.values())
+        if version > 1:  # last, because a migration may read the time
+            commands.append(encode_request(ActivateVersion(version, 0)))
+        return tuple(commands)
 
 
 old_exports(globals())

@@ -1,7 +1,7 @@
 """Applies the effects of a user's `Timers` and `Outbox` to the timers and queues of the objects."""
 
 from collections.abc import Callable
-from datetime import datetime, timedelta
+from datetime import datetime
 from typing import TypeVar
 
 from paxos.errors import MisuseError
@@ -11,7 +11,6 @@ from paxos.objects._machine.timers import CALL
 from paxos.objects._values.serializers import coder_for
 from paxos.objects.machine import Objects
 from paxos.state_machine._effects import (
-    EPOCH,
     CancelTimer,
     Effect,
     PutJob,
@@ -56,7 +55,7 @@ class EffectHost:
         """Return the time that the log has recorded."""
         if self._is_in_command:
             self._check_version()
-        return EPOCH + timedelta(milliseconds=self._objects.unix_time)
+        return self._objects.recorded_time()
 
     def check(self, effect: Effect) -> None:
         """Raise `MisuseError` if this effect could not be applied after the running command."""

@@ -22,7 +22,7 @@ class Objects(Lifecycle, QueueAdminStore, TransactionStore, Topics):
     A command with `since` requires that version on all nodes. Its first use activates the version.
     """
 
-    version: ClassVar[int] = 6
+    version: ClassVar[int] = 7
     _may_use_heapq: ClassVar[bool] = False
 
     def topics_of(self, query: bytes) -> list[Topic] | None:

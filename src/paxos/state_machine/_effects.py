@@ -7,6 +7,7 @@ in a unit test, just accumulates them.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any, Final, NamedTuple, Protocol, TypeAlias
@@ -64,6 +65,13 @@ class Effects:
         self.host: Host | None = None
         self.test_time = EPOCH
         """The result of `now` without a host."""
+
+        self.clock: Callable[[], datetime] | None = None
+        """Returns the time that the log has recorded, if it records any for this machine."""
+
+    def log_time(self) -> datetime:
+        """Return the time that the log has recorded, or else that of a unit test."""
+        return self.test_time if self.clock is None else self.clock()
 
     def record(self, effect: Effect) -> None:
         """Make an effect part of the running command."""

@@ -38,7 +38,7 @@ def objects_version_of(machine: StateMachine, origin: Origin | None) -> int:
 
 def is_disputed(machine: StateMachine, origin: Origin | None) -> bool:
     """Whether the command that has just failed may have had another effect. Ask only once."""
-    journal = _journal_of(machine)
+    journal = journal_of(machine)
     if journal is None or not journal.has_restored_heap:
         return False
     journal.has_restored_heap = False
@@ -48,13 +48,13 @@ def is_disputed(machine: StateMachine, origin: Origin | None) -> bool:
 def without_heap_checks(make: Callable[[], M]) -> M:
     """Create a machine that checks heaps only once its log activates `CHECKS_HEAPS`."""
     machine = make()
-    journal = _journal_of(machine)
+    journal = journal_of(machine)
     if journal is not None:
         journal.checks_heaps = False
     return machine
 
 
-def _journal_of(machine: StateMachine) -> Journal | None:
+def journal_of(machine: StateMachine) -> Journal | None:
     """Return the journal of the user's typed machine, which `with_objects` keeps in `own`."""
     for candidate in (machine, getattr(machine, "own", None)):
         changes = getattr(candidate, Changes.KEY, None)

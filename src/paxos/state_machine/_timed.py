@@ -23,7 +23,7 @@ class Timed:
     """`MachineWithObjects` implements this. It is not an `ABC`, whose `isinstance` is slow."""
 
     required_version: int = 0
-    """The version that the leader activates automatically, or 0 without `Timers` or `Outbox`."""
+    """The version that the leader activates automatically, or 0 if the machine needs none."""
 
     @abstractmethod
     def recorded_time(self) -> float:

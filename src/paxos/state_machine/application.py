@@ -574,6 +574,7 @@ class TypedStateMachine(StateMachine):
         machine = super().__new__(cls)
         machine.active_version = 1
         changes = Changes(cls._attributes)
+        changes.journal.has_revised_rules = cls.undoes_failures  # or it cannot run with objects
         for name, shape in cls._attributes.items():
             setattr(machine, name, shape.hold(shape.first(), changes.journal))
         vars(machine)[Changes.KEY] = changes

@@ -20,6 +20,7 @@ from paxos.state_machine._checksums import Checksummer
 from paxos.state_machine._effects import check_needs_no_objects
 from paxos.state_machine._heap_checks import DISPUTED, DisputedCommandError, is_disputed
 from paxos.state_machine._logged_calls import name_of_call
+from paxos.state_machine._revised_rules import follow_log
 from paxos.state_machine._timed import Fired, Timed
 from paxos.state_machine._typed.versions import (
     BOOTSTRAP,
@@ -108,6 +109,7 @@ class Executor(Generic[M]):
         """`clock` only detects slow commands and queries."""
         self.machine = make()
         check_needs_no_objects(type(self.machine))
+        follow_log(self.machine, origin=None)
         self.sessions = Sessions(limits)
         self.savepoint = None if self.machine.undoes_failures else Savepoint(make)
         self.mistakes: deque[MachineError] = deque(maxlen=MAX_MISTAKES)
@@ -276,6 +278,7 @@ class Executor(Generic[M]):
                 objects_version, position = divmod(version - BOOTSTRAP, MAX_POSITION)
                 if self.sessions.origin is None:
                     self.sessions.origin = Origin(number, position, objects_version)
+                    follow_log(self.machine, self.sessions.origin)
                 return Outcome(None, number, Verdict.ACTIVATED)
             case _:
                 return self._activate(request)
@@ -401,6 +404,7 @@ class Executor(Generic[M]):
             )
             raise self._failure
         self.machine.active_version = joined(request.version, self.machine.active_version)
+        follow_log(self.machine, self.sessions.origin)
         try:
             _stored.prepare(self.machine)
         except MachineError as error:

@@ -8,10 +8,12 @@ A tick only marks a command as due. `state_machine.executor` runs it on every no
 tick's entry, as a command of its own. Until then, it can still be canceled or replaced.
 """
 
+from datetime import datetime, timedelta
 from typing import Final
 
 from paxos.objects._machine.state import SERVES_MACHINES, ObjectState, Timer
 from paxos.objects._machine.timers import CALL
+from paxos.state_machine._effects import EPOCH
 from paxos.state_machine.application import command, validates_first
 
 LATEST_TIME: Final = 253_402_300_799_999
@@ -27,6 +29,10 @@ class CallStore(ObjectState):
         """Record the leader's clock, in milliseconds, unless the time would decrease."""
         if self.unix_time < unix_time <= LATEST_TIME:
             self.unix_time = unix_time
+
+    def recorded_time(self) -> datetime:
+        """Return the latest time that a leader has recorded."""
+        return EPOCH + timedelta(milliseconds=self.unix_time)
 
     def set_call(self, timer: Timer, delay: int, call: bytes) -> None:
         """Set or replace the timer of a command."""

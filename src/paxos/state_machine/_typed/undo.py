@@ -97,6 +97,9 @@ class Journal:
         self.checks_heaps = True
         """False while the log may have nodes that accept invalid values from `heapq`."""
 
+        self.has_revised_rules = True
+        """False while the log may have nodes that lack them: see `_revised_rules`."""
+
         self.has_restored_heap = False
         """Whether that check has changed the effect of a command. `is_disputed` resets it."""
 

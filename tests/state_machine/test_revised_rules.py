@@ -1,0 +1,69 @@
+"""When a user's machine follows the rules of version 7 of the objects."""
+
+import pytest
+
+from paxos.log.entries import Commands
+from paxos.objects import with_objects
+from paxos.sqlite import SQLiteStateMachine
+from paxos.state_machine import TypedStateMachine, command
+from paxos.state_machine._effects import effects_of
+from paxos.state_machine._revised_rules import has_revised_rules
+from paxos.state_machine._typed.versions import BOOTSTRAP, version_of
+from paxos.state_machine.replica import Replica
+from paxos.state_machine.sessions import MAX_POSITION, ActivateVersion, encode_request
+from paxos.testing import LocalCluster
+
+
+class InMemory(TypedStateMachine):
+    @command
+    def is_revised(self) -> bool:
+        return has_revised_rules(self)
+
+
+class OnDisk(SQLiteStateMachine):
+    @command
+    def is_revised(self) -> bool:
+        return has_revised_rules(self)
+
+    @command
+    def year(self) -> int:
+        return effects_of(self).log_time().year
+
+
+each_class = pytest.mark.parametrize("cls", [InMemory, OnDisk])
+
+
+@each_class
+def test_a_plain_instance_has_the_rules(cls):
+    assert cls().is_revised()
+
+
+@each_class
+def test_a_log_without_objects_lacks_them(cls):
+    assert not has_revised_rules(Replica(cls).machine)
+
+
+@each_class
+@pytest.mark.parametrize("objects", [0, 6, 7])
+@pytest.mark.parametrize("is_origin", [False, True])
+def test_they_begin_with_version_7_also_after_a_snapshot(cls, objects, is_origin):
+    version = BOOTSTRAP + objects * MAX_POSITION if is_origin else version_of(objects, 1)
+    replica = Replica(with_objects(cls))
+    replica.apply(0, Commands((encode_request(ActivateVersion(version, 0)),)))
+    snapshot = replica.snapshot()
+    chunks = list(snapshot)
+    restored = Replica(with_objects(cls))
+    restored.restore(snapshot.description, chunks)
+    assert has_revised_rules(replica.machine.own) == (objects == 7)
+    assert has_revised_rules(restored.machine.own) == (objects == 7)
+
+
+@each_class
+def test_the_first_call_of_a_new_cluster_has_them(cls):
+    with LocalCluster(cls, nodes="A") as cluster:
+        assert cluster.call(cls.is_revised.call())
+
+
+def test_a_database_gets_the_time_without_timers():
+    with LocalCluster(OnDisk, nodes="A") as cluster:
+        assert cluster.call(OnDisk.year.call()) > 1970
