@@ -16,7 +16,7 @@ from paxos.engine._divergence.scanner import Scanner
 from paxos.log.entries import Commands
 from paxos.objects import with_objects
 from paxos.runtime import _large_files
-from paxos.sqlite import _database, _storage, export_backup
+from paxos.sqlite import _guard, _storage, export_backup
 from paxos.state_machine import (
     ActivateVersion,
     ClientRequest,
@@ -102,7 +102,7 @@ def test_a_database_that_is_ahead_is_copied_only_once_the_log_has_ended(tmp_path
 
 
 @pytest.mark.parametrize(
-    ("owner", "name"), [(_stored.Receipts, "_add"), (_database, "why_refuse_action")]
+    ("owner", "name"), [(_stored.Receipts, "_add"), (_guard, "why_refuse_action")]
 )
 def test_an_interrupted_command_is_applied_once_after_a_restart(tmp_path, monkeypatch, owner, name):
     original = getattr(owner, name)

@@ -15,7 +15,7 @@ from typing import Final, TypeVar
 from paxos.errors import MisuseError
 from paxos.runtime._large_files import sync_periodically
 from paxos.sqlite import _rows
-from paxos.sqlite._database import Database, Guard, Role, is_busy, is_damage, local_error
+from paxos.sqlite._database import Database
 from paxos.sqlite._files import (
     CREATE_COUNTERS,
     Files,
@@ -25,6 +25,7 @@ from paxos.sqlite._files import (
     has_unfinished,
     sync_file,
 )
+from paxos.sqlite._guard import Guard, Role, is_busy, is_damage, local_error
 from paxos.state_machine._storage import JOURNAL_BYTES, REMEDY, Place, Progress, Space, Storage
 from paxos.state_machine.errors import CommandError, MachineError, words
 
