@@ -1,11 +1,12 @@
 """The base class of state machines that keep their state in SQLite."""
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from sqlite3 import Connection
 from typing import ClassVar, cast
 
 from paxos.errors import MisuseError
 from paxos.sqlite._database import Database
+from paxos.sqlite._rows import without_statistics
 from paxos.sqlite._storage import SQLiteStorage
 from paxos.state_machine._on_disk import DiskStateMachine, receipts_of
 from paxos.state_machine._storage import Place, Storage
@@ -70,6 +71,13 @@ class SQLiteStateMachine(DiskStateMachine):
             raise MisuseError("a command or query cannot open a reader: use self.db")
         receipts_of(self).commit()
         return storage.open_reader()
+
+    def has_converted(self, chunks: Iterable[bytes]) -> bool:
+        """Return whether the restored database has exactly these rows.
+
+        :meta private:
+        """
+        return super().has_converted(without_statistics(chunks))
 
     def _prepared_storage(self) -> SQLiteStorage:
         receipts = receipts_of(self)

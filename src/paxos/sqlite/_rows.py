@@ -10,8 +10,9 @@ Each chunk is a msgpack array. They come in this order:
 """
 
 import sqlite3
-from collections.abc import Generator, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import closing
+from functools import lru_cache
 from typing import Any, Final
 
 from msgspec import Raw, Struct, msgpack
@@ -20,6 +21,7 @@ from paxos.codec.decoders import msgpack_decoder
 from paxos.sqlite._files import begin_load
 from paxos.sqlite._rules import OWN_TABLES
 from paxos.sqlite._sql import ROWID_NAMES, quoted, words_in
+from paxos.state_machine.errors import MachineError
 
 ROWS_BYTES: Final = 64 << 10
 """A chunk ends with the row that reaches this size."""
@@ -38,6 +40,9 @@ _RAW_TEXT: Final = 1
 
 _CLEAR_COUNTERS: Final = "delete from sqlite_sequence"
 """A load's inserts fill this table with numbers that may differ from the original ones."""
+
+STATISTICS: Final = frozenset({"sqlite_stat1", "sqlite_stat2", "sqlite_stat3", "sqlite_stat4"})
+"""The tables that ANALYZE creates. They are not part of the state."""
 
 
 class Migrations(Struct, array_like=True, tag="migrations"):
@@ -61,6 +66,9 @@ _encode = msgpack.Encoder().encode
 _migrations = msgpack_decoder(Migrations)
 _chunks: msgpack.Decoder[_Statement | _Table | _Rows] = msgpack_decoder(_Statement | _Table | _Rows)
 
+_ROWS_HEAD: Final = _encode(_Rows([]))[:-1]
+_STATISTICS_HEADS: Final = tuple(_encode(_Table(name, []))[:-1] for name in sorted(STATISTICS))
+
 
 def decode_migrations(chunk: bytes) -> list[bytes]:
     """Return the checksums in the first chunk."""
@@ -71,17 +79,64 @@ def dump(connection: sqlite3.Connection, migrations: list[bytes]) -> Iterator[by
     """Yield the chunks of a database. The caller has begun a transaction."""
     connection.text_factory = _decode_text
     yield _encode(Migrations(migrations))
-    everything = connection.execute("select type, name, sql from sqlite_master order by rowid")
-    schema = [(kind, name, sql) for kind, name, sql in everything if name not in OWN_TABLES]
-    for kind, name, sql in schema:
-        if kind != "trigger" and not name.startswith("sqlite_"):  # SQLite creates its own
-            yield _encode(_Statement(sql))
+    everything = connection.execute(
+        "select type, name, tbl_name, sql from sqlite_master order by rowid"
+    )
+    omitted = STATISTICS.union(OWN_TABLES)
+    schema = [(kind, name, sql) for kind, name, table, sql in everything if table not in omitted]
+    definitions = tuple(
+        (name, sql)
+        for kind, name, sql in schema
+        if kind != "trigger" and not name.startswith("sqlite_")  # SQLite creates its own
+    )
+    _check_definitions(definitions)
+    for _, sql in definitions:
+        yield _encode(_Statement(sql))
     tables = [name for kind, name, _ in schema if kind == "table"]
     for name in sorted(tables, key=lambda name: name == "sqlite_sequence"):
         yield from _dump_table(connection, name)
     for kind, _, sql in schema:
         if kind == "trigger":
             yield _encode(_Statement(sql))
+
+
+@lru_cache(maxsize=4)
+def _check_definitions(definitions: tuple[tuple[str, str], ...]) -> None:
+    """Raise `MachineError` if another program has added something that a load cannot create."""
+    with closing(sqlite3.connect(":memory:")) as scratch:
+        begin_load(scratch)
+        for name, sql in definitions:
+            if sql.startswith("CREATE VIRTUAL"):
+                raise _cannot_copy(name, "it is a virtual table")
+            try:
+                scratch.execute(sql)
+            except sqlite3.Error as error:
+                raise _cannot_copy(name, str(error)) from error
+
+
+def _cannot_copy(name: str, reason: str) -> MachineError:
+    return MachineError(
+        f"a copy of the database could not be restored, because of {name}: {reason}. Stop this "
+        f"node, and drop {name} with the program that created it, or run `paxos repair`"
+    )
+
+
+def drop_statistics(execute: Callable[[str], object]) -> None:
+    """Undo an ANALYZE, after which this node could read rows in another order than its peers."""
+    execute("delete from sqlite_stat1")
+    execute("analyze sqlite_master")  # makes the query planner forget them
+    for name in sorted(STATISTICS):
+        execute(f"drop table if exists {name}")
+
+
+def without_statistics(chunks: Iterable[bytes]) -> Iterator[bytes]:
+    """Omit the rows of `STATISTICS`, which release 0.8.0 included in its copies."""
+    is_omitted = False
+    for chunk in chunks:
+        if not chunk.startswith(_ROWS_HEAD):
+            is_omitted = chunk.startswith(_STATISTICS_HEADS)
+        if not is_omitted:
+            yield chunk
 
 
 def _decode_text(data: bytes) -> str | msgpack.Ext:
@@ -190,7 +245,7 @@ def try_copy(connection: sqlite3.Connection, table: str) -> None:
 def load(connection: sqlite3.Connection, chunks: Iterable[bytes]) -> None:
     """Fill an empty database from the chunks after the first. Call `begin_load` first."""
     table = _Table("", [])
-    for chunk in map(_chunks.decode, chunks):
+    for chunk in map(_chunks.decode, without_statistics(chunks)):
         match chunk:
             case _Statement(sql):
                 connection.execute(sql)

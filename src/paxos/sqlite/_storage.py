@@ -21,7 +21,6 @@ from paxos.sqlite._files import (
     Files,
     building,
     connect,
-    current_in,
     has_unfinished,
     sync_file,
 )
@@ -81,7 +80,7 @@ class SQLiteStorage(Storage):
     ) -> None:
         if place is None or place.disk is not None:  # SQLite cannot use a `Disk`
             place = Place(directory="", owner="")
-        self.is_durable = bool(place.directory) and not place.is_borrowed
+        self.is_durable = bool(place.directory) and place.borrow is None
         self.is_in_use = False
         """Whether a command or query is running."""
 
@@ -119,8 +118,8 @@ class SQLiteStorage(Storage):
             self._loaded = None
         self._files.remove_unfinished()
         self._path = self._files.current()
-        if self._place.is_borrowed:
-            self._copy_borrowed()
+        if self._place.borrow is not None:
+            self._place.borrow(str(self._path))
         self._guard = self._new_guard()
         self._close = weakref.finalize(self, self._guard.close)
         self._is_open = True
@@ -134,15 +133,6 @@ class SQLiteStorage(Storage):
         durability = _DURABLE if self.is_durable else _TEMPORARY
         for setting in (*_SETTINGS, *durability):
             guard.execute(setting)
-
-    def _copy_borrowed(self) -> None:
-        original = current_in(Path(self._place.directory))
-        if original.exists():
-            with (
-                closing(connect(original, "ro")) as source,
-                closing(connect(self._path, "rwc")) as target,
-            ):
-                source.backup(target)
 
     def _check_contents(self) -> Progress:
         execute = self._guard.execute
@@ -161,6 +151,8 @@ class SQLiteStorage(Storage):
             )
         checksums = [checksum for (checksum,) in execute(_SELECT_MIGRATIONS)]
         self._check_migrations(checksums)
+        if _rows.STATISTICS.intersection(names):
+            _rows.drop_statistics(execute)
         return Progress(commands, len(checksums))
 
     def _create_own_tables(self, execute: Callable[..., object], commands: int) -> None:

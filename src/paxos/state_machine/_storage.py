@@ -31,8 +31,8 @@ class Place(NamedTuple):
     disk: object = None
     """The node's `Disk`, or None for the local file system."""
 
-    is_borrowed: bool = False
-    """Whether to work on a temporary copy, and leave the directory unchanged."""
+    borrow: Callable[[str], None] | None = None
+    """Copies the storage to a temporary path, to work on instead of the directory."""
 
 
 class Progress(NamedTuple):

@@ -48,7 +48,7 @@ def skip_ahead(machine: StateMachine) -> None:
     """Keep what only the storage has, because no log with those commands is left."""
     own = disk_machine_in(machine)
     if own is not None and is_ahead(machine):
-        own.active_version = max(own.active_version, receipts_of(own).skip_ahead())
+        own.active_version = max(own.active_version, receipts_of(own).skip_ahead(machine.apply))
 
 
 def prepare(machine: StateMachine) -> None:

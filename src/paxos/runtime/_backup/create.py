@@ -9,21 +9,24 @@ import os
 import secrets
 import ssl
 import time
-from collections.abc import Generator, Iterator, Sequence
-from contextlib import AsyncExitStack, ExitStack, contextmanager
+from collections.abc import Callable, Generator, Iterator, Sequence
+from contextlib import AsyncExitStack, ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import Final, TypeVar
 
+from paxos import durable
 from paxos._legacy.names import compatible
 from paxos.durable.disk import Directory, real_disk
 from paxos.durable.errors import CorruptError, StorageError
 from paxos.durable.segment_files import Manifest, is_of_a_log
 from paxos.durable.store import STATE_FILE
+from paxos.engine._storage_upkeep import is_partial
 from paxos.engine._timeouts import stretched
 from paxos.engine.rpc import SnapshotPart
 from paxos.errors import FaultError, MisuseError
+from paxos.runtime._backup.database import database_in, pinned
 from paxos.runtime._backup.format import (
     BackupError,
     File,
@@ -33,7 +36,8 @@ from paxos.runtime._backup.format import (
     write_backup,
     write_stream,
 )
-from paxos.runtime._backup.merge import merge, require_one_cluster
+from paxos.runtime._backup.merge import Merged, UnmatchedEntryError, merge, require_one_cluster
+from paxos.runtime._backup.round_trip import checked_chunks
 from paxos.runtime._backup.scratch import scratch_dir
 from paxos.runtime._backup.survivor import Survivor, newest_state
 from paxos.runtime._data_dir.machine import machine_for_entries
@@ -45,18 +49,23 @@ from paxos.runtime.cluster_file import Cluster
 from paxos.runtime.errors import OverloadedError, UnreachableError
 from paxos.runtime.log_client import DEFAULT_TIMEOUT, LogClient
 from paxos.state_machine._heap_checks import CHECKS_HEAPS, without_heap_checks
+from paxos.state_machine._stored import is_ahead, skip_ahead
 from paxos.state_machine.application import StateMachine, UnknownCommandError, name_of
 from paxos.state_machine.replica import Make, Replica
 from paxos.state_machine.sessions import DEFAULT_LIMITS, SessionLimits
 from paxos.state_machine.snapshots import APPLIED_BELOW, Digest, SnapshotError, decode_description
 from paxos.store import open_log_store
-from paxos.store.anchor import decode_anchor
+from paxos.store.anchor import Anchor, decode_anchor
+from paxos.store.snapshot_info import SnapshotInfo
 
 SNAPSHOT_TIMEOUT: Final = 300.0
 """The default timeout for a node to take a snapshot, in seconds."""
 
 MAX_COPIES: Final = 10
 """The maximum number of attempts to get a consistent copy of a data directory."""
+
+SAVE_DELAYS: Final = (0.1, 0.5, 2.5)
+"""Seconds to wait, each time, for a running node to save the entries that its database has."""
 
 PIECE_BYTES: Final = 64 << 10
 
@@ -200,6 +209,10 @@ def machine_in(data_dir: Path) -> str:
 
     Raises `MisuseError` if the directory does not belong to a log node.
     """
+    return _anchor_in(data_dir).machine
+
+
+def _anchor_in(data_dir: Path) -> Anchor:
     state = b""
     if (data_dir / STATE_FILE).is_file():
         with Directory(real_disk(), data_dir) as directory:
@@ -207,7 +220,7 @@ def machine_in(data_dir: Path) -> str:
     if not is_of_a_log(state):
         raise MisuseError(f"{data_dir} is not the data directory of a log node: check the path")
     manifest = Manifest.decode(data_dir, state)
-    return decode_anchor(data_dir, manifest.label).machine
+    return decode_anchor(data_dir, manifest.label)
 
 
 @compatible
@@ -244,7 +257,8 @@ def create_backup_from_dir(
         The backup's metadata.
 
     Raises:
-        BackupError: The directory is damaged, or the file cannot be written.
+        BackupError: The directory is damaged, its database is ahead of its log, its state could not
+            be restored, or the file cannot be written.
         MisuseError: `data_dir` is not a data directory of this state machine, the directories
             belong to different clusters, or `file` is a terminal or an existing file that is not
             a backup.
@@ -316,8 +330,7 @@ def rescue(
             make = partial(without_heap_checks, make)
         limits = limits_of(survivors) or sessions
         new_replica = partial(Replica[M], make, limits=limits, window=anchor.window)
-        replica = new_replica()
-        machine_name = name_of(replica.machine)
+        machine_name = name_of(make())
         for survivor in survivors:
             stored = survivor.anchor.machine
             if stored not in {machine_name, ""}:  # empty if the node has never run
@@ -325,7 +338,11 @@ def rescue(
                     f"{survivor.path} holds the state of {stored}, not of {machine_name}"
                 )
         require_one_cluster(survivors, new_replica)
-        merged = merge(survivors, replica, from_start=not check_heaps)
+        rebuild = partial(_rebuild, new_replica, from_start=not check_heaps)
+        replica, merged = rebuild(survivors)
+        if is_ahead(replica.machine) and not salvage:
+            del replica  # and with it, its copy of the database
+            replica, merged = _rebuild_with_later_log(rebuild, survivors, regular_path(file))
         warn_of_disputes(replica, furthest.owner.node_id)
         if not check_heaps:
             _require_earlier_state(replica)
@@ -335,6 +352,12 @@ def rescue(
                 "no backup was written, because neither a snapshot nor the start of the log is "
                 f"intact: {damage[0]}. Add another data directory, or use an earlier backup"
             )
+        if is_ahead(replica.machine):
+            damage.insert(0, _salvage_database(replica))
+            merged = merged._replace(has_quorum=False)
+        chunks, problem = checked_chunks(replica.machine, make)
+        if problem:
+            damage.insert(0, _report_unrestorable(problem, salvage=salvage))
         metadata = LogBackup(
             cluster=furthest.owner.cluster,
             node_id=furthest.owner.node_id,
@@ -345,8 +368,62 @@ def rescue(
             active_version=replica.machine.active_version,
             limits=replica.limits,
         )
-        backup = write_backup(file, metadata, replica.machine.snapshot())
-    return Rescue(backup, merged.has_quorum, damage, furthest.end)
+        backup = write_backup(file, metadata, chunks)
+    return Rescue(backup, merged.has_quorum, damage, max(furthest.end, backup.chosen_below))
+
+
+def _rebuild(
+    new_replica: Callable[[], Replica[M]], survivors: Sequence[Survivor], *, from_start: bool
+) -> tuple[Replica[M], Merged]:
+    """Merge the logs, up to any vote that the database shows was not chosen."""
+    replica = new_replica()
+    with suppress(UnmatchedEntryError):
+        return replica, merge(survivors, replica, from_start=from_start)
+    unmatched_slot = replica.applied_below
+    replica = new_replica()
+    return replica, merge(survivors, replica, from_start=from_start, below=unmatched_slot)
+
+
+def _rebuild_with_later_log(
+    rebuild: Callable[[Sequence[Survivor]], tuple[Replica[M], Merged]],
+    survivors: Sequence[Survivor],
+    backup_path: Path | None,
+) -> tuple[Replica[M], Merged]:
+    """Wait until a running node has saved the entries that its database was ahead by."""
+    data_dir = max(survivors, key=lambda survivor: survivor.start).path
+    for delay in SAVE_DELAYS:
+        if not durable.inspect(data_dir).locked:
+            break
+        time.sleep(delay)
+        with read_directory(data_dir, backup_path) as later:
+            later.snapshot = None  # its database could be ahead again
+            replica, merged = rebuild([*survivors, later])
+        if not is_ahead(replica.machine):
+            return replica, merged
+    raise BackupError(
+        f"no backup was written, because the database in {data_dir} is ahead of its log, so its "
+        "rows would not match the timers, jobs and shared objects. Add the directories of other "
+        f"nodes with --data-dir, or back up the running cluster. {SALVAGE_ADVICE}"
+    )
+
+
+def _salvage_database(replica: Replica[M]) -> str:
+    """Keep the commands that only the database has, and return what may be missing."""
+    skip_ahead(replica.machine)
+    return (
+        f"The database is ahead of the log, which ends before slot {replica.applied_below}. Its "
+        "rows are saved, with the timers and jobs that it has recorded. Later changes of shared "
+        "objects may be missing, and timers and jobs that have run since may run again"
+    )
+
+
+def _report_unrestorable(problem: str, *, salvage: bool) -> str:
+    if not salvage:
+        raise BackupError(
+            f"no backup was written, because it could not be restored: {problem}. Correct that, "
+            "use another node, or add --salvage (or salvage=True) to write it anyway"
+        )
+    return f"This class cannot restore the backup: {problem}"
 
 
 def _require_earlier_state(replica: Replica[M]) -> None:
@@ -375,9 +452,15 @@ def read_directory(
     if not (data_dir / STATE_FILE).is_file():
         raise MisuseError(f"{data_dir} is not the data directory of a node: check the path")
     with ExitStack() as stack:
-        path = data_dir if salvage else stack.enter_context(_copied(data_dir, backup_path))
+        if salvage:
+            path = data_dir
+            copy_database = _pin_database(stack, data_dir, _snapshot_in(data_dir))
+        else:
+            path, copy_database = stack.enter_context(_copied(data_dir, backup_path))
         directory = stack.enter_context(Directory(real_disk(), path))
         survivor = Survivor(directory, data_dir)
+        if copy_database is not None:
+            survivor.copy_database = copy_database
         if survivor.damage and not salvage:
             raise BackupError(
                 f"no backup was written, because {survivor.damage[0]}. {SALVAGE_ADVICE}"
@@ -385,10 +468,29 @@ def read_directory(
         yield survivor
 
 
+def _snapshot_in(data_dir: Path) -> SnapshotInfo | None:
+    with suppress(FaultError, MisuseError):  # reading the log gives a better error
+        return _anchor_in(data_dir).snapshot
+    return None
+
+
+def _pin_database(
+    stack: ExitStack, data_dir: Path, snapshot: SnapshotInfo | None
+) -> Callable[[str], None] | None:
+    """Pin the database, if the snapshot refers to it."""
+    if snapshot is None or not is_partial(snapshot):
+        return None
+    database = database_in(data_dir)
+    return None if database is None else stack.enter_context(pinned(database))
+
+
 @contextmanager
-def _copied(data_dir: Path, backup_path: Path | None) -> Generator[Path]:
+def _copied(
+    data_dir: Path, backup_path: Path | None
+) -> Generator[tuple[Path, Callable[[str], None] | None]]:
     """Yield a sound copy of a directory, next to `backup_path` or else in the temporary directory.
 
+    Its database must be between the snapshot and the end of the log, so it is pinned in between.
     A running node may replace its snapshot during the copy. In that case, copy again.
     """
     from tempfile import gettempdir  # noqa: PLC0415 - it is slow to import
@@ -403,6 +505,8 @@ def _copied(data_dir: Path, backup_path: Path | None) -> Generator[Path]:
                 raise BackupError(
                     f"cannot create a temporary copy of {data_dir} in {place}: {error.strerror}"
                 ) from error
+            snapshot = _snapshot_in(data_dir)
+            copy_database = _pin_database(stack, data_dir, snapshot)
             try:
                 _copy(data_dir, scratch)
                 open_log_store(scratch).close()
@@ -419,8 +523,10 @@ def _copied(data_dir: Path, backup_path: Path | None) -> Generator[Path]:
                 raise BackupError(
                     f"cannot copy {data_dir}: {error.strerror}. {SALVAGE_ADVICE}"
                 ) from error
-            yield scratch
-            return
+            if _snapshot_in(scratch) == snapshot:
+                yield scratch, copy_database
+                return
+    raise BackupError(f"{data_dir} got a new snapshot during each copy: stop its node")
 
 
 def _copy(data_dir: Path, target_dir: Path) -> None:

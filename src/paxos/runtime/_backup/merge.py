@@ -8,6 +8,7 @@ all earlier slots are chosen.
 
 from collections.abc import Callable, Sequence
 from itertools import combinations
+from math import inf
 from typing import Any, NamedTuple
 
 from paxos.errors import FaultError, MisuseError
@@ -15,7 +16,8 @@ from paxos.log.entries import Change, Entry, is_joiner
 from paxos.runtime._backup.format import BackupError
 from paxos.runtime._backup.survivor import Survivor
 from paxos.runtime._data_dir.machine import place_in
-from paxos.state_machine._stored import skip_ahead
+from paxos.state_machine._stored import is_ahead
+from paxos.state_machine.errors import MachineError
 from paxos.state_machine.replica import Replica, borrow_storage
 from paxos.state_machine.snapshots import decode_description
 
@@ -30,12 +32,21 @@ class Merged(NamedTuple):
     """Whether it has every acknowledged command, because a quorum has kept all its votes."""
 
 
+class UnmatchedEntryError(BackupError):
+    """The database has run other commands than those of an entry, or has no receipts for them."""
+
+
 def merge(
-    survivors: Sequence[Survivor], replica: Replica[Any], *, from_start: bool = False
+    survivors: Sequence[Survivor],
+    replica: Replica[Any],
+    *,
+    from_start: bool = False,
+    below: float = inf,
 ) -> Merged:
     """Apply the newest snapshot and the entries after it to a new replica.
 
-    With `from_start`, skip the snapshot if a log still has all its entries.
+    With `from_start`, skip the snapshot if a log still has all its entries. The replica's
+    database may still be ahead afterward, because a node can apply entries before it saves them.
     """
     newest = max(survivors, key=lambda survivor: survivor.start)
     covered = range(newest.start)
@@ -47,19 +58,33 @@ def merge(
         if knows_initial and not replica.applied_below:
             replica.configurations = survivor.anchor.configurations
 
-    while (entry := _chosen_entry(survivors, replica.applied_below)) is not None:
-        replica.apply(replica.applied_below, entry)
+    while replica.applied_below < below:
+        entry = _chosen_entry(survivors, replica.applied_below)
+        if entry is None:
+            break
+        _apply(replica, entry)
 
     chosen_below = replica.applied_below
     has_quorum = _has_quorum(survivors, replica)
-    while (entry := _highest_entry(survivors, replica.applied_below)) is not None:
-        replica.apply(replica.applied_below, entry)
+    while replica.applied_below < below:
+        entry = _highest_entry(survivors, replica.applied_below)
+        if entry is None:
+            break
+        _apply(replica, entry)
         has_quorum = has_quorum and _has_quorum(survivors, replica)
         # Damage has hidden which entry was chosen. A wrong guess must not end up mid-log.
         if not has_quorum and _chosen_entry(survivors, replica.applied_below) is not None:
             break
-    skip_ahead(replica.machine)  # a node may have applied entries that it never saved
     return Merged(replica.applied_below - chosen_below, has_quorum)
+
+
+def _apply(replica: Replica[Any], entry: Entry[bytes]) -> None:
+    try:
+        replica.apply(replica.applied_below, entry)
+    except MachineError as error:
+        if is_ahead(replica.machine):
+            raise UnmatchedEntryError(str(error)) from error
+        raise
 
 
 def _load_snapshot(survivor: Survivor, replica: Replica[Any]) -> None:
@@ -67,7 +92,8 @@ def _load_snapshot(survivor: Survivor, replica: Replica[Any]) -> None:
     if info is None or survivor.snapshot is None:
         return
     if decode_description(info.description).is_partial:
-        borrow_storage(replica, place_in(survivor.path, survivor.owner))
+        place = place_in(survivor.path, survivor.owner)
+        borrow_storage(replica, place._replace(borrow=survivor.copy_database))
     try:
         replica.restore(decode_description(info.description), survivor.snapshot)
     except MisuseError as error:

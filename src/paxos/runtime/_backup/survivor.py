@@ -4,7 +4,7 @@ A voter must refuse such a directory, because it may have lost a promise. A back
 promises, so this reader skips the damage, and keeps track of what that leaves in doubt.
 """
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
 from dataclasses import dataclass
 from functools import partial
@@ -54,6 +54,9 @@ class Survivor:
 
         self.end = 0
         """The node is known to have reached this slot, even if its entries are lost."""
+
+        self.copy_database: Callable[[str], None] = lambda _path: None
+        """Writes the database as it was before the log was read, if the caller has kept that."""
 
         self._directory = directory
         self._votes: dict[int, bytes] = {}

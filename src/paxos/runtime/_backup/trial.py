@@ -25,7 +25,7 @@ from paxos.runtime._data_dir.machine import machine_for_entries
 from paxos.runtime._data_dir.results import read_results
 from paxos.state_machine._checksums import checksums_of, own_machine
 from paxos.state_machine._logged_calls import commands_of, signatures_of
-from paxos.state_machine._stored import why_not_migrate
+from paxos.state_machine._stored import skip_ahead, why_not_migrate
 from paxos.state_machine.application import StateMachine, name_of
 from paxos.state_machine.replica import Make, Replica
 from paxos.state_machine.sessions import DEFAULT_LIMITS
@@ -115,6 +115,7 @@ def _replay(
     check = ReplayCheck(replica, record, logged, accepts_loss=True, max_state_bytes=inf)
     Observer(replica, check, epoch=0, clock=stopped_clock)  # attaches itself to the replica
     merge([survivor], replica)
+    skip_ahead(replica.machine)
     check.check_code()
     return replica, check
 

@@ -1,0 +1,203 @@
+"""A backup is one prefix of the log, and can be restored. Otherwise it is refused."""
+
+import asyncio
+import shutil
+import sqlite3
+from contextlib import closing
+from dataclasses import replace
+from inspect import unwrap
+from types import SimpleNamespace
+
+import pytest
+
+from paxos import FaultError
+from paxos.objects import with_objects
+from paxos.runtime import BackupError, RefusedError, create_backup, restore
+from paxos.runtime._backup import create
+from paxos.sqlite import _rows
+from paxos.store import create_log_store
+from runtime.event_loop import in_event_loop, with_threads
+from sqlite.shop import Orders, open_shop
+
+pytestmark = pytest.mark.long
+
+OLD = list("abcdefghijklmnopqrst")
+
+
+@pytest.fixture(autouse=True)
+def short_segments(monkeypatch):
+    monkeypatch.setitem(unwrap(create_log_store).__kwdefaults__, "segment_bytes", 1 << 20)
+
+
+async def order(shop, *items):
+    """Give each item a job, a timer and a row."""
+    for item in items:
+        await shop.nodes["A"].call(Orders.remind.call(item, 3600))
+        await shop.place(item)
+    await shop.commit("A")
+
+
+def back_up(shop, *names, **options):
+    paths = [shop.root / name for name in names]
+    return create.rescue(paths, shop.root / "backup", with_objects(Orders), **options)
+
+
+async def restored(shop):
+    """Return the items of the backup, after checking that each has its job and its timer."""
+    await shop.stop(shop.nodes)
+    shutil.rmtree(shop.root / "A")
+    shop.cluster = replace(shop.cluster, name="restored")
+    restore(shop.root / "backup", shop.cluster, "A", shop.root / "A")
+    await shop.start("A")
+    items = await shop.items("A")
+    assert await shop.nodes["A"].queue[str]("mail").size() == len(items)
+    assert shop.nodes["A"].server.machine.timer_counts().pending == len(items)
+    return items
+
+
+@pytest.mark.parametrize("count", [1, 25], ids=["a commit", "a snapshot"])
+@pytest.mark.parametrize("step", ["pinned", "_copy", "Survivor", "merge", "write_backup"])
+@with_threads
+async def test_a_node_may_write_before_any_step(tmp_path, monkeypatch, step, count):
+    loop = asyncio.get_running_loop()
+    original = getattr(create, step)
+    later = [str(number) for number in range(count)]
+
+    def write_first(*args, **kwargs):
+        monkeypatch.setattr(create, step, original)
+        asyncio.run_coroutine_threadsafe(order(shop, *later), loop).result()
+        return original(*args, **kwargs)
+
+    async with open_shop(tmp_path, "A", snapshot_entries=40) as shop:
+        await order(shop, *OLD)
+        await shop.until_snapshot("A")
+        monkeypatch.setattr(create, step, write_first)
+        await asyncio.to_thread(back_up, shop, "A")
+        assert await shop.items("A") == OLD + later
+        assert await restored(shop) in (OLD, OLD + later)
+
+
+async def get_ahead(shop, *, has_other_vote=False):
+    """Make `ahead`, a directory whose log lacks the last order of its database."""
+    root = shop.root
+    await order(shop, *OLD)
+    await shop.until_snapshot("A")
+    await shop.stop("A")
+    shutil.copytree(root / "A", root / "before")
+    if has_other_vote:
+        await shop.start("A")
+        await shop.place("never chosen")
+        await shop.stop("A")
+    (root / "A").rename(root / "ahead")
+    (root / "before").rename(root / "A")
+    await shop.start("A")
+    await order(shop, "last")
+    await shop.stop("A")
+    shutil.copy(shop.database("A"), shop.database("ahead"))
+
+
+@pytest.mark.parametrize("has_other_vote", [False, True])
+@in_event_loop
+async def test_a_database_that_is_ahead_needs_salvage(tmp_path, has_other_vote):
+    async with open_shop(tmp_path, "A", snapshot_entries=40) as shop:
+        await get_ahead(shop, has_other_vote=has_other_vote)
+        with pytest.raises(BackupError, match=r"ahead of its log.*--data-dir.*--salvage"):
+            back_up(shop, "ahead")
+        assert not (tmp_path / "backup").exists()
+        result = back_up(shop, "ahead", salvage=True)
+        assert "may be missing" in result.warnings()[0]
+        assert not result.has_quorum
+        assert await restored(shop) == [*OLD, "last"]
+
+
+@in_event_loop
+async def test_another_directory_completes_the_log(tmp_path):
+    async with open_shop(tmp_path, "A", snapshot_entries=40) as shop:
+        await get_ahead(shop)
+        assert not back_up(shop, "ahead", "A").damage
+        assert await restored(shop) == [*OLD, "last"]
+
+
+@in_event_loop
+async def test_a_backup_waits_for_the_slow_disk_of_a_running_node(tmp_path, monkeypatch):
+    def save(_seconds):
+        ignore = shutil.ignore_patterns("database")
+        shutil.copytree(tmp_path / "A", tmp_path / "ahead", ignore=ignore, dirs_exist_ok=True)
+
+    async with open_shop(tmp_path, "A", snapshot_entries=40) as shop:
+        await get_ahead(shop)
+        monkeypatch.setattr(create, "time", SimpleNamespace(sleep=save, time=lambda: 0))
+        with create.open_log_store(tmp_path / "ahead"):
+            back_up(shop, "ahead")
+        assert await restored(shop) == [*OLD, "last"]
+
+
+async def tamper(shop, script):
+    await order(shop, *OLD)
+    await shop.until_snapshot("A")
+    await shop.stop("A")
+    with closing(sqlite3.connect(shop.database("A"))) as connection:
+        connection.create_collation("own", lambda one, other: 0)
+        connection.create_function("own", 1, len, deterministic=True)
+        connection.executescript(script)
+
+
+@pytest.mark.parametrize("is_running", [False, True])
+@pytest.mark.parametrize("script", ["analyze", "vacuum", "create index i on _paxos(owner)"])
+@with_threads
+async def test_maintenance_by_another_program_does_no_harm(tmp_path, script, is_running):
+    async with open_shop(tmp_path, "A", snapshot_entries=40) as shop:
+        await tamper(shop, script)
+        if is_running:
+            await shop.start("A")
+            await create_backup(shop.cluster, tmp_path / "backup")
+            with pytest.raises(sqlite3.OperationalError, match="no such table"):
+                shop.edit("A", "select * from sqlite_stat1")
+        else:
+            back_up(shop, "A")
+        assert await restored(shop) == OLD
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        "create virtual table extra using fts5(text)",
+        "create index extra on orders(item collate own)",
+        "create index extra on orders(own(item))",
+    ],
+)
+@with_threads
+async def test_a_schema_that_cannot_be_restored_is_refused(tmp_path, script, caplog):
+    async with open_shop(tmp_path, "A", snapshot_entries=40) as shop:
+        await tamper(shop, script)
+        with pytest.raises(FaultError, match="drop extra"):
+            back_up(shop, "A")
+        await shop.start("A")
+        with pytest.raises(RefusedError, match="see its log"):
+            await create_backup(shop.cluster, tmp_path / "backup")
+    assert "drop extra" in caplog.text
+    assert not (tmp_path / "backup").exists()
+
+
+@in_event_loop
+async def test_rows_that_cannot_be_restored_need_salvage(tmp_path):
+    script = """
+        create table extra(x); insert into extra values (null); pragma writable_schema = on;
+        update sqlite_master set sql = 'CREATE TABLE extra(x not null)' where name = 'extra'
+    """
+    async with open_shop(tmp_path, "A", snapshot_entries=40) as shop:
+        await tamper(shop, script)
+    with pytest.raises(BackupError, match=r"could not be restored.*NOT NULL.*--salvage"):
+        back_up(shop, "A")
+    assert "cannot restore" in back_up(shop, "A", salvage=True).warnings()[0]
+
+
+@with_threads
+async def test_an_earlier_backup_with_statistics_is_restored(tmp_path, monkeypatch):
+    async with open_shop(tmp_path, "A", snapshot_entries=40) as shop:
+        await tamper(shop, "analyze")
+        with monkeypatch.context() as patch:
+            patch.setattr(_rows, "STATISTICS", frozenset())
+            back_up(shop, "A")
+        assert b"sqlite_stat1" in (tmp_path / "backup").read_bytes()
+        assert await restored(shop) == OLD
