@@ -17,9 +17,12 @@ from paxos.codec.decision import UNREADABLE
 from paxos.codec.decoders import msgpack_decoder
 from paxos.engine._divergence.findings import Difference
 from paxos.state_machine._checksums import Checksums
+from paxos.state_machine._command_code import Fingerprints
 from paxos.state_machine.sessions import Outcome, Verdict
 
 VERSION: Final = 1
+
+MAX_DEPLOYS: Final = 8
 
 _FRAME = struct.Struct(">IIq")  # the CRC-32 and the length of the body, and its highest slot
 _SUCCESSES: Final = (Verdict.ANSWERED, Verdict.TOO_LARGE)
@@ -35,13 +38,39 @@ class Sample(NamedTuple):
     checksums: Checksums
 
 
-class Code(Struct, frozen=True):
+class Deploy(NamedTuple):
+    """The code with which a node has run the entries from a slot on."""
+
+    first: int
+    fingerprints: Fingerprints
+
+
+class Code(Struct, frozen=True, omit_defaults=True):
     """The fingerprints of a class: see `signatures_of` and `meanings_of`."""
 
     signatures: dict[str, int]
     meanings: dict[str, int]
     versions: dict[str, int] = field(default_factory=dict[str, int])
     """For each command, the version that added it or its newest parameter."""
+
+    deploys: tuple[Deploy, ...] = ()
+    """The node's latest changes of code, oldest first. The last one is this class."""
+
+    @property
+    def fingerprints(self) -> Fingerprints:
+        """The fingerprints of the commands of this class, as far as they are known."""
+        return self.deploys[-1].fingerprints if self.deploys else {}
+
+    def fingerprints_at(self, slot: int) -> Fingerprints:
+        """Return those of the class that first ran this slot, as far as they are known."""
+        earlier = [deploy for deploy in self.deploys if deploy.first <= slot]
+        return earlier[-1].fingerprints if earlier else {}
+
+    def deploys_with(self, deploy: Deploy) -> tuple[Deploy, ...]:
+        """Return `deploys` after a start."""
+        if deploy.fingerprints == self.fingerprints:
+            return self.deploys
+        return (*self.deploys, deploy)[-MAX_DEPLOYS:]
 
 
 class RecordOwner(NamedTuple):

@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from paxos.codec.compatibility import ACKNOWLEDGMENT
 from paxos.engine._divergence.findings import MAX_NAMES, Difference, unique
-from paxos.engine._divergence.record import Code, Page, Result, RunRecord, Sample, result_of
+from paxos.engine._divergence.record import Code, Deploy, Page, Result, RunRecord, Sample, result_of
 from paxos.errors import FaultError
 from paxos.log.entries import Commands, Entry
 from paxos.state_machine._checksums import (
@@ -16,6 +16,7 @@ from paxos.state_machine._checksums import (
     meanings_of,
     own_machine,
 )
+from paxos.state_machine._command_code import fingerprints_of
 from paxos.state_machine._logged_calls import (
     calls_in,
     may_decode,
@@ -85,7 +86,12 @@ class ReplayCheck:
         self._replica = replica
         self._max_state_bytes = max_state_bytes
         machine = replica.machine
-        self._code = Code(signatures_of(machine), meanings_of(machine), versions_of(machine))
+        first_new = max(logged.start, max(record.page.results, default=-1) + 1)
+        deploy = Deploy(first_new, fingerprints_of(machine))
+        deploys = (record.code or Code({}, {})).deploys_with(deploy)
+        self._code = Code(
+            signatures_of(machine), meanings_of(machine), versions_of(machine), deploys
+        )
         self._accepts_loss = accepts_loss
         self._old_code = record.code
         self._old_meanings = (record.code or self._code).meanings
@@ -96,6 +102,12 @@ class ReplayCheck:
         earlier = record.page.difference
         if earlier is not None and earlier.first < logged.start:
             self.difference = earlier  # a snapshot has made it permanent
+
+    def has_code_changed_since(self, slot: int) -> bool:
+        """Whether a command is known to be edited, added or removed since this slot first ran."""
+        old = self._code.fingerprints_at(slot)
+        new = self._code.fingerprints
+        return bool(old and new) and old != new
 
     def check_entry(self, slot: int, entry: Commands[bytes], outcomes: list[Outcome]) -> None:
         """Handle an entry that was just applied. Raises `LostCommandError`."""

@@ -1,0 +1,129 @@
+"""A fingerprint changes with the code that a command runs, and with nothing else."""
+
+import sys
+from importlib import import_module
+
+import pytest
+
+from paxos.state_machine._command_code import changed_commands, fingerprints_of
+
+PRICES = """
+TAX = 101
+SHIPPING = 102
+UNUSED = 201
+
+def discount():
+    return 103
+"""
+
+SHOP = """
+import functools, time
+from typing import ClassVar
+from msgspec import Struct
+from paxos.state_machine import TypedStateMachine, command
+import shop_prices
+from shop_prices import TAX, discount
+
+BASE = 104
+PLANS = {"basic": BASE}
+PLANS["pro"] = 105
+STARTED = time.time_ns()
+cents = 202
+
+@functools.cache
+def cached(step=106):
+    return step and cached(0)
+
+def audited(method):
+    @functools.wraps(method)
+    def run(self):
+        return method(self) + 107
+    return run
+
+class Order(Struct):
+    note: int = 203
+
+    def total(self):
+        return 108
+
+class Base(TypedStateMachine):
+    fee: int = 109
+    LIMIT: ClassVar[int] = 110
+
+    def helper(self):
+        return 111
+
+    @command
+    def other(self) -> int:
+        return 204
+
+class Shop(Base):
+    @audited
+    def helper(self):
+        return super().helper() + self.rate + self.fixed() + 112
+
+    @property
+    def rate(self):
+        return 113
+
+    @staticmethod
+    def fixed():
+        return 114
+
+    @command
+    def buy(self, plan: str) -> str:
+        'Docstring 205'
+        cents = PLANS[plan] + TAX + shop_prices.SHIPPING + discount() + 115  # comment 206
+        cents += cached() + Order().total() + self.helper() + self.fee + Shop.LIMIT
+        Shop.other.call()
+        return f"{cents:>{STARTED}} " "and" f" {plan=!r:3} \\N{EURO SIGN}{[x for x in plan]}"
+"""
+
+
+def fingerprints(directory, old="", new=""):
+    directory.mkdir()
+    (directory / "shop_prices.py").write_text(PRICES.replace(old, new))
+    (directory / "shop_class.py").write_text(SHOP.replace(old, new))
+    sys.path.append(str(directory))
+    try:
+        return fingerprints_of(import_module("shop_class").Shop())
+    finally:
+        sys.path.pop()
+        del sys.modules["shop_class"], sys.modules["shop_prices"]
+
+
+@pytest.fixture(scope="module")
+def original(tmp_path_factory):
+    return fingerprints(tmp_path_factory.mktemp("shop") / "old")
+
+
+@pytest.mark.parametrize("number", range(101, 116))
+def test_an_edit_of_what_a_command_reaches_changes_only_its_fingerprint(tmp_path, original, number):
+    edited = fingerprints(tmp_path / "new", str(number), "999")
+    assert changed_commands(original, edited) == {"buy"}
+
+
+HARMLESS = [
+    *[(str(number), "999") for number in range(201, 207)],
+    ("\n\n", "\n\n# a comment\n\n"),
+    ("PLANS[plan]", "(PLANS[\nplan\n])"),
+    ("'Docstring 205'", ""),
+    ('"basic"', "u'basic'"),
+    ("@command", "@command(\nadds_data=True)"),
+]
+
+
+@pytest.mark.parametrize(("old", "new"), HARMLESS)
+def test_no_other_edit_changes_a_fingerprint(tmp_path, original, old, new):
+    assert fingerprints(tmp_path / "new", old, new)["buy"] == original["buy"]
+
+
+def test_fingerprints_are_the_same_in_every_python_and_release(original):
+    assert original == {"buy": 4083006264, "other": 1542119688}
+
+
+def test_a_command_without_source_counts_as_unchanged(original):
+    namespace = {"__name__": "generated"}
+    source = "from paxos.state_machine import *\nclass Shop(TypedStateMachine):\n"
+    exec(source + " @command\n def buy(self) -> None: pass", namespace)  # noqa: S102 - fixed text
+    assert changed_commands(original, fingerprints_of(namespace["Shop"]())) == set()
