@@ -115,6 +115,7 @@ from paxos.state_machine.sessions import (
     REQUEST_OVERHEAD,
     ActivateVersion,
     Origin,
+    Outcome,
     encode_request,
 )
 from paxos.state_machine.snapshots import CHUNK_BYTES
@@ -208,6 +209,7 @@ class LogService(Generic[M]):
         idle_pace: bool = False,
         unix_time: Clock = stopped_clock,
         aligned_snapshots: bool = False,
+        _run_query: Callable[[Query], Outcome] | None = None,
     ) -> None:
         self._machine = machine
         self._store = store
@@ -215,7 +217,7 @@ class LogService(Generic[M]):
         self._max_waiting = max_pending
         self._may_redirect = may_redirect
         self._out = Outputs()
-        self._requests = PendingRequests(replica, self._out, clock)
+        self._requests = PendingRequests(replica, self._out, clock, _run_query)
         self.quota = Quota(self._requests, object_bytes)
         batch_size = machine.node.log.slots.limits.batch
         self._admission = Admission(

@@ -21,6 +21,7 @@ from paxos.heartbeat import NEVER
 from paxos.log.entries import Commands, Entry
 from paxos.state_machine.application import MachineError
 from paxos.state_machine.replica import Replica, SlowCommandError
+from paxos.state_machine.sessions import Outcome
 
 MAX_BATCH_DELAY = 0.004
 """The maximum seconds that a request waits for its batch to fill. A lone client never waits."""
@@ -116,8 +117,14 @@ class _WaitingQuery(NamedTuple):
 class PendingRequests:
     """Applies entries to the replica in order, and replies to the waiting clients."""
 
-    def __init__(self, replica: Replica[Any], out: Outputs, clock: Clock = stopped_clock) -> None:
-        """`clock` measures how long commands and queries run."""
+    def __init__(
+        self,
+        replica: Replica[Any],
+        out: Outputs,
+        clock: Clock = stopped_clock,
+        run_query: Callable[[Query], Outcome] | None = None,
+    ) -> None:
+        """`clock` measures how long commands and queries run. `run_query` may limit that."""
         self.replica = replica
         self.answered = 0
         """The number of clients whose commands were applied. The service resets it."""
@@ -128,6 +135,7 @@ class PendingRequests:
         self.after_entry: Callable[[], None] | None = None
         """Called between two entries."""
 
+        self._run_query = run_query or self._query_replica
         self._entry_budget = TimeBudget(clock)
         self._query_budget = TimeBudget(clock)
         self.polls = LongPolls(self._answer_to, out, lambda: self.replica.machine, clock)
@@ -356,13 +364,16 @@ class PendingRequests:
         stopped the node, a retrying client would stop one node after another.
         """
         try:
-            return Answered(query.number, self.replica.query(query.payload))
+            return Answered(query.number, self._run_query(query))
         except MachineError as error:
             self._out.notes.append(Note(f"caught an exception in a query: {error}", error))
             return Declined(query.number, str(error)[:1000])
         finally:
             if self.replica.mistakes:
                 self._log_errors()
+
+    def _query_replica(self, query: Query) -> Outcome:
+        return self.replica.query(query.payload)
 
     def _log_errors(self) -> None:
         while self.replica.mistakes:

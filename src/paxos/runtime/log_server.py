@@ -68,6 +68,7 @@ from paxos.runtime._net.outbound import JITTER
 from paxos.runtime._net.settings import on_network
 from paxos.runtime._node_metrics import metrics_of
 from paxos.runtime._peer_queries import PeerQueries
+from paxos.runtime._slow_queries import SlowQueries
 from paxos.runtime._standing_driver import StandingDriver
 from paxos.runtime._startup import Startup
 from paxos.runtime.cluster_file import LARGEST_COMMAND_BYTES, Cluster
@@ -205,6 +206,7 @@ class LogServer(Embedding[M_co]):
             idle_pace=True,
             unix_time=clock,
             aligned_snapshots=True,
+            _run_query=SlowQueries(replica, cluster.timing.window, disk).run,
         )
         self._memory = MemoryMonitor(self._service, found.memory)
         self._unpinned = WeakSet[Connection]()

@@ -37,6 +37,9 @@ class VirtualDiskThread(DiskThread):
         await asyncio.sleep(SYNC_SECONDS)
         return call()
 
+    def _wake(self) -> None:
+        """Do nothing, because there is no thread."""
+
     @property
     def is_quick(self) -> bool:
         """Return False, so that every task goes through `perform`."""

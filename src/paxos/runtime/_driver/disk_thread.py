@@ -13,6 +13,7 @@ from concurrent.futures import Future, wait
 from contextlib import suppress
 from contextvars import Context, ContextVar
 from functools import partial
+from math import inf
 from pathlib import Path
 from time import perf_counter
 from typing import Any, Generic, TypeAlias, TypeVar
@@ -89,6 +90,9 @@ class DiskThread:
     on_hang: tuple[float, Callable[[], object]] = (0.0, _do_nothing)
     """The seconds after which an inline task counts as hung, and the callback to run then."""
 
+    _idle_check: tuple[float, Callable[[], object]] = (inf, _do_nothing)
+    """The arguments of `call_when_idle`."""
+
     _watched_until = 0.0
     """When the thread wakes to check for a hung save. A later hang would go undetected."""
 
@@ -124,6 +128,14 @@ class DiskThread:
         self._pending += 1
         self._tasks.put(_Task(work, done))
 
+    def call_when_idle(self, interval: float, check: Callable[[], object]) -> None:
+        """Call `check` on the thread whenever it has had no task for `interval` seconds.
+
+        :meta private:
+        """
+        self._idle_check = (interval, check)
+        self._wake()
+
     @property
     def is_quick(self) -> bool:
         """Whether to use `perform_soon`: the disk is idle, and recent tasks were fast."""
@@ -152,6 +164,13 @@ class DiskThread:
             return True
         self._loop.call_soon(self._ended, task)
         return False
+
+    def _wake(self) -> None:
+        """End the thread's current wait, which may be longer than the new interval."""
+        task = _Task(_do_nothing, lambda _result, _error: None)
+        task.ended.acquire()
+        task.is_awaited = True  # so the event loop gets no report
+        self._tasks.put(task)
 
     def _ended(self, task: _Task) -> None:
         self._record_end(task)
@@ -240,9 +259,12 @@ class DiskThread:
     def _next(self) -> _Task | None:
         """Wait for the next task, and check meanwhile that the event loop is not blocked."""
         while True:
+            interval, check = self._idle_check
             try:
-                return self._tasks.get(timeout=watchdog.CHECK_INTERVAL)
+                return self._tasks.get(timeout=min(interval, watchdog.CHECK_INTERVAL))
             except queue.Empty:
+                with suppress(Exception):  # the node must not lose its disk thread
+                    check()
                 with suppress(Exception):  # the application's log handler may raise
                     self._watchdog.check()
 

@@ -5,7 +5,6 @@ Without this, a state machine command that never returns would stop every node w
 
 import asyncio
 import logging
-import sys
 import threading
 import traceback
 from contextlib import suppress
@@ -13,9 +12,10 @@ from pathlib import Path
 from time import monotonic
 
 import paxos
+from paxos.runtime._driver.interrupts import current_frames
 
 CHECK_INTERVAL = 5.0
-"""Seconds between checks, which run on another thread."""
+"""The most seconds between checks, which run on another thread."""
 
 LIBRARY_PATHS = (str(Path(paxos.__file__).parent), str(Path(traceback.__file__).parent))
 """The directories of this package and of the standard library."""
@@ -35,12 +35,12 @@ class Watchdog:
         self._has_warned = False
 
     def check(self) -> None:
-        """Warn once if the loop has not run since the last check. Called from another thread."""
+        """Warn once if the loop has not run for `CHECK_INTERVAL`. Called from another thread."""
         if self._pinged_at is None:
             self._pinged_at = monotonic()
             with suppress(RuntimeError):  # the loop has been closed
                 self._loop.call_soon_threadsafe(self._pong)
-        elif not self._has_warned:
+        elif not self._has_warned and monotonic() - self._pinged_at >= CHECK_INTERVAL:
             self._has_warned = True
             log.warning(
                 "event loop of %s blocked for %.0f s%s; the node cannot serve requests. A "
@@ -56,7 +56,7 @@ class Watchdog:
 
     def _location(self) -> str:
         """Describe the innermost frame of application code on the event loop's thread."""
-        frame = sys._current_frames().get(self._thread)  # pyright: ignore[reportPrivateUsage] - Python documents it
+        frame = current_frames().get(self._thread)
         if frame is None:
             return ""
         stack = traceback.extract_stack(frame)

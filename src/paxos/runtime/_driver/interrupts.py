@@ -1,0 +1,53 @@
+"""Interrupts a query that is running on another thread."""
+
+import sys
+from itertools import compress
+from operator import call, is_, itemgetter
+from pathlib import Path
+from types import FrameType
+from typing import Final
+
+import paxos
+
+_PACKAGE: Final = Path(paxos.__file__).parent
+
+_CALLERS_OF_QUERIES: Final = frozenset(
+    {"Executor._run_query", "MachineWithObjects.query", "MachineMethod._invoke"}
+)
+"""The library's functions that call a user's query, and so expect any exception."""
+
+current_frames: Final = sys._current_frames  # pyright: ignore[reportPrivateUsage] - Python documents it
+
+
+class QueryTimeout(BaseException):
+    """Ends a query. Like `KeyboardInterrupt`, it passes through `except Exception`."""
+
+    def __str__(self) -> str:
+        return "it was interrupted, because it has blocked the node for too long"
+
+
+def interrupt_query(thread: int) -> None:
+    """Raise `QueryTimeout` in a thread, if it is in a user's query right now.
+
+    The library's own code is never interrupted: it may be halfway through an undo.
+    """
+    import ctypes  # noqa: PLC0415 - some builds of Python lack it
+
+    frame = current_frames()[thread]
+    if not _is_in_query(frame):
+        return
+    # The thread may have moved on. These iterators are lazy, and run in C under the GIL, so it
+    # cannot do so between the second look and the interrupt.
+    latest_frames = map(itemgetter(thread), map(call, [current_frames]))
+    threads = compress([ctypes.c_ulong(thread)], map(is_, latest_frames, [frame]))
+    raise_in = ctypes.pythonapi.PyThreadState_SetAsyncExc
+    list(map(raise_in, threads, [ctypes.py_object(QueryTimeout)]))
+
+
+def _is_in_query(innermost: FrameType) -> bool:
+    frame: FrameType | None = innermost
+    while frame is not None:
+        if Path(frame.f_code.co_filename).is_relative_to(_PACKAGE):
+            return frame is not innermost and frame.f_code.co_qualname in _CALLERS_OF_QUERIES
+        frame = frame.f_back
+    return False

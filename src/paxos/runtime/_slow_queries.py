@@ -1,0 +1,99 @@
+"""Confines a slow query to the node that it is blocking.
+
+A client leaves a silent node, and would block the next one with the same query. So another thread
+tells it that the node is alive. At the time limit, that thread refuses and interrupts the query.
+"""
+
+import asyncio
+import threading
+from time import monotonic
+from typing import Any, Final
+
+from paxos.engine import rpc
+from paxos.engine._client.liveness import MAX_GROWTH
+from paxos.engine.defaults import SILENCE_TIMEOUTS
+from paxos.engine.long_poll import Query
+from paxos.runtime import protocol
+from paxos.runtime._driver.disk_thread import DiskThread
+from paxos.runtime._driver.interrupts import QueryTimeout, interrupt_query
+from paxos.runtime._in_process import Pipe
+from paxos.runtime._net.client_driver import is_client_on
+from paxos.runtime._net.connection import SIGN_OF_LIFE, Connection
+from paxos.state_machine.errors import MachineError
+from paxos.state_machine.replica import Replica
+from paxos.state_machine.sessions import Outcome
+
+LIMIT_IN_WINDOWS: Final = MAX_GROWTH * SILENCE_TIMEOUTS
+"""The time limit of a query. No client waits longer than this for a silent node."""
+
+
+class SlowQueries:
+    """Runs the queries of one node on its event loop, where `check` can see them."""
+
+    def __init__(self, replica: Replica[Any], window: float, disk: DiskThread) -> None:
+        """`window` is the election timeout, in seconds. The disk's thread does the checks."""
+        self._replica = replica
+        self._limit = LIMIT_IN_WINDOWS * window
+        self._loop = asyncio.get_running_loop()
+        self._thread = threading.get_ident()
+        self._lock = threading.Lock()
+        """Keeps the event loop inside the query while `check` uses the query's connection."""
+
+        self._running: Query | None = None
+        self._deadline: float | None = None
+        """When the running query times out, once `check` has seen it."""
+
+        self._is_refused = False
+        disk.call_when_idle(window / 2, self.check)
+
+    def run(self, query: Query) -> Outcome:
+        """Run a query. Raises `MachineError` if it fails or is interrupted."""
+        self._running = query
+        try:
+            return self._replica.query(query.payload)
+        except QueryTimeout as timeout:  # it arrived while another error was being handled
+            raise MachineError(f"a query failed: {timeout}") from timeout
+        finally:
+            with self._lock:
+                self._running = None
+                self._deadline = None
+
+    def check(self) -> None:
+        """Look at the running query. Called from another thread."""
+        with self._lock:
+            query = self._running
+            if query is None or not isinstance(query.client, Connection):
+                return
+            if self._blocks_too(query.client):  # it cannot resend the query, and may want to wait
+                return
+            if self._deadline is None:
+                self._deadline = monotonic() + self._limit
+                self._is_refused = False
+            if monotonic() < self._deadline:
+                _send_now(query.client, SIGN_OF_LIFE)
+                return
+            if not self._is_refused:  # code in C may ignore the interrupt for a long time
+                self._is_refused = True
+                _send_now(query.client, self._refusal_of(query))
+            interrupt_query(self._thread)
+
+    def _blocks_too(self, client: Connection) -> bool:
+        """Whether a client shares this node's event loop."""
+        transport = client.transport
+        if transport is None:
+            return False
+        address = transport.get_extra_info("peername")
+        return isinstance(transport, Pipe) or is_client_on(self._loop, address)
+
+    def _refusal_of(self, query: Query) -> bytes:
+        reason = (
+            f"the query has blocked its node for more than {self._limit:g} s: do less work in one "
+            "query, for example by reading in pages"
+        )
+        return protocol.encode(rpc.Declined(query.number, reason))
+
+
+def _send_now(client: Connection, frame: bytes) -> None:
+    """Write to a socket. A `MessageNetwork` can send only from the event loop."""
+    if client.transport is not None and client.transport.get_extra_info("socket") is not None:
+        client.announce(frame)

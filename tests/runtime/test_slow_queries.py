@@ -1,0 +1,137 @@
+"""A slow query blocks one node, and an endless one is interrupted."""
+
+import asyncio
+import threading
+from contextlib import suppress
+from time import monotonic
+
+import pytest
+
+from paxos.objects import with_objects
+from paxos.runtime import RefusedError, serve_log
+from paxos.runtime._driver.interrupts import interrupt_query
+from paxos.runtime._slow_queries import LIMIT_IN_WINDOWS
+from paxos.sqlite import SQLiteStateMachine
+from paxos.state_machine import Replica, StateMachine, TypedStateMachine, query
+from paxos.timing import Timing
+from runtime.event_loop import TIMEOUT, in_real_time
+from runtime.log_loopback import log_loopback
+from support.hosts import ADMIN, Hosts
+
+TIMING = Timing(interval=0.02, window=0.1)
+LIMIT = LIMIT_IN_WINDOWS * TIMING.window
+
+
+def compute(seconds):
+    end = monotonic() + seconds
+    while monotonic() < end:
+        with suppress(Exception):
+            sum(range(100))
+
+
+class Typed(TypedStateMachine):
+    runs: list[float]
+
+    @query
+    def report(self, seconds: float) -> int:
+        self.runs.append(seconds)
+        compute(seconds)
+        return len(self.runs)
+
+
+class OnDisk(SQLiteStateMachine):
+    migrations = ("CREATE TABLE runs (id INTEGER PRIMARY KEY)",)
+
+    @query
+    def report(self, seconds: float) -> int:
+        compute(seconds)
+        return self.db.execute("SELECT 1").fetchone()[0]
+
+
+class Untyped(StateMachine):
+    def apply(self, command):
+        return command
+
+    def query(self, query):
+        compute(0 if query == Typed.report.call(0.0).payload else float("inf"))
+        return b"\1"
+
+    def snapshot(self):
+        return []
+
+    def restore(self, chunks):
+        pass
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    "make", [Typed, OnDisk, Untyped, with_objects(Typed), with_objects(Untyped)]
+)
+@in_real_time
+async def test_an_endless_query_fails_by_itself(tmp_path, make):
+    async def ask():
+        async with log.client() as client:
+            with pytest.raises(RefusedError, match="blocked"):
+                await client.ask(Typed.report.call(float("inf")), timeout=TIMEOUT)
+            return await client.ask(Typed.report.call(0.0), timeout=TIMEOUT)
+
+    with log_loopback(tmp_path, "A") as log:
+        async with serve_log(log.with_cluster(timing=TIMING).cluster, log.data_dir("A"), make):
+            assert await asyncio.to_thread(asyncio.run, ask()) == 1
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("has_socket", [False, True])
+@in_real_time
+async def test_a_client_on_the_loop_of_its_node_has_no_time_limit(tmp_path, has_socket):
+    with log_loopback(tmp_path, "A") as log:
+        cluster = log.with_cluster(timing=TIMING).cluster
+        async with (
+            serve_log(cluster, log.data_dir("A"), Typed) as server,
+            log.client() if has_socket else server.client() as client,
+        ):
+            assert await client.ask(Typed.report.call(1.5 * LIMIT), timeout=TIMEOUT) == 1
+
+
+def test_code_that_the_containers_call_is_not_interrupted():
+    def key(number):
+        other = threading.Thread(target=interrupt_query, args=[threading.get_ident()])
+        other.start()
+        other.join()
+        return number
+
+    class Sorting(Typed):
+        @query
+        def first(self) -> float:
+            self.runs.append(1.0)
+            self.runs.sort(key=key)
+            return self.runs[0]
+
+    call = Sorting.first.call()
+    assert call.decode(Replica(Sorting).query(call.payload).value()) == 1.0
+
+
+SHOP = """
+import threading
+from paxos.state_machine import TypedStateMachine, query
+
+class Shop(TypedStateMachine):
+    @query
+    def report(self, seconds: float) -> None:
+        print("reporting", flush=True)
+        threading.Event().wait(seconds)
+"""
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("seconds", "exit_code"), [(2, 0), (6, 1)])
+def test_a_slow_query_runs_on_one_node(tmp_path, seconds, exit_code):
+    with Hosts.of(tmp_path, "ABC") as hosts:
+        hosts.path(ADMIN, "shop.py").write_text(SHOP)
+        hosts.distribute("shop.py")
+        for node in "ABC":
+            hosts.start(node, f"paxos node --node {node} --with shop.py:Shop")
+        hosts.wait_until_healthy()
+        ran = hosts.attempt(f"paxos call --with shop.py:Shop --timeout 60 report {seconds}")
+        assert ran.returncode == exit_code
+        assert sum(hosts.log_of(node).count("reporting") for node in "ABC") == 1
