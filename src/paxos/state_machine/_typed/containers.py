@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, ItemsView, Iterable, Iterator, Sequence, ValuesView
 from functools import partial
-from itertools import count
+from itertools import count, islice
 from typing import TYPE_CHECKING, Any, Final, SupportsIndex, TypeAlias, TypeVar
 
 from msgspec.msgpack import encode
@@ -179,13 +179,16 @@ class StateDict(_Logged, dict[K, V]):
         self._store(key, value)
 
     def __delitem__(self, key: K) -> None:
+        self._before_removal(key)
+        _delete_item(self, key)
+
+    def _before_removal(self, key: K) -> None:
         if not self._journal.is_bypassed:
             value = _get_item(self, key)
             self._keep_order()
             self._log((_set_item, self, key, value))
         elif self._keys is not None and len(self._keys) > 2 * len(self) + SPARE_KEYS:
             self._forget_order()
-        _delete_item(self, key)
 
     def __ior__(self, others: Any) -> Any:  # type: ignore[misc]  # `|` gives a plain dict
         self.update(others)
@@ -222,9 +225,15 @@ class StateDict(_Logged, dict[K, V]):
     def popitem(self) -> tuple[K, V]:
         if not self:
             return super().popitem()
-        keys: Any = self._keys if id(self) in self._journal.disordered else self
-        key = next(key for key in reversed(keys) if key in self)
-        return key, self.pop(key)
+        if id(self) in self._journal.disordered:  # a few calls should not pay for reordering
+            for key in islice(reversed(self._keys or []), SPARE_KEYS):
+                if key in self:
+                    return key, self.pop(key)
+        key = next(reversed(self))
+        value = self[key]
+        self._before_removal(key)
+        super().popitem()  # `del` would leave a gap, which each later call has to skip
+        return key, value
 
     def clear(self) -> None:
         self._keep_order()
@@ -308,13 +317,15 @@ class StateList(_Logged, list[V]):
     def _settle(self, added_at: int, value: V) -> None:
         """Replace a newly added value by a copy, searching outward from its original index."""
         inside = self._shape.inside
-        start = min(added_at, len(self))
-        for distance in range(len(self) + 1):
-            for place in (start - distance, start + distance):
-                if inside and 0 <= place < len(self) and _LIST.__getitem__(self, place) is value:
-                    (copy,) = self._shape.check([value], self._journal)
-                    self._splice(slice(place, place + 1), [inside.hold(copy, self._journal)])
-                    return
+        index = self._journal.index_of(self)
+        place = index.nearest(value, added_at)
+        if inside is None or place is None:
+            return
+        (copy,) = self._shape.check([value], self._journal)
+        held = inside.hold(copy, self._journal)
+        self._log((_LIST.__setitem__, self, slice(place, place + 1), [value]))
+        _LIST.__setitem__(self, place, held)
+        index.replaced(place, value, held)
 
     def normalize(self, places: Sequence[int]) -> None:
         """Replace the items at these indexes that a snapshot would restore with other types."""
@@ -350,11 +361,13 @@ class StateList(_Logged, list[V]):
 
     def _splice(self, place: slice[Any, Any, Any], new: list[V]) -> None:
         start, _, step = place.indices(len(self))
+        self._journal.indexes.pop(id(self), None)
         changed = slice(start, start + len(new)) if step == 1 else place
         self._log((_LIST.__setitem__, self, changed, _LIST.__getitem__(self, place)))
         _LIST.__setitem__(self, place, new)
 
     def _log_all(self) -> None:
+        self._journal.indexes.pop(id(self), None)
         self._log((_LIST.__setitem__, self, slice(None), _LIST.copy(self)))
 
     def _slice_of(self, place: Place) -> slice[Any, Any, Any]:

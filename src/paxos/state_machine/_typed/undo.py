@@ -13,13 +13,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from functools import wraps
-from itertools import chain
 from math import inf
 from operator import is_
 from traceback import clear_frames
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 
 from paxos.errors import MisuseError
+from paxos.state_machine._typed.item_index import ItemIndex
 from paxos.state_machine.errors import CommandError, MachineError, Reach, reach_of
 
 if TYPE_CHECKING:
@@ -82,6 +82,9 @@ class Journal:
         or restored.
         """
 
+        self.indexes: dict[int, ItemIndex] = {}
+        """The indexes of the lists that were searched since their last change, by ID."""
+
         self.reduced = set[int]()
         """The IDs of the dicts from which the command has removed keys."""
 
@@ -118,6 +121,12 @@ class Journal:
             items.restore_order()
         return bool(found)
 
+    def index_of(self, items: list[Any]) -> ItemIndex:
+        """Return the index of a list of the state."""
+        if id(items) not in self.indexes:
+            self.indexes[id(items)] = ItemIndex(items)
+        return self.indexes[id(items)]
+
     def was_removed(self, value: object) -> bool:
         """Whether the command has detached this value, or its container, from its parent."""
         _, parent, place = self.seen.get(id(value), (None, None, None))
@@ -127,9 +136,7 @@ class Journal:
         if issubclass(kind, dict):
             is_there = dict[Any, Any].get(parent, place) is value
         elif issubclass(kind, list):
-            old_place = list[Any].__getitem__(parent, slice(place, place + 1))
-            candidates = chain(old_place, list[Any].__iter__(parent))
-            is_there = any(item is value for item in candidates)
+            is_there = self.index_of(parent).nearest(value, place) is not None
         else:
             is_there = issubclass(kind, tuple) or getattr(parent, place, None) is value
         return not is_there or self.was_removed(parent)
@@ -141,6 +148,7 @@ class Journal:
         self.undo = []
         self.records = []
         self.seen = {}
+        self.indexes = {}
         self.reduced.clear()
         self.heaps = None
 
