@@ -4,6 +4,9 @@ import os
 import subprocess
 import sys
 from dataclasses import dataclass
+from datetime import UTC, date, datetime, time, timedelta
+from decimal import Decimal
+from uuid import UUID
 
 import pytest
 
@@ -46,6 +49,19 @@ class ClosedError(ShopError):
         return f"closed until {self.until}"
 
 
+@dataclass
+class Seat:
+    row: int
+
+
+@dataclass
+class TakenError(ShopError):
+    seats: list[Seat]
+
+    def __post_init__(self):
+        super().__init__("taken")
+
+
 class MissingError(ShopError, KeyError):
     pass
 
@@ -64,7 +80,9 @@ ERRORS = {
     "other verdict": (lambda: RetiredError("gone"), RetiredError),
     "large attribute": (lambda: SoldOutError("t" * MAX_DETAILS_BYTES, 2), SoldOutError),
     "large integer": (lambda: SoldOutError("tea", 1 << 70), SoldOutError),
-    "str needs a list": (lambda: ClosedError([9]), ShopError),
+    "str needs a list": (lambda: ClosedError([9]), ClosedError),
+    "str needs too much": (lambda: ClosedError([9] * 300), ShopError),
+    "repr needs too much": (lambda: TakenError([Seat(9)] * 300), ShopError),
 }
 """What a node raises, and the class that the caller gets."""
 
@@ -107,6 +125,21 @@ def test_a_retry_raises_the_closest_class_with_the_same_message(case):
     assert outcome.repeated
     assert type(caught.value) is expected
     assert str(caught.value) == str(make())
+
+
+@pytest.mark.parametrize(
+    "error",
+    [
+        *map(ClosedError, [b"x", bytearray(1), Decimal("1.50"), UUID(int=1), timedelta(1)]),
+        *map(ClosedError, [date(2030, 1, 1), time(9), datetime(2030, 1, 1, tzinfo=UTC)]),
+        *map(ClosedError, [[], (1, 1.0, None), {True}, frozenset("a"), {(1, 2): [Decimal(1)]}]),
+        TakenError([Seat(1)]),
+    ],
+    ids=repr,
+)
+def test_an_attribute_keeps_its_type_and_value(error):
+    details = describe_error(error, CommandError, str(error))
+    assert repr(rebuild_error(details, CommandError, str(error))) == repr(error)
 
 
 def test_the_class_of_an_error_changes_no_digest_and_no_outcome():

@@ -16,6 +16,7 @@ from msgspec import Struct, msgpack
 
 from paxos.codec.decision import UNREADABLE
 from paxos.codec.decoders import msgpack_decoder
+from paxos.state_machine._error_attributes import Tagged, rebuild_attribute, tag_attribute
 from paxos.state_machine.errors import CommandError
 
 MAX_DETAILS_BYTES: Final = 1024
@@ -42,6 +43,12 @@ class _Details(Struct, array_like=True):
     attributes: dict[str, _Scalar] = {}
 
 
+class _FullDetails(_Details, array_like=True):
+    """Clients of 0.8.0 ignore the additional field."""
+
+    other_attributes: dict[str, Tagged] = {}
+
+
 def describe_error(error: CommandError, base: type[Exception], message: str) -> bytes:
     """Encode what a client needs besides the base class and the message. Never fails."""
     classes = [
@@ -54,10 +61,25 @@ def describe_error(error: CommandError, base: type[Exception], message: str) -> 
         if all(map(_is_scalar, error.args)) and error.args != (message,):
             details.args = error.args
         details.attributes = {name: it for name, it in vars(error).items() if _is_scalar(it)}
-        return _encode(details)
+        return _encode(_with_other_attributes(details, error))
     with suppress(Exception):
         return _encode(_Details(classes))
     return b""
+
+
+def _with_other_attributes(details: _Details, error: CommandError) -> _Details:
+    """Add each attribute that is no scalar, if it fits."""
+    others: dict[str, Tagged] = {}
+    for name, value in vars(error).items():
+        if _is_scalar(value) or name == "__notes__":
+            continue
+        with suppress(Exception):
+            extended = others | {name: tag_attribute(value, max_items=MAX_DETAILS_BYTES)}
+            candidate = _FullDetails(details.classes, details.args, details.attributes, extended)
+            _encode(candidate)
+            details = candidate
+            others = extended
+    return details
 
 
 def _is_scalar(value: object) -> bool:
@@ -74,7 +96,7 @@ def _encode(details: _Details) -> bytes:
 def rebuild_error(description: bytes, base: type[Exception], message: str) -> Exception | None:
     """Return an error of the closest known subclass of `base` that has this message, or None."""
     try:
-        details: _Details = msgpack_decoder(_Details).decode(description)
+        details: _FullDetails = msgpack_decoder(_FullDetails).decode(description)
     except UNREADABLE:
         return None
     known = list(dict.fromkeys(_subclasses(base)))
@@ -82,10 +104,14 @@ def rebuild_error(description: bytes, base: type[Exception], message: str) -> Ex
         cls = _find(name, known)
         if cls is None:
             continue
-        with suppress(Exception):  # its `__str__` may need an attribute that was not sent
+        with suppress(Exception):  # `str` and `repr` may need an attribute that was not sent
             error = cls.__new__(cls)
             error.args = (message,) if details.args is None else details.args
             vars(error).update(details.attributes)
+            for attribute, tagged in details.other_attributes.items():
+                with suppress(Exception):
+                    vars(error)[attribute] = rebuild_attribute(cls, attribute, tagged)
+            repr(error)
             if str(error) == message:
                 return error
     return None
