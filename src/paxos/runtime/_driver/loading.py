@@ -26,7 +26,7 @@ from paxos.runtime._driver.disk_thread import is_off_the_loop, on_the_loop
 from paxos.state_machine._checksums import own_machine
 from paxos.state_machine._on_disk import DiskStateMachine
 from paxos.state_machine.application import StateMachine, TypedStateMachine
-from paxos.state_machine.errors import causes_of, is_from_signal, words
+from paxos.state_machine.errors import MachineError, causes_of, is_from_signal, words
 from paxos.state_machine.executor import stream_of
 from paxos.state_machine.replica import Make, Replica, Restored
 from paxos.state_machine.snapshots import Description, SnapshotError, digest_of
@@ -43,7 +43,21 @@ STEP: Final = 0.01
 
 def made_on_the_loop(make: Make[M]) -> Make[M]:
     """Return the factory for a replica that the functions of this module will load."""
-    return partial(on_the_loop, make)
+    return partial(_make_machine, make)
+
+
+def _make_machine(make: Make[M]) -> M:
+    """Create a machine on the event loop, or else here. Django's ORM refuses to run on a loop."""
+    try:
+        return on_the_loop(make)
+    except Exception as error:
+        if not is_off_the_loop() or isinstance(error, MachineError) or is_from_signal(error):
+            raise
+        reason = words(error)
+    machine = make()
+    on_the_loop(partial(_use_connections, own_machine(machine)))
+    log.info("created the machine on a worker thread, because the event loop raised %s", reason)
+    return machine
 
 
 def replay(replica: Replica[M], store: LogStore, chunks: Chunks | None) -> None:
