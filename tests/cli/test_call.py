@@ -8,11 +8,12 @@ import pytest
 
 from deploy.test_manual import set_up_access
 from paxos.cli import main
-from paxos.cli._call import _print_result
+from paxos.cli._call import _parse, _print_result
 from paxos.cli.output import Output
 from support.hosts import ADMIN, Hosts
 
 SHOP = """
+from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import NamedTuple
 
@@ -46,7 +47,15 @@ class Inventory(TypedStateMachine):
     def count(self, item: str) -> int:
         return self.stock.get(item, 0)
 
+@dataclass
+class Order:
+    count: int = 1
+
 class Other(Inventory):
+    @command
+    def place(self, orders: Order | list[dict[int, Order]], due: datetime | None = None) -> None:
+        pass
+
     @command
     def hold(self, length: timedelta | None) -> None:
         pass
@@ -90,11 +99,28 @@ def shop_file(tmp_path, monkeypatch):
         ("shop.py:Inventory add tea --stale", "omit --stale"),
         ("shop.py:Inventory send", "the signature is send(parcel: Parcel)"),
         ("shop.py:Other hold 90", "90 seconds are PT90S"),
+        ("shop.py:Inventory add dry-run=true", "has no parameter dry-run"),
+        ('shop.py:Other place {"cuont":5}', "unknown field `cuont`"),
+        ('shop.py:Other place [{"1":{"cuont":5}}]', "unknown field `cuont`"),
+        ("shop.py:Other place {} 2030-01-31", "a date and a time, as in"),
     ],
 )
 def test_a_mistake_is_reported_before_the_cluster_is_needed(words, message, capsys):
     assert main(["call", "--with", *words.split()]) == 1
     assert message in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("text", "annotation", "expected"),
+    [
+        ("True", bool, True),
+        ("False", bool, False),
+        ("None", int | None, None),
+        ("True", str, "True"),
+    ],
+)
+def test_the_constants_of_python_are_accepted_where_a_string_is_not(text, annotation, expected):
+    assert _parse("flag", text, annotation) == expected
 
 
 @pytest.mark.usefixtures("shop_file")

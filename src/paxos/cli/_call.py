@@ -1,25 +1,35 @@
 """`paxos call`: runs a command or query of the user's own state machine."""
 
 import argparse
+import json
 import re
 import sys
 from collections.abc import Sequence
 from contextlib import redirect_stdout
-from datetime import timedelta
+from datetime import datetime, timedelta
 from inspect import formatannotation, getmembers
-from typing import Any, get_args, get_type_hints
+from typing import Any, Final, get_args, get_type_hints
+
+from msgspec import ValidationError, msgpack
 
 from paxos.cli._machine_class import load_class
 from paxos.cli.client import read_log_cluster, run_request
 from paxos.cli.output import FAILED, OK, Answer, Output, encode_json, write_line
 from paxos.cli.values import parse_json, utf8
+from paxos.codec.decoders import type_info
 from paxos.errors import MisuseError
 from paxos.objects._deadlines import now, time_for_request
 from paxos.objects.client import ObjectClient
 from paxos.objects.combined import EmptyMachine
 from paxos.runtime import Cluster, LogClient
+from paxos.state_machine._typed.unknown_fields import unknown_field_check
 from paxos.state_machine.application import AnyMethod, Call, MachineMethod, TypedStateMachine
 from paxos.state_machine.errors import CommandError, notes_of
+
+_NAME: Final = re.compile(r"-*[^\W\d][\w-]*")
+"""What may be meant as a parameter's name, even if it is spelled like an option."""
+
+_PYTHON_CONSTANTS: Final = {"True": "true", "False": "false", "None": "null"}
 
 
 def call_method(options: argparse.Namespace, out: Output) -> Answer:
@@ -69,7 +79,7 @@ def _parse_call(method: AnyMethod, words: Sequence[str]) -> Call[Any]:
     named: dict[str, str] = {}
     for word in words:
         name, equals, text = word.partition("=")
-        if not equals or not name.isidentifier():
+        if not equals or not _NAME.fullmatch(name):
             positional.append(word)
         elif name not in signature.parameters:  # a misspelled name must not be sent as a string
             raise MisuseError(
@@ -92,7 +102,32 @@ def _parse(name: str, text: str, annotation: Any) -> object:
     type_name = _without_module(formatannotation(annotation))
     if timedelta in (annotation, *get_args(annotation)):
         type_name += " (90 seconds are PT90S)"
-    return parse_json(name, utf8(name, text), annotation, type_name)
+    if datetime in (annotation, *get_args(annotation)):
+        type_name += " (a date and a time, as in 2030-01-31T09:00:00Z)"
+    try:
+        value = parse_json(name, utf8(name, text), annotation, type_name)
+    except MisuseError:
+        if text not in _PYTHON_CONSTANTS:
+            raise
+        return parse_json(name, _PYTHON_CONSTANTS[text], annotation, type_name)
+    _check_fields(name, text, annotation)
+    return value
+
+
+def _check_fields(name: str, text: str, annotation: Any) -> None:
+    """Refuse a field that a dataclass lacks, because the decoder has silently dropped it."""
+    check = unknown_field_check(type_info(annotation))
+    if check is None:
+        return
+    try:
+        # Only the names matter, and msgpack cannot hold every number.
+        fields = json.loads(text, parse_int=float)
+    except ValueError:  # a string without quotes
+        return
+    try:
+        check(msgpack.encode(fields))
+    except ValidationError as error:
+        raise MisuseError(f"{name} is invalid ({error}): correct or remove that field") from None
 
 
 def _without_module(described: object) -> str:

@@ -37,6 +37,8 @@ _AMBIGUOUS_WORDS: Final = (
 )
 """Like `_MALFORMED`, but these may just as well be text, so they cause only a warning."""
 
+_DATE: Final = re.compile(r"\d{4}-\d")
+
 _LABELED_TEXT: Final = re.compile(r"""[\[{][^][{}"',\s]+[]}][^][{}]*\w[^][{}]*""")
 """A word in brackets that more text follows, as in "[INFO] ready" or "[::1]:80". Never JSON."""
 
@@ -85,7 +87,9 @@ def parse_json(name: str, text: str, expected: Any, type_name: str) -> Any:
     try:
         # The text is not valid as it is, so try it as a string without quotes.
         value = decoder.decode(msgspec.json.encode(text))
-    except msgspec.MsgspecError:
+    except msgspec.MsgspecError as error:
+        if _DATE.match(text):  # as JSON, it looked like a number
+            reason = str(error)
         raise MisuseError(f"{invalid_message} ({reason})") from None
     if _LABELED_TEXT.fullmatch(text[:MAX_CHARACTERS]):
         return value
