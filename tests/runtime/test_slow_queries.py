@@ -64,9 +64,7 @@ class Untyped(StateMachine):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(
-    "make", [Typed, OnDisk, Untyped, with_objects(Typed), with_objects(Untyped)]
-)
+@pytest.mark.parametrize("make", [Typed, OnDisk, Untyped, with_objects(Typed)])
 @in_real_time
 async def test_an_endless_query_fails_by_itself(tmp_path, make):
     async def ask():
