@@ -107,6 +107,14 @@ class TrackedQueries:
             return [EVERYTHING]
         return self._follow(machine).take_touched(machine.active_version)
 
+    def take_notes(self) -> list[str]:
+        """Return the new messages for the node's log."""
+        if self._tracker is None:
+            return []
+        notes = self._tracker.notes
+        self._tracker.notes = []
+        return notes
+
     def _follow(self, machine: TypedStateMachine) -> Tracker:
         tracker = tracker_of(machine)
         if self._tracker is not None and self._tracker is not tracker:

@@ -28,7 +28,7 @@ from msgspec.structs import replace
 from paxos.codec.compatibility import EXTENDED_POLL_PREFIX, LONG_POLL_PREFIX
 from paxos.engine._tracked_queries import LastRuns, TrackedQueries, size_of
 from paxos.engine.budget import Clock, TimeBudget, stopped_clock
-from paxos.engine.events import Client, Outputs
+from paxos.engine.events import Client, Note, Outputs
 from paxos.engine.poll_timeouts import (
     POLL_TIMEOUT_BYTES,
     SharedRead,
@@ -450,6 +450,7 @@ class LongPolls:
             machine = self._machine()
             declared = machine.take_touched() if isinstance(machine, Topics) else []
             tracked = self._tracked.take_touched()
+            self._out.notes += map(Note, self._tracked.take_notes())
             subscriptions.touch(declared, tracked)
             self._results.last_runs.touch(tracked)
             self._results.last_runs.expire(now)

@@ -10,7 +10,12 @@ from paxos.state_machine._checksums import own_machine
 from paxos.state_machine._fingerprints import signature_of
 from paxos.state_machine._on_disk import DiskStateMachine
 from paxos.state_machine._typed.versions import OBJECTS_MARK
-from paxos.state_machine.application import AnyMethod, StateMachine, TypedStateMachine
+from paxos.state_machine.application import (
+    AnyMethod,
+    MachineMethod,
+    StateMachine,
+    TypedStateMachine,
+)
 from paxos.state_machine.errors import CommandError
 from paxos.state_machine.sessions import ClientRequest, decode_requests
 
@@ -79,6 +84,17 @@ def may_decode(machine: StateMachine, call: bytes) -> bool:
     except Exception:  # noqa: BLE001 - a bug in a `__post_init__`, which becomes the result
         return True
     return True
+
+
+def why_slow(machine: StateMachine, call: bytes) -> str:
+    """Return what the library adds to the cost of a user's query, or an empty string."""
+    typed = _typed(machine)
+    if typed is None or call.startswith(OBJECTS_MARK):
+        return ""
+    method: AnyMethod | None = getattr(type(typed), name_of_call(call), None)
+    if not isinstance(method, MachineMethod) or method.kind != "query":
+        return ""
+    return method.why_slow(typed)
 
 
 def _typed(machine: StateMachine) -> TypedStateMachine | None:

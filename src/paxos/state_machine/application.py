@@ -328,7 +328,7 @@ class MachineMethod(Generic[S, P, R]):
                     query_arguments = (machine, arguments, changes)
                     return changes.run_and_undo(state, self._answer_query, query_arguments)
                 if changes.tracker is not None and changes.tracker.is_needed:
-                    changes.tracker.begin_command(self._analysis_for(machine).behavior())
+                    changes.tracker.begin_command(self.name, self._analysis_for(machine))
                 return changes.run(state, self._answer, (machine, arguments, journal))
             # The method validates first, so neither its changes nor its result need checks.
             function: Callable[..., R] = self.function
@@ -373,6 +373,21 @@ class MachineMethod(Generic[S, P, R]):
             return False
         analysis = self._analysis_for(machine)
         return analysis.reads_nested_values and Behavior.SETS_FIELDS not in analysis.behavior()
+
+    def why_slow(self, machine: TypedStateMachine) -> str:
+        """Explain why this query saves the records that it reads, or return an empty string.
+
+        :meta private:
+        """
+        analysis = self._analysis_for(machine)
+        if self._is_read_only or not analysis.has_nested_values:
+            return ""
+        if analysis.behavior() is not Behavior.UNKNOWN:
+            return ""
+        return (
+            f"It saves each record that it reads for undo, because it uses {analysis.cause}. If it "
+            "changes nothing, mark it with @query(read_only=True)"
+        )
 
     def _analysis_for(self, machine: TypedStateMachine) -> Analysis:
         cls = type(machine)

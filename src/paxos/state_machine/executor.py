@@ -19,7 +19,7 @@ from paxos.state_machine import _stored
 from paxos.state_machine._checksums import Checksummer
 from paxos.state_machine._effects import check_needs_no_objects
 from paxos.state_machine._heap_checks import DISPUTED, DisputedCommandError, is_disputed
-from paxos.state_machine._logged_calls import name_of_call
+from paxos.state_machine._logged_calls import name_of_call, why_slow
 from paxos.state_machine._revised_rules import follow_log
 from paxos.state_machine._timed import Fired, Timed
 from paxos.state_machine._typed.versions import (
@@ -377,6 +377,8 @@ class Executor(Generic[M]):
             f"{name} took {seconds:.1f} s. This node was blocked meanwhile, and may have lost "
             f"leadership: do less work in one {kind}"
         )
+        if explanation := why_slow(self.machine, call):
+            text = f"{text}. {explanation}"
         self._report_once(where, ("slow", name), text, SlowCommandError)
 
     def _report_once(

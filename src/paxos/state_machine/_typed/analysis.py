@@ -68,22 +68,33 @@ class Analysis:
         """The attributes that the analyzed code names."""
 
         self._constants = walk.constants
+        self.cause = "code or data that the library cannot analyze"
+        """What the method uses, if its behavior is unknown."""
+
         try:
             self._behavior = walk.run(method)
+        except _UnknownError as unknown:
+            self._behavior = Behavior.UNKNOWN
+            self.cause = unknown.cause or self.cause
         except Exception:  # noqa: BLE001 - also from user objects; it must not fail a command
             self._behavior = Behavior.UNKNOWN
+        self.has_nested_values = any(shape.is_tracked for shape in attributes.values())
         used = self.names & attributes.keys()
         self.reads_nested_values = any(attributes[name].is_tracked for name in used)
 
     def behavior(self) -> Behavior:
         """Return the behavior. It stays unknown once a presumed constant has changed."""
         if self._behavior is not Behavior.UNKNOWN and not self._constants.are_unchanged():
+            self.cause = "a variable outside the state that has changed"
             self._behavior = Behavior.UNKNOWN
         return self._behavior
 
 
 class _UnknownError(Exception):
     """The code may do anything."""
+
+    cause = ""
+    """The name that leads to such code, and the line that uses it."""
 
 
 class _Constants:
@@ -293,21 +304,34 @@ class _Walk:
         if self._instructions > MAX_INSTRUCTIONS:
             raise _UnknownError
         for index, instruction in enumerate(instructions):
-            operation = instruction.opname
-            argument = instruction.argval
-            is_free = operation.endswith("DEREF") and argument in function.__code__.co_freevars
-            if operation == "LOAD_GLOBAL" or (is_free and operation == "LOAD_DEREF"):
-                if argument != "__class__":  # which `super()` loads
-                    value = self._variable(function, argument, is_free=is_free)
-                    self._visit_dotted(value, _attributes_loaded(instructions, index + 1))
-            elif operation in _LOADS_ATTRIBUTE | _SETS_ATTRIBUTE:
-                self._add_name(argument, is_set=operation in _SETS_ATTRIBUTE)
-            elif operation == "MATCH_CLASS":
-                self._may_use_any_name = True
-            elif is_free or instruction.opcode in dis.hasname:  # such as `import` and `nonlocal`
-                raise _UnknownError
-            elif isinstance(argument, CodeType):
-                self._visit_code(argument, function)
+            try:
+                self._visit_instruction(instructions, index, function)
+            except _UnknownError as unknown:
+                # The outermost name is the one that the user has written.
+                if isinstance(instruction.argval, str) and instruction.positions is not None:
+                    place = f"{code.co_filename}, line {instruction.positions.lineno}"
+                    unknown.cause = f"`{instruction.argval}` ({place})"
+                raise
+
+    def _visit_instruction(
+        self, instructions: list[dis.Instruction], index: int, function: FunctionType
+    ) -> None:
+        instruction = instructions[index]
+        operation = instruction.opname
+        argument = instruction.argval
+        is_free = operation.endswith("DEREF") and argument in function.__code__.co_freevars
+        if operation == "LOAD_GLOBAL" or (is_free and operation == "LOAD_DEREF"):
+            if argument != "__class__":  # which `super()` loads
+                value = self._variable(function, argument, is_free=is_free)
+                self._visit_dotted(value, _attributes_loaded(instructions, index + 1))
+        elif operation in _LOADS_ATTRIBUTE | _SETS_ATTRIBUTE:
+            self._add_name(argument, is_set=operation in _SETS_ATTRIBUTE)
+        elif operation == "MATCH_CLASS":
+            self._may_use_any_name = True
+        elif is_free or instruction.opcode in dis.hasname:  # such as `import` and `nonlocal`
+            raise _UnknownError
+        elif isinstance(argument, CodeType):
+            self._visit_code(argument, function)
 
     def _add_name(self, name: str, *, is_set: bool) -> None:
         if name.startswith("__") and name not in _HARMLESS_NAMES:

@@ -27,6 +27,10 @@ class Tracker:
         self.is_recording = False
         """Whether the running query is watched."""
 
+        self.notes: list[str] = []
+        """Messages for the node's log, at most one for each command."""
+
+        self._explained: set[str] = set()
         self._topics_read: tuple[PathTopic, ...] = ()
         self._attributes: Mapping[str, Shape] = machine._attributes
         self._may_share_values = _may_share_values(machine)
@@ -75,9 +79,15 @@ class Tracker:
         """Whether a watched query may be waiting for the writes of further commands."""
         return bool(self._queries) and EVERYTHING not in self._touched
 
-    def begin_command(self, behavior: Behavior) -> None:
+    def begin_command(self, name: str, analysis: Analysis) -> None:
         """Declare what the next command may do. Otherwise, it counts as changing everything."""
-        self._command = behavior
+        self._command = analysis.behavior()
+        if self._command is Behavior.UNKNOWN and name not in self._explained:
+            self._explained.add(name)
+            self.notes.append(
+                f"reruns all watched queries after each call of {name}, because that command uses "
+                f"{analysis.cause}. If that is too slow, move it to the caller"
+            )
 
     def end_command(self, journal: Journal, before: State, state: State) -> None:
         """Record the writes of a command that has been settled or undone."""
