@@ -9,6 +9,7 @@ from functools import partial
 from pathlib import Path
 
 from paxos import durable
+from paxos.cli._entries import show_entries
 from paxos.cli._machine_class import load_for_node
 from paxos.cli.key_values import KeyValues
 from paxos.cli.logs import LoggedOutput, begin_log
@@ -380,6 +381,7 @@ def _show_log(data_dir: Path, inspection: LogInspection, out: Output) -> Answer:
     answer |= {"records": inspection.records, "last_record": inspection.last}
     answer |= _show_anchor(inspection, out)
     answer |= _show_log_state(inspection, out)
+    answer |= show_entries(inspection, out)
     if inspection.problem is not None:
         return FAILED, answer | {"error": explanation}
     return OK, answer

@@ -34,13 +34,18 @@ def calls_in(entry: Entry[bytes]) -> dict[int, bytes]:
 
 def name_of_call(call: bytes) -> str:
     """Return the name of a typed call, or else its first bytes."""
+    return typed_name_of(call) or repr(call[:40])
+
+
+def typed_name_of(call: bytes) -> str:
+    """Return the name of a typed call, or else ""."""
     with suppress(*UNREADABLE):
         match msgspec.msgpack.decode(call.removeprefix(OBJECTS_MARK)):
             case [str(name), *_] if name.isprintable():
                 return name[:MAX_NAME_LENGTH]
             case _:
                 pass
-    return repr(call[:40])
+    return ""
 
 
 def commands_of(machine: StateMachine) -> list[AnyMethod]:

@@ -22,6 +22,7 @@ from paxos.state_machine._heap_checks import DISPUTED, DisputedCommandError, is_
 from paxos.state_machine._logged_calls import name_of_call, why_slow
 from paxos.state_machine._revised_rules import follow_log
 from paxos.state_machine._timed import Fired, Timed
+from paxos.state_machine._tracing import RunningCall, Tracer
 from paxos.state_machine._typed.versions import (
     BOOTSTRAP,
     OBJECTS_MARK,
@@ -113,6 +114,7 @@ class Executor(Generic[M]):
         self.sessions = Sessions(limits)
         self.savepoint = None if self.machine.undoes_failures else Savepoint(make)
         self.mistakes: deque[MachineError] = deque(maxlen=MAX_MISTAKES)
+        self.tracer: Tracer | None = None
         self._make = make
         self._limits = limits
         self._reported: set[tuple[str, ...]] = set()
@@ -132,6 +134,11 @@ class Executor(Generic[M]):
 
         self.fired: list[Fired] = []
         """The timers that ran at the end of the latest entry with commands."""
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether an error has made the state unusable."""
+        return self._failure is not None
 
     def check_alive(self) -> None:
         """Raise the error that has made the state unusable, if there is one."""
@@ -153,7 +160,7 @@ class Executor(Generic[M]):
             self._slot = slot
             self._requests = decode_requests(commands)
         apply_once = self.sessions.apply
-        run = self._run
+        run = self._run if self.tracer is None else self._run_traced
         is_cached = self._is_cached
         clock = self._clock
         started = clock()
@@ -188,7 +195,9 @@ class Executor(Generic[M]):
         """Run the command of a timer. No client gets its outcome, so report any failure."""
         where = f"slot {self._slot}, a timer"
         started = self._clock()
-        outcome = answered(None, 0, self._run, command, self._limits, is_exempt=lambda _: True)
+        outcome = answered(
+            None, 0, self._run_traced, command, self._limits, is_exempt=lambda _: True
+        )
         took = self._clock() - started
         self._uncached_answers.pop(self._position.place, None)
         self.fired.append(Fired(command, outcome))
@@ -287,6 +296,14 @@ class Executor(Generic[M]):
         """Whether a large result is cached anyway. Otherwise, a lost reply loses a popped value."""
         objects_version, _ = parts_of(self.machine.active_version)
         return command.startswith(OBJECTS_MARK) and objects_version >= CACHES_ALL
+
+    def _run_traced(self, command: bytes) -> bytes:
+        tracer = self.tracer  # another thread may remove it
+        if tracer is None:
+            return self._run(command)
+        index = len(self._outcomes) + len(self.fired)
+        is_timer = index >= len(self._requests)
+        return tracer(RunningCall(self._slot, index, is_timer, command), self._run)
 
     def _run(self, command: bytes, *, is_retry: bool = False) -> bytes:
         """Apply a command to the machine. Errors that occur on all nodes become results."""

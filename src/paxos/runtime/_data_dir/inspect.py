@@ -2,22 +2,37 @@
 
 from bisect import bisect_right
 from collections import deque
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Final, NamedTuple
 
 from paxos import durable
 from paxos.codec.decision import MalformedError
-from paxos.codec.log import CHOSEN, PROMISE, RECORD_HEADER_BYTES, record_headers
+from paxos.codec.log import CHOSEN, PROMISE, RECORD_HEADER_BYTES, decode_proposal, record_headers
 from paxos.durable import write_ahead_log
 from paxos.durable.errors import CorruptError, ForeignError
 from paxos.durable.segment_files import Manifest, is_of_a_log
 from paxos.durable.segments import place_of
 from paxos.engine.rollback_detection import PeerDisks, StaleDataError
+from paxos.log.entries import Entry
 from paxos.log.slots import LogState
+from paxos.runtime._data_dir.running import unfinished_call
+from paxos.state_machine._tracing import RunningCall
 from paxos.store.anchor import Anchor, decode_anchor
 from paxos.store.recovery import Records, recovered
 
 _KINDS = {PROMISE: "a promise, ballot", CHOSEN: "a mark, chosen below"}
+
+LAST_ENTRIES: Final = 20
+
+
+class LoggedEntry(NamedTuple):
+    """A node's newest vote in a slot."""
+
+    slot: int
+    entry: Entry[bytes]
+    is_chosen: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,6 +55,12 @@ class LogInspection:
     last: str
     """The last record that could be read, and its position."""
 
+    entries: tuple[LoggedEntry, ...] = ()
+    """The last entries that could be read."""
+
+    unfinished: RunningCall | None = None
+    """The call in which the node died, or which it is running after a crash."""
+
 
 class _KeptRecords(Records):
     """A `Records` that keeps in memory the batches that `recovered` may read again."""
@@ -50,6 +71,7 @@ class _KeptRecords(Records):
         self.batches: list[bytes] = []
         self.records = 0
         self.last = "none"
+        self._last_votes: dict[int, bytes] = {}
         self._undecided: deque[tuple[int, int]] = deque()
         """The highest slot and the index of each kept batch that has no membership change."""
 
@@ -66,11 +88,25 @@ class _KeptRecords(Records):
         while self._undecided and self._undecided[0][0] < self.marked_below:
             _, index = self._undecided.popleft()
             self.batches[index] = b""  # a log can be larger than the state
-        for kind, number, start, _ in record_headers(batch):
+        for kind, number, start, length in record_headers(batch):
+            if kind not in _KINDS:
+                self._last_votes[number] = batch[start : start + length]
+            if len(self._last_votes) > LAST_ENTRIES:
+                del self._last_votes[min(self._last_votes)]
             self.records += 1
             name, offset = place_of(position + start - RECORD_HEADER_BYTES)
             label = _KINDS.get(kind, "a vote in slot")
             self.last = f"{label} {number}, at byte {offset} of {name}"
+
+    def last_entries(self, first_kept: int, chosen_below: int) -> tuple[LoggedEntry, ...]:
+        """Decode the votes in the highest slots."""
+        entries: list[LoggedEntry] = []
+        for slot, vote in sorted(self._last_votes.items()):
+            if slot >= first_kept:  # a peer's snapshot may have overruled an earlier vote
+                with suppress(MalformedError):
+                    entry = decode_proposal(vote).value
+                    entries.append(LoggedEntry(slot, entry, is_chosen=slot < chosen_below))
+        return tuple(entries)
 
     def read(self, position: int, length: int) -> bytes:
         """Return a part of a batch."""
@@ -107,4 +143,9 @@ def inspect_log(data_dir: Path) -> LogInspection | None:
         peer_disks = PeerDisks(report.note, (owner.node_id, owner.incarnation))
         if peer_disks.is_outdated:  # a peer has found that this directory was rolled back
             problem = f"its node {StaleDataError()}"
-    return LogInspection(report, anchor, state, problem, replayed.records, replayed.last)
+    first_kept = 0 if anchor is None else anchor.first_kept
+    entries = replayed.last_entries(first_kept, 0 if state is None else state.chosen_below)
+    unfinished = unfinished_call(data_dir, 0 if anchor is None else anchor.snapshot_below)
+    return LogInspection(
+        report, anchor, state, problem, replayed.records, replayed.last, entries, unfinished
+    )

@@ -20,6 +20,7 @@ from paxos.runtime._data_dir.binding import BindingFile
 from paxos.runtime._data_dir.checked_replay import CheckedReplay
 from paxos.runtime._data_dir.create import open_node_log
 from paxos.runtime._data_dir.machine import machine_for, place_in
+from paxos.runtime._data_dir.running import CrashWatch
 from paxos.runtime._data_dir.unchecked_heaps import repair_or_warn
 from paxos.runtime._driver.loading import made_on_the_loop, replay
 from paxos.runtime._memory_monitor import advising_on_memory
@@ -64,6 +65,7 @@ class Recovered:
     binding: Affiliation | None
     memory: MemoryLimit
     checked_replay: CheckedReplay
+    crash_watch: CrashWatch | None
 
     def commit(self) -> None:
         """Before a clean stop, commit the machine's own storage, so that no command runs again."""
@@ -74,6 +76,8 @@ class Recovered:
 
     def close(self) -> None:
         """Close the machine's own storage, and the store. This call blocks."""
+        if self.crash_watch is not None:
+            self.crash_watch.close()
         try:
             _stored.close(self.replica.machine)
         finally:
@@ -108,6 +112,10 @@ def recover(
         checked_replay = CheckedReplay(
             replica, store, data_dir, disk, accepts_loss=cluster.accept_lost_commands
         )
+        crash_watch = None
+        if disk is None:
+            crash_watch = CrashWatch(replica, data_dir, store.snapshot)
+            on_failure.callback(crash_watch.close)
         memory = memory_limit()
         snapshot_bytes = _snapshot_bytes_in_memory(store, is_on_disk=is_on_disk)
         with advising_on_memory(snapshot_bytes, store.log_bytes, memory.size):
@@ -125,8 +133,12 @@ def recover(
             save_positions(archive)
         except FullError:  # a node must be able to start on a full disk
             peer_disks.start_failed()
+        if crash_watch is not None:
+            crash_watch.end_replay()
         on_failure.pop_all()
-    return Recovered(archive, replica, peer_disks, binding_file, binding, memory, checked_replay)
+    return Recovered(
+        archive, replica, peer_disks, binding_file, binding, memory, checked_replay, crash_watch
+    )
 
 
 def _check_machine(store: LogStore, data_dir: Path, machine: str) -> None:
