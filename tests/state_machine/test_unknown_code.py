@@ -61,7 +61,7 @@ def test_a_query_that_saves_nothing_gets_no_advice_about_that(method):
 
 def test_a_command_that_reruns_all_watches_is_reported_once(caplog):
     caplog.set_level(logging.INFO)
-    with LocalCluster(1, machine=Shop) as cluster:
+    with LocalCluster(machine=Shop) as cluster:
         totals = cluster.watch(Shop.total.call())
         for _ in range(4):
             next(totals)
