@@ -87,7 +87,7 @@ test-long: $(DEV) ## run the slow checks and tests: pyright, coverage, larger ex
 
 # Each of these uses one core. WITH names more targets to run beside them.
 slow-checks:
-	@$(PARALLEL) coverage pyright $(WITH) mypy-apps
+	@$(PARALLEL) coverage pyright budget $(WITH) mypy-apps
 
 # Many of these tests wait for processes, so one more worker keeps the cores busy. conftest.py orders the files.
 long:
@@ -96,6 +96,10 @@ long:
 coverage: ## check that the quick tests cover every line and branch of the algorithm and its storage
 	@$(BIN)/python -m pytest -q -m 'not long' --cov --cov-report= $(ALGORITHM_TESTS)
 	@$(BIN)/coverage report --fail-under=100 --include='$(ALGORITHM)'
+
+.PHONY: budget
+budget: $(DEV) ## check that a write and a read take no more bytecodes than recorded
+	@$(BIN)/python benchmarks/bytecodes.py
 
 test-algorithm:
 	@$(BIN)/python -m pytest -q -m 'not long' $(ALGORITHM_TESTS)
