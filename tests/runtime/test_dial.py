@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import socket
 import threading
-from collections import deque
+from collections import OrderedDict, deque
 from collections.abc import Callable, Generator
 from contextlib import ExitStack, contextmanager, suppress
 from unittest.mock import Mock
@@ -43,6 +43,7 @@ Found = list[tuple[int, int, int, str, tuple[str, int]]]
 def names(monkeypatch: pytest.MonkeyPatch, answer: Callable[[str], Found]) -> None:
     """Answer look-ups of names in place of the system."""
     monkeypatch.setattr(socket, "getaddrinfo", lambda host, *_, **__: answer(host))
+    monkeypatch.setattr(dial, "_answers", OrderedDict())
 
 
 def found(*where: tuple[str, int]) -> Found:
@@ -268,3 +269,63 @@ def test_a_connection_with_unsent_data_closes_without_an_error(
 
 def test_an_error_without_a_message_is_described_by_its_type() -> None:
     assert dial.reason_of(ConnectionResetError()) == "ConnectionResetError"
+
+
+@contextmanager
+def slow_names(monkeypatch, records):
+    """Hold all lookups until the block ends. Yield the names that were asked for."""
+    may_answer = threading.Event()
+    asked = set()
+
+    def answer(host, *_, **__):
+        asked.add(host)
+        may_answer.wait(TOO_LONG)
+        return records
+
+    monkeypatch.setattr(socket, "getaddrinfo", answer)
+    try:
+        yield asked
+    finally:
+        lookups = list(dial._lookups.values())
+        may_answer.set()
+        for lookup in lookups:
+            lookup.result()
+
+
+@pytest.mark.parametrize("code", [socket.EAI_AGAIN, socket.EAI_FAIL, socket.EAI_NONAME])
+@with_threads
+async def test_the_last_answer_replaces_a_failed_lookup(monkeypatch, code):
+    answers = [found((HOST, 1)), found((HOST, 2)), socket.gaierror(code, "no answer")]
+    names(monkeypatch, Mock(side_effect=answers))
+    results = [await look_up(NAME, patience=None) for _ in answers]
+    assert results == [found((HOST, port)) for port in (1, 2, 2)]
+
+
+@with_threads
+async def test_each_late_answer_serves_the_next_lookup(monkeypatch):
+    names(monkeypatch, lambda _: found((HOST, 1)))
+    await look_up(NAME)
+    for port in (2, 3):
+        with slow_names(monkeypatch, found((HOST, port))):
+            assert await look_up(NAME) == found((HOST, port - 1))
+
+
+@with_threads
+async def test_a_client_resolves_all_nodes_at_once_if_a_lookup_is_slow(log_of_three, monkeypatch):
+    names(monkeypatch, lambda _: [])
+    addresses = {node: Address(f"{node.lower()}.test", 1) for node in "ABC"}
+    with slow_names(monkeypatch, found((HOST, 1))) as asked:
+        async with log_of_three.with_cluster(addresses=addresses).client() as client:
+            calling = asyncio.create_task(client.status())
+            await until(lambda: len(asked) == 3, timeout=dial.CONNECT_TIMEOUT)
+            calling.cancel()
+            await asyncio.wait([calling])
+
+
+@with_threads
+async def test_only_the_newest_answers_are_kept(monkeypatch):
+    names(monkeypatch, lambda _: found((HOST, 1)))
+    monkeypatch.setattr(dial, "MAX_ANSWERS", 2)
+    for host in "abac":
+        await look_up(Address(host, 1), patience=None)
+    assert [address.host for address in dial._answers] == ["a", "c"]

@@ -12,7 +12,8 @@ import socket
 import ssl
 import sys
 import threading
-from collections.abc import Callable, Sequence
+from collections import OrderedDict
+from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from typing import Any, TypeAlias, TypeVar, cast
@@ -34,6 +35,12 @@ CONNECT_TIMEOUT = NetworkTimeout(3.0)
 
 NEXT_ADDRESS_DELAY = 0.25
 """Seconds to wait for one address before also trying the next (Happy Eyeballs)."""
+
+SLOW_LOOKUP = 0.25
+"""Seconds after which a DNS lookup counts as slow, so that the name's last answer is used."""
+
+MAX_ANSWERS = 1024
+"""How many names keep their last answer."""
 
 CLOSE_TIMEOUT = 0.5
 """Seconds allowed for flushing buffered data and shutting down TLS."""
@@ -69,6 +76,9 @@ _lookups: dict[Address, Future[Sequence[AddressInfo]]] = {}
 
 call_in_children(_lookups.clear)  # their threads do not survive
 
+_answers: OrderedDict[Address, Sequence[AddressInfo]] = OrderedDict()
+"""The last answer for each name, even if it came too late for its caller. The newest is last."""
+
 
 class AddressRotation:
     """Makes one client's connections to a DNS name take turns among the name's addresses.
@@ -77,9 +87,16 @@ class AddressRotation:
     client that always started with the first address would never reach another node.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, nodes: Iterable[Address] = ()) -> None:
+        self._nodes = tuple(nodes)
         self._used: dict[Address, list[SocketAddress]] = {}
         """The addresses of each name that were connected to, the most recent last."""
+
+    def look_up_all(self) -> None:
+        """Start resolving the names of all nodes, so that slow lookups do not add up."""
+        for address in self._nodes:
+            if not isinstance(address, NodeName) and address.ip is None:
+                _start_lookup(address)
 
     def ordered(self, name: Address, found: Sequence[AddressInfo]) -> list[AddressInfo]:
         """Return the unused addresses in the resolver's order, then the least recently used."""
@@ -233,7 +250,11 @@ def _new_socket(info: tuple[int, int, int, str, object]) -> socket.socket:
 
 
 async def _connected_socket(address: Address, rotation: AddressRotation) -> socket.socket:
-    resolved = await look_up(address)
+    if_slow = asyncio.get_running_loop().call_later(SLOW_LOOKUP, rotation.look_up_all)
+    try:
+        resolved = await look_up(address)
+    finally:
+        if_slow.cancel()
     candidates = rotation.ordered(address, resolved)
     try:
         sock = await start_connection(
@@ -246,16 +267,31 @@ async def _connected_socket(address: Address, rotation: AddressRotation) -> sock
     return sock
 
 
-async def look_up(address: Address) -> Sequence[AddressInfo]:
+async def look_up(address: Address, patience: float | None = SLOW_LOOKUP) -> Sequence[AddressInfo]:
     """Resolve a host to all of its addresses. Raises `OSError`.
 
-    A DNS lookup may take half a minute to fail. asyncio runs lookups in a shared thread pool, and
-    the process waits for that pool at exit. We use a daemon thread per name instead.
+    If the lookup fails, or takes more than `patience` seconds, the name's last answer is used.
     """
     if isinstance(address, NodeName):
         raise OSError("only a MessageNetwork can reach a node without an address")
     if address.ip is not None:
         return socket.getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM)
+    lookup = asyncio.wrap_future(_start_lookup(address))
+    last_answer = _answers.get(address)
+    if last_answer is None:
+        return await lookup
+    with suppress(OSError):
+        async with asyncio.timeout(patience):
+            return await lookup
+    return last_answer
+
+
+def _start_lookup(address: Address) -> Future[Sequence[AddressInfo]]:
+    """Return the lookup of this name that is in progress, or a new one.
+
+    A DNS lookup may take half a minute to fail. asyncio runs lookups in a shared thread pool, and
+    the process waits for that pool at exit. We use a daemon thread per name instead.
+    """
     new_lookup = Future[Sequence[AddressInfo]]()
     new_lookup.set_running_or_notify_cancel()  # a cancelled task must not cancel it for the others
     lookup = _lookups.setdefault(address, new_lookup)
@@ -267,8 +303,8 @@ async def look_up(address: Address) -> Sequence[AddressInfo]:
             thread.start()
         except RuntimeError as error:  # the thread limit is reached
             del _lookups[address]
-            raise OSError(str(error)) from error
-    return await asyncio.wrap_future(lookup)
+            lookup.set_exception(OSError(str(error)))
+    return lookup
 
 
 def _look_up(address: Address, lookup: Future[Sequence[AddressInfo]]) -> None:
@@ -278,8 +314,17 @@ def _look_up(address: Address, lookup: Future[Sequence[AddressInfo]]) -> None:
         del _lookups[address]
         lookup.set_exception(error if isinstance(error, OSError) else OSError(str(error)))
     else:
+        _remember(address, result)
         del _lookups[address]
         lookup.set_result(result)
+
+
+def _remember(address: Address, answer: Sequence[AddressInfo]) -> None:
+    with fork_lock:  # other lookups may end at the same time
+        _answers[address] = answer
+        _answers.move_to_end(address)
+        if len(_answers) > MAX_ANSWERS:
+            _answers.popitem(last=False)
 
 
 class Relay(asyncio.Protocol):
