@@ -65,10 +65,10 @@ def main(arguments: Sequence[str] | None = None, *, network: MessageNetwork | No
         parser.print_help(sys.stderr)
         parser.exit(MISUSED)
     error_output = Output(stderr=True)
-    if getattr(options, "log_format", "text") == "json":  # only `paxos node` has it
-        from paxos.cli.logs import LoggedOutput  # noqa: PLC0415 - keeps startup fast
+    if options.command == "node":
+        from paxos.cli.logs import prepare_node_output  # noqa: PLC0415 - keeps startup fast
 
-        error_output = LoggedOutput(logging.ERROR)
+        error_output = prepare_node_output(options.log_format)
     text_stream = sys.stderr if files_on_stdout(options) else sys.stdout
     try:
         with redirect_stdout(text_stream):

@@ -9,6 +9,7 @@ from typing import Any
 
 from paxos.cli.output import Output
 from paxos.cli.terminal import PrintableFormatter
+from paxos.runtime._background_output import write_output_in_background
 
 log = logging.getLogger("paxos.node")
 
@@ -41,14 +42,24 @@ class LoggedOutput(Output):
         log.log(self._level, "%s", " ".join(map(str, objects)))
 
 
+def prepare_node_output(form: str) -> Output:
+    """Keep the reader of the output from blocking the node. Return where its last error goes."""
+    write_output_in_background(_formatter(form))
+    return LoggedOutput(logging.ERROR) if form == "json" else Output(stderr=True)
+
+
+def _formatter(form: str) -> logging.Formatter:
+    if form == "json":
+        return JSONLines()
+    return PrintableFormatter("%(asctime)s %(levelname)s %(message)s")
+
+
 def begin_log(form: str) -> None:
     """Send all log records to standard error, in this format: "text" or "json"."""
     handler = logging.StreamHandler(sys.stderr)
+    handler.setFormatter(_formatter(form))
     if form == "json":
-        handler.setFormatter(JSONLines())
         sys.excepthook = _log_crash
-    else:
-        handler.setFormatter(PrintableFormatter("%(asctime)s %(levelname)s %(message)s"))
     logging.basicConfig(level=logging.INFO, handlers=[handler])
 
 

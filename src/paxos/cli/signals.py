@@ -10,6 +10,7 @@ from contextlib import contextmanager
 
 from paxos.cli.logs import log
 from paxos.cli.output import FAILED
+from paxos.runtime._background_output import finish_output
 from paxos.runtime._driver.disk_thread import DiskThread
 from paxos.runtime._driver.loop import DISK_TIMEOUT
 
@@ -40,6 +41,7 @@ def stop_on_signal(stop: asyncio.Event, disk: DiskThread) -> Generator[None]:
             error = disk.inline_hang(DISK_TIMEOUT)
             if error:
                 log.error("%s", error)
+                finish_output()
                 os._exit(FAILED)  # as safe as a crash
 
     for number in SIGNALS:

@@ -36,6 +36,7 @@ from paxos.runtime.tokens import Access
 from paxos.state_machine.sessions import SessionExpiredError
 
 if TYPE_CHECKING:
+    from paxos.runtime._background_output import write_output_in_background
     from paxos.runtime._backup.create import create_backup, create_backup_from_dir
     from paxos.runtime._backup.format import BackupError, LogBackup, read_backup
     from paxos.runtime._bootstrap.membership import StoredMembership, read_membership
@@ -54,6 +55,7 @@ else:  # the client of a log does not need these
         __name__,
         "event_loop",
         "work_budget",
+        "_background_output",
         "discovery",
         "decision.client",
         "_backup.format",
@@ -124,6 +126,7 @@ __all__ = [
     "status",
     "watch",
     "write_cluster_file",
+    "write_output_in_background",
 ]
 
 

@@ -13,7 +13,7 @@ from contextlib import closing, suppress
 from pathlib import Path
 
 from paxos import FaultError, MisuseError, PaxosError
-from paxos.runtime import new_event_loop
+from paxos.runtime import new_event_loop, write_output_in_background
 from paxos_etcd.flags import SUPPORTED, Flag, Flags, read_flags
 from paxos_etcd.importer import Gateway, import_store
 from paxos_etcd.limits import Limits
@@ -36,6 +36,8 @@ LIMIT_HELP = {
 INTERRUPTED = "the import was interrupted: run it again. Until then, the target may refuse clients"
 
 GC_THRESHOLD = 10_000
+
+LOG_FORMAT = "%(asctime)s %(levelname)s %(message)s"
 
 LOG_LEVELS = {
     "debug": logging.DEBUG,
@@ -112,7 +114,9 @@ def import_parser() -> argparse.ArgumentParser:
 def main(arguments: list[str] | None = None) -> int:
     """Run a node until SIGTERM or SIGINT, an import, or a restore. Return the exit status."""
     arguments = sys.argv[1:] if arguments is None else arguments
-    logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s")
+    if arguments[:1] not in (["import"], ["snapshot"]):
+        write_output_in_background(logging.Formatter(LOG_FORMAT))
+    logging.basicConfig(level=logging.INFO, format=LOG_FORMAT)
     try:
         if arguments[:1] == ["import"]:
             _import(import_parser().parse_args(arguments[1:]))

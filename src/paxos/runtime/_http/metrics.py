@@ -23,6 +23,7 @@ from prometheus_client.registry import Collector
 
 from paxos.engine.rpc import Declined, NotLeader, Overloaded, Unclear
 from paxos.engine.stats import Durations
+from paxos.runtime._background_output import dropped_lines
 from paxos.runtime._driver.disk_thread import off_the_loop
 from paxos.runtime._embedding import Embedding
 from paxos.runtime._net.message_network import MessageEndpoint
@@ -273,6 +274,11 @@ class Metrics(Collector):
         server = self._server
         hangs = server.node.heartbeats.persist_due <= server.world.now()
         yield _gauge("paxos_disk_hangs", "Whether a sync is too slow for this node to lead.", hangs)
+        yield CounterMetricFamily(
+            "paxos_dropped_log_lines",
+            "Lines of output that could not be written in time.",
+            value=dropped_lines(),
+        )
         if self._disk.usage is not None:
             size, free = self._disk.usage
             yield _gauge("paxos_disk_size_bytes", "Size of the node's disk.", size)
