@@ -359,3 +359,28 @@ def test_a_link_whose_window_has_shrunk_probes_the_bytes_that_now_fill_it():
     queue.acknowledged(30.0)
     assert queue.take(30.0) == [PROBE]
     assert queue.acknowledged(31.0) == 30.0
+
+
+@pytest.mark.parametrize("rate", [link.COLLAPSED_RATE, link.MIN_RATE, 10**7])
+def test_a_link_that_slows_down_is_not_dead_while_it_makes_progress(rate):
+    queue = paced()
+    put(queue, AcceptIn(0, PROPOSAL), bytes(4 << 20))
+    deliver_all(queue)  # this opens the window
+    put(queue, AcceptIn(1, PROPOSAL), bytes(4 << 20))
+    in_flight = []
+    while bodies := queue.take(0.0):
+        in_flight += bodies
+    assert in_flight.count(PROBE) > 1
+    now = 0.0
+    for body in in_flight:
+        now += len(body) / rate
+        assert now < queue.dead_at()
+        if body == PROBE:
+            queue.acknowledged(now)
+
+
+def test_an_idle_link_is_dead_once_its_probe_has_timed_out():
+    queue = paced()
+    assert queue.dead_at() == NEVER
+    assert queue.take(link.PROBE_INTERVAL) == [PROBE]
+    assert queue.dead_at() == link.PROBE_INTERVAL + link.PROBE_TIMEOUT

@@ -92,6 +92,12 @@ class StepDown(Immutable):
     """Input: transfer leadership, because new clients cannot connect to this node."""
 
 
+class HostFailed(Immutable):
+    """Input: this node's host could not accept a connection, dial, or open a file."""
+
+    reason: str
+
+
 class Restore(Immutable, Generic[M], gc=True):
     """A long-running task that changes neither the log nor the replica.
 
@@ -122,7 +128,15 @@ class JobDone(Immutable, gc=True):
 
 
 RareInput: TypeAlias = (
-    PartReceived | PeerConnected | PeerLost | LinkEvent | RefusedByNode | JobDone | Stop | StepDown
+    PartReceived
+    | PeerConnected
+    | PeerLost
+    | LinkEvent
+    | RefusedByNode
+    | JobDone
+    | Stop
+    | StepDown
+    | HostFailed
 )
 
 ServiceInput: TypeAlias = (

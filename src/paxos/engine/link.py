@@ -20,6 +20,7 @@ from msgspec.msgpack import encode
 
 from paxos.codec.decision import MalformedError
 from paxos.engine._extensions import OfferKind
+from paxos.engine._timeouts import for_round_trip, stretched
 from paxos.engine.delay_window import DelayWindow
 from paxos.engine.rpc import Piece
 from paxos.heartbeat import NEVER, Timing
@@ -60,6 +61,12 @@ PROBE_INTERVAL: Final = 1.0
 
 FIRST_PROBE_TIMEOUT: Final = 1.0
 """Seconds for which a large entry waits to learn whether the peer accepts fragments."""
+
+PROBE_TIMEOUT: Final = 5.0
+"""Seconds without an acknowledgment after which a fast, idle connection counts as dead."""
+
+COLLAPSED_RATE: Final = MIN_RATE // 4
+"""The data ahead of a probe extends its timeout, as if it moved at this many bytes per second."""
 
 MAX_WRITE_BYTES: Final = 256 << 10
 """The bytes of entries in one write. A single entry for an earlier release may be larger."""
@@ -165,6 +172,10 @@ class SendQueue:
 
         self._probes: deque[Probe] = deque()
         self._probe_at = NEVER
+        self._acknowledged_at = now
+        self._unpaced_bytes = 0
+        """The bytes that were sent before the first acknowledgment, until the second one."""
+
         self._undecided_until = -NEVER
         """Until then, the peer may still turn out to accept fragments."""
 
@@ -193,6 +204,20 @@ class SendQueue:
         if self._undecided_until > -NEVER:
             return self._undecided_until
         return self._probe_at
+
+    def dead_at(self, factor: int = 1) -> float:
+        """Return when the connection counts as dead, unless a probe is acknowledged first.
+
+        TCP does not notice if a proxy acknowledges data, and then drops it. `factor` multiplies the
+        timeout.
+        """
+        if not self._probes:
+            return NEVER
+        oldest = self._probes[0]
+        bytes_ahead = 0 if self._window is None else oldest.covers + self._unpaced_bytes
+        timeout = for_round_trip(stretched(PROBE_TIMEOUT, self._timing), self.round_trip)
+        timeout += bytes_ahead / COLLAPSED_RATE
+        return max(oldest.sent_at, self._acknowledged_at) + factor * timeout
 
     def put(self, message: object, encode: Callable[[], bytes], now: float) -> None:
         """Queue a message of the algorithm, unless it is a needless retransmission."""
@@ -253,12 +278,15 @@ class SendQueue:
             raise MalformedError("the peer acknowledged a probe that was never sent")
         probe = self._probes.popleft()
         self.round_trip = now - probe.sent_at
+        self._acknowledged_at = now
         self._in_flight -= probe.covers
         initial = INITIAL_WINDOW + int(MIN_RATE * min(self.round_trip, FIRST_PROBE_TIMEOUT))
         if self._window is None:  # the first acknowledgment: the peer accepts fragments
             target = TARGET_DELAY_TIMEOUTS * self._timing.window
             self._window = DelayWindow(target=target, minimum=MIN_WINDOW, initial=initial)
             self._undecided_until = -NEVER
+        else:
+            self._unpaced_bytes = 0
         # The fastest probe counts, because the first may have waited for a peer that was starting.
         self._window.lower_initial(initial)
         self._window.observe(probe.load, self.round_trip, now)
@@ -303,6 +331,7 @@ class SendQueue:
                 return
             bodies.append(message.body)
             written += len(message.body)
+            self._unpaced_bytes += len(message.body)
             self._finish(message, now)
 
     def _take_within(self, window: float, bodies: list[bytes], now: float) -> None:

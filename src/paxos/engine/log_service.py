@@ -15,6 +15,7 @@ from paxos._legacy.names import compatible
 from paxos.codec.compatibility import ACKNOWLEDGMENT
 from paxos.engine._deferred import DeferredMessages
 from paxos.engine._heartbeat_pace import HeartbeatPace
+from paxos.engine._host_health import HostHealth
 from paxos.engine._preface import Preface
 from paxos.engine._quota import Quota
 from paxos.engine._timeouts import stretched
@@ -25,6 +26,7 @@ from paxos.engine.events import (
     CallBatch,
     Called,
     Client,
+    HostFailed,
     JobDone,
     LinkEvent,
     Note,
@@ -246,6 +248,7 @@ class LogService(Generic[M]):
         self._preface = Preface(unix_time)
         self._first_entry = FirstEntry(origin, machine, self._connected, self._preface)
         self._leader_transfer = LeaderTransfer(machine, self._connected)
+        self._host = HostHealth(machine, self._connected, self._out)
         self._election_timeout: float = timing.window
         """The configured election timeout, in seconds."""
 
@@ -421,6 +424,8 @@ class LogService(Generic[M]):
             case Stop() | StepDown():
                 self._thrifty.flush()
                 self._leader_transfer.begin(now, leads=self.leads, stops=isinstance(input, Stop))
+            case HostFailed(reason):
+                self._host.record_failure(reason, now, leads=self.leads, has_work=self._has_work())
             case _:
                 assert_never(input)
 
@@ -469,11 +474,9 @@ class LogService(Generic[M]):
         if isinstance(message, (AcceptIn, Decisions, ChosenBelow)) and self._must_defer(envelope):
             self._deferred.append(envelope)
             return False
-        if not self._may_lead and isinstance(message, (HeartbeatAnswer, TakeOver)):
+        if isinstance(message, (HeartbeatAnswer, TakeOver)) and self._avoids_leading(message):
             return False  # without these, a node neither starts a ballot nor stays the leader
         if isinstance(message, HeartbeatAnswer):
-            if self._is_blocked_by_read():
-                return False  # without replies, the leader steps down
             self._measure(envelope.sender.node_id, message.round)
             self._members.record_answer(before.heartbeats, envelope.sender.node_id, message.round)
         elif now < self._election_paused_until and _is_pre_vote(message):
@@ -490,6 +493,13 @@ class LogService(Generic[M]):
             return machine.node.log is not before.log or machine.outputs > 0
         return not isinstance(message, (AcceptedIn, Confirmed)) or machine.outputs > 0
 
+    def _avoids_leading(self, message: HeartbeatAnswer | TakeOver) -> bool:
+        if not self._may_lead:
+            return True
+        if isinstance(message, TakeOver):
+            return self._host.is_sick(self._now)
+        return self._host.has_resigned(self._now) or self._is_blocked_by_read()
+
     def _has_hung_read(self) -> bool:
         limit = HUNG_READ_TIMEOUTS * self._election_timeout + self.node.heartbeats.disk_lag
         return self._catch_up.read_delay(self._now) > limit
@@ -500,8 +510,9 @@ class LogService(Generic[M]):
         Usually, a save reveals a hung disk. But a leader has nothing to save while it waits for the
         votes of peers that must first catch up from its disk.
         """
-        if not self._has_hung_read() or not self.leads or self._is_saving:
-            return False
+        return self._has_hung_read() and self.leads and not self._is_saving and self._has_work()
+
+    def _has_work(self) -> bool:
         log = self.node.log
         return log.proposer.next_slot > log.chosen_below or self._requests.command_cost > 0
 

@@ -35,7 +35,7 @@ from paxos.engine._peers.succession import PeerStatus
 from paxos.engine._quota import quota_for
 from paxos.engine.access import AccessPolicy
 from paxos.engine.client_gate import ClientGate, local_answer
-from paxos.engine.events import Called, LinkEvent, StepDown
+from paxos.engine.events import Called, HostFailed, LinkEvent, StepDown
 from paxos.engine.identity import NodeInfo, cluster_id_of, new_origin
 from paxos.engine.link import SendQueue
 from paxos.engine.log_service import LogService
@@ -302,6 +302,7 @@ class LogServer(Embedding[M_co]):
             performed=self._performed,
             refused=self._refused,
             step_down=lambda: self.world.feed(StepDown()),
+            host_failed=lambda reason: self.world.feed_soon(HostFailed(reason)),
             access=self._access,
         )
 

@@ -42,6 +42,7 @@ from paxos.runtime._net.hooks import AnyEnvelope, D, E, ServerHooks
 from paxos.runtime._net.inbound import Connections
 from paxos.runtime._net.log_once import log_once
 from paxos.runtime._net.outbound import Peers
+from paxos.runtime._resources import shortage_in, watch_descriptors
 from paxos.runtime.cluster_file import Address, Cluster
 from paxos.runtime.tls import TLS, watch_certificates
 from paxos.service import ENOUGH_OUTPUTS, Save, Service, World, perform
@@ -161,7 +162,7 @@ class AsyncioWorld(World[D], Generic[D, E]):
         self._timer_at = NEVER
         self._long_task: asyncio.Task[None] | None = None
         self._watching: list[asyncio.Task[None]] = []
-        """The tasks that monitor the certificates and the disk space."""
+        """The tasks that monitor the certificates, the disk space and the file descriptors."""
 
         self._may_stop = asyncio.Event()
         self._alarms = EarlyWarnings(node_id, cluster.timing.window)
@@ -181,7 +182,13 @@ class AsyncioWorld(World[D], Generic[D, E]):
             self._watching.append(self._tasks.create_task(watching))
         watching = self._alarms.watch_space(self.disk)
         self._watching.append(self._tasks.create_task(watching))
+        watching = watch_descriptors(self._on_file_error)
+        self._watching.append(self._tasks.create_task(watching))
         self._perform()
+
+    def _on_file_error(self, error: BaseException) -> None:
+        if shortage := shortage_in(error):
+            self._hooks.host_failed(f"it cannot open files: {shortage}")
 
     async def _step_down(self, tls: TLS) -> None:
         """Transfer leadership if another member has a certificate that clients accept."""
@@ -431,6 +438,8 @@ class AsyncioWorld(World[D], Generic[D, E]):
 
     def _worked(self, task: AnyTask, result: object, error: BaseException | None) -> None:
         error = _as_peer_fault(error)
+        if error is not None:
+            self._on_file_error(error)
         if error is None or isinstance(error, Exception):
             self.feed(JobDone(task, result, error))
         elif not self.is_closed:
@@ -467,6 +476,10 @@ class AsyncioWorld(World[D], Generic[D, E]):
 
     def note(self, note: Note) -> None:
         """Log a message from the service."""
+        if note.error is not None and shortage_in(note.error):
+            # A lagging peer repeats its request with every heartbeat, and each read fails.
+            self._warn(f"{self._own} {note.text}")
+            return
         level = logging.INFO if note.error is None else logging.WARNING
         log.log(level, "%s %s", self._own, note.text)
 

@@ -94,6 +94,9 @@ class ServerHooks(Generic[D, E]):
     step_down: Callable[[], object] = lambda: None
     """Transfers leadership, because new clients cannot connect to this node."""
 
+    host_failed: Callable[[str], object] = lambda _reason: None
+    """Called when this node's host could not accept a connection, dial, or open a file."""
+
     on_link_event: Callable[[LinkEvent], object] = lambda _event: None
     """Called with what a connection has found out about a peer."""
 

@@ -27,6 +27,7 @@ from paxos.runtime._net.listen import Refusals, advice_for, warn_if_open
 from paxos.runtime._net.network import SENDER, Listening
 from paxos.runtime._net.outbound import Peers
 from paxos.runtime._net.turns import Turns
+from paxos.runtime._resources import shortage_in
 from paxos.runtime.cluster_file import Address, Cluster
 from paxos.runtime.tls import TLS
 from paxos.runtime.tokens import grant_of
@@ -151,6 +152,8 @@ class Connections:
 
     def _cannot_accept(self, error: OSError) -> None:
         self._refusals.log("a connection", reason_of(error))
+        reason = shortage_in(error) or reason_of(error)
+        self.hooks.host_failed(f"it cannot accept connections: {reason}")
 
     # Callbacks from a connection.
 
@@ -168,6 +171,10 @@ class Connections:
     def refused(self, who: str, reason: str) -> None:
         """Log why a connection is being closed."""
         self._refusals.log(who, reason)
+
+    def probed_by(self, node_id: str) -> None:
+        """Record that a peer has sent a probe."""
+        self._peers.probed_by(node_id)
 
     def closed(self, connection: Connection) -> None:
         """Forget a connection."""

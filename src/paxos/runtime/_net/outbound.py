@@ -1,6 +1,6 @@
 """Outgoing links to peers: their addresses and connections.
 
-Each node opens one connection to every peer, and reconnects when it breaks.
+Each node opens one connection to every peer, and reconnects when it breaks or falls silent.
 
 In a replicated log, the links follow the membership. A peer's address has three sources: the
 cluster file, the member list in the log, and the peer's own handshake. Any of them may be outdated,
@@ -21,7 +21,7 @@ from typing import Any, Final
 from paxos.codec.decision import ENVELOPE_OVERHEAD, MalformedError
 from paxos.engine._timeouts import DEFAULT_TIMING, stretched
 from paxos.engine.events import CatchUpMessage, LinkEvent, ProbeAcknowledged, PromiseInTransit
-from paxos.engine.link import ACKNOWLEDGMENT, MAX_WRITE_BYTES, SendQueue
+from paxos.engine.link import ACKNOWLEDGMENT, MAX_WRITE_BYTES, PROBE_TIMEOUT, SendQueue
 from paxos.errors import FaultError, MisuseError
 from paxos.heartbeat import NEVER
 from paxos.log.messages import Decisions
@@ -32,6 +32,7 @@ from paxos.runtime._net.dial import CONNECT_TIMEOUT, close, open_streams, reason
 from paxos.runtime._net.hooks import AnyEnvelope, ServerHooks
 from paxos.runtime._net.log_once import log_once
 from paxos.runtime._net.network import Network
+from paxos.runtime._resources import shortage_in
 from paxos.runtime.cluster_file import Address
 
 MAX_NON_MEMBERS = 8
@@ -51,6 +52,12 @@ LAST_RETRY = 1.0
 
 LOST_TIMEOUT = 2.5
 """Seconds between link checks. A link that is down at two checks in a row is logged."""
+
+READ_GRACE = 0.25
+"""Seconds to read overdue acknowledgments, because this process itself may have been paused."""
+
+MAX_TIMEOUT_FACTOR = 4
+"""Each silent connection doubles the timeout of the next, which may be just very slow."""
 
 JITTER: Final = SystemRandom().random
 """Returns a random number from 0 to 1.
@@ -98,6 +105,9 @@ class Peers:
         self._members: Mapping[str, str] = {}
         self._connected_to_us: set[str] = set()
         """Nodes that are connected to this one."""
+
+        self._without_probes: set[str] = set()
+        """Those of them that have sent no probe. An early release acknowledges none either."""
 
         self._is_disconnected = False
         """Whether `disconnect_all` or `stop` was called, so that no link may be created."""
@@ -169,9 +179,14 @@ class Peers:
             # Non-members may share an ID. Only the last to connect is heard, so reply to that one.
             self._unlink(node_id)
         self._connected_to_us.add(node_id)
+        self._without_probes.add(node_id)
         self._link(node_id)
         if node_id in self._links:
             self._links[node_id].wake()
+
+    def probed_by(self, node_id: str) -> None:
+        """Record that a peer has sent a probe, which shows that it also acknowledges them."""
+        self._without_probes.discard(node_id)
 
     def avoid(self, node_id: str, address: str) -> None:
         """Try the member's other addresses, because its predecessor runs at this one.
@@ -197,6 +212,7 @@ class Peers:
     def left(self, node_id: str) -> None:
         """Record that a peer has disconnected from this node."""
         self._connected_to_us.discard(node_id)
+        self._without_probes.discard(node_id)
         if node_id not in self._members:
             self._unlink(node_id)
 
@@ -291,6 +307,8 @@ class Peers:
             link.report = self._hooks.on_link_event
             link.first_messages = partial(self._hooks.disk_report, node_id)
             link.refused = partial(self._hooks.refused, node_id)
+            link.host_failed = self._hooks.host_failed
+            link.ignores_probes = lambda: node_id in self._without_probes
             self._links[node_id] = link
             self._running[node_id] = self._tasks.create_task(link.run())
         self._links[node_id].reach_at(addresses)
@@ -351,6 +369,16 @@ class Link:
         self.report: Callable[[LinkEvent], object] = lambda _event: None
         """Called with what the link has found out about the peer."""
 
+        self.host_failed: Callable[[str], object] = lambda _reason: None
+        """Called with the reason when this host lacks the resources to dial."""
+
+        self.ignores_probes: Callable[[], bool] = lambda: False
+        """Returns whether the peer runs a release from before probes."""
+
+        self._timeout_factor = 1
+        self._is_silent = False
+        """Whether a connection has fallen silent since the last acknowledgment."""
+
         self.timing = DEFAULT_TIMING
         """Stretches the timeouts."""
 
@@ -362,6 +390,11 @@ class Link:
 
     def __str__(self) -> str:
         """Return the peer's address, and why there is no connection."""
+        if self._is_silent and self.queue is not None:
+            return (
+                f"{self._peer} at {self.address}: the connection is open, but nothing answers; "
+                "check the peer, and any proxy on the way"
+            )
         return f"{self._peer} at {self.address}: {self._problem}"
 
     def send_control(self, *bodies: bytes) -> None:
@@ -396,8 +429,8 @@ class Link:
 
     @property
     def is_connected(self) -> bool:
-        """Whether the link is currently connected."""
-        return self.queue is not None
+        """Whether the link is connected. After a silent connection, the peer must answer first."""
+        return self.queue is not None and (not self._is_silent or self.ignores_probes())
 
     @property
     def address(self) -> Address:
@@ -406,7 +439,7 @@ class Link:
 
     def reach_at(self, addresses: Sequence[Address]) -> None:
         """Try these addresses in turn after the current connection breaks."""
-        current = [self.address] if self.is_connected else []
+        current = [] if self.queue is None else [self.address]
         others = [address for address in addresses if address not in current]
         self._addresses = deque(current + others)
 
@@ -420,6 +453,7 @@ class Link:
         """Skip all retry delays, because the peer has just become able to reply."""
         if self.queue is not None:
             self.queue.allow_repeats()
+        self._timeout_factor = 1
         self._awake.set()
 
     async def run(self) -> None:
@@ -435,6 +469,8 @@ class Link:
                 log.debug("cannot reach %s", self)
                 if isinstance(error, ssl.SSLError):
                     self._warn(str(self))
+                if shortage := shortage_in(error):
+                    self.host_failed(f"it cannot connect to {self._peer}: {shortage}")
                 self._addresses.rotate(-1)  # try the next address
             else:
                 # The default explanation once this connection ends. `_listen` may know better.
@@ -475,6 +511,7 @@ class Link:
         self.queue = queue
         self._transport = writer.transport
         reading = asyncio.create_task(self._listen(reader, queue))
+        watching = asyncio.create_task(self._end_if_silent(queue))
         try:
             # Senders call `flush` themselves. This loop resumes writing after a full buffer.
             while not reading.done():
@@ -491,7 +528,24 @@ class Link:
                 self._timer.cancel()
                 self._timer = None
             reading.cancel()
+            watching.cancel()
             await close(writer)
+
+    async def _end_if_silent(self, queue: SendQueue) -> None:
+        """End the connection once a probe has stayed unanswered for too long."""
+        while (seconds := self._time_left(queue)) > 0:
+            await asyncio.sleep(min(seconds + READ_GRACE, PROBE_TIMEOUT))
+            if self._time_left(queue) <= 0:
+                await asyncio.sleep(READ_GRACE)
+        self._is_silent = True
+        self._timeout_factor = min(2 * self._timeout_factor, MAX_TIMEOUT_FACTOR)
+        log.info("reconnecting to %s", self)
+        self.try_next_address()
+
+    def _time_left(self, queue: SendQueue) -> float:
+        if self.ignores_probes():
+            return NEVER
+        return queue.dead_at(self._timeout_factor) - self._loop.time()
 
     async def _listen(self, reader: asyncio.StreamReader, queue: SendQueue) -> None:
         """Handle acknowledgments, until the peer closes or refuses the connection."""
@@ -501,6 +555,8 @@ class Link:
                 if body != ACKNOWLEDGMENT:
                     break
                 sent_at = queue.acknowledged(self._loop.time())
+                self._is_silent = False
+                self._timeout_factor = 1
                 if queue.is_sending_promise:
                     self.report(PromiseInTransit())
                 self.flush()

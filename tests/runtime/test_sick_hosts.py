@@ -1,0 +1,214 @@
+"""A host that is out of resources, or a link that is silent, does not stop a healthy quorum."""
+
+import asyncio
+import errno
+import os
+import socket
+from itertools import product
+
+import pytest
+
+from paxos.engine import link
+from paxos.log.entries import Limits
+from paxos.runtime import _resources
+from paxos.testing import AsyncLocalCluster, virtual_network
+from paxos.testing.virtual_network import Host, NetworkInterface, current_host, on
+from runtime.event_loop import in_event_loop, on_real_sockets, skip_time, until
+from runtime.log_loopback import Ledger, leader_of
+
+pytestmark = pytest.mark.long
+
+
+def fail_on(hosts, monkeypatch, owner, name, number=errno.EMFILE):
+    real = getattr(owner, name)
+
+    def call(*arguments, **options):
+        if current_host().name in hosts:
+            raise OSError(number, os.strerror(number))
+        return real(*arguments, **options)
+
+    monkeypatch.setattr(owner, name, call)
+
+
+@pytest.fixture
+def sick(monkeypatch):
+    """The hosts that cannot open a file."""
+    hosts = set()
+    fail_on(hosts, monkeypatch, os, "open")
+    return hosts
+
+
+async def roles(cluster):
+    """Return the leader, and then its followers."""
+    await cluster.counter("writes").add()
+    await asyncio.sleep(0.5)
+    leader = await cluster.leader()
+    return [leader, *sorted(set(cluster.nodes) - {leader})]
+
+
+def elections(cluster):
+    return max(cluster.program(node).server.stats.leaders for node in cluster.running)
+
+
+async def write_within(cluster, seconds):
+    async with asyncio.timeout(seconds), cluster.connect("new") as client:
+        await client.counter("writes").add()
+
+
+@pytest.mark.parametrize("are_sick", list(product([False, True], repeat=3)), ids=str)
+@in_event_loop
+async def test_a_leader_changes_only_if_a_member_is_healthier(sick, are_sick):
+    async with AsyncLocalCluster() as cluster:
+        nodes = await roles(cluster)
+        before = elections(cluster)
+        sick.update(node for node, is_sick in zip(nodes, are_sick, strict=True) if is_sick)
+        await asyncio.sleep(5)
+        assert all(are_sick) or await cluster.leader() not in sick
+        for _ in range(5):
+            await write_within(cluster, 1)
+            await asyncio.sleep(1)
+        assert elections(cluster) - before == (are_sick[0] and not all(are_sick))
+
+
+@in_event_loop
+async def test_a_single_failure_causes_no_election(sick):
+    async with AsyncLocalCluster() as cluster:
+        leader, *_ = await roles(cluster)
+        sick.add(leader)
+        await asyncio.sleep(0.95 * _resources.CHECK_INTERVAL)
+        sick.clear()
+        await asyncio.sleep(5)
+        assert await cluster.leader() == leader
+
+
+@in_event_loop
+async def test_elections_become_rare_if_leading_makes_a_host_sick(sick):
+    async with AsyncLocalCluster(nodes="AB") as cluster:
+        counts = []
+        for _ in range(120):
+            sick.clear()
+            sick.add(await cluster.leader())
+            await asyncio.sleep(1)
+            counts.append(elections(cluster))
+        assert 1 <= counts[-1] - counts[-40] <= 2
+
+
+@pytest.mark.parametrize("number", [errno.EMFILE, errno.EPERM])
+@on_real_sockets
+async def test_a_leader_that_cannot_accept_hands_over(log_of_three, monkeypatch, number):
+    async with log_of_three.serving("ABC") as servers:
+        port = log_of_three.cluster.addresses[leader_of(servers)].port
+
+        def accept(listener, real=socket.socket.accept):
+            if listener.getsockname()[1] == port:
+                raise OSError(number, os.strerror(number))
+            return real(listener)
+
+        monkeypatch.setattr(socket.socket, "accept", accept)
+        async with log_of_three.client() as client:
+            assert await client.call(Ledger.add.call("tea"), timeout=8) == 1
+
+
+@pytest.mark.parametrize("number", [*_resources.REMEDIES, errno.ECONNREFUSED])
+@in_event_loop
+async def test_a_leader_that_cannot_dial_hands_over_if_its_host_is_at_fault(monkeypatch, number):
+    async with AsyncLocalCluster() as cluster:
+        leader, follower, _ = await roles(cluster)
+        fail_on({leader}, monkeypatch, NetworkInterface, "connect", number)
+        await cluster.stop(follower)
+        await cluster.start(follower)
+        await asyncio.sleep(5)
+        assert (await cluster.leader() == leader) == (number == errno.ECONNREFUSED)
+
+
+@in_event_loop
+async def test_a_leader_that_cannot_read_for_the_follower_that_it_needs_resigns(
+    monkeypatch, caplog
+):
+    caplog.set_level("INFO")
+    async with AsyncLocalCluster() as cluster:
+        leader, lagging, current = await roles(cluster)
+        await cluster.stop(lagging)
+        for _ in range(Limits().reach + 1):  # too far behind to vote
+            await cluster.counter("writes").add()
+        readers = cluster.program(leader).server._store._log._readers
+        while readers:
+            readers.popitem()[1].close()
+        fail_on({leader}, monkeypatch, cluster._disks[leader], "open_file")
+        await cluster.start(lagging)
+        await asyncio.sleep(0.2)
+        # The member that has the entries still follows, but its votes no longer arrive.
+        fail_on({current}, monkeypatch, NetworkInterface, "connect", errno.ECONNREFUSED)
+        cluster.program(current).server.world.peers._links[leader].try_next_address()
+        await write_within(cluster, 10)
+        assert f"{leader}: stopped leading" in caplog.text
+    assert 0 < caplog.text.count("failed a background job") < 20
+
+
+def peer_pipes(cluster):
+    pipes = cluster._network.pipes
+    return {it for it in pipes if isinstance(it.get_protocol(), asyncio.StreamReaderProtocol)}
+
+
+def forget(pipe):
+    """Lose all that is sent to this end, including the end of the connection."""
+    pipe.receive = lambda _: None
+    pipe.other._close_other_side = lambda: None
+
+
+def links_of(cluster, node):
+    return cluster.program(node).server.world.peers.connected
+
+
+@pytest.mark.parametrize("lost", ["messages", "acknowledgments", "both"])
+@in_event_loop
+async def test_forgotten_connections_are_replaced(lost):
+    async with AsyncLocalCluster() as cluster:
+        await roles(cluster)
+        forgotten = peer_pipes(cluster)
+        for pipe in forgotten:
+            if lost != "messages":
+                forget(pipe)
+            if lost != "acknowledgments":
+                forget(pipe.other)
+        await write_within(cluster, 9)
+        await until(lambda: len(peer_pipes(cluster) - forgotten) == 6, timeout=7)
+
+
+@pytest.mark.parametrize("has_ever_answered", [False, True])
+@in_event_loop
+async def test_a_link_is_down_while_a_proxy_accepts_for_a_missing_peer(has_ever_answered):
+    async with AsyncLocalCluster() as cluster:
+        await roles(cluster)
+        await cluster.stop("C")
+        with on(Host("proxy")):
+            proxy = virtual_network.Listener(cluster._network, 3, asyncio.Protocol)
+        async with proxy:
+            await proxy.start_serving()
+            if not has_ever_answered:
+                await cluster.stop("A")
+                await cluster.start("A")
+            await asyncio.sleep(7)
+            for _ in range(15):
+                assert links_of(cluster, "A") == {"B": True, "C": False}
+                await asyncio.sleep(1)
+        await cluster.start("C")
+        await until(lambda: links_of(cluster, "A")["C"], timeout=7)
+
+
+@pytest.mark.parametrize("cause", ["long round trips", "a pause", "a release without probes"])
+@in_event_loop
+async def test_a_working_link_is_left_alone(cause, monkeypatch):
+    if cause == "a release without probes":
+        monkeypatch.setattr(link.Reassembler, "take_acknowledgments", lambda _: [])
+    async with AsyncLocalCluster() as cluster:
+        await roles(cluster)
+        pipes = peer_pipes(cluster)
+        if cause == "long round trips":
+            monkeypatch.setattr(virtual_network, "LATENCY", 1.5)
+        if cause == "a pause":
+            queue = cluster.program("A").server.world.peers._links["B"].queue
+            await until(lambda: queue._probes)
+            skip_time(60)
+        await asyncio.sleep(15)
+        assert peer_pipes(cluster) == pipes
