@@ -132,6 +132,9 @@ class Executor(Generic[M]):
         self._outcomes: list[Outcome] = []
         """The outcomes of those commands of the current entry that have run."""
 
+        self._has_run_timers = False
+        """Whether the current entry has run all timers that were due."""
+
         self.fired: list[Fired] = []
         """The timers that ran at the end of the latest entry with commands."""
 
@@ -154,9 +157,10 @@ class Executor(Generic[M]):
         """
         outcomes = self._outcomes
         if outcomes and len(outcomes) == len(commands):
-            return self._run_timers(must_pause)
+            return self._has_run_timers or self._run_timers(must_pause)
         if not outcomes:
             self.fired = []
+            self._has_run_timers = False
             self._slot = slot
             self._requests = decode_requests(commands)
         apply_once = self.sessions.apply
@@ -189,6 +193,7 @@ class Executor(Generic[M]):
                 machine.count_failure()
             if must_pause is not None and must_pause():
                 return False
+        self._has_run_timers = True
         return True
 
     def _run_timer(self, command: bytes) -> Outcome:

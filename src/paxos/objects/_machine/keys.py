@@ -233,10 +233,11 @@ class KeyStore(ObjectState):
     def _set(self, stored: Stored, name: str, key: bytes, value: bytes | None) -> None:
         """Set or remove a key, clear its TTL and lease, and record the change for watchers."""
         is_new = key not in stored.entries
-        timer = KEY, name, key
-        has_ttl = timer in self.starting or timer in self.deadlines
-        if has_ttl and (is_new or key != ONLY):
-            self._cancel_timer(timer)
+        if self.starting or self.deadlines:
+            timer = KEY, name, key
+            has_ttl = timer in self.starting or timer in self.deadlines
+            if has_ttl and (is_new or key != ONLY):
+                self._cancel_timer(timer)
         if is_new and self.lapsed_keys:
             self._displace(name, key)
         self._write(stored, name, key, value)
