@@ -16,6 +16,7 @@ RELEASES = {
     "0.5.0": "96e2caf2",
     "0.6.0": "1df1e846",
     "0.7.0": "2fbd707e",
+    "0.8.0": "9347403e",
 }
 """The commit of each release, oldest first."""
 
