@@ -99,11 +99,11 @@ class Deployment(logging.Handler):
             must_stop.set()
             await task
 
-    async def kill_all(self):
-        """Stop all nodes, and go back to their files as of this instant."""
-        paths = [self.log.data_dir(node_id) for node_id in self._running]
+    async def kill_all(self, node_ids=None):
+        """Stop these or all nodes, and go back to their files as of this instant."""
+        paths = [self.log.data_dir(node_id) for node_id in node_ids or self._running]
         copies = [shutil.copytree(path, path.with_suffix(".killed")) for path in paths]
-        await self.stop()
+        await self.stop(node_ids)
         for path, copy in zip(paths, copies, strict=True):
             shutil.rmtree(path)
             copy.rename(path)

@@ -54,7 +54,7 @@ async def test_finishing_the_deploy_is_reported_as_a_repair(tmp_path):
 
 @in_event_loop
 async def test_nodes_whose_replays_all_differ_do_not_repair_each_other(tmp_path):
-    async with deployment(tmp_path, "AB") as nodes:
+    async with deployment(tmp_path, "AB", accept_changed_replay=True) as nodes:
         await nodes.start("AB", Bank)
         await nodes.call(PUT)
         await nodes.settle()
@@ -291,7 +291,7 @@ async def test_a_repair_does_not_wait_for_a_source_that_cannot_catch_up(tmp_path
 @pytest.mark.parametrize("was_down", [True, False], ids=["down", "without a record"])
 @in_event_loop
 async def test_a_node_that_ran_an_entry_late_is_no_witness(tmp_path, was_down):
-    async with deployment(tmp_path, "ABC") as nodes:
+    async with deployment(tmp_path, "ABC", accept_changed_replay=True) as nodes:
         await nodes.start("AB" if was_down else "ABC", Bank)
         await nodes.call(PUT)
         await nodes.settle()

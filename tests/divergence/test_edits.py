@@ -1,4 +1,7 @@
-"""Each kind of edit and of nondeterminism either keeps the data, or is reported."""
+"""Each kind of edit and of nondeterminism either keeps the data, or is reported.
+
+These classes have no source file, and so no fingerprints. `test_rewrites` covers those that do.
+"""
 
 import sys
 from dataclasses import dataclass
@@ -9,6 +12,7 @@ import pytest
 
 from divergence.banks import deployment
 from paxos.engine._divergence.replay import LostCommandError
+from paxos.engine._divergence.rewrites import ChangedReplayError
 from runtime.event_loop import in_event_loop
 
 pytestmark = pytest.mark.long
@@ -81,7 +85,7 @@ EDITS = {
     "default of a parameter": (Code(parameters="cents: int = 6"), KEPT),
     "default of an attribute": (Code(fee=1), REPORTED),
     "body": (Code(value="2 * cents"), REPORTED),
-    "failing body": (Code(value="cents // 0"), REPORTED),
+    "failing body": (Code(value="cents // 0"), REFUSED),
     "other type": (Code(parameters="cents: str"), REFUSED),
     "wider type": (Code(parameters="cents: float"), REPORTED),
 }
@@ -97,7 +101,7 @@ NONDETERMINISM = {
     "repr(fits)": REPORTED,
     "os.environ.get('A_SETTING_OF_THE_HOST', PROCESS)": REPORTED,
     "fits()": REPORTED,
-    "importlib.import_module('os' if PROCESS < 3 else 'not_installed').sep": REPORTED,
+    "importlib.import_module('os' if PROCESS < 3 else 'not_installed').sep": REFUSED,
     "sent_mail.append(owner)": KEPT,
     "next(serials)": REPORTED,
     "[a + b + c for a, b, c in [sorted([0.1, 0.2, 0.3], reverse=PROCESS % 2)]]": REPORTED,
@@ -125,7 +129,7 @@ async def deploy(root, monkeypatch, old, new, procedure, returns):
             await (nodes.kill_all() if procedure == "kill" else nodes.stop(node_id))
             try:
                 await nodes.start(node_id, new.load(process, returns, monkeypatch))
-            except LostCommandError:
+            except (LostCommandError, ChangedReplayError):
                 return REFUSED
             await nodes.settle()
         if nodes.alarms():

@@ -130,7 +130,7 @@ async def test_a_directory_without_a_record_opens_with_a_warning(tmp_path):
 
 @in_event_loop
 async def test_an_entry_that_is_applied_after_the_start_is_checked(tmp_path):
-    async with deployment(tmp_path, "A") as nodes:
+    async with deployment(tmp_path, "A", accept_changed_replay=True) as nodes:
         await nodes.start("A", Bank)
         await nodes.call(PUT)
         await nodes.settle()
@@ -148,7 +148,7 @@ async def test_an_entry_that_is_applied_after_the_start_is_checked(tmp_path):
 @pytest.mark.parametrize("edited", [Reworded, Doubling])
 @in_event_loop
 async def test_going_back_to_the_old_code_ends_the_alarm(tmp_path, edited):
-    async with deployment(tmp_path, "A") as nodes:
+    async with deployment(tmp_path, "A", accept_changed_replay=True) as nodes:
         await nodes.start("A", Bank)
         await nodes.call(PUT, CLOSE)
         await nodes.restart("AA", edited)
@@ -159,7 +159,7 @@ async def test_going_back_to_the_old_code_ends_the_alarm(tmp_path, edited):
 
 @in_event_loop
 async def test_the_alarm_and_the_earlier_state_outlast_snapshots_and_restarts(tmp_path):
-    async with deployment(tmp_path, "A", snapshot_entries=10) as nodes:
+    async with deployment(tmp_path, "A", snapshot_entries=10, accept_changed_replay=True) as nodes:
         await nodes.start("A", Bank)
         await nodes.call(*[PUT] * 12)
         await nodes.stop()
@@ -263,7 +263,7 @@ TYPE_EDITS = {
 @in_event_loop
 async def test_an_edit_of_a_type_is_reported(tmp_path, edit):
     old, new = TYPE_EDITS[edit]
-    async with deployment(tmp_path, "A") as nodes:
+    async with deployment(tmp_path, "A", accept_changed_replay=True) as nodes:
         await nodes.start("A", old)
         await nodes.call(PUT)
         await nodes.restart("AA", new)

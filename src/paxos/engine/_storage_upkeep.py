@@ -27,6 +27,9 @@ COPY_LIFETIME: Final = 5.0
 COPY_RETRY_DELAY: Final = 10.0
 """Seconds after a whole snapshot has failed, perhaps on a full disk, until the next attempt."""
 
+MAX_EARLY_COMMITS: Final = 1024
+"""Each commit adds whole pages to the journal, which only the sync of a snapshot recycles."""
+
 
 class SyncStorage(DiskTask, gc=True):
     """Make the commits of a machine's storage durable. It may run on a thread of its own."""
@@ -61,6 +64,7 @@ class StorageUpkeep:
 
         self._replace_at = -NEVER if self.has_copy else NEVER
         self._retry_at = -NEVER
+        self._is_journal_long = False
 
     @property
     def receipts(self) -> Receipts:
@@ -77,6 +81,7 @@ class StorageUpkeep:
     def commit_if_due(self) -> None:
         """Keep the open transaction small, so that no commit takes long."""
         receipts = self.receipts
+        self._is_journal_long = receipts.early_commits >= MAX_EARLY_COMMITS
         if receipts.is_commit_due:
             receipts.commit()
 
@@ -106,13 +111,14 @@ class StorageUpkeep:
         return self._requests.now < self._replace_at < NEVER
 
     @property
-    def is_copy_expired(self) -> bool:
-        """Whether a partial snapshot is due, to replace the whole one."""
-        return self._requests.now >= self._replace_at
+    def is_snapshot_due(self) -> bool:
+        """Whether a partial snapshot must replace the whole one, or recycle the journal."""
+        return self._requests.now >= self._replace_at or self._is_journal_long
 
     def record_start(self) -> None:
         """Record that a snapshot has started. If it fails, the next one follows the schedule."""
         self._replace_at = NEVER
+        self.receipts.early_commits = 0
 
     def record_snapshot(self, commands: int, *, is_whole: bool) -> None:
         """Record that this node's snapshot of this many commands has been installed."""

@@ -158,6 +158,8 @@ class CatchUp:
 
         With a `node_id`, writing waits for that member's turn.
         """
+        if self._requests.replica.is_provisional:
+            return
         own_below = self._requests.replica.applied_below
         if self.taking.in_progress:
             self.taking.resume()

@@ -602,7 +602,7 @@ class LogService(Generic[M]):
         )
         if snapshot.storage is not None:
             snapshot.storage.commit_if_due()
-            is_due = is_due or snapshot.storage.is_copy_expired
+            is_due = is_due or snapshot.storage.is_snapshot_due
         if is_due:
             self._begin_snapshot()
         if self._now >= snapshot.resume_at:

@@ -18,6 +18,7 @@ from paxos.state_machine._effects import (
     effect_attributes,
     effects_of,
 )
+from paxos.state_machine._receipts import checksum_of_effect
 from paxos.state_machine._typed.undo import Changes
 from paxos.state_machine.application import TypedStateMachine
 from paxos.state_machine.errors import CommandError, MachineError, words
@@ -42,6 +43,7 @@ class EffectHost:
         self._journal = effects.journal
         self._objects = objects
         self._is_in_command = False
+        self._checksum = 0
         self.has_timers = False
         self._queue_kinds: dict[str, str] = {}
         for attribute in effect_attributes(type(own)):
@@ -94,9 +96,16 @@ class EffectHost:
             self._is_in_command = False
             self._recorded.clear()
 
+    def take_checksum(self) -> int:
+        """Return the checksum of the effects that were applied since the previous call."""
+        checksum = self._checksum
+        self._checksum = 0
+        return checksum
+
     def _apply_recorded(self) -> None:
         for effect in self._recorded:
             change(self._objects, self._apply, effect)
+            self._checksum = checksum_of_effect(effect, self._checksum)
 
     def _apply(self, effect: Effect) -> None:
         match effect:

@@ -173,6 +173,9 @@ class Cluster:
     accept_lost_commands: bool = False
     """Whether a node starts although its class cannot decode a command that once succeeded."""
 
+    accept_changed_replay: bool = False
+    """Whether a node starts although its replay changes what logged commands once did."""
+
     def __post_init__(self) -> None:
         if isinstance(self.value_bytes, DefaultBytes):
             default = DefaultBytes.LOG if self.is_log else DefaultBytes.DECISION
@@ -380,6 +383,7 @@ class _HTTP(_Section):
 class _Divergence(_Section):
     stop_serving: bool = False
     accept_lost_commands: bool = False
+    accept_changed_replay: bool = False
 
 
 class _File(_Section):
@@ -498,7 +502,11 @@ def _file_of(cluster: Cluster) -> _File:
     if cluster.access is not None:
         access = cluster.access
         file.access = _Access(str(access.authority), str(access.revoked), access.allow_plaintext)
-    divergence = _Divergence(cluster.stop_serving_if_diverged, cluster.accept_lost_commands)
+    divergence = _Divergence(
+        cluster.stop_serving_if_diverged,
+        cluster.accept_lost_commands,
+        cluster.accept_changed_replay,
+    )
     if divergence != _Divergence():  # earlier releases refuse the section
         file.divergence = divergence
     return file
@@ -642,6 +650,7 @@ def _cluster(file: _File, directory: Path) -> Cluster:
         access=_access(file.access, directory),
         stop_serving_if_diverged=divergence.stop_serving,
         accept_lost_commands=divergence.accept_lost_commands,
+        accept_changed_replay=divergence.accept_changed_replay,
     )
 
 

@@ -68,6 +68,7 @@ from paxos.runtime._net.outbound import JITTER
 from paxos.runtime._net.settings import on_network
 from paxos.runtime._node_metrics import metrics_of
 from paxos.runtime._peer_queries import PeerQueries
+from paxos.runtime._probation_driver import ProbationDriver
 from paxos.runtime._slow_queries import SlowQueries
 from paxos.runtime._standing_driver import StandingDriver
 from paxos.runtime._startup import Startup
@@ -128,7 +129,7 @@ async def serve_log(
         StorageError: The data directory cannot be opened.
         MisuseError: The directory belongs to another cluster, node or state machine.
         AddressTakenError: The node's port is in use.
-        FaultError: The state machine cannot load the state on disk.
+        FaultError: The state machine cannot load the state on disk, or would rewrite its history.
         SyncHungError: The disk still hangs when the block exits.
     """
     cluster.require_log()
@@ -154,8 +155,9 @@ async def serve_log(
                 cluster, recovered, disk_thread, tasks, tls, jitter, clock, may_bootstrap
             )
 
-        async with running(disk_thread, start) as server:
+        async with running(disk_thread, start, LogServer.close_store) as server:
             health.serves(server, data_dir)
+            await server.probation.wait()
             async with server._helpers:  # pyright: ignore[reportPrivateUsage] - its own factory
                 yield server
             await server.world.transfer_leadership()
@@ -185,6 +187,8 @@ class LogServer(Embedding[M_co]):
 
         self._store = found.archive.store
         self._commit_storage = found.commit
+        self._checked_replay = found.checked_replay
+        self._has_finished = False
         replica = found.replica
         owner = self._store.owner
         now = asyncio.get_running_loop().time()
@@ -247,6 +251,10 @@ class LogServer(Embedding[M_co]):
         )
         self._standing = self._standing_driver.standing
         self._standing.start()
+        self.probation = ProbationDriver(
+            self.world, self._service, found.checked_replay, self._standing, self._monitor
+        )
+        """:meta private:"""
 
     def _new_standing(self, world: StandingWorld) -> Standing:
         addresses = {name: str(address) for name, address in self.cluster.addresses.items()}
@@ -587,12 +595,24 @@ class LogServer(Embedding[M_co]):
         self.world.feed()
         self._monitor_driver.save_last_page()
         self._commit_storage()
-        # The last write records which slots are known to be chosen, for the next start.
         self.world.work(SavePeerPositions(self._peer_gate.disks.encode()))
-        self.world.work(CloseStore(self.node.durable))
+        self._has_finished = True
+
+    async def close_store(self) -> None:
+        """Complete a clean stop.
+
+        :meta private:
+        """
+        if not self._has_finished:
+            return
+        try:
+            await self._checked_replay.record_large_state(self.world.disk)
+        finally:  # the last write records which slots are known to be chosen, for the next start
+            self.world.work(CloseStore(self.node.durable))
 
     def _release(self) -> None:
         self._headroom.stop()
+        self.probation.stop()
         self._standing_driver.stop()
         self._log_peers.stop()
         self._monitor_driver.stop()

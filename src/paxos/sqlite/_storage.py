@@ -323,6 +323,20 @@ class SQLiteStorage(Storage):
             yield b""
             yield from _rows.dump(connection, checksums)
 
+    def peek(self) -> Iterator[bytes]:
+        guard = self._guard
+        connection = guard.connection
+        checksums = [checksum for (checksum,) in guard.execute(_SELECT_MIGRATIONS)]
+        role = guard.role
+        text_factory = connection.text_factory
+        guard.role = Role.LIBRARY
+        try:
+            with self._local_errors():
+                yield from _rows.dump(connection, checksums)
+        finally:
+            guard.role = role
+            connection.text_factory = text_factory
+
     def load(self, chunks: Iterable[bytes], progress: Progress) -> None:
         rest = iter(chunks)
         checksums = _rows.decode_migrations(next(rest))

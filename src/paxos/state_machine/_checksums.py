@@ -6,6 +6,7 @@ checksums with equal keys are compared. They detect accidents, for which CRC-32 
 """
 
 from collections.abc import Container, Iterable, Iterator, Mapping
+from contextlib import suppress
 from inspect import getattr_static
 from math import inf
 from typing import Final, NamedTuple, Protocol, TypeAlias, TypeGuard
@@ -47,6 +48,8 @@ _STORAGE_KEYS: Final = {
     b"": Key("the database", schema=0),
 }
 """The parts of a `DiskStateMachine`. Their format does not depend on the version of its code."""
+
+STEP_BYTES: Final = 256 << 10
 
 _EMPTY_VALUES: Final[tuple[object, ...]] = (None, False, 0, 0.0, "", b"", [], {})
 
@@ -95,15 +98,30 @@ class Checksummer:
 
         Raises `MachineError`, and adds nothing, if the machine cannot take a snapshot.
         """
+        for _ in self.read_in_steps(component, machine, max_bytes):
+            pass
+
+    def read_in_steps(
+        self, component: str, machine: StateMachine, max_bytes: float = inf
+    ) -> Iterator[None]:
+        """Like `read`, but pause after each `STEP_BYTES`. Nothing may be applied meanwhile."""
         if isinstance(getattr_static(machine, "snapshot", None), MachineMethod):
             raise MachineError("`snapshot` is a command or query, which a comparison must not run")
         before = dict(self.checksums)
+        pause_at = STEP_BYTES
         try:
-            for chunk in machine.snapshot():
+            chunks = iter(machine.snapshot())
+            for chunk in chunks:
                 key = self._add(component, chunk)
                 if self.sizes[component] > max_bytes:
                     del self.checksums[key]  # it may be incomplete
+                    self.sizes[component] += finish_snapshot(machine, chunks)
                     return
+                if self.sizes[component] >= pause_at:
+                    pause_at = self.sizes[component] + STEP_BYTES
+                    yield
+        except GeneratorExit:
+            raise
         except BaseException as error:
             self.checksums = before
             if is_from_signal(error):
@@ -132,6 +150,22 @@ def checksums_of(
         if component in components:
             checksummer.read(component, part, max_bytes)
     return checksummer.checksums
+
+
+def has_own_snapshot(machine: StateMachine) -> bool:
+    """Whether `snapshot` runs the user's code."""
+    method = type(own_machine(machine)).snapshot
+    return method not in (TypedStateMachine.snapshot, DiskStateMachine.snapshot)
+
+
+def finish_snapshot(machine: StateMachine, rest: Iterator[bytes]) -> int:
+    """Read the unwanted rest of a user's `snapshot`, which may hold a lock. Return its size."""
+    size = 0
+    if has_own_snapshot(machine):
+        with suppress(Exception):  # the next real snapshot reports it
+            for chunk in rest:
+                size += len(chunk)
+    return size
 
 
 def differing_names(one: Mapping[Key, int], other: Mapping[Key, int]) -> list[str]:

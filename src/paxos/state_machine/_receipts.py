@@ -70,6 +70,15 @@ class Receipts:
         self.is_scan_requested = False
         """Whether to compare the storage with those of the other nodes after this entry."""
 
+        self.is_provisional = False
+        """Whether the node may still refuse its replay. If so, only a migration commits."""
+
+        self.refusal = ""
+        """How the open transaction rewrites history, if it does. It cannot be committed then."""
+
+        self.early_commits = 0
+        """How often `commit_early` has committed. The caller resets this."""
+
         self._effects = effects
         self._is_open = False
         self._stored = 0
@@ -197,12 +206,24 @@ class Receipts:
     @property
     def is_commit_due(self) -> bool:
         """Whether the open transaction is large enough."""
-        return self._unsaved_bytes >= COMMIT_BYTES
+        return self._unsaved_bytes >= COMMIT_BYTES and not self.is_provisional
+
+    def commit_early(self) -> None:
+        """Commit however few commands, so that no other code runs them again after a kill."""
+        if self._unsaved and not self.is_provisional:
+            self.early_commits += 1
+            with suppress(MachineError):  # the log has them, and the next one stops the node
+                self.commit()
 
     def commit(self) -> None:
         """Commit the storage, between any two commands."""
         if not self._is_open:
             return
+        if self.refusal:
+            raise MachineError(
+                f"a commit would rewrite history: {self.refusal}. Start the node with the old "
+                "code, or run `paxos repair`"
+            )
         page = b""
         if self._unsaved:
             page = _encode((self._stored - len(self._unsaved), self._unsaved))
@@ -213,7 +234,7 @@ class Receipts:
     # Snapshots.
 
     def snapshot(self, version: int) -> Iterator[bytes]:
-        """Return the chunks of the present state. Later commands do not affect them."""
+        """Return the chunks of the present state. Later commands affect only provisional ones."""
         progress = _encode(Progress(self.applied, version))
         if self.is_partial:
             return iter([PARTIAL_HEAD + progress])
@@ -221,6 +242,8 @@ class Receipts:
             self.prepare(version)
             if self.is_ahead(version):
                 raise MachineError("the database is still ahead of the log")
+            if self.is_provisional:
+                return chain([WHOLE_HEAD + progress], self.storage.peek())
             self.commit()
         return chain([WHOLE_HEAD + progress], self.storage.export())
 
@@ -246,6 +269,11 @@ class Receipts:
                 f"the database is missing, or is an older copy: it has {self._stored} commands, "
                 f"but the log continues after {needed.commands}. {REMEDY}"
             )
+
+
+def checksum_of_effect(effect: Effect, earlier: int) -> int:
+    """Extend a checksum by an effect, as its receipt stores it."""
+    return crc32(_encode(_encode_effect(effect)), earlier)
 
 
 def _encode_effect(effect: Effect) -> _StoredEffect:

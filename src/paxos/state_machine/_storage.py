@@ -7,6 +7,8 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final, NamedTuple, TypeVar
 
+from paxos.state_machine.errors import MachineError
+
 R = TypeVar("R")
 
 STORAGE_DIR: Final = "database"
@@ -117,6 +119,10 @@ class Storage(ABC):
         Later commits do not affect them. Equal states have equal chunks, which never start with
         the byte 0xC1.
         """
+
+    def peek(self) -> Iterator[bytes]:
+        """Like `export`, but with the open transaction. No command may run meanwhile."""
+        raise MachineError("this storage can be read only after a commit")
 
     @abstractmethod
     def load(self, chunks: Iterable[bytes], progress: Progress) -> None:

@@ -46,5 +46,13 @@ class Timed:
         """Return the counts for monitoring."""
 
     @abstractmethod
+    def take_effects_checksum(self) -> int:
+        """Return a checksum of the timers and jobs since the previous call, or 0 without any."""
+
+    @abstractmethod
+    def orphaned_timers(self) -> list[str]:
+        """Return the attributes that have pending timers, but that this code lacks. Reads all."""
+
+    @abstractmethod
     def undecodable_timers(self) -> list[str]:
         """Return the names of the pending commands that this code cannot decode. Reads them all."""

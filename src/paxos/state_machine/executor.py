@@ -68,6 +68,9 @@ M = TypeVar("M", bound=StateMachine)
 ENDLESS: Final = "EndlessRecursionError"
 """The name that clients see for a `RecursionError` that occurs on all nodes."""
 
+CRASHED: Final = "the state machine failed with"
+"""How the result of a command with a bug begins. It is replicated, so it never changes."""
+
 MAX_MISTAKES = 16
 """The maximum length of `Replica.mistakes`."""
 
@@ -349,7 +352,7 @@ class Executor(Generic[M]):
         self._report_error(error, disputed=disputed)
         # Exception messages differ between Python releases, so the result has only the name.
         name = ENDLESS if type(error) is RecursionError else type(error).__name__
-        result = CommandError(f"the state machine failed with {name}")
+        result = CommandError(f"{CRASHED} {name}")
         _stored.record_failure(self.machine, result)
         raise result from error
 
@@ -450,6 +453,11 @@ class Executor(Generic[M]):
         if isinstance(error, Exception):
             raise self._failure from error
         raise error
+
+
+def is_crash(outcome: Outcome) -> bool:
+    """Whether a command has failed with something other than a `CommandError`."""
+    return outcome.verdict is Verdict.REJECTED and outcome.answer.startswith(CRASHED.encode())
 
 
 def stream_of(

@@ -266,8 +266,9 @@ class SnapshotStream:
         """Abandon the snapshot if it is incomplete, so that the replica can continue."""
         if self._description is None and not self._closed:
             self._closed = True
-            self._stream = iter(())  # frees what the machine keeps for it
             self._on_end(None, [])
+            self._stream = iter(())  # these two free what the machine keeps for it
+            self._on_end = lambda _description, _chunks: None
 
     def _finish(self) -> None:
         if self._description is None:

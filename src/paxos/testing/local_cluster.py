@@ -109,6 +109,7 @@ class AsyncLocalCluster(ObjectCluster):
             value_bytes=value_bytes,
             snapshot_entries=snapshot_entries,
             is_log=True,
+            accept_changed_replay=True,  # `check_replicas` reports it
         )
         self._machine = machine
         self._deployed: dict[str, type[StateMachine]] = {}

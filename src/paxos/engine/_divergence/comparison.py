@@ -39,7 +39,7 @@ MAX_STATES: Final = 32
 States: TypeAlias = dict[int, Checksums]
 
 
-class FirstRun(Struct, frozen=True):
+class FirstRun(Struct, frozen=True, omit_defaults=True):
     """What a node can vouch for, if its own replay has not differed."""
 
     start: Number
@@ -47,6 +47,9 @@ class FirstRun(Struct, frozen=True):
 
     is_state_checked: bool
     """Whether the state that it has replayed was compared with a sample."""
+
+    code: Number | None = None
+    """A checksum of the fingerprints of its commands."""
 
     def covers(self, replayed: Difference) -> bool:
         """Whether the node ran the entries of this difference when they were new."""
@@ -66,6 +69,15 @@ class DigestReport(Struct, frozen=True):
     agrees_with: tuple[Name, ...]
     first_run: FirstRun | None
     wants_reply: bool = False
+
+    @property
+    def applied_below(self) -> int:
+        """How many slots the sender has applied."""
+        return max(self.digests or self.states, default=0)
+
+    def withheld(self) -> "DigestReport":
+        """Return a report that only says how far the sender is, and so takes no side."""
+        return DigestReport(self.epoch, {}, {self.applied_below: {}}, (), first_run=None)
 
 
 _reports = msgpack_decoder(DigestReport)
@@ -207,7 +219,7 @@ class Comparison:
         slots = list(known[-RECENT_SLOTS:])
         peer = self._peers.get(node_id)
         if peer is not None:
-            slots.append(max(peer.report.digests, default=0))  # it may never catch up
+            slots.append(peer.report.applied_below)  # it may never catch up
             suspects = peer.results.suspects()
             if suspects:
                 probed = range(max(suspects.start, known.start), suspects.stop + 1)
@@ -245,7 +257,7 @@ class Comparison:
         """Keep a peer's report for `compare`."""
         peer = self._peers.get(node_id)
         if peer is None:
-            self.missed_below = max([self.missed_below, *report.digests])
+            self.missed_below = max(self.missed_below, report.applied_below)
         if peer is None or peer.report.epoch != report.epoch:
             peer = _Peer(report)
             self._peers[node_id] = peer
@@ -308,17 +320,22 @@ class Comparison:
 
     def witness_of(self, replayed: Difference, members: Collection[str]) -> str | None:
         """Return a member whose first run matches this node's replay."""
+        agreeing = self.agreeing_on(replayed, members)
+        return next((name for name, run in agreeing.items() if run.covers(replayed)), None)
+
+    def agreeing_on(self, replayed: Difference, members: Collection[str]) -> dict[str, FirstRun]:
+        """Return the members that match this node's replay, and whose own has not differed."""
+        agreeing: dict[str, FirstRun] = {}
         if replayed.in_results and replayed.first < self._acknowledged_below:
-            return None  # the digest no longer covers those results
+            return agreeing  # the digest no longer covers those results
         for node_id, peer in self._peers.items():
             first_run = peer.report.first_run
-            ran_first = first_run is not None and first_run.covers(replayed)
-            if node_id not in members or not ran_first or not peer.agrees():
+            if node_id not in members or first_run is None or not peer.agrees():
                 continue
             compared = [peer.attributes.get(name, _Bounds()) for name in replayed.attributes]
             if all(bounds.equal_at > replayed.last for bounds in [peer.results, *compared]):
-                return node_id
-        return None
+                agreeing[node_id] = first_run
+        return agreeing
 
 
 def _covers(checksums: Checksums, component: str) -> bool:

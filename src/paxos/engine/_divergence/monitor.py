@@ -158,13 +158,14 @@ class Monitor:
         first_run = None
         if self.replay.difference is None:
             start = max(self.replay.logged.stop, self._comparison.missed_below)
-            first_run = FirstRun(start, self.replay.checks_whole_state)
-        return self._comparison.report_to(node_id, first_run)
+            first_run = FirstRun(start, self.replay.checks_whole_state, self.replay.code_checksum)
+        report = self._comparison.report_to(node_id, first_run)
+        return report.withheld() if self.replay.is_provisional else report
 
     # The record.
 
     def _on_change(self) -> None:
-        if self.replay.is_unreported:
+        if self.replay.is_unreported and not self.replay.is_provisional:
             self._report_replay()
         if not self._has_unsaved:
             self._save_soon()
@@ -236,6 +237,7 @@ class Monitor:
 
     def _check(self, earlier_applied_below: int) -> None:
         self._is_check_scheduled = False
+        self._observer.commit_storage()
         applied_below = self._service.replica.applied_below
         if applied_below == earlier_applied_below:
             self._sample_in_pause(applied_below)
@@ -269,6 +271,8 @@ class Monitor:
         comparison = self._comparison
         quorums = self._service.node.log.configurations.newest.quorums
         comparison.compare()
+        if self.replay.is_provisional:
+            return
         self.divergence = self._with_commands(comparison.divergence(self._node_id, quorums.members))
         is_outvoted = self.divergence is not None and comparison.is_outvoted(quorums)
         if is_outvoted != self._is_outvoted:
@@ -278,13 +282,19 @@ class Monitor:
         replayed = self.replay.difference
         witness = None if replayed is None else comparison.witness_of(replayed, quorums.members)
         if witness is not None:
-            self.replay.resolve()
-            self._sampled_below = -1  # the record lacks a sample of the repaired state
-            self._on_change()
-            self._world.warning(
-                f"the replay has repaired {self._node_id}: it now agrees with {witness}, which ran "
-                "the new code first"
-            )
+            self.record_repair(witness)
+
+    def record_repair(self, witness: str) -> None:
+        """Accept a replay that differs, because this member has the same results."""
+        if self.replay.is_unreported:
+            self._world.keep_earlier_state()
+        self.replay.resolve()
+        self._sampled_below = -1  # the record lacks a sample of the repaired state
+        self._on_change()
+        self._world.warning(
+            f"the replay has repaired {self._node_id}: it now agrees with {witness}, which ran "
+            "the new code first"
+        )
 
     def _with_commands(self, divergence: Divergence | None) -> Divergence | None:
         """Add the names of the commands, once the difference is narrowed down to one slot."""

@@ -11,6 +11,7 @@ from paxos.engine._divergence.sampler import SMALL_BYTES, Sampler
 from paxos.engine.budget import Clock
 from paxos.log.entries import Commands, Entry
 from paxos.state_machine._checksums import Checksummer
+from paxos.state_machine._stored import durable_receipts
 from paxos.state_machine.replica import (
     Replica,
     ReplicaObserver,
@@ -46,8 +47,8 @@ class Observer(ReplicaObserver):
             self.replay.check_entry(slot, entry, outcomes)
             if ACKNOWLEDGMENT in entry.commands:
                 self.comparison.acknowledge(applied_below, self._replica.digest)
-        if self.replay.expected_state is not None:
-            self.replay.check_state()
+        if self.replay.is_replaying:
+            self.replay.end_entry()
         if self.on_change is not None:
             if applied_below % self.sampler.stride == 0:
                 self.sample()
@@ -69,6 +70,12 @@ class Observer(ReplicaObserver):
         self.replay.skip_to(applied_below)
         self.comparison.start_over(applied_below, self._replica.digest)
         self.on_snapshot(applied_below, checksummer)
+
+    def commit_storage(self) -> None:
+        """Commit the commands that a database has run so far."""
+        receipts = durable_receipts(self._replica.machine)
+        if receipts is not None:
+            receipts.commit_early()
 
     def sample(self, max_bytes: int = SMALL_BYTES) -> None:
         """Sample the current state, for the peers and for the next replay."""

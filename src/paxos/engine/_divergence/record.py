@@ -43,6 +43,12 @@ class Deploy(NamedTuple):
 
     first: int
     fingerprints: Fingerprints
+    unrecorded: int = 0
+
+    @property
+    def rerun(self) -> range:
+        """The logged slots that had no result yet, although earlier code may have run them."""
+        return range(self.first - self.unrecorded, self.first)
 
 
 class Code(Struct, frozen=True, omit_defaults=True):
@@ -56,6 +62,9 @@ class Code(Struct, frozen=True, omit_defaults=True):
     deploys: tuple[Deploy, ...] = ()
     """The node's latest changes of code, oldest first. The last one is this class."""
 
+    orphaned_timers: tuple[str, ...] = ()
+    """The former `Timers` attributes whose pending timers the operator has acknowledged."""
+
     @property
     def fingerprints(self) -> Fingerprints:
         """The fingerprints of the commands of this class, as far as they are known."""
@@ -65,6 +74,11 @@ class Code(Struct, frozen=True, omit_defaults=True):
         """Return those of the class that first ran this slot, as far as they are known."""
         earlier = [deploy for deploy in self.deploys if deploy.first <= slot]
         return earlier[-1].fingerprints if earlier else {}
+
+    def is_rolled_back_by(self, fingerprints: Fingerprints) -> bool:
+        """Whether these belong to another class, which the node has run before this one."""
+        is_known = any(deploy.fingerprints == fingerprints for deploy in self.deploys)
+        return is_known and fingerprints != self.fingerprints
 
     def deploys_with(self, deploy: Deploy) -> tuple[Deploy, ...]:
         """Return `deploys` after a start."""
@@ -88,13 +102,19 @@ class Header(Struct, frozen=True):
     version: int = VERSION
 
 
-class Page(Struct):
+class Page(Struct, omit_defaults=True):
     """What a node has learned since the previous page, or else all pages together."""
 
     results: dict[int, Result] = field(default_factory=dict[int, Result])
     state: Sample | None = None
     difference: Difference | None = None
     """The unresolved difference of a replay. Every page repeats it."""
+
+    effects: dict[int, int] = {}
+    """The checksum of the timers and jobs of each entry in `results`, if the class has any."""
+
+    stop_state: Sample | None = None
+    """The state at the last clean stop, if it was too large for `state`."""
 
 
 class RunRecord(NamedTuple):
@@ -132,8 +152,9 @@ def _failures_in(outcomes: list[Outcome]) -> tuple[int, ...]:
 def encode_page(page: Page) -> bytes:
     """Return the frame to append."""
     highest_slot = max(page.results, default=-1)
-    if page.state is not None:
-        highest_slot = max(highest_slot, page.state.applied_below)
+    for sample in page.state, page.stop_state:
+        if sample is not None:
+            highest_slot = max(highest_slot, sample.applied_below)
     return _frame(_encode(page), highest_slot)
 
 
@@ -148,6 +169,10 @@ def decode_record(data: bytes, owner: RecordOwner) -> RunRecord:
         for _, body in frames:
             page = _pages.decode(body)
             merged.results.update(page.results)
+            for slot in page.results:  # an older release may have corrected it
+                merged.effects.pop(slot, None)
+            merged.effects.update(page.effects)
+            merged.stop_state = page.stop_state or merged.stop_state
             merged.state = page.state or merged.state
             merged.difference = page.difference
     return RunRecord(header.code, merged)

@@ -1,15 +1,21 @@
 """Compares each entry that a node applies again with the record of its first run."""
 
-from typing import Any, Final
+from collections.abc import Callable
+from typing import Any, Final, TypeVar
+from zlib import crc32
 
+from msgspec import msgpack
 from msgspec.structs import replace
 
 from paxos.codec.compatibility import ACKNOWLEDGMENT
 from paxos.engine._divergence.findings import MAX_NAMES, Difference, unique
 from paxos.engine._divergence.record import Code, Deploy, Page, Result, RunRecord, Sample, result_of
+from paxos.engine._divergence.rewrites import Refusing, Rewrite, Rewrites
 from paxos.errors import FaultError
 from paxos.log.entries import Commands, Entry
 from paxos.state_machine._checksums import (
+    OBJECTS,
+    Checksums,
     checksums_of,
     differing_names,
     dropped_names,
@@ -17,6 +23,7 @@ from paxos.state_machine._checksums import (
     own_machine,
 )
 from paxos.state_machine._command_code import fingerprints_of
+from paxos.state_machine._effects import effect_attributes
 from paxos.state_machine._logged_calls import (
     calls_in,
     may_decode,
@@ -24,11 +31,16 @@ from paxos.state_machine._logged_calls import (
     signatures_of,
     versions_of,
 )
+from paxos.state_machine._stored import durable_receipts
 from paxos.state_machine._timed import Timed
+from paxos.state_machine.application import StateMachine
 from paxos.state_machine.errors import MachineError
+from paxos.state_machine.executor import is_crash
 from paxos.state_machine.replica import Replica, fired_timers, is_at_rest
 from paxos.state_machine.sessions import Outcome, Verdict
 from paxos.state_machine.snapshots import MAX_COMPARED
+
+T = TypeVar("T")
 
 _NOT_DECODED: Final = (Verdict.UNKNOWN_COMMAND, Verdict.MALFORMED)
 
@@ -59,6 +71,7 @@ class ReplayCheck:
         *,
         accepts_loss: bool,
         max_state_bytes: float = 2 * MAX_COMPARED,
+        refusing: Refusing = Refusing.NOTHING,
     ) -> None:
         """`logged` has the slots after the snapshot that an earlier process may have applied."""
         self.logged = logged
@@ -74,6 +87,9 @@ class ReplayCheck:
         self.expected_state = record.page.state
         """The last sample of the first run, until `check_state` has compared it."""
 
+        self.expected_stop_state = record.page.stop_state
+        """The same for a large state, which the caller reads in steps: see `check_stop_state`."""
+
         sampled_below = (
             logged.start if record.page.state is None else record.page.state.applied_below
         )
@@ -83,45 +99,112 @@ class ReplayCheck:
         self.is_unreported = False
         """Whether this process has found a difference that the caller has not reported yet."""
 
+        self.on_rewrite: Callable[[Rewrite], None] | None = None
+        """Called after an entry, before any client gets its results, if `rewrite` is set."""
+
         self._replica = replica
         self._max_state_bytes = max_state_bytes
-        machine = replica.machine
-        first_new = max(logged.start, max(record.page.results, default=-1) + 1)
-        deploy = Deploy(first_new, fingerprints_of(machine))
-        deploys = (record.code or Code({}, {})).deploys_with(deploy)
-        self._code = Code(
-            signatures_of(machine), meanings_of(machine), versions_of(machine), deploys
-        )
         self._accepts_loss = accepts_loss
+        self._code = _code_of(replica.machine, record, logged)
         self._old_code = record.code
-        self._old_meanings = (record.code or self._code).meanings
-        self._expected = record.page.results
+        self._accepted_code = record.code or self._code
+        """The class as of the last time that no difference was unresolved."""
+
+        self.rewrites = Rewrites(self._accepted_code, self._code, refusing)
+        self.code_checksum = crc32(msgpack.encode(sorted(self._code.fingerprints.items())))
+        self._has_effects = bool(effect_attributes(type(own_machine(replica.machine))))
+        self._expected = _first_results(record, is_rollback=self.rewrites.is_rollback)
+        self._expected_effects = record.page.effects
+        self._recorded_below = max(max(self._expected, default=-1) + 1, sampled_below)
         self._unsaved = Page()
-        self._corrections: dict[int, Result] = {}
+        self._corrections = Page()
+        self._is_state_in_doubt = False
+        """Whether the recorded samples must stay, so that the old code can match them again."""
+
+        self.is_replaying = True
+        """Whether recorded entries are still to come. If so, call `end_entry`."""
+
         self.skip_to(logged.start)
         earlier = record.page.difference
+        self._saved_difference = earlier
         if earlier is not None and earlier.first < logged.start:
             self.difference = earlier  # a snapshot has made it permanent
 
+    @property
+    def rewrite(self) -> Rewrite | None:
+        """Why the node must not serve this state, unless a peer confirms it."""
+        return self.rewrites.found
+
+    @property
+    def is_provisional(self) -> bool:
+        """Whether the state may still be refused, so that nothing may make it permanent."""
+        return self.rewrite is not None or (self.is_replaying and self.rewrites.is_possible)
+
     def has_code_changed_since(self, slot: int) -> bool:
-        """Whether a command is known to be edited, added or removed since this slot first ran."""
-        old = self._code.fingerprints_at(slot)
+        """Whether a command is known to be edited, added or removed since this slot's result."""
+        earlier = [deploy for deploy in self._code.deploys if deploy.rerun.start <= slot]
+        old = earlier[-1].fingerprints if earlier else {}
         new = self._code.fingerprints
         return bool(old and new) and old != new
 
     def check_entry(self, slot: int, entry: Commands[bytes], outcomes: list[Outcome]) -> None:
         """Handle an entry that was just applied. Raises `LostCommandError`."""
         result = result_of(outcomes)
+        effects = self._replica.machine.take_effects_checksum() if self._has_effects else None
         expected = self._expected.pop(slot, None)
-        if expected is None:
-            _, failed = result
-            if failed:  # an acknowledgment counts as failed too
-                self._check_first_run(slot, entry)
-            if not (self.doubtful and slot in self.logged):
-                self._unsaved.results[slot] = result
-        elif result != expected:
+        if expected is not None:
+            self._check_rerun(slot, entry, outcomes, expected, result, effects)
+            return
+        _, failed = result
+        if failed:  # an acknowledgment counts as failed too
+            self._check_first_run(slot, entry, outcomes)
+        if not (self.doubtful and slot in self.logged):
+            self._unsaved.results[slot] = result
+            if effects is not None:
+                self._unsaved.effects[slot] = effects
+
+    def _check_rerun(
+        self,
+        slot: int,
+        entry: Commands[bytes],
+        outcomes: list[Outcome],
+        expected: Result,
+        result: Result,
+        effects: int | None,
+    ) -> None:
+        if self.rewrites.is_possible:
+            self.rewrites.record_calls(slot, self._names_in(entry).values())
+        expected_effects = self._expected_effects.pop(slot, effects)
+        has_other_effects = (effects or 0) != (expected_effects or 0)
+        if result == expected and not has_other_effects:
+            return
+        self._is_state_in_doubt = True
+        self._corrections.results[slot] = result
+        if effects is not None:
+            self._corrections.effects[slot] = effects
+        if result != expected:
             self._record_difference(slot, entry, outcomes, expected)
-            self._corrections[slot] = result
+        if has_other_effects:
+            commands = unique(self._names_in(entry).values())
+            difference = Difference(slot, slot, commands=commands, attributes=(OBJECTS,))
+            self._add(difference)
+            self.rewrites.judge_state(difference)
+
+    def end_entry(self) -> None:
+        """Finish the checks of an entry of any kind, while `is_replaying`."""
+        self.check_state()
+        self._update_progress()
+
+    def _update_progress(self) -> None:
+        replica = self._replica
+        self.is_replaying = replica.applied_below < self._recorded_below
+        replica.is_provisional = self.is_provisional
+        receipts = durable_receipts(replica.machine)
+        if receipts is not None:
+            receipts.is_provisional = self.is_provisional
+            receipts.refusal = "" if self.rewrite is None else self.rewrite.cause
+        if self.rewrite is not None and self.on_rewrite is not None:
+            self.on_rewrite(self.rewrite)
 
     def check_vote(self, slot: int, entry: Entry[bytes]) -> None:
         """Check an entry that may have run just before a crash. Raises `LostCommandError`.
@@ -150,14 +233,28 @@ class ReplayCheck:
         if self._code != self._old_code:
             self._check_timers()
             self._check_meanings()
+        self._check_orphaned_timers()
+        self._update_progress()
 
     def _check_meanings(self) -> None:
-        old = self._old_meanings
+        old = self._accepted_code.meanings
         new = self._code.meanings
-        changed = tuple(name for name in old if name in new and old[name] != new[name])
-        if changed:
+        self._add_meanings([name for name in old if name in new and old[name] != new[name]])
+
+    def _check_orphaned_timers(self) -> None:
+        machine = self._replica.machine
+        if isinstance(machine, Timed):
+            names = machine.orphaned_timers()
+            self._code = replace(self._code, orphaned_timers=tuple(names))
+            new = [name for name in names if name not in self._accepted_code.orphaned_timers]
+            self._add_meanings([f"{name} (removed, but its timers still fire)" for name in new])
+
+    def _add_meanings(self, names: list[str]) -> None:
+        if names:
             slot = self._replica.applied_below
-            self._add(Difference(slot, slot, attributes=changed))
+            difference = Difference(slot, slot, attributes=tuple(names))
+            self._add(difference)
+            self.rewrites.judge_meaning(difference)
 
     def _check_timers(self) -> None:
         machine = self._replica.machine
@@ -178,56 +275,104 @@ class ReplayCheck:
             checksums = checksums_of(self._replica.machine, components, self._max_state_bytes)
         except MachineError:  # the next snapshot reports it
             return
+        self._compare(expected, checksums)
+
+    def check_stop_state(self, checksums: Checksums) -> None:
+        """Compare the state at the slot of `expected_stop_state`."""
+        if self.expected_stop_state is not None:
+            self._compare(self.expected_stop_state, checksums)
+            self.expected_stop_state = None
+            self._update_progress()
+
+    def _compare(self, expected: Sample, checksums: Checksums) -> None:
         names = differing_names(expected.checksums, checksums)
         names += dropped_names(expected.checksums, self._replica.machine)
-        if not names:
-            return
-        first = self.logged.start
-        last = expected.applied_below - 1
-        if self._corrections:  # the results locate it better
-            first = min(self._corrections)
-        self._add(Difference(first, last, attributes=tuple(names)))
+        if names:
+            self._is_state_in_doubt = True
+            last = expected.applied_below - 1
+            difference = Difference(self.logged.start, last, attributes=tuple(names))
+            self.rewrites.judge_state(difference)
+            # The results locate it better.
+            first = min(self._corrections.results, default=difference.first)
+            self._add(replace(difference, first=first))
+        elif self.difference is not None and not self.difference.attributes:
+            self._is_state_in_doubt = False  # only results differ
+
+    @property
+    def may_record_state(self) -> bool:
+        """Whether a new sample would replace none that is still needed."""
+        return not (self._is_state_in_doubt or self.is_replaying or self.doubtful)
 
     def record_state(self, sample: Sample) -> None:
-        """Keep a sample for the next replay, unless that would replace one that is still needed."""
-        if self.difference is None and self.expected_state is None and not self.doubtful:
+        """Keep a sample for the next replay, if `may_record_state`."""
+        if self.may_record_state:
             self._unsaved.state = sample
+
+    def record_stop_state(self, sample: Sample) -> None:
+        """Keep the sample of a large state. The caller has checked `may_record_state`."""
+        self._unsaved.stop_state = sample
 
     def skip_to(self, slot: int) -> None:
         """Forget what is expected below this slot, which a snapshot has replaced."""
-        self._expected = {
-            later: result for later, result in self._expected.items() if later >= slot
-        }
+        self._expected = _from_slot(self._expected, slot)
+        self._expected_effects = _from_slot(self._expected_effects, slot)
         if self.expected_state is not None and self.expected_state.applied_below <= slot:
             self.expected_state = None
+        if self.expected_stop_state is not None and self.expected_stop_state.applied_below <= slot:
+            self.expected_stop_state = None
+        if self.rewrite is not None:
+            self.resolve()
+        self._update_progress()
 
     def resolve(self) -> None:
         """Accept the results of this replay, as if it had been the first run."""
-        if self.difference is None:
+        if self.difference is None and self.rewrite is None:
             return
         self.difference = None
-        self._unsaved.results.update(self._corrections)
-        self._corrections.clear()
+        self.rewrites.found = None
+        self._is_state_in_doubt = False
+        self._unsaved.results.update(self._corrections.results)
+        self._unsaved.effects.update(self._corrections.effects)
+        self._corrections = Page()
         self._unsaved.state = Sample(self._replica.applied_below, {})
+        self._unsaved.stop_state = self._unsaved.state
+        deploy = Deploy(self.logged.start, self._code.fingerprints)
+        self._code = replace(self._code, deploys=(*self._code.deploys[:-1], deploy))
+        self._update_progress()
 
     def take_unsaved(self) -> RunRecord:
-        """Return what has not been saved yet."""
+        """Return what has not been saved yet. That is nothing while `is_provisional`."""
+        if self.is_provisional:
+            return RunRecord(self._old_code, Page(difference=self._saved_difference))
         page = self._unsaved
         page.difference = self.difference
         self._unsaved = Page()
         if self.doubtful:
             return RunRecord(None, page)
         if self.difference is None:
-            self._old_meanings = self._code.meanings
-        return RunRecord(replace(self._code, meanings=self._old_meanings), page)
+            self._accepted_code = self._code
+        accepted = self._accepted_code
+        code = replace(
+            self._code, meanings=accepted.meanings, orphaned_timers=accepted.orphaned_timers
+        )
+        return RunRecord(code, page)
 
-    def _check_first_run(self, slot: int, entry: Commands[bytes]) -> None:
+    def _check_first_run(self, slot: int, entry: Commands[bytes], outcomes: list[Outcome]) -> None:
         if slot in self.logged:
             self.check_vote(slot, entry)
+            self._check_crashes(slot, entry, outcomes)
         # An acknowledgment that is only replayed does not cover what this process has found.
         is_replayed = slot in self.logged and self.is_unreported
-        if ACKNOWLEDGMENT in entry.commands and not is_replayed:
+        if ACKNOWLEDGMENT in entry.commands and not is_replayed and self.rewrite is None:
             self.resolve()
+
+    def _check_crashes(self, slot: int, entry: Commands[bytes], outcomes: list[Outcome]) -> None:
+        """A database would commit a failure, and then the old code could not undo it."""
+        if durable_receipts(self._replica.machine) is not None:
+            for index, name in self._names_in(entry).items():
+                if is_crash(outcomes[index]):
+                    self.rewrites.judge_crash(slot, name)
+            self._update_progress()
 
     def _check_signature(self, name: str, slot: int, where: str) -> None:
         old = self._old_code
@@ -241,17 +386,27 @@ class ReplayCheck:
         self, slot: int, entry: Commands[bytes], outcomes: list[Outcome], expected: Result
     ) -> None:
         _, failed = expected
-        names = {index: name_of_call(call) for index, call in calls_in(entry).items()}
-        for index, fired in enumerate(fired_timers(self._replica), start=len(entry.commands)):
-            names[index] = name_of_call(fired.command)
+        _, failing = result_of(outcomes)
+        names = self._names_in(entry)
         for index, name in names.items():
             if outcomes[index].verdict in _NOT_DECODED and index not in failed:
                 self._lose(name, slot, f"in slot {slot}")
+            elif (index in failing) != (index in failed):
+                self.rewrites.judge_outcome(slot, name, has_failed=index in failing)
         self._add(Difference(slot, slot, in_results=True, commands=unique(names.values())))
+
+    def _names_in(self, entry: Commands[bytes]) -> dict[int, str]:
+        """Return the calls and timers of the latest entry, by the index of their outcome."""
+        names = {index: name_of_call(call) for index, call in calls_in(entry).items()}
+        for index, fired in enumerate(fired_timers(self._replica), start=len(entry.commands)):
+            names[index] = name_of_call(fired.command)
+        return names
 
     def _lose(self, name: str, slot: int, where: str) -> None:
         if not self._accepts_loss:
             raise LostCommandError(name, where)
+        self.rewrites.refusing = Refusing.NOTHING  # any later difference may follow from the loss
+        self._is_state_in_doubt = True
         if len(self.lost) < MAX_NAMES:
             self.lost.setdefault(name, where)
         self._add(Difference(slot, slot, in_results=True, commands=(name,)))
@@ -259,3 +414,24 @@ class ReplayCheck:
     def _add(self, difference: Difference) -> None:
         self.difference = difference.merge(self.difference)
         self.is_unreported = True
+
+
+def _code_of(machine: StateMachine, record: RunRecord, logged: range) -> Code:
+    """Describe the class with which a node starts."""
+    recorded_below = max(logged.start, max(record.page.results, default=-1) + 1)
+    first = max(recorded_below, logged.stop)
+    deploy = Deploy(first, fingerprints_of(machine), unrecorded=first - recorded_below)
+    deploys = (record.code or Code({}, {})).deploys_with(deploy)
+    return Code(signatures_of(machine), meanings_of(machine), versions_of(machine), deploys)
+
+
+def _first_results(record: RunRecord, *, is_rollback: bool) -> dict[int, Result]:
+    """Return the recorded results, except those that a rolled-back class has only replayed."""
+    if record.code is None or not is_rollback:
+        return record.page.results
+    replayed = record.code.deploys[-1].rerun
+    return {slot: result for slot, result in record.page.results.items() if slot not in replayed}
+
+
+def _from_slot(by_slot: dict[int, T], first: int) -> dict[int, T]:
+    return {slot: value for slot, value in by_slot.items() if slot >= first}

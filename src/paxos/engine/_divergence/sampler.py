@@ -48,12 +48,16 @@ class Sampler:
             return None
         checksummer = Checksummer(replica.machine)
         for component, machine in components_of(replica.machine).items():
-            if self._sizes.get(component, 0) <= max_bytes:
+            if not self.is_larger(component, max_bytes):
                 size = self._read(checksummer, component, machine, max_bytes)
                 self.record_sizes({component: size})
         if not checksummer.checksums:
             return None
         return Sample(replica.applied_below, checksummer.checksums)
+
+    def is_larger(self, component: str, max_bytes: float) -> bool:
+        """Whether a component is known to exceed this size."""
+        return self._sizes.get(component, 0) > max_bytes
 
     def record_sizes(self, sizes: Mapping[str, float]) -> None:
         """Adapt to the sizes of the components, as a snapshot has measured them."""

@@ -60,6 +60,9 @@ class Condition(Enum):
     REPLACED = auto()
     """It was removed, and another node has joined under its ID."""
 
+    UNCONFIRMED = auto()
+    """Its replay rewrites its history. Unless a member confirms that soon, it stops."""
+
     DIVERGED = auto()
     """A quorum agrees on other results or another state, and the cluster file says to stop then."""
 
@@ -113,6 +116,8 @@ SERVING_RULES: Final[Mapping[Condition, ServingRule]] = {
     # These may hold another cluster's state. The operator may have to save or repair that cluster.
     Condition.DISPUTED: ServingRule(REFUSE, REFUSE, REFUSE, SERVE, SERVE),
     Condition.MISPLACED: ServingRule(REFUSE, REFUSE, REFUSE, SERVE, SERVE),
+    # Its state may never have been the cluster's.
+    Condition.UNCONFIRMED: ServingRule(REDIRECT, REDIRECT, REDIRECT, REDIRECT, REDIRECT),
     # The quorum serves instead. The operator may still pick this side, and needs its snapshot then.
     Condition.DIVERGED: ServingRule(REDIRECT, REDIRECT, REDIRECT, SERVE, SERVE),
 }
@@ -262,12 +267,23 @@ class Standing:
 
     def record_divergence(self, reason: str) -> None:
         """Stop serving and leading. With an empty reason, resume."""
-        self._service._set_diverged(is_diverged=bool(reason))  # pyright: ignore[reportPrivateUsage] - not for applications
+        self._set_unfit(Condition.DIVERGED, reason)
         if reason:
-            self.enter(Condition.DIVERGED, reason)
             self._world.feed(StepDown())
+
+    def record_probation(self, reason: str) -> None:
+        """Stop serving at once, even the calls in progress. With an empty reason, resume."""
+        self._set_unfit(Condition.UNCONFIRMED, reason)
+        if reason:
+            self._service.give_up()
+
+    def _set_unfit(self, condition: Condition, reason: str) -> None:
+        if reason:
+            self.enter(condition, reason)
         else:
-            self.leave(Condition.DIVERGED)
+            self.leave(condition)
+        is_unfit = Condition.DIVERGED in self._reasons or Condition.UNCONFIRMED in self._reasons
+        self._service._set_diverged(is_diverged=is_unfit)  # pyright: ignore[reportPrivateUsage] - not for applications
 
     def _check_staleness(self) -> None:
         if self._service.is_outdated:

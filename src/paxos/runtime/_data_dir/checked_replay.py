@@ -1,8 +1,13 @@
 """Connects the check of a replay to the files of a data directory."""
 
+import asyncio
 import logging
 import secrets
 import time
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from functools import partial
+from itertools import islice
 from pathlib import Path
 from typing import Any
 
@@ -10,20 +15,29 @@ from paxos.durable.disk import Disk, real_disk
 from paxos.durable.errors import StorageError
 from paxos.engine._divergence.findings import EARLIER_STATE, describe_replay
 from paxos.engine._divergence.observer import Observer
-from paxos.engine._divergence.record import RecordOwner, RunRecord
+from paxos.engine._divergence.record import RecordOwner, RunRecord, Sample
 from paxos.engine._divergence.replay import ReplayCheck
+from paxos.engine._divergence.rewrites import Refusing, Rewrite
+from paxos.engine.catch_up import catch_up
+from paxos.log.entries import Entry
 from paxos.messages import Proposal
 from paxos.runtime._data_dir.earlier_state import has_earlier_state, keep_earlier_state
 from paxos.runtime._data_dir.results import ResultsFile
-from paxos.state_machine._stored import durable_receipts
-from paxos.state_machine.replica import Replica
+from paxos.runtime._driver.disk_thread import DiskThread, on_the_loop
+from paxos.runtime._driver.loading import apply_in_steps, restore
+from paxos.state_machine._checksums import OWN, Checksummer, own_machine
+from paxos.state_machine._stored import disk_machine_in, durable_receipts
+from paxos.state_machine.errors import MachineError
+from paxos.state_machine.replica import Replica, is_at_rest
+from paxos.state_machine.snapshots import MAX_COMPARED
 from paxos.store.log_store import LogStore
+from paxos.store.task_results import Chunks
 
 log = logging.getLogger("paxos.runtime")
 
 
 class CheckedReplay:
-    """Observes a new replica. All calls block."""
+    """Observes a new replica. All calls block, except for `record_large_state`."""
 
     def __init__(
         self,
@@ -33,7 +47,12 @@ class CheckedReplay:
         disk: Disk | None,
         *,
         accepts_loss: bool,
+        refusing: Refusing,
     ) -> None:
+        self.proposers: dict[int, str] = {}
+        """Who proposed the entries that rewrite history, or may yet do so."""
+
+        self._replica = replica
         self._store = store
         self._has_database = durable_receipts(replica.machine) is not None
         self._node_id = store.owner.node_id
@@ -46,20 +65,73 @@ class CheckedReplay:
         """Whether the copy of an earlier state belongs to a difference that is not resolved."""
 
         logged = range(self._snapshot_below, store.state.first + len(store.state.votes))
-        self._check = ReplayCheck(replica, record, logged, accepts_loss=accepts_loss)
+        self._check = ReplayCheck(
+            replica, record, logged, accepts_loss=accepts_loss, refusing=refusing
+        )
         self.observer = Observer(replica, self._check, secrets.randbits(61), time.monotonic)
+
+    def replay(self, chunks: Chunks | None) -> None:
+        """Load the snapshot, and apply the entries that are known to be chosen."""
+        try:
+            catch_up(self._replica, self._store, chunks, restore=restore, apply=self._apply)
+        except MachineError as error:
+            rewrite = self._check.rewrite
+            if rewrite is None:
+                raise
+            raise self._check.rewrites.error(rewrite, self._node_id, is_everywhere=False) from error
+
+    def _apply(self, replica: Replica[Any], entries: Iterable[Entry[bytes]]) -> None:
+        """Apply entries, and pause at the slot of the last clean stop to compare a large state."""
+        rest = iter(entries)
+        expected = self._check.expected_stop_state
+        if expected is not None and expected.checksums:
+            apply_in_steps(replica, islice(rest, expected.applied_below - replica.applied_below))
+            if replica.applied_below == expected.applied_below:
+                checksummer = Checksummer(replica.machine)
+                steps = self._read_own_state(checksummer)
+                while on_the_loop(lambda: next(steps, False)):
+                    pass
+                self._check.check_stop_state(checksummer.checksums)
+        apply_in_steps(replica, rest)
+
+    async def record_large_state(self, disk_thread: DiskThread) -> None:
+        """After a clean stop, read a state that is too large for one step of the event loop."""
+        replica = self._replica
+        is_large = self.observer.sampler.is_larger(OWN, MAX_COMPARED)
+        is_replayed = replica.applied_below > self._snapshot_below
+        if not is_large or not is_replayed or disk_machine_in(replica.machine) is not None:
+            return
+        if not self._check.may_record_state or not is_at_rest(replica):
+            return
+        checksummer = Checksummer(replica.machine)
+        for _ in self._read_own_state(checksummer):
+            await asyncio.sleep(0)
+        self._check.record_stop_state(Sample(replica.applied_below, checksummer.checksums))
+        save = partial(self.save, self._check.take_unsaved(), sync=True)
+        disk_thread.perform(save, lambda _result, _error: None)  # `save` logs a failure
+
+    def _read_own_state(self, checksummer: Checksummer) -> Iterator[bool]:
+        """Yield True after each step. For timers and jobs, each entry's record suffices."""
+        with suppress(MachineError):  # the next snapshot reports it
+            for _ in checksummer.read_in_steps(OWN, own_machine(self._replica.machine)):
+                yield True
 
     def finish(self) -> None:
         """After the replay, report and record what it has found.
 
-        Raises `LostCommandError` before it writes anything.
+        Raises `LostCommandError` or `ChangedReplayError` before it writes anything.
         """
         check = self._check
         state = self._store.state
         for slot, vote in enumerate(state.votes, start=state.first):
             if isinstance(vote, Proposal):
                 check.check_vote(slot, vote.value)
+                self.proposers[slot] = vote.id.node_id
         check.check_code()
+        if check.rewrite is not None:
+            self._prepare_probation(check.rewrite)
+        if check.is_provisional:  # the running node continues
+            return
         for name, where in check.doubtful.items():
             log.warning(
                 "%s cannot decode the command %s %s, and has no record of its result. If "
@@ -74,6 +146,16 @@ class CheckedReplay:
             check.is_unreported = False
             self.keep_earlier_state()
         self.save(check.take_unsaved())
+
+    def _prepare_probation(self, rewrite: Rewrite) -> None:
+        """Raise `ChangedReplayError` if the node has no peer to wait for."""
+        store = self._store
+        if store.state.configurations.newest.quorums.members == (self._node_id,):
+            raise self._check.rewrites.error(rewrite, self._node_id, is_everywhere=True)
+        slot = rewrite.difference.last
+        if store.first_kept <= slot < store.chosen_below:
+            (proposal,) = store.entries(slot, max_bytes=0, at_most=1)
+            self.proposers[slot] = proposal.id.node_id
 
     def save(self, record: RunRecord, *, sync: bool = False) -> None:
         """Add a page to the record."""

@@ -9,6 +9,7 @@ from functools import partial
 from pathlib import Path
 
 from paxos.durable import Disk, FullError
+from paxos.engine._divergence.rewrites import Refusing
 from paxos.engine._peers.affiliation import Affiliation
 from paxos.engine._storage_upkeep import is_partial
 from paxos.engine.identity import is_only_origin
@@ -22,7 +23,7 @@ from paxos.runtime._data_dir.create import open_node_log
 from paxos.runtime._data_dir.machine import machine_for, place_in
 from paxos.runtime._data_dir.running import CrashWatch
 from paxos.runtime._data_dir.unchecked_heaps import repair_or_warn
-from paxos.runtime._driver.loading import made_on_the_loop, replay
+from paxos.runtime._driver.loading import made_on_the_loop
 from paxos.runtime._memory_monitor import advising_on_memory
 from paxos.runtime._process_memory import MemoryLimit, memory_limit
 from paxos.runtime.cluster_file import Cluster
@@ -70,7 +71,7 @@ class Recovered:
     def commit(self) -> None:
         """Before a clean stop, commit the machine's own storage, so that no command runs again."""
         receipts = _stored.durable_receipts(self.replica.machine)
-        if receipts is not None:
+        if receipts is not None and not receipts.is_provisional:
             with suppress(MachineError):  # the log has the commands
                 receipts.commit()
 
@@ -110,7 +111,12 @@ def recover(
         for warning in [*collisions_of(own), *warnings_of(type(own))]:
             log.warning(warning)
         checked_replay = CheckedReplay(
-            replica, store, data_dir, disk, accepts_loss=cluster.accept_lost_commands
+            replica,
+            store,
+            data_dir,
+            disk,
+            accepts_loss=cluster.accept_lost_commands,
+            refusing=_refusing(cluster),
         )
         crash_watch = None
         if disk is None:
@@ -119,7 +125,7 @@ def recover(
         memory = memory_limit()
         snapshot_bytes = _snapshot_bytes_in_memory(store, is_on_disk=is_on_disk)
         with advising_on_memory(snapshot_bytes, store.log_bytes, memory.size):
-            replay(replica, store, archive.stored_chunks(CHUNK_BYTES))
+            checked_replay.replay(archive.stored_chunks(CHUNK_BYTES))
         checked_replay.finish()
         repair_or_warn(replica, store, make, cluster.addresses)
         owner = store.owner
@@ -139,6 +145,12 @@ def recover(
     return Recovered(
         archive, replica, peer_disks, binding_file, binding, memory, checked_replay, crash_watch
     )
+
+
+def _refusing(cluster: Cluster) -> Refusing:
+    if cluster.accept_changed_replay:
+        return Refusing.NOTHING
+    return Refusing.ANY_STATE if cluster.stop_serving_if_diverged else Refusing.EDITS
 
 
 def _check_machine(store: LogStore, data_dir: Path, machine: str) -> None:

@@ -7,7 +7,7 @@ import asyncio
 import logging
 import time
 from collections import Counter
-from collections.abc import AsyncGenerator, Callable, Generator, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Generator, Sequence
 from contextlib import asynccontextmanager, contextmanager
 from functools import partial
 from typing import Any, Generic, Protocol, TypeVar
@@ -518,8 +518,15 @@ S = TypeVar("S", bound=HasWorld)
 
 
 @asynccontextmanager
-async def running(disk: DiskThread, make: Callable[[asyncio.TaskGroup], S]) -> AsyncGenerator[S]:
-    """Run a node for the duration of the block, then stop everything that it started."""
+async def running(
+    disk: DiskThread,
+    make: Callable[[asyncio.TaskGroup], S],
+    after_stop: Callable[[S], Awaitable[None]] | None = None,
+) -> AsyncGenerator[S]:
+    """Run a node for the duration of the block, then stop everything that it started.
+
+    `after_stop` may still use the disk thread.
+    """
     world: AsyncioWorld[Any, Any] | None = None
     try:
         with _unwrap_group():
@@ -535,6 +542,8 @@ async def running(disk: DiskThread, make: Callable[[asyncio.TaskGroup], S]) -> A
                         await world.stop_listening()
                     finally:  # a cancellation may interrupt that wait
                         world.stop()
+                        if after_stop is not None:
+                            await after_stop(server)
     finally:
         await disk.close(DISK_TIMEOUT)
         if world is not None and world.late_failure is not None:

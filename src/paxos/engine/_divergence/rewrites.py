@@ -1,0 +1,124 @@
+"""Decides which differences of a replay rewrite history, so that the node must not serve."""
+
+from collections.abc import Collection
+from enum import Enum, auto
+from typing import NamedTuple
+
+from paxos.engine._divergence.findings import MAX_NAMES, Difference
+from paxos.engine._divergence.record import Code
+from paxos.errors import FaultError
+from paxos.state_machine._command_code import ANY_COMMAND, changed_commands
+
+
+class Refusing(Enum):
+    """Which replays a node refuses, apart from those that lose a command."""
+
+    NOTHING = auto()
+    EDITS = auto()
+    """A change between success and failure, or another state after the edit of a command."""
+
+    ANY_STATE = auto()
+    """Also another state without a known edit."""
+
+
+class Rewrite(NamedTuple):
+    """The first difference of a replay that rewrites history."""
+
+    cause: str
+    difference: Difference
+    is_new_command: bool = False
+    """Whether the code that ran last did not have this command, or these parameters."""
+
+
+class ChangedReplayError(FaultError):
+    """A replay would change what clients have been told."""
+
+
+class Rewrites:
+    """Judges the differences of one replay."""
+
+    def __init__(self, old: Code, new: Code, refusing: Refusing) -> None:
+        """`old` is the class that ran last."""
+        self.found: Rewrite | None = None
+        self.refusing = refusing
+        self.edited = changed_commands(old.fingerprints, new.fingerprints)
+        self.is_rollback = old.is_rolled_back_by(new.fingerprints)
+        self._old = old
+        self._new = new
+        self._edited_calls: Difference | None = None
+        """The slots and the names of the edited commands that were replayed so far."""
+
+    @property
+    def is_possible(self) -> bool:
+        """Whether an edit may turn out to have rewritten history, even in an earlier entry."""
+        return bool(self.edited) and self.refusing is not Refusing.NOTHING
+
+    def record_calls(self, slot: int, names: Collection[str]) -> None:
+        """Note the commands of a replayed entry, before its differences are judged."""
+        edited = tuple(name for name in dict.fromkeys(names) if self._is_edited(name, slot))
+        if edited:
+            calls = Difference(slot, slot, commands=edited[: MAX_NAMES + 1])
+            self._edited_calls = calls.merge(self._edited_calls)
+
+    def judge_outcome(self, slot: int, name: str, *, has_failed: bool) -> None:
+        """Judge a command that has changed between success and failure."""
+        change = "succeeded, but now fails" if has_failed else "failed, but now succeeds"
+        is_new = self._old.signatures.get(name) != self._new.signatures.get(name)
+        difference = Difference(slot, slot, in_results=True)
+        cause = f"the command {name} in slot {slot} {change}"
+        self._add(Rewrite(cause, difference, is_new_command=is_new and not has_failed))
+
+    def judge_crash(self, slot: int, name: str) -> None:
+        """Judge a bug in a command of a database, whose first result was not recorded."""
+        if name in changed_commands(self._old.fingerprints_at(slot), self._new.fingerprints):
+            cause = f"the edited command {name} fails in slot {slot}, where it may have succeeded"
+            self._add(Rewrite(cause, Difference(slot, slot, in_results=True)))
+
+    def judge_state(self, difference: Difference) -> None:
+        """Judge a state that differs, or the timers and jobs of an entry."""
+        calls = self._edited_calls
+        if calls is None:
+            self.judge_meaning(difference)
+            return
+        first = max(calls.first, difference.first)
+        suspects = Difference(first, max(calls.last, first), attributes=difference.attributes)
+        names = ", ".join(calls.commands[:MAX_NAMES])
+        self._add(Rewrite(f"the code of {names} was edited, and {suspects}", suspects))
+
+    def judge_meaning(self, difference: Difference) -> None:
+        """Judge a difference in the state that no edited command is known to have caused."""
+        if self.refusing is Refusing.ANY_STATE:
+            self._add(Rewrite(f"{difference}, and stop_serving is set", difference))
+
+    def error(self, rewrite: Rewrite, node_id: str, *, is_everywhere: bool) -> ChangedReplayError:
+        """Return the refusal. `is_everywhere` means that no member has the replayed state."""
+        snapshot = "stop making such calls, run `paxos backup --node NODE FILE` for each node"
+        if self.is_rollback:
+            where = "all nodes" if is_everywhere else "this node, and perhaps on all nodes"
+            advice = (
+                f"The code that you are rolling back has already run new calls on {where}. To keep "
+                f"their effects, start the node with that code again, {snapshot}, and then go back"
+            )
+        else:
+            advice = (
+                "Start the node with the old code, which it ran last, and make the change in a new "
+                "version. If that code is wrong, and has already run new calls on all nodes, keep "
+                f"their effects: start it, {snapshot}, and then deploy"
+            )
+        return ChangedReplayError(
+            f"the replay on {node_id} would rewrite history: {rewrite.cause}. The data directory "
+            f"is intact. {advice}. If only this node's history is wrong, run `paxos repair "
+            "DATA_DIR --from MEMBER`. To change the past on purpose, set accept_changed_replay = "
+            "true under [divergence] in this node's cluster file"
+        )
+
+    def _is_edited(self, name: str, slot: int) -> bool:
+        key = ANY_COMMAND if ANY_COMMAND in self.edited else name
+        if key not in self.edited:
+            return False
+        # Going back to the code that first ran this slot restores its history.
+        return self._old.fingerprints_at(slot).get(key) != self._new.fingerprints[key]
+
+    def _add(self, rewrite: Rewrite) -> None:
+        if self.found is None and self.refusing is not Refusing.NOTHING:
+            self.found = rewrite

@@ -1,0 +1,104 @@
+"""Keeps a node from serving until a peer confirms its replay, and stops it if none does."""
+
+import asyncio
+import logging
+from typing import Any, Final
+
+from paxos.engine._divergence.monitor import Monitor
+from paxos.engine._divergence.probation import PROBATION_TIME, confirming_member, differs_from_all
+from paxos.engine._divergence.rewrites import Rewrite
+from paxos.engine._peers.standing import Standing
+from paxos.engine._timeouts import stretched
+from paxos.engine.events import StepDown
+from paxos.engine.log_service import LogService
+from paxos.runtime._data_dir.checked_replay import CheckedReplay
+from paxos.runtime._driver.loop import AsyncioWorld
+
+log = logging.getLogger("paxos.runtime")
+
+POLL_INTERVAL: Final = 0.05
+
+TAIL_TIME: Final = 3.0
+"""Seconds for which a start waits to learn that the last entries before a kill were chosen."""
+
+
+class ProbationDriver:
+    """The probation of one node. After a kill, it may begin when the node already runs."""
+
+    def __init__(
+        self,
+        world: AsyncioWorld[Any, Any],
+        service: LogService[Any],
+        checked_replay: CheckedReplay,
+        standing: Standing,
+        monitor: Monitor,
+    ) -> None:
+        self._world = world
+        self._service = service
+        self._standing = standing
+        self._monitor = monitor
+        self._proposers = checked_replay.proposers
+        self._observer = checked_replay.observer
+        self._replay = self._observer.replay
+        self._node_id = service.node.node_id
+        self._loop = asyncio.get_running_loop()
+        self._deadline = 0.0
+        self._timer: asyncio.Handle | None = None
+        self._replay.on_rewrite = self._begin
+        if self._replay.rewrite is not None:
+            self._begin(self._replay.rewrite)
+
+    async def wait(self) -> None:
+        """Delay the start while the replay is in doubt. Raises `ChangedReplayError`."""
+        tail_deadline = self._after(TAIL_TIME)
+        while not self._world.is_closed:
+            awaits_tail = self._replay.is_provisional and self._world.now() < tail_deadline
+            if self._timer is None and not awaits_tail:
+                return
+            await asyncio.sleep(POLL_INTERVAL)
+        self._world.raise_if_failed()
+
+    def stop(self) -> None:
+        """Cancel the timer."""
+        if self._timer is not None:
+            self._timer.cancel()
+
+    def _after(self, seconds: float) -> float:
+        return self._world.now() + stretched(seconds, self._service.node.heartbeats.timing)
+
+    def _begin(self, rewrite: Rewrite) -> None:
+        """This may run within a step of the service, so it must feed no input."""
+        if self._timer is not None:
+            return
+        log.warning(
+            "%s does not serve until a member confirms its replay: %s", self._node_id, rewrite.cause
+        )
+        self._standing.record_probation(f"no member has confirmed the replay: {rewrite.cause}")
+        self._deadline = self._after(PROBATION_TIME)
+        self._timer = self._loop.call_soon(self._check)
+
+    def _check(self) -> None:
+        if self._world.is_closed:
+            return
+        rewrite = self._replay.rewrite
+        if rewrite is None:  # a peer's snapshot has replaced the state
+            self._end()
+            return
+        quorums = self._service.node.log.configurations.newest.quorums
+        proposer = self._proposers.get(rewrite.difference.last, "")
+        witness = confirming_member(self._observer, rewrite, quorums, proposer)
+        is_alone = differs_from_all(self._observer, self._node_id, quorums)
+        if witness is not None:
+            self._monitor.record_repair(witness)
+            self._end()
+        elif is_alone or self._world.now() >= self._deadline:
+            error = self._replay.rewrites.error(rewrite, self._node_id, is_everywhere=is_alone)
+            self._world.fail(error)
+        else:
+            self._timer = self._loop.call_later(POLL_INTERVAL, self._check)
+            if self._service.leads:
+                self._world.feed(StepDown())
+
+    def _end(self) -> None:
+        self._timer = None
+        self._standing.record_probation("")

@@ -1,0 +1,456 @@
+"""New code never rewrites what was acknowledged, and going back to the old code works."""
+
+import asyncio
+import sys
+from contextlib import suppress
+from itertools import count
+
+import pytest
+
+from divergence.banks import CLOSE, PUT, Bank, Doubling, Reworded, WithBonus, deployment
+from divergence.test_replay import drop_unsynced_results, files_in
+from paxos._own_files import imported
+from paxos.engine import _storage_upkeep
+from paxos.engine._divergence.probation import PROBATION_TIME
+from paxos.engine._divergence.rewrites import ChangedReplayError
+from paxos.objects import with_objects
+from paxos.runtime import LogClient, UnreachableError
+from paxos.runtime._backup.repair import repair
+from paxos.state_machine import CommandError
+from runtime.event_loop import in_event_loop, with_threads
+
+COMMON = """
+from uuid import uuid4
+from paxos.sqlite import SQLiteStateMachine
+from paxos.state_machine import CommandError, Outbox, Timers, TypedStateMachine, command, query
+
+PRICES = {"basic": 900, "free": 0}
+PADDING = 0
+
+class InMemory(TypedStateMachine):
+    padding: bytes = bytes(PADDING)
+    rows: list[str]
+
+    def store(self, row):
+        self.rows.append(row)
+
+    @query
+    def stored(self) -> list[str]:
+        return self.rows
+
+class InSQLite(SQLiteStateMachine):
+    migrations = [f"create table rows(row); create table padding as select zeroblob({PADDING})"]
+    query_seconds = 60
+
+    def store(self, row):
+        self.db.execute("insert into rows values (?)", [row])
+
+    @query
+    def stored(self) -> list[str]:
+        return [row for (row,) in self.db.execute("select row from rows order by rowid")]
+
+class Shop(InMemory):
+    charges: Outbox[str]
+    timers: Timers
+
+    @command
+    def renew(self, plan: str) -> str:
+        self.store(str(PRICES[plan]))
+        self.charges.put(plan)
+        self.timers.set(plan, 3600, Shop.expire.call())
+        return "done"
+
+    @command
+    def expire(self) -> None:
+        pass
+"""
+
+SQLITE = ("Shop(InMemory)", "Shop(InSQLite)")
+LARGE = ("PADDING = 0", "PADDING = 3 << 20")
+RANDOM = ("str(PRICES[plan])", "str((PRICES[plan], uuid4()))")
+REWORDED = ('"done"', '"renewed"')
+COMMENT = ("        return", "        # a comment\n        return")
+
+REWRITES = {
+    "now succeeds": ('"free"', '"pro"'),
+    "now crashes": ('"basic"', '"other"'),
+    "now rejects": ('return "done"', "raise CommandError"),
+    "job": ("put(plan)", "put(plan * 2)"),
+    "no job": ("self.charges.put(plan)", ""),
+    "timer": ("3600", "7200"),
+    "state": ("900", "1200"),
+}
+
+
+@pytest.fixture
+def shop(tmp_path_factory, monkeypatch):
+    """Return a function that imports the class from a new file, with some edits."""
+    monkeypatch.setattr(sys, "path", list(sys.path))
+    directory = tmp_path_factory.mktemp("code")
+    numbers = count()
+
+    def load(*edits):
+        source = COMMON
+        for old, new in edits:
+            source = source.replace(old, new)
+        file = directory / f"shop_{next(numbers)}.py"
+        file.write_text(source)
+        return with_objects(imported(file).Shop)
+
+    return load
+
+
+async def renew(nodes, machine):
+    async with nodes.log.client() as client:
+        with suppress(CommandError):
+            await client.call(machine.make.renew.call("pro"))
+        with suppress(CommandError):
+            await client.call(machine.make.renew.call("basic"))
+    await asyncio.sleep(0.3)  # of virtual time, in which the results are recorded
+
+
+async def stored(nodes, machine, node_id="A"):
+    async with LogClient(nodes.log.cluster, node_id=node_id, pinned=True) as client:
+        return await client.ask(machine.make.stored.call())
+
+
+async def take_snapshots(nodes):
+    for node_id, server in nodes.servers.items():
+        async with LogClient(nodes.log.cluster, node_id=node_id, pinned=True) as client:
+            await client.snapshot_part(0, server.replica.applied_below, 0)
+
+
+async def check_refusal_and_return(nodes, old, new):
+    for _ in range(2):  # as a process manager would
+        with pytest.raises(ChangedReplayError, match=r"old code.*repair.*accept_changed_replay"):
+            await run_briefly(nodes, new)
+    await nodes.start("A", old)
+    assert await stored(nodes, old) == ["900"]
+    assert nodes.alarms() == ""
+
+
+async def run_briefly(nodes, machine):
+    await nodes.start("A", machine)
+    await asyncio.sleep(3)
+    await nodes.stop("A")
+
+
+@in_event_loop
+async def test_a_refused_start_changes_no_file(tmp_path):
+    async with deployment(tmp_path, "A") as nodes:
+        await nodes.start("A", Bank)
+        await nodes.call(PUT)
+        await nodes.stop()
+        before = files_in(tmp_path)
+        with pytest.raises(ChangedReplayError, match="the code of put was edited"):
+            await nodes.start("A", Doubling)
+        assert files_in(tmp_path) == before
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("end", ["stop", "kill", "stop when large"])
+@pytest.mark.parametrize("edit", REWRITES)
+@in_event_loop
+async def test_a_rewrite_in_memory_is_refused(tmp_path, shop, edit, end):
+    size = [LARGE] if end == "stop when large" else []
+    old = shop(*size)
+    async with deployment(tmp_path, "A") as nodes:
+        await nodes.start("A", old)
+        await renew(nodes, old)
+        await asyncio.sleep(3 if edit == "state" else 0)
+        await (nodes.kill_all() if end == "kill" else nodes.stop())
+        await check_refusal_and_return(nodes, old, shop(*size, REWRITES[edit]))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("edit", REWRITES)
+@in_event_loop
+async def test_a_database_commits_no_rewrite(tmp_path, shop, edit):
+    old = shop(SQLITE)
+    async with deployment(tmp_path, "A") as nodes:
+        await nodes.start("A", old)
+        await renew(nodes, old)
+        await asyncio.sleep(3)
+        await nodes.kill_all()
+        lose_commits(tmp_path / "A")
+        await check_refusal_and_return(nodes, old, shop(SQLITE, REWRITES[edit]))
+
+
+def lose_commits(data_dir):
+    """Drop what SQLite has not synced, as a power cut may."""
+    for file in (data_dir / "database").glob("*.sqlite-*"):
+        file.unlink()
+
+
+@pytest.mark.long
+@in_event_loop
+async def test_a_database_keeps_rows_whose_results_a_power_cut_has_lost(tmp_path, shop):
+    old = shop(SQLITE)
+    async with deployment(tmp_path, "A") as nodes:
+        await nodes.start("A", old)
+        async with nodes.log.client() as client:
+            await client.call(old.make.renew.call("basic"))
+            await nodes.kill_all()
+        lose_commits(tmp_path / "A")
+        drop_unsynced_results(tmp_path / "A")
+        await check_refusal_and_return(nodes, old, shop(SQLITE, REWRITES["now crashes"]))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("storage", [[], [SQLITE]])
+@in_event_loop
+async def test_a_call_that_has_no_result_yet_may_be_rejected(tmp_path, shop, storage):
+    old = shop(*storage)
+    async with deployment(tmp_path, "A") as nodes:
+        await nodes.start("A", old)
+        await nodes.call(old.make.renew.call("basic"))
+        await nodes.kill_all()
+        lose_commits(tmp_path / "A")
+        drop_unsynced_results(tmp_path / "A")
+        await nodes.start("A", shop(*storage, ("self.store(", "raise CommandError(")))
+        assert await stored(nodes, old) == []
+
+
+@pytest.mark.long
+@in_event_loop
+async def test_a_large_database_commits_when_it_is_idle(tmp_path, shop):
+    old = shop(SQLITE, LARGE)
+    async with deployment(tmp_path, "A") as nodes:
+        await nodes.start("A", old)
+        await nodes.settle()
+        await renew(nodes, old)
+        await asyncio.sleep(1)
+        await nodes.kill_all()
+        await nodes.start("A", shop(SQLITE, LARGE, REWRITES["state"]))
+        assert await stored(nodes, old) == ["900"]
+
+
+@pytest.mark.long
+@in_event_loop
+async def test_many_small_commits_lead_to_a_sync(tmp_path, shop, monkeypatch):
+    monkeypatch.setattr(_storage_upkeep, "MAX_EARLY_COMMITS", 3)
+    machine = shop(SQLITE)
+    async with deployment(tmp_path, "A") as nodes:
+        await nodes.start("A", machine)
+        for _ in range(4):
+            await renew(nodes, machine)
+            await asyncio.sleep(1)
+        assert nodes.servers["A"].status().snapshot_below
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("both", "edit"),
+    [(COMMENT, REWORDED), (RANDOM, COMMENT), (RANDOM, ("pass", "self.store('')"))],
+    ids=["reworded", "not deterministic", "edited but not replayed"],
+)
+@in_event_loop
+async def test_any_other_difference_is_only_reported(tmp_path, shop, both, edit):
+    old = shop(both)
+    async with deployment(tmp_path, "A") as nodes:
+        await nodes.start("A", old)
+        await renew(nodes, old)
+        await nodes.restart("AA", shop(both, edit))
+        assert nodes.alarms() == "A"
+
+
+@in_event_loop
+async def test_with_stop_serving_any_changed_state_is_refused(tmp_path, shop):
+    machine = shop(RANDOM)
+    async with deployment(tmp_path, "A", stop_serving_if_diverged=True) as nodes:
+        await nodes.start("A", machine)
+        await renew(nodes, machine)
+        with pytest.raises(ChangedReplayError, match="stop_serving is set"):
+            await nodes.restart("A", machine)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("edit", ["now succeeds", "job", "state"])
+@in_event_loop
+async def test_an_acknowledged_rewrite_needs_the_setting_no_longer(tmp_path, shop, edit):
+    old = shop(LARGE)
+    new = shop(LARGE, REWRITES[edit])
+    async with deployment(tmp_path, "A", accept_changed_replay=True) as nodes:
+        await nodes.start("A", old)
+        await renew(nodes, old)
+        await nodes.restart("A", new)
+        assert nodes.alarms() == "A"
+        await nodes.acknowledge()
+        await asyncio.sleep(0.3)
+        await nodes.kill_all()
+        nodes.configure(accept_changed_replay=False)
+        await nodes.start("A", new)
+        assert nodes.alarms() == ""
+
+
+@in_event_loop
+async def test_an_open_harmless_difference_does_not_hide_a_rewrite(tmp_path):
+    async with deployment(tmp_path, "A") as nodes:
+        await nodes.start("A", Bank)
+        await nodes.call(CLOSE)
+        await nodes.restart("A", Reworded)
+        await nodes.call(PUT)
+        with pytest.raises(ChangedReplayError):
+            await nodes.restart("A", Doubling)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("edit", ["now crashes", "state"])
+@in_event_loop
+async def test_a_rewrite_that_a_power_cut_has_hidden_can_be_undone(tmp_path, shop, edit):
+    old = shop()
+    async with deployment(tmp_path, "A") as nodes:
+        await nodes.start("A", old)
+        await renew(nodes, old)
+        await nodes.kill_all()
+        drop_unsynced_results(tmp_path / "A")
+        await run_briefly(nodes, shop(REWRITES[edit]))
+        await run_briefly(nodes, old)
+        await nodes.start("A", old)
+        assert await stored(nodes, old) == ["900"]
+
+
+@pytest.mark.long
+@in_event_loop
+async def test_timers_of_a_renamed_attribute_are_reported_until_acknowledged(tmp_path, shop):
+    old = shop()
+    new = shop(("timers", "renewals"))
+    async with deployment(tmp_path, "A") as nodes:
+        await nodes.start("A", old)
+        await renew(nodes, old)
+        await take_snapshots(nodes)
+        await nodes.restart("AA", new)
+        assert sum("timers (removed, but its timers" in line for line in nodes.errors) == 2
+        await nodes.acknowledge()
+        await nodes.restart("A", new)
+        assert nodes.alarms() == ""
+
+
+# With peers.
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("leader", "AC")
+@pytest.mark.parametrize("edit", ["now crashes", "job", "state"])
+@in_event_loop
+async def test_a_node_that_ran_new_calls_wrongly_can_go_back(tmp_path, shop, edit, leader):
+    old = shop(LARGE)
+    async with deployment(tmp_path, "ABC") as nodes:
+        await nodes.start("ABC", old)
+        await nodes.restart("C", shop(LARGE, REWRITES[edit]))
+        await nodes.elect(leader)
+        await renew(nodes, old)
+        await nodes.restart("CC", old)
+        assert await stored(nodes, old, "C") == ["900"]
+        assert sum("the replay has repaired C" in line for line in nodes.warnings) == 1
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("edit", ["now crashes", "now succeeds", "state"])
+@in_event_loop
+async def test_a_follower_does_not_spread_its_edit(tmp_path, shop, edit):
+    old = shop()
+    new = shop(REWRITES[edit])
+    async with deployment(tmp_path, "ABC") as nodes:
+        await nodes.start("AB", old)
+        await nodes.start("C", new)
+        await nodes.elect("A")
+        await renew(nodes, old)
+        with pytest.raises(ChangedReplayError):
+            await nodes.restart("B", new)
+
+
+@pytest.mark.long
+@in_event_loop
+async def test_the_leader_confirms_the_results_that_clients_got(tmp_path):
+    async with deployment(tmp_path, "ABC") as nodes:
+        await nodes.start("A", Doubling)
+        await nodes.start("BC", Bank)
+        await nodes.elect("A")
+        await nodes.call(PUT)
+        await nodes.settle()
+        await nodes.restart("BC", Doubling)
+        await nodes.settle()
+        assert nodes.alarms() == ""
+
+
+@pytest.mark.long
+@in_event_loop
+async def test_a_peer_confirms_the_last_entry_before_a_kill(tmp_path):
+    async with deployment(tmp_path, "ABC") as nodes:
+        await nodes.start("A", WithBonus)
+        await nodes.start("BC", Bank)
+        await nodes.elect("A")
+        async with nodes.log.client() as client:
+            await client.call(WithBonus.bonus.call())
+            await nodes.settle()
+            await nodes.kill_all("B")
+            await nodes.start("B", WithBonus)
+            await nodes.settle()
+        assert nodes.servers["B"].not_ready_reason() == ""
+        assert any("the replay has repaired B" in line for line in nodes.warnings)
+
+
+@pytest.mark.long
+@in_event_loop
+async def test_a_waiting_node_votes_but_neither_serves_nor_takes_a_snapshot(tmp_path):
+    async with deployment(tmp_path, "ABC", snapshot_entries=10) as nodes:
+        await nodes.start("AB", Bank)
+        await nodes.call(PUT)
+        await nodes.settle()
+        restart = asyncio.create_task(nodes.restart("B", Doubling))
+        await asyncio.sleep(2)
+        await nodes.call(*[PUT] * 12)
+        async with LogClient(nodes.log.cluster, node_id="B", pinned=True) as client:
+            with pytest.raises(UnreachableError):
+                await client.ask(Bank.balances.call(), stale=True, timeout=1)
+        with pytest.raises(ChangedReplayError):
+            await asyncio.wait_for(restart, PROBATION_TIME)
+        await nodes.start("B", Bank)
+        await nodes.settle()
+        assert nodes.balances("B") == {"alice": 65}
+
+
+@pytest.mark.long
+@in_event_loop
+async def test_two_waiting_nodes_do_not_outvote_the_correct_one(tmp_path):
+    async with deployment(tmp_path, "ABC", stop_serving_if_diverged=True) as nodes:
+        await nodes.start("ABC", Bank)
+        await nodes.call(PUT)
+        await nodes.settle()
+        restarts = [nodes.restart(node_id, Doubling) for node_id in "BC"]
+        errors = await asyncio.gather(*restarts, return_exceptions=True)
+        assert list(map(type, errors)) == [ChangedReplayError] * 2
+        assert nodes.errors == []
+
+
+@pytest.mark.long
+@in_event_loop
+async def test_going_back_keeps_the_calls_that_wrong_code_ran_on_all_nodes(tmp_path):
+    async with deployment(tmp_path, "ABC") as nodes:
+        await nodes.start("ABC", Bank)
+        await nodes.restart("ABC", Doubling)
+        await nodes.call(PUT)
+        await nodes.settle()
+        with pytest.raises(ChangedReplayError, match=r"new calls on all nodes\. To keep.*backup"):
+            await nodes.restart("A", Bank)
+        await nodes.start("A", Doubling)
+        await take_snapshots(nodes)
+        await nodes.restart("ABC", Bank)
+        await nodes.call(PUT)
+        await nodes.settle()
+        assert [nodes.balances(node_id) for node_id in "ABC"] == [{"alice": 15}] * 3
+
+
+@pytest.mark.long
+@with_threads
+async def test_a_repair_ends_the_refusal(tmp_path):
+    async with deployment(tmp_path, "ABC") as nodes:
+        await nodes.start("ABC", Bank)
+        await nodes.call(PUT)
+        await nodes.settle()
+        with pytest.raises(ChangedReplayError):
+            await nodes.restart("C", Doubling)
+        await repair(nodes.log.cluster, tmp_path / "C", "A", timeout=10)
+        await nodes.start("C", Doubling)
+        assert nodes.balances("C") == {"alice": 5}
