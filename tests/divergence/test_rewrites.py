@@ -13,6 +13,7 @@ from paxos._own_files import imported
 from paxos.engine import _storage_upkeep
 from paxos.engine._divergence.probation import PROBATION_TIME
 from paxos.engine._divergence.rewrites import ChangedReplayError
+from paxos.engine._timeouts import stretched
 from paxos.objects import with_objects
 from paxos.runtime import LogClient, UnreachableError
 from paxos.runtime._backup.repair import repair
@@ -405,7 +406,7 @@ async def test_a_waiting_node_votes_but_neither_serves_nor_takes_a_snapshot(tmp_
             with pytest.raises(UnreachableError):
                 await client.ask(Bank.balances.call(), stale=True, timeout=1)
         with pytest.raises(ChangedReplayError):
-            await asyncio.wait_for(restart, PROBATION_TIME)
+            await asyncio.wait_for(restart, stretched(PROBATION_TIME, nodes.log.cluster.timing))
         await nodes.start("B", Bank)
         await nodes.settle()
         assert nodes.balances("B") == {"alice": 65}
