@@ -40,8 +40,12 @@ class Disks:
 
     def sync(self, handle):
         """Take the place of `os.fsync`."""
+        self.sync_path(f"/dev/fd/{handle}")
+
+    def sync_path(self, path):
+        """Make a file durable, or the entries of a directory."""
         self.before_sync()
-        inode = self._inode(f"/dev/fd/{handle}")
+        inode = self._inode(path)
         inode.synced = self._contents(inode)
 
     def flush(self, path):

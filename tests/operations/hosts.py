@@ -70,11 +70,11 @@ class SmallCluster(Cluster):
 
 
 @contextmanager
-def simulated(seed, breakage):
+def simulated(seed, breakage, *, segment_bytes=32 << 10, kept_entries=2):
     """Seed all random sources, simulate the disks, and substitute the classes of a mutant."""
     rng = random.Random(f"{seed} system")
     disks = Disks()
-    small_store = partial(create_log_store, segment_bytes=32 << 10, manifest_bytes=4096)
+    small_store = partial(create_log_store, segment_bytes=segment_bytes, manifest_bytes=4096)
     recover_node = LogServer._recover_node
     replacements = [
         (secrets, "token_hex", lambda size: rng.randbytes(size).hex()),
@@ -95,7 +95,7 @@ def simulated(seed, breakage):
         (first_start, "create_log_store", small_store),
         (from_backup, "create_log_store", small_store),
         (first_start, "MANIFEST_BYTES", 4096),
-        (recover, "Archive", partial(Archive, kept=2)),
+        (recover, "Archive", partial(Archive, kept=kept_entries)),
         (log_server, "PeerGate", breakage.part(PeerGate)),
         (log_server, "ClusterGuard", breakage.part(ClusterGuard)),
         (first_start, "Bootstrapper", breakage.part(Bootstrapper)),
@@ -301,14 +301,16 @@ class Site:
             serving = self._serve(node, node.path, own_settings, node.process)
             node.process.task = self._tasks.create_task(serving)
 
+    def _draw_worker(self):
+        if self.share_of_quick_disks and self._rng.random() < self.share_of_quick_disks:
+            return QuickDiskThread
+        if self.disk_delay:
+            return slow_disk_thread(self._rng, self.disk_delay)
+        return VirtualDiskThread
+
     async def _serve(self, node, path, settings, process):
         """Run a node as `paxos node` does: until it is stopped or removed."""
-        worker = VirtualDiskThread
-        if self.share_of_quick_disks and self._rng.random() < self.share_of_quick_disks:
-            worker = QuickDiskThread
-        elif self.disk_delay:
-            worker = slow_disk_thread(self._rng, self.disk_delay)
-        options = {"worker": worker, "jitter": self._rng.random, "clock": self.now}
+        options = {"worker": self._draw_worker(), "jitter": self._rng.random, "clock": self.now}
         options["sessions"] = node.sessions
         name = node.name
         WRITES_ORIGIN.set(node.writes_origin)

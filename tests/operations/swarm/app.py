@@ -1,0 +1,78 @@
+"""Builds the releases of the application from `shop.template`.
+
+A release is a set of tags: the features of a seed, and the edits that have been deployed. A line
+that ends with `#: a !b` exists, with its indented block, if the release has the tag a but not b. So
+each release is ordinary source code, and an edit changes it as a programmer would.
+"""
+
+import linecache
+import re
+import sys
+from contextvars import ContextVar
+from dataclasses import dataclass, field
+from functools import cache
+from math import inf
+from pathlib import Path
+from types import ModuleType
+
+TEMPLATE = Path(__file__).with_name("shop.template").read_text()
+TAGS = frozenset(re.findall(r"\w+", " ".join(re.findall(r"#:(.*)", TEMPLATE))))
+MODULE = "swarm_shop"
+
+
+@dataclass
+class Environment:
+    """What the application sees of its process."""
+
+    surcharge: int = 0
+    """A local setting that a command reads. It is 0 unless the host is misconfigured."""
+
+    orders_run: set = field(default_factory=set)
+
+
+ENVIRONMENT = ContextVar("ENVIRONMENT")
+
+
+def surcharge(number):
+    """Each order calls this first, which shows the checks what a process has really run."""
+    environment = ENVIRONMENT.get(Environment())
+    environment.orders_run.add(number)
+    return environment.surcharge
+
+
+def holds(condition, tags):
+    """Whether these tags satisfy a condition, such as "a !b"."""
+    return all((word.lstrip("!") in tags) != word.startswith("!") for word in condition.split())
+
+
+def source_of(release):
+    lines = []
+    omitted_indent = inf
+    for line in TEMPLATE.splitlines():
+        code, _, condition = line.partition("#:")
+        indent = len(code) - len(code.lstrip())
+        if not code or indent > omitted_indent:
+            continue
+        if holds(condition, release):
+            omitted_indent = inf
+            lines.append(code.rstrip() + "\n")
+        else:
+            omitted_indent = indent
+    return "".join(lines)
+
+
+def shop_of(release):
+    """Return the class of a release. As in a real deploy, all releases have one module name."""
+    sys.modules[MODULE] = _module_of(TAGS & release)
+    return sys.modules[MODULE].Shop
+
+
+@cache
+def _module_of(release):
+    source = source_of(release)
+    module = ModuleType(MODULE)
+    module.__file__ = f"/{'-'.join(sorted(release))}/{MODULE}.py"
+    linecache.cache[module.__file__] = (len(source), None, source.splitlines(True), module.__file__)
+    sys.modules[MODULE] = module
+    exec(compile(source, module.__file__, "exec"), vars(module))  # noqa: S102 - our own template
+    return module

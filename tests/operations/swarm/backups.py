@@ -1,0 +1,120 @@
+"""Backups of clusters, and of running and dead nodes. Each must be one prefix of the log."""
+
+from copy import deepcopy
+from functools import partial
+from math import inf
+from pathlib import Path
+from typing import NamedTuple
+
+from operations.hosts import TIMEOUT
+from operations.swarm.features import action
+from operations.swarm.ledger import Ledger
+from operations.swarm.site import machine_of
+from operations.swarm.threads import beside_the_nodes
+from paxos import runtime
+from paxos.runtime._backup.format import BackupError
+
+MAX_ORDERS_DURING_COPY = 5
+
+
+class Backup(NamedTuple):
+    file: Path
+    ledger: Ledger
+    """What it must contain."""
+
+    release: frozenset
+
+
+def _new_backup(operator):
+    return Backup(operator.site.new_path(), deepcopy(operator.clients.ledger), operator.release)
+
+
+async def take_backup(operator, node=None):
+    """Run `paxos backup`, which also makes its node take a snapshot."""
+    backup = _new_backup(operator)
+    options = {"node_id": node and node.name, "timeout": TIMEOUT}
+    await operator.insist(
+        partial(runtime.create_backup, operator.settings(), backup.file, **options)
+    )
+    return backup
+
+
+@action()
+async def back_up_cluster(operator):
+    node = operator.rng.choice([None, *operator.members])
+    async with operator.disturbed(operator.members), operator.clients.ordering(2):
+        operator.backup = await take_backup(operator, node)
+
+
+@action(weight=2)
+async def back_up_running_node(operator):
+    node = operator.rng.choice(operator.members)
+    await operator.clients.work(3)
+    await operator.pause(1.5)  # until the node has saved all of them
+    backup = _new_backup(operator)
+    if "message_network" in operator.switches:
+        backup = _without_promises(backup)
+    limit = len(operator.clients.orders) + MAX_ORDERS_DURING_COPY
+
+    async def meanwhile(call):
+        share = {"open": 0.1, "connect": 0.7}[call]
+        if len(operator.clients.orders) < limit and operator.chance(share):
+            await operator.clients.order()
+            await operator.pause(0, 0.05, 3)
+            if "sqlite" in operator.release:
+                node.shop.open_reader().close()  # a dashboard, which makes the node commit
+
+    make = machine_of(operator.release)
+    program = partial(runtime.create_backup_from_dir, node.path, backup.file, make)
+    await beside_the_nodes(program, meanwhile)
+    operator.backup = backup
+
+
+def _without_promises(backup):
+    """A minority may lack acknowledged commands, but never half of one."""
+    return backup._replace(ledger=Ledger(backup.ledger.shop, doubtful_jobs=inf))
+
+
+@action(weight=1.5)
+async def lose_cluster(operator):
+    """End all nodes under load, and recover from the directories of one, or of a quorum."""
+    nodes = operator.shuffled(operator.members)
+    async with operator.clients.ordering(4):
+        await operator.pause(0.005, 0.05, 0.5)
+        for node in nodes:
+            await operator.end(node)
+            await operator.pause(0, 0, 0.05)
+    quorum = len(nodes) // 2 + 1
+    paths = [node.path for node in operator.shuffled(nodes)]
+    survivors = operator.rng.choice([1, quorum])
+    backup = _new_backup(operator)
+    create = partial(
+        runtime.create_backup_from_dir, file=backup.file, make=machine_of(operator.release)
+    )
+    try:
+        create(paths[:survivors])
+    except BackupError as error:
+        is_justified = survivors < quorum and "sqlite" in operator.release
+        if not (is_justified and "--data-dir" in str(error)):
+            raise
+        survivors = quorum
+        create(paths[:survivors])
+    operator.backup = backup if survivors == quorum else _without_promises(backup)
+    await restore(operator, operator.rng.choice([1, len(nodes)]))
+
+
+async def restore(operator, size):
+    """Replace the cluster with one from the latest backup."""
+    await operator.clients.close()
+    await operator.end(*operator.members, way="kills")
+    file, operator.clients.ledger, operator.release = operator.backup
+    operator.backup = None
+    file = operator.site.after_power_cut(file)
+    operator.cluster_name += "-2"
+    operator.members = [operator.new_node() for _ in range(size)]
+    for node in operator.members:
+        clock = operator.site.unix_time
+        runtime.restore(file, operator.settings(), node.name, node.path, clock=clock)
+    await operator.start_cluster()
+    await operator.clients.order()
+    await operator.check_replicas()

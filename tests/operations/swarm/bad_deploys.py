@@ -1,0 +1,144 @@
+"""Edits that change what a command did.
+
+New code never rewrites what was acknowledged, and going back to the old code works.
+"""
+
+import asyncio
+from collections.abc import Callable
+from typing import NamedTuple
+
+from operations.swarm.app import holds
+from operations.swarm.features import action
+from operations.swarm.operator import COMPARISON_SECONDS
+
+RECORD_SECONDS = 0.5
+"""A node has recorded its results this long after it has applied them, even on a slow disk."""
+
+VERDICT_SECONDS = 15
+"""A node whose replay differs has stopped waiting for its peers after this time."""
+
+
+def _succeeds(order):
+    return order.plan != "unknown"
+
+
+class Edit(NamedTuple):
+    tags: str
+    needs: str = ""
+    changes: Callable = _succeeds
+    """Whether it changes the effect of an order."""
+
+    plan: str = "basic"
+    """An order that shows the change."""
+
+    is_only_in_state: bool = False
+    """If true, only a clean stop is certain to record what reveals it."""
+
+    weight: int = 1
+
+
+EDITS = (
+    Edit("fixed_in_place", changes=lambda order: order.plan == "unknown", plan="unknown", weight=2),
+    Edit("rejects_all"),
+    Edit("early_status v2", "sqlite !v2_active", weight=4),
+    Edit("other_price", is_only_in_state=True),
+    Edit("other_job", "jobs"),
+    Edit("other_timer", "timers", lambda order: _succeeds(order) and order.delay is not None),
+)
+
+
+def _draw_edit(operator):
+    situation = operator.situation
+    edits = [edit for edit in EDITS if holds(edit.needs, situation)]
+    return operator.rng.choices(edits, [edit.weight for edit in edits])[0]
+
+
+async def _start_edited(operator, edit, nodes):
+    """Start nodes with an edit, and wait until each runs or has refused to."""
+
+    def is_decided(node):
+        return node.refusal or (node.is_ready and operator.has_caught_up(node))
+
+    for node in nodes:
+        node.release = operator.release.union(edit.tags.split())
+        node.may_refuse = True
+    operator.start(*nodes)
+    await operator.happens(lambda: all(map(is_decided, nodes)), VERDICT_SECONDS)
+    for node in nodes:
+        if node.refusal:
+            operator.performed["refused starts"] += 1
+            assert _has_run_changed(operator, edit, node), f"needless refusal: {node.refusal}"
+            assert "old code" in node.refusal, f"no remedy: {node.refusal}"
+
+
+def _has_run_changed(operator, edit, node):
+    orders = operator.clients.orders
+    return any(edit.changes(orders[number]) for number in node.environment.orders_run)
+
+
+async def _go_back(operator, nodes):
+    await operator.end(*nodes)
+    for node in nodes:
+        node.release = operator.release
+    operator.start(*nodes)
+
+
+@action(weight=5)
+async def edit_history(operator):
+    """Restart one node or all with an edit, make no new calls, and go back."""
+    edit = _draw_edit(operator)
+    await operator.pause(0, COMPARISON_SECONDS)
+    await operator.clients.order(edit.plan)
+    await operator.clients.work(2)
+    if "jobs" in operator.release and operator.chance(0.5):
+        while await operator.clients.finish_job():
+            pass
+    await operator.check_replicas()
+    await asyncio.sleep(operator.rng.choice([RECORD_SECONDS, COMPARISON_SECONDS]))
+    nodes = operator.rng.choice([operator.members, [operator.rng.choice(operator.members)]])
+    may_kill = "kills" in operator.switches and not edit.is_only_in_state
+    await operator.end(*nodes, way="kills" if may_kill and operator.chance(0.7) else "stops")
+    with operator.step(edit.tags.split()[0]), operator.expecting("no such column"):
+        async with operator.expecting_alarms():
+            await _start_edited(operator, edit, nodes)
+            serving = [node for node in nodes if node.is_ready and operator.has_caught_up(node)]
+            problems = list(filter(None, map(operator.problem_of, serving)))
+            await _go_back(operator, nodes)
+            for node in nodes:
+                node.may_refuse = False
+        assert not problems, f"rewritten: {problems[0]}"
+
+
+@action("peers !message_network", weight=3)
+async def edit_one_follower(operator):
+    """Let a follower run new calls with an edit, go back, and repair it if it says so."""
+    edit = _draw_edit(operator)
+    await operator.check_replicas()
+    node = await operator.follower()
+    source = await operator.leader()
+    with operator.step(edit.tags.split()[0]), operator.expecting("no such column"):
+        async with operator.expecting_alarms():
+            await operator.end(node)
+            await _start_edited(operator, edit, [node])
+            await operator.clients.order(edit.plan)
+            await operator.clients.order("quoted")
+            await operator.pause(0.5, COMPARISON_SECONDS)
+            await _go_back(operator, [node])
+            await _recover(operator, node, source)
+
+
+async def _recover(operator, node, source):
+    def is_well():
+        is_serving = node.is_ready and operator.has_caught_up(node)
+        return is_serving and not operator.has_alarm() and not operator.problem_of(node)
+
+    await asyncio.sleep(COMPARISON_SECONDS)
+    await operator.happens(lambda: node.refusal or is_well(), VERDICT_SECONDS)
+    if is_well():
+        node.may_refuse = False
+        return
+    if node.refusal:
+        assert "paxos repair" in node.refusal, f"no remedy: {node.refusal}"
+    elif not operator.switches & {"large_state", "huge_state"}:
+        assert operator.has_alarm(), f"missed alarm: {operator.problem_of(node)} on {node}"
+    await operator.repair(node, source)

@@ -1,0 +1,129 @@
+"""The application's clients. They make few calls, at the moments that matter, to save time."""
+
+import asyncio
+from contextlib import AsyncExitStack, asynccontextmanager
+from itertools import count
+from random import Random
+from typing import NamedTuple
+
+from operations.hosts import TIMEOUT
+from operations.promises import NOT_APPLIED
+from operations.swarm.app import shop_of
+from operations.swarm.ledger import PRICES, Ledger
+from operations.swarm.site import NEEDS_OBJECTS
+from paxos.objects import connect
+from paxos.runtime import LogClient, UnknownOutcomeError
+from paxos.state_machine import CommandError
+
+PLANS = {"basic": 4, "quoted": 2, "rejected": 1, "unknown": 1}
+"""The weight of each kind of order.
+
+A quoted one returns its price, a rejected one keeps its changes, and an unknown one hits a bug.
+"""
+
+DISTANT = 86_400
+DELAYS = (None, None, None, 0, 0.7, DISTANT)
+PADDING = bytes(1200)
+
+
+class Order(NamedTuple):
+    plan: str
+    delay: float | None
+
+
+class Clients:
+    def __init__(self, site, rng, release):
+        self.shop = shop_of(release)
+        self.ledger = Ledger(self.shop)
+        self.orders = {}
+        self.connection = None
+        self._site = site
+        self._rng = rng
+        self._release = release
+        self._numbers = count(1)
+        self._exits = AsyncExitStack()
+
+    async def connect(self, settings):
+        await self.close()
+        new_client = connect if self._release & NEEDS_OBJECTS else LogClient
+        client = new_client(settings, rng=Random(self._rng.random()))
+        self.connection = await self._exits.enter_async_context(client)
+
+    async def close(self):
+        await self._exits.aclose()
+
+    async def work(self, calls):
+        """Make some calls, which must all get an answer."""
+        for _ in range(calls):
+            choices = [self.order] * 6 + [self.read]
+            if "jobs" in self._release:
+                choices += [self.finish_job] * 2
+            if "timers" in self._release:
+                choices.append(self.cancel_timer)
+            await self._rng.choice(choices)()
+
+    @asynccontextmanager
+    async def ordering(self, orders=3):
+        """Place some orders during the block, in which the cluster may be unavailable."""
+
+        async def place():
+            for _ in range(orders):
+                await asyncio.sleep(self._rng.uniform(0, self._rng.choice([0.002, 0.02, 0.5])))
+                await self.try_order(timeout=self._rng.choice([0.5, 5]))
+
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(place())
+            yield
+
+    async def order(self, plan=None):
+        error = await self.try_order(plan, timeout=TIMEOUT)
+        assert error is None, f"unavailable: {error!r}"
+
+    async def try_order(self, plan=None, *, timeout):
+        """Place an order. If it gets no answer, return the error."""
+        number = next(self._numbers)
+        plan = plan or self._rng.choices(list(PLANS), list(PLANS.values()))[0]
+        delay = self._rng.choice(DELAYS) if "timers" in self._release else None
+        self.orders[number] = Order(plan, delay)
+        self._site.note(f"    order {number}: {plan}, delay {delay}")
+        call = self.shop.place.call(number, plan, delay, PADDING)
+        try:
+            position, cents = await self.connection.call(call, timeout=timeout)
+        except CommandError as error:
+            self._record_error(number, plan, str(error))
+        except UnknownOutcomeError as error:
+            return error
+        except NOT_APPLIED as error:
+            self.ledger.denied.add(number)
+            return error
+        else:
+            assert cents in {0, *PRICES.values()}, f"wrong answer: an order costs {cents}"
+            self.ledger.positions[number] = position
+        return None
+
+    def _record_error(self, number, plan, text):
+        if plan == "rejected" and "kept at" in text:
+            self.ledger.positions[number] = int(text.split()[-1])
+        else:
+            is_expected = plan == "unknown" and "KeyError" in text
+            assert is_expected, f"wrong answer: a {plan} order fails with: {text}"
+            self.ledger.denied.add(number)
+
+    async def read(self):
+        length = max(self.ledger.positions.values(), default=0)
+        events = await self.connection.ask(self.shop.journal.call(), timeout=TIMEOUT)
+        assert len(events) >= length, "wrong answer: a read lacks an acknowledged order"
+
+    async def finish_job(self):
+        job = await self.connection.queue[int]("mail").pop()
+        self._site.note(f"    finish job {job}")
+        assert job not in self.ledger.finished_jobs, f"wrong answer: job {job} is handed out again"
+        if job is not None:
+            self.ledger.finished_jobs.add(job)
+        return job
+
+    async def cancel_timer(self):
+        numbers = [number for number, order in self.orders.items() if order.delay]
+        if numbers:
+            call = self.shop.cancel.call(self._rng.choice(numbers))
+            await self.connection.call(call, timeout=TIMEOUT)

@@ -1,0 +1,145 @@
+"""What a seed can turn on: features, smaller thresholds, and actions."""
+
+import sys
+from collections.abc import Callable
+from contextlib import ExitStack, contextmanager
+from functools import cache
+from inspect import isfunction, unwrap
+from random import Random
+from typing import NamedTuple
+from unittest.mock import patch
+
+FEATURES = {
+    # The application: see `shop.template`.
+    "sqlite": 0.55,
+    "timers": 0.4,
+    "jobs": 0.6,
+    "v2": 0.15,
+    "objects": 0.4,
+    # The cluster.
+    "one_node": 0.2,
+    "five_nodes": 0.04,
+    "stop_serving": 0.5,
+    "read_lease": 0.15,
+    "message_network": 0.05,
+    "frequent_snapshots": 0.5,
+    "short_log": 0.6,
+    # The hosts.
+    "slow_disks": 0.4,
+    "clock_skew": 0.3,
+    "kills": 0.7,
+    "power_cuts": 0.5,
+    "faults_in_procedures": 0.3,
+    # The thresholds.
+    "large_state": 0.5,
+    "huge_state": 0.2,
+    "small_commits": 0.4,
+    "frequent_samples": 0.25,
+    "frequent_scans": 0.25,
+    "small_record": 0.4,
+    "small_chunks": 0.3,
+}
+"""The share of the seeds that have each feature."""
+
+THRESHOLDS = {
+    "large_state": {"engine._divergence.sampler.SMALL_BYTES": 1},
+    "huge_state": {
+        "engine._divergence.sampler.SMALL_BYTES": 1,
+        "state_machine.snapshots.MAX_COMPARED": 2,
+    },
+    "small_commits": {"state_machine._receipts.COMMIT_BYTES": 2000},
+    "frequent_samples": {
+        "engine._divergence.sampler.MIN_STRIDE": 8,
+        "engine._divergence.sampler.BYTES_PER_SLOT": 1000,
+    },
+    "frequent_scans": {
+        "engine._divergence.scanner.MIN_STRIDE": 16,
+        "engine._divergence.scanner.BYTES_PER_SECOND": 2000,
+    },
+    "small_record": {"runtime._data_dir.results.MIN_COMPACTED_BYTES": 300},
+    "small_chunks": {
+        "state_machine.snapshots.CHUNK_BYTES": 700,
+        "state_machine._typed.chunking.ITEMS_PER_PART": 4,
+        "sqlite._rows.ROWS_BYTES": 100,
+        "store.archive.PAGE_BYTES": 2000,
+    },
+    "short_log": {"runtime._data_dir.recover.KEPT_BESIDE_STORAGE": 1},
+}
+"""The constants of `paxos` that a feature changes, so that a few writes reach a size limit."""
+
+ALWAYS = {"state_machine.executor.SLOW": 3600.0}
+"""Limits in real time, with which a run would depend on the load of the host."""
+
+SHARE_OF_ACTIONS = 0.5
+
+
+class Action(NamedTuple):
+    perform: Callable
+    needs: str
+    weight: float
+
+
+ACTIONS = {}
+
+
+def action(needs="", weight=1):
+    """Register an async function, which takes an `Operator`.
+
+    `needs` is a condition such as "sqlite !v2", on the tags in `Operator.situation`.
+    """
+
+    def register(perform):
+        ACTIONS[perform.__name__] = Action(perform, needs, weight)
+        return perform
+
+    return register
+
+
+def switches_of(seed):
+    """Return the features and actions of a seed. Adding a new one does not affect the others."""
+    shares = FEATURES | dict.fromkeys(ACTIONS, SHARE_OF_ACTIONS)
+    return frozenset(name for name in shares if Random(f"{seed} {name}").random() < shares[name])
+
+
+@contextmanager
+def thresholds_of(switches):
+    """Change the constants of these features, also where they are imported or are a default."""
+    values = dict(ALWAYS)
+    for feature in sorted(switches & THRESHOLDS.keys()):
+        values |= THRESHOLDS[feature]
+    with ExitStack() as stack:
+        for constant, value in values.items():
+            name, original, modules, functions = _uses_of(constant)
+            for module in modules:
+                stack.enter_context(patch.object(module, name, value))
+            for function in functions:
+                _replace_default(function, original, value, stack)
+        yield
+
+
+def _replace_default(function, original, value, stack):
+    defaults = function.__defaults__
+    if defaults:
+        stack.callback(setattr, function, "__defaults__", defaults)
+        function.__defaults__ = tuple(value if it is original else it for it in defaults)
+    for name, default in list((function.__kwdefaults__ or {}).items()):
+        if default is original:
+            stack.enter_context(patch.dict(function.__kwdefaults__, {name: value}))
+
+
+@cache
+def _uses_of(constant):
+    module_name, _, name = f"paxos.{constant}".rpartition(".")
+    original = getattr(sys.modules[module_name], name)
+    loaded = [module for key, module in sys.modules.items() if key.startswith("paxos.")]
+    modules = [module for module in loaded if vars(module).get(name) is original]
+    functions = [function for module in modules for function in _functions_in(module)]
+    return name, original, modules, functions
+
+
+def _functions_in(module):
+    for value in vars(module).values():
+        members = vars(value).values() if isinstance(value, type) else [value]
+        for function in filter(isfunction, members):
+            if function.__module__ == module.__name__:
+                yield unwrap(function)

@@ -1,0 +1,112 @@
+"""What the clients were told, and whether a replica agrees with it.
+
+This never relies on the checksums or verdicts of the nodes, because those are under test.
+"""
+
+from collections import Counter
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from msgspec import msgpack
+
+PRICES = {1: 900, 2: 1200}
+"""The price of an order, by the version that was active."""
+
+
+class Event(NamedTuple):
+    kind: str
+    number: int
+    cents: int
+    version: int
+    at: int
+
+
+class State(NamedTuple):
+    """The contents of a replica."""
+
+    events: list
+    jobs: list | None
+    timers: list | None
+    """Both are None if the class has none. Each timer is the payload of its call."""
+
+
+def state_of(machine):
+    """Read a replica, without committing or sampling it."""
+    shop = getattr(machine, "own", machine)
+    events = [Event(*event) for event in shop.journal()]
+    jobs = _jobs_in(machine.objects) if hasattr(shop, "mail") else None
+    timers = sorted(machine.objects.calls.values()) if hasattr(shop, "timers") else None
+    return State(events, jobs, timers)
+
+
+def _jobs_in(objects):
+    queue = objects.objects.get("mail")
+    if queue is None:
+        return []
+    _, page = objects.ready_page("mail", queue.kind, None)
+    return [msgpack.decode(waiting.item) for waiting in reversed(page)]
+
+
+@dataclass
+class Ledger:
+    shop: type
+    positions: dict = field(default_factory=dict)
+    """Where each acknowledged order is in the journal, counted from 1."""
+
+    denied: set = field(default_factory=set)
+    """The orders that were refused, or have failed."""
+
+    finished_jobs: set = field(default_factory=set)
+    doubtful_jobs: float = 0
+    """How many more jobs may have been taken, by calls whose outcome is unknown."""
+
+    def problem_in(self, state):
+        """Return how a replica that has caught up contradicts what was acknowledged, or ""."""
+        problems = [*self._of_jobs(state), *self._of_orders(state.events), *self._of_timers(state)]
+        return "; ".join(problems[:3])
+
+    def _of_orders(self, events):
+        orders = {at: event for at, event in enumerate(events, start=1) if event.kind == "order"}
+        counts = Counter(order.number for order in orders.values())
+        for order in orders.values():
+            if order.number in self.denied:
+                yield f"order {order.number} exists, but has failed"
+            if counts[order.number] > 1:
+                yield f"order {order.number} exists twice"
+            if order.cents != PRICES[order.version]:
+                yield f"order {order.number} has the wrong price"
+        for number, position in self.positions.items():
+            if number not in counts:
+                yield f"order {number} is lost"
+            elif position not in orders or orders[position].number != number:
+                yield f"order {number} has moved"
+
+    def _of_timers(self, state):
+        if state.timers is None:
+            return
+        pending = set()
+        for event in state.events:
+            if event.kind == "fired" and event.number not in pending:
+                yield f"timer {event.number} has fired, but was not pending"
+            if event.kind == "set":
+                pending.add(event.number)
+            elif event.kind in {"fired", "canceled"}:
+                pending.discard(event.number)
+        if state.timers != sorted(self.shop.remind.call(number).payload for number in pending):
+            yield "the timers do not match the orders"
+        times = [event.at for event in state.events]
+        if times != sorted(times) or 0 in times:
+            yield "the time has decreased, or was never set"
+
+    def _of_jobs(self, state):
+        if state.jobs is None:
+            return
+        signs = {"order": 1, "fired": -1}
+        queued = [signs[it.kind] * it.number for it in state.events if it.kind in signs]
+        taken = queued[: len(queued) - len(state.jobs)]
+        if again := self.finished_jobs.intersection(state.jobs):
+            yield f"job {min(again)} is queued again"
+        elif queued != taken + state.jobs:
+            yield "the jobs do not match the orders"
+        elif len(set(taken) - self.finished_jobs) > self.doubtful_jobs:
+            yield "a job is lost"

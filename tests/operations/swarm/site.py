@@ -1,0 +1,160 @@
+"""Hosts that each run a release of the application, and whose logs the operator reads."""
+
+import logging
+import re
+from contextlib import nullcontext
+from dataclasses import dataclass, field, replace
+from functools import cache, partial
+
+from operations.hosts import LogsByName, MessageSite, Node, Site
+from operations.swarm.app import ENVIRONMENT, Environment, shop_of
+from operations.swarm.ledger import state_of
+from paxos import PaxosError, Timing
+from paxos.log.reads import Lease
+from paxos.objects import ticking, with_objects
+from paxos.runtime import serve_log
+from paxos.testing.virtual_network import current_host
+
+HEARTBEAT = 0.4
+ELECTION_TIMEOUT = 1.0
+"""Both are long, because heartbeats would otherwise be most of a seed's work."""
+
+NEEDS_OBJECTS = frozenset({"objects", "timers", "jobs"})
+
+_with_objects = cache(with_objects)
+
+
+def machine_of(release):
+    shop = shop_of(release)
+    return _with_objects(shop) if release & NEEDS_OBJECTS else shop
+
+
+@dataclass(eq=False)
+class ShopNode(Node):
+    release: frozenset = frozenset()
+    environment: Environment = field(default_factory=Environment)
+    clock_offset: float = 0.0
+    messages: list = field(default_factory=list)
+    """What its latest process has logged."""
+
+    may_refuse: bool = False
+    """Whether the operator has done something for which it may refuse to run."""
+
+    def __str__(self):
+        return self.name
+
+    @property
+    def server(self):
+        server = super().server
+        return None if server is None or server.world.is_closed else server
+
+    @property
+    def is_ready(self):
+        return self.server is not None and not self.server.not_ready_reason()
+
+    @property
+    def refusal(self):
+        return self.process.refusal if self.process else ""
+
+    @property
+    def has_alarm(self):
+        return self.server is not None and self.server._monitor.has_findings
+
+    @property
+    def shop(self):
+        return getattr(self.server.machine, "own", self.server.machine)
+
+    @property
+    def state(self):
+        return state_of(self.server.machine)
+
+    def has_logged(self, pattern):
+        return any(re.search(pattern, message) for message in self.messages)
+
+
+class ShopSite(Site):
+    def __init__(self, root, rng, tasks, switches):
+        super().__init__(root, rng, tasks, LogsByName())
+        self.history = []
+        self.expected_errors = []
+        self._switches = switches
+        self._timing = Timing(HEARTBEAT, ELECTION_TIMEOUT, seed=rng.getrandbits(32))
+        self._snapshot_entries = 10_000
+        if "frequent_snapshots" in switches:
+            self._snapshot_entries = rng.choice([6, 9, 14])
+        if "slow_disks" in switches:
+            self.slow_down_disks()
+
+    def note(self, text):
+        self.history.append(f"{self.now():7.3f} {text}")
+
+    def new_node(self, name, port):
+        node = ShopNode(name, port, self.new_path())
+        if "clock_skew" in self._switches:
+            node.clock_offset = self._rng.uniform(-2, 2)
+        self.nodes.append(node)
+        return node
+
+    def settings(self, cluster_name, nodes, joining=()):
+        return replace(
+            super().settings(cluster_name, nodes, joining),
+            value_bytes=2048,
+            object_bytes=1 << 30,
+            stop_serving_if_diverged="stop_serving" in self._switches,
+            lease=Lease(0.5, 0.01) if "read_lease" in self._switches else None,
+        )
+
+    def current_node(self):
+        """Return the node whose process is running this code, or None."""
+        host = current_host()
+        return next((it for it in self.nodes if it.process and it.process.host is host), None)
+
+    def on_log(self, record):
+        if not current_host().is_up:
+            return
+        text = record.getMessage()
+        if record.exc_info:
+            text += f": {record.exc_info[1]!r}"
+        self.note(f"      [{current_host().name}] {record.levelname} {text}")
+        if node := self.current_node():
+            node.messages.append(text)
+        is_expected = any(re.search(pattern, text) for pattern in self.expected_errors)
+        if record.levelno >= logging.ERROR and not is_expected:
+            self.report(AssertionError(f"false alarm: {text}"))
+
+    def _check_new_log(self, node):
+        """Leave this slow check to the sequences."""
+
+    def start(self, node, settings):
+        node.environment = Environment(node.environment.surcharge)
+        node.messages = []
+        super().start(node, settings)
+
+    async def _serve(self, node, path, settings, process):
+        ENVIRONMENT.set(node.environment)
+        serving = serve_log(
+            settings,
+            path,
+            machine_of(node.release),
+            node_id=node.name,
+            worker=self._draw_worker(),
+            jitter=self._rng.random,
+            clock=lambda: self.unix_time() + node.clock_offset,
+        )
+        helper = ticking if node.release & NEEDS_OBJECTS else nullcontext
+        try:
+            async with serving as server, helper(server):
+                process.server = server
+                server.watch(partial(self._observe, node, process))
+                await process.must_stop.wait()
+        except PaxosError as error:
+            if not process.host.is_up:
+                return
+            process.refusal = f"{type(error).__name__}: {error}"
+            self.note(f"    {node} exits with {process.refusal}")
+            if not node.may_refuse:
+                self.report(AssertionError(f"outage: {node} exits with {process.refusal}"))
+
+
+class ShopMessageSite(ShopSite, MessageSite):
+    """The same, on a faulty `MessageNetwork`."""

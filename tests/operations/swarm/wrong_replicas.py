@@ -1,0 +1,105 @@
+"""A node that a quorum has outvoted never serves, spreads its state or gets backed up."""
+
+import asyncio
+
+from operations.swarm.backups import take_backup
+from operations.swarm.faults import ORDERS_TO_TRIM, join
+from operations.swarm.features import action
+from operations.swarm.operator import COMPARISON_SECONDS
+
+
+@action("peers !message_network", weight=5)
+async def misconfigure_host(operator):
+    """Let a command read a setting that differs on one follower, and repair it only later."""
+    await operator.check_replicas()
+    wrong = await operator.follower()
+    async with operator.expecting_alarms():
+        wrong.environment.surcharge = 30
+        await operator.clients.order(operator.rng.choice(["basic", "basic", "quoted"]))
+        await operator.until(lambda: operator.has_caught_up(wrong), f"{wrong} has caught up")
+        wrong.environment.surcharge = 0
+        await _until_outvoted(operator, wrong)
+        delays = [restart_wrong_node, return_beside_wrong_node] * 2
+        await operator.one_of([*delays, join_beside_wrong_node, back_up_beside_wrong_node], wrong)
+        await operator.check_replicas(operator.others(wrong))
+        await operator.repair(wrong, operator.rng.choice(operator.others(wrong)))
+
+
+async def _until_outvoted(operator, wrong):
+    def is_outvoted():
+        divergence = wrong.server._monitor.divergence
+        if divergence is None or not divergence.difference.attributes:
+            return False
+        return len(divergence.other_side) == len(operator.members) - 1
+
+    if operator.switches & {"large_state", "huge_state"}:
+        await _compare_large_states(operator)
+    assert await operator.happens(is_outvoted, 15), "missed alarm: the states differ"
+    await asyncio.sleep(2)  # until the peers have reported that they agree
+    _check_out_of_service(operator, wrong)
+
+
+async def _compare_large_states(operator):
+    clients = operator.clients
+    if "sqlite" in operator.release:
+        await clients.connection.call(clients.shop.compare_rows.call())
+        return
+    while True:
+        for node in operator.members:
+            await take_backup(operator, node)
+        if len({node.server.status().snapshot_below for node in operator.members}) == 1:
+            return
+
+
+def _check_out_of_service(operator, wrong):
+    if "stop_serving" in operator.switches:
+        assert not wrong.is_ready, f"wrong replica serves: {operator.problem_of(wrong)}"
+
+
+async def restart_wrong_node(operator, wrong):
+    """A restart is no repair, unless its replay happens to be one."""
+    await operator.end(wrong)
+    wrong.may_refuse = "stop_serving" in operator.switches
+    operator.start(wrong)
+    await operator.until(lambda: wrong.refusal or operator.has_caught_up(wrong), f"{wrong} starts")
+    await operator.pause(0, 1, COMPARISON_SECONDS)
+    if operator.has_caught_up(wrong) and operator.problem_of(wrong):
+        _check_out_of_service(operator, wrong)
+        assert wrong.has_alarm, "missed alarm: a restart has erased it"
+
+
+async def return_beside_wrong_node(operator, wrong):
+    """A healthy node lags, and returns while the other healthy ones are being restarted."""
+    absent = operator.rng.choice(operator.others(wrong, await operator.leader()))
+    rest = operator.others(wrong, absent)
+    await operator.end(absent)
+    for _ in range(ORDERS_TO_TRIM):
+        await operator.clients.order("basic")
+    await take_backup(operator, wrong)
+    await operator.end(*rest)
+    operator.start(absent)
+    await asyncio.sleep(COMPARISON_SECONDS)
+    operator.start(*rest)
+    await operator.check_replicas([absent])
+
+
+async def join_beside_wrong_node(operator, wrong):
+    await _lead_if_allowed(operator, wrong)
+    await operator.check_replicas([await join(operator)])
+
+
+async def back_up_beside_wrong_node(operator, wrong):
+    await _lead_if_allowed(operator, wrong)
+    operator.backup = await take_backup(operator)
+
+
+async def _lead_if_allowed(operator, wrong):
+    if "stop_serving" not in operator.switches:
+        await operator.make_leader(wrong)
+
+
+@action("peers", weight=0.5)
+async def repair_healthy_node(operator):
+    node, source = operator.rng.sample(operator.members, 2)
+    async with operator.disturbed([source]), operator.clients.ordering(2):
+        await operator.repair(node, source)
