@@ -153,6 +153,10 @@ test-lowest: $(DEV)
 test-newest: $(DEV)
 	$(call TEST_VERSIONS,$(NEWEST_PYTHON),highest)
 
+.PHONY: test-windows
+test-windows: $(DEV) ## test the course and the clients with Python for Windows (needs wine and micromamba)
+	@$(BIN)/python tools/under_wine.py $(VENV)/$@
+
 .PHONY: format
 format: $(DEV) ## format the code, and apply the linter's automatic fixes
 	@$(BIN)/ruff check --quiet --fix-only

@@ -36,6 +36,22 @@ jobs:
       - run: make test
         if: env.RUN_EVERYTHING != 'true'
 
+  platforms:
+    runs-on: ${{ matrix.os }}
+    timeout-minutes: 30
+    strategy:
+      fail-fast: false
+      matrix:
+        os: [windows-latest, macos-latest]
+        python: ["3.11", "3.14"]
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-python@v5
+        with:
+          python-version: ${{ matrix.python }}
+      - run: python -m pip install ".[testing]"
+      - run: python -m pytest tests/platforms
+
   site:
     if: github.event_name == 'push'
     needs: test

@@ -24,5 +24,5 @@ def test_init_without_file_locks_explains_where_nodes_run(tmp_path, monkeypatch,
     monkeypatch.setitem(sys.modules, "fcntl", None)
     (tmp_path / "cluster.toml").write_text('cluster = "shop"\n[nodes.A]\naddress = "127.0.0.1:1"')
     assert main(["init", "--node", "A", "A"]) == 1
-    assert "Run this node on Linux or macOS" in capsys.readouterr().err
+    assert "run nodes under WSL 2" in capsys.readouterr().err
     assert not (tmp_path / "A").exists()

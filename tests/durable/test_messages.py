@@ -176,7 +176,7 @@ def test_an_open_store_is_not_reported_as_in_use_by_another() -> None:
         (lambda: closed_store().save(NEW), "this store is closed: open it again"),
         (
             lambda: real_disk("win32"),
-            "Windows cannot sync a directory, so a store could vanish after a power cut. Run this",
+            "Windows cannot sync a directory, so a node could lose its data in a power cut: run",
         ),
         (
             lambda: durable.init(

@@ -1,7 +1,6 @@
 """Each step of "Write Paxos yourself" fails or passes as the page says."""
 
 import ast
-import os
 import re
 import subprocess
 import sys
@@ -9,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from docs.pages import code_in, tables
+from docs.pages import ROOT, code_in, tables
 from paxos.cli import main
 from paxos.log.log import Log
 from paxos.log.proposer import LogProposer
@@ -61,7 +60,7 @@ def test_the_lecturers_loop_prints_a_score_for_each_file(tmp_path):
     (tmp_path / "submissions").mkdir()
     (tmp_path / "submissions/broken.py").write_text("def")
     (tmp_path / "submissions/holes.py").write_text(CHECKPOINTS[-2].source)
-    (script,) = re.findall(r"```sh\n(.*?)```", PAGE, re.DOTALL)
-    environment = {**os.environ, "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
-    output = subprocess.check_output(["/bin/sh", "-c", script], cwd=tmp_path, env=environment)
-    assert output.decode().split() == ["submissions/broken.py", "0", "submissions/holes.py", "1"]
+    ((script, arguments),) = re.findall(r"python (examples/grade_all.py) (.*)", PAGE)
+    command = [sys.executable, ROOT / script, *arguments.split()]
+    output = subprocess.check_output(command, cwd=tmp_path, text=True)
+    assert output.split() == ["broken.py", "0", "holes.py", "1"]

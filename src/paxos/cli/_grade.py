@@ -1,13 +1,13 @@
 """`paxos grade`: grade a consensus algorithm that was written on the workbench."""
 
 import argparse
-import shlex
 from importlib.resources import files
 from textwrap import shorten
 
 from paxos.cli.output import FAILED, OK, Answer, Output
 from paxos.errors import MisuseError
 from paxos.lab._workbench.clicks import link_to
+from paxos.proof._shell import shell_command
 from paxos.workbench._grader import FailedRun, StageResult, grade
 from paxos.workbench._plan import Stage
 from paxos.workbench._recording import Frame, Recording
@@ -80,7 +80,7 @@ def _report_failure(
         command.append(link_to(run))
     elif options.log:
         command.append("--log")
-    out.print(f"Step through it: {shlex.join(command)}")
+    out.print(f"Step through it: {shell_command(command)}")
     return {**report, "steps": [frame.caption for frame in frames], "link": link_to(run)}
 
 
@@ -123,5 +123,5 @@ def _write_skeleton(named: str, out: Output) -> Answer:
         raise MisuseError(f"{file} already exists: to grade it, leave out --new") from error
     except OSError as error:
         raise MisuseError(f"cannot write {file}: {error.strerror}") from error
-    out.print(f"Wrote {file}. Grade it: paxos grade {shlex.quote(named)}")
+    out.print(f"Wrote {file}. Grade it: paxos grade {shell_command([named])}")
     return OK, {"file": str(file)}

@@ -17,6 +17,7 @@ from paxos.cli.output import FAILED, OK, Answer, Output, json_value, plural
 from paxos.cli.signals import stop_on_signal
 from paxos.cli.status import status_as_json
 from paxos.durable import write_ahead_log
+from paxos.durable.disk import real_disk
 from paxos.durable.errors import LostError, StorageError
 from paxos.engine.bootstrap import BootstrapRecord
 from paxos.errors import MisuseError
@@ -60,6 +61,7 @@ DESCRIPTOR_DIRS = Path("/dev"), Path("/dev/fd"), Path("/proc/self/fd")
 
 def init(options: argparse.Namespace, out: Output) -> Answer:
     """Create the data directory of a node that has never run."""
+    real_disk()  # fail at once on a platform that cannot run nodes
     cluster = on_network(read_cluster_file(options.cluster), options.message_network)
     if cluster.is_log:
         if options.node not in cluster.addresses:
@@ -104,6 +106,7 @@ def init(options: argparse.Namespace, out: Output) -> Answer:
 def run_node(options: argparse.Namespace, out: Output) -> Answer:
     """Run a node until SIGTERM or SIGINT, or until it fails."""
     begin_log(options.log_format)
+    real_disk()  # fail at once on a platform that cannot run nodes
     if options.log_format == "json" and not options.json:
         out = LoggedOutput(logging.INFO)
     cluster = on_network(read_cluster_file(options.cluster), options.message_network)

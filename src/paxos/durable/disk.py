@@ -274,8 +274,8 @@ def real_disk(platform: str = sys.platform) -> Disk:
     """Return the disk for this platform. Raises `MisuseError` if it cannot be durable."""
     if platform == "win32" or find_spec("fcntl") is None:
         raise MisuseError(
-            "Windows cannot sync a directory, so a store could vanish after a power cut. Run this"
-            " node on Linux or macOS, for instance under WSL 2; a simulated disk works anywhere."
+            "Windows cannot sync a directory, so a node could lose its data in a power cut: run"
+            " nodes under WSL 2, or on Linux or macOS"
         )
     if platform == "darwin":
         return MacDisk()

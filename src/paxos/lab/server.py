@@ -4,6 +4,7 @@ The server is stateless, and serves a fixed set of files. It checks the Origin a
 which blocks cross-site requests and DNS rebinding.
 """
 
+import sys
 from collections.abc import Callable
 from http import HTTPStatus
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -46,6 +47,7 @@ class LabServer(ThreadingHTTPServer):
     """The lab's HTTP server. Port 0 selects a free port."""
 
     daemon_threads = True
+    allow_reuse_address = sys.platform != "win32"  # there, two labs would share one port
 
     def __init__(self, port: int) -> None:
         """Listen on this machine. Raises `OSError` if the port is taken."""

@@ -1,4 +1,4 @@
-"""The only code that reads private attributes of asyncio, where it has no public API.
+"""The only code that uses private attributes of asyncio, where it has no public API.
 
 Each function still works, with less information, on a loop such as uvloop's that lacks them.
 tests/runtime/test_asyncio_internals.py fails if a release of Python changes them.
@@ -27,6 +27,11 @@ def descriptors_of(loop: asyncio.AbstractEventLoop) -> list[int]:
         if descriptor >= 0:
             descriptors.append(descriptor)
     return descriptors
+
+
+def use_exact_timers(loop: asyncio.BaseEventLoop) -> None:
+    """Keep timers from firing early by the resolution of the real clock: 16 ms on Windows."""
+    vars(loop)["_clock_resolution"] = 1e-9
 
 
 def interrupt_count(handler: object) -> int | None:

@@ -17,6 +17,7 @@ from functools import partial
 from itertools import count
 from typing import Any, NamedTuple, TypeVar, TypeVarTuple
 
+from paxos.runtime._asyncio_internals import use_exact_timers
 from paxos.testing.virtual_network import VirtualNetwork
 
 T = TypeVar("T")
@@ -106,6 +107,7 @@ class VirtualLoop(SelectorEventLoop):
 
         self._executor_calls = 0
         super().__init__(self._virtual_selector)
+        use_exact_timers(self)
         self._task_numbers = count()
         self.set_task_factory(self._new_task)
         self.network = VirtualNetwork(self).attach()

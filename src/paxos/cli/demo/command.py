@@ -13,11 +13,13 @@ from rich.text import Text
 from paxos.cli.demo.decision import DecisionDemo
 from paxos.cli.demo.log import LogDemo
 from paxos.cli.output import FAILED, OK, Answer, Output, create_directory
+from paxos.durable.disk import real_disk
 from paxos.errors import MisuseError
 
 
 def demo(options: argparse.Namespace, out: Output) -> Answer:
     """Run a demo in a temporary directory, or in `--keep`. Fails if any check fails."""
+    real_disk()  # fail at once on a platform that cannot run nodes
     if options.keep is None:
         with tempfile.TemporaryDirectory(prefix="paxos-demo-") as directory:
             return _play(options, out, Path(directory))

@@ -16,7 +16,6 @@ an intended change, regenerate the output and review the diff. (The format is mo
 """
 
 import difflib
-import shlex
 from collections.abc import Callable, Iterable, Sequence
 from importlib import resources
 from itertools import groupby
@@ -24,6 +23,7 @@ from typing import TypeVar
 
 from paxos.errors import MisuseError
 from paxos.immutable import Immutable
+from paxos.proof._shell import shell_command
 
 RULE = "----"
 """The separator between commands and their output."""
@@ -120,7 +120,7 @@ def difference(expected: str, found: str) -> str:
 def lab_command(scenario: object, own_code: str | None = None, command: str = "lab") -> str:
     """Return the shell command that opens a scenario, given by path or name, in the lab."""
     own = [] if own_code is None else ["--with", own_code]
-    return shlex.join(["paxos", command, *own, str(scenario)])
+    return shell_command(["paxos", command, *own, str(scenario)])
 
 
 def write(opening: object, commands: Iterable[object], comment: str = "") -> str:

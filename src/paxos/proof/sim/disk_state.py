@@ -240,6 +240,11 @@ def _parents(path: Path) -> tuple[Path, ...]:
     return tuple(path.parents)  # pathlib is slow
 
 
+def _without_drive(path: Path) -> Path:
+    """Return a path under the disk's only root. On Windows, making a path absolute adds a drive."""
+    return path if len(path.anchor) <= 1 else Path("/", *path.parts[1:])
+
+
 class DiskState(NamedTuple):
     """The contents of a disk and of the operating system's page cache, as an immutable value."""
 
@@ -254,7 +259,7 @@ class DiskState(NamedTuple):
 
     def lookup(self, path: Path) -> int | None:
         """Return the target of a directory entry, or None if there is none."""
-        text = str(path)  # paths cache their string form, which is faster to compare
+        text = str(_without_drive(path))  # paths cache their text, which is faster to compare
         for name, cell in self.names:
             if str(name) == text:
                 return cell.cached
@@ -262,12 +267,14 @@ class DiskState(NamedTuple):
 
     def point(self, path: Path, target: int | None) -> DiskState:
         """Change the target of a directory entry without syncing."""
+        path = _without_drive(path)
         names = dict(self.names)
         names[path] = names.get(path, settled(None)).write(target)
         return self._replace(names=tuple(names.items()))
 
     def sync_names(self, directory: Path, *, fails: bool = False) -> DiskState:
         """Sync the entries of one directory."""
+        directory = _without_drive(directory)
         names = tuple(
             (path, cell.sync(fails=fails) if cell.dirty and path.parent == directory else cell)
             for path, cell in self.names
@@ -287,6 +294,7 @@ class DiskState(NamedTuple):
 
     def names_in(self, directory: Path) -> tuple[str, ...]:
         """Return the visible names in a directory, sorted."""
+        directory = _without_drive(directory)
         there = (path for path, cell in self.names if cell.cached is not None)
         return tuple(sorted(path.name for path in there if directory in _parents(path)[:1]))
 
@@ -304,6 +312,7 @@ class DiskState(NamedTuple):
 
     def without(self, path: Path) -> DiskState:
         """Remove a file, or a directory with all its contents."""
+        path = _without_drive(path)
         nothing: Cell[int | None] = settled(None)
         names = ((name, nothing if name == path else cell) for name, cell in self.names)
         return self._replace(names=_reachable(names))

@@ -8,7 +8,6 @@ too. Shrinking is deterministic: the same run always gives the same result.
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, fields, replace
@@ -16,6 +15,7 @@ from textwrap import wrap
 from typing import Any
 
 from paxos.errors import MisuseError
+from paxos.proof._shell import shell_command
 from paxos.proof.scenario.cluster import ClusterModel
 from paxos.proof.scenario.commands import Crash, Ending, Instruction
 from paxos.proof.scenario.trace import Broke
@@ -52,7 +52,7 @@ def replay_line(seed: int, options: SimOptions) -> str:
         words += ["--plan", options.plan]
     if isinstance(options, LogSimOptions) and options.parts is not None:
         words += ["--parts", ",".join(map(str, options.parts)) or "none"]
-    return shlex.join(words)
+    return shell_command(words)
 
 
 @dataclass(frozen=True)

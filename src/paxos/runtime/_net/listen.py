@@ -77,6 +77,8 @@ def free_addresses(count: int) -> list[Address]:
 
 def connection_limit(cluster: Cluster) -> int:
     """Return the connection limit, leaving file descriptors for the disk and outgoing links."""
+    if not hasattr(os, "sysconf"):  # Windows
+        return cluster.connections
     descriptors = os.sysconf("SC_OPEN_MAX")  # -1 if there is no limit
     if descriptors < 0:
         return cluster.connections
