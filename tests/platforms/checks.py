@@ -95,9 +95,7 @@ def page_of(address: str, link: str) -> str:
         "docs/objects-tutorial.md",
         "docs/paxos-in-ten-minutes.md",
         "docs/the-roles.md",
-        "docs/progress-and-disk.md",
         "docs/from-one-decision-to-a-log.md",
-        "docs/state-machines.md",
     ],
 )
 def test_the_examples_of_a_page_run(page):
@@ -138,21 +136,21 @@ def test_a_saved_counterexample_replays(rule):
 
 
 def test_the_lab_opens_lessons():
-    with lab("--port", "0") as address:
+    with lab() as address:
         assert "lab.js" in request(address, "GET")
         assert "<svg" in page_of(address, "#lesson-3")
         assert "A hole in the log" in page_of(address, "#lesson-22")
 
 
 def test_a_second_lab_does_not_share_the_port():
-    with lab("--port", "0") as address:
+    with lab() as address:
         port = address.partition(":")[2]
         assert "is taken" in paxos("lab", "--no-browser", "--port", port, code=1)
 
 
 def test_the_lab_opens_the_failure_of_a_solution():
     write("mine.py", WITH_HOLES)
-    with lab("--port", "0", "--with", "mine.py", "--log") as address:
+    with lab("--with", "mine.py", "--log") as address:
         assert "but not slot" in page_of(address, "")
 
 

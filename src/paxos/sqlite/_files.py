@@ -112,7 +112,8 @@ def _remove_own(directory: Path, process: int) -> None:
 def sync_file(path: Path) -> None:
     """Sync a file or directory. Closing it drops this process's locks, so SQLite must have none."""
     with suppress(FileNotFoundError):
-        descriptor = os.open(path, os.O_RDONLY)
+        # Windows syncs only a file that is open for writing.
+        descriptor = os.open(path, os.O_RDWR if os.name == "nt" else os.O_RDONLY)
         try:
             os.fsync(descriptor)
         finally:
