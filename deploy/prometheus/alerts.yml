@@ -136,6 +136,18 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has little memory or disk space left for its state"
 
+      - alert: PaxosFailedTimers
+        expr: paxos_failed_timers > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has {{ $value }} timers that failed through a bug"
+
+      - alert: PaxosDroppedUses
+        expr: increase(paxos_dropped_uses_total[15m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} drops fields, timers or jobs whose version is not active"
+
       - alert: PaxosCertificateEnds
         expr: paxos_certificate_end_timestamp_seconds - time() < 14 * 86400
         labels: {severity: warning}

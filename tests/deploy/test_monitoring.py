@@ -76,6 +76,8 @@ SERIES = {
     "PaxosNodeNotReady": ('paxos_node_ready{job="shop", instance="A"}', "1 0x20"),
     "PaxosManyLeaders": ('paxos_leader_changes_total{job="shop", instance="A"}', "1+1x20"),
     "PaxosDiverged": ('paxos_divergence{job="shop", side="A", differs_from="B, C"}', "1x20"),
+    "PaxosFailedTimers": ('paxos_failed_timers{job="shop", instance="A"}', "0 1x20"),
+    "PaxosDroppedUses": ('paxos_dropped_uses_total{job="shop", instance="A"}', "0x10 1x10"),
     "PaxosDiskHangs": ('paxos_disk_hangs{job="shop", instance="A"}', "0 1x20"),
     "PaxosLowHeadroom": ('paxos_headroom_low{job="shop", instance="A"}', "0 1x20"),
     "PaxosNodeStuckStarting": ('paxos_node_starting{job="shop", instance="A"}', "1x20"),

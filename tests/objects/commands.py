@@ -52,6 +52,8 @@ def random_calls(objects: Any, rng: random.Random) -> Iterator[Any]:
             timed.append(calls.delete_if_empty.call(queue, "queue"))
         if objects.active_version >= 6:
             timed.append(calls.record_time.call(objects.unix_time + rng.randrange(-500, 1000)))
+        if objects.active_version >= 7:
+            timed += [calls.record_time.call(objects.unix_time // 2), calls.reset_time.call()] * 2
         yield rng.choice(
             [
                 calls.put.call(name, "dict", key, value),

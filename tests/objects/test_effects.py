@@ -384,14 +384,15 @@ def test_a_pending_command_that_the_class_has_lost_is_named():
     assert fired.outcome.verdict is Verdict.UNKNOWN_COMMAND
 
 
-def test_an_attribute_that_is_used_before_its_version_stops_the_node():
+def test_an_attribute_that_is_used_before_its_version_has_no_effect():
     class Later(Rentals):
         version = 2
         timers: Annotated[Timers, Since(2)]
 
     assert Node(Later, own=2).call(Later.rent.call("red", 1)).verdict is Verdict.ANSWERED
-    with pytest.raises(MachineError, match="active_version >= 2"):
-        Node(Later).call(Later.rent.call("red", 1))
+    early = Node(Later)
+    assert early.call(Later.rent.call("red", 1)).verdict is Verdict.ANSWERED
+    assert not early.replica.machine.objects.calls
 
 
 @pytest.mark.parametrize("has_new_command", [True, False])

@@ -161,7 +161,7 @@ async def test_a_node_reports_its_largest_objects_and_warns_once(caplog):
 NEVER_REFUSED = """
     remove delete pop_first take take_job take_many attempt finish refund return_later cancel move
     move_to_end delete_if_empty put_again tick elapse elapse_after open_lease end_lease renew claim
-    claim_as release identify record_time
+    claim_as release identify record_time reset_time retry_failed discard_failed
 """
 KEY = "keys", "dict", b"key"
 NEW_KEY = "keys", "dict", b"new"

@@ -115,6 +115,15 @@ def test_a_snapshot_of_release_0_4_0_keeps_its_cluster_id() -> None:
     assert cluster_id_of(replica, "shop") == ORIGIN["cluster_id"]
 
 
+def test_a_snapshot_of_version_7_loads_with_its_failed_timer() -> None:
+    written = json.loads((FIXTURES / "state-7.json").read_text())
+    objects = Objects()
+    objects.active_version = 7
+    objects.restore(map(bytes.fromhex, written["with_failed_timer"]))
+    ((query, answered),) = written["queries"]
+    assert objects.query(bytes.fromhex(query)).hex() == answered
+
+
 def test_a_snapshot_of_version_4_loads_with_its_running_suspects() -> None:
     written = json.loads((FIXTURES / "state-4.json").read_text())
     snapshot = [bytes.fromhex(chunk) for chunk in written["snapshot"]]

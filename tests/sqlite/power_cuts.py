@@ -10,7 +10,7 @@ import random
 import struct
 import sys
 from collections import Counter
-from contextlib import closing
+from contextlib import closing, contextmanager
 from pathlib import Path
 from unittest.mock import patch
 from zlib import crc32
@@ -75,6 +75,18 @@ class Journal(Storage):
             self._checksum = checksum
         self._committed = self.names.copy()
         return self._progress
+
+    @contextmanager
+    def savepoint(self):
+        before = self.names.copy()
+        try:
+            yield
+        except BaseException:
+            self.names = before
+            raise
+
+    def has_changed(self):
+        return self.names != self._committed
 
     def change(self, command):
         before = self.names.copy()

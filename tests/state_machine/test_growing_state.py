@@ -7,7 +7,8 @@ from msgspec import Struct
 
 from paxos.errors import MisuseError
 from paxos.log.entries import Commands
-from paxos.state_machine import MachineError, Since, TypedStateMachine, command
+from paxos.state_machine import Since, TypedStateMachine, command
+from paxos.state_machine._revised_rules import incidents_of
 from paxos.state_machine.replica import Replica
 from paxos.state_machine.sessions import ActivateVersion, Verdict, encode_request
 from state_machine.machines import apply_next, plain, restarted
@@ -81,10 +82,8 @@ def test_a_nondefault_value_requires_its_version_to_be_active(options):
     assert apply_next(one, urgent) == apply_next(other, urgent)
     assert one.digest == other.digest
     hurry = plain(new.hurry.call("a").payload)
-    with pytest.raises(
-        MachineError, match=r"Job.* has a field that nodes with old code would lose"
-    ):
-        apply_next(other, hurry)  # nodes with old code go on, so this one must stop
+    apply_next(other, hurry)
+    assert incidents_of(other.machine).dropped == {"Job.priority": 2}
     other = Replica(new)
     apply_next(other, Commands((encode_request(ActivateVersion(2, 1)),)))
     for entry in (urgent, hurry):

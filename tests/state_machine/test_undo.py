@@ -337,7 +337,7 @@ def test_a_command_may_call_another() -> None:
 
 
 def test_an_attribute_is_gated_by_its_version() -> None:
-    """Old code has no place for it, and does not fail there. So the node must not go on."""
+    """Old code has no place for it, and does not fail there. So the value is dropped."""
 
     class Hasty(Inventory):
         @command
@@ -346,8 +346,8 @@ def test_an_attribute_is_gated_by_its_version() -> None:
 
     replica = Replica(Hasty)
     take = plain(Hasty.take.call("bolt").payload)
-    with pytest.raises(MachineError, match="notes belongs to version 2"):
-        apply_next(replica, take)
+    apply_next(replica, take)
+    assert replica.machine.notes == {}
     replica = Replica(Hasty)
     apply_next(replica, plain_activation(2))
     assert apply_next(replica, take)[0].verdict is Verdict.ANSWERED

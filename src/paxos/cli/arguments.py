@@ -46,7 +46,7 @@ TIMEOUT_HELP = "how long to wait for a reply (default: 10)"
 SEPARATE_STORE = "To share data with Python programs, use `paxos objects` instead."
 
 GROUPS = {
-    "use a cluster": "objects call lock locks decide put get watch",
+    "use a cluster": "objects call timers lock locks decide put get watch",
     "operate a cluster": (
         "node init status members transfer activate backup restore inspect certs tokens"
     ),
@@ -77,6 +77,7 @@ def program(command: str | None = None) -> "Command":
         _add_tokens: "tokens",
         _add_client_commands: "status decide put get watch members transfer activate",
         _add_call: "call",
+        _add_timers: "timers",
         _add_objects: "objects",
         _add_lock_commands: "locks lock",
         _add_backup_commands: "backup restore",
@@ -376,6 +377,17 @@ def _add_call(commands: Subparsers) -> None:
     _add_flag(call, "--stale", "query any node, even without a quorum; the result may be old")
     _add(call, "--timeout SECONDS", TIMEOUT_HELP, type=positive_duration, default=10.0)
     _add_connection(call)
+
+
+def _add_timers(commands: Subparsers) -> None:
+    text = "list or retry the failed timers of your own state machine"
+    timers = _command(commands, "timers", "_timers:timers", text, example="--retry")
+    _add(timers, "KEY", "only the timers with these keys", nargs="*", default=[])
+    _add_flag(timers, "--retry", "run their commands again")
+    _add_flag(timers, "--discard", "forget them")
+    _add_flag(timers, "--reset-clock", "move now() back to the leader's time, after a wrong clock")
+    _add(timers, "--timeout SECONDS", TIMEOUT_HELP, type=positive_duration, default=10.0)
+    _add_connection(timers)
 
 
 def _add_objects(commands: Subparsers) -> None:

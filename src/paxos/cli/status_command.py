@@ -8,6 +8,7 @@ from collections.abc import Mapping
 
 from msgspec import structs, to_builtins
 
+from paxos.cli._status_class import class_findings
 from paxos.cli.output import FAILED, OK, Answer, Output
 from paxos.cli.status import (
     Described,
@@ -30,6 +31,7 @@ from paxos.cli.status import (
 from paxos.cli.status_load import load_as_json
 from paxos.cli.status_watch import watch
 from paxos.runtime import protocol
+from paxos.runtime._class_report import ClassReport
 from paxos.runtime._memory_report import describe_shortage, headroom_in, memory_in
 from paxos.runtime._net.log_protocol import LogStatus
 from paxos.runtime.protocol import text
@@ -61,6 +63,10 @@ def status(options: argparse.Namespace, out: Output) -> Answer:
 
     problems = problems_in(statuses, members, _diverged_pairs(statuses, details))
     problems += problems_in_details(cluster, members, details)
+    notices, class_problems = class_findings(members, statuses, details)
+    for notice in notices:
+        out.print(notice)
+    problems += class_problems
     result: dict[str, object] = {"nodes": _nodes_as_json(statuses, details)}
     access = access_in(cluster, members, details)
     if access is not None:
@@ -114,6 +120,7 @@ def _nodes_as_json(
         fields["cluster_id"] = node_details.info.cluster_id or None
         fields["library_version"] = node_details.info.library_version or None
         fields.update(load_as_json(node_details.load))
+        fields.update(ClassReport.from_metrics(node_details.metrics)._asdict())
         memory = memory_in(node_details.metrics)
         fields["memory"] = None if memory is None else memory._asdict()
         headroom = headroom_in(node_details.metrics)

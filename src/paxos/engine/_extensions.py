@@ -19,6 +19,7 @@ class OfferKind(Enum):
     FIRST_PROBE = (0, 1)
     DIGESTS = (0, 2)
     HEADROOM = (0, 3)
+    CLOCK = (0, 7)
 
     def wrap(self, payload: bytes = b"") -> Offer:
         """Return a message of this kind."""

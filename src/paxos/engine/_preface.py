@@ -24,20 +24,23 @@ MAX_TIME_AGE: Final = 0.5
 def first_version(replica: Replica[Any], peer_versions: Iterable[int]) -> int:
     """Return the version of the user's class with which a new cluster starts.
 
-    A class with a database gets all the migrations that its nodes have, unless it was restored.
+    A class that has a database, or asks for it, gets the newest one that its nodes have. A restored
+    cluster keeps its version.
     """
     # Clients import this module too, and must not load the replica.
+    from paxos.state_machine._checksums import own_machine  # noqa: PLC0415 - see above
     from paxos.state_machine._stored import disk_machine_in  # noqa: PLC0415 - see above
     from paxos.state_machine.replica import RESTORED_FROM  # noqa: PLC0415 - see above
 
     is_restored = replica.applied_below >= RESTORED_FROM
-    if is_restored or disk_machine_in(replica.machine) is None:
+    has_database = disk_machine_in(replica.machine) is not None
+    if is_restored or not (has_database or own_machine(replica.machine).starts_at_newest_version):
         return 1
     return min(parts_of(version)[1] for version in (replica.machine.version, *peer_versions))
 
 
 def needs_first_entry(replica: Replica[Any]) -> bool:
-    """Whether the first entry gives the user's class its time, or further migrations."""
+    """Whether the first entry gives the user's class its time, or a later version."""
     machine: object = replica.machine
     if isinstance(machine, Timed) and machine.required_version:
         return True

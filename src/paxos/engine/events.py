@@ -156,6 +156,8 @@ class Note(NamedTuple):
 
     text: str
     error: Exception | None = None
+    is_severe: bool = False
+    """Whether to log it as an error instead."""
 
 
 @dataclass(slots=True)

@@ -758,7 +758,8 @@ class LogService(Generic[M]):
         versions_by_node = {**self._connected, self.node.node_id: own_version}
         return version, why_not_activate(version, members, versions_by_node)
 
-    def _may_activate(self, version: int) -> bool:
+    def may_activate(self, version: int) -> bool:
+        """Return whether all members are known to support this version."""
         _, reason = self._activation(version)
         return not reason
 
@@ -844,7 +845,7 @@ class LogService(Generic[M]):
         self.stats.proposed(commands, self._now)
         limits = self.node.log.slots.limits
         is_full = len(commands) >= limits.batch
-        preface = self._preface.commands(self.replica, self._may_activate, is_full=is_full)
+        preface = self._preface.commands(self.replica, self.may_activate, is_full=is_full)
         commands = preface + commands
         size = limits.queue
         for start in range(0, len(commands), size):

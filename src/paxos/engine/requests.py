@@ -19,6 +19,7 @@ from paxos.engine.long_poll import MARK, LongPolls, Query
 from paxos.engine.rpc import Answered, Declined, LogReply, Overloaded, numbers_from
 from paxos.heartbeat import NEVER
 from paxos.log.entries import Commands, Entry
+from paxos.state_machine._revised_rules import incidents_of
 from paxos.state_machine.application import MachineError
 from paxos.state_machine.replica import Replica, SlowCommandError
 from paxos.state_machine.sessions import Outcome
@@ -126,6 +127,7 @@ class PendingRequests:
     ) -> None:
         """`clock` measures how long commands and queries run. `run_query` may limit that."""
         self.replica = replica
+        self._incidents = incidents_of(replica.machine)
         self.answered = 0
         """The number of clients whose commands were applied. The service resets it."""
 
@@ -383,12 +385,15 @@ class PendingRequests:
             else:
                 text = f"caught an exception in a command: {error}"
             self._out.notes.append(Note(text, error))
+        while self._incidents.unlogged:
+            text, is_error = self._incidents.unlogged.popleft()
+            self._out.notes.append(Note(text, MachineError(text), is_severe=is_error))
 
     def _finish_entry(self) -> None:
         """Complete the first unapplied entry, and reply to its clients."""
         slot, entry = self._unapplied.popleft()
         outcomes = self.replica.apply(slot, entry)
-        if self.replica.mistakes:
+        if self.replica.mistakes or self._incidents.unlogged:
             self._log_errors()
         replies = self._out.replies
         if self._commands and isinstance(entry, Commands):

@@ -10,13 +10,14 @@ from typing import Any, ClassVar
 from msgspec.msgpack import decode
 
 from paxos.engine.long_poll import Topic, Topics
+from paxos.objects._machine.failed_calls import FailedCallStore
 from paxos.objects._machine.lifecycle import Lifecycle
 from paxos.objects._machine.queue_admin import QueueAdminStore
 from paxos.objects._machine.transactions import TransactionStore
 from paxos.objects.records import Taken
 
 
-class Objects(Lifecycle, QueueAdminStore, TransactionStore, Topics):
+class Objects(Lifecycle, FailedCallStore, QueueAdminStore, TransactionStore, Topics):
     """Dicts, counters, sets, queues and locks, by name.
 
     A command with `since` requires that version on all nodes. Its first use activates the version.

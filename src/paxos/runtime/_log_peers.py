@@ -10,6 +10,7 @@ from paxos.engine._divergence.comparison import COMPARES_DIGESTS
 from paxos.engine._divergence.monitor import Monitor
 from paxos.engine._peers.gate import PeerGate, PeerMessage, PeerWorld
 from paxos.engine._peers.last_reports import EXCHANGE_TIMEOUT
+from paxos.engine._wall_clocks import WallClocks
 from paxos.engine.log_service import LogService
 from paxos.engine.rpc import Offer
 from paxos.messages import CheckedEnvelope
@@ -31,7 +32,10 @@ class LogPeers(PeerWorld):
     _queries: PeerQueries
     _monitor: Monitor
 
-    def __init__(self, own_address: str, new_gate: Callable[[PeerWorld], PeerGate]) -> None:
+    def __init__(
+        self, own_address: str, new_gate: Callable[[PeerWorld], PeerGate], clocks: WallClocks
+    ) -> None:
+        self._clocks = clocks
         self.gate = new_gate(self)
         self._own_address = own_address
         self._save_timer: asyncio.TimerHandle | None = None
@@ -75,6 +79,7 @@ class LogPeers(PeerWorld):
         """Return the handshake for a peer, followed by the markers of what this node supports."""
         handshake = self.gate.handshake_to(node_id, self._own_address)
         markers = [wire.encode_part(marker) for marker in [*self.gate.markers(), COMPARES_DIGESTS]]
+        markers.append(wire.encode_part(self._clocks.report()))
         return wire.encode(handshake) + b"".join(markers)
 
     def disk_report(self, node_id: str) -> list[bytes]:
@@ -90,6 +95,7 @@ class LogPeers(PeerWorld):
         self.gate.check(peer)
         self._world.peers.meet(peer.node_id, peer.address)  # may refuse too, so record it later
         self._world.feed_soon(self.gate.admit(peer))
+        self._clocks.listeners.pop(peer.node_id, None)
         self._monitor.on_handshake(peer.node_id)
 
     def on_frames(self, peer: wire.LogPeerHandshake, bodies: Iterable[bytes]) -> None:
@@ -102,6 +108,7 @@ class LogPeers(PeerWorld):
     def lost(self, connection: Connection) -> None:
         """Report the end of a connection, if it came from a peer."""
         if connection.peer is not None:
+            self._clocks.listeners.pop(connection.peer.node_id, None)
             self._world.feed_soon(self.gate.lost(connection.peer.node_id))
 
     # The `PeerWorld` interface.
@@ -119,6 +126,9 @@ class LogPeers(PeerWorld):
     def compare_digests(self, node_id: str, message: Offer) -> None:
         if not self._world.is_closed:
             self._monitor.receive(node_id, message)
+
+    def compare_clocks(self, node_id: str, report: Offer) -> None:
+        self._clocks.record(node_id, report, self.now())
 
     def save_positions(self, task: SavePeerPositions) -> None:
         if not self._world.is_closed:

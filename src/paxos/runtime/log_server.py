@@ -33,6 +33,8 @@ from paxos.engine._peers.gate import PeerGate, PeerWorld
 from paxos.engine._peers.standing import Standing, StandingWorld
 from paxos.engine._peers.succession import PeerStatus
 from paxos.engine._quota import quota_for
+from paxos.engine._timeouts import stretched
+from paxos.engine._wall_clocks import MAX_SKEW, WallClocks
 from paxos.engine.access import AccessPolicy
 from paxos.engine.client_gate import ClientGate, local_answer
 from paxos.engine.events import Called, HostFailed, LinkEvent, StepDown
@@ -48,6 +50,7 @@ from paxos.log.events import LogEvent, MembersChanged, Removed
 from paxos.log.log_node import LogMachine, LogNode
 from paxos.log.slots import LogState
 from paxos.messages import Identity
+from paxos.runtime._class_monitor import ClassMonitor
 from paxos.runtime._data_dir.recover import Recovered
 from paxos.runtime._driver.disk_thread import DiskThread
 from paxos.runtime._driver.loop import AsyncioWorld, StoppedError, running
@@ -208,11 +211,12 @@ class LogServer(Embedding[M_co]):
             may_redirect=self._may_redirect,
             object_bytes=_object_bytes(cluster, found.memory.size),
             idle_pace=True,
-            unix_time=clock,
+            unix_time=self._time_to_record,
             aligned_snapshots=True,
             _run_query=SlowQueries(replica, cluster.timing.window, disk).run,
         )
         self._memory = MemoryMonitor(self._service, found.memory)
+        self._clocks = WallClocks(clock, stretched(MAX_SKEW, cluster.timing))
         self._unpinned = WeakSet[Connection]()
         self._older = OlderPeers(cluster.older_value_bytes, cluster.value_bytes)
         self._known_to_clients = self._members()
@@ -243,6 +247,7 @@ class LogServer(Embedding[M_co]):
 
     def _start_checks(self, found: Recovered, queries: PeerQueries) -> None:
         """Start comparing this node's identity and replica with its peers."""
+        self._class_monitor = ClassMonitor(self.world, self._service, self._clocks)
         self._monitor_driver = MonitorDriver(self.world, self._service, found, self._on_outvoted)
         self._monitor = self._monitor_driver.monitor
         self._log_peers.start(self.world, queries, self._monitor)
@@ -268,7 +273,7 @@ class LogServer(Embedding[M_co]):
                 world, self._service, self._store, disks, self._older, policy, self._guard
             )
 
-        return LogPeers(str(self.cluster.addresses[self.identity.node_id]), new_gate)
+        return LogPeers(str(self.cluster.addresses[self.identity.node_id]), new_gate, self._clocks)
 
     def _recover_node(self, now: float) -> LogNode[bytes]:
         cluster = self.cluster
@@ -460,6 +465,9 @@ class LogServer(Embedding[M_co]):
         self._store.save(state)
         self.stats.saves.add(perf_counter() - started)
 
+    def _time_to_record(self) -> float:
+        return self._class_monitor.time_to_record()
+
     def _members(self) -> dict[str, str]:
         """Return the address of each member, in the current and in all pending configurations."""
         addresses: dict[str, str] = {}
@@ -531,7 +539,8 @@ class LogServer(Embedding[M_co]):
 
     def _on_query(self, client: Connection, call: rpc.Ask) -> None:
         if call.query == NODE_METRICS.payload:
-            client.reply(local_answer(call, metrics_of(self)))
+            metrics = metrics_of(self) | self._class_monitor.report().as_metrics()
+            client.reply(local_answer(call, metrics))
         elif call.query == FINDINGS.payload:
             client.reply(local_answer(call, self._monitor.findings()))
         elif call.query.startswith(TRUST_PREFIX):
@@ -615,6 +624,7 @@ class LogServer(Embedding[M_co]):
         self.probation.stop()
         self._standing_driver.stop()
         self._log_peers.stop()
+        self._class_monitor.stop()
         self._monitor_driver.stop()
 
 

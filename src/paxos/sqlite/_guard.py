@@ -11,8 +11,8 @@ import os
 import sqlite3
 import sys
 import time
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import closing, suppress
+from collections.abc import Callable, Generator, Mapping, Sequence
+from contextlib import closing, contextmanager, suppress
 from enum import Enum
 from functools import partial
 from pathlib import Path
@@ -252,6 +252,30 @@ class Guard:
             cursor = self.cursors.pop()()
             if cursor is not None:
                 cursor.close()
+
+    @contextmanager
+    def closing_new_cursors(self) -> Generator[None]:
+        """End the statements that a block leaves unfinished, but not earlier ones."""
+        earlier = set(self.cursors)
+        try:
+            yield
+        finally:
+            self.cursors -= earlier
+            self.close_cursors()
+            self.cursors |= earlier
+
+    def begin_savepoint(self, name: str) -> None:
+        """Begin a savepoint of the library in the middle of a command."""
+        self.raise_hidden()
+        self.role = Role.LIBRARY
+        try:
+            self.connection.execute(f"savepoint {name}")
+        except sqlite3.Error as error:
+            if not is_busy(error):
+                self.fail(error)
+            self.refuse("fetch all rows of RETURNING before you call an atomic command")
+        finally:
+            self.role = Role.COMMAND
 
     def raise_hidden(self) -> None:
         """Raise `failure` or `refusal`, if there is one."""

@@ -74,6 +74,8 @@ class SQLiteStorage(Storage):
     """The connection for the user's code, once the storage is open."""
 
     _guard: Guard
+    _earlier_changes = 0
+    """How many changes of rows preceded the running command, or were undone."""
 
     def __init__(
         self, place: Place | None, migrations: Sequence[str], query_seconds: float
@@ -226,6 +228,7 @@ class SQLiteStorage(Storage):
         # This resets `last_insert_rowid()` and `changes()`, which a restart would change.
         execute("replace into _paxos_receipts values (0, null)")
         execute("savepoint command")
+        self._earlier_changes = self._guard.connection.total_changes
         self.is_in_use = True
         try:
             return self._guard.run(Role.COMMAND, command)
@@ -238,6 +241,25 @@ class SQLiteStorage(Storage):
         finally:
             self.is_in_use = False
             execute("release command")
+
+    @contextmanager
+    def savepoint(self) -> Generator[None]:
+        guard = self._guard
+        guard.begin_savepoint("_paxos_atomic")
+        kept = guard.connection.total_changes - self._earlier_changes
+        try:
+            with guard.closing_new_cursors():
+                yield
+        except BaseException:
+            guard.execute("rollback to _paxos_atomic")
+            guard.forget_schema()
+            self._earlier_changes = guard.connection.total_changes - kept
+            raise
+        finally:
+            guard.execute("release _paxos_atomic")
+
+    def has_changed(self) -> bool:
+        return self._guard.connection.total_changes != self._earlier_changes
 
     def read(self, query: Callable[[], R]) -> R:
         if self._guard.failure is not None:

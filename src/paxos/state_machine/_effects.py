@@ -143,12 +143,18 @@ class EffectHandle:
         self._since = attribute.since
         self._effects = effects_of(machine)
 
-    def _check_active(self) -> None:
-        if self._effects.journal.version < self._since:
+    def _is_dropped(self) -> bool:
+        """Whether this use comes before the attribute's version. A plain instance raises."""
+        journal = self._effects.journal
+        if journal.version >= self._since:
+            return False
+        if not journal.may_drop:
             raise TooEarlyError(
                 f"{self._name} belongs to version {self._since}, which older nodes do not support: "
                 f"use it only if `self.active_version >= {self._since}`"
             )
+        journal.drop(self._name, self._since)
+        return True
 
     def _check_size(self, what: str, size: int) -> None:
         if size > MAX_BYTES:

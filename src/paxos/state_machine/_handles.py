@@ -29,9 +29,10 @@ class Timers(EffectHandle):
         It is the same on all nodes and in a replay, and never decreases. In a command, it is
         normally less than a second old. In a query of an idle cluster, it can be much older.
         """
-        self._check_active()
         host = self._effects.host
-        return self._effects.test_time if host is None else host.now()
+        if self._is_dropped() or host is None:
+            return self._effects.log_time()
+        return host.now()
 
     def set(self, key: str | int, seconds: float | timedelta, call: Call[Any]) -> None:
         """Run a command once, after a delay. This replaces the key's timer, if it has one.
@@ -45,7 +46,8 @@ class Timers(EffectHandle):
             MisuseError: An argument is invalid, the call needs a version that is not active, or
                 the key and the call exceed 256 KiB.
         """
-        self._check_active()
+        if self._is_dropped():
+            return
         encoded_key = _encode_key(key)
         delay_ms = milliseconds("seconds", seconds, may_be_zero=True)
         try:
@@ -70,7 +72,8 @@ class Timers(EffectHandle):
 
     def cancel(self, key: str | int) -> None:
         """Cancel the key's timer, if it has one. Its command does not run, even if it is due."""
-        self._check_active()
+        if self._is_dropped():
+            return
         self._effects.record(CancelTimer(self._name, _encode_key(key)))
 
     def recorded(self) -> dict[str | int, tuple[float, Call[Any]]]:
@@ -112,7 +115,8 @@ class Outbox(EffectHandle, Generic[T]):
             MisuseError: The job has the wrong type or exceeds 256 KiB, or an object of another type
                 has the queue's name.
         """
-        self._check_active()
+        if self._is_dropped():
+            return
         journal = self._effects.journal
         checked = self._jobs.check(job, journal)
         encoded = self._jobs.codec.encode(checked, journal.version)

@@ -2,6 +2,7 @@
 
 from abc import abstractmethod
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import AbstractContextManager
 from functools import partial
 from typing import Self, TypeVar
 
@@ -21,6 +22,12 @@ class _StoredChanges(Changes):
     __slots__ = ("receipts",)
 
     receipts: Receipts
+
+    def storage_savepoint(self) -> AbstractContextManager[None]:
+        return self.receipts.storage.savepoint()
+
+    def has_changed_storage(self) -> bool:
+        return self.receipts.storage.has_changed()
 
     def run(self, state: State, run: Callable[..., R], args: tuple[object, ...] = ()) -> R:
         if self.journal.is_open:

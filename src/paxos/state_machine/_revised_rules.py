@@ -10,7 +10,11 @@ An instance outside of a replica, as in a unit test, always does.
 
 from typing import Final
 
+from paxos.state_machine._checksums import own_machine
 from paxos.state_machine._heap_checks import journal_of, objects_version_of
+from paxos.state_machine._incidents import Incidents
+from paxos.state_machine._typed.inactive import InactiveParts
+from paxos.state_machine._typed.undo import Changes
 from paxos.state_machine.application import StateMachine
 from paxos.state_machine.sessions import Origin
 
@@ -23,8 +27,27 @@ def has_revised_rules(machine: StateMachine) -> bool:
     return journal is not None and journal.has_revised_rules
 
 
-def follow_log(machine: StateMachine, origin: Origin | None) -> None:
-    """Give a replica's machine the rules of its log. Call this whenever they may have changed."""
+def incidents_of(machine: StateMachine) -> Incidents:
+    """Return the incidents of a machine's replica, which outlast the machine itself."""
     journal = journal_of(machine)
-    if journal is not None:
-        journal.has_revised_rules = objects_version_of(machine, origin) >= REVISED_RULES
+    if journal is None or journal.incidents is None:
+        return Incidents()
+    return journal.incidents
+
+
+def follow_log(
+    machine: StateMachine, origin: Origin | None, incidents: Incidents | None = None
+) -> None:
+    """Give a replica's machine the rules of its log. Call this whenever they may have changed."""
+    own = own_machine(machine)
+    changes = getattr(own, Changes.KEY, None)
+    if not isinstance(changes, Changes):
+        return
+    journal = changes.journal
+    journal.has_revised_rules = objects_version_of(machine, origin) >= REVISED_RULES
+    journal.incidents = incidents or Incidents()
+    # Under the earlier rules, a command may catch `TooEarlyError`. If it does not, the executor
+    # reruns it. A `Savepoint` could not repeat that.
+    journal.drops_early_uses = journal.has_revised_rules or not machine.undoes_failures
+    inactive = InactiveParts(changes.attributes, vars(own))
+    journal.reset_inactive = inactive.reset if inactive.exist else None

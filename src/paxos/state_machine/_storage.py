@@ -5,6 +5,7 @@
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import AbstractContextManager
 from typing import Final, NamedTuple, TypeVar
 
 from paxos.state_machine.errors import MachineError
@@ -74,6 +75,14 @@ class Storage(ABC):
     @abstractmethod
     def change(self, command: Callable[[], R]) -> R:
         """Run a command. Undo it if it raises anything but a `CommandError`."""
+
+    @abstractmethod
+    def savepoint(self) -> AbstractContextManager[None]:
+        """Within a command, undo the changes of a block if it raises. Blocks may be nested."""
+
+    @abstractmethod
+    def has_changed(self) -> bool:
+        """Whether the running command has changed the state."""
 
     @abstractmethod
     def read(self, query: Callable[[], R]) -> R:

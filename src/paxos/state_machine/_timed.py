@@ -38,6 +38,18 @@ class Timed:
         """Remove the next timer that is due, and return its command. Return None without one."""
 
     @abstractmethod
+    def describe_taken(self) -> str:
+        """Name the timer from `take_due`, by its attribute and key."""
+
+    @abstractmethod
+    def keep_taken(self, command: bytes, reason: bytes) -> bool:
+        """Keep the timer from `take_due`, which has failed. Return False if that is impossible."""
+
+    @abstractmethod
+    def count_kept_timers(self) -> int:
+        """Count the failed timers that wait for the operator."""
+
+    @abstractmethod
     def count_failure(self) -> None:
         """Record that the command from `take_due` has failed."""
 

@@ -43,7 +43,9 @@ from paxos.codec.decision import MAX_NAME_LENGTH, UNREADABLE, MalformedError
 from paxos.codec.decoders import msgpack_decoder, type_info
 from paxos.errors import MisuseError
 from paxos.state_machine._typed.analysis import Analysis
+from paxos.state_machine._typed.atomic import undone_on_error
 from paxos.state_machine._typed.chunking import encode_lazily
+from paxos.state_machine._typed.comparing import has_changed
 from paxos.state_machine._typed.heaps import HeapGuard, uses_heapq
 from paxos.state_machine._typed.joining import Strings, decode_parts, join_parts
 from paxos.state_machine._typed.known_code import Behavior
@@ -89,6 +91,9 @@ class StateMachine(ABC):
 
     version: ClassVar[int] = 1
     """The newest version of the commands that this code supports."""
+
+    starts_at_newest_version: ClassVar[bool] = False
+    """Whether a new cluster starts with `version` active, instead of version 1."""
 
     machine_name: ClassVar[str] = ""
     """The name that identifies this machine in data directories and to peers. It defaults to the
@@ -226,7 +231,13 @@ class MachineMethod(Generic[S, P, R]):
     newest: int
     """The first version that supports every call of this method."""
 
-    def __init__(self, function: Callable[Concatenate[S, P], R], kind: str, since: int) -> None:
+    def __init__(
+        self,
+        function: Callable[Concatenate[S, P], R],
+        kind: str,
+        since: int,
+        atomic: bool | None = None,
+    ) -> None:
         self.function = function
         self.kind = kind
         self.since = since
@@ -241,6 +252,8 @@ class MachineMethod(Generic[S, P, R]):
         self.__doc__ = function.__doc__
         self._functions: dict[type, Callable[..., R]] = {}
         self._analyses: dict[type, Analysis] = {}
+        self._is_atomic = atomic
+        self._body: Callable[..., R] = _undoing_errors(function) if atomic else function
         self._is_read_only = False
         self._adds_data = False
         self._is_resolved = False
@@ -254,19 +267,21 @@ class MachineMethod(Generic[S, P, R]):
             if not self._is_resolved and issubclass(owner, TypedStateMachine):
                 self.resolve()
             return self
-        method: Callable[P, R] = self.function.__get__(machine, owner)
+        method: Callable[P, R] = self._body.__get__(machine, owner)
         changes = getattr(machine, "__dict__", {}).get(Changes.KEY)
         # Only a direct call of a command, as in a test, needs a transaction of its own.
         if changes is None or self.kind == "query":
             return method
         if changes.journal.is_open or changes.journal.is_bypassed:
             return method
-        return self._atomic(machine, method, changes)
+        return self._in_transaction(machine, method, changes)
 
-    def _atomic(self, machine: S, method: Callable[P, R], changes: Changes) -> Callable[P, R]:
+    def _in_transaction(
+        self, machine: S, method: Callable[P, R], changes: Changes
+    ) -> Callable[P, R]:
         @wraps(method)
         def run(*args: P.args, **kwargs: P.kwargs) -> R:
-            """Run the method atomically, as a node does."""
+            """Run the method as a node does."""
             call = partial(self._function_of(machine), machine, *args, **kwargs)
             answer: R = changes.run(vars(machine), call)
             return answer
@@ -341,8 +356,21 @@ class MachineMethod(Generic[S, P, R]):
             raise
 
     def _answer(self, machine: TypedStateMachine, arguments: Struct, journal: Journal) -> bytes:
-        answer = self._invoke(arguments, machine)
+        try:
+            answer = self._invoke(arguments, machine)
+        except CommandError:
+            if self._is_atomic is None and self.kind == "command":
+                self._warn_of_kept_changes(machine)
+            raise
         return journal.encode(self._answers, answer, machine.active_version)
+
+    def _warn_of_kept_changes(self, machine: TypedStateMachine) -> None:
+        changes = _changes_of(machine)
+        journal = changes.journal
+        if journal.incidents is None or self.name in journal.incidents.not_atomic:
+            return
+        if changes.has_changed_storage() or has_changed(vars(machine), changes.settled, journal):
+            journal.incidents.record_kept_changes(self.name)
 
     def _answer_query(
         self, machine: TypedStateMachine, arguments: Struct, changes: Changes
@@ -400,7 +428,7 @@ class MachineMethod(Generic[S, P, R]):
         if cls not in self._functions:  # not earlier: its helpers may be defined below the class
             may_use = self.kind == "command" and getattr(cls, "_may_use_heapq", True)
             has_heaps = may_use and uses_heapq(cls, self.function)
-            self._functions[cls] = self._run_with_heaps if has_heaps else self.function
+            self._functions[cls] = self._run_with_heaps if has_heaps else self._body
         return self._functions[cls]
 
     def _run_with_heaps(self, machine: Any, /, *args: Any, **kwargs: Any) -> R:
@@ -408,7 +436,7 @@ class MachineMethod(Generic[S, P, R]):
         journal = _changes_of(machine).journal
         journal.heaps = HeapGuard(machine.__dict__, journal)
         with journal.heaps.watching():
-            return self.function(machine, *args, **kwargs)
+            return self._body(machine, *args, **kwargs)
 
     if not TYPE_CHECKING:  # let type checkers report this error at the call site
 
@@ -418,14 +446,33 @@ class MachineMethod(Generic[S, P, R]):
             raise MisuseError(f"cannot run this method on the class: write {name}.call(...)")
 
 
+def _undoing_errors(function: Callable[..., R]) -> Callable[..., R]:
+    """Wrap a command so that even a `CommandError` undoes it."""
+
+    @wraps(function)
+    def run(machine: TypedStateMachine, /, *args: Any, **kwargs: Any) -> R:
+        changes = _changes_of(machine)
+        if changes.journal.version == NEWEST:  # a query has called it, and keeps no change anyway
+            return function(machine, *args, **kwargs)
+        with changes.storage_savepoint(), undone_on_error(vars(machine), changes.journal):
+            return function(machine, *args, **kwargs)
+
+    return run
+
+
 @overload
 def command(function: Callable[Concatenate[S, P], R], /) -> MachineMethod[S, P, R]: ...
 @overload
 def command(
-    *, since: int = 1, adds_data: bool = False
+    *, since: int = 1, adds_data: bool = False, atomic: bool | None = None
 ) -> Callable[[Callable[Concatenate[S, P], R]], MachineMethod[S, P, R]]: ...
 def command(
-    function: Callable[..., Any] | None = None, /, *, since: int = 1, adds_data: bool = False
+    function: Callable[..., Any] | None = None,
+    /,
+    *,
+    since: int = 1,
+    adds_data: bool = False,
+    atomic: bool | None = None,
 ) -> Any:
     """Mark a method that changes the state. Its return value is sent to the client.
 
@@ -435,10 +482,12 @@ def command(
             activates that version.
         adds_data: Whether the command may enlarge the state. A full cluster refuses such a command
             with `ClusterFullError`, before it has any effect.
+        atomic: Whether a `CommandError` undoes the command's changes, timers and jobs. By default,
+            they are kept, and a node warns once if that happens. False keeps them silently.
     """
 
     def mark(function: Callable[..., Any]) -> AnyMethod:
-        method: AnyMethod = MachineMethod(function, "command", since)
+        method: AnyMethod = MachineMethod(function, "command", since, atomic)
         method._adds_data = adds_data  # pyright: ignore[reportPrivateUsage] - same module
         return method
 
@@ -589,7 +638,6 @@ class TypedStateMachine(StateMachine):
         machine = super().__new__(cls)
         machine.active_version = 1
         changes = Changes(cls._attributes)
-        changes.journal.has_revised_rules = cls.undoes_failures  # or it cannot run with objects
         for name, shape in cls._attributes.items():
             setattr(machine, name, shape.hold(shape.first(), changes.journal))
         vars(machine)[Changes.KEY] = changes

@@ -31,7 +31,7 @@ class CommandError(PaxosError):
     """A command was rejected. The client gets the same error from every node.
 
     Raise it from `apply` or a `@command`. The command counts as applied, and changes made before
-    the error are kept. So validate first, and then change the state.
+    the error are kept, unless it has `atomic=True`.
 
     A client can catch your own subclass, if it has imported that class.
     """
@@ -60,7 +60,7 @@ class MachineError(FaultError):
 class TooEarlyError(MisuseError):
     """A command uses a new field or attribute before the log has activated its version.
 
-    The same command succeeds on nodes with old code.
+    The same command succeeds on nodes with old code, so a replica drops that use instead.
     """
 
 

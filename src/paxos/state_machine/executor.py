@@ -18,7 +18,8 @@ from paxos.errors import FaultError
 from paxos.state_machine import _stored
 from paxos.state_machine._checksums import Checksummer
 from paxos.state_machine._effects import check_needs_no_objects
-from paxos.state_machine._heap_checks import DISPUTED, DisputedCommandError, is_disputed
+from paxos.state_machine._heap_checks import DISPUTED, DisputedCommandError, is_disputed, journal_of
+from paxos.state_machine._incidents import Incidents
 from paxos.state_machine._logged_calls import name_of_call, why_slow
 from paxos.state_machine._revised_rules import follow_log
 from paxos.state_machine._timed import Fired, Timed
@@ -34,6 +35,7 @@ from paxos.state_machine._typed.versions import (
 from paxos.state_machine.application import CommandError, MachineError, StateMachine
 from paxos.state_machine.errors import (
     Reach,
+    TooEarlyError,
     being_handled,
     causes_of,
     is_from_signal,
@@ -113,8 +115,9 @@ class Executor(Generic[M]):
         """`clock` only detects slow commands and queries."""
         self.machine = make()
         check_needs_no_objects(type(self.machine))
-        follow_log(self.machine, origin=None)
         self.sessions = Sessions(limits)
+        self.incidents = Incidents()
+        self._follow_log()
         self.savepoint = None if self.machine.undoes_failures else Savepoint(make)
         self.mistakes: deque[MachineError] = deque(maxlen=MAX_MISTAKES)
         self.tracer: Tracer | None = None
@@ -145,6 +148,9 @@ class Executor(Generic[M]):
     def has_failed(self) -> bool:
         """Whether an error has made the state unusable."""
         return self._failure is not None
+
+    def _follow_log(self) -> None:
+        follow_log(self.machine, self.sessions.origin, self.incidents)
 
     def check_alive(self) -> None:
         """Raise the error that has made the state unusable, if there is one."""
@@ -192,15 +198,16 @@ class Executor(Generic[M]):
         if not isinstance(machine, Timed):
             return True
         while (command := machine.take_due()) is not None:
-            if self._run_timer(command).verdict is not Verdict.ANSWERED:
-                machine.count_failure()
+            outcome = self._run_timer(command)
+            if outcome.verdict is not Verdict.ANSWERED:
+                self._on_failed_timer(machine, command, outcome)
             if must_pause is not None and must_pause():
                 return False
         self._has_run_timers = True
         return True
 
     def _run_timer(self, command: bytes) -> Outcome:
-        """Run the command of a timer. No client gets its outcome, so report any failure."""
+        """Run the command of a timer."""
         where = f"slot {self._slot}, a timer"
         started = self._clock()
         outcome = answered(
@@ -211,13 +218,23 @@ class Executor(Generic[M]):
         self.fired.append(Fired(command, outcome))
         if took >= SLOW:
             self._report_slow(where, "command", command, took)
-        try:
-            outcome.value()
-        except CommandError as error:
-            name = name_of_call(command)
-            text = f"{name} failed, and is not retried: {error}"
-            self._report_once(where, ("timer", name, outcome.verdict.name), text)
         return outcome
+
+    def _on_failed_timer(self, machine: Timed, command: bytes, outcome: Outcome) -> None:
+        """Report a failure that no client learns of, and keep the timer unless it was rejected."""
+        machine.count_failure()
+        name = name_of_call(command)
+        timer = machine.describe_taken()
+        reason = outcome.answer.decode(errors="ignore")
+        text = f"{name} failed, and is not retried: {reason} ({timer})"
+        self._report_once(
+            f"slot {self._slot}, a timer", ("timer", name, outcome.verdict.name), text
+        )
+        # Only the outcome may decide, because a database replays nothing else of a failure.
+        if outcome.verdict is not Verdict.REJECTED or reason.startswith(CRASHED):
+            is_kept = machine.keep_taken(command, outcome.answer)
+            what = f"{name} for {timer} in slot {self._slot}"
+            self.incidents.record_failed_timer(what, reason, is_kept=is_kept)
 
     def end_entry(self) -> tuple[list[Outcome], list[Outcome]]:
         """Return the entry's outcomes twice: as sessions cache them, and as clients get them.
@@ -295,7 +312,7 @@ class Executor(Generic[M]):
                 objects_version, position = divmod(version - BOOTSTRAP, MAX_POSITION)
                 if self.sessions.origin is None:
                     self.sessions.origin = Origin(number, position, objects_version)
-                    follow_log(self.machine, self.sessions.origin)
+                    self._follow_log()
                 return Outcome(None, number, Verdict.ACTIVATED)
             case _:
                 return self._activate(request)
@@ -342,6 +359,13 @@ class Executor(Generic[M]):
         reach = max(map(reach_of, causes))
         disputed = is_disputed(self.machine, self.sessions.origin)
         self._undo(causes)
+        journal = journal_of(self.machine)
+        if journal is not None and not journal.drops_early_uses and _is_too_early(causes):
+            journal.drops_early_uses = True
+            try:
+                return self._run(command, is_retry=is_retry)
+            finally:
+                journal.drops_early_uses = False
         if reach in {Reach.DEEP, Reach.SHORT} and not is_retry:
             return with_deeper_stack(partial(self._run, command, is_retry=True))
         if reach >= Reach.SHORT:
@@ -375,6 +399,7 @@ class Executor(Generic[M]):
                 self.machine.run_undone(partial(clear_frames, error.__traceback__))
             if self.savepoint is not None:
                 self.machine = self.savepoint.restored()
+                self._follow_log()
         except Exception as failure:  # noqa: BLE001 - half a change is left
             self._fail(failure)
         self.shorten_savepoint()
@@ -431,7 +456,7 @@ class Executor(Generic[M]):
             )
             raise self._failure
         self.machine.active_version = joined(request.version, self.machine.active_version)
-        follow_log(self.machine, self.sessions.origin)
+        self._follow_log()
         try:
             _stored.prepare(self.machine)
         except MachineError as error:
@@ -472,6 +497,12 @@ def stream_of(
     of_sessions = ((PartKind.SESSIONS, part) for part in parts)
     of_machine = ((PartKind.MACHINE, chunk) for chunk in chunks)
     return chunks_of(chain(of_sessions, of_machine))
+
+
+def _is_too_early(causes: list[BaseException]) -> bool:
+    """Whether only a use of an inactive version makes these errors specific to this node."""
+    local = [cause for cause in causes if reach_of(cause) is Reach.HERE]
+    return bool(local) and all(isinstance(cause, TooEarlyError) for cause in local)
 
 
 def _call_in(command: bytes) -> bytes:

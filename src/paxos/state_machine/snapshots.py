@@ -22,6 +22,7 @@ from paxos.codec.decoders import msgpack_decoder
 from paxos.errors import FaultError, MisuseError
 from paxos.immutable import Immutable
 from paxos.log.entries import Configuration, Configurations
+from paxos.state_machine._revised_rules import follow_log
 from paxos.state_machine._typed.chunking import NESTED_ITEMS_PER_PART
 from paxos.state_machine.application import Call, CommandError, MachineError, StateMachine
 from paxos.state_machine.errors import is_from_signal, words
@@ -304,6 +305,7 @@ class Savepoint(Generic[M]):
         """
         machine = self._make()
         machine.active_version = self._version
+        follow_log(machine, origin=None)
         if self._chunks is not None:
             machine.restore(machine_parts(self._chunks))
             is_same = [*machine.snapshot()] == [*machine_parts(self._chunks)]

@@ -27,7 +27,9 @@ from paxos.state_machine._checksums import (
     differing_names,
     own_machine,
 )
+from paxos.state_machine._incidents import describe_drop
 from paxos.state_machine._logged_calls import calls_in, name_of_call
+from paxos.state_machine._revised_rules import incidents_of
 from paxos.state_machine.application import StateMachine
 from paxos.state_machine.replica import (
     Replica,
@@ -108,15 +110,18 @@ class ReplicaCheck:
 
     def warn(self, current: Collection[str]) -> None:
         """Like `check`, but log and show a warning, and only if a difference is new."""
+        self._warn_of_drops()
         differences = self._differences(current)
-        if self._reported.issuperset(differences):
-            return
-        text = self._report(differences)
-        log.warning("%s", text)
-        try:
-            warnings.warn(text, RuntimeWarning, stacklevel=1)  # the test is on another stack
-        except RuntimeWarning as warning:  # as under `-W error`
-            warnings.showwarning(warning, RuntimeWarning, "LocalCluster", 0)
+        if not self._reported.issuperset(differences):
+            _show_warning(self._report(differences))
+
+    def _warn_of_drops(self) -> None:
+        for recorder in self._recorders.values():
+            for name, since in incidents_of(recorder.replica.machine).dropped.items():
+                text = f"the nodes {describe_drop(name, since)}"
+                if text not in self._reported:
+                    self._reported.add(text)
+                    _show_warning(text)
 
     def _report(self, differences: dict[str, list[str]]) -> str:
         self._reported.update(differences)
@@ -160,6 +165,14 @@ class ReplicaCheck:
             entries.append(known[slot].entry)
             slot += 1
         return entries
+
+
+def _show_warning(text: str) -> None:
+    log.warning("%s", text)
+    try:
+        warnings.warn(text, RuntimeWarning, stacklevel=1)  # the test is on another stack
+    except RuntimeWarning as warning:  # as under `-W error`
+        warnings.showwarning(warning, RuntimeWarning, "LocalCluster", 0)
 
 
 def _is_readable(replica: Any) -> bool:

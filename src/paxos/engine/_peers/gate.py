@@ -77,6 +77,10 @@ class PeerWorld(Protocol):
         """Pass a peer's message to the node's `Monitor`. A world without one ignores it."""
         return
 
+    def compare_clocks(self, node_id: str, report: Offer) -> None:
+        """Pass a peer's report to the node's `WallClocks`. A world without them ignores it."""
+        return
+
     def save_positions(self, task: SavePeerPositions) -> None:
         """Start this disk task."""
 
@@ -236,6 +240,8 @@ class PeerGate:
         elif kind is OfferKind.DIGESTS:
             self._record_marker(node_id, message)
             self._world.compare_digests(node_id, message)
+        elif kind is OfferKind.CLOCK:
+            self._world.compare_clocks(node_id, message)
         elif kind is OfferKind.FEATURE:
             self._record_marker(node_id, message)
 

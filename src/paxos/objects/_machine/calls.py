@@ -11,7 +11,7 @@ tick's entry, as a command of its own. Until then, it can still be canceled or r
 from datetime import datetime, timedelta
 from typing import Final
 
-from paxos.objects._machine.state import SERVES_MACHINES, ObjectState, Timer
+from paxos.objects._machine.state import RESETS_TIME, SERVES_MACHINES, ObjectState, Timer
 from paxos.objects._machine.timers import CALL
 from paxos.state_machine._effects import EPOCH
 from paxos.state_machine.application import command, validates_first
@@ -21,7 +21,7 @@ LATEST_TIME: Final = 253_402_300_799_999
 
 
 class CallStore(ObjectState):
-    """Only `record_time` is a command. The other methods meet the terms of `validates_first`."""
+    """The methods that are not commands meet the terms of `validates_first`."""
 
     @validates_first()
     @command(since=SERVES_MACHINES)
@@ -29,6 +29,15 @@ class CallStore(ObjectState):
         """Record the leader's clock, in milliseconds, unless the time would decrease."""
         if self.unix_time < unix_time <= LATEST_TIME:
             self.unix_time = unix_time
+        if self.active_version >= RESETS_TIME and 0 < unix_time <= LATEST_TIME:
+            self.leader_time = unix_time
+
+    @command(since=RESETS_TIME)
+    def reset_time(self) -> int:
+        """Move the recorded time back to the leader's. Return by how many milliseconds."""
+        before = self.unix_time
+        self.unix_time = self.leader_time or before
+        return before - self.unix_time
 
     def recorded_time(self) -> datetime:
         """Return the latest time that a leader has recorded."""
@@ -42,7 +51,10 @@ class CallStore(ObjectState):
         self._set_timer(timer, delay)
 
     def cancel_call(self, timer: Timer) -> None:
-        """Cancel the timer of a command, if it is set."""
+        """Cancel the timer of a command, if it is set or has failed."""
+        if timer in self.failed_timers:
+            failed_call, _ = self.failed_timers.pop(timer)
+            self.failed_bytes -= len(timer[2]) + len(failed_call)
         self.due_calls.pop(timer, None)
         call = self.calls.pop(timer, None)
         self.sizes.replace_call(timer[2], call, None)

@@ -51,6 +51,8 @@ DRAINS_LEASES: Final = 5
 KEEPS_OWNERS: Final = 5
 MARKS_REDELIVERIES: Final = 5
 PROTECTS_LAST_RETRIES: Final = 5
+KEEPS_FAILED_TIMERS: Final = 7
+RESETS_TIME: Final = 7
 
 ITEM_BYTES: Final = 64
 """The approximate size of an item without its key and value."""
@@ -256,6 +258,15 @@ class ObjectState(TypedStateMachine):
     failed_calls: Annotated[int, Since(SERVES_MACHINES)] = 0
     unix_time: Annotated[int, Since(SERVES_MACHINES)] = 0
     """The latest time of day that a leader has recorded, in milliseconds. No timer reads it."""
+
+    leader_time: Annotated[int, Since(RESETS_TIME)] = 0
+    """The time that a leader has offered last, even if it is before `unix_time`."""
+
+    failed_timers: Annotated[dict[Timer, tuple[bytes, bytes]], Since(KEEPS_FAILED_TIMERS)]
+    """The command and the error of each timer that has failed through a bug, oldest first."""
+
+    failed_bytes: Annotated[int, Since(KEEPS_FAILED_TIMERS)] = 0
+    """The size of their keys and commands."""
 
     def __new__(cls) -> Self:
         """Add the state that is local to this node."""

@@ -481,7 +481,7 @@ class AsyncioWorld(World[D], Generic[D, E]):
             self._warn(f"{self._own} {note.text}")
             return
         level = logging.INFO if note.error is None else logging.WARNING
-        log.log(level, "%s %s", self._own, note.text)
+        log.log(logging.ERROR if note.is_severe else level, "%s %s", self._own, note.text)
 
     def _leader(self) -> str:
         return self._service.node.heartbeats.follows(self.now()).node_id

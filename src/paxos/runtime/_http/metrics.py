@@ -30,6 +30,7 @@ from paxos.runtime._net.message_network import MessageEndpoint
 from paxos.runtime._node_metrics import MonitoredServer, headroom_of, memory_of, monitor_of
 from paxos.runtime._queue_lengths import QueueLengths
 from paxos.runtime.tls import first_expiry
+from paxos.state_machine._revised_rules import incidents_of
 from paxos.state_machine._timed import Timed, TimerCounts
 from paxos.state_machine._typed.versions import version_text
 
@@ -87,6 +88,7 @@ class Metrics(Collector):
         yield from self._network()
         yield from self._queue_lengths()
         yield from self._timers()
+        yield from self._drops()
         yield from self._durations()
         yield from self._resources()
         yield from self._memory()
@@ -219,6 +221,15 @@ class Metrics(Collector):
         yield _gauge("paxos_timers", "Pending timers of your state machine.", counts.pending)
         yield CounterMetricFamily(
             "paxos_timer_failures", "Commands of timers that have failed.", value=counts.failed
+        )
+        kept = machine.count_kept_timers() if isinstance(machine, Timed) else 0
+        yield _gauge("paxos_failed_timers", "Timers that wait for a retry after a bug.", kept)
+
+    def _drops(self) -> Iterator[Metric]:
+        server = self._server
+        drops = incidents_of(server.replica.machine).drops if isinstance(server, Embedding) else 0
+        yield CounterMetricFamily(
+            "paxos_dropped_uses", "Fields, timers and jobs set before their activation.", drops
         )
 
     def _durations(self) -> Iterator[Metric]:

@@ -143,6 +143,7 @@ class StateDict(_Logged, dict[K, V]):
 
     def _rewind_keys(self, keys: list[K], length: int) -> None:
         del keys[length:]
+        self._keys = keys  # an atomic call within the command may have rebuilt the list
         self._journal.disordered[id(self)] = self
 
     def _settle(self, key: K, value: V, *, is_new_key: bool = True) -> None:

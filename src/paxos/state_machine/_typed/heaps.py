@@ -57,6 +57,13 @@ class HeapGuard:
         self._large: list[_LargeList] = []
         self._is_watching = False
         self._has_rejected = False
+        self._is_undoable = False
+
+    def make_undoable(self) -> None:
+        """From now on, log enough to undo what `heapq` does. That copies each list."""
+        self._is_undoable = True
+        for saved in list(self._saved.values()):
+            saved.make_undoable()
 
     @contextmanager
     def watching(self) -> Generator[None]:
@@ -82,11 +89,13 @@ class HeapGuard:
             return
         if len(value) <= SMALL_HEAP or value.shape.has_minimum:  # pops may have to be undone
             self._saved[id(value)] = _SmallList(value, self._journal)
-            return
-        large = _LargeList(value, self._journal)
-        self._saved[id(value)] = large
-        self._large.append(large)
-        sys.setprofile(self._on_event)  # the only way to see C functions without replacing them
+        else:
+            large = _LargeList(value, self._journal)
+            self._saved[id(value)] = large
+            self._large.append(large)
+            sys.setprofile(self._on_event)  # the only way to see C functions without replacing them
+        if self._is_undoable:
+            self._saved[id(value)].make_undoable()
 
     def _on_event(self, _frame: object, event: str, function: Any) -> None:
         """Report a call of `heapq` to all large lists, because its arguments are not visible."""
@@ -138,6 +147,14 @@ class _WatchedList:
         self._journal = journal
         self._shape = items.shape
         self._length = len(items)
+
+    def make_undoable(self) -> None:
+        """Log the order of the items, and save those that `heapq` could return."""
+        self._journal.undo.append(
+            (_LIST.__setitem__, self.items, slice(None), _LIST.copy(self.items))
+        )
+        if self._shape.may_be_heap:
+            self.items.copy()
 
     def _encode(self, items: list[Any]) -> bytes:
         with suppress(Exception):

@@ -81,7 +81,7 @@ class Shape(Struct, frozen=True, kw_only=True):
         Raises `MisuseError` if the value cannot be encoded, or needs a version that is not active.
         """
         # Until the version that added it is active, the value must keep its initial value, `first`.
-        if journal.version < self.since and part != self.first():
+        if journal.version < self.since and not journal.may_drop and part != self.first():
             raise TooEarlyError(
                 f"{self.name} belongs to version {self.since}, which older nodes do not support: "
                 "leave it unchanged until the log has activated that version"
@@ -90,6 +90,10 @@ class Shape(Struct, frozen=True, kw_only=True):
             if journal.disordered:  # an undo has left keys out of order: reorder them if needed
                 return self.codec.decode(journal.encode(self.codec, part, journal.version))
             return self.codec.decode(self.codec.encode(part, journal.version))
+        except TooEarlyError:
+            if not journal.may_drop:
+                raise
+            return self.codec.decode(journal.without_inactive(self.codec, part))
         except _INVALID_VALUE_ERRORS as error:
             raise MisuseError(f"{self.name} cannot hold {shown(part)}: {error}") from error
 

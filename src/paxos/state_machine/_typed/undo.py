@@ -12,6 +12,7 @@ The library's own most frequent commands need neither undo nor checks: see `vali
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from functools import wraps
 from math import inf
 from operator import is_
@@ -19,8 +20,9 @@ from traceback import clear_frames
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 
 from paxos.errors import MisuseError
+from paxos.state_machine._incidents import Incidents
 from paxos.state_machine._typed.item_index import ItemIndex
-from paxos.state_machine.errors import CommandError, MachineError, Reach, reach_of
+from paxos.state_machine.errors import CommandError, MachineError, Reach, TooEarlyError, reach_of
 
 if TYPE_CHECKING:
     from paxos.state_machine._typed.containers import StateDict
@@ -106,9 +108,43 @@ class Journal:
         self.has_restored_heap = False
         """Whether that check has changed the effect of a command. `is_disputed` resets it."""
 
+        self.incidents: Incidents | None = None
+        """Those of the machine's replica. A plain instance has none."""
+
+        self.drops_early_uses = False
+        """Whether to drop what a command uses before its activation, and not to raise."""
+
+        self.reset_inactive: Callable[[State, Journal], None] | None = None
+        """`InactiveParts.reset`, while the state has such parts."""
+
+    @property
+    def may_drop(self) -> bool:
+        """Whether a command is running that must not raise `TooEarlyError`."""
+        if self.incidents is None or self.version == NEWEST:
+            return False
+        return self.drops_early_uses or self.heaps is not None  # a rerun would push twice
+
+    def drop(self, name: str, since: int) -> None:
+        """Report that a command's use of this name is dropped, because it needs this version."""
+        if self.incidents is not None:
+            self.incidents.record_drop(name, since)
+
+    def without_inactive(self, codec: VersionedCodec[Any], value: object) -> bytes:
+        """Encode a value whose encoding has raised `TooEarlyError`, and report what it loses."""
+        self.restore_order(inf)
+        data, lost = codec.encode_lossily(value, self.version)
+        for name, since in lost.items():
+            self.drop(name, since)
+        return data
+
     def encode(self, codec: VersionedCodec[Any], value: object, version: int) -> bytes:
         """Encode a value that may contain dicts of the state, with their keys in order."""
-        data = codec.encode(value, version)
+        try:
+            data = codec.encode(value, version)
+        except TooEarlyError:
+            if not self.may_drop:
+                raise
+            return self.without_inactive(codec, value)
         # msgspec bypasses a dict's methods. A dict in the output has at most one key per byte.
         if self.disordered and self.restore_order(len(data)):
             return codec.encode(value, version)
@@ -140,6 +176,18 @@ class Journal:
         else:
             is_there = issubclass(kind, tuple) or getattr(parent, place, None) is value
         return not is_there or self.was_removed(parent)
+
+    def undo_after(self, steps: int, records: int, max_reordered: float) -> None:
+        """Undo all but this many steps and records. Reorder dicts of up to `max_reordered` keys."""
+        try:
+            for undo, *arguments in reversed(self.undo[steps:]):
+                undo(*arguments)
+            for shape, record, before, attributes in reversed(self.records[records:]):
+                shape.restore(record, before, attributes)
+            if self.reduced:  # undo has put removed keys back, but at the end of their dicts
+                self.restore_order(max_reordered)
+        except BaseException as error:
+            raise _cannot_undo(error) from error
 
     def close(self) -> None:
         """Reset the journal after a command."""
@@ -200,6 +248,24 @@ class Changes:
         self._failed: list[SavedRecord] = []
         """The records that the last command accessed, if it failed. Its generators may still run.
         """
+
+    @property
+    def attributes(self) -> Mapping[str, Shape]:
+        """The shape of each attribute."""
+        return self._shapes
+
+    @property
+    def settled(self) -> State:
+        """The attributes as they were before the running command."""
+        return self._settled
+
+    def storage_savepoint(self) -> AbstractContextManager[None]:
+        """Undo what a block that raises has done to the machine's storage, if it has one."""
+        return nullcontext()
+
+    def has_changed_storage(self) -> bool:
+        """Whether the running command has changed the machine's storage, if it has one."""
+        return False
 
     def run(self, state: State, run: Callable[..., R], args: tuple[object, ...] = ()) -> R:
         """Run a command, and undo its changes if it fails. Commands may call each other.
@@ -314,6 +380,8 @@ class Changes:
     def settle(self, state: State) -> None:
         """Check that the state can be stored in a snapshot. Raises `MisuseError` if not."""
         journal = self.journal
+        if journal.reset_inactive is not None:
+            journal.reset_inactive(state, journal)
         if journal.unsettled or journal.records:
             self._settle_values(state)
         if journal.heaps is not None:
@@ -381,12 +449,7 @@ class Changes:
         journal = self.journal
         journal.unsettled.clear()
         try:
-            for undo, *arguments in reversed(journal.undo):
-                undo(*arguments)
-            for shape, record, before, attributes in reversed(journal.records):
-                shape.restore(record, before, attributes)
-            if journal.reduced:  # undo has put removed keys back, but at the end of their dicts
-                journal.restore_order(max_reordered)
+            journal.undo_after(0, 0, max_reordered)
             state.update(self._settled)  # the attributes as they were before the command
             if len(state) > len(self._settled):  # the command has added attributes
                 for added in state.keys() - self._settled.keys():
@@ -398,6 +461,8 @@ class Changes:
 
 
 def _cannot_undo(error: BaseException) -> MachineError:
+    if isinstance(error, MachineError):
+        return MachineError(str(error))
     return MachineError(f"a command cannot be undone: {error!r}")
 
 

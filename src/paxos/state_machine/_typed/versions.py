@@ -72,6 +72,12 @@ class VersionedCodec(Generic[T]):
             )
         return older
 
+    def encode_lossily(self, value: T, version: int) -> tuple[bytes, dict[str, int]]:
+        """Encode a value as old code would. Also return the lost fields, with their versions."""
+        data = _encode(value)
+        older = _encode(self._older(version).decode(data))
+        return older, dict(_lost_fields(self.decode(data), self.decode(older), version))
+
     def encode_for_all(self, value: T) -> bytes:
         """Encode a value in the oldest format that represents it without loss."""
         for version in range(1, self.newest):
@@ -242,6 +248,25 @@ def _versions_in(annotation: Any) -> Iterator[int]:
         if record.__struct_config__.array_like and precedes_older_field:
             raise MisuseError(f"{where}: in an array_like struct, new fields must come last")
         yield since
+
+
+def _lost_fields(whole: Any, kept: Any, version: int) -> Iterator[tuple[str, int]]:
+    """Yield the name and version of each newer field in which two decoded values differ."""
+    kind = whole.__class__
+    if _is_struct(kind):
+        for field in fields_of(kind):
+            given = getattr(whole, field.name)
+            left = getattr(kept, field.name)
+            if since_in(field.type) <= version:
+                yield from _lost_fields(given, left, version)
+            elif given != left:
+                yield f"{kind.__name__}.{field.name}", since_in(field.type)
+    elif issubclass(kind, dict):
+        yield from _lost_fields(list(whole.items()), list(kept.items()), version)
+    elif issubclass(kind, list | tuple):
+        for given, left in zip(whole, kept, strict=False):
+            if type(given) is type(left):
+                yield from _lost_fields(given, left, version)
 
 
 def _hints_of(record: Any) -> dict[str, Any]:

@@ -1,0 +1,40 @@
+"""What `paxos status` says about the user's class."""
+
+from collections.abc import Collection, Mapping
+
+from paxos.cli.status import Described, Details
+from paxos.runtime._class_report import ClassReport, describe_inactive, describe_standstill
+from paxos.runtime._net.log_protocol import LogStatus
+from paxos.state_machine._incidents import describe_drop
+from paxos.state_machine._typed.versions import parts_of
+
+
+def class_findings(
+    members: Collection[str], statuses: Mapping[str, Described], details: Mapping[str, Details]
+) -> tuple[list[str], list[str]]:
+    """Return the notices, which leave the exit code alone, and the problems."""
+    replies = [statuses.get(member) for member in members]
+    logs = [reply for reply in replies if isinstance(reply, LogStatus)]
+    reports = [
+        ClassReport.from_metrics(details[name].metrics) for name in members if name in details
+    ]
+    notices: list[str] = []
+    problems: list[str] = []
+    if not logs or not reports:
+        return notices, problems
+
+    supported = min(parts_of(status.version)[1] for status in logs)
+    active = max(parts_of(status.active_version)[1] for status in logs)
+    if len(logs) == len(members) and supported > active:
+        notices.append(describe_inactive(supported, active))
+    dropped = {name: since for report in reports for name, since in report.dropped.items()}
+    for name, since in dropped.items():
+        if since > active:
+            problems.append(f"the nodes {describe_drop(name, since)}")
+        else:
+            notices.append(f"what commands did with {name} before version {since} was dropped")
+    if failed := max(report.failed_timers for report in reports):
+        notices.append(f"failed timers: {failed}. To see and retry them, run `paxos timers`")
+    if seconds := max(report.time_ahead_seconds for report in reports):
+        problems.append(describe_standstill(seconds))
+    return notices, problems

@@ -1,0 +1,68 @@
+"""`paxos timers`: lists, retries or discards failed timers, and resets the log's time of day."""
+
+import argparse
+import re
+
+from msgspec import msgpack
+
+from paxos.cli.client import read_log_cluster, run_request
+from paxos.cli.output import FAILED, OK, Answer, Output
+from paxos.cli.values import utf8
+from paxos.errors import MisuseError
+from paxos.objects.client import ObjectClient
+from paxos.objects.machine import Objects
+from paxos.runtime import Cluster, LogClient
+from paxos.state_machine.errors import UnknownCommandError
+
+
+def timers(options: argparse.Namespace, out: Output) -> Answer:
+    """Run the action that the flags select."""
+    if options.retry + options.discard + options.reset_clock > 1:
+        raise MisuseError("give only one of --retry, --discard and --reset-clock")
+    if options.key and options.reset_clock:
+        raise MisuseError("--reset-clock takes no keys")
+    return run_request(_run(read_log_cluster(options), options, out))
+
+
+async def _run(cluster: Cluster, options: argparse.Namespace, out: Output) -> Answer:
+    keys = _encode_keys(options.key) if options.key else None
+    async with LogClient(cluster) as log_client:
+        client = await ObjectClient(cluster, log_client).with_timeout(options.timeout)
+        if options.reset_clock:
+            seconds = await client.change(Objects.reset_time.call()) / 1000
+            out.print(f"Moved now() back by {seconds:.0f} s, to the leader's time")
+            return OK, {"seconds": seconds}
+        if not options.retry and not options.discard:
+            return OK, {"timers": await _list(client, keys, out)}
+        action = Objects.retry_failed if options.retry else Objects.discard_failed
+        count = await client.change(action.call(keys))
+        if keys and not count:
+            return FAILED, {"error": "no failed timer has such a key: run `paxos timers`"}
+        out.print(f"{'Retried' if options.retry else 'Discarded'}: {count}")
+        left = await _list(client, keys, out)
+    if left:
+        return FAILED, {"count": count, "timers": left, "error": f"failed again: {len(left)}"}
+    return OK, {"count": count, "timers": left}
+
+
+async def _list(client: ObjectClient, keys: list[bytes] | None, out: Output) -> list[object]:
+    query = client.marked(Objects.list_failed.call(keys))
+    try:
+        failed = await client.client.ask(query, timeout=client.timeout)
+    except UnknownCommandError:  # none are kept before its version, which a list must not activate
+        failed = []
+    for timer in failed:
+        out.print(f"{timer.attribute}[{timer.key}]  {timer.call}  {timer.reason}")
+    out.print(f"Failed timers: {len(failed)}")
+    return [timer._asdict() for timer in failed]
+
+
+def _encode_keys(words: list[str]) -> list[bytes]:
+    """Encode each word as a string, and also as an integer if it is one."""
+    keys: list[str | int] = []
+    for word in words:
+        utf8("KEY", word)
+        keys.append(word)
+        if re.fullmatch(r"-?[0-9]{1,20}", word) and -(2**63) <= int(word) < 2**64:
+            keys.append(int(word))
+    return [msgpack.encode(key) for key in keys]

@@ -1,0 +1,88 @@
+"""The timers whose commands have failed through a bug. An operator can run them again."""
+
+from contextlib import suppress
+from typing import Final, NamedTuple
+
+from msgspec import msgpack
+
+from paxos.codec.decision import UNREADABLE
+from paxos.objects._machine.calls import CallStore
+from paxos.objects._machine.state import KEEPS_FAILED_TIMERS, Timer, query_since
+from paxos.state_machine.application import command
+
+MAX_FAILED: Final = 1000
+MAX_FAILED_BYTES: Final = 4 << 20
+
+TEXT_BYTES: Final = 200
+"""The size to which each text is cut, so that the list of all failed timers fits into a result."""
+
+
+class FailedTimer(NamedTuple):
+    """A description for the operator."""
+
+    attribute: str
+    key: str
+    call: str
+    reason: str
+
+
+class FailedCallStore(CallStore):
+    """Setting or canceling a timer also discards a failed one with the same key."""
+
+    def keep_failed_call(self, timer: Timer, call: bytes, reason: bytes) -> bool:
+        """Keep a timer that has just failed, if there is room. Return whether it is kept."""
+        size = self.failed_bytes + len(timer[2]) + len(call)
+        is_full = len(self.failed_timers) >= MAX_FAILED or size > MAX_FAILED_BYTES
+        if self.active_version < KEEPS_FAILED_TIMERS or is_full or timer in self.calls:
+            return False
+        self.failed_timers[timer] = call, reason[:TEXT_BYTES]
+        self.failed_bytes = size
+        return True
+
+    @command(since=KEEPS_FAILED_TIMERS)
+    def retry_failed(self, keys: list[bytes] | None) -> int:
+        """Run the failed timers with these keys, or all, at the end of this entry."""
+        timers = self._failed_with(keys)
+        for timer in timers:
+            call, _ = self.failed_timers[timer]
+            self.set_call(timer, 0, call)
+        self._mark_calls_due(timers)
+        return len(timers)
+
+    @command(since=KEEPS_FAILED_TIMERS)
+    def discard_failed(self, keys: list[bytes] | None) -> int:
+        """Forget the failed timers with these keys, or all."""
+        timers = self._failed_with(keys)
+        for timer in timers:
+            self.cancel_call(timer)
+        return len(timers)
+
+    @query_since(KEEPS_FAILED_TIMERS)
+    def list_failed(self, keys: list[bytes] | None) -> list[FailedTimer]:
+        """Describe the failed timers with these keys, or all, oldest first."""
+        described: list[FailedTimer] = []
+        for timer in self._failed_with(keys):
+            call, reason = self.failed_timers[timer]
+            texts = timer[1], key_text(timer), _call_text(call), reason.decode(errors="ignore")
+            described.append(FailedTimer(*map(_cut, texts)))
+        return described
+
+    def _failed_with(self, keys: list[bytes] | None) -> list[Timer]:
+        wanted = set(keys or ())
+        return [timer for timer in self.failed_timers if keys is None or timer[2] in wanted]
+
+
+def key_text(timer: Timer) -> str:
+    """Return the key of a user's timer, as Python writes it."""
+    return _cut(repr(msgpack.decode(timer[2])))
+
+
+def _call_text(call: bytes) -> str:
+    with suppress(TypeError, *UNREADABLE):  # such as a dict whose keys are records
+        name, *arguments = msgpack.decode(call)
+        return f"{name}({', '.join(map(repr, arguments))})"
+    return repr(call)
+
+
+def _cut(text: str) -> str:
+    return text.encode()[:TEXT_BYTES].decode(errors="ignore")

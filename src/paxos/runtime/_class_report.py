@@ -1,0 +1,53 @@
+"""What needs attention in a user's class, as a node logs it and `paxos status` shows it."""
+
+from collections.abc import Mapping
+from datetime import timedelta
+from typing import Final, NamedTuple, Self
+
+_DROPPED_PREFIX: Final = "dropped:"
+
+
+class ClassReport(NamedTuple):
+    """One node's view. The fields are also those of `paxos status --json`."""
+
+    dropped: dict[str, int]
+    """What commands have used before its activation, with the version that each needs."""
+
+    failed_timers: int
+    time_ahead_seconds: float
+    """How far the recorded time is ahead of the clocks, or 0 if that is within their skew."""
+
+    def as_metrics(self) -> dict[str, float]:
+        """Encode this for the answer to `NODE_METRICS`."""
+        dropped = {_DROPPED_PREFIX + name: since for name, since in self.dropped.items()}
+        return {
+            "failed_timers": self.failed_timers,
+            "time_ahead": self.time_ahead_seconds,
+            **dropped,
+        }
+
+    @classmethod
+    def from_metrics(cls, metrics: Mapping[str, float]) -> Self:
+        """Decode an answer to `NODE_METRICS`. An older release reports nothing."""
+        dropped = {
+            name.removeprefix(_DROPPED_PREFIX): int(since)
+            for name, since in metrics.items()
+            if name.startswith(_DROPPED_PREFIX)
+        }
+        return cls(dropped, int(metrics.get("failed_timers", 0)), metrics.get("time_ahead", 0.0))
+
+
+def describe_inactive(supported: int, active: int) -> str:
+    """Say that nobody has activated a version."""
+    return (
+        f"all members support version {supported} of the class, but only version {active} is "
+        f"active: when the deploy is complete, run `paxos activate {supported}`"
+    )
+
+
+def describe_standstill(seconds: float) -> str:
+    """Say that the recorded time is this far ahead."""
+    return (
+        f"now() stands still, because the time in the log is {timedelta(seconds=int(seconds))} "
+        "ahead of the members' clocks: correct all clocks, and run `paxos timers --reset-clock`"
+    )

@@ -1,0 +1,50 @@
+"""Which time a leader records, by its own clock and those of its peers."""
+
+from itertools import product
+
+import pytest
+from msgspec.msgpack import encode
+
+from paxos.engine._extensions import OfferKind
+from paxos.engine._wall_clocks import WallClocks
+
+RIGHT = 2e9
+AHEAD = RIGHT + 3600
+BEHIND = RIGHT - 3600
+
+
+def recorded(own, *peers, members="BCDE"):
+    """The reports are a day old."""
+    clocks = WallClocks(lambda: own)
+    for name, time in zip("BCDE", peers, strict=False):
+        clocks.record(name, WallClocks(lambda time=time: time - 86_400).report(), now=0)
+    return clocks.time_to_record(members, recorded=RIGHT - 60, now=86_400)
+
+
+@pytest.mark.parametrize("size", [2, 3, 4, 5])
+def test_the_time_is_right_if_half_of_the_clocks_are_and_the_leader_is_not_behind(size):
+    for times in product([RIGHT, AHEAD, BEHIND], repeat=size):
+        if 2 * times.count(RIGHT) >= size and times[0] != BEHIND:
+            assert recorded(*times) == RIGHT, times
+
+
+def test_a_small_skew_is_tolerated():
+    assert recorded(RIGHT + 9, RIGHT, RIGHT) == RIGHT + 9
+
+
+def test_only_members_count():
+    assert recorded(RIGHT, BEHIND, BEHIND, members="") == RIGHT
+
+
+@pytest.mark.parametrize("payload", [b"", *map(encode, ["x", 0.0, -1.0, float("nan"), 1e300])])
+def test_an_impossible_report_is_ignored(payload):
+    clocks = WallClocks(lambda: RIGHT)
+    for peer in "BC":
+        clocks.record(peer, OfferKind.CLOCK.wrap(payload), now=0)
+    assert clocks.majority_time("BC", recorded=0, now=0) == RIGHT
+
+
+def test_the_format_of_a_report():
+    report = WallClocks(lambda: RIGHT).report()
+    assert (report.chosen_below, report.size) == (0, 7)
+    assert report.description.hex() == "cb41ddcd6500000000"
