@@ -139,7 +139,9 @@ async def test_a_difference_in_a_large_state_cannot_be_acknowledged(tmp_path, mo
 @in_event_loop
 async def test_a_node_that_applies_a_batch_takes_its_snapshot_at_the_common_slot(tmp_path):
     async with deployment(tmp_path, "ABC", snapshot_entries=10) as nodes:
-        await nodes.start("AB", Bank)
+        await nodes.start("ABC", Bank)
+        await until(lambda: nodes.servers["C"].replica.applied_below)  # or it would get a snapshot
+        await nodes.stop("C")
         await nodes.call(*[PUT] * 10)
         await nodes.start("C", Bank)
         await until(lambda: nodes.servers["C"].status().snapshot_below)

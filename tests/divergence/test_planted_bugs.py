@@ -48,8 +48,8 @@ BUGS = [
     (Monitor, "_save", None, replay.test_an_entry_that_is_applied_after_the_start_is_checked),
     (Comparison, "compare", None, comparison.test_every_node_names_the_sides_and_the_command),
     (Observer, "sample", None, comparison.test_no_node_stops_serving_if_no_quorum_agrees),
-    (Comparison, "is_outvoted", True, comparison.test_no_node_stops_serving_if_no_quorum_agrees),
-    (Comparison, "is_outvoted", False, outvoted),
+    (Comparison, "has_split", False, comparison.test_no_node_stops_serving_if_no_quorum_agrees),
+    (Comparison, "verdict", None, outvoted),
     (LogService, "_set_diverged", None, outvoted),
     (Comparison, "witness_of", None, finishing),
     (

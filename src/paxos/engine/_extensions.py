@@ -19,6 +19,7 @@ class OfferKind(Enum):
     FIRST_PROBE = (0, 1)
     DIGESTS = (0, 2)
     HEADROOM = (0, 3)
+    WANT_COPY = (0, 4)
     CLOCK = (0, 7)
 
     def wrap(self, payload: bytes = b"") -> Offer:

@@ -102,8 +102,12 @@ class StorageUpkeep:
     @property
     def may_copy(self) -> bool:
         """Whether a whole snapshot can start now."""
-        has_waited = self._requests.now >= self._retry_at
-        return has_waited and not is_ahead(self._requests.replica.machine)
+        return not self.has_failed_copy and not is_ahead(self._requests.replica.machine)
+
+    @property
+    def has_failed_copy(self) -> bool:
+        """Whether a whole snapshot has failed just now."""
+        return self._requests.now < self._retry_at
 
     @property
     def keeps_copy(self) -> bool:

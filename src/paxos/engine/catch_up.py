@@ -2,6 +2,7 @@
 
 Each node takes snapshots regularly so that it can trim its log: see `snapshot_taking`. It offers
 its newest one to lagging peers, and fetches one itself if the entries that it lacks were trimmed.
+An empty node gets a snapshot too, because today's code may no longer run the oldest entries.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from paxos._legacy.exports import old_exports
 from paxos._legacy.names import get_hook
 from paxos.codec.decision import MalformedError
+from paxos.engine._extensions import OfferKind, kind_of
 from paxos.engine._storage_upkeep import EndLoan, StorageUpkeep, is_partial
 from paxos.engine._timeouts import stretched
 from paxos.engine.disk_procedures import REFUSALS, Procedures, Steps
@@ -42,6 +44,7 @@ from paxos.state_machine.snapshots import CHUNK_BYTES, Description, decode_descr
 from paxos.store.disk_tasks import (
     AddPiece,
     BeginFetch,
+    DiskTask,
     DropFetched,
     InstallFetched,
     OpenFetched,
@@ -54,6 +57,7 @@ from paxos.store.task_results import Chunks, Entries
 from paxos.timing import Timing
 
 if TYPE_CHECKING:
+    from paxos.store.archive import Archive
     from paxos.store.log_store import LogStore
 
 M = TypeVar("M", bound=StateMachine)
@@ -79,7 +83,26 @@ MAX_REFUSED = 64
 
 FIRST_RETRY_DELAY = 2.0
 MAX_RETRY_DELAY = 300.0
-"""Seconds until the next fetch, after a snapshot did not fit into memory."""
+"""Seconds until the next fetch, after memory was lacking or a replacement has failed."""
+
+COPY_TIMEOUT = 600.0
+"""Seconds for which a replacement may make no progress, as while its source copies a database."""
+
+STRANDED_LASTS = 5.0
+"""Seconds for which a member counts as waiting for a snapshot. It asks with every heartbeat."""
+
+
+class _LendSnapshot(DiskTask):
+    """Reserve a snapshot for a peer. The result is None if there is none."""
+
+    recipient: str
+    slot: int
+    now: float
+
+    def __call__(self, archive: Archive) -> SnapshotInfo | None:
+        if archive.store.snapshot is None:
+            return None
+        return archive.snapshot_for(self.recipient, self.slot, self.now)
 
 
 def _restore(replica: Replica[Any], description: Description, chunks: Chunks) -> None:
@@ -131,6 +154,16 @@ class CatchUp:
         piece_bytes: int,
     ) -> None:
         """Take a snapshot after `every` entries, and send snapshots in pieces of `piece_bytes`."""
+        self.seeds_new_nodes = False
+        """Whether an empty node gets a snapshot, even if the log has all entries."""
+
+        self.outvoted_side: tuple[str, ...] = ()
+        """If a quorum has another state than this node: the nodes that share this one."""
+
+        self._stranded: dict[str, float] = {}
+        """The members that an outvoted node has refused a snapshot, and when each last asked."""
+
+        self._store = store
         self._procedures = Procedures(out)
         is_on_disk = durable_receipts(requests.replica.machine) is not None
         storage = StorageUpkeep(requests, store.snapshot) if is_on_disk else None
@@ -174,6 +207,21 @@ class CatchUp:
             self._large_pages.pop(recipient, None)
             self._procedures.step(self._send_missed(recipient, slot, now))
 
+    def unfit_leaders(self, now: float) -> list[str]:
+        """Return who must not lead, if a member waits for a snapshot that this node withholds.
+
+        A follower asks only its leader for what it has missed.
+        """
+        if not self.outvoted_side:
+            return []
+        stranded = self._recently_stranded(now)
+        return [*stranded, *self.outvoted_side] if stranded else []
+
+    def replace_state(self, source: str, now: float) -> None:
+        """Start or continue to fetch a peer's state in place of this one. No source cancels it."""
+        self._fetching.now = now
+        self._fetching.replace_from(source)
+
     def read_delay(self, now: float) -> float:
         """Return how long the oldest read of missed entries has waited for the disk, in seconds."""
         return now - min(self._reading_for.values(), default=now)
@@ -190,9 +238,12 @@ class CatchUp:
         self._fetching.now = now
         self._fetching.known_below = known_below
         match part:
+            case Offer() if kind_of(part) is OfferKind.WANT_COPY:
+                below = int.from_bytes(part.description[:8])
+                self._procedures.step(self._send_copy(sender, below - 1, now))
             case Want(chosen_below, offset):
                 self._procedures.step(self._send_piece(sender, chosen_below, offset, now))
-            case Offer(chosen_below) if chosen_below > known_below:
+            case Offer(chosen_below) if self._fetching.is_useful(sender, chosen_below):
                 # This node's own snapshot must finish first, so stop waiting for its turn.
                 self.taking.resume()
                 if not self.taking.in_progress:
@@ -214,19 +265,14 @@ class CatchUp:
 
     def _send_missed(self, recipient: str, slot: int, now: float) -> Steps:
         """Send a node the entries that it has missed, or offer it a snapshot."""
+        task = _LendSnapshot if slot == 0 and self._must_seed(recipient) else ReadEntries
         self._reading_for[recipient] = now
         try:
-            found: Entries | SnapshotInfo = yield ReadEntries(recipient, slot, now)
+            found: Entries | SnapshotInfo | None = yield task(recipient, slot, now)
         finally:
             self._reading_for.pop(recipient, None)
-        storage = self.taking.storage
-        if storage and not isinstance(found, Entries) and is_partial(found):
-            self._out.jobs.append(EndLoan(recipient))
-            if storage.may_copy:  # it is offered when the peer asks again
-                self.begin_snapshot(is_whole=True)
-        elif not isinstance(found, Entries):
-            offer = Offer(found.chosen_below, found.size, found.description)
-            self._out.parts.append((recipient, offer))
+        if not isinstance(found, Entries):
+            self._offer(recipient, slot, found, now)
         elif found.proposals:
             page = Decisions(found.slot, found.proposals, found.chosen_below)
             self._out.parts.append((recipient, page))
@@ -234,9 +280,62 @@ class CatchUp:
             if page_bytes > LARGE_PAGE_BYTES:
                 self._large_pages[recipient] = slot, now
 
+    def _must_seed(self, recipient: str) -> bool:
+        """Whether an empty node needs a snapshot: this node does not replay the oldest entries."""
+        if not self.seeds_new_nodes:
+            return False
+        storage = self.taking.storage
+        if storage is None or not storage.is_active:
+            return self._store.snapshot is not None
+        if storage.has_failed_copy:  # a cluster whose disks are full must be able to grow
+            return False
+        if self._store.snapshot is not None:
+            return True
+        # An initial member that is a moment late is not worth a copy.
+        return storage.receipts.applied > 0 and not self._is_member(recipient)
+
+    def _is_member(self, node_id: str) -> bool:
+        steps = self._requests.replica.configurations.steps
+        return any(configuration.quorums.is_member(node_id) for _, configuration in steps)
+
+    def _send_copy(self, recipient: str, slot: int, now: float) -> Steps:
+        """Offer a snapshot that covers this slot, to a node that replaces its database."""
+        if slot < self._requests.replica.applied_below:
+            found = yield _LendSnapshot(recipient, slot, now)
+            self._offer(recipient, slot, found, now)
+
+    def _offer(self, recipient: str, slot: int, lent: SnapshotInfo | None, now: float) -> None:
+        """Offer a snapshot that covers this slot, or take one for when the peer asks again."""
+        storage = self.taking.storage
+        if self.outvoted_side:
+            self._out.jobs.append(EndLoan(recipient))
+            self._record_stranded(recipient, now)
+        elif lent is None or lent.chosen_below <= slot or (storage and is_partial(lent)):
+            self._out.jobs.append(EndLoan(recipient))
+            if storage and storage.may_copy:
+                self.begin_snapshot(is_whole=True)
+        else:
+            offer = Offer(lent.chosen_below, lent.size, lent.description)
+            self._out.parts.append((recipient, offer))
+
+    def _recently_stranded(self, now: float) -> dict[str, float]:
+        return {name: at for name, at in self._stranded.items() if now < at + STRANDED_LASTS}
+
+    def _record_stranded(self, node_id: str, now: float) -> None:
+        if not self._is_member(node_id):  # it asks all members
+            return
+        self._stranded = self._recently_stranded(now)
+        if node_id not in self._stranded:
+            text = (
+                f"sends {node_id} no snapshot, because a quorum has outvoted its state. Start the "
+                f"other members. If they are lost, run `paxos repair` for {node_id}, from this node"
+            )
+            self._out.notes.append(Note(text, FaultError(text)))
+        self._stranded[node_id] = now
+
     def _send_piece(self, recipient: str, chosen_below: int, offset: int, now: float) -> Steps:
         data = yield ReadPiece(recipient, chosen_below, offset, self._piece_bytes, now)
-        if data:
+        if data and not self.outvoted_side:
             self._out.parts.append((recipient, Piece(chosen_below, offset, data)))
 
     def _send_part(self, client: Client, call: AskForSnapshot, now: float) -> Steps:
@@ -308,6 +407,46 @@ class SnapshotFetching:
 
         self._retry_at = 0.0
         self._retry_delay = FIRST_RETRY_DELAY
+        self._source = ""
+        """The peer whose state is to replace this node's, although this node does not lag."""
+
+    def is_useful(self, sender: str, chosen_below: int) -> bool:
+        """Whether this node would install a peer's snapshot of the slots below this one."""
+        if self._source:
+            return sender == self._source and chosen_below >= self._requests.replica.applied_below
+        return chosen_below > self.known_below
+
+    def replace_from(self, source: str) -> None:
+        """Ask a peer for its state. The replica is held, so that it does not outrun the copy."""
+        if self._procedure is not None and not self._waits:  # the disk is at work
+            if not source and not self._is_installing:
+                self._end_replacement()
+            return
+        if self._source and self.now >= self._last_piece_at + COPY_TIMEOUT:
+            self._back_off()
+        if not source or self.now < self._retry_at:
+            self._end_replacement()
+            return
+        if self._taking.in_progress:
+            self._taking.resume()
+            return
+        replica = self._requests.replica
+        if not self._source:
+            replica.finish_entry()
+            self._requests.hold()
+            self._last_piece_at = self.now
+        self._source = source
+        request = OfferKind.WANT_COPY.wrap(replica.applied_below.to_bytes(8))
+        self._procedures.out.parts.append((source, request))
+
+    def _end_replacement(self) -> None:
+        if self._source:
+            self._source = ""
+            self._requests.release()
+
+    def _back_off(self) -> None:
+        self._retry_at = self.now + self._retry_delay
+        self._retry_delay = min(2 * self._retry_delay, MAX_RETRY_DELAY)
 
     def consider(self, sender: str, offer: Offer) -> None:
         """Start or resume fetching an offered snapshot, unless another one is being fetched.
@@ -358,6 +497,8 @@ class SnapshotFetching:
 
         If its own would cover at least as many slots, the fetch is abandoned.
         """
+        if self._source:  # a snapshot would release the replica
+            return False
         if self._procedure is None:
             return True
         if not self._waits or self._info.chosen_below > own_below:
@@ -381,7 +522,7 @@ class SnapshotFetching:
                 finally:  # another snapshot may replace this one
                     self._waits = False
                 self._next_offset = yield AddPiece(piece.offset, piece.data)
-            if info.chosen_below > self.known_below:
+            if self.is_useful(self._sender, info.chosen_below):
                 self._is_installing = True
                 self._requests.hold()
                 restored = yield from self._restore_and_install(info)
@@ -391,6 +532,8 @@ class SnapshotFetching:
         out = self._procedures.out
         if restored is None:
             out.jobs.append(DropFetched())
+            if self._source:
+                self._back_off()
         else:
             out.orders.append(Installed(info.chosen_below, info.configurations))
             get_hook(self._requests.replica, "install")(restored)
@@ -402,6 +545,7 @@ class SnapshotFetching:
         if self._is_installing:
             self._is_installing = False
             self._requests.release()
+        self._end_replacement()
 
     def _restore_and_install(
         self, info: SnapshotInfo
@@ -417,13 +561,12 @@ class SnapshotFetching:
             restored: Restored[Any] = yield Restore(self._requests.replica, description, chunks)
         except REFUSALS as error:
             if any(isinstance(cause, MemoryError) for cause in causes_of(error)):
-                self._retry_at = self.now + self._retry_delay
-                self._retry_delay = min(2 * self._retry_delay, MAX_RETRY_DELAY)
+                self._back_off()
             else:
                 self._refused.append(info.description)
             raise
         self._retry_delay = FIRST_RETRY_DELAY
-        if info.chosen_below <= self.known_below:
+        if not self.is_useful(self._sender, info.chosen_below):
             return None  # this node has learned those slots in the meantime
         yield InstallFetched()
         return restored

@@ -98,6 +98,18 @@ class HostFailed(Immutable):
     reason: str
 
 
+class Outvoted(Immutable):
+    """Input: a quorum has another state than this node's side. An empty side ends that."""
+
+    side: tuple[str, ...]
+
+
+class ReplaceState(Immutable):
+    """Input: fetch this peer's state. Repeat it until that is done, or cancel it with no source."""
+
+    source: str
+
+
 class Restore(Immutable, Generic[M], gc=True):
     """A long-running task that changes neither the log nor the replica.
 
@@ -137,6 +149,8 @@ RareInput: TypeAlias = (
     | Stop
     | StepDown
     | HostFailed
+    | Outvoted
+    | ReplaceState
 )
 
 ServiceInput: TypeAlias = (

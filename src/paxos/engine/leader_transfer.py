@@ -35,9 +35,13 @@ class LeaderTransfer:
             self.is_stopping = True
             self.ask_next(now, leads=leads)
         elif leads:
-            successor = self._best_successor()
-            if successor is not None:
-                self._machine.receive(Transfer(successor), now)
+            self.hand_over(now)
+
+    def hand_over(self, now: float, unfit: Container[str] = ()) -> None:
+        """As the leader, ask one member to take over, other than those that are unfit."""
+        successor = self._best_successor(unfit)
+        if successor is not None:
+            self._machine.receive(Transfer(successor), now)
 
     def ask_next(self, now: float, *, leads: bool) -> None:
         """Ask the next member to take over, or let this node stop if none is left."""
@@ -57,7 +61,7 @@ class LeaderTransfer:
             self.may_stop = True
             self.due = NEVER
 
-    def _best_successor(self) -> str | None:
+    def _best_successor(self, unfit: Container[str] = ()) -> str | None:
         """Return the connected member, not yet asked, that most recently answered a heartbeat.
 
         A node that is paused or whose disk hangs answers no heartbeats. This is the best signal
@@ -67,4 +71,5 @@ class LeaderTransfer:
         answered = dict(node.heartbeats.answers)
         names = [member.node_id for member in node.log.configurations.newest.members]
         candidates = [name for name in names if name not in self._asked and name in self._connected]
-        return max(candidates, key=lambda name: answered.get(name, 0.0), default=None)
+        fit = [name for name in candidates if name not in unfit]
+        return max(fit, key=lambda name: answered.get(name, 0.0), default=None)

@@ -31,6 +31,7 @@ from paxos.engine.events import (
     LinkEvent,
     Note,
     Outputs,
+    Outvoted,
     PartReceived,
     PeerConnected,
     PeerLost,
@@ -38,6 +39,7 @@ from paxos.engine.events import (
     PromiseInTransit,
     RareInput,
     RefusedByNode,
+    ReplaceState,
     ServiceInput,
     StepDown,
     Stop,
@@ -212,6 +214,7 @@ class LogService(Generic[M]):
         unix_time: Clock = stopped_clock,
         aligned_snapshots: bool = False,
         _run_query: Callable[[Query], Outcome] | None = None,
+        _seeds_new_nodes: bool = False,
     ) -> None:
         self._machine = machine
         self._store = store
@@ -239,6 +242,7 @@ class LogService(Generic[M]):
         self._catch_up = CatchUp(
             self._requests, self._out, store, every=snapshot_entries, piece_bytes=piece_bytes
         )
+        self._catch_up.seeds_new_nodes = _seeds_new_nodes
         self._snapshot = self._catch_up.taking
         if aligned_snapshots:
             self._requests.after_entry = self._begin_aligned_snapshot
@@ -415,6 +419,12 @@ class LogService(Generic[M]):
         match input:
             case JobDone():
                 self._catch_up.task_done(input, self.node.log.chosen_below, now)
+                if self.leads and (unfit := self._catch_up.unfit_leaders(now)):
+                    self._leader_transfer.hand_over(now, unfit)
+            case Outvoted(side):
+                self._catch_up.outvoted_side = side
+            case ReplaceState(source):  # a leader must apply its entries, so it steps down first
+                self._catch_up.replace_state("" if self.leads else source, now)
             case PartReceived(sender, part):
                 self._on_part(sender, part)
             case ProbeAcknowledged() | PromiseInTransit():

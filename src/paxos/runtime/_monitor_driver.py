@@ -4,17 +4,26 @@ import asyncio
 import logging
 from collections.abc import Callable
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
+from paxos.durable.errors import StorageError
+from paxos.engine._divergence.containment import Containment
 from paxos.engine._divergence.monitor import Monitor, MonitorWorld
 from paxos.engine._divergence.record import RunRecord
+from paxos.engine._divergence.verdict import History
+from paxos.engine.events import ServiceInput
 from paxos.engine.log_service import LogService
 from paxos.engine.rpc import Offer
 from paxos.log.entries import NO_OP, Entry
 from paxos.messages import Proposal
+from paxos.runtime._data_dir.earlier_database import keep_database
 from paxos.runtime._data_dir.recover import Recovered
 from paxos.runtime._driver.loop import AsyncioWorld
 from paxos.runtime._net import log_protocol as wire
+
+FIRST_RETRY_DELAY: Final = 1.0
+MAX_RETRY_DELAY: Final = 60.0
+"""Seconds until the next attempt to save a verdict."""
 
 log = logging.getLogger("paxos.runtime")
 
@@ -28,6 +37,8 @@ class MonitorDriver(MonitorWorld):
         service: LogService[Any],
         found: Recovered,
         on_outvoted: Callable[[str], None],
+        *,
+        stops_serving: bool,
     ) -> None:
         self._world = world
         self._service = service
@@ -36,7 +47,14 @@ class MonitorDriver(MonitorWorld):
         self._on_outvoted = on_outvoted
         self._loop = asyncio.get_running_loop()
         self._timers: dict[Callable[[], None], asyncio.TimerHandle] = {}
-        self.monitor = Monitor(self, service, self._files.observer)
+        self._verdict_file = found.verdict_file
+        self._saved_history = found.history
+        self._retry_delay = FIRST_RETRY_DELAY
+        observer = self._files.observer
+        containment = Containment(
+            self, service, observer, found.history, stops_serving=stops_serving
+        )
+        self.monitor = Monitor(self, service, observer, containment)
 
     def save_last_page(self) -> None:
         """Record a clean stop."""
@@ -60,6 +78,17 @@ class MonitorDriver(MonitorWorld):
     def save(self, record: RunRecord, done: Callable[[], None]) -> None:
         self._on_disk(partial(self._files.save, record), lambda _: done())
 
+    def feed(self, input: ServiceInput) -> None:
+        self._world.feed(input)
+
+    def save_history(self, history: History) -> None:
+        if history != self._saved_history:
+            self._saved_history = history
+            self._write_history()
+
+    def keep_database(self, done: Callable[[bool], None]) -> None:
+        self._on_disk(partial(keep_database, self._verdict_file.data_dir), done)
+
     def keep_earlier_state(self) -> None:
         self._on_disk(self._files.keep_earlier_state)
 
@@ -80,6 +109,25 @@ class MonitorDriver(MonitorWorld):
 
     def warning(self, text: str) -> None:
         log.warning("%s", text)
+
+    def _write_history(self) -> None:
+        def write(history: History) -> StorageError | None:
+            try:
+                self._verdict_file.write(history)
+            except StorageError as error:  # a node must be able to run on a full disk
+                return error
+            return None
+
+        self._on_disk(partial(write, self._saved_history), self._on_history_written)
+
+    def _on_history_written(self, error: StorageError | None) -> None:
+        if error is None:
+            self._retry_delay = FIRST_RETRY_DELAY
+        elif self._write_history not in self._timers:
+            if self._retry_delay == FIRST_RETRY_DELAY:
+                log.warning("cannot save its comparisons, so a restart may forget them: %s", error)
+            self.call_at(self.now() + self._retry_delay, self._write_history)
+            self._retry_delay = min(2 * self._retry_delay, MAX_RETRY_DELAY)
 
     def _stored_entry(self, slot: int) -> Entry[bytes]:
         if not self._store.first_kept <= slot < self._store.chosen_below:

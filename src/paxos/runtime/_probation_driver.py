@@ -9,6 +9,7 @@ from paxos.engine._divergence.probation import PROBATION_TIME, confirming_member
 from paxos.engine._divergence.rewrites import Rewrite
 from paxos.engine._peers.standing import Standing
 from paxos.engine._timeouts import stretched
+from paxos.engine.catch_up import COPY_TIMEOUT
 from paxos.engine.events import StepDown
 from paxos.engine.log_service import LogService
 from paxos.runtime._data_dir.checked_replay import CheckedReplay
@@ -91,13 +92,21 @@ class ProbationDriver:
         if witness is not None:
             self._monitor.record_repair(witness)
             self._end()
-        elif is_alone or self._world.now() >= self._deadline:
+        elif self._is_hopeless(is_alone=is_alone):
             error = self._replay.rewrites.error(rewrite, self._node_id, is_everywhere=is_alone)
             self._world.fail(error)
         else:
             self._timer = self._loop.call_later(POLL_INTERVAL, self._check)
             if self._service.leads:
                 self._world.feed(StepDown())
+
+    def _is_hopeless(self, *, is_alone: bool) -> bool:
+        """Nobody confirms a database that was outvoted before a kill, but a copy may replace it."""
+        containment = self._monitor.containment
+        if is_alone and not containment.may_replace:
+            return True
+        extension = COPY_TIMEOUT if containment.is_replacing else 0.0
+        return self._world.now() >= self._deadline + extension
 
     def _end(self) -> None:
         self._timer = None

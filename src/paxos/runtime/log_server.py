@@ -214,6 +214,7 @@ class LogServer(Embedding[M_co]):
             unix_time=self._time_to_record,
             aligned_snapshots=True,
             _run_query=SlowQueries(replica, cluster.timing.window, disk).run,
+            _seeds_new_nodes=True,
         )
         self._memory = MemoryMonitor(self._service, found.memory)
         self._clocks = WallClocks(clock, stretched(MAX_SKEW, cluster.timing))
@@ -248,7 +249,13 @@ class LogServer(Embedding[M_co]):
     def _start_checks(self, found: Recovered, queries: PeerQueries) -> None:
         """Start comparing this node's identity and replica with its peers."""
         self._class_monitor = ClassMonitor(self.world, self._service, self._clocks)
-        self._monitor_driver = MonitorDriver(self.world, self._service, found, self._on_outvoted)
+        self._monitor_driver = MonitorDriver(
+            self.world,
+            self._service,
+            found,
+            self._on_outvoted,
+            stops_serving=self.cluster.stop_serving_if_diverged,
+        )
         self._monitor = self._monitor_driver.monitor
         self._log_peers.start(self.world, queries, self._monitor)
         self._standing_driver = StandingDriver(
@@ -260,6 +267,7 @@ class LogServer(Embedding[M_co]):
             self.world, self._service, found.checked_replay, self._standing, self._monitor
         )
         """:meta private:"""
+        self._monitor.start()
 
     def _new_standing(self, world: StandingWorld) -> Standing:
         addresses = {name: str(address) for name, address in self.cluster.addresses.items()}
@@ -495,8 +503,7 @@ class LogServer(Embedding[M_co]):
         self._standing.record_refusal(node_id, reason, self.world.now())
 
     def _on_outvoted(self, reason: str) -> None:
-        if self.cluster.stop_serving_if_diverged:
-            self._standing.record_divergence(reason)
+        self._standing.record_divergence(reason)
 
     def _on_replaced(self, reported_by: str) -> None:
         if not self._removed.done():
@@ -530,8 +537,14 @@ class LogServer(Embedding[M_co]):
             self._unpinned.add(client)
         if isinstance(call, rpc.AskForMembers) and (problem := self._why_invalid(call)):
             client.reply(rpc.Declined(call.number, problem))
+        elif isinstance(call, rpc.AskForSnapshot) and self._withholds_snapshot(client):
+            client.reply(rpc.NotLeader(call.number, node_id="", address=""))
         else:
             self.world.feed_soon(Called(client, call), is_alone=client.has_sent_one)
+
+    def _withholds_snapshot(self, client: Connection) -> bool:
+        """Whether this node's state is outvoted, and the operator has not asked for this node."""
+        return self._monitor.is_state_outvoted and self._may_redirect(client)
 
     def _may_redirect(self, client: Connection) -> bool:
         """Whether the client is unpinned, or has disconnected and no longer needs an answer."""
@@ -577,6 +590,8 @@ class LogServer(Embedding[M_co]):
         """Return why this membership change is refused, or an empty string."""
         voters = self.node.log.voters
         problem = why_unfit(call, voters, self._access, self.cluster)
+        if not problem and not isinstance(call, rpc.ForceMembers):
+            problem = self._monitor.why_not_add(node_id for node_id, _, _ in call.members)[:1000]
         grows_from_one = self.leads and len(voters) == 1 and len(call.members) > 1
         if not problem and grows_from_one and self._may_bootstrap:
             return why_unsafe_to_grow(self.cluster)

@@ -16,6 +16,8 @@ from secrets import token_hex
 from tempfile import mkdtemp
 from typing import Final
 
+from paxos.runtime._data_dir.earlier_database import EARLIER_DATABASE, KEEP_FILE, files_to_keep
+
 _NAME: Final = re.compile(r"state-(\d+)\.sqlite")
 _UNFINISHED: Final = "unfinished-"
 
@@ -56,8 +58,10 @@ class Files:
         return current_in(self.directory)
 
     def new_unfinished(self) -> Path:
-        """Return a path at which to build a copy. Earlier attempts are removed."""
+        """Return a path at which to build a copy. Earlier attempts and copies are removed."""
         self.remove_unfinished()
+        if len(list(self.directory.glob("state-*.sqlite"))) > 1:  # a start has failed
+            self.sync(self.current())
         return self.directory / f"{_UNFINISHED}{token_hex(8)}"
 
     def remove_unfinished(self) -> None:
@@ -75,9 +79,28 @@ class Files:
         """Make the names of the files durable, and remove the databases before `current`."""
         sync_file(self.directory)
         sync_file(self.directory.parent)
+        if (self.directory / KEEP_FILE).exists():
+            self._keep_replaced(current)
         for path in self.directory.glob("state-*"):
             if _number_of(path) < _number_of(current):
                 path.unlink(missing_ok=True)
+
+    def _keep_replaced(self, current: Path) -> None:
+        """Move a diverged database aside, once it is replaced. This can resume after a crash."""
+        numbers = [_number_of(Path(name)) for name in files_to_keep(self.directory)]
+        replaced = _path(self.directory, max(numbers, default=0))
+        if _number_of(replaced) >= _number_of(current):
+            return
+        kept = self.directory.parent / EARLIER_DATABASE
+        if replaced.exists():
+            for suffix in "", "-wal", "-shm":
+                Path(f"{kept}{suffix}").unlink(missing_ok=True)
+            sync_file(kept.parent)  # the WAL of an earlier copy would damage this one
+            shutil.move(replaced, kept)
+        with suppress(FileNotFoundError):
+            shutil.move(f"{replaced}-wal", f"{kept}-wal")
+        sync_file(kept.parent)
+        (self.directory / KEEP_FILE).unlink()
 
 
 def current_in(directory: Path) -> Path:

@@ -109,6 +109,10 @@ class Archive:
                     self._release(recipient)
             page = store.entries(slot, self._page_bytes)
             return Entries(slot, page, store.chosen_below)
+        return self.snapshot_for(recipient, slot, now)
+
+    def snapshot_for(self, recipient: str, slot: int, now: float) -> SnapshotInfo:
+        """Reserve the newest snapshot for a peer, unless it is fetching one with this slot."""
         loan = self._loans.get(recipient)
         if loan is None or loan.info.chosen_below <= slot or _is_idle(loan, now):
             loan = self._lend(recipient, slot, now)

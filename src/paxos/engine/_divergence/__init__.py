@@ -12,6 +12,8 @@ deterministic, or was edited. So a node compares itself with its own past, and w
 | `comparison` | the comparison with peers, and its messages |
 | `sampler` | when a state is small enough to compare between snapshots |
 | `observer` | the events of the replica that feed these three |
-| `monitor` | when a running node writes and compares, and what follows from a difference |
+| `monitor` | when a running node writes and compares, and what it reports |
+| `verdict` | what a node remembers once a quorum has outvoted it |
+| `containment` | what follows from a verdict, and what ends it |
 | `findings` | how a difference is described to the operator |
 """

@@ -5,17 +5,18 @@ digest is a chain: two nodes agree up to some slot, and differ from then on. Whi
 unknown, their reports cover the range that contains it, which narrows it in each round.
 """
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Annotated, Final, TypeAlias
 
-from msgspec import Meta, Struct, msgpack
+from msgspec import UNSET, Meta, Struct, UnsetType, msgpack
 from msgspec.structs import replace
 
 from paxos.codec.decision import UNREADABLE, MalformedError, Name, Number
 from paxos.codec.decoders import msgpack_decoder
 from paxos.engine._divergence.findings import Difference, Divergence, unique
 from paxos.engine._divergence.record import Sample
+from paxos.engine._divergence.verdict import MAX_RUNS, RESULTS, Span, Verdict, earliest_of
 from paxos.engine._extensions import OfferKind
 from paxos.engine.rpc import Offer
 from paxos.quorum import Quorums
@@ -35,6 +36,9 @@ PROBED_SLOTS: Final = 64
 REPORTED_STATES: Final = 2
 MAX_STATES: Final = 32
 """How many samples of each component a report has, and how many are kept of each node."""
+
+MAX_DIFFERING: Final = 256
+"""How many of a peer's differing digests are kept, to see whether another peer has the same."""
 
 States: TypeAlias = dict[int, Checksums]
 
@@ -69,6 +73,17 @@ class DigestReport(Struct, frozen=True):
     agrees_with: tuple[Name, ...]
     first_run: FirstRun | None
     wants_reply: bool = False
+    verdict: Verdict | UnsetType = UNSET
+    first_runs: Annotated[tuple[Span, ...], Meta(max_length=MAX_RUNS)] | UnsetType = UNSET
+    """The slots that its database ran when they were new. If set, it answers `WANT_COPY`."""
+
+    def ran_when_new(self, slots: Span) -> bool:
+        """Whether the sender's database ran all of these entries when they were new."""
+        if self.first_run is None:
+            return False
+        if self.first_runs is UNSET:
+            return self.first_run.start <= slots.first
+        return any(first <= slots.first and slots.last <= last for first, last in self.first_runs)
 
     @property
     def applied_below(self) -> int:
@@ -154,6 +169,49 @@ class _Peer:
     states: States = field(default_factory=States)
     results: _Bounds = field(default_factory=_Bounds)
     attributes: dict[str, _Bounds] = field(default_factory=dict[str, _Bounds])
+    differing: dict[int, bytes] = field(default_factory=dict[int, bytes])
+    """The latest of its digests that differ from this node's."""
+
+    def compare_digest(self, slot: int, digest: bytes, own: bytes) -> None:
+        self.results.record(slot, is_equal=digest == own)
+        if digest != own:
+            self.differing[slot] = digest
+            if len(self.differing) > MAX_DIFFERING:
+                del self.differing[next(iter(self.differing))]
+
+    def bounds_of(self, part: str) -> _Bounds:
+        return self.results if part == RESULTS else self.attributes.get(part, _Bounds())
+
+    def is_equal_after(self, part: str, slot: int) -> bool:
+        bounds = self.bounds_of(part)
+        return bounds.equal_at > slot and bounds.differs_at is None
+
+    def dissent(self, part: str) -> set[object]:
+        """Return its checksums of a part, with their slots, since it differs from this node."""
+        differs_at = self.bounds_of(part).differs_at
+        if differs_at is None:
+            return set()
+        if part == RESULTS:
+            return set(self.differing.items())
+        return {
+            (slot, key, checksum)
+            for slot, checksums in self.states.items()
+            for key, checksum in checksums.items()
+            if key.name == part and slot >= differs_at
+        }
+
+    def has_other_state_than(self, other: "_Peer") -> bool:
+        is_equal: dict[str, bool] = {}
+        for slot in sorted(self.states.keys() & other.states.keys()):
+            theirs = other.states[slot]
+            for key, checksum in self.states[slot].items():
+                if key in theirs:
+                    is_equal[key.name] = checksum == theirs[key]
+        return not all(is_equal.values())
+
+    def has_other_results_than(self, other: "_Peer") -> bool:
+        slots = self.differing.keys() & other.differing.keys()
+        return any(self.differing[slot] != other.differing[slot] for slot in slots)
 
     def difference(self) -> Difference | None:
         names = tuple(name for name, bounds in self.attributes.items() if bounds.suspects())
@@ -163,6 +221,15 @@ class _Peer:
             return None
         slots = self.attributes[names[0]].suspects()
         return Difference(slots[0], slots[-1], attributes=names)
+
+    def recalled_difference(self, own_id: str) -> Difference | None:
+        """Return the subject of its verdict, if this node was against it, and may still be."""
+        verdict = self.report.verdict
+        if verdict is UNSET or own_id not in verdict.quorum:
+            return None
+        if all(self.is_equal_after(part, span.last) for part, span in verdict.parts.items()):
+            return None
+        return verdict.divergence.difference
 
     def agrees(self) -> bool:
         return self.results.equal_at >= 0 and self.difference() is None
@@ -202,6 +269,7 @@ class Comparison:
         self._acknowledged_below = applied_below
         for peer in self._peers.values():
             peer.results = _Bounds()
+            peer.differing.clear()
 
     def start_over(self, applied_below: int, digest: bytes) -> None:
         """Forget all comparisons, because this node has installed a snapshot."""
@@ -275,7 +343,7 @@ class Comparison:
         for peer in self._peers.values():
             for slot, digest in sorted(peer.report.digests.items()):
                 if slot in known:
-                    peer.results.record(slot, is_equal=digest == self.history[slot])
+                    peer.compare_digest(slot, digest, self.history[slot])
             states = self._with_scans(self.states)
             for slot in sorted(peer.states.keys() & states.keys()):
                 own = states[slot]
@@ -290,14 +358,18 @@ class Comparison:
         """Whether a peer has reported its state after this many slots."""
         return any(applied_below in peer.states for peer in self._peers.values())
 
-    def divergence(self, own_id: str, members: Collection[str]) -> Divergence | None:
-        """Describe how this node differs from other members, if it does."""
+    def divergence(
+        self, own_id: str, members: Collection[str], *, with_verdicts: bool = False
+    ) -> Divergence | None:
+        """Describe how this node differs from other members, perhaps as their verdicts recall."""
         own_side = [own_id]
         differences: dict[str, Difference] = {}
         for node_id, peer in sorted(self._peers.items()):
             if node_id not in members:
                 continue
             difference = peer.difference()
+            if difference is None and with_verdicts:
+                difference = peer.recalled_difference(own_id)
             if difference is not None:
                 differences[node_id] = difference
             elif peer.agrees():
@@ -309,14 +381,89 @@ class Comparison:
         summary = replace(earliest, attributes=attributes)
         return Divergence(tuple(sorted(own_side)), tuple(differences), summary)
 
-    def is_outvoted(self, quorums: Quorums) -> bool:
-        """Whether a quorum agrees on something else, and so can serve without this node."""
-        others = {name: peer for name, peer in self._peers.items() if peer.difference() is not None}
-        for node_id, peer in others.items():
-            side = [name for name in others if name == node_id or name in peer.report.agrees_with]
-            if quorums.has_phase1(side) and quorums.has_phase2(side):
+    def has_heard_quorum(self, own_id: str, quorums: Quorums) -> bool:
+        """Whether enough members have reported for `missed_below` to be known."""
+        return quorums.has_phase1([own_id, *self._peers])
+
+    def verdict(self, own_id: str, quorums: Quorums) -> Verdict | None:
+        """Return the verdict of a quorum that agrees on something else, and so can serve alone."""
+        others = [name for name, peer in self._peers.items() if peer.difference() is not None]
+        for side in self._agreeing_quorums(others, quorums):
+            parts = _outvoted_parts(side, quorums)
+            if parts:
+                equal = [name for name, peer in self._peers.items() if peer.agrees()]
+                own_side = [own_id, *filter(quorums.is_member, equal)]
+                return Verdict(tuple(sorted(own_side)), tuple(side), parts)
+        return None
+
+    def unresolved(self, verdict: Verdict, own_id: str, quorums: Quorums) -> Verdict | None:
+        """Drop the parts of a verdict that were acknowledged, or that a quorum has since shared."""
+        resolved: list[str] = []
+        for part, span in verdict.parts.items():
+            is_acknowledged = part == RESULTS and span.last < self._acknowledged_below - 1
+            if is_acknowledged or self._is_shared(part, span.last, own_id, quorums):
+                resolved.append(part)
+        return verdict.without(resolved)
+
+    def has_split(self, verdict: Verdict, quorums: Quorums) -> bool:
+        """Whether the nodes behind a verdict are known to differ, so that no quorum agrees."""
+
+        def differ(one_id: str, other_id: str) -> bool:
+            one = self._peers.get(one_id)
+            other = self._peers.get(other_id)
+            if one is None or other is None:
+                return False
+            if one.has_other_state_than(other):
                 return True
-        return False
+            return not verdict.is_about_state and one.has_other_results_than(other)
+
+        others = [name for name in quorums.members if name not in verdict.own_side]
+        sides = [[other for other in others if not differ(one, other)] for one in others]
+        is_unanimous = all(side == others for side in sides)
+        return not is_unanimous and not any(_is_quorum(side, quorums) for side in sides)
+
+    def outvoted_state_of(self, node_id: str, own_id: str, quorums: Quorums) -> Difference | None:
+        """Return how the state of a peer differs from that of a quorum, if that is known."""
+        peer = self._peers.get(node_id)
+        if peer is None:
+            return None
+        verdict = peer.report.verdict
+        if verdict is not UNSET and verdict.is_about_state:
+            return verdict.divergence.difference
+        for part, bounds in peer.attributes.items():  # an older release reports no verdict
+            suspects = bounds.suspects()
+            if suspects and self._is_shared(part, suspects[-1], own_id, quorums):
+                return peer.difference()
+        return None
+
+    def sources(self, cause: Span, node_ids: Collection[str], quorums: Quorums) -> list[str]:
+        """Return who can send a database, from a quorum in which one ran these slots when new."""
+        for side in self._agreeing_quorums(node_ids, quorums):
+            if any(peer.report.ran_when_new(cause) for peer in side.values()):
+                return [name for name, peer in side.items() if peer.report.first_runs is not UNSET]
+        return []
+
+    def _is_shared(self, part: str, slot: int, own_id: str, quorums: Quorums) -> bool:
+        """Whether a quorum was equal to this node in this part, at some time after this slot."""
+        equal = [name for name, peer in self._peers.items() if peer.is_equal_after(part, slot)]
+        return _is_quorum([own_id, *equal], quorums)
+
+    def _agreeing_quorums(
+        self, node_ids: Collection[str], quorums: Quorums
+    ) -> Iterator[dict[str, _Peer]]:
+        """Yield the quorums of these peers that know of no difference among themselves.
+
+        An outvoted peer does not count. Otherwise, all members could end up with a verdict.
+        """
+        peers = {
+            name: peer
+            for name, peer in sorted(self._peers.items())
+            if name in node_ids and quorums.is_member(name) and peer.report.verdict is UNSET
+        }
+        for node_id, peer in peers.items():
+            side = [name for name in peers if name == node_id or name in peer.report.agrees_with]
+            if _is_quorum(side, quorums):
+                yield {name: peers[name] for name in side}
 
     def witness_of(self, replayed: Difference, members: Collection[str]) -> str | None:
         """Return a member whose first run matches this node's replay."""
@@ -336,6 +483,30 @@ class Comparison:
             if all(bounds.equal_at > replayed.last for bounds in [peer.results, *compared]):
                 agreeing[node_id] = first_run
         return agreeing
+
+
+def _is_quorum(node_ids: Collection[str], quorums: Quorums) -> bool:
+    return quorums.has_phase1(node_ids) and quorums.has_phase2(node_ids)
+
+
+def _outvoted_parts(side: Mapping[str, _Peer], quorums: Quorums) -> dict[str, Span]:
+    """Return the parts in which a quorum differs from this node, and has one checksum.
+
+    Its own word is not enough for a lasting verdict: it may not have compared that slot yet.
+    """
+    parts: dict[str, Span] = {}
+    attributes = unique(name for peer in side.values() for name in peer.attributes)
+    for part in RESULTS, *attributes:
+        holders: dict[object, list[str]] = {}
+        for node_id, peer in side.items():
+            for checksum in peer.dissent(part):
+                holders.setdefault(checksum, []).append(node_id)
+        groups = sorted({tuple(group) for group in holders.values()})
+        agreeing = next((group for group in groups if _is_quorum(group, quorums)), None)
+        if agreeing is not None:
+            suspects = [side[name].bounds_of(part).suspects() for name in agreeing]
+            parts[part] = earliest_of(Span(slots[0], slots[-1]) for slots in suspects)
+    return parts
 
 
 def _covers(checksums: Checksums, component: str) -> bool:

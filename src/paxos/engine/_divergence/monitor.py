@@ -3,11 +3,12 @@
 All work follows an applied entry or a peer's message, so an idle cluster has no timer.
 """
 
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Iterable
 from contextlib import contextmanager
 from functools import partial
 from typing import Any, Final, Protocol
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from paxos.engine._divergence.comparison import (
@@ -17,6 +18,7 @@ from paxos.engine._divergence.comparison import (
     decode_report,
     encode_report,
 )
+from paxos.engine._divergence.containment import Containment, ContainmentWorld
 from paxos.engine._divergence.findings import Divergence, Findings, describe_replay, unique
 from paxos.engine._divergence.observer import Observer
 from paxos.engine._divergence.record import RunRecord, Sample
@@ -40,12 +42,8 @@ SAVE_BURST: Final = 32
 """The rate limit for saving results: a token bucket with this refill interval and capacity."""
 
 
-class MonitorWorld(Protocol):
+class MonitorWorld(ContainmentWorld, Protocol):
     """The I/O that a `Monitor` needs. Disk tasks run in order with those of the service."""
-
-    def now(self) -> float:
-        """Return the monotonic time, in seconds."""
-        ...
 
     def call_at(self, when: float, callback: Callable[[], None]) -> None:
         """Call back at this time, unless the node has stopped."""
@@ -62,20 +60,17 @@ class MonitorWorld(Protocol):
     def read_entry(self, slot: int, done: Callable[[Entry[bytes]], None]) -> None:
         """Look up a chosen entry. One that was trimmed is a no-op."""
 
-    def set_outvoted(self, reason: str) -> None:
-        """Report that a quorum differs from this node. An empty reason ends that."""
-
-    def error(self, text: str) -> None:
-        """Log an error."""
-
-    def warning(self, text: str) -> None:
-        """Log a warning."""
-
 
 class Monitor:
     """The divergence checks of a node that has replayed its log."""
 
-    def __init__(self, world: MonitorWorld, service: LogService[Any], observer: Observer) -> None:
+    def __init__(
+        self,
+        world: MonitorWorld,
+        service: LogService[Any],
+        observer: Observer,
+        containment: Containment,
+    ) -> None:
         self.divergence: Divergence | None = None
         self.replay = observer.replay
         self._world = world
@@ -83,6 +78,7 @@ class Monitor:
         self._node_id = service.node.node_id
         self._observer = observer
         self._comparison = observer.comparison
+        self.containment = containment
         self._sent: dict[str, DigestReport] = {}
         """The peers that compare digests, and the last report to each."""
 
@@ -90,7 +86,6 @@ class Monitor:
         self._commands: dict[int, tuple[str, ...]] = {}
         """The commands of the slot in which the results started to differ."""
 
-        self._is_outvoted = False
         self._is_check_scheduled = False
         self._is_saving = False
         self._has_unsaved = False
@@ -101,9 +96,34 @@ class Monitor:
         self._is_scan_scheduled = False
         if durable_receipts(service.replica.machine) is not None:
             self._scanner = Scanner(service.replica)
-            observer.after_entry = partial(self._start_scan, self._scanner)
-            observer.after_install = self._scanner.stop
+            observer.after_entry = partial(self._after_entry, self._scanner)
+        observer.after_install = self._after_install
         observer.on_change = self._on_change
+
+    def start(self) -> None:
+        """Act on a stored verdict, before the node serves anyone."""
+        self.containment.begin_run()
+        self.containment.enforce()
+        self._update_findings()
+        self._log_divergence()
+
+    @property
+    def is_state_outvoted(self) -> bool:
+        """Whether a quorum is known to have another state than this node."""
+        verdict = self.containment.verdict
+        return verdict is not None and verdict.is_about_state
+
+    def why_not_add(self, node_ids: Iterable[str]) -> str:
+        """Return why one of these nodes must not become a member, or an empty string."""
+        quorums = self._service.node.log.configurations.newest.quorums
+        for node_id in node_ids:
+            difference = self._comparison.outvoted_state_of(node_id, self._node_id, quorums)
+            if difference is not None and not quorums.is_member(node_id):
+                return (
+                    f"{node_id} has diverged from the members: {difference}. Stop it, delete its "
+                    "data directory, and start it with the same deterministic code as theirs"
+                )
+        return ""
 
     @property
     def has_findings(self) -> bool:
@@ -114,6 +134,8 @@ class Monitor:
         """Answer `paxos status`, with a new sample of the state."""
         self._observer.sample(MAX_COMPARED)
         self._update_findings()
+        if self.divergence is not None:  # the sample may end a verdict, here or on a peer
+            self._check_soon()
         return Findings(self.divergence, self.replay.difference, self._comparison.newest_states())
 
     def stop(self) -> RunRecord:
@@ -160,7 +182,11 @@ class Monitor:
             start = max(self.replay.logged.stop, self._comparison.missed_below)
             first_run = FirstRun(start, self.replay.checks_whole_state, self.replay.code_checksum)
         report = self._comparison.report_to(node_id, first_run)
-        return report.withheld() if self.replay.is_provisional else report
+        if self.replay.is_provisional:
+            return report.withheld()
+        history = self.containment.history
+        first_runs = history.first_runs() if history.runs else UNSET
+        return replace(report, verdict=self.containment.verdict or UNSET, first_runs=first_runs)
 
     # The record.
 
@@ -171,6 +197,15 @@ class Monitor:
             self._save_soon()
         if not self._is_check_scheduled:  # saves a call for each entry
             self._check_soon()
+
+    def _after_install(self) -> None:
+        self.cancel_scan()
+        if self.containment.is_replacing:
+            self.replay.resolve()
+        had_verdict = self.containment.verdict is not None
+        self.containment.start_over()
+        if had_verdict:  # the service takes no input before it has finished the installation
+            self._world.call_at(self._world.now(), partial(self._update_findings))
 
     def _report_replay(self) -> None:
         """Report a difference in an entry that was applied after the start."""
@@ -199,7 +234,8 @@ class Monitor:
 
     # Scans of a database.
 
-    def _start_scan(self, scanner: Scanner) -> None:
+    def _after_entry(self, scanner: Scanner) -> None:
+        self.containment.begin_run()
         with self._reporting_scan_errors():
             scanner.start_if_due()
         if scanner.is_running and not self._is_scan_scheduled:
@@ -246,6 +282,8 @@ class Monitor:
         self._forget_departed_peers()
         self._update_findings()
         self._log_divergence()
+        if self.containment.replace_database():
+            self._check_soon()
         for node_id, sent in self._sent.items():
             if self._service.is_connected(node_id) and self._report_for(node_id) != sent:
                 self._report_to(node_id)
@@ -273,11 +311,12 @@ class Monitor:
         comparison.compare()
         if self.replay.is_provisional:
             return
-        self.divergence = self._with_commands(comparison.divergence(self._node_id, quorums.members))
-        is_outvoted = self.divergence is not None and comparison.is_outvoted(quorums)
-        if is_outvoted != self._is_outvoted:
-            self._is_outvoted = is_outvoted
-            self._world.set_outvoted(str(self.divergence) if is_outvoted else "")
+        self.containment.update()
+        divergence = comparison.divergence(self._node_id, quorums.members, with_verdicts=True)
+        verdict = self.containment.verdict
+        if verdict is not None:
+            divergence = verdict.added_to(divergence)
+        self.divergence = self._with_commands(divergence)
 
         replayed = self.replay.difference
         witness = None if replayed is None else comparison.witness_of(replayed, quorums.members)

@@ -34,7 +34,7 @@ class Observer(ReplicaObserver):
 
         self.after_entry: Callable[[], None] | None = None
         self.after_install: Callable[[], None] | None = None
-        """Start and stop the scans of a database. They are None without one."""
+        """Called before `on_change`. The first is None without a database."""
 
         self._replica = replica
         set_observer(replica, self)

@@ -206,7 +206,7 @@ class PeerGate:
                         inputs.append(reduced)
                 case Offer() | Piece() if kind := kind_of(message):
                     self._on_extension(peer, kind, message)
-                    if message == KNOWS_ORIGINS:  # the service decides on the log's first entry
+                    if message == KNOWS_ORIGINS or kind is OfferKind.WANT_COPY:  # for the service
                         inputs.append(PartReceived(peer.node_id, message))
                 case _:
                     inputs.append(PartReceived(peer.node_id, message))

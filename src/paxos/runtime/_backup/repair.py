@@ -17,8 +17,10 @@ from paxos.engine.rpc import LogStatus
 from paxos.engine.snapshot_taking import info_of
 from paxos.errors import FaultError, MisuseError
 from paxos.runtime._backup.create import snapshot_chunks
+from paxos.runtime._data_dir.earlier_database import keep_database
 from paxos.runtime._data_dir.earlier_state import has_earlier_state, keep_earlier_state
 from paxos.runtime._data_dir.results import RESULTS_FILE, ResultsFile
+from paxos.runtime._data_dir.verdict import VERDICT_FILE
 from paxos.runtime.cluster_file import Cluster
 from paxos.runtime.log_client import LogClient
 from paxos.state_machine.snapshots import decode_description
@@ -89,6 +91,9 @@ async def _install(
         incoming.give_up()
         raise
     store.install(incoming)
+    with Directory(real_disk(), data_dir) as directory:  # only now is the verdict outdated
+        directory.discard(VERDICT_FILE)
+        directory.sync()
     return was_copied
 
 
@@ -102,6 +107,7 @@ def _set_state_aside(store: LogStore, data_dir: Path) -> bool:
     keeps_older_copy = record.is_unresolved and has_earlier_state(disk, data_dir)
     if not keeps_older_copy:
         keep_earlier_state(disk, data_dir)
+        keep_database(data_dir)
     with Directory(disk, data_dir) as directory:
         directory.discard(RESULTS_FILE)
         directory.sync()

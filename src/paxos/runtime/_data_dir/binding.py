@@ -8,8 +8,8 @@ from typing import Final
 from paxos.codec.decision import MalformedError
 from paxos.durable import Disk, Owner
 from paxos.durable.disk import Directory, real_disk
-from paxos.durable.note_file import encode_note, newest_note
 from paxos.engine._peers.affiliation import Affiliation, decode_affiliation, encode_affiliation
+from paxos.runtime._data_dir.small_files import read_small_file, write_small_file
 
 BINDING_FILE: Final = "joined-cluster"
 """It has the checksummed format of a note, whose number is the version of the contents."""
@@ -29,24 +29,18 @@ class BindingFile:
 
         Once a node has caught up, its log makes the binding redundant.
         """
+        data = read_small_file(self.disk, self.data_dir / BINDING_FILE, VERSION)
+        if not data:
+            return None
         with Directory(self.disk or real_disk(), self.data_dir) as directory:
-            if not directory.holds(BINDING_FILE):
-                return None
-            version, data = newest_note(directory.open(BINDING_FILE))
             directory.sync()  # the writer may have been killed after its rename
         with suppress(MalformedError):
             binding = decode_affiliation(data)
-            if version == VERSION and binding.incarnation == owner.incarnation:
+            if binding.incarnation == owner.incarnation:
                 return binding
         return None
 
     def write(self, binding: Affiliation) -> None:
         """Save the binding atomically. Raises `StorageError`."""
-        unfinished = f"{BINDING_FILE}.new"
-        with Directory(self.disk or real_disk(), self.data_dir) as directory:
-            file = directory.create(unfinished)
-            file.write(0, encode_note(VERSION, encode_affiliation(binding)))
-            file.sync()
-            file.close()
-            directory.rename(unfinished, BINDING_FILE)
-            directory.sync()
+        data = encode_affiliation(binding)
+        write_small_file(self.disk, self.data_dir / BINDING_FILE, VERSION, data)

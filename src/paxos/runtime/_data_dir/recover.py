@@ -10,6 +10,7 @@ from pathlib import Path
 
 from paxos.durable import Disk, FullError
 from paxos.engine._divergence.rewrites import Refusing
+from paxos.engine._divergence.verdict import History
 from paxos.engine._peers.affiliation import Affiliation
 from paxos.engine._storage_upkeep import is_partial
 from paxos.engine.identity import is_only_origin
@@ -23,6 +24,7 @@ from paxos.runtime._data_dir.create import open_node_log
 from paxos.runtime._data_dir.machine import machine_for, place_in
 from paxos.runtime._data_dir.running import CrashWatch
 from paxos.runtime._data_dir.unchecked_heaps import repair_or_warn
+from paxos.runtime._data_dir.verdict import VerdictFile
 from paxos.runtime._driver.loading import made_on_the_loop
 from paxos.runtime._memory_monitor import advising_on_memory
 from paxos.runtime._process_memory import MemoryLimit, memory_limit
@@ -67,6 +69,8 @@ class Recovered:
     memory: MemoryLimit
     checked_replay: CheckedReplay
     crash_watch: CrashWatch | None
+    verdict_file: VerdictFile
+    history: History
 
     def commit(self) -> None:
         """Before a clean stop, commit the machine's own storage, so that no command runs again."""
@@ -131,6 +135,8 @@ def recover(
         owner = store.owner
         binding_file = BindingFile(data_dir.absolute(), disk)
         binding = binding_file.read(owner)
+        verdict_file = VerdictFile(data_dir.absolute(), owner.incarnation, disk)
+        history = verdict_file.read()
         # Rollback detection identifies each run of a node by a random number, and 0 is reserved.
         peer_disks = PeerDisks(store.note(), (owner.node_id, owner.incarnation))
         run_number = 1 + secrets.randbits(62)
@@ -143,7 +149,16 @@ def recover(
             crash_watch.end_replay()
         on_failure.pop_all()
     return Recovered(
-        archive, replica, peer_disks, binding_file, binding, memory, checked_replay, crash_watch
+        archive,
+        replica,
+        peer_disks,
+        binding_file,
+        binding,
+        memory,
+        checked_replay,
+        crash_watch,
+        verdict_file,
+        history,
     )
 
 

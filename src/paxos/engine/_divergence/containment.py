@@ -1,0 +1,226 @@
+"""Keeps a node's verdict, and decides what follows from it.
+
+A majority can be wrong. So a verdict only keeps a state from spreading, and the operator picks a
+side. The exception is a database whose code has changed since it went wrong. A class in memory
+would now replay those entries, which a database cannot do, so it fetches a copy.
+"""
+
+from collections.abc import Callable
+from enum import Enum, auto
+from typing import Any, Final, Protocol
+
+from msgspec.structs import replace
+
+from paxos.engine._divergence.observer import Observer
+from paxos.engine._divergence.verdict import History, Run, Verdict
+from paxos.engine.events import Outvoted, ReplaceState, ServiceInput
+from paxos.engine.log_service import LogService
+from paxos.quorum import Quorums
+from paxos.state_machine._stored import durable_receipts, is_ahead
+
+SETTLING_TIME: Final = 2.0
+"""Seconds in which comparisons may narrow or end a verdict, before a database is replaced."""
+
+
+class ContainmentWorld(Protocol):
+    """The I/O that a `Containment` needs."""
+
+    def now(self) -> float:
+        """Return the monotonic time, in seconds."""
+        ...
+
+    def feed(self, input: ServiceInput) -> None:
+        """Pass an input to the service."""
+
+    def save_history(self, history: History) -> None:
+        """Write the history to disk, unless it is there already."""
+
+    def keep_database(self, done: Callable[[bool], None]) -> None:
+        """Arrange for the database to outlast its replacement, and report whether there is room."""
+
+    def set_outvoted(self, reason: str) -> None:
+        """Stop serving and leading. With an empty reason, resume."""
+
+    def error(self, text: str) -> None:
+        """Log an error."""
+
+    def warning(self, text: str) -> None:
+        """Log a warning."""
+
+
+class _Room(Enum):
+    """Whether the disk can hold the old database beside a new one."""
+
+    UNKNOWN = auto()
+    MEASURING = auto()
+    ENOUGH = auto()
+    LACKING = auto()
+
+
+class Containment:
+    """The verdict on one node."""
+
+    def __init__(
+        self,
+        world: ContainmentWorld,
+        service: LogService[Any],
+        observer: Observer,
+        history: History,
+        *,
+        stops_serving: bool,
+    ) -> None:
+        """With `stops_serving`, any verdict takes the node out of service."""
+        self.history = history
+        self._world = world
+        self._service = service
+        self._node_id = service.node.node_id
+        self._comparison = observer.comparison
+        self._replay = observer.replay
+        self._stops_serving = stops_serving
+        self._has_database = durable_receipts(service.replica.machine) is not None
+        self._has_split = False
+        self._run: Run | None = None
+        self._settled_at = world.now() + SETTLING_TIME
+        self._room = _Room.UNKNOWN
+        self._source = ""
+        """The member whose database is being fetched."""
+
+        self._outvoted = Outvoted(side=())
+        self._reason = ""
+        """What the service and the world were told last."""
+
+    @property
+    def verdict(self) -> Verdict | None:
+        """The verdict in force. A stored one has no effect while no quorum agrees."""
+        return None if self._has_split else self.history.verdict
+
+    @property
+    def may_replace(self) -> bool:
+        """Whether this node has an outvoted database, and has since changed its code."""
+        verdict = self.verdict
+        if verdict is None or not self._has_database:
+            return False
+        return self._replay.has_code_changed_since(verdict.cause.last)
+
+    @property
+    def is_replacing(self) -> bool:
+        """Whether a copy of another member's database is being fetched."""
+        return bool(self._source)
+
+    def update(self) -> None:
+        """Act on the comparisons so far."""
+        verdict = self.history.verdict
+        if verdict is not None:
+            verdict = self._comparison.unresolved(verdict, self._node_id, self._quorums)
+        found = self._comparison.verdict(self._node_id, self._quorums)
+        if found is not None:
+            verdict = found.merge(verdict)
+        if verdict != self.history.verdict:
+            self.history = replace(self.history, verdict=verdict)
+            self._settled_at = self._world.now() + SETTLING_TIME
+        if verdict is None:
+            self._room = _Room.UNKNOWN
+            self._fetch_from("")
+        else:
+            self._has_split = self._comparison.has_split(verdict, self._quorums)
+        self._record_new_entries()
+        self._world.save_history(self.history)
+        self.enforce()
+
+    def start_over(self) -> None:
+        """Forget the past, because a peer's snapshot has replaced the state. Then call `update`."""
+        self.history = History()
+        self._run = None
+        self.begin_run()
+        self._world.save_history(self.history)
+
+    def enforce(self) -> None:
+        """Tell the service and the world what the verdict forbids."""
+        verdict = self.verdict
+        outvoted = Outvoted(verdict.own_side if verdict and verdict.is_about_state else ())
+        if outvoted != self._outvoted:
+            self._outvoted = outvoted
+            self._world.feed(outvoted)
+        reason = ""
+        if self._source:
+            reason = f"the node has diverged, and is fetching the database of {self._source}"
+        elif verdict is not None and self._stops_serving:
+            reason = str(verdict.divergence)
+        if reason != self._reason:
+            self._reason = reason
+            self._world.set_outvoted(reason)
+
+    @property
+    def _quorums(self) -> Quorums:
+        return self._service.node.log.configurations.newest.quorums
+
+    # The processes that have built the database.
+
+    def begin_run(self) -> None:
+        """Record where this process takes over: after all entries that the database has."""
+        replica = self._service.replica
+        if self._run is None and self._has_database and not is_ahead(replica.machine):
+            self._record(Run(replica.applied_below))
+
+    def _record_new_entries(self) -> None:
+        run = self._run
+        if run is None or run.new_from is not None:
+            return
+        if self._comparison.has_heard_quorum(self._node_id, self._quorums):
+            self._record(replace(run, new_from=max(run.start, self._comparison.missed_below)))
+
+    def _record(self, run: Run) -> None:
+        self._run = run
+        self.history = self.history.with_run(run)
+        self._world.save_history(self.history)
+
+    # The replacement of a database.
+
+    def replace_database(self) -> bool:
+        """Start, continue or abandon a replacement. Return whether to call again soon."""
+        source = self._best_source()
+        if not source or self._room is _Room.LACKING:
+            self._fetch_from("")
+            return False
+        if self._room is _Room.ENOUGH:
+            self._fetch_from(source)
+        elif self._room is _Room.UNKNOWN and self._world.now() >= self._settled_at:
+            self._room = _Room.MEASURING
+            self._world.keep_database(self._on_measured)
+        return True
+
+    def _best_source(self) -> str:
+        """Return the member whose database may replace this one, or an empty string."""
+        verdict = self.verdict
+        if verdict is None or not self.may_replace or self._service.is_stopping:
+            return ""
+        cause = self.history.in_last_run(verdict.cause)
+        connected = [name for name in verdict.quorum if self._service.is_connected(name)]
+        sources = self._comparison.sources(cause, connected, self._quorums)
+        if self._source in sources:
+            return self._source
+        # Spare the leader the work of a copy.
+        return min(sources, key=lambda name: name == self._service.leader, default="")
+
+    def _on_measured(self, has_room: bool) -> None:
+        if self._room is not _Room.MEASURING:  # the verdict has ended
+            return
+        if has_room:
+            self._room = _Room.ENOUGH
+            self._world.warning(
+                f"{self._node_id} replaces its database, because its earlier code has made it "
+                "differ from a quorum. It keeps the old one in its data directory"
+            )
+            self.replace_database()
+        else:
+            self._room = _Room.LACKING
+            self._world.error(
+                f"{self._node_id} has no room to replace its diverged database and keep the old "
+                "one. Free twice its size and restart the node, or run `paxos repair`"
+            )
+
+    def _fetch_from(self, source: str) -> None:
+        if source or self._source:
+            self._source = source
+            self.enforce()
+            self._world.feed(ReplaceState(source))

@@ -1,0 +1,119 @@
+"""What a node remembers across restarts: that a quorum has outvoted it, and when it was running."""
+
+from collections.abc import Container, Iterable
+from itertools import zip_longest
+from typing import Annotated, Final, NamedTuple
+
+from msgspec import Meta, Struct
+from msgspec.structs import replace
+
+from paxos.codec.decision import MAX_NUMBER, Name, Number
+from paxos.engine._divergence.findings import Difference, Divergence, unique
+
+RESULTS: Final = "the results"
+"""The part of a verdict that is no attribute. It is stored and sent, so it never changes."""
+
+MAX_RUNS: Final = 64
+
+
+class Span(NamedTuple):
+    """A range of slots, with both ends."""
+
+    first: Number
+    last: Number
+
+
+class Verdict(Struct, frozen=True):
+    """A quorum has agreed on other results, or on another state, than this node."""
+
+    own_side: tuple[Name, ...]
+    quorum: tuple[Name, ...]
+    parts: Annotated[dict[str, Span], Meta(min_length=1)]
+    """For `RESULTS` and each attribute that differs, the slots that contain the cause."""
+
+    @property
+    def attributes(self) -> tuple[str, ...]:
+        """The parts of the state that differ."""
+        return tuple(name for name in self.parts if name != RESULTS)
+
+    @property
+    def is_about_state(self) -> bool:
+        """Whether the state is known to differ. Results alone may just be reworded."""
+        return bool(self.attributes)
+
+    @property
+    def cause(self) -> Span:
+        """The slots that contain the earliest cause."""
+        return earliest_of(self.parts.values())
+
+    @property
+    def divergence(self) -> Divergence:
+        """The description for the operator."""
+        first, last = self.cause
+        in_results = RESULTS in self.parts
+        difference = Difference(first, last, in_results, attributes=self.attributes)
+        return Divergence(self.own_side, self.quorum, difference)
+
+    def added_to(self, present: Divergence | None) -> Divergence:
+        """Complete what the present comparisons show. A restart has erased the earlier ones."""
+        if present is None:
+            return self.divergence
+        attributes = unique([*present.difference.attributes, *self.attributes])
+        return replace(present, difference=replace(present.difference, attributes=attributes))
+
+    def merge(self, earlier: "Verdict | None") -> "Verdict":
+        """Add what an earlier verdict knew."""
+        if earlier is None:
+            return self
+        parts = dict(earlier.parts)
+        for name, span in self.parts.items():
+            parts[name] = earliest_of([span, parts.get(name, span)])
+        return replace(self, parts=parts)
+
+    def without(self, resolved: Container[str]) -> "Verdict | None":
+        """Return the verdict on the other parts, if there are any."""
+        parts = {name: span for name, span in self.parts.items() if name not in resolved}
+        return replace(self, parts=parts) if parts else None
+
+
+class Run(Struct, frozen=True):
+    """One process of a node with a database. It ran the entries from `start` to the next run."""
+
+    start: Number
+    new_from: Number | None = None
+    """It was running before this slot and all later ones were chosen."""
+
+
+class History(Struct, frozen=True):
+    """A node's verdict, and the latest runs that have built its database."""
+
+    verdict: Verdict | None = None
+    runs: tuple[Run, ...] = ()
+
+    def with_run(self, run: Run) -> "History":
+        """Add or update the present run. Runs that have left no entry are dropped."""
+        earlier = [each for each in self.runs if each.start < run.start]
+        return replace(self, runs=(*earlier, run)[-MAX_RUNS:])
+
+    def first_runs(self) -> tuple[Span, ...]:
+        """Return the slots that the database ran when they were new."""
+        spans: list[Span] = []
+        for run, following in zip_longest(self.runs, self.runs[1:]):
+            last = MAX_NUMBER if following is None else following.start - 1
+            first = run.new_from
+            if first is None or first > last:
+                continue
+            if spans and spans[-1].last + 1 == first:
+                first = spans.pop().first
+            spans.append(Span(first, last))
+        return tuple(spans)
+
+    def in_last_run(self, slots: Span) -> Span:
+        """Return those of these slots that ran in the same process as the last one."""
+        starts = [run.start for run in self.runs if run.start <= slots.last]
+        return Span(max([slots.first, *starts]), slots.last)
+
+
+def earliest_of(spans: Iterable[Span]) -> Span:
+    """Return the span that ends first. Of several, return the shortest."""
+    return min(spans, key=lambda span: (span.last, -span.first))

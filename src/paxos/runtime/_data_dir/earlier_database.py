@@ -1,0 +1,38 @@
+"""Asks a storage to keep its present database when a copy replaces it, instead of deleting it."""
+
+import shutil
+from pathlib import Path
+from typing import Final
+
+from paxos.durable.errors import StorageError
+from paxos.durable.write_ahead_log import SEGMENT_BYTES
+from paxos.runtime._data_dir.small_files import read_small_file, write_small_file
+from paxos.state_machine._storage import STORAGE_DIR
+
+EARLIER_DATABASE: Final = "earlier-database.sqlite"
+"""The kept database, in the data directory."""
+
+KEEP_FILE: Final = "keep"
+"""The request, beside the storage's files. It lists their names, one on each line."""
+
+VERSION: Final = 1
+
+
+def keep_database(data_dir: Path) -> bool:
+    """Make the request if there is a database, and room to replace it. Return whether there is."""
+    directory = data_dir / STORAGE_DIR
+    try:
+        sizes = {path.name: path.stat().st_size for path in directory.glob("state-*")}
+        needed = 2 * sum(sizes.values()) + SEGMENT_BYTES  # a snapshot, its database, and the log
+        if not sizes or shutil.disk_usage(directory).free < needed:
+            return False
+        names = "\n".join(sorted(sizes))
+        write_small_file(None, directory / KEEP_FILE, VERSION, names.encode())
+    except (OSError, StorageError):
+        return False
+    return True
+
+
+def files_to_keep(directory: Path) -> list[str]:
+    """Return the files that a storage's directory had at the time of the request, if any."""
+    return read_small_file(None, directory / KEEP_FILE, VERSION).decode().splitlines()

@@ -1,0 +1,158 @@
+"""A database that ran entries with the wrong code recovers with the right one, and only then."""
+
+import asyncio
+import shutil
+import sqlite3
+from contextlib import closing
+
+import pytest
+
+from divergence.tills import (
+    ENLARGE,
+    PAY,
+    Book,
+    FailingBook,
+    SkimmingBook,
+    Unfinished,
+    stored_verdict,
+    total,
+    two_against_one,
+    until_compared,
+)
+from paxos.engine.events import JobDone
+from paxos.runtime._backup.repair import repair
+from paxos.runtime._data_dir.earlier_database import EARLIER_DATABASE
+from paxos.runtime._driver.loop import AsyncioWorld
+from paxos.sqlite._files import Files
+from paxos.store.disk_tasks import AddPiece, BeginFetch, BeginSnapshot, InstallFetched
+from paxos.store.task_results import TaskRefusedError
+from runtime.event_loop import in_event_loop, until, with_threads
+
+
+def kept_payments(root):
+    with closing(sqlite3.connect(root / "C" / EARLIER_DATABASE)) as connection:
+        return [cents for (cents,) in connection.execute("select cents from payments")]
+
+
+async def until_recovered(nodes):
+    await until(lambda: not nodes.alarms() and not nodes.servers["C"].not_ready_reason())
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("restarted", ["C", "ABC"])
+@pytest.mark.parametrize(
+    ("wrong", "kept"), [(SkimmingBook, [4] * 5), (FailingBook, []), (Unfinished, [])]
+)
+@in_event_loop
+async def test_the_right_code_replaces_a_database_and_keeps_the_old_one(
+    tmp_path, wrong, kept, restarted
+):
+    async with two_against_one(tmp_path, Book, wrong, snapshot_entries=4) as nodes:
+        await until_compared(nodes, ENLARGE, *[PAY] * 5)
+        await nodes.restart(restarted, Book)
+        await nodes.settle()
+        assert (total(nodes, "C"), nodes.alarms(), kept_payments(tmp_path)) == (25, "", kept)
+        await nodes.kill_all()
+        await nodes.start("C", Book)
+        assert (total(nodes, "C"), stored_verdict(nodes, "C")) == (25, None)
+
+
+@pytest.mark.long
+@in_event_loop
+async def test_a_database_recovers_after_a_kill_amid_wrong_entries(tmp_path):
+    async with two_against_one(tmp_path, Book, FailingBook) as nodes:
+        await until_compared(nodes, ENLARGE, PAY)
+        await nodes.call(PAY, PAY, PAY)
+        await asyncio.sleep(0.4)  # of virtual time: C records the results, but does not commit
+        await nodes.kill_all()
+        await nodes.start("ABC", Book)
+        await until_recovered(nodes)
+        assert total(nodes, "C") == 20
+        assert any("until a member confirms" in line for line in nodes.warnings)
+
+
+@pytest.mark.long
+@in_event_loop
+async def test_a_leader_is_replaced_while_writes_go_on(tmp_path):
+    async with two_against_one(tmp_path, Book, SkimmingBook, snapshot_entries=4) as nodes:
+        await until_compared(nodes, PAY)
+        await nodes.restart("C", Book)
+        await nodes.elect("C")
+        async with nodes.log.client() as client:
+            for _ in range(40):
+                await client.call(PAY)
+                await asyncio.sleep(0.2)
+        assert (total(nodes, "C"), nodes.alarms()) == (205, "")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("lacks", ["new code", "a quorum", "a witness", "room"])
+@in_event_loop
+async def test_a_database_is_not_replaced_without(tmp_path, monkeypatch, lacks):
+    async with two_against_one(tmp_path, Book, SkimmingBook) as nodes:
+        await until_compared(nodes, PAY)
+        await nodes.stop()
+        if lacks == "a witness":
+            for node_id in "AB":
+                (tmp_path / node_id / "verdict").unlink()
+        if lacks == "room":
+            usage = shutil.disk_usage(tmp_path)._replace(free=1 << 20)
+            monkeypatch.setattr(shutil, "disk_usage", lambda _: usage)
+        await nodes.start("A" if lacks == "a quorum" else "AB", Book)
+        await nodes.start("C", SkimmingBook if lacks == "new code" else Book)
+        await nodes.settle()
+        assert total(nodes, "C") == 4
+        assert "paxos repair" in [line for line in nodes.errors if line[0] == "C"][-1]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("accident", ["a full disk", "a kill"])
+@pytest.mark.parametrize("task", [BeginFetch, AddPiece, InstallFetched, BeginSnapshot])
+@in_event_loop
+async def test_an_interrupted_replacement_is_completed(tmp_path, monkeypatch, task, accident):
+    work = AsyncioWorld.work
+    interrupted = []
+
+    def interrupt(world, job):
+        if interrupted or not isinstance(job, task) or world is not nodes.servers["C"].world:
+            work(world, job)
+            return
+        interrupted.append(job)
+        if accident == "a full disk":
+            refusal = JobDone(job, error=TaskRefusedError("the disk is full"))
+            asyncio.get_running_loop().call_soon(world.feed, refusal)
+
+    async with two_against_one(tmp_path, Book, SkimmingBook) as nodes:
+        await until_compared(nodes, PAY)
+        await nodes.restart("C", Book)
+        monkeypatch.setattr(AsyncioWorld, "work", interrupt)
+        await until(lambda: interrupted)
+        if accident == "a kill":
+            await nodes.kill_all()
+            await nodes.start("ABC", Book)
+        await until_recovered(nodes)
+        await nodes.restart("C", Book)
+        await until_recovered(nodes)
+        assert (total(nodes, "C"), kept_payments(tmp_path)) == (5, [4])
+
+
+@pytest.mark.long
+@with_threads
+async def test_a_repair_keeps_the_old_database_too(tmp_path):
+    async with two_against_one(tmp_path, Book, SkimmingBook) as nodes:
+        await nodes.call(PAY)
+        await until(lambda: stored_verdict(nodes, "C"))
+        await nodes.stop("C")
+        await repair(nodes.log.cluster, tmp_path / "C", "A", timeout=30)
+        await nodes.start("C", Book)
+        await until((tmp_path / "C" / EARLIER_DATABASE).exists)
+    assert kept_payments(tmp_path) == [4]
+
+
+def test_starts_that_fail_after_a_rebuild_leave_two_databases_at_most(tmp_path):
+    for _ in range(5):
+        files = Files(tmp_path)
+        unfinished = files.new_unfinished()
+        unfinished.touch()
+        files.install(unfinished)
+        assert len(list(tmp_path.iterdir())) <= 2

@@ -1,0 +1,268 @@
+"""A verdict lasts, and an outvoted state reaches no other node and no backup."""
+
+from pathlib import Path
+
+import pytest
+from msgspec import msgpack
+
+from divergence.banks import deployment
+from divergence.tills import (
+    ENLARGE,
+    PAY,
+    Book,
+    RewordedTill,
+    SkimmingBook,
+    SkimmingTill,
+    Till,
+    stored_verdict,
+    total,
+    two_against_one,
+    until_compared,
+)
+from paxos.engine._divergence.comparison import Comparison, DigestReport, FirstRun, encode_report
+from paxos.engine._divergence.record import Sample
+from paxos.engine._divergence.verdict import MAX_RUNS, RESULTS, History, Run, Span, Verdict
+from paxos.log.entries import Member
+from paxos.quorum import Quorums
+from paxos.runtime import RefusedError, create_backup, create_store
+from paxos.runtime._backup.repair import repair
+from paxos.runtime._data_dir import recover
+from paxos.runtime._data_dir.verdict import VERDICT_FILE, VerdictFile
+from paxos.state_machine._checksums import Key
+from runtime.event_loop import in_event_loop, until, with_threads
+
+FIXTURES = Path(__file__).parent / "fixtures"
+VERDICT = Verdict(("C",), ("A", "B"), {RESULTS: Span(7, 7), "cents": Span(3, 9)})
+HISTORY = History(VERDICT, (Run(0, 0), Run(5, 5), Run(9, None), Run(12, 20)))
+CENTS = Key("cents", schema=0)
+
+both_kinds = pytest.mark.parametrize(
+    ("right", "wrong"), [(Till, SkimmingTill), (Book, SkimmingBook)]
+)
+
+
+@pytest.fixture(autouse=True)
+def short_logs(monkeypatch):
+    monkeypatch.setattr(recover, "KEPT_BESIDE_STORAGE", 1)
+
+
+def test_the_file_keeps_its_format(tmp_path):
+    file = VerdictFile(tmp_path, "an incarnation")
+    file.write(HISTORY)
+    written = (tmp_path / VERDICT_FILE).read_bytes().rstrip(b"\0")
+    assert written == (FIXTURES / "verdict-1.bin").read_bytes()
+    assert file.read() == HISTORY
+
+
+def test_a_report_with_a_verdict_keeps_its_format():
+    report = DigestReport(
+        7,
+        {},
+        {},
+        (),
+        FirstRun(3, is_state_checked=True),
+        verdict=VERDICT,
+        first_runs=HISTORY.first_runs(),
+    )
+    fields = msgpack.decode(encode_report(report).description)
+    assert fields["first_runs"] == [[0, 8], [20, (1 << 63) - 1]]
+    assert fields["verdict"]["parts"] == {"the results": [7, 7], "cents": [3, 9]}
+
+
+def test_the_verdict_of_another_node_is_ignored(tmp_path):
+    VerdictFile(tmp_path, "one").write(HISTORY)
+    assert VerdictFile(tmp_path, "another").read() == History()
+
+
+def test_a_history_is_bounded():
+    history = History()
+    for start in range(2 * MAX_RUNS):
+        history = history.with_run(Run(start))
+    assert len(history.runs) == MAX_RUNS
+
+
+def comparison_with(slot, **checksums):
+    """This node's checksum is 0. Each peer claims to agree with all others."""
+    comparison = Comparison(slot, bytes(8), epoch=0)
+    comparison.add_state(Sample(slot, {CENTS: 0}))
+    for name, checksum in checksums.items():
+        states = {slot: {CENTS: checksum}}
+        comparison.receive(name, DigestReport(0, {slot: bytes(8)}, states, tuple(checksums), None))
+    comparison.compare()
+    return comparison
+
+
+@pytest.mark.parametrize(
+    ("peers", "is_outvoted"),
+    [
+        ({"A": 1, "B": 1}, True),
+        ({"A": 1, "B": 2}, False),
+        ({"A": 1, "B": 0}, False),
+        ({"A": 1, "X": 1}, False),
+    ],
+)
+def test_a_verdict_needs_one_checksum_from_a_quorum(peers, is_outvoted):
+    verdict = comparison_with(10, **peers).verdict("C", Quorums.majority("ABC"))
+    assert (verdict is not None) == is_outvoted
+
+
+@pytest.mark.parametrize(
+    ("slot", "peers", "ends"),
+    [(10, "AB", True), (9, "AB", False), (10, "D", False), (10, "DX", False)],
+)
+def test_only_a_later_agreement_of_a_quorum_ends_a_verdict(slot, peers, ends):
+    comparison = comparison_with(slot, **dict.fromkeys(peers, 0))
+    assert (comparison.unresolved(VERDICT, "C", Quorums.majority("ABCDE")) is None) == ends
+
+
+@pytest.mark.parametrize(
+    ("members", "peers", "has_split"),
+    [
+        ("ABC", {"A": 1, "B": 2}, True),
+        ("ABC", {"A": 1}, False),
+        ("BC", {"B": 1}, False),
+        ("ABCDE", {"A": 1, "B": 2, "D": 1, "E": 1}, False),
+    ],
+)
+def test_a_verdict_is_suspended_only_if_no_quorum_can_agree(members, peers, has_split):
+    assert comparison_with(10, **peers).has_split(VERDICT, Quorums.majority(members)) == has_split
+
+
+@pytest.mark.long
+@both_kinds
+@with_threads
+async def test_a_verdict_outlasts_all_restarts_until_a_repair(tmp_path, right, wrong):
+    settings = {"stop_serving_if_diverged": True, "snapshot_entries": 4}
+    async with two_against_one(tmp_path, right, wrong, **settings) as nodes:
+        await nodes.call(ENLARGE, *[PAY] * 5)
+        if right is Book:
+            await nodes.call(Book.compare_rows.call())
+        await until(lambda: stored_verdict(nodes, "C"))
+        await nodes.restart("AB", right)
+        await nodes.kill_all()
+        await nodes.start("C", wrong)
+        assert "have diverged" in nodes.servers["C"].not_ready_reason()
+        await nodes.start("AB", right)
+        await nodes.call(PAY)
+        await until(lambda: nodes.alarms() == "ABC")
+        assert "have diverged" in nodes.servers["C"].not_ready_reason()
+        await nodes.stop("C")
+        await repair(nodes.log.cluster, tmp_path / "C", "A", timeout=30)
+        await nodes.start("C", right)
+        await until(lambda: not nodes.servers["C"].not_ready_reason() and not nodes.alarms())
+        assert total(nodes, "C") == 30
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("remedy", ["the right code", "an acknowledgment", "a second node"])
+@in_event_loop
+async def test_a_verdict_that_has_ended_is_removed_from_the_disk(tmp_path, remedy):
+    async with two_against_one(tmp_path, Till, RewordedTill) as nodes:
+        await until_compared(nodes, PAY)
+        if remedy == "the right code":
+            await nodes.restart("C", Till)
+        elif remedy == "a second node":
+            await nodes.restart("B", RewordedTill)
+        else:
+            await nodes.acknowledge()
+        await until(lambda: stored_verdict(nodes, "C") is None)
+
+
+async def leave_behind(nodes, node_id):
+    await nodes.stop(node_id)
+    behind = nodes.servers["A"].status().chosen_below
+    while any(server.status().first_kept <= behind for server in nodes.servers.values()):
+        await nodes.call(Till.ignore.call(bytes(25_000)))
+
+
+@pytest.mark.long
+@both_kinds
+@in_event_loop
+async def test_a_lagging_member_waits_for_a_right_state_even_under_a_wrong_leader(
+    tmp_path, right, wrong
+):
+    async with two_against_one(tmp_path, right, wrong, snapshot_entries=10) as nodes:
+        await until_compared(nodes, PAY)
+        await leave_behind(nodes, "B")
+        await nodes.stop("A")
+        await nodes.start("B", right)
+        await nodes.settle()
+        assert nodes.servers["C"].leads
+        assert sum("sends B no snapshot" in line for line in nodes.warnings) == 1
+        await nodes.start("A", right)
+        await until(lambda: not nodes.servers["B"].not_ready_reason())
+        assert total(nodes, "B") == 5
+
+
+@pytest.mark.long
+@in_event_loop
+async def test_a_node_whose_results_alone_differ_still_sends_its_snapshot(tmp_path):
+    async with two_against_one(tmp_path, Till, RewordedTill, snapshot_entries=10) as nodes:
+        await until_compared(nodes, PAY)
+        await leave_behind(nodes, "B")
+        await nodes.stop("A")
+        await nodes.start("B", Till)
+        await until(lambda: not nodes.servers["B"].not_ready_reason())
+
+
+@pytest.mark.long
+@with_threads
+async def test_a_backup_uses_an_outvoted_leader_only_if_it_is_named(tmp_path):
+    async with two_against_one(tmp_path, Till, SkimmingTill) as nodes:
+        await nodes.call(PAY)
+        await until(lambda: stored_verdict(nodes, "C"))
+        await nodes.elect("C")
+        cluster = nodes.log.cluster
+        file = tmp_path / "backup"
+        for client in nodes.log.client("C"), nodes.servers["C"].client():
+            async with client:
+                assert (
+                    await create_backup(cluster, file, client=client, timeout=10)
+                ).node_id != "C"
+        assert (await create_backup(cluster, file, node_id="C")).node_id == "C"
+
+
+@pytest.mark.long
+@both_kinds
+@in_event_loop
+async def test_an_outvoted_node_cannot_be_added(tmp_path, right, wrong):
+    async with deployment(tmp_path, "AB", joining="C") as nodes:
+        await nodes.start("AB", right)
+        create_store(nodes.log.cluster, "C", tmp_path / "C")
+        await nodes.start("C", wrong)
+        await until(lambda: nodes.servers["C"].replica.applied_below)
+        await until_compared(nodes, PAY)
+        await nodes.restart("C", wrong)
+        await nodes.settle()
+        members = [Member(*fields) for fields in nodes.servers["A"].status().members]
+        newcomer = Member("C", "", str(nodes.log.cluster.addresses["C"]))
+        async with nodes.log.client() as client:
+            with pytest.raises(RefusedError, match="C has diverged"):
+                await client.change_members([*members, newcomer])
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("old", "new", "joining", "entries"),
+    [
+        (SkimmingTill, Till, "C", 4),
+        (SkimmingTill, Till, "", 4),
+        (SkimmingBook, Book, "C", 4),
+        (SkimmingBook, Book, "", 4),
+        (SkimmingBook, Book, "C", 10_000),
+    ],
+)
+@in_event_loop
+async def test_an_empty_node_runs_no_entry_that_the_members_no_longer_run(
+    tmp_path, old, new, joining, entries
+):
+    members = "AB" if joining else "ABC"
+    async with deployment(tmp_path, members, joining, snapshot_entries=entries) as nodes:
+        await nodes.start("AB", old)
+        await nodes.call(PAY, *[Till.pad.call(0)] * 8)
+        await nodes.restart("AB", new)
+        if joining:
+            create_store(nodes.log.cluster, "C", tmp_path / "C")
+        await nodes.start("C", new)
+        await nodes.settle()
+        assert total(nodes, "C") == 4
