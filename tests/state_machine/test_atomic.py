@@ -153,6 +153,21 @@ def test_a_plain_instance_undoes_and_raises_the_same_error(cls):
     assert not machine.mail.recorded()
 
 
+@pytest.mark.long
+@pytest.mark.parametrize("cls", CHANGES)
+def test_an_endless_recursion_fails_by_itself(cls):
+    class Endless(cls):
+        @command(atomic=True)
+        def recurse(self) -> None:
+            self.perform(CHANGES[cls][3])
+            self.recurse()
+
+    replica = replica_of(Endless)
+    with pytest.raises(CommandError, match="EndlessRecursionError"):
+        run(replica, Endless.recurse.call())
+    assert replica.state_digest() == state_after(Endless, Endless.atomic.call(""))
+
+
 def test_heapq_is_undone():
     assert state_after(InMemory, InMemory.reorder.call()) == after(InMemory).state_digest()
 

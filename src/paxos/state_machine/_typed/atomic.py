@@ -25,6 +25,8 @@ def undone_on_error(state: State, journal: Journal) -> Generator[None]:
         journal.heaps.make_undoable()
     try:
         yield
+    except (RecursionError, MemoryError):  # undo could fail here, so leave it to the outer command
+        raise
     except Exception:
         journal.undo_after(steps, records, max_reordered=SMALL_DICT)
         for restore in restorers:

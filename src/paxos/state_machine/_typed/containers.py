@@ -9,12 +9,12 @@ from __future__ import annotations
 from collections.abc import Callable, ItemsView, Iterable, Iterator, Sequence, ValuesView
 from functools import partial
 from itertools import count, islice
-from typing import TYPE_CHECKING, Any, Final, SupportsIndex, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Self, SupportsIndex, TypeAlias, TypeVar
 
 from msgspec.msgpack import encode
 
 from paxos.errors import MisuseError
-from paxos.state_machine._typed.undo import MISSING, Journal, Step
+from paxos.state_machine._typed.undo import MISSING, Journal, Step, is_under_earlier_rules
 
 if TYPE_CHECKING:
     from paxos.state_machine._typed.shapes import CollectionShape
@@ -37,6 +37,17 @@ _set_item: Final = _DICT.__setitem__
 _delete_item: Final = _DICT.__delitem__
 _get_list_item: Final[Callable[[list[Any], Any], Any]] = _LIST.__getitem__
 _iterate_list: Final = _LIST.__iter__
+_new_dict: Final[Callable[..., Any]] = _DICT.__new__
+_new_list: Final[Callable[..., Any]] = _LIST.__new__
+
+
+def _check_may_rebuild() -> None:
+    """Fail as earlier releases do. The type of this error is part of a command's result."""
+    if is_under_earlier_rules():
+        raise TypeError(
+            "before version 7 of the shared objects is active, a command cannot call the class of "
+            "a dict or list of the state, as `asdict` does: use `copy.deepcopy` on the value first"
+        )
 
 
 class _Logged:
@@ -94,14 +105,25 @@ class StateDict(_Logged, dict[K, V]):
 
     __slots__ = ("_journal", "_keys", "_shape")
 
-    def __init__(self, items: dict[K, V], journal: Journal, shape: CollectionShape) -> None:
-        super().__init__(items)
-        self._journal = journal
-        self._shape = shape
-        self._keys: list[K] | None = None
-        """All keys in order, including removed ones. Tracking starts when a command first removes a
-        key. Only the last occurrence of a key counts.
-        """
+    _keys: list[K] | None
+    """All keys in order, including removed ones. Tracking starts when a command first removes a
+    key. Only the last occurrence of a key counts.
+    """
+
+    def __new__(cls, /, *items: Any, **named: Any) -> Any:
+        """Return a plain dict, for functions that copy with `type(value)(items)`."""
+        _check_may_rebuild()
+        return _DICT(*items, **named)
+
+    @classmethod
+    def holding(cls, items: dict[K, V], journal: Journal, shape: CollectionShape) -> Self:
+        """Create a dict of the state."""
+        held: Self = _new_dict(cls)
+        _DICT.update(held, items)
+        held._journal = journal
+        held._shape = shape
+        held._keys = None
+        return held
 
     def __reduce__(self) -> tuple[object, ...]:
         return dict, (dict(self),)  # a copy is a plain dict
@@ -248,12 +270,18 @@ class _Values(ValuesView[Any]):
     def __reversed__(self) -> Iterator[Any]:
         return map(self._mapping.__getitem__, reversed(self._mapping))
 
+    def __repr__(self) -> str:
+        return super().__repr__() if is_under_earlier_rules() else f"dict_values({list(self)})"
+
 
 class _Items(ItemsView[Any, Any]):
     _mapping: dict[Any, Any]
 
     def __reversed__(self) -> Iterator[Any]:
         return ((key, self._mapping[key]) for key in reversed(self._mapping))
+
+    def __repr__(self) -> str:
+        return super().__repr__() if is_under_earlier_rules() else f"dict_items({list(self)})"
 
 
 class NestedDict(StateDict[K, V]):
@@ -302,10 +330,19 @@ class StateList(_Logged, list[V]):
 
     __slots__ = ("_journal", "_shape")
 
-    def __init__(self, items: list[V], journal: Journal, shape: CollectionShape) -> None:
-        super().__init__(items)
-        self._journal = journal
-        self._shape = shape
+    def __new__(cls, *items: Any) -> Any:
+        """Return a plain list, for functions that copy with `type(value)(items)`."""
+        _check_may_rebuild()
+        return _LIST(*items)
+
+    @classmethod
+    def holding(cls, items: list[V], journal: Journal, shape: CollectionShape) -> Self:
+        """Create a list of the state."""
+        held: Self = _new_list(cls)
+        _LIST.extend(held, items)
+        held._journal = journal
+        held._shape = shape
+        return held
 
     def __reduce__(self) -> tuple[object, ...]:
         return list, (list(self),)  # a copy is a plain list

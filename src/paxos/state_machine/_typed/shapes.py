@@ -29,6 +29,9 @@ _INVALID_VALUE_ERRORS: Final = (AttributeError, TypeError, OverflowError, *UNREA
 _DICT: Final[type[dict[Any, Any]]] = dict
 """Writing `dict[Any, Any]` in a function would create an alias object for each call."""
 
+_NESTED_DICT: Final[type[NestedDict[Any, Any]]] = NestedDict
+_NESTED_LIST: Final[type[NestedList[Any]]] = NestedList
+
 
 class Shape(Struct, frozen=True, kw_only=True):
     """The type of an attribute, a field or an item. This base class treats it as one value."""
@@ -213,12 +216,12 @@ class CollectionShape(Shape, frozen=True, kw_only=True):
         inside = self.inside
         if inside is None:
             flat_class: type[Any] = StateDict if self.is_dict else StateList
-            return flat_class(value, journal, self)
+            return flat_class.holding(value, journal, self)
         if self.is_dict:
             entries = {key: inside.hold(item, journal) for key, item in value.items()}
-            return NestedDict(entries, journal, self)
+            return _NESTED_DICT.holding(entries, journal, self)
         items = [inside.hold(item, journal) for item in value]
-        return NestedList(items, journal, self)
+        return _NESTED_LIST.holding(items, journal, self)
 
     def visit(self, value: Any, journal: Journal, parent: object, place: object) -> None:
         for view in journal.views:

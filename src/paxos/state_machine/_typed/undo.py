@@ -12,8 +12,9 @@ The library's own most frequent commands need neither undo nor checks: see `vali
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager, nullcontext, suppress
 from functools import wraps
+from inspect import currentframe
 from math import inf
 from operator import is_
 from traceback import clear_frames
@@ -181,7 +182,9 @@ class Journal:
         """Undo all but this many steps and records. Reorder dicts of up to `max_reordered` keys."""
         try:
             for undo, *arguments in reversed(self.undo[steps:]):
-                undo(*arguments)
+                # If the command has also bypassed the container's methods, a step may not fit.
+                with suppress(KeyError, ValueError):
+                    undo(*arguments)
             for shape, record, before, attributes in reversed(self.records[records:]):
                 shape.restore(record, before, attributes)
             if self.reduced:  # undo has put removed keys back, but at the end of their dicts
@@ -458,6 +461,21 @@ class Changes:
                 journal.heaps.repair()
         except BaseException as error:
             raise _cannot_undo(error) from error
+
+
+def is_under_earlier_rules() -> bool:
+    """Whether the caller is part of a command whose log lacks the revised rules.
+
+    This is for code that has no journal. It searches the stack, so that other commands pay nothing.
+    """
+    frame = currentframe()
+    while frame is not None:
+        if frame.f_code is Changes.run.__code__:
+            changes: Changes = frame.f_locals["self"]
+            if not changes.journal.has_revised_rules:
+                return True
+        frame = frame.f_back
+    return False
 
 
 def _cannot_undo(error: BaseException) -> MachineError:
