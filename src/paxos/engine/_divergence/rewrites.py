@@ -102,8 +102,8 @@ class Rewrites:
         else:
             advice = (
                 "Start the node with the old code, which it ran last, and make the change in a new "
-                "version. If that code is wrong, and has already run new calls on all nodes, keep "
-                f"their effects: start it, {snapshot}, and then deploy"
+                "version. If that code is not deterministic, or has already run new calls wrongly "
+                f"on all nodes, keep their effects: start it, {snapshot}, and then deploy"
             )
         return ChangedReplayError(
             f"the replay on {node_id} would rewrite history: {rewrite.cause}. The data directory "
