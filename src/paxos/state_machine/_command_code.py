@@ -135,7 +135,7 @@ class _Reader:
     def _add_attribute(self, node: ast.Attribute, namespace: _Namespace) -> None:
         holder = _value_of(node.value, namespace)
         if _is_a(holder, ModuleType):
-            self._add_global(vars(holder), node.attr)
+            self._add_global(holder.__dict__, node.attr)
         elif not _is_a(holder, type):
             self._add_methods_of_records(node.attr, namespace)
         elif not _is_a(getattr_static(holder, node.attr, None), MachineMethod):  # only `.call`
@@ -145,7 +145,7 @@ class _Reader:
         """The type of an object is unknown, so try each class that the module names."""
         for value in list(namespace.values()):
             if _is_a(value, type) and StateMachine not in value.__mro__:
-                members = [vars(base).get(name) for base in value.__mro__]
+                members = [base.__dict__.get(name) for base in value.__mro__]
                 if any(_is_a(member, FunctionType, property) for member in members):
                     self.add_member(value, name)
 
@@ -185,7 +185,7 @@ def _wrapped_by(value: Any) -> object:
     if _is_a(value, staticmethod, classmethod):
         return value.__func__
     if _is_a(value, FunctionType):
-        return vars(value).get("__wrapped__")
+        return value.__dict__.get("__wrapped__")
     return getattr_static(value, "__wrapped__", None)
 
 
@@ -196,7 +196,7 @@ def _value_of(node: ast.expr, namespace: _Namespace) -> Any:
     if isinstance(node, ast.Attribute):
         holder = _value_of(node.value, namespace)
         if _is_a(holder, ModuleType, type):
-            return vars(holder).get(node.attr)
+            return holder.__dict__.get(node.attr)
     return None
 
 

@@ -268,8 +268,8 @@ class SnapshotStream:
         if self._description is None and not self._closed:
             self._closed = True
             self._on_end(None, [])
-            self._stream = iter(())  # these two free what the machine keeps for it
-            self._on_end = lambda _description, _chunks: None
+            # Both refer to what the machine keeps for this snapshot.
+            del self._stream, self._on_end
 
     def _finish(self) -> None:
         if self._description is None:
