@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 from msgspec import msgpack
+from msgspec.structs import replace
 
 from divergence.banks import Bank
 from paxos.codec.decision import MalformedError
@@ -13,6 +14,7 @@ from paxos.engine._divergence.comparison import DigestReport, FirstRun, decode_r
 from paxos.engine._divergence.findings import Difference, Divergence, Findings
 from paxos.engine._divergence.record import (
     Code,
+    Deploy,
     Header,
     Page,
     RecordOwner,
@@ -27,8 +29,10 @@ from paxos.engine.rpc import Offer
 from paxos.log import Commands
 from paxos.state_machine import Replica
 from paxos.state_machine._checksums import checksums_of
+from paxos.state_machine._effects import CancelTimer, PutJob, SetTimer
 from paxos.state_machine._fingerprints import meanings_in
 from paxos.state_machine._logged_calls import signatures_of, versions_of
+from paxos.state_machine._receipts import checksum_of_effect
 from paxos.state_machine.sessions import Outcome, Verdict
 
 FIXTURE = Path(__file__).parent / "fixtures" / "divergence-1.json"
@@ -56,6 +60,19 @@ WRITTEN = {
 
 def test_the_encodings_and_checksums_match_the_fixture():
     assert json.loads(FIXTURE.read_text()) == WRITTEN
+
+
+def record_with_deploys():
+    checksum = 0
+    for effect in SetTimer("t", b"k", 5, b"call", None), CancelTimer("t", b"k"), PutJob("o", b"j"):
+        checksum = checksum_of_effect(effect, checksum)
+    code = replace(HEADER.code, deploys=(Deploy(3, {"put": 7}, 1),), orphaned_timers=("t",))
+    return RunRecord(code, replace(PAGE, effects={4: checksum}, stop_state=PAGE.state))
+
+
+def test_a_stored_record_with_deploys_and_effects_keeps_its_meaning():
+    data = bytes.fromhex(FIXTURE.with_name("results-with-deploys.hex").read_text())
+    assert decode_record(data, HEADER.owner) == record_with_deploys()
 
 
 def test_a_record_reads_back():

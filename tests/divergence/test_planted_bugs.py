@@ -6,6 +6,7 @@ import pytest
 
 from divergence import test_comparison as comparison
 from divergence import test_replay as replay
+from divergence import test_rewrites as rewrites
 from divergence.banks import Doubling, Reworded
 from paxos.engine._divergence.comparison import Comparison, FirstRun
 from paxos.engine._divergence.monitor import Monitor
@@ -51,7 +52,13 @@ BUGS = [
     (Comparison, "has_split", False, comparison.test_no_node_stops_serving_if_no_quorum_agrees),
     (Comparison, "verdict", None, outvoted),
     (LogService, "_set_diverged", None, outvoted),
-    (Comparison, "witness_of", None, finishing),
+    (Comparison, "agreeing_on", {}, finishing),
+    (
+        Comparison,
+        "witness_of",
+        None,
+        rewrites.test_a_peer_also_resolves_a_difference_that_is_only_reported,
+    ),
     (
         Comparison,
         "witness_of",

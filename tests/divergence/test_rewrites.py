@@ -455,3 +455,16 @@ async def test_a_repair_ends_the_refusal(tmp_path):
         await repair(nodes.log.cluster, tmp_path / "C", "A", timeout=10)
         await nodes.start("C", Doubling)
         assert nodes.balances("C") == {"alice": 5}
+
+
+@pytest.mark.long
+@in_event_loop
+async def test_a_peer_also_resolves_a_difference_that_is_only_reported(tmp_path):
+    async with deployment(tmp_path, "AB") as nodes:
+        await nodes.start("A", Reworded)
+        await nodes.start("B", Bank)
+        await nodes.call(CLOSE)
+        await nodes.settle()
+        await nodes.restart("B", Reworded)
+        await nodes.settle()
+        assert nodes.alarms() == ""
